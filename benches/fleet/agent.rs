@@ -66,7 +66,7 @@ impl Agent {
         let shared = Shared {
             guard: GuardFile::new("/nonexistent".into(), &node.boot_id),
             config: watch::channel(Arc::new(node)).1,
-            server: ServerCell::new(None, Default::default(), None),
+            server: ServerCell::default(),
             decision,
             watermark,
             metrics: Arc::default(),

@@ -36,7 +36,7 @@ impl TaskContext {
         use super::shared::{GuardFile, ServerCell};
         let shared = Shared {
             config: watch::channel(Arc::new(node)).1,
-            server: ServerCell::new(None, Default::default(), None),
+            server: ServerCell::default(),
             decision: watch::channel(None).1,
             watermark: watch::channel(crate::model::gtid::GtidSet::new()).1,
             guard: GuardFile::new("/nowhere".into(), "boot"),

@@ -8,12 +8,11 @@ use tracing::warn;
 
 use super::effects::executors::{MysqlExecutor, ZookeeperExecutor};
 use super::effects::hooks;
-use super::effects::persistence::ControllerFiles;
 use super::reporting::decision_log::DecisionLog;
 use super::reporting::role_changes::RoleChanges;
 use super::shared::{Deadline, Shared, now};
 use crate::core::context::Context;
-use crate::core::controller::dispatcher::{Busy, Command, Dispatcher, Persist};
+use crate::core::controller::dispatcher::{Busy, Command, Dispatcher};
 use crate::core::decision::Decision;
 use crate::core::eligibility::filters;
 use crate::core::report::health_checks::LoopSnapshot;
@@ -25,12 +24,12 @@ use crate::model::time::Moment;
 use crate::model::view::{LocalLease, View};
 use crate::os::clock;
 use crate::os::systemd::notify::Notifier;
+use crate::store::Member;
 
 #[derive(Debug)]
 pub(super) struct ControlLoop {
     pub shared: Shared,
     pub dispatcher: Dispatcher,
-    pub files: ControllerFiles,
     /// The latest ZooKeeper snapshot.
     pub snapshot: watch::Receiver<Arc<ClusterSnapshot>>,
     /// Our lease, once it is in the file that the guard reads ([`super::cluster::renewal::mirror`]).
@@ -68,13 +67,11 @@ impl ControlLoop {
             let step = self.dispatcher.step(&view, busy, at);
             #[cfg(debug_assertions)]
             super::breakpoint::report(&view.config.name, &self.decisions, &step.decision).await;
-            for change in step.persist {
-                if let Persist::Managed(uuid) = &change
-                    && view.server.managed_uuid.as_ref() != Some(uuid)
-                {
-                    self.shared.server.update(|server| server.managed_uuid = Some(uuid.clone()));
-                }
-                self.files.write(change);
+            if let Some(state) = step.persist {
+                self.shared.server.files().save_controller(state);
+            }
+            if let Some(server_uuid) = step.managed {
+                self.mark_managed(&view, server_uuid);
             }
             self.set_failsafe_deadline(step.decision.acknowledged_until);
             if let Err(refusal) = step.commands.into_iter().try_for_each(|command| self.execute(command)) {
@@ -111,6 +108,14 @@ impl ControlLoop {
             lease,
             wall: clock::wall(),
         }
+    }
+
+    fn mark_managed(&self, view: &View, server_uuid: String) {
+        if view.server.managed_uuid.as_ref() != Some(&server_uuid) {
+            self.shared.server.update(|server| server.managed_uuid = Some(server_uuid.clone()));
+        }
+        let member = Member { cluster: view.config.cluster.clone(), server_uuid, adopted: true };
+        self.shared.server.files().member.set(Some(member));
     }
 
     /// Adopts the filter state that the previous process published, if we have none. The next step sees it.

@@ -16,7 +16,7 @@ use super::effects::executors::MysqlExecutor;
 use super::effects::fencer::{Fencer, on_panic};
 use super::effects::flow_control::{apply_delay, remove_delay};
 use super::effects::hooks;
-use super::effects::persistence::{ControllerFiles, persist_high_water_mark, restore_server, watch_fence_marker};
+use super::effects::persistence::{persist_high_water_mark, restore_server, watch_fence_marker};
 use super::effects::rejoin::watch_rejoins;
 use super::effects::unit::watch_unit;
 use super::observers::addresses::Addresses;
@@ -221,8 +221,7 @@ impl Startup {
         let (orders, ordered) = mpsc::channel(4);
         let (snapshots, last_cycle) = watch::channel(None);
         let (commands, current_commands) = watch::channel(config.hooks.clone());
-        let (files, persisted) = ControllerFiles::open(&config, &boot_id);
-        let hooks = hooks::start(&ctx, current_commands, last_cycle.clone(), archive.clone(), files.demotion.clone());
+        let hooks = hooks::start(&ctx, current_commands, last_cycle.clone(), archive.clone());
         let deadline = Deadline::new(zookeeper.keeper.until());
         let holds_lease = deadline.clone();
         let mut fence = mysqld::fence(&config, ctx.mysqld.clone());
@@ -254,7 +253,7 @@ impl Startup {
         let (rehearsed, configs) = watch::channel(config.clone());
         let (rejoined, rejoin_results) = mpsc::channel(1);
         let (starts, start_requests) = mpsc::channel(1);
-        let mysql = MysqlExecutor::new(ctx.clone(), files.writable_incarnation.clone());
+        let mysql = MysqlExecutor::new(ctx.clone());
         if !observes {
             tokio::spawn(record_disabled_events(ctx.clone()));
             tokio::spawn(record_last_seen(ctx.clone()));
@@ -275,8 +274,7 @@ impl Startup {
         let control_loop = ControlLoop {
             shared: shared.clone(),
             snapshot: zookeeper.viewer.view(),
-            dispatcher: Dispatcher::restore(persisted, inherited),
-            files,
+            dispatcher: Dispatcher::restore(shared.server.files().controller(), inherited),
             lease,
             deadline,
             acknowledged,

@@ -8,77 +8,42 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
 use tracing::{info, warn};
 
-use crate::config::Config;
 use crate::core::decision::Decision;
 use crate::core::eligibility::no_ops;
 use crate::core::fencing::tracking::{FenceReport, GuardReport};
 use crate::http::metrics::Metrics;
 use crate::model::facts::ServerFacts;
-use crate::model::fence::FenceStatus;
 use crate::model::filtered::FilteredData;
 use crate::model::gtid::GtidSet;
-use crate::model::high_water_mark::HighWaterMark;
 use crate::model::node_config::NodeConfig;
 use crate::model::records::Role;
 use crate::model::server::Server;
 use crate::model::time::Moment;
-use crate::model::unit::Termination;
 use crate::os::clock;
 use crate::os::files::background_io::BackgroundIo;
 use crate::os::files::presence;
-use crate::store::{self, FenceState, Persisted};
+use crate::store::AgentFiles;
 
 /// The HTTP server's thread. A panic there does not trigger fencing.
 pub(super) const HTTP_THREAD: &str = "http";
 
-/// Returns the fence state to persist.
-fn fence_state(server: &Server) -> Option<FenceState> {
-    server.fence.completed().map(FenceState::Fenced).or(server.fence.is_active().then_some(FenceState::Begun))
-}
-
 /// The local server's latest state. The watcher updates health and process. Any task that reads the server updates the
-/// facts.
-#[derive(Debug, Clone)]
+/// facts. The default persists nothing.
+#[derive(Debug, Clone, Default)]
 pub struct ServerCell {
-    sender: Arc<watch::Sender<Server>>,
-    writers: Option<ServerWriters>,
-}
-
-/// Persists the parts of the server state that survive an agent restart.
-#[derive(Debug, Clone)]
-pub struct ServerWriters {
-    fence: Persisted<FenceState>,
-    high_water: Persisted<HighWaterMark>,
-    termination: Persisted<Termination>,
-    filtered: Persisted<FilteredData>,
-    relaxed: Persisted<String>,
-    until: Persisted<String>,
-}
-
-impl ServerWriters {
-    /// Starts the writers. Must run within tokio.
-    pub fn start(config: &Config) -> Self {
-        Self {
-            fence: Persisted::start(store::fenced(config)),
-            high_water: Persisted::start(store::high_water(config)),
-            termination: Persisted::start(store::ended(config)),
-            filtered: Persisted::start(store::filtered(config)),
-            relaxed: Persisted::start(store::relaxed(&config.state_dir)),
-            until: Persisted::start(store::until(config)),
-        }
-    }
+    sender: watch::Sender<Server>,
+    files: AgentFiles,
 }
 
 impl ServerCell {
-    /// Creates the cell from the persisted fence state and GTID high-water mark. `writers` persists later changes.
-    pub fn new(fence: Option<FenceState>, high_water: HighWaterMark, writers: Option<ServerWriters>) -> Self {
-        let mut server = Server { high_water, ..Server::default() };
-        match fence {
-            Some(FenceState::Begun) => server.fence.begin(None, now()),
-            Some(FenceState::Fenced(reason)) => server.fence = FenceStatus::restore(reason),
-            None => {}
-        }
-        Self { sender: Arc::new(watch::Sender::new(server)), writers }
+    /// Creates the cell. Later changes are persisted in `files`.
+    pub fn new(server: Server, files: AgentFiles) -> Self {
+        Self { sender: watch::Sender::new(server), files }
+    }
+
+    /// Returns the agent's state files.
+    pub fn files(&self) -> &AgentFiles {
+        &self.files
     }
 
     /// Returns a copy of the current state.
@@ -98,22 +63,6 @@ impl ServerCell {
         self.sender.borrow().fence.is_complete()
     }
 
-    /// Returns whether a restarted agent would read the current fence state.
-    pub async fn fence_is_persisted(&self) -> bool {
-        match &self.writers {
-            Some(writers) => writers.fence.settle().await,
-            None => false,
-        }
-    }
-
-    /// Waits until [`Server::relaxed_in`] is on disk. Returns false after `limit`.
-    pub async fn relaxed_is_persisted(&self, limit: Duration) -> bool {
-        match &self.writers {
-            Some(writers) => writers.relaxed.recoverable_within(limit).await,
-            None => false,
-        }
-    }
-
     /// Reads part of the state without cloning it.
     pub fn inspect<T>(&self, at: impl FnOnce(&Server) -> T) -> T {
         at(&self.sender.borrow())
@@ -126,24 +75,13 @@ impl ServerCell {
 
     /// Persists the GTID high-water mark.
     pub fn persist_high_water(&self) {
-        let high_water = self.inspect(|server| server.high_water.clone());
-        // Without a reading, keep an unreadable file: the next process must distrust the data too.
-        if let Some(writers) = self.writers.as_ref().filter(|_| high_water.is_known()) {
-            writers.high_water.set(Some(high_water));
-        }
+        self.inspect(|server| self.files.save_high_water(server));
     }
 
     /// Waits briefly for the state files to be written. Call before exiting.
     pub async fn settle(&self) {
         self.persist_high_water();
-        if let Some(writers) = &self.writers {
-            writers.fence.settle().await;
-            writers.termination.settle().await;
-            writers.high_water.settle().await;
-            writers.filtered.settle().await;
-            writers.relaxed.settle().await;
-            writers.until.settle().await;
-        }
+        self.files.flush().await;
     }
 
     /// Applies `edit`, and wakes subscribers only if the state changed.
@@ -152,51 +90,35 @@ impl ServerCell {
         self.sender.send_if_modified(|server| {
             let before = server.clone();
             output = Some(edit(server));
-            // Queue the update here, so that changes are persisted in order (case 11 in `core::fencing::tracking`).
-            if let Some(writers) = self.writers.as_ref().filter(|_| fence_state(server) != fence_state(&before)) {
-                writers.fence.set(fence_state(server));
+            let changed = *server != before;
+            if changed {
+                // Under the lock, so that changes are persisted in order (case 11 in `core::fencing::tracking`).
+                self.files.save_server(server);
+                log_data_changes(&before, server);
             }
-            if let Some(writers) = self.writers.as_ref().filter(|_| server.termination != before.termination) {
-                writers.termination.set(server.termination.clone());
-            }
-            if let Some(writers) = self.writers.as_ref().filter(|_| server.relaxed_in != before.relaxed_in) {
-                writers.relaxed.set(server.relaxed_in.clone());
-            }
-            if let Some(writers) = self.writers.as_ref().filter(|_| server.until_on != before.until_on) {
-                writers.until.set(server.until_on.clone());
-            }
-            // Persist immediately, so that a restarted agent does not mistake this incarnation for the previous one.
-            if server.high_water.losses() != before.high_water.losses() {
-                let effect = "its vote does not count until it catches up with the primary";
-                if server.clone_record.is_some() {
-                    tracing::info!(event = "data_replaced", "a clone is replacing the server's data; {effect}");
-                } else {
-                    warn!(event = "data_replaced", "the server has lost transactions (restore or reset?); {effect}");
-                }
-                if let Some(writers) = &self.writers {
-                    writers.high_water.set(Some(server.high_water.clone()));
-                }
-            }
-            if server.filtered != before.filtered {
-                persist_filtered(server.filtered.as_ref(), self.writers.as_ref());
-            }
-            *server != before
+            changed
         });
         output.expect("send_if_modified calls its closure")
     }
 }
 
-/// Persists immediately, because the filter may be gone by the time the agent restarts.
-fn persist_filtered(filtered: Option<&FilteredData>, writers: Option<&ServerWriters>) {
-    match filtered {
+/// Logs that the server's data has become less or more trustworthy.
+fn log_data_changes(before: &Server, server: &Server) {
+    if server.high_water.losses() != before.high_water.losses() {
+        let effect = "its vote does not count until it catches up with the primary";
+        if server.clone_record.is_some() {
+            info!(event = "data_replaced", "a clone is replacing the server's data; {effect}");
+        } else {
+            warn!(event = "data_replaced", "the server has lost transactions (restore or reset?); {effect}");
+        }
+    }
+    match &server.filtered {
+        _ if server.filtered == before.filtered => {}
         Some(FilteredData { filters, .. }) => warn!(
             event = "left_out",
             filters, "the server has replication filters: it can be promoted only if all members share them"
         ),
         None => info!(event = "left_out", "the server's data is considered complete again"),
-    }
-    if let Some(writers) = writers {
-        writers.filtered.set(filtered.cloned());
     }
 }
 

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::context::Context;
 use super::durability::history::History;
 use super::durability::plugins::Loading;
@@ -66,15 +68,17 @@ pub struct LocalState {
     pub diverged: Option<Diverged>,
 }
 
-/// The part of [`LocalState`] that must survive an agent restart.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+/// The part of [`LocalState`] that must survive an agent restart. Its field names are stored in `agent.json`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct DurableState {
-    /// See [`LocalState::writable_incarnation`].
+    /// See [`LocalState::writable_incarnation`]. It has its own file, which the guard reads too.
+    #[serde(skip)]
     pub writable_incarnation: Option<String>,
     /// See `Epochs::writable`.
     pub writable_epoch: Option<WritableEpoch>,
     /// See `Tracker::persisted`.
-    pub unmanaged: Option<String>,
+    pub unmanaged: Vec<String>,
     /// See [`DemotionHooks::pending`].
     pub demotion: Option<Demotion>,
 }
@@ -85,7 +89,7 @@ impl LocalState {
         Self {
             writable_incarnation: persisted.writable_incarnation,
             epochs: Epochs { writable: persisted.writable_epoch, last_primary_epoch: None },
-            unmanaged: Tracker::restore(&persisted.unmanaged.unwrap_or_default()),
+            unmanaged: Tracker::restore(persisted.unmanaged),
             demotion_hooks: DemotionHooks::restore(persisted.demotion),
             ..Self::default()
         }

@@ -11,33 +11,42 @@
 //! A loss goes undetected if `state_dir` is lost too, or if it covers only the last seconds before both the agent and
 //! the server stopped.
 
+use serde::{Deserialize, Serialize};
+
 use super::facts::ServerFacts;
 use super::gtid::GtidSet;
 use super::time::Moment;
 
 /// All GTIDs that a server has been seen to have.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct HighWaterMark {
     /// The `server_uuid`.
     uuid: String,
-    high_water: GtidSet,
+    gtids: GtidSet,
     /// When this process last applied a reading.
+    #[serde(skip)]
     taken: Option<Moment>,
     /// How many times the server has lost transactions.
     losses: u64,
 }
 
 impl HighWaterMark {
+    /// Creates a mark that no reading of this process has changed. `uuid` is empty if it is unknown.
+    #[must_use]
+    pub fn new(uuid: String, gtids: GtidSet, losses: u64) -> Self {
+        Self { uuid, gtids, taken: None, losses }
+    }
+
     /// Applies a reading that started at `asked`, and stores the loss count in it for `ServerFacts::data_incarnation`.
     /// Returns the missing GTIDs if it detects a loss.
     pub fn observe(&mut self, facts: &mut ServerFacts, asked: Moment, now: Moment) -> Option<GtidSet> {
         let received = facts.received();
-        let missing = self.high_water.subtract(&received);
+        let missing = self.gtids.subtract(&received);
         let another = !self.uuid.is_empty() && self.uuid != facts.server_uuid;
         // Overlapping readings can arrive out of order. Only compare one that started after the last was applied.
         let comparable = self.taken.is_none_or(|taken| asked > taken);
         let lost = another || (comparable && !missing.is_empty());
-        self.high_water = if lost { received } else { self.high_water.union(&received) };
+        self.gtids = if lost { received } else { self.gtids.union(&received) };
         self.losses += u64::from(lost);
         self.taken = Some(now);
         self.uuid.clone_from(&facts.server_uuid);
@@ -51,30 +60,10 @@ impl HighWaterMark {
         self.losses
     }
 
-    /// Returns whether there is a mark to persist.
+    /// Returns the mark as the next process will read it.
     #[must_use]
-    pub fn is_known(&self) -> bool {
-        !self.uuid.is_empty()
-    }
-
-    /// Serializes the mark for the state file.
-    #[must_use]
-    pub fn text(&self) -> String {
-        format!("{} {} {}", self.losses, self.uuid, self.high_water)
-    }
-
-    /// Parses the state file. Returns `None` if it is malformed. The GTID set may be empty.
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
-        let (losses, rest) = text.split_once(' ')?;
-        let (uuid, most) = rest.split_once(' ').unwrap_or((rest, ""));
-        Some(Self { uuid: uuid.to_owned(), high_water: most.parse().ok()?, taken: None, losses: losses.parse().ok()? })
-    }
-
-    /// Replaces an unreadable mark, which may hide a loss. `losses` must differ from every earlier count.
-    #[must_use]
-    pub fn unknown(losses: u64) -> Self {
-        Self { losses, ..Self::default() }
+    pub fn persisted(&self) -> Self {
+        Self { taken: None, ..self.clone() }
     }
 }
 
@@ -115,14 +104,10 @@ mod tests {
     fn high_water_mark_survives_an_agent_restart() {
         let mut before = HighWaterMark::default();
         incarnation(&mut before, &[9, 0, 7]);
-        let mut after = HighWaterMark::parse(&before.text()).unwrap();
+        let mut after = before.persisted();
         assert_eq!(incarnation(&mut after, &[8]), "boot+1");
-        let mut after = HighWaterMark::parse(&before.text()).unwrap();
+        let mut after = before.persisted();
         assert_eq!(incarnation(&mut after, &[6]), "boot+2");
-        for text in ["", "1", "x y z", "1 uuid no-set"] {
-            assert_eq!(HighWaterMark::parse(text), None, "{text}");
-        }
-        assert!(!HighWaterMark::default().is_known());
     }
 
     #[test]

@@ -2,21 +2,22 @@
 //! the result of a start. [`crate::core::recovery::restart`] has the rules and race conditions. `agent::effects::unit` does the
 //! I/O.
 
+use serde::{Deserialize, Serialize};
+
 use super::time::Moment;
 
 /// Which of our operations terminated mysqld.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::Display, strum::EnumString)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Terminator {
     /// A fence by the agent or the guard, using `fencing.command` or SIGKILL.
-    #[strum(serialize = "fence")]
     Fence,
     /// A completed clone. mysqld then exits if no supervisor restarts it (error 3707).
-    #[strum(serialize = "copy")]
     Clone,
 }
 
 /// A mysqld process that we terminated.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Termination {
     /// What terminated it.
     pub terminator: Terminator,
@@ -25,19 +26,6 @@ pub struct Termination {
 }
 
 impl Termination {
-    /// Serializes it for the next agent process.
-    #[must_use]
-    pub fn text(&self) -> String {
-        format!("{} {}", self.terminator, self.incarnation)
-    }
-
-    /// Parses the persisted form. Returns `None` if it is malformed.
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
-        let (terminator, incarnation) = text.split_once(' ')?;
-        Some(Self { terminator: terminator.parse().ok()?, incarnation: incarnation.to_owned() })
-    }
-
     /// Returns whether the incarnation ran in this boot.
     #[must_use]
     pub fn is_from(&self, boot_id: &str) -> bool {
@@ -162,15 +150,10 @@ mod tests {
 
     #[test]
     fn termination_record_is_valid_only_in_its_boot() {
-        let of = |text: &str, boot_id| Termination::parse(text).filter(|end| end.is_from(boot_id));
-        for terminator in [Terminator::Fence, Terminator::Clone] {
-            let end = Termination { terminator, incarnation: "boot/7/9".into() };
-            assert_eq!(of(&end.text(), "boot"), Some(end.clone()));
-            assert_eq!(of(&end.text(), "boo"), None);
-            assert_eq!(of(&end.text(), "another"), None);
-        }
-        for text in ["", "fence", "hand boot/7/9", "fence boot"] {
-            assert_eq!(of(text, "boot"), None, "{text}");
+        let end = |incarnation: &str| Termination { terminator: Terminator::Fence, incarnation: incarnation.into() };
+        assert!(end("boot/7/9").is_from("boot"));
+        for (incarnation, boot_id) in [("boot/7/9", "boo"), ("boot/7/9", "another"), ("boot", "boot"), ("", "boot")] {
+            assert!(!end(incarnation).is_from(boot_id), "{incarnation} in {boot_id}");
         }
     }
 

@@ -14,34 +14,33 @@ use crate::config::Config;
 use crate::os::files::errors::if_exists;
 use crate::os::files::private;
 
-/// Whether a change must survive a power failure.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Durability {
-    /// The file and its directory are synced.
-    Synced,
-    /// For state that concerns only this boot. Syncing it would delay a promotion.
-    Unsynced,
+/// Where a file is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "snake_case")]
+enum Directory {
+    /// Every change is synced, and survives a power failure.
+    StateDir,
+    /// A reboot empties it, so nothing is synced.
+    RunDir,
 }
 
 /// An untyped file that is replaced atomically.
 #[derive(Debug, Clone)]
 pub(super) struct RawFile {
     path: PathBuf,
-    /// The configuration key of the directory, for hints.
-    key: &'static str,
-    durability: Durability,
+    directory: Directory,
     creates_directory: bool,
 }
 
 impl RawFile {
-    pub(super) fn in_state_dir(state_dir: &Path, name: &str, durability: Durability) -> Self {
-        Self { path: state_dir.join(name), key: "state_dir", durability, creates_directory: false }
+    pub(super) fn in_state_dir(state_dir: &Path, name: &str) -> Self {
+        Self { path: state_dir.join(name), directory: Directory::StateDir, creates_directory: false }
     }
 
     /// Several agents may share `run_dir`, so the name starts with `<cluster>-<name>.`.
-    pub(super) fn in_run_dir(config: &Config, suffix: &str, durability: Durability) -> Self {
+    pub(super) fn in_run_dir(config: &Config, suffix: &str) -> Self {
         let path = config.run_dir.join(format!("{}-{}.{suffix}", config.cluster, config.name));
-        Self { path, key: "run_dir", durability, creates_directory: false }
+        Self { path, directory: Directory::RunDir, creates_directory: false }
     }
 
     /// For files that a subcommand may write before any agent has run.
@@ -65,7 +64,7 @@ impl RawFile {
         let temporary = self.temporary().path;
         let mut file = private::create_new(&temporary)?;
         file.write_all(content)?;
-        if self.durability == Durability::Synced {
+        if self.directory == Directory::StateDir {
             // Otherwise some file systems persist the rename first, and a crash leaves an empty file.
             file.sync_all()?;
         }
@@ -86,28 +85,20 @@ impl RawFile {
     }
 
     /// The temporary file of a write. An interrupted write leaves it behind.
-    pub(super) fn temporary(&self) -> Self {
+    fn temporary(&self) -> Self {
         Self { path: self.path.with_extension("new"), ..*self }
     }
 
     fn sync_directory(&self) -> io::Result<()> {
         match self.path.parent() {
-            Some(directory) if self.durability == Durability::Synced => File::open(directory)?.sync_all(),
+            Some(directory) if self.directory == Directory::StateDir => File::open(directory)?.sync_all(),
             _ => Ok(()),
         }
     }
 
     fn error(&self, operation: &'static str, source: io::Error) -> StoreError {
-        StoreError::Io { operation, path: self.path.clone(), key: self.key, source }
+        StoreError::Io { operation, path: self.path.clone(), key: self.directory.into(), source }
     }
-}
-
-pub(super) type Encode<T> = fn(&T) -> String;
-/// Gets trimmed text that is not empty. Returns `None` if it is malformed.
-pub(super) type Decode<T> = fn(&str) -> Option<T>;
-
-pub(super) fn to_json<T: Serialize>(value: &T) -> String {
-    serde_json::to_string(value).expect("the stored types have only string keys")
 }
 
 /// A state file that holds one `T`. Other users cannot read it, and it is never left partly written.
@@ -117,26 +108,42 @@ pub struct StateFile<T> {
     pub(super) raw: RawFile,
     /// Holds an update that has not reached `raw` yet. An empty journal stands for a removal.
     pub(super) journal: Option<RawFile>,
-    pub(super) encode: Encode<T>,
-    decode: Decode<T>,
+    pub(super) encode: fn(&T) -> String,
+    /// Gets trimmed text that is not empty. Returns `None` if it is malformed.
+    decode: fn(&str) -> Option<T>,
+    /// What to assume if the file is unreadable, and the effect of that for the log.
+    if_unreadable: (fn() -> Option<T>, &'static str),
     /// How to repair a malformed file.
     hint: Option<&'static str>,
 }
 
 impl<T: Serialize + DeserializeOwned> StateFile<T> {
     pub(super) fn json(raw: RawFile) -> Self {
-        Self::text(raw, to_json, |text| serde_json::from_str(text).ok())
+        let encode = |value: &T| serde_json::to_string(value).expect("the stored types have only string keys");
+        Self::new(raw, encode, |text| serde_json::from_str(text).ok())
+    }
+}
+
+impl StateFile<String> {
+    pub(super) fn text(raw: RawFile) -> Self {
+        Self::new(raw, String::clone, |text| Some(text.to_owned()))
     }
 }
 
 impl<T> StateFile<T> {
-    pub(super) fn text(raw: RawFile, encode: Encode<T>, decode: Decode<T>) -> Self {
-        Self { raw, journal: None, encode, decode, hint: None }
+    pub(super) fn new(raw: RawFile, encode: fn(&T) -> String, decode: fn(&str) -> Option<T>) -> Self {
+        Self { raw, journal: None, encode, decode, if_unreadable: (|| None, "ignoring it"), hint: None }
     }
 
-    /// Write a file with a journal only through [`super::Persisted`].
-    pub(super) fn with_journal(self, journal: RawFile) -> Self {
-        Self { journal: Some(journal), ..self }
+    /// Adds a journal in `run_dir`. Write such a file only through [`super::Persisted`].
+    pub(super) fn with_journal(self, config: &Config) -> Self {
+        let name = self.raw.path.file_name().unwrap_or_default().display();
+        Self { journal: Some(RawFile::in_run_dir(config, &format!("{name}.pending"))), ..self }
+    }
+
+    /// For state that is not safe to lose: [`Self::read`] returns `worst_case` if the file is unreadable.
+    pub(super) fn if_unreadable(self, worst_case: fn() -> Option<T>, effect: &'static str) -> Self {
+        Self { if_unreadable: (worst_case, effect), ..self }
     }
 
     pub(super) fn with_hint(self, hint: &'static str) -> Self {
@@ -158,16 +165,22 @@ impl<T> StateFile<T> {
         text.and_then(self.decode).map(Some).ok_or_else(malformed)
     }
 
-    /// Like [`Self::try_read`], but logs an error and returns `None`. Only for state that is safe to lose.
+    /// Like [`Self::try_read`], but logs an error and returns what the file's declaration assumes instead.
     pub fn read(&self) -> Option<T> {
         self.try_read().unwrap_or_else(|error| {
-            warn!(event = "note_unreadable", %error, "ignoring an unreadable state file");
-            None
+            let (assume, effect) = self.if_unreadable;
+            warn!(event = "note_unreadable", %error, "cannot read a state file; {effect}");
+            assume()
         })
     }
 
+    /// Returns whether the journal holds an update.
+    pub(super) fn has_pending_update(&self) -> bool {
+        self.read_journal().is_some()
+    }
+
     /// Returns the pending update, if any. `Some(None)` is a removal.
-    pub(super) fn read_journal(&self) -> Option<Option<Vec<u8>>> {
+    fn read_journal(&self) -> Option<Option<Vec<u8>>> {
         let content = self.journal.as_ref()?.read().ok()??;
         Some((!content.is_empty()).then_some(content))
     }
@@ -182,9 +195,10 @@ impl<T> StateFile<T> {
         self.raw.remove()
     }
 
-    /// Returns the file and its journal.
-    pub(super) fn into_raw(self) -> Vec<RawFile> {
-        [self.raw].into_iter().chain(self.journal).collect()
+    /// Removes the file, its journal and what interrupted writes have left. Returns the failures.
+    pub(super) fn purge(self) -> Vec<StoreError> {
+        let files = [self.raw].into_iter().chain(self.journal).flat_map(|file| [file.temporary(), file]);
+        files.filter_map(|file| file.remove().err()).collect()
     }
 }
 

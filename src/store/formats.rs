@@ -2,11 +2,54 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::eligibility::policy::WritableEpoch;
+use crate::core::local_state::DurableState;
 use crate::core::recovery::rewind::FileId;
 use crate::core::recovery::successor::ExitCause;
+use crate::model::high_water_mark::HighWaterMark;
 use crate::model::reason::Reason;
 use crate::model::time::Moment;
+use crate::model::unit::Termination;
+
+/// The content of `agent.json`. A missing field has its default, and an unknown one is ignored.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AgentState {
+    /// The boot to which the times in this record refer.
+    pub boot_id: String,
+    /// Tells a restarted agent that it, not an operator, made the server read-only.
+    pub fence: Option<FenceState>,
+    /// See `Server::termination`.
+    pub termination: Option<Termination>,
+    /// See `Server::until_on`.
+    pub until_on: Option<String>,
+    /// See `Server::high_water`.
+    pub high_water: HighWaterMark,
+    /// The epoch for which `post_promote` has run in this boot, but `post_demote` has not.
+    pub promoted_epoch: Option<u64>,
+    /// The controller's part.
+    pub controller: DurableState,
+}
+
+impl AgentState {
+    /// Replaces an unreadable record, which may hide a loss of transactions. The rest is safe to forget.
+    pub(super) fn lost() -> Self {
+        // The time serves as a loss count that `topology` cannot contain yet.
+        let losses = jiff::Timestamp::now().as_millisecond().unsigned_abs();
+        Self { high_water: HighWaterMark::new(String::new(), Default::default(), losses), ..Self::default() }
+    }
+
+    /// Drops what a reboot has made meaningless. The cooldown then starts again at `now`.
+    pub(super) fn enter_boot(&mut self, boot_id: &str, now: Moment) {
+        self.termination.take_if(|termination| !termination.is_from(boot_id));
+        if self.boot_id != boot_id {
+            boot_id.clone_into(&mut self.boot_id);
+            self.promoted_epoch = None;
+            if let Some(epoch) = &mut self.controller.writable_epoch {
+                epoch.at = now;
+            }
+        }
+    }
+}
 
 /// The cluster that manages a server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,44 +74,11 @@ pub(super) struct Killed {
 }
 
 /// How far the agent's fence has come.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum FenceState {
     /// The fence may not have returned. The next process may find the statement still waiting or already complete, and
     /// must not mistake either for an operator's change (case 9 in [`crate::core::fencing::tracking`]).
     Begun,
     Fenced(Reason),
-}
-
-impl FenceState {
-    pub(super) fn encode(&self) -> String {
-        if let Self::Fenced(reason) = self { reason.code() } else { "begun" }.to_owned()
-    }
-
-    pub(super) fn decode(text: &str) -> Option<Self> {
-        Some(if text == "begun" { Self::Begun } else { Self::Fenced(Reason::from_code(text)) })
-    }
-}
-
-/// A value that refers to one boot of the host.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct InBoot<T> {
-    pub boot_id: String,
-    pub value: T,
-}
-
-pub(super) fn encode_epoch(InBoot { boot_id, value }: &InBoot<WritableEpoch>) -> String {
-    let kind = if value.failover { "failover" } else { "asked-for" };
-    format!("{} {kind} {boot_id} {} {}", value.epoch, value.at.0, value.primary)
-}
-
-pub(super) fn decode_epoch(text: &str) -> Option<InBoot<WritableEpoch>> {
-    let [epoch, kind, boot_id, at, primary] = text.splitn(5, ' ').collect::<Vec<_>>()[..] else { return None };
-    let (epoch, at) = (epoch.parse().ok()?, Moment(at.parse().ok()?));
-    let value = WritableEpoch { epoch, primary: primary.to_owned(), at, failover: kind == "failover" };
-    Some(InBoot { boot_id: boot_id.to_owned(), value })
-}
-
-pub(super) fn decode_term(text: &str) -> Option<InBoot<u64>> {
-    let (boot_id, epoch) = text.split_once(' ')?;
-    Some(InBoot { boot_id: boot_id.to_owned(), value: epoch.parse().ok()? })
 }

@@ -13,42 +13,42 @@ use tokio::time::timeout;
 
 use super::error::StoreError;
 use super::file::{RawFile, StateFile};
-use crate::os::files::background_io::IO_TIMEOUT;
 
 /// The delay before a failed write is retried.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// A sequence number and the file's content. `None` removes the file.
-type Update = (u64, Option<Vec<u8>>);
+/// A sequence number and a value. `None` removes the file.
+type Update<T = Vec<u8>> = (u64, Option<T>);
 
 /// How far the writer has got, in sequence numbers.
 #[derive(Debug, Default)]
 struct Progress {
-    /// The last update whose write to `state_dir` has returned, successfully or not.
-    attempted: u64,
+    /// The last update that `state_dir` has.
+    stored: u64,
     /// The last update that a restarted agent would read.
     recoverable: u64,
 }
 
-/// A handle to a state file's only writer.
+/// The value of a state file, and a handle to its only writer. The default has no value and no writer.
 #[derive(Debug, Clone)]
 pub struct Persisted<T> {
-    encode: fn(&T) -> String,
-    wanted: watch::Sender<Update>,
+    wanted: watch::Sender<Update<T>>,
     written: watch::Receiver<Progress>,
 }
 
-impl<T> Persisted<T> {
-    /// Starts the writer, and replays a journal that the previous process left. Reads the file, so it blocks on the
-    /// disk. Must run within tokio.
-    pub fn start(file: StateFile<T>) -> Self {
-        Self::start_with_warning(file, |error| {
-            tracing::warn!(event = "not_noted", %error, "cannot write a state file, retrying; hint: repair state_dir");
-        })
+impl<T> Default for Persisted<T> {
+    fn default() -> Self {
+        Self { wanted: watch::Sender::new((0, None)), written: watch::channel(Progress::default()).1 }
     }
+}
 
-    /// Like [`Self::start`]. `warn` logs the first of a series of failed writes.
-    pub fn start_with_warning(file: StateFile<T>, warn: fn(&StoreError)) -> Self {
+impl<T: Clone + PartialEq + Send + Sync + 'static> Persisted<T> {
+    /// Reads the file, so it blocks on the disk. Starts the writer, which first replays a journal that the previous
+    /// process left. Must run within tokio.
+    ///
+    /// `warn` logs the first of a series of failed writes. With `None` there is no writer, and changes stay in memory.
+    pub fn open(file: StateFile<T>, warn: Option<fn(&StoreError)>) -> Self {
+        let Some(warn) = warn else { return Self { wanted: watch::Sender::new((0, file.read())), ..Self::default() } };
         let raw = file.raw.clone();
         Self::spawn(&file, warn, move |content| match content {
             Some(content) => raw.write(content),
@@ -62,42 +62,55 @@ impl<T> Persisted<T> {
         warn: fn(&StoreError),
         write: impl Fn(Option<&[u8]>) -> Result<(), StoreError> + Send + Sync + 'static,
     ) -> Self {
-        let (wanted, mut updates) = watch::channel(match file.read_journal() {
-            Some(pending) => (1, pending),
-            None => (0, file.raw.read().unwrap_or_default()),
-        });
-        if wanted.borrow().0 > 0 {
-            updates.mark_changed();
+        let (wanted, updates) = watch::channel((0, file.read()));
+        if file.has_pending_update() {
+            wanted.send_modify(|(sequence, _)| *sequence += 1);
         }
         let journal = Arc::new(Journal { file: file.journal.clone(), sequence: Mutex::new(0) });
         let (forward, journaled) = watch::channel((0, None));
         let (progress, written) = watch::channel(Progress::default());
-        tokio::spawn(journal_updates(journal.clone(), updates, forward, progress.clone()));
+        tokio::spawn(journal_updates(journal.clone(), file.encode, updates, forward, progress.clone()));
         let store =
             move |(sequence, content): Update| write(content.as_deref()).and_then(|()| journal.discard(sequence));
         tokio::spawn(store_updates(Arc::new(store), journaled, progress, warn));
-        Self { encode: file.encode, wanted, written }
+        Self { wanted, written }
     }
 
-    /// Sets or clears the value without blocking. The last call wins, and an unchanged value is not written again.
-    pub fn set(&self, value: Option<impl Into<T>>) {
-        let content =
-            value.map(|value| (self.encode)(&value.into()).into_bytes()).filter(|content| !content.is_empty());
-        self.wanted.send_if_modified(|(sequence, wanted)| {
-            // `None` also stands for a file that was unreadable at startup, so never skip a removal.
-            let changed = content.is_none() || content != *wanted;
-            if changed {
-                (*sequence, *wanted) = (*sequence + 1, content);
-            }
+    /// Returns the latest value, whether or not it has been written.
+    pub fn get(&self) -> Option<T> {
+        self.wanted.borrow().1.clone()
+    }
+
+    /// Sets or clears the value without blocking. An unchanged value is not written again.
+    pub fn set(&self, value: Option<T>) {
+        self.replace(|_| value);
+    }
+
+    /// Like [`Self::set`], for a part of the value. Tasks that change different parts keep each other's changes.
+    pub fn update(&self, edit: impl FnOnce(&mut T))
+    where
+        T: Default,
+    {
+        self.replace(|old| {
+            let mut new = old.cloned().unwrap_or_default();
+            edit(&mut new);
+            Some(new)
+        });
+    }
+
+    fn replace(&self, next: impl FnOnce(Option<&T>) -> Option<T>) {
+        self.wanted.send_if_modified(|(sequence, value)| {
+            let next = next(value.as_ref());
+            let changed = next != *value;
+            (*sequence, *value) = (*sequence + u64::from(changed), next);
             changed
         });
     }
 
-    /// Waits up to [`IO_TIMEOUT`] for `state_dir`. Returns whether a restarted agent would read the latest value.
-    pub async fn settle(&self) -> bool {
+    /// Waits until `state_dir` has the latest value. Returns false if there is no writer.
+    pub async fn stored(&self) -> bool {
         let latest = self.wanted.borrow().0;
-        let _ = timeout(IO_TIMEOUT, self.written.clone().wait_for(|progress| progress.attempted >= latest)).await;
-        self.written.borrow().recoverable >= latest
+        self.written.clone().wait_for(|progress| progress.stored >= latest).await.is_ok()
     }
 
     /// Waits until a restarted agent would read the latest value. Returns false after `limit`.
@@ -131,14 +144,18 @@ impl Journal {
     }
 }
 
-async fn journal_updates(
+async fn journal_updates<T>(
     journal: Arc<Journal>,
-    mut updates: watch::Receiver<Update>,
+    encode: fn(&T) -> String,
+    mut updates: watch::Receiver<Update<T>>,
     forward: watch::Sender<Update>,
     progress: watch::Sender<Progress>,
 ) {
     while updates.changed().await.is_ok() {
-        let update = updates.borrow_and_update().clone();
+        let update = {
+            let (sequence, value) = &*updates.borrow_and_update();
+            (*sequence, value.as_ref().map(|value| encode(value).into_bytes()))
+        };
         let (journal, entry) = (journal.clone(), update.clone());
         if journal.file.is_some() && spawn_blocking(move || journal.write(&entry)).await.unwrap_or(false) {
             progress.send_modify(|progress| progress.recoverable = update.0);
@@ -166,12 +183,11 @@ async fn store_updates(
             warn(error);
         }
         failing = result.is_err();
-        progress.send_modify(|progress| {
-            progress.attempted = sequence;
-            if !failing {
-                progress.recoverable = progress.recoverable.max(sequence);
-            }
-        });
+        if !failing {
+            progress.send_modify(|progress| {
+                *progress = Progress { stored: sequence, recoverable: progress.recoverable.max(sequence) };
+            });
+        }
     }
 }
 
@@ -180,38 +196,39 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::store::file::Durability::Unsynced;
 
     const LONG: Duration = Duration::from_secs(60);
+    const SHORT: Duration = Duration::from_millis(50);
 
     fn unjournaled(directory: &Path) -> StateFile<String> {
-        StateFile::text(RawFile::in_state_dir(directory, "state", Unsynced), String::clone, |text| Some(text.into()))
+        StateFile::text(RawFile::in_state_dir(directory, "state"))
     }
 
     #[tokio::test]
     async fn the_journal_overrides_a_stale_file_and_is_replayed_after_a_restart() {
         let directory = tempfile::tempdir().unwrap();
-        let file =
-            unjournaled(directory.path()).with_journal(RawFile::in_state_dir(directory.path(), "journal", Unsynced));
+        let mut file = unjournaled(directory.path());
+        file.journal = Some(RawFile::in_state_dir(directory.path(), "journal"));
         file.write(&"stale".to_owned()).unwrap();
         let persisted = Persisted::spawn(&file, |_| (), |_| Err(StoreError::TimedOut(LONG)));
         for text in [None, Some("current")] {
-            persisted.set(text);
+            persisted.set(text.map(str::to_owned));
             assert!(persisted.recoverable_within(LONG).await);
             assert_eq!(file.read().as_deref(), text);
         }
-        Persisted::start(file.clone()).written.wait_for(|progress| progress.attempted > 0).await.unwrap();
-        assert_eq!((file.read_journal(), file.read().as_deref()), (None, Some("current")));
+        assert!(Persisted::open(file.clone(), Some(|_| ())).stored().await);
+        assert_eq!((file.has_pending_update(), file.read().as_deref()), (false, Some("current")));
     }
 
     #[tokio::test]
     async fn a_failed_write_is_not_recoverable_and_is_retried() {
         let directory = tempfile::tempdir().unwrap();
         let missing = directory.path().join("missing");
-        let mut persisted = Persisted::start(unjournaled(&missing));
-        persisted.set(Some("one"));
-        persisted.written.changed().await.unwrap();
-        assert!(!persisted.settle().await);
+        static FAILED: tokio::sync::Notify = tokio::sync::Notify::const_new();
+        let persisted = Persisted::open(unjournaled(&missing), Some(|_| FAILED.notify_one()));
+        persisted.set(Some("one".to_owned()));
+        FAILED.notified().await;
+        assert!(!persisted.recoverable_within(SHORT).await);
         std::fs::create_dir(missing).unwrap();
         assert!(persisted.recoverable_within(LONG).await);
     }
@@ -220,9 +237,9 @@ mod tests {
     async fn the_next_process_reads_the_last_value() {
         let directory = tempfile::tempdir().unwrap();
         let file = unjournaled(directory.path());
-        let persisted = Persisted::start(file.clone());
+        let persisted = Persisted::open(file.clone(), Some(|_| ()));
         for text in [Some("one"), Some("two"), None, None, Some("two")] {
-            persisted.set(text);
+            persisted.set(text.map(str::to_owned));
             assert!(persisted.recoverable_within(LONG).await);
             assert_eq!(file.read().as_deref(), text);
         }
@@ -235,8 +252,8 @@ mod tests {
         let file = unjournaled(directory.path());
         file.write(&"one".to_owned()).unwrap();
         let persisted = Persisted::spawn(&file, |_| (), |_| Err(StoreError::TimedOut(LONG)));
-        persisted.set(Some("one"));
-        assert!(persisted.settle().await);
+        persisted.set(Some("one".to_owned()));
+        assert!(persisted.recoverable_within(SHORT).await);
     }
 
     /// The first write blocks until the test receives its content.
@@ -249,8 +266,8 @@ mod tests {
         };
         let persisted = Persisted::spawn(&unjournaled(directory.path()), |_| (), write);
         for text in ["one", "two", "three"] {
-            persisted.set(Some(text));
-            persisted.settle().await;
+            persisted.set(Some(text.to_owned()));
+            persisted.recoverable_within(SHORT).await;
         }
         let all = spawn_blocking(move || [(); 2].map(|()| written.recv().unwrap()));
         assert_eq!(all.await.unwrap(), ["one", "three"]);

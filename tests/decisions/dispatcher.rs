@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mysql_ha_agent::core::context::Context;
-use mysql_ha_agent::core::controller::dispatcher::{Busy, Command, Dispatcher, Persist};
+use mysql_ha_agent::core::controller::dispatcher::{Busy, Command, Dispatcher};
 use mysql_ha_agent::model::action::{ActionId, MysqlAction, MysqlKind};
 use mysql_ha_agent::model::records::Mode;
 use support::world::{NOW, primary, replica};
@@ -36,11 +36,12 @@ fn action_for_a_busy_executor_is_dropped_and_repeated() {
 
 #[test]
 fn state_is_persisted_when_it_changes_and_never_in_observe_mode() {
-    let opened = |persist: &[Persist]| persist.iter().any(|change| matches!(change, Persist::WritableIncarnation(_)));
     let mut world = primary();
     let mut dispatcher = Dispatcher::default();
-    assert!(opened(&dispatcher.step(&world.view, Busy::default(), NOW).persist));
-    assert!(!opened(&dispatcher.step(&world.view, Busy::default(), NOW).persist));
+    let first = dispatcher.step(&world.view, Busy::default(), NOW);
+    assert!(first.persist.is_some_and(|state| state.writable_incarnation.is_some()));
+    assert_eq!(dispatcher.step(&world.view, Busy::default(), NOW).persist, None);
     world.view.config.mode = Mode::Observe;
-    assert_eq!(Dispatcher::default().step(&world.view, Busy::default(), NOW).persist, []);
+    let observed = Dispatcher::default().step(&world.view, Busy::default(), NOW);
+    assert_eq!((observed.persist, observed.managed), (None, None));
 }

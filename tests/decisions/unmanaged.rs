@@ -25,7 +25,7 @@ fn probe_after(world: &mut World, delay: Duration) {
 
 fn ack_count(mut world: World) -> u32 {
     world.step();
-    Tracker::restore(&world.controller.persisted().unmanaged.unwrap_or_default()).ack_count(1)
+    Tracker::restore(world.controller.persisted().unmanaged).ack_count(1)
 }
 
 /// db4 and db5 are connected, and the count is raised.

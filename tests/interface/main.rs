@@ -11,3 +11,4 @@ mod layers;
 mod probe;
 mod settings;
 mod state_files;
+mod state_import;

@@ -6,12 +6,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use mysql_ha_agent::agent::cluster::renewal::mirror;
-use mysql_ha_agent::agent::effects::persistence::{restore_server, writable_epoch};
+use mysql_ha_agent::agent::effects::persistence::restore_server;
 use mysql_ha_agent::config::{self, Config};
 use mysql_ha_agent::core::eligibility::policy::WritableEpoch;
-use mysql_ha_agent::core::recovery::rewind::{FileId, StartedOn};
+use mysql_ha_agent::core::local_state::DurableState;
+use mysql_ha_agent::core::recovery::rewind::FileId;
 use mysql_ha_agent::guard::files::Files;
 use mysql_ha_agent::model::facts::ServerFacts;
+use mysql_ha_agent::model::high_water_mark::HighWaterMark;
+use mysql_ha_agent::model::records::Mode;
 use mysql_ha_agent::model::rejoin::{CloneRecord, RejoinRequest};
 use mysql_ha_agent::model::server::Server;
 use mysql_ha_agent::model::time::Moment;
@@ -19,9 +22,10 @@ use mysql_ha_agent::model::view::LocalLease;
 use mysql_ha_agent::os::files::lease_file::{self, LeaseFile};
 use mysql_ha_agent::store::*;
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
+use serde_json::json;
 use tokio::sync::watch;
 
-fn configuration(directory: &Path) -> Config {
+pub(crate) fn configuration(directory: &Path) -> Config {
     let text = "cluster: c\nname: db1\nzookeeper: {hosts: ['zk1:2181']}\nfailover: {durability: lossless}\n\
         mysql: {socket: /s, user: a, password: b, advertise: 'db1:3306', replication: {user: r, password: s}}\n";
     let mut config = config::parse(text, "agent.yaml", &|_| None).unwrap();
@@ -47,17 +51,24 @@ fn round_trip<T>(file: StateFile<T>, name: &str, content: &str) -> T {
 fn names_and_formats_are_stable_and_remove_all_leaves_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let (config, dir) = (&configuration(directory.path()), directory.path());
-    assert_eq!(round_trip(fenced(config), "fenced", "begun"), FenceState::Begun);
-    fenced(config).remove().unwrap();
-    round_trip(fenced(config), "fenced", "lease_lost");
+    let state = json!({
+        "boot_id": "boot",
+        "fence": {"fenced": "lease_lost"},
+        "termination": {"terminator": "clone", "incarnation": "boot/7/9"},
+        "until_on": UUID,
+        "high_water": {"uuid": UUID, "gtids": format!("{UUID}:1-9"), "losses": 2},
+        "promoted_epoch": 7,
+        "controller": {
+            "writable_epoch": {"epoch": 7, "primary": "db 1", "at": 5, "failover": false},
+            "unmanaged": ["a", "b"],
+            "demotion": {"attempt": "op 1", "epoch": 7, "to": "db2", "to_address": "db2:3306"},
+        },
+    });
+    let parsed: AgentState = serde_json::from_value(state.clone()).unwrap();
+    assert_eq!(serde_json::to_value(&parsed).unwrap(), state);
+    round_trip(agent_state(config), "agent.json", &serde_json::to_string(&parsed).unwrap());
     round_trip(writable_incarnation(config), "opened", "boot/7/9");
-    round_trip(epoch(config), "epoch", "7 asked-for boot 5 db 1");
-    round_trip(ended(config), "ended", "copy boot/7/9");
-    round_trip(term(config), "term", "boot 7");
-    round_trip(unmanaged_replicas(config), "unmanaged_replicas", "a\nb");
-    round_trip(high_water(config), "holdings", &format!("2 {UUID} {UUID}:1-9"));
     round_trip(filtered(config), "left_out", &format!("{UUID} Replicate_Do_DB: app"));
-    round_trip(until(config), "until", UUID);
     round_trip(relaxed(dir), "relaxed", "boot");
     round_trip(commit_delay_floor(config), "c-db1.commit_delay.floor", "500");
     round_trip(member(dir), "member.json", r#"{"cluster":"c","server_uuid":"u","adopted":true}"#);
@@ -69,7 +80,7 @@ fn names_and_formats_are_stable_and_remove_all_leaves_nothing() {
     let start = round_trip(started_on(dir), "started_on", r#"{"path":"/b.7","id":{"inode":1,"born":2}}"#);
     assert_eq!(start.id, Some(FileId { inode: 1, born: 2 }));
     round_trip(channel_options::<serde_json::Value>(dir), "channel.json", r#"{"name":""}"#);
-    for name in ["server.json", "server.new", "c-db1.opened.pending"] {
+    for name in ["server.json", "server.new", "c-db1.opened.pending", "holdings", "c-db1.fenced.pending"] {
         fs::write(dir.join(name), "{").unwrap();
     }
     assert!(last_seen(dir).try_read().unwrap_err().to_string().contains("server.json"));
@@ -83,11 +94,9 @@ fn names_and_formats_are_stable_and_remove_all_leaves_nothing() {
 }
 
 #[test]
-fn started_on_accepts_the_format_of_earlier_versions() {
-    let directory = tempfile::tempdir().unwrap();
-    let file = started_on(directory.path());
-    fs::write(file.path(), "/data/binlog.000007\n").unwrap();
-    assert_eq!(file.read(), Some(StartedOn { path: "/data/binlog.000007".into(), id: None }));
+fn a_later_version_may_add_or_drop_fields_of_agent_json() {
+    let state: AgentState = serde_json::from_str(r#"{"fence": "begun", "new": 1, "controller": {"new": 1}}"#).unwrap();
+    assert_eq!(state, AgentState { fence: Some(FenceState::Begun), ..AgentState::default() });
 }
 
 #[test]
@@ -118,14 +127,34 @@ fn a_malformed_file_is_named_and_can_be_replaced() {
 #[tokio::test]
 async fn the_epoch_is_restored_and_its_time_restarts_after_a_reboot() {
     let directory = tempfile::tempdir().unwrap();
-    let file = epoch(&configuration(directory.path()));
-    assert_eq!(writable_epoch(&file, "boot", Moment(9)), None);
+    let config = configuration(directory.path());
+    let files = AgentFiles::open(&config, "boot", Moment(1));
+    assert_eq!(files.controller().writable_epoch, None);
     let writable = WritableEpoch { epoch: 7, primary: "db 1".into(), at: Moment(5), failover: true };
-    let writer = Persisted::start(file.clone());
-    writer.set(Some(InBoot { boot_id: "boot".into(), value: writable.clone() }));
-    assert!(writer.recoverable_within(Duration::from_secs(60)).await);
-    assert_eq!(writable_epoch(&file, "boot", Moment(9)), Some(writable.clone()));
-    assert_eq!(writable_epoch(&file, "later", Moment(9)), Some(WritableEpoch { at: Moment(9), ..writable }));
+    files.save_controller(DurableState { writable_epoch: Some(writable.clone()), ..DurableState::default() });
+    files.state.update(|state| state.promoted_epoch = Some(7));
+    assert!(files.state.stored().await);
+    let restart = |boot_id| {
+        let state = AgentFiles::open(&config, boot_id, Moment(9)).state.get().unwrap();
+        (state.controller.writable_epoch, state.promoted_epoch)
+    };
+    assert_eq!(restart("boot"), (Some(writable.clone()), Some(7)));
+    assert_eq!(restart("later"), (Some(WritableEpoch { at: Moment(9), ..writable }), None));
+}
+
+#[tokio::test]
+async fn observe_mode_writes_and_removes_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut config = configuration(directory.path());
+    config.failover.mode = Mode::Observe;
+    fs::write(directory.path().join("until"), UUID).unwrap();
+    let server = restore_server(&config, "boot");
+    assert_eq!(server.get().until_on.as_deref(), Some(UUID));
+    server.update(|server| server.relaxed_in = Some("boot".into()));
+    server.settle().await;
+    assert!(!server.files().state.stored().await && !server.files().relaxed.stored().await);
+    let names: Vec<_> = fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert_eq!(names, ["until"]);
 }
 
 /// Otherwise a power failure can bring back a withdrawn `rejoin --clone` request. inotify cannot report an fsync, but a
@@ -133,8 +162,7 @@ async fn the_epoch_is_restored_and_its_time_restarts_after_a_reboot() {
 #[test]
 fn removing_a_durable_file_syncs_its_directory() {
     let directory = tempfile::tempdir().unwrap();
-    let (durable, volatile) =
-        (rejoin_request(directory.path()), writable_incarnation(&configuration(directory.path())));
+    let (durable, volatile) = (rejoin_request(directory.path()), commit_delay_floor(&configuration(directory.path())));
     for path in [durable.path(), volatile.path()] {
         fs::write(path, "content").unwrap();
     }
@@ -146,16 +174,20 @@ fn removing_a_durable_file_syncs_its_directory() {
     assert!(!durable.remove().unwrap() && !synced());
 }
 
-/// Returns the state of a restarted agent after its first reading of an empty server.
-fn after_restart(config: &Config) -> Server {
-    let mut server = restore_server(config, "boot").get();
+/// Runs an agent until it has persisted its first reading, if any, of an empty server.
+async fn run_agent(config: &Config, reads: bool) -> Server {
+    let server = restore_server(config, "boot");
     let facts = ServerFacts { server_uuid: UUID.into(), incarnation: "boot/7/9".into(), ..ServerFacts::default() };
-    server.take_reading(facts, Moment(1), None, Moment(1));
-    server
+    if reads {
+        server.update(|server| server.take_reading(facts, Moment(1), None, Moment(1)));
+    }
+    server.settle().await;
+    assert!(server.files().state.stored().await);
+    server.get()
 }
 
-fn incarnation_after_restart(config: &Config) -> String {
-    after_restart(config).facts.unwrap().0.data_incarnation()
+async fn incarnation_after_restart(config: &Config) -> String {
+    run_agent(config, true).await.facts.unwrap().0.data_incarnation()
 }
 
 /// An interrupted clone leaves the server empty. Its vote must not count under the incarnation from before the clone.
@@ -163,23 +195,26 @@ fn incarnation_after_restart(config: &Config) -> String {
 async fn the_loss_count_of_an_empty_server_survives_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let config = configuration(directory.path());
-    assert_eq!(incarnation_after_restart(&config), "boot");
-    fs::write(high_water(&config).path(), format!("1 {UUID} {UUID}:1-9")).unwrap();
-    high_water(&config).write(&after_restart(&config).high_water).unwrap();
-    assert_eq!(incarnation_after_restart(&config), "boot+2");
+    assert_eq!(incarnation_after_restart(&config).await, "boot");
+    let high_water = HighWaterMark::new(UUID.into(), format!("{UUID}:1-9").parse().unwrap(), 1);
+    agent_state(&config).write(&AgentState { high_water, ..AgentState::default() }).unwrap();
+    for _ in 0..2 {
+        assert_eq!(incarnation_after_restart(&config).await, "boot+2");
+    }
 }
 
 #[tokio::test]
 async fn a_malformed_high_water_mark_starts_an_incarnation_that_topology_cannot_contain() {
-    for content in [&b""[..], b"\xff", b"\0\0\0", b"1", b"1 uuid no-set"] {
+    let contents = [&b""[..], b"\xff", b"\0\0\0", b"1", b"1 uuid no-set", br#"{"high_water": {"losses": 1}}"#];
+    for (name, content) in contents.into_iter().flat_map(|content| [("agent.json", content), ("holdings", content)]) {
         let directory = tempfile::tempdir().unwrap();
         let config = configuration(directory.path());
-        fs::write(high_water(&config).path(), content).unwrap();
+        fs::write(directory.path().join(name), content).unwrap();
         // An agent that stops before its first reading must leave the evidence in place.
-        restore_server(&config, "boot").settle().await;
-        let incarnation = incarnation_after_restart(&config);
+        run_agent(&config, false).await;
+        let incarnation = incarnation_after_restart(&config).await;
         let losses = incarnation.strip_prefix("boot+").map(|losses| losses.parse::<u64>().unwrap());
-        assert!(losses > Some(1_000_000), "{content:?}: {incarnation}");
+        assert!(losses > Some(1_000_000), "{name} {content:?}: {incarnation}");
     }
 }
 
@@ -189,12 +224,12 @@ async fn a_malformed_filter_mark_still_marks_the_server() {
         let directory = tempfile::tempdir().unwrap();
         let config = configuration(directory.path());
         fs::write(filtered(&config).path(), content).unwrap();
-        restore_server(&config, "boot").settle().await;
-        let mark = after_restart(&config).filtered.map(|mark| mark.text());
+        run_agent(&config, false).await;
+        let mark = run_agent(&config, true).await.filtered.map(|mark| mark.text());
         assert_eq!(mark, Some(format!("{UUID} unknown")), "{content:?}");
     }
     let directory = tempfile::tempdir().unwrap();
-    assert_eq!(after_restart(&configuration(directory.path())).filtered, None);
+    assert_eq!(run_agent(&configuration(directory.path()), true).await.filtered, None);
 }
 
 /// Deletes the lease file and keeps the agent from recreating it, as a full `/run` would.

@@ -269,7 +269,10 @@ impl World {
         if step.renew {
             agent.schedule.request();
         }
-        step.persist.into_iter().for_each(|change| agent.files.apply(change));
+        if let Some(state) = step.persist {
+            agent.files.controller = state;
+        }
+        agent.files.managed |= step.managed.is_some();
         self.servers[i].commit_delay = step.decision.commit_delay;
         let Decision { rule, outcome, .. } = &step.decision;
         let last = agent.decision.replace(step.decision.clone());

@@ -1,6 +1,5 @@
 //! Simulates the agent's state files, and disks that refuse to write them.
 
-use mysql_ha_agent::core::controller::dispatcher::Persist;
 use mysql_ha_agent::core::local_state::DurableState;
 use mysql_ha_agent::model::reason::Reason;
 use support::rng::Rng;
@@ -16,18 +15,6 @@ pub(crate) struct StateFiles {
     pub(crate) fence_begun: bool,
     pub(crate) managed: bool,
     pub(crate) relaxed_in: Option<String>,
-}
-
-impl StateFiles {
-    pub(crate) fn apply(&mut self, change: Persist) {
-        match change {
-            Persist::WritableIncarnation(incarnation) => self.controller.writable_incarnation = incarnation,
-            Persist::WritableEpoch(epoch) => self.controller.writable_epoch = Some(epoch),
-            Persist::Unmanaged(replicas) => self.controller.unmanaged = replicas,
-            Persist::Demotion(demotion) => self.controller.demotion = demotion,
-            Persist::Managed(_) => self.managed = true,
-        }
-    }
 }
 
 /// Which directories refuse writes. The lease file is preallocated, and works in both cases.

@@ -22,7 +22,7 @@ use crate::mysql::actions::control::{ActionResult, Control, ControlError, Settin
 use crate::mysql::facts::Reading;
 use crate::os::files::presence::{self, StopFile};
 use crate::os::mysqld::datadir;
-use crate::store::{self, Persisted};
+use crate::store;
 use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::{Outcome, Refusal, Writer};
@@ -180,12 +180,10 @@ pub(crate) struct MysqlExecutor {
     pub ctx: TaskContext,
     /// The file in which `prestop` records the incarnation that is being stopped.
     pub stop_file: Arc<StopFile>,
-    /// The mysqld incarnation on which writes were enabled. Must be persisted before they are.
-    pub incarnation_file: Persisted<String>,
 }
 
 impl MysqlExecutor {
-    pub(crate) fn new(ctx: TaskContext, incarnation_file: Persisted<String>) -> Self {
+    pub(crate) fn new(ctx: TaskContext) -> Self {
         let (config, replication) = (&ctx.config, &ctx.config.mysql.replication);
         let settings = Settings {
             schema: config.heartbeat.schema.clone(),
@@ -197,7 +195,7 @@ impl MysqlExecutor {
         let mut control = Control::new(ctx.target.clone(), settings);
         control.preserve_channel_options(&config.state_dir, ctx.snapshot.clone());
         let stop_file = Arc::new(StopFile::at(presence::stop_path(&config.run_dir, &config.cluster, &config.name)));
-        Self { busy: BusyFlag::default(), control: Arc::new(Mutex::new(control)), ctx, stop_file, incarnation_file }
+        Self { busy: BusyFlag::default(), control: Arc::new(Mutex::new(control)), ctx, stop_file }
     }
 
     /// Keeps the connections open, because connecting takes longer than most actions. The executor is not marked busy,
@@ -328,14 +326,15 @@ impl MysqlExecutor {
         action: &MysqlAction,
         after: Option<Prerequisite>,
     ) -> Result<bool, ControlError> {
+        let files = self.ctx.shared.server.files();
         match after {
             Some(Prerequisite::WritableIncarnation)
-                if !self.incarnation_file.recoverable_within(PERSIST_INCARNATION).await =>
+                if !files.writable_incarnation.recoverable_within(PERSIST_INCARNATION).await =>
             {
                 let why = "cannot persist the `opened` state in state_dir or run_dir; hint: make state_dir writable";
                 Err(ControlError::NotInForce(why.to_owned()))
             }
-            Some(Prerequisite::RelaxedIn) if !self.ctx.shared.server.relaxed_is_persisted(PERSIST_RELAXED).await => {
+            Some(Prerequisite::RelaxedIn) if !files.relaxed.recoverable_within(PERSIST_RELAXED).await => {
                 let why = "cannot persist the `relaxed` state in state_dir; hint: make state_dir writable";
                 Err(ControlError::NotInForce(why.to_owned()))
             }

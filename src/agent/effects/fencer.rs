@@ -20,6 +20,7 @@ use crate::model::records::Mode;
 use crate::model::time::{Moment, in_ms};
 use crate::model::unit::{Termination, Terminator};
 use crate::mysql::fencing::fence::{Fence, Fenced, KEEPALIVE, keepalive_timeout};
+use crate::os::files::background_io::IO_TIMEOUT;
 use crate::store::ExitRecord;
 
 /// Maximum sleep between deadline checks. Renewals only postpone the deadline, so they need not wake this task. A new
@@ -154,7 +155,7 @@ impl Fencer {
             self.shared.metrics.fences.with_label_values(&[fence_step]).inc();
             self.shared.server.update(|server| server.fence_returned(reason, now()));
             // Without a record, a restarted agent would attribute read-only to an operator.
-            if report.unmarked && !self.shared.server.fence_is_persisted().await {
+            if report.unmarked && !self.shared.server.files().state.recoverable_within(IO_TIMEOUT).await {
                 self.fence.mark().await;
             }
             // Skip the hook if something else had disabled writes. The hook task logs the hooks that it drops.

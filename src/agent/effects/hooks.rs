@@ -16,13 +16,12 @@ use crate::config::sections::{CommandLine, Hooks};
 use crate::core::context::Context;
 use crate::core::hooks::events::{Call, Event, HookTracker};
 use crate::core::report::health_checks::LoopSnapshot;
-use crate::model::action::{AwaitedHook, Demotion, Op, Path, Purpose, Record, Write};
+use crate::model::action::{AwaitedHook, Op, Path, Purpose, Record, Write};
 use crate::model::reason::Reason;
 use crate::model::records::{Incident, Mode};
 use crate::model::results::HookRun;
 use crate::os::clock;
 use crate::os::programs::hook::Hook;
-use crate::store::{self, InBoot, Persisted};
 
 /// A request from another task.
 #[derive(Debug)]
@@ -60,19 +59,16 @@ pub(crate) fn start(
     hooks: watch::Receiver<Hooks>,
     snapshots: watch::Receiver<Option<Arc<LoopSnapshot>>>,
     incidents: mpsc::Sender<Write>,
-    demotion: Persisted<Demotion>,
 ) -> mpsc::Sender<HookRequest> {
     let (requests, receiver) = mpsc::channel(QUEUE_CAPACITY);
     if config.failover.mode == Mode::Observe {
         return requests;
     }
     let (jobs, queue) = mpsc::channel(QUEUE_CAPACITY);
-    let file = store::term(config);
-    let term = file.read().filter(|term| term.boot_id == shared.boot_id()).map(|term| term.value);
+    let term = shared.server.files().state.get().and_then(|state| state.promoted_epoch);
     let scheduler =
         HookScheduler { tracker: HookTracker::new(term), snapshots, requests: receiver, jobs, shared: shared.clone() };
-    let term = Persisted::start(file);
-    let runner = Runner { config: config.clone(), hooks, shared: shared.clone(), incidents, term, demotion };
+    let runner = Runner { config: config.clone(), hooks, shared: shared.clone(), incidents };
     tokio::spawn(scheduler.run());
     tokio::spawn(runner.run(queue));
     requests
@@ -167,8 +163,6 @@ struct Runner {
     hooks: watch::Receiver<Hooks>,
     shared: Shared,
     incidents: mpsc::Sender<Write>,
-    term: Persisted<InBoot<u64>>,
-    demotion: Persisted<Demotion>,
 }
 
 impl Runner {
@@ -181,9 +175,10 @@ impl Runner {
             }
             record_result(&self.shared, hook_run, result);
             // Record after completion, so that a restarted agent reruns an interrupted hook.
+            let state = &self.shared.server.files().state;
             match call.event {
-                Event::PostPromote => self.term.set(Some(InBoot { boot_id: self.shared.boot_id(), value: call.epoch })),
-                Event::PostDemote => self.term.set(None::<InBoot<u64>>),
+                Event::PostPromote => state.update(|state| state.promoted_epoch = Some(call.epoch)),
+                Event::PostDemote => state.update(|state| state.promoted_epoch = None),
                 _ => {}
             }
         }
@@ -193,7 +188,8 @@ impl Runner {
         let hooks = self.hooks.borrow().clone();
         let Some(CommandLine(words)) = command(&hooks, call.event) else { return Ok(()) };
         // Otherwise a restarted agent would not know that it has to run `switchover_aborted`.
-        if call.event == Event::PreDemote && !self.demotion.recoverable_within(PERSIST_TIMEOUT).await {
+        if call.event == Event::PreDemote && !self.shared.server.files().state.recoverable_within(PERSIST_TIMEOUT).await
+        {
             return Err("cannot persist the attempt in state_dir or run_dir; hint: make state_dir writable".to_owned());
         }
         let environment = call.environment(&self.config.cluster, &self.config.name).to_vec();
@@ -224,7 +220,6 @@ mod tests {
     use std::task::{Context, Wake, Waker};
 
     use super::*;
-    use crate::model::high_water_mark::HighWaterMark;
 
     /// Simulates the fastest possible hook by checking for the request as it is sent.
     struct InstantHook {
@@ -240,7 +235,7 @@ mod tests {
 
     #[test]
     fn hook_request_is_recorded_before_it_is_queued() {
-        let server = ServerCell::new(None, HighWaterMark::default(), None);
+        let server = ServerCell::default();
         let (requests, mut receiver) = mpsc::channel(1);
         let hook = Arc::new(InstantHook { server: server.clone(), found: AtomicBool::new(false) });
         let waker = Waker::from(hook.clone());

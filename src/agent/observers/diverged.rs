@@ -382,7 +382,6 @@ mod tests {
 
     use super::*;
     use crate::agent::run;
-    use crate::model::high_water_mark::HighWaterMark;
 
     /// Covers a host without `mysqlbinlog`.
     #[test]
@@ -409,7 +408,7 @@ mod tests {
         let attempt = || examine(&at("state"), &request, None, Client { tool: "no-such-tool".as_ref(), login: "" });
         let error = attempt().error.unwrap();
         assert!(error.ends_with(&format!("--include-gtids='{extra}' --to-last-log binlog.000007")), "{error}");
-        let server = ServerCell::new(None, HighWaterMark::default(), None);
+        let server = ServerCell::default();
         assert_eq!([(); 3].map(|()| store_result(&server, &attempt())), [true, false, false]);
     }
 

@@ -27,8 +27,8 @@ use crate::store::{self, Persisted};
 /// Maintains the state file until the program ends.
 pub(crate) async fn record_last_seen(ctx: TaskContext) {
     let file = store::last_seen(&ctx.config.state_dir);
-    let start = move || (file.read(), Persisted::start_with_warning(file, |error| warn_not_recorded(error)));
-    let Ok((mut stored, writer)) = spawn_blocking(start).await else { return };
+    let open = move || Persisted::open(file, Some(|error| warn_not_recorded(error)));
+    let Ok(file) = spawn_blocking(open).await else { return };
     let mut changes = ctx.shared.server.changes();
     // Cached: disk access on every reading would cost a tenth of an idle agent's work.
     let mut known: Option<(String, IncarnationInfo)> = None;
@@ -65,10 +65,9 @@ pub(crate) async fn record_last_seen(ctx: TaskContext) {
         let info = IncarnationInfo { answers, ending, ..info.clone() };
         let topology = ctx.snapshot.borrow().topology.record().cloned();
         let primary = ctx.shared.role() == Role::Primary;
+        let stored = file.get();
         let record = last_seen(&node.name, &node.cluster, &facts, info, topology.as_ref(), primary, stored.as_ref());
-        let Some(record) = record.filter(|record| stored.as_ref() != Some(record)) else { continue };
-        writer.set(Some(record.clone()));
-        stored = Some(record);
+        file.set(record.or(stored));
     }
 }
 

@@ -6,11 +6,10 @@ use std::time::Duration;
 use super::Controller;
 use crate::core::context::Context;
 use crate::core::decision::Decision;
-use crate::core::eligibility::policy::WritableEpoch;
 use crate::core::fencing::replaced;
 use crate::core::local_state::DurableState;
 use crate::core::roles::election::takeover;
-use crate::model::action::{Action, ActionId, AwaitedHook, Demotion, MysqlAction, Write};
+use crate::model::action::{Action, ActionId, AwaitedHook, MysqlAction, Write};
 use crate::model::reason::Reason;
 use crate::model::records::Mode;
 use crate::model::rejoin::RejoinResult;
@@ -33,26 +32,10 @@ pub struct Busy {
     pub zookeeper: bool,
 }
 
-/// A change to a state file. Writing it must not block the next step.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Persist {
-    /// See [`DurableState::writable_incarnation`].
-    WritableIncarnation(Option<String>),
-    /// See [`DurableState::writable_epoch`].
-    WritableEpoch(WritableEpoch),
-    /// See [`DurableState::unmanaged`].
-    Unmanaged(Option<String>),
-    /// See [`DurableState::demotion`].
-    Demotion(Option<Demotion>),
-    /// The server with this UUID is managed. From now on it must not be writable without a lease, even if the agent
-    /// restarts without ZooKeeper. Repeated in every step.
-    Managed(String),
-}
-
 /// State that must be durable before an action runs. The action fails if it cannot be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Prerequisite {
-    /// The last [`Persist::WritableIncarnation`]. Without it, a restarted agent could not tell a restart of mysqld from
+    /// [`DurableState::writable_incarnation`]. Without it, a restarted agent could not tell a restart of mysqld from
     /// an operator's `read_only`.
     WritableIncarnation,
     /// The record of this clone attempt. Without it, a restarted agent would trust incomplete data.
@@ -88,8 +71,11 @@ pub enum Command {
 pub struct Step {
     /// The decision, to be published to the other tasks.
     pub decision: Decision,
-    /// Submit these before running the commands.
-    pub persist: Vec<Persist>,
+    /// The controller's state, if it has changed. Submit it before running the commands, and do not wait for the disk.
+    pub persist: Option<DurableState>,
+    /// The server's UUID, once it is managed. From then on it must not be writable without a lease, even if the agent
+    /// restarts without ZooKeeper. Repeated in every step.
+    pub managed: Option<String>,
     /// The decision's actions, without those for a busy executor. The next step repeats them if they are still needed.
     pub commands: Vec<Command>,
     /// Whether a ZooKeeper write was dropped.
@@ -167,32 +153,18 @@ impl Dispatcher {
         }
         let last = self.last.replace(decision.clone());
         let interval = if decision.outcome.urgent { BUSY_INTERVAL } else { IDLE_INTERVAL };
+        // `observe` mode must persist nothing that a later run in another mode would rely on.
+        let persists = view.config.mode != Mode::Observe;
+        let before = std::mem::replace(&mut self.persisted, self.controller.persisted());
         Step {
-            persist: self.changes(view, now),
+            persist: (persists && self.persisted != before).then(|| self.persisted.clone()),
+            managed: managed_uuid(&Context { view, now }).filter(|_| persists),
             commands,
             write_deferred,
             renew: decision.needs_renewal(last.as_ref(), view.lease.as_ref()),
             next_in: takeover::overdue_in(&Context { view, now }).map_or(interval, |left| left.min(interval)),
             decision,
         }
-    }
-
-    fn changes(&mut self, view: &View, now: Moment) -> Vec<Persist> {
-        // `observe` mode must persist nothing that a later run in another mode would rely on.
-        if view.config.mode == Mode::Observe {
-            return Vec::new();
-        }
-        let old = std::mem::replace(&mut self.persisted, self.controller.persisted());
-        let new = &self.persisted;
-        let changes = [
-            (new.writable_incarnation != old.writable_incarnation)
-                .then(|| Persist::WritableIncarnation(new.writable_incarnation.clone())),
-            new.writable_epoch.clone().filter(|_| new.writable_epoch != old.writable_epoch).map(Persist::WritableEpoch),
-            (new.unmanaged != old.unmanaged).then(|| Persist::Unmanaged(new.unmanaged.clone())),
-            (new.demotion != old.demotion).then(|| Persist::Demotion(new.demotion.clone())),
-            managed_uuid(&Context { view, now }).map(Persist::Managed),
-        ];
-        changes.into_iter().flatten().collect()
     }
 }
 

@@ -45,13 +45,13 @@ pub struct Tracker {
 
 impl Tracker {
     /// Restores the result of [`Tracker::persisted`].
-    pub fn restore(text: &str) -> Self {
-        Self { replicas: text.lines().map(|id| (id.to_owned(), None)).collect(), ..Self::default() }
+    pub fn restore(replicas: Vec<String>) -> Self {
+        Self { replicas: replicas.into_iter().map(|id| (id, None)).collect(), ..Self::default() }
     }
 
-    /// The state that must survive an agent restart, if any.
-    pub fn persisted(&self) -> Option<String> {
-        self.replicas.keys().cloned().reduce(|all, id| format!("{all}\n{id}"))
+    /// The state that must survive an agent restart.
+    pub fn persisted(&self) -> Vec<String> {
+        self.replicas.keys().cloned().collect()
     }
 
     /// The server's ack count that guarantees `members` acknowledgements from the sync set. 0 (off) stays 0.

@@ -44,6 +44,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::core::context::Context;
 use crate::core::lease::PauseTerm;
 use crate::model::reason::Reason;
@@ -66,12 +68,18 @@ pub struct Epochs {
     pub last_primary_epoch: Option<u64>,
 }
 
+/// A [`Moment`] in a state file. It is not serializable itself, because it means nothing on another host.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Moment")]
+struct Nanoseconds(u64);
+
 /// An epoch in which a primary enabled writes.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WritableEpoch {
     pub epoch: u64,
     pub primary: String,
     /// When this agent first saw it, on its own clock.
+    #[serde(with = "Nanoseconds")]
     pub at: Moment,
     /// Whether the epoch began with an automatic failover to a different server.
     pub failover: bool,

@@ -6,13 +6,13 @@ use std::sync::atomic::AtomicU64;
 
 use mysql_ha_agent::agent::effects::fencer::{Fencer, PanicFlag, on_panic};
 use mysql_ha_agent::agent::effects::hooks::HookRequest;
+use mysql_ha_agent::agent::effects::persistence::restore_server;
 use mysql_ha_agent::agent::run::node_config;
-use mysql_ha_agent::agent::shared::{Deadline, GuardFile, ServerCell, ServerWriters, Shared};
+use mysql_ha_agent::agent::shared::{Deadline, GuardFile, Shared};
 use mysql_ha_agent::config;
 use mysql_ha_agent::model::gtid::GtidSet;
-use mysql_ha_agent::model::high_water_mark::HighWaterMark;
 use mysql_ha_agent::model::reason::Reason;
-use mysql_ha_agent::store::{self, ExitRecord, FenceState};
+use mysql_ha_agent::store::{self, AgentState, ExitRecord, FenceState};
 use support::mysqld::Server;
 use tokio::sync::{mpsc, watch};
 
@@ -41,9 +41,10 @@ async fn fencing_task(
     panic: PanicFlag,
 ) -> (Fencer, mpsc::Sender<Reason>, mpsc::Receiver<HookRequest>) {
     let config = configuration(server, folder);
+    store::agent_state(&config).write(&AgentState { fence: recorded, ..AgentState::default() }).unwrap();
     let shared = Shared {
         config: watch::channel(Arc::new(node_config(&config, "instance", true).unwrap())).1,
-        server: ServerCell::new(recorded, HighWaterMark::default(), Some(ServerWriters::start(&config))),
+        server: restore_server(&config, "boot"),
         decision: watch::channel(None).1,
         watermark: watch::channel(GtidSet::new()).1,
         guard: GuardFile::new(folder.join("none"), "boot"),
@@ -77,7 +78,8 @@ async fn a_panic_in_another_thread_makes_the_server_read_only() {
     assert!(std::thread::spawn(|| panic!("on purpose")).join().is_err());
     running.await.unwrap();
     assert_eq!(server.value("@@global.super_read_only").await, "1");
-    assert_eq!(store::fenced(&configuration(&server, folder.path())).read(), Some(FenceState::Fenced(Reason::Fenced)));
+    let state = store::agent_state(&configuration(&server, folder.path())).read().unwrap();
+    assert_eq!(state.fence, Some(FenceState::Fenced(Reason::Fenced)));
 }
 
 /// The `fence` subcommand can act before the agent, but runs no hooks. The agent runs them once, even if the request is

@@ -1,0 +1,67 @@
+//! Reads the files that 0.2.0 had instead of `agent.json`. Delete this module when upgrades from 0.2.0 end.
+
+use super::error::StoreError;
+use super::file::{RawFile, StateFile};
+use super::formats::{AgentState, FenceState};
+use crate::config::Config;
+use crate::core::eligibility::policy::WritableEpoch;
+use crate::core::local_state::DurableState;
+use crate::model::high_water_mark::HighWaterMark;
+use crate::model::reason::Reason;
+use crate::model::time::Moment;
+use crate::model::unit::{Termination, Terminator};
+
+const NAMES: [&str; 8] = ["fenced", "ended", "until", "holdings", "term", "epoch", "unmanaged_replicas", "demotion"];
+
+fn file(config: &Config, name: &str) -> StateFile<String> {
+    StateFile::text(RawFile::in_state_dir(&config.state_dir, name)).with_journal(config)
+}
+
+/// Returns the state that the old files hold, if there are any, and the default otherwise.
+pub(super) fn read(config: &Config, boot_id: &str, now: Moment) -> AgentState {
+    let [fenced, ended, until_on, holdings, term, epoch, unmanaged, demotion] = NAMES.map(|name| {
+        // An unreadable `holdings` must not look like a missing one.
+        file(config, name).if_unreadable(|| Some(String::new()), "not importing it").read()
+    });
+    let text = |content: Option<String>| content.filter(|text| !text.is_empty());
+    AgentState {
+        boot_id: boot_id.to_owned(),
+        fence: text(fenced).map(|text| match text.as_str() {
+            "begun" => FenceState::Begun,
+            code => FenceState::Fenced(Reason::from_code(code)),
+        }),
+        termination: ended.as_deref().and_then(termination),
+        until_on: text(until_on),
+        high_water: holdings.map(|text| high_water(&text).unwrap_or(AgentState::lost().high_water)).unwrap_or_default(),
+        promoted_epoch: term.and_then(|text| text.strip_prefix(boot_id)?.strip_prefix(' ')?.parse().ok()),
+        controller: DurableState {
+            writable_incarnation: None,
+            writable_epoch: epoch.and_then(|text| writable_epoch(&text, boot_id, now)),
+            unmanaged: unmanaged.unwrap_or_default().lines().map(str::to_owned).collect(),
+            demotion: demotion.and_then(|text| serde_json::from_str(&text).ok()),
+        },
+    }
+}
+
+/// Removes the old files, and returns the failures.
+pub(super) fn purge(config: &Config) -> Vec<StoreError> {
+    NAMES.into_iter().flat_map(|name| file(config, name).purge()).collect()
+}
+
+fn termination(text: &str) -> Option<Termination> {
+    let (by, incarnation) = text.split_once(' ')?;
+    let terminator = if by == "copy" { Terminator::Clone } else { Terminator::Fence };
+    Some(Termination { terminator, incarnation: incarnation.to_owned() })
+}
+
+fn high_water(text: &str) -> Option<HighWaterMark> {
+    let (losses, rest) = text.split_once(' ')?;
+    let (uuid, gtids) = rest.split_once(' ').unwrap_or((rest, ""));
+    Some(HighWaterMark::new(uuid.to_owned(), gtids.parse().ok()?, losses.parse().ok()?))
+}
+
+fn writable_epoch(text: &str, boot_id: &str, now: Moment) -> Option<WritableEpoch> {
+    let [epoch, kind, boot, at, primary] = text.splitn(5, ' ').collect::<Vec<_>>()[..] else { return None };
+    let at = if boot == boot_id { Moment(at.parse().ok()?) } else { now };
+    Some(WritableEpoch { epoch: epoch.parse().ok()?, primary: primary.to_owned(), at, failover: kind == "failover" })
+}
