@@ -1,7 +1,8 @@
 //! Whether this host's agent is running.
 
-use super::report::Report;
+use super::report::{Report, Verdict};
 use crate::config::Config;
+use crate::model::finding::Finding;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::os::clock;
 use crate::os::files::lease_file::LeaseFile;
@@ -10,15 +11,15 @@ use crate::store;
 
 pub(super) fn agent(config: &Config, report: &mut Report, snapshot: Option<&ClusterSnapshot>) {
     match problem(config, snapshot) {
-        Some(problem) => report.fail_with_hint("agent", &problem),
+        Some(problem) => report.found("agent", Verdict::Fail, problem),
         None if snapshot.is_some() => report.pass("agent", "the agent is running"),
         None => {}
     }
 }
 
-/// Returns why the agent does not count as running, with a hint. Neither source is enough alone: the record in
+/// Returns why the agent does not count as running. Neither source is enough alone: the record in
 /// ZooKeeper outlives a killed agent, and the process of a hung one still exists.
-pub(crate) fn problem(config: &Config, snapshot: Option<&ClusterSnapshot>) -> Option<String> {
+pub(crate) fn problem(config: &Config, snapshot: Option<&ClusterSnapshot>) -> Option<Finding> {
     let is_registered = |snapshot: &ClusterSnapshot| {
         let agent = snapshot.agents.get(&config.name);
         agent.is_some_and(|agent| clock::boot_id().is_ok_and(|id| id == agent.record.boot_id))
@@ -28,7 +29,7 @@ pub(crate) fn problem(config: &Config, snapshot: Option<&ClusterSnapshot>) -> Op
         (Some(false), _) | (None, Some(false)) => "the agent is not running",
         _ => return None,
     };
-    Some(format!("{problem}; hint: read journalctl -u 'mysql-ha-agent*', then start or restart the agent"))
+    Some(Finding::new(problem, "read journalctl -u 'mysql-ha-agent*', then start or restart the agent"))
 }
 
 /// Returns `None` if the agent has never run, or this user cannot read `state_dir`. Does not try that directory's
@@ -59,7 +60,7 @@ mod tests {
         // Above the kernel's limit.
         std::fs::write(dir.path().join("lock"), "99999999").unwrap();
         for snapshot in [Some(&cluster), None] {
-            assert!(problem(&config, snapshot).unwrap().starts_with("the agent is not running"));
+            assert!(problem(&config, snapshot).unwrap().problem.starts_with("the agent is not running"));
         }
     }
 }

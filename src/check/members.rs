@@ -2,12 +2,13 @@
 
 use super::report::{QUERY_TIMEOUT, Report, Verdict};
 use crate::config::Config;
-use crate::core::durability::unmanaged;
 use crate::core::eligibility::non_sync;
+use crate::core::findings::{self, UNIQUE_NAME};
 use crate::core::readiness::{self, Readiness};
 use crate::core::report::status;
 use crate::local_server::target::own_target;
 use crate::model::facts::{IoThread, ServerFacts};
+use crate::model::finding::Finding;
 use crate::model::node_config::NodeConfig;
 use crate::model::records::{AgentRecord, DurabilityMode, Mode};
 use crate::model::snapshot::ClusterSnapshot;
@@ -17,20 +18,13 @@ use crate::mysql::connection::error::MysqlError;
 use crate::mysql::facts::executed;
 use crate::operations::session::{self, Tree};
 
-const UNIQUE_NAME: &str = "set a unique `name` in this host's configuration (default: the host name)";
-
 /// Compares `state_dir` as well as the boot id, because containers on one host share the boot id.
 fn is_local_agent(node: &NodeConfig, agent: &AgentRecord) -> bool {
     agent.boot_id == node.boot_id && (agent.home.is_none() || agent.home == node.home)
 }
 
 /// Checks that `name` belongs to this server. This catches a configuration copied from another host.
-pub(super) fn name(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
-    let Ok(node) = session::node_config(config, "check") else { return };
-    name_conflict(&node, report, snapshot, &facts.server_uuid);
-}
-
-fn name_conflict(node: &NodeConfig, report: &mut Report, snapshot: &ClusterSnapshot, server_uuid: &str) {
+pub(super) fn name(node: &NodeConfig, report: &mut Report, snapshot: &ClusterSnapshot, server_uuid: &str) {
     const RULE: &str = "name";
     let name = &node.name;
     let agents = || snapshot.agents.values().map(|node| &node.record);
@@ -52,9 +46,8 @@ fn name_conflict(node: &NodeConfig, report: &mut Report, snapshot: &ClusterSnaps
             let message =
                 format!("the running agent has mysql.advertise {address}, but {} is configured", node.address);
             report.warn(RULE, message, "restart the agent to apply the new address");
-        } else if let Some(other) = uuid(agent).filter(|other| other != server_uuid) {
-            let message = format!("the name {name} is in use by another server ({address}, server_uuid {other})");
-            report.fail(RULE, message, UNIQUE_NAME);
+        } else if let Some(duplicate) = findings::duplicate_name(snapshot, name, server_uuid) {
+            report.found(RULE, Verdict::Fail, duplicate);
         } else {
             let message = format!(
                 "an agent named {name} ({address}) is registered from another host, another state_dir or a \
@@ -132,27 +125,29 @@ fn blocked(snapshot: &ClusterSnapshot, server_uuid: &str) -> Option<Option<Strin
 }
 
 /// Checks failover readiness as `status` does. The `topology` rule reports a missing primary.
-pub(super) async fn failover_ready(config: &Config, report: &mut Report, tree: &mut Tree) {
-    let Ok(node) = session::node_config(config, "check") else { return };
-    let status = session::status(tree, &node).await;
+pub(super) async fn failover_ready(node: &NodeConfig, report: &mut Report, tree: &mut Tree) {
+    let status = session::status(tree, node).await;
     let (Some(forecast), Some(_)) = (status.failover, status.primary) else { return };
     // Do not warn about a cooldown, which expires, or about a mode that the operator chose.
-    let expected = forecast.is_one_of(&[Readiness::Cooldown, Readiness::NotAutomatic]);
-    let passed = (forecast.ready && !forecast.may_be_slow()) || expected || config.failover.mode == Mode::Observe;
-    let text = if forecast.may_be_slow() { forecast.describe_estimate() } else { forecast.text };
-    let hint = "see 'mysql-ha-agent status' and 'promote --dry-run'; if paused, run 'resume'";
-    report.should("failover-ready", passed, text, hint);
+    let expected = forecast.is_one_of(&[Readiness::Cooldown, Readiness::NotAutomatic]) || node.mode == Mode::Observe;
+    let finding = forecast.finding().filter(|_| !expected).map(|finding| match forecast.ready {
+        true => finding.and(&forecast.describe_estimate()),
+        false => Finding::new(finding, "see 'mysql-ha-agent status' and 'promote --dry-run'; if paused, run 'resume'"),
+    });
+    report.found_or_pass("failover-ready", Verdict::Warn, finding, forecast.text);
 }
 
 /// Warns about semi-sync replicas outside the sync set. Fails while the primary's ack count does not cover them.
 pub(super) fn semi_sync_replicas(report: &mut Report, snapshot: &ClusterSnapshot) {
-    const RULE: &str = "semi-sync-replicas";
-    let problems = status::unmanaged_replicas(snapshot);
-    if problems.is_empty() {
-        return report.pass(RULE, "no semi-sync replicas reported outside the sync set");
-    }
     let exposed = readiness::unmanaged_on_primary(snapshot).is_some_and(|replicas| !replicas.protected);
-    report.add(RULE, if exposed { Verdict::Fail } else { Verdict::Warn }, problems.join("; "), unmanaged::HINT);
+    let verdict = if exposed { Verdict::Fail } else { Verdict::Warn };
+    let unmanaged = Finding::merge(status::unmanaged_replicas(snapshot));
+    report.found_or_pass(
+        "semi-sync-replicas",
+        verdict,
+        unmanaged,
+        "no semi-sync replicas reported outside the sync set",
+    );
 }
 
 /// Checks that the replication threads run and use GTID auto-positioning.
@@ -235,22 +230,20 @@ pub(super) async fn errant_transactions(
     };
     // Ignore the source's own GTIDs: a replica receives them before the source finishes committing.
     let errant = facts.received().subtract(&remote.executed).of_others(&remote.server_uuid);
-    let message = match errant.is_empty() {
-        true => format!("no errant transactions relative to {source}"),
-        false => format!("errant transactions (not on {source}) prevent promotion: {errant}"),
-    };
-    let hint = "run 'mysql-ha-agent rejoin --clone'; only if no rows changed, you can instead inject each GTID on \
-        the primary: SET GTID_NEXT='UUID:NUMBER'; BEGIN; COMMIT; SET GTID_NEXT='AUTOMATIC'";
-    report.should(RULE, errant.is_empty(), message, hint);
+    if errant.is_empty() {
+        return report.pass(RULE, format!("no errant transactions relative to {source}"));
+    }
+    let mut finding = findings::errant(&errant, &config.name, source).and("this server cannot be promoted");
+    finding.hint += "; only if no rows changed, you can instead inject each GTID on the primary: \
+        SET GTID_NEXT='UUID:NUMBER'; BEGIN; COMMIT; SET GTID_NEXT='AUTOMATIC'";
+    report.found(RULE, Verdict::Warn, finding);
 }
 
 /// Checks that `replica.source` names a member and closes no cycle.
 pub(super) fn replica_source(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
     let Some(source) = &config.replica.source else { return };
-    match non_sync::invalid_source(snapshot, &config.name, source) {
-        Some(problem) => report.fail_with_hint("replica-source", &problem),
-        None => report.pass("replica-source", "replica.source is valid"),
-    }
+    let invalid = non_sync::invalid_source(snapshot, &config.name, source);
+    report.found_or_pass("replica-source", Verdict::Fail, invalid, "replica.source is valid");
 }
 
 /// In `lossless` mode, eviction needs a separate replication account for each host.
@@ -276,11 +269,13 @@ pub(super) fn replication_accounts(config: &Config, report: &mut Report, snapsho
 
 /// Warns about eviction locks that `topology` does not record, as after a restored backup or a deleted `topology`. On
 /// the primary, the agent takes them over (rule `RecoverEvictions`) once the member returns and is rejected.
-pub(super) async fn locked_accounts(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
-    let Ok(locked) = accounts::locked_for_members(&mut LazyConnection::new(own_target(config)), QUERY_TIMEOUT).await
-    else {
-        return;
-    };
+pub(super) async fn locked_accounts(
+    config: &Config,
+    conn: &mut LazyConnection,
+    report: &mut Report,
+    snapshot: &ClusterSnapshot,
+) {
+    let Ok(locked) = accounts::locked_for_members(conn, QUERY_TIMEOUT).await else { return };
     let recorded = |member: &str| {
         snapshot.topology.record().is_some_and(|topology| topology.durability.is_locked_at(member, &config.name))
     };
@@ -296,28 +291,13 @@ pub(super) async fn locked_accounts(config: &Config, report: &mut Report, snapsh
 }
 
 /// Checks that `server_uuid` and `server_id` are unique in the cluster.
-pub(super) fn unique(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
-    let node = session::node_config(config, "check");
-    let others = || {
-        let agents = snapshot.agents.values().map(|node| &node.record).filter(|agent| agent.name != config.name);
-        // This server under another name is not a duplicate. The `name` rule covers that.
-        let remote_agents = agents.filter(|agent| !node.as_ref().is_ok_and(|node| is_local_agent(node, agent)));
-        remote_agents.filter_map(|agent| Some((agent.name.as_str(), agent.server.as_ref()?)))
-    };
+pub(super) fn unique(node: &NodeConfig, report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
+    let agents = snapshot.agents.values().map(|node| &node.record);
+    // This server under another name is not a duplicate. The `name` rule covers that.
+    let others = agents.filter(|agent| agent.name != node.name && !is_local_agent(node, agent));
     let (uuid, id) = (&facts.server_uuid, facts.server_id);
-    if let Some((name, _)) = others().find(|(_, server)| server.server_uuid == *uuid) {
-        // The other server may be fine, and this configuration may be a copy that points at it.
-        let hint = format!(
-            "if {name} runs on this host, correct mysql.socket; otherwise stop the copied server, delete its auto.cnf \
-             and start it"
-        );
-        report.fail("unique-server-uuid", format!("{uuid} is also used by {name}"), &hint);
-    } else {
-        report.pass("unique-server-uuid", uuid);
-    }
-    let same_id = others().find(|(_, server)| server.server_id == id);
-    let message = same_id.map_or_else(|| id.to_string(), |(name, _)| format!("{id} is also used by {name}"));
-    report.must("unique-server-id", same_id.is_none(), message, "give each server its own server_id in my.cnf");
+    report.found_or_pass("unique-server-uuid", Verdict::Fail, findings::duplicate_uuid(others.clone(), uuid), uuid);
+    report.found_or_pass("unique-server-id", Verdict::Fail, findings::duplicate_server_id(others, id), id);
 }
 
 #[cfg(test)]
@@ -361,13 +341,13 @@ mod tests {
 
     fn verdict(agents: Vec<AgentRecord>) -> Option<(Verdict, String)> {
         let mut report = Report::default();
-        name_conflict(&host_identity(), &mut report, &snapshot(agents), LOCAL_UUID);
+        name(&host_identity(), &mut report, &snapshot(agents), LOCAL_UUID);
         let finding = report.findings.remove(0);
         (finding.verdict != Verdict::Pass).then(|| (finding.verdict, format!("{}; {}", finding.message, finding.hint)))
     }
 
     #[test]
-    fn own_agent_is_no_name_conflict() {
+    fn own_agent_is_no_name() {
         assert_eq!(verdict(vec![]), None);
         let cluster = vec![
             agent("db1", "10.0.0.1:3306", "boot", "home", LOCAL_UUID),
@@ -411,12 +391,11 @@ mod tests {
 
     #[test]
     fn reports_duplicate_server_uuid_and_server_id() {
-        let config = crate::config::tests::config_with("");
         let verdicts = |uuid: &str, server_id: u32| {
             let mut report = Report::default();
             let other = snapshot(vec![agent("db2", "10.0.0.2:3306", "boot 2", "home", uuid)]);
             let facts = ServerFacts { server_uuid: LOCAL_UUID.into(), server_id, ..ServerFacts::default() };
-            unique(&config, &mut report, &other, &facts);
+            unique(&host_identity(), &mut report, &other, &facts);
             let hint = &report.findings[0].hint;
             assert!(hint.is_empty() || hint.starts_with("if db2 runs on this host, correct mysql.socket"), "{hint}");
             report.findings.iter().map(|finding| (finding.rule, finding.verdict)).collect::<Vec<_>>()

@@ -1,7 +1,7 @@
 //! `check`: verifies the agent's prerequisites and gives a hint for each problem.
 //!
-//! This module holds the basic host, MySQL and ZooKeeper rules. The submodules hold the other rules by
-//! topic, and `monitor` adds a time limit.
+//! [`run_rules`] has the order of the rules, and `server` reads the local server for all of them. A problem that another
+//! command reports too comes from [`crate::core::findings`], and gets only its rule name and verdict here.
 
 pub(crate) mod agent;
 mod clock;
@@ -15,6 +15,7 @@ mod readiness;
 pub(crate) mod report;
 mod rewind;
 mod security;
+mod server;
 mod settings;
 mod tables;
 mod unit;
@@ -22,24 +23,24 @@ mod unit;
 use std::path::Path;
 use std::time::Duration;
 
+use self::report::Verdict::{Fail, Warn};
 use self::report::{QUERY_TIMEOUT, Report};
+use self::server::Server;
 use crate::config::Config;
-use crate::core::eligibility::requirements::SERVER_RULE;
-use crate::core::report::status::{UNREADABLE_TOPOLOGY, damaged_records, is_silenced};
+use crate::core::findings;
+use crate::core::report::status::is_silenced;
 use crate::local_server::mysqld;
 use crate::local_server::target::own_target;
 use crate::model::facts::ServerFacts;
 use crate::model::records::{DurabilityMode, DurabilitySettings, Mode};
-use crate::model::snapshot::{ClusterSnapshot, Node, Session};
+use crate::model::snapshot::{ClusterSnapshot, Session};
 use crate::mysql::admin::grants;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::connection::error::MysqlError;
-use crate::mysql::facts::{self, Reading};
 use crate::operations::local_lease;
 use crate::operations::session::{self, Tree};
 use crate::os::files::presence;
 use crate::os::mysqld::process::FindError;
-use crate::os::runtime::exit::Exit;
 
 /// Runs all rules. `path` is the configuration file.
 pub(crate) async fn check(config: &Config, path: &Path) -> Report {
@@ -53,18 +54,26 @@ async fn run_rules(config: &Config, path: &Path, report: &mut Report) {
     security::host(config, path, report);
     hooks::hooks(config, report);
     guard(config, report);
-    let facts = mysql(config, report).await;
-    if let Some(facts) = &facts {
+    let mut server = server::read(config, report).await;
+    if let Some(server) = &mut server {
+        settings::settings(config, report, server).await;
+        security::replication(config, report, server).await;
+        security::expiry(config, &mut server.conn, report).await;
+        privileges::privileges(config, report, &server.grants);
+        readiness::filters(&config.heartbeat.schema, report, &server.facts);
+        readiness::password_expiry("password-expiry", &mut server.conn, report).await;
+        members::replication_threads(report, &server.facts);
         mysqld_process(config, report);
-        unit::birth_times(config, facts, report);
+        unit::birth_times(config, &server.facts, report);
     }
-    let tree = zookeeper(config, report, facts.as_ref()).await;
+    let tree = zookeeper(config, report, server.as_mut()).await;
     let snapshot = tree.as_ref().map(Tree::now);
     agent::agent(config, report, snapshot.as_deref());
     unit::unit(config, path, report).await;
     listener::http(config, report).await;
-    if let Some(facts) = &facts {
-        rewind::rewind(config, report, snapshot.as_deref(), facts).await;
+    if let Some(server) = &mut server {
+        rewind::rewind(config, report, snapshot.as_deref(), server).await;
+        let facts = &server.facts;
         replication_account(config, report, facts).await;
         members::advertise(config, report, snapshot.as_deref(), facts).await;
         members::errant_transactions(config, report, snapshot.as_deref(), facts).await;
@@ -74,12 +83,13 @@ async fn run_rules(config: &Config, path: &Path, report: &mut Report) {
         security::acls(config, tree, report).await;
         ensemble::members(config, report).await;
     }
-    if let (Some(snapshot), Some(facts)) = (&snapshot, &facts) {
-        clock::clock(config, report, snapshot, facts).await;
+    if let (Some(snapshot), Some(server)) = (&snapshot, &server) {
+        clock::clock(config, report, snapshot, &server.facts).await;
         promotion(config, report, snapshot).await;
+        security::peers(config, report);
     }
-    if facts.is_some() {
-        tables::check(config, report).await;
+    if let Some(server) = &mut server {
+        tables::check(report, server).await;
     }
 }
 
@@ -91,17 +101,15 @@ async fn promotion(config: &Config, report: &mut Report, snapshot: &ClusterSnaps
         report.pass(RULE, "a promotion has no known side effects");
     }
     for warning in warnings {
-        report.warn(RULE, warning.problem, warning.hint);
+        report.found(RULE, Warn, warning);
     }
-    security::peers(config, report);
 }
 
 fn guard(config: &Config, report: &mut Report) {
     let path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
-    let problem = "the guard is not running: if the agent fails, MySQL can stay writable without a lease";
     match presence::holder(&path) {
         Some(pid) => report.pass("guard", format!("the guard is running (pid {pid})")),
-        None => report.warn("guard", problem, "systemctl enable --now mysql-ha-guard"),
+        None => report.found("guard", Warn, findings::guard_missing(&config.name)),
     }
 }
 
@@ -115,38 +123,6 @@ fn mysqld_process(config: &Config, report: &mut Report) {
         Some(Err(FindError::NoListener { .. } | FindError::Transient { .. })) => {}
         Some(Err(error)) => report.fail(RULE, error, HINT),
         None => report.fail(RULE, "fencing cannot kill mysqld: a TCP connection does not identify the process", HINT),
-    }
-}
-
-async fn mysql(config: &Config, report: &mut Report) -> Option<ServerFacts> {
-    let target = own_target(config);
-    let mut conn = LazyConnection::new(target.clone());
-    match facts::once(&mut conn, &config.heartbeat.schema, QUERY_TIMEOUT).await {
-        Ok(Reading::Facts(facts)) => {
-            report.pass("mysql-connection", format!("connected to MySQL {} at {}", facts.version, target.location()));
-            settings::settings(config, &mut conn, report, &facts).await;
-            security::replication(config, &mut conn, report).await;
-            security::expiry(config, &mut conn, report).await;
-            privileges::privileges(config, &mut conn, report).await;
-            readiness::check(config, &mut conn, report, &facts).await;
-            members::replication_threads(report, &facts);
-            Some(*facts)
-        }
-        Ok(Reading::Unsupported(why)) => {
-            report.fail(SERVER_RULE, why, "reconfigure or upgrade MySQL, or do not run an agent on this server");
-            None
-        }
-        Err(error) => {
-            let hint = "start mysqld, or check mysql.socket, mysql.host, mysql.user and mysql.password";
-            report.fail("mysql-connection", &error, hint);
-            // A server that returns an error is reachable, and a missing privilege may be the cause.
-            if matches!(error, MysqlError::Server { .. }) {
-                privileges::privileges(config, &mut conn, report).await;
-            } else {
-                report.unreachable = Some(Exit::MysqlUnreachable);
-            }
-            None
-        }
     }
 }
 
@@ -185,7 +161,7 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
 }
 
 /// Runs the ZooKeeper rules. Returns the session for later rules, if ZooKeeper is reachable.
-async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFacts>) -> Option<Tree> {
+async fn zookeeper(config: &Config, report: &mut Report, server: Option<&mut Server>) -> Option<Tree> {
     let mut tree = match session::open(config).await {
         Ok(tree) => tree,
         Err((exit, text)) => {
@@ -213,41 +189,51 @@ async fn zookeeper(config: &Config, report: &mut Report, facts: Option<&ServerFa
         }
         failsafe(config, report, granted);
     }
-    if let Some(facts) = facts {
-        members::name(config, report, &snapshot, facts);
-        members::unique(config, report, &snapshot, facts);
-        members::locked_accounts(config, report, &snapshot).await;
+    let node = session::node_config(config, "check").ok();
+    if let Some(Server { conn, facts, .. }) = server {
+        if let Some(node) = &node {
+            members::name(node, report, &snapshot, &facts.server_uuid);
+            members::unique(node, report, &snapshot, facts);
+        }
+        members::locked_accounts(config, conn, report, &snapshot).await;
         members::writes_finish(report, &snapshot, &facts.server_uuid);
         members::missing_source(report, &snapshot, facts);
     }
     members::replication_accounts(config, report, &snapshot);
     members::replica_source(config, report, &snapshot);
-    if let Some(topology) = snapshot.topology.record() {
-        let (durability, sync_replicas) = (config.failover.durability, config.failover.sync_replicas);
-        let is_in_effect = topology.durability.matches(&DurabilitySettings { durability, sync_replicas });
-        let in_effect = format!("{} (sync_replicas {})", topology.durability.mode, topology.durability.ack_count());
-        let message = format!("configured: {durability} (sync_replicas {sync_replicas}), in effect: {in_effect}");
-        let hint = "use the primary's failover.durability and failover.sync_replicas on all hosts, then reload";
-        report.should("durability-in-force", is_in_effect, message, hint);
-    }
-    for (problem, hint) in damaged_records(&snapshot) {
-        report.fail("zookeeper-records", problem, hint);
-    }
-    if let Node::Unreadable { why, .. } = &snapshot.topology {
-        report.fail("topology", format!("cannot read the topology znode: {why}"), UNREADABLE_TOPOLOGY);
-    } else if let Some(topology) = snapshot.topology.record() {
-        match &topology.primary {
-            Some(name) => report.pass("topology", format!("primary {name}, epoch {}", topology.epoch)),
-            None => report.fail("topology", "no writable primary", "run 'mysql-ha-agent status' for the cause"),
-        }
+    records(config, report, &snapshot);
+    if let Some(node) = node.filter(|_| snapshot.topology.record().is_some()) {
         members::semi_sync_replicas(report, &snapshot);
-        members::failover_ready(config, report, &mut tree).await;
-    } else {
-        // Agents in `observe` mode never adopt.
-        let expected = config.failover.mode == Mode::Observe;
-        report.should("topology", expected, "the replica set has not been adopted yet", "start the agent on each host");
+        members::failover_ready(&node, report, &mut tree).await;
     }
     Some(tree)
+}
+
+/// Checks that the cluster's records are readable, name a primary and have this host's durability settings.
+fn records(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
+    const RULE: &str = "topology";
+    for damaged in findings::damaged_records(snapshot) {
+        report.found("zookeeper-records", Fail, damaged);
+    }
+    let topology = match findings::topology(snapshot) {
+        Ok(topology) => topology,
+        Err(unreadable) if snapshot.topology.is_unreadable() => return report.found(RULE, Fail, unreadable),
+        // Agents in `observe` mode never adopt.
+        Err(absent) => return report.should(RULE, config.failover.mode == Mode::Observe, absent.problem, &absent.hint),
+    };
+    let (durability, sync_replicas) = (config.failover.durability, config.failover.sync_replicas);
+    let own = [(&config.name, DurabilitySettings { durability, sync_replicas })];
+    let in_effect = format!("in effect: {durability} (sync_replicas {})", topology.durability.ack_count());
+    report.found_or_pass(
+        "durability-in-force",
+        Warn,
+        findings::durability_differs(&topology.durability, own),
+        in_effect,
+    );
+    match findings::primary(topology) {
+        Ok(name) => report.pass(RULE, format!("primary {name}, epoch {}", topology.epoch)),
+        Err(vacant) => report.fail(RULE, vacant.problem, "run 'mysql-ha-agent status' for the cause"),
+    }
 }
 
 /// Checks that this configuration lets a primary stay writable during a ZooKeeper outage.
@@ -271,7 +257,6 @@ fn failsafe(config: &Config, report: &mut Report, granted: Duration) {
 
 #[cfg(test)]
 mod tests {
-    use super::report::Verdict;
     use super::*;
 
     #[tokio::test]
@@ -290,9 +275,9 @@ mod tests {
             report.findings.first().map(|finding| finding.verdict)
         };
         let by_socket = format!("socket: {}", socket.display());
-        assert_eq!(verdict("host: 127.0.0.1"), Some(Verdict::Fail));
+        assert_eq!(verdict("host: 127.0.0.1"), Some(Fail));
         assert_eq!(verdict(&by_socket), None, "mysqld is down");
         let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
-        assert_eq!(verdict(&by_socket), Some(Verdict::Fail), "the listener is not mysqld");
+        assert_eq!(verdict(&by_socket), Some(Fail), "the listener is not mysqld");
     }
 }

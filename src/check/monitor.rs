@@ -59,6 +59,6 @@ mod tests {
         }
         let last = report.findings.last().unwrap();
         assert!(last.rule == "unfinished" && last.message.contains("rule: secrets"), "{report:?}");
-        assert!(report.nagios().1.contains("unfinished"), "{report:?}");
+        assert_eq!(last.verdict, crate::check::report::Verdict::Warn, "Nagios must not report OK");
     }
 }

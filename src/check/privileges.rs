@@ -1,10 +1,10 @@
 //! Checks the privileges of the agent's account.
 
 use super::report::Verdict::{Fail, Warn};
-use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
+use super::report::{RUN_GRANTS, Report, Verdict};
 use crate::config::Config;
-use crate::mysql::admin::grants::{self, Grants};
-use crate::mysql::connection::LazyConnection;
+use crate::mysql::admin::grants::Grants;
+use crate::mysql::connection::error::MysqlError;
 
 /// The privilege's name, [`Fail`] if a guarantee depends on it, and what it is needed for. Of several names one is
 /// enough: the name has changed, or another privilege covers it.
@@ -56,18 +56,18 @@ pub(crate) fn missing(grants: &Grants, schema: &str) -> (Verdict, Vec<String>) {
     (worst, all.into_iter().map(|(_, descriptions)| descriptions).collect())
 }
 
-pub(super) async fn privileges(config: &Config, conn: &mut LazyConnection, report: &mut Report) {
-    let grants = match grants::of_session(conn, QUERY_TIMEOUT).await {
+pub(super) fn privileges(config: &Config, report: &mut Report, grants: &Result<Grants, MysqlError>) {
+    let grants = match grants {
         Ok(grants) => grants,
         Err(error) => return report.fail("privileges", error, RUN_GRANTS),
     };
-    let (verdict, missing) = missing(&grants, &config.heartbeat.schema);
+    let (verdict, missing) = missing(grants, &config.heartbeat.schema);
     let message = match missing.is_empty() {
         true => "the agent's account has all required privileges".to_owned(),
         false => format!("missing privileges: {}", missing.join("; ")),
     };
     report.add("privileges", verdict, message, RUN_GRANTS);
-    eviction_privileges(&grants, report);
+    eviction_privileges(grants, report);
 }
 
 /// Checks the privileges for eviction. Without them, an unreachable member stays in the sync set.

@@ -1,25 +1,20 @@
 //! Settings that look harmless in normal operation but spoil a later failover. See `docs/reference/readiness.md`.
 
-use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report};
-use crate::config::Config;
+use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
 use crate::core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_logged};
 use crate::model::facts::ServerFacts;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{LazyConnection, literal};
 
-pub(super) async fn check(config: &Config, conn: &mut LazyConnection, report: &mut Report, facts: &ServerFacts) {
-    filters(&config.heartbeat.schema, report, facts);
-    password_expiry("password-expiry", conn, report).await;
-}
-
-fn filters(schema: &str, report: &mut Report, facts: &ServerFacts) {
+/// Fails for filters that drop the heartbeat, and warns about all others.
+pub(super) fn filters(schema: &str, report: &mut Report, facts: &ServerFacts) {
     let (log, replication) = (facts.log_filters.as_slice(), facts.replication_filters());
     for (rule, filters, failure) in [
         ("binlog-filters", log, heartbeat_not_logged(log, schema)),
         ("replication-filters", replication, heartbeat_not_applied(replication, schema)),
     ] {
         match failure {
-            Some((problem, fix)) => report.fail(rule, problem, &fix),
+            Some(finding) => report.found(rule, Verdict::Fail, finding),
             None if filters.is_empty() => report.pass(rule, "none"),
             None => {
                 let settings = filters.iter().filter_map(|filter| filter.split_once(": "));

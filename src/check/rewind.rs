@@ -6,40 +6,37 @@
 use std::io::ErrorKind;
 
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report};
+use super::server::{Server, Variables};
 use crate::config::Config;
 use crate::core::recovery::rewind::XA_SINCE;
 use crate::local_server::mysqld;
-use crate::local_server::target::own_target;
 use crate::model::facts::{ServerFacts, ServerFiles};
+use crate::model::finding::Finding;
 use crate::model::records::{DurabilityMode, Mode};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::connection::dialect::Version;
-use crate::mysql::connection::{LazyConnection, Row};
 use crate::os::mysqld::datadir::{self, DatadirError};
 
 const RULE: &str = "rewind";
 
 /// The agent's account cannot list application tables, but it can see which MyISAM files the server has used.
-const SETTINGS: &str = "SELECT @@global.binlog_encryption AS encryption, @@global.binlog_checksum AS checksum, \
-    @@global.default_storage_engine AS engine, (SELECT MIN(FILE_NAME) FROM performance_schema.file_instances \
-    WHERE FILE_NAME LIKE '%.MYD' AND FILE_NAME NOT LIKE '%#sql%') AS myisam";
+const MYISAM: &str = "SELECT MIN(FILE_NAME) AS file FROM performance_schema.file_instances \
+    WHERE FILE_NAME LIKE '%.MYD' AND FILE_NAME NOT LIKE '%#sql%'";
 
 /// Below this [`datadir::copy_budget`], even small transactions may not fit into `state_dir`. Unit: bytes.
 const MIN_BUDGET: u64 = 1 << 20;
 
 /// Conditions that rule out a rewind, and their fixes.
 #[derive(Default)]
-struct Obstacles {
-    problems: Vec<String>,
-    hints: Vec<&'static str>,
-}
+struct Obstacles(Vec<Finding>);
 
 pub(super) async fn rewind(
     config: &Config,
     report: &mut Report,
     snapshot: Option<&ClusterSnapshot>,
-    facts: &ServerFacts,
+    server: &mut Server,
 ) {
+    let Server { conn, facts, variables: Some(variables), .. } = server else { return };
     let cannot_rewind = |why: &str| format!("prestart cannot rewind, so a crashed primary may need a clone: {why}");
     // These two are the operator's choice, so they are stated without a warning.
     if !config.rejoin.rewind {
@@ -49,8 +46,8 @@ pub(super) async fn rewind(
         return report.pass(RULE, cannot_rewind("failover.durability is async"));
     }
     let mut obstacles = Obstacles::default();
-    match LazyConnection::new(own_target(config)).row(SETTINGS, QUERY_TIMEOUT).await {
-        Ok(settings) => obstacles.check_server(&settings, facts),
+    match conn.row(MYISAM, QUERY_TIMEOUT).await {
+        Ok(myisam) => obstacles.check_server(variables, myisam.text("file"), facts),
         Err(error) => {
             let message = format!("cannot read the settings that a rewind depends on: {error}");
             return report.warn(RULE, message, RUN_GRANTS);
@@ -60,10 +57,10 @@ pub(super) async fn rewind(
     if let Some(snapshot) = snapshot {
         obstacles.check_cluster(snapshot, facts);
     }
-    let possible = obstacles.problems.is_empty();
-    let message = if possible { scope(config, facts) } else { cannot_rewind(&obstacles.problems.join("; ")) };
-    obstacles.hints.dedup();
-    report.should(RULE, possible, message, &obstacles.hints.join("; "));
+    match Finding::merge(obstacles.0) {
+        Some(all) => report.warn(RULE, cannot_rewind(&all.problem), &all.hint),
+        None => report.pass(RULE, scope(config, facts)),
+    }
 }
 
 /// Describes the limits that depend on the circumstances of a crash.
@@ -82,16 +79,15 @@ fn scope(config: &Config, facts: &ServerFacts) -> String {
 }
 
 impl Obstacles {
-    fn add(&mut self, problem: impl Into<String>, hint: &'static str) {
-        self.problems.push(problem.into());
-        self.hints.push(hint);
+    fn add(&mut self, problem: impl ToString, hint: &str) {
+        self.0.push(Finding::new(problem, hint));
     }
 
-    fn check_server(&mut self, settings: &Row, facts: &ServerFacts) {
-        if settings.is_on("encryption") {
+    fn check_server(&mut self, variables: &Variables, myisam: Option<String>, facts: &ServerFacts) {
+        if variables.get("binlog_encryption") == "ON" {
             self.add("binlog_encryption=ON", "encrypt the file system instead, or use rejoin.policy: clone");
         }
-        if settings.text_or_empty("checksum") == "NONE" {
+        if variables.get("binlog_checksum") == "NONE" {
             self.add("binlog_checksum=NONE", "set binlog_checksum=CRC32");
         }
         if !facts.synced_commits {
@@ -101,11 +97,11 @@ impl Obstacles {
         if facts.executed.has_tags() {
             self.add("gtid_executed contains tagged GTIDs", "use rejoin.policy: clone");
         }
-        let engine = settings.text_or_empty("engine");
+        let engine = variables.get("default_storage_engine");
         if !engine.eq_ignore_ascii_case("InnoDB") {
             self.add(format!("default_storage_engine={engine}"), "use InnoDB for all tables");
         }
-        if let Some(file) = settings.text("myisam") {
+        if let Some(file) = myisam {
             self.add(format!("writes to MyISAM tables cannot be rolled back ({file})"), "use InnoDB for all tables");
         }
     }

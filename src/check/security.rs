@@ -4,11 +4,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
+use super::server::Server;
 use crate::config::sections::Auth;
 use crate::config::{Config, SecretOrigin};
+use crate::core::findings;
 use crate::local_server::directories::trusted_directories;
 use crate::local_server::target::files;
-use crate::model::records::Stage;
 use crate::mysql::admin::rotation::certificate_expiry;
 use crate::mysql::connection::LazyConnection;
 use crate::operations::session::Tree;
@@ -22,9 +23,8 @@ pub(super) fn host(config: &Config, path: &Path, report: &mut Report) {
     secrets(config, path, report);
     directories(config, report);
     certificates(config, report);
-    if let Some(own) = config.rotation.as_ref().filter(|own| own.stage != Stage::Finished) {
-        let message = format!("rotation {} is not finished, so the old secrets still work", own.id);
-        report.warn("rotation", message, "run 'mysql-ha-agent rotate --finish' on each host");
+    if let Some(unfinished) = findings::unfinished_rotation(&config.rotation) {
+        report.found("rotation", Verdict::Warn, unfinished);
     }
 }
 
@@ -98,17 +98,17 @@ fn certificates(config: &Config, report: &mut Report) {
 }
 
 /// Checks that replication satisfies `require_secure_transport` and, with TLS, verifies the source.
-pub(super) async fn replication(config: &Config, conn: &mut LazyConnection, report: &mut Report) {
+pub(super) async fn replication(config: &Config, report: &mut Report, server: &mut Server) {
     const RULE: &str = "replication-tls";
-    let sql = "SELECT @@global.require_secure_transport AS required, @@global.ssl_ca AS ca, EXISTS (SELECT 1 FROM \
-               performance_schema.replication_connection_configuration WHERE SSL_ALLOWED = 'NO') AS plain";
-    let row = match conn.row(sql, QUERY_TIMEOUT).await {
-        Ok(row) => row,
+    let Some(variables) = &server.variables else { return };
+    let sql = "SELECT 1 FROM performance_schema.replication_connection_configuration WHERE SSL_ALLOWED = 'NO'";
+    let has_plain_channel = match server.conn.rows(sql, QUERY_TIMEOUT).await {
+        Ok(rows) => !rows.is_empty(),
         Err(error) => return report.fail(RULE, error, RUN_GRANTS),
     };
-    let (required, verifies) = (row.is_on("required"), config.mysql.tls.is_some());
+    let (required, verifies) = (variables.get("require_secure_transport") == "ON", config.mysql.tls.is_some());
     match config.mysql.replication.tls {
-        None if required && (row.is_on("plain") || !verifies) => report.fail(
+        None if required && (has_plain_channel || !verifies) => report.fail(
             RULE,
             "require_secure_transport=ON, but replication or the agents connect without TLS",
             "set mysql.tls.ca_file and mysql.replication.tls: true on all hosts",
@@ -125,7 +125,7 @@ pub(super) async fn replication(config: &Config, conn: &mut LazyConnection, repo
             "replication does not verify the source's TLS certificate: mysql.tls is not set",
             "set mysql.tls.ca_file and each server's ssl_ca to the cluster's CA certificate",
         ),
-        Some(true) if row.text_or_empty("ca").is_empty() => report.warn(
+        Some(true) if variables.get("ssl_ca").is_empty() => report.warn(
             RULE,
             "replication does not verify the source's TLS certificate: ssl_ca is not set",
             "set ssl_ca to the cluster's CA certificate, then run ALTER INSTANCE RELOAD TLS",

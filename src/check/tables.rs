@@ -3,9 +3,7 @@
 use std::cmp::Reverse;
 
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report};
-use crate::config::Config;
-use crate::local_server::target::own_target;
-use crate::mysql::admin::grants;
+use super::server::Server;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::connection::error::MysqlError;
 
@@ -18,11 +16,10 @@ const NAMED: usize = 10;
 const SESSION: &str = "SET SESSION max_execution_time=2000, information_schema_stats_expiry=0 \
                        /*!80030 , show_gipk_in_create_table_and_information_schema=ON */";
 
-pub(super) async fn check(config: &Config, report: &mut Report) {
-    let conn = &mut LazyConnection::new(own_target(config));
-    let grants = grants::of_session(conn, QUERY_TIMEOUT).await;
+/// Runs last, because it changes the session.
+pub(super) async fn check(report: &mut Report, Server { conn, grants, .. }: &mut Server) {
     // MySQL lists only the tables on which the account has a privilege.
-    let sees_all = grants.is_ok_and(|grants| grants.has("SHOW VIEW") || grants.has("SELECT"));
+    let sees_all = grants.as_ref().is_ok_and(|grants| grants.has("SHOW VIEW") || grants.has("SELECT"));
     for (rule, found, problem, hint) in [
         (
             "memory-tables",

@@ -1,7 +1,9 @@
 //! The command line: parses the arguments, calls a subcommand's logic, and prints its result.
 
 pub mod args;
+mod check;
 mod documents;
+mod init;
 mod output;
 mod status;
 
@@ -15,7 +17,7 @@ use status::fleet;
 use tokio::runtime::Builder;
 use tracing_subscriber::filter::LevelFilter;
 
-use crate::check::{self, monitor};
+use crate::check::monitor;
 use crate::config::{self, Config};
 use crate::operations::{
     bootstrap, config_test, fence, leave, local_lease, maintenance, pause, preremove, prestop, promote, rejoin, remove,
@@ -23,7 +25,7 @@ use crate::operations::{
 };
 use crate::os::runtime::exit::{Exit, ExitMessage};
 use crate::rewind::prestart;
-use crate::{init, rotate};
+use crate::rotate;
 
 /// Parses the command line, runs the subcommand and returns its exit code. `--version` prints `version`.
 pub fn main(version: &'static str) -> ExitCode {
@@ -35,7 +37,7 @@ pub fn main(version: &'static str) -> ExitCode {
         if !matches!(cli.subcommand, CliCommand::Check { nagios: true, .. }) {
             return Exit::Usage.into();
         }
-        print_nagios(check::report::unknown(why.lines().next().unwrap_or_default()))
+        print_nagios(check::unknown(why.lines().next().unwrap_or_default()))
     })
 }
 
@@ -49,7 +51,7 @@ fn start(cli: &Cli) -> Result<ExitCode, String> {
         CliCommand::Init(args) => return block_on(cli, init_command(cli, args, out)),
         // The package's scripts and mysqld's unit also run on a host that is not set up.
         CliCommand::Config(_) | CliCommand::Prestart { .. } | CliCommand::Prestop | CliCommand::Preremove => {}
-        _ if init::is_pending(&cli.config) => {
+        _ if crate::init::is_pending(&cli.config) => {
             return Err(format!(
                 "this host is not set up yet: {} is the unedited example; hint: run 'mysql-ha-agent init' on a \
                  database host (see 'init --help'), or edit the file",
@@ -86,11 +88,11 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
         CliCommand::Guard => serve(config, crate::guard::run::run(config.clone(), path)).await,
         CliCommand::Route => serve(config, crate::route::run(config.clone())).await,
         CliCommand::Check { nagios: true, .. } => {
-            print_nagios(monitor::check_within(monitor::TIME_LIMIT, config, path).await.nagios())
+            print_nagios(check::nagios(&monitor::check_within(monitor::TIME_LIMIT, config, path).await))
         }
         CliCommand::Check { verbose, .. } => {
-            let report = check::check(config, path).await;
-            out.show(&report, &report.text(*verbose), report.exit())
+            let report = crate::check::check(config, path).await;
+            out.show(&report, &check::text(&report, *verbose), report.exit())
         }
         CliCommand::Status { all: true, .. } => {
             let clusters = fleet::summaries(config).await?;
@@ -168,8 +170,8 @@ fn fail((exit, text): ExitMessage) -> ExitCode {
 }
 
 async fn init_command(cli: &Cli, args: &InitArgs, out: &Printer) -> Result<ExitCode, ExitMessage> {
-    let outcome = init::init(&args.options(), &cli.config, out).await?;
-    Ok(out.show(&outcome, &outcome.text(), outcome.exit()))
+    let outcome = crate::init::init(&args.options(), &cli.config, out).await?;
+    Ok(out.show(&outcome, &init::text(&outcome), outcome.exit()))
 }
 
 async fn status_command(config: &Config, json: bool, watch: bool) -> Result<ExitCode, ExitMessage> {

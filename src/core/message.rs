@@ -25,9 +25,6 @@ pub(crate) const HINT: &str = "; hint: ";
 /// Marks a login that MySQL has denied. An agent that has never logged in publishes no other sign of that.
 pub(crate) const ACCESS_DENIED: &str = "access denied";
 
-/// All that a missing record shows about an agent.
-pub(crate) const ABSENT: &str = "is not running or cannot reach ZooKeeper";
-
 /// Splits a message before its first hint. The second part is empty or starts with [`HINT`].
 pub(crate) fn split_hints(message: &str) -> (&str, &str) {
     message.split_at(message.find(HINT).unwrap_or(message.len()))

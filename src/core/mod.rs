@@ -12,6 +12,7 @@ pub mod decision;
 pub mod durability;
 pub mod eligibility;
 pub mod fencing;
+pub(crate) mod findings;
 pub mod flow_control;
 pub(crate) mod flushing;
 pub mod health;

@@ -12,6 +12,7 @@ use super::eligibility::{candidates, filters, no_ops, non_sync, policy, problems
 use super::quorum::{self, Lock, Ranking};
 use super::records::topology;
 use crate::model::backlog::Backlog;
+use crate::model::finding::Finding;
 use crate::model::reason::Reason;
 use crate::model::records::{
     AgentRecord, DurabilityMode, HistoryRecord, IneligibleKind, Limits, Mode, Rehearsal, Report, Topology, Vote,
@@ -104,6 +105,15 @@ impl Forecast {
     /// Returns the verdict with its explanation.
     pub(crate) fn summary(&self) -> String {
         format!("{}: {}", self.verdict(), self.text)
+    }
+
+    /// Reports a failover that would not happen, or may be slow.
+    pub(crate) fn finding(&self) -> Option<Finding> {
+        if self.may_be_slow() {
+            let hint = "check the replicas for locks, large transactions or overload";
+            return Some(Finding::new("a failover would wait for the replicas to apply their backlog", hint));
+        }
+        (!self.ready).then(|| Finding::new(self.summary(), ""))
     }
 
     pub(crate) fn is_one_of(&self, reasons: &[Readiness]) -> bool {

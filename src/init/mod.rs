@@ -40,32 +40,20 @@ use crate::os::runtime::exit::{Exit, ExitMessage, refused, usage};
 #[derive(Serialize)]
 pub(crate) struct Outcome {
     /// Whether anything was changed, or would be without `--dry-run`.
-    changed: bool,
+    pub changed: bool,
     role: Role,
     steps: Vec<String>,
     /// `None` in a dry run.
-    check: Option<Report>,
+    pub check: Option<Report>,
     /// Why this host is not set up, although no step failed.
-    unfinished: Option<String>,
+    pub unfinished: Option<String>,
     /// What is left for the operator.
-    next: Vec<String>,
+    pub next: Vec<String>,
 }
 
 impl Outcome {
     pub(crate) fn exit(&self) -> Exit {
         if self.unfinished.is_some() { Exit::No } else { Exit::Done }
-    }
-
-    /// Renders what follows the plan.
-    pub(crate) fn text(&self) -> String {
-        let Some(check) = &self.check else { return "\nDry run: nothing was changed.\n".to_owned() };
-        let verdict = match &self.unfinished {
-            Some(why) => format!("NOT FINISHED: {why}\n"),
-            None if self.changed => "All steps are done, and the agent is running.\n".to_owned(),
-            None => "The agent is running.\n".to_owned(),
-        };
-        let next: String = self.next.iter().map(|text| format!("  - {}\n", text.replace('\n', "\n    "))).collect();
-        format!("\nResult of 'check':\n{}\n{verdict}\nNext:\n{next}", check.text(false))
     }
 }
 

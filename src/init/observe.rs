@@ -159,7 +159,7 @@ pub(super) async fn filters(config: &Config, admin: Target) -> Result<(), String
     };
     let problem = heartbeat_not_logged(&facts.log_filters, schema)
         .or_else(|| heartbeat_not_applied(facts.replication_filters(), schema));
-    problem.map_or(Ok(()), |(problem, fix)| Err(format!("{problem}; hint: {fix}")))
+    problem.map_or(Ok(()), |finding| Err(finding.into()))
 }
 
 /// Logs in to the local server with each of the `wanted` accounts that exists.

@@ -9,6 +9,7 @@ use super::plan::{Plan, Role};
 use crate::check::report::Report;
 use crate::check::{agent, check};
 use crate::config::Config;
+use crate::core::findings;
 use crate::model::reason::Reason;
 use crate::model::records::{Freshness, MemberState, Mode};
 use crate::model::snapshot::ClusterSnapshot;
@@ -23,7 +24,7 @@ pub(super) const POLL: Duration = Duration::from_millis(500);
 pub(super) async fn wait(config: &Config, path: &Path, tree: &Tree, plan: &Plan) -> (Report, Option<String>) {
     let problem = || {
         let cluster = tree.now();
-        agent::problem(config, Some(&*cluster)).or_else(|| join_problem(&cluster, &config.name))
+        agent::problem(config, Some(&*cluster)).map(String::from).or_else(|| join_problem(&cluster, &config.name))
     };
     // Adoption waits one session timeout for the other replicas' agents.
     let deadline = Instant::now() + config.zookeeper.session_timeout + SETTLE_TIMEOUT;
@@ -44,8 +45,9 @@ pub(super) async fn wait(config: &Config, path: &Path, tree: &Tree, plan: &Plan)
 
 /// Returns why the member `name` has not joined, in its agent's words.
 fn join_problem(cluster: &ClusterSnapshot, name: &str) -> Option<String> {
-    let Some(agent) = cluster.agents.get(name).map(|node| &node.record) else {
-        return Some("the agent is not registered in ZooKeeper".to_owned());
+    let agent = match findings::agent(cluster, name) {
+        Ok(agent) => agent,
+        Err(absent) => return Some(absent.into()),
     };
     let has_joined = agent.server.as_ref().filter(|server| server.healthy).is_some_and(|server| {
         match cluster.topology.record() {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::finding::Finding;
 use super::gtid::GtidSet;
 
 /// The result of one complete probe of the local server.
@@ -43,8 +44,8 @@ pub struct ServerFacts {
     pub no_performance_schema: bool,
     /// Descriptions of the binary log filters, such as `binlog_do_db`.
     pub log_filters: Vec<String>,
-    /// Why `log_filters` exclude the heartbeat, and the fix. `None` if heartbeats are logged.
-    pub heartbeat_not_logged: Option<(String, String)>,
+    /// Why `log_filters` exclude the heartbeat. `None` if heartbeats are logged.
+    pub heartbeat_not_logged: Option<Finding>,
     /// The global replication filters, which a new channel inherits.
     pub global_filters: Vec<String>,
     /// UUIDs of connected replicas.

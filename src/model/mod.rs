@@ -8,6 +8,7 @@ pub mod duration;
 pub mod facts;
 pub mod fence;
 pub mod filtered;
+pub mod finding;
 pub mod high_water_mark;
 pub mod node_config;
 pub mod rejoin;

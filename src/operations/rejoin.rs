@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::Reporter;
 use crate::config::Config;
 use crate::core::context::Context;
+use crate::core::findings;
 use crate::core::recovery::preconditions::{PendingClone, clone_blocker, donor, rejoin_blocker};
 use crate::model::node_config::NodeConfig;
 use crate::model::records::{Mode, RejoinProgress};
@@ -74,8 +75,7 @@ fn check_allowed(
         "the topology is missing or unreadable; \
              hint: for a new cluster, run 'mysql-ha-agent bootstrap' on the intended primary",
     )?;
-    let agent = snapshot.agents.get(&node.name).map(|agent| &agent.record);
-    let agent = agent.ok_or("the agent is not running on this host; hint: systemctl start mysql-ha-agent")?;
+    let agent = findings::agent(snapshot, &node.name)?;
     if agent.home.is_some() && agent.home != node.home {
         return Err("the running agent with this name uses a different state_dir; \
              hint: check that 'name' is unique and that this is the agent's configuration file"

@@ -11,6 +11,7 @@ use tracing::{debug, info, warn};
 
 use crate::agent::shared::{ServerCell, Shared, now};
 use crate::core::decision::Decision;
+use crate::core::findings;
 use crate::core::lease::{Renewal, Schedule, Trigger, Wanted, writable_until};
 use crate::core::report::agent_record::agent_record;
 use crate::model::records::AgentRecord;
@@ -259,11 +260,7 @@ fn log_guard_state(running: bool) {
     if running {
         info!(event = "guard_present", "the guard is running");
     } else {
-        warn!(
-            event = "guard_missing",
-            "the guard is not running; nothing on this host fences the server if the agent fails; \
-             hint: systemctl start mysql-ha-guard.service"
-        );
+        warn!(event = "guard_missing", "{}", findings::guard_missing("this host"));
     }
 }
 

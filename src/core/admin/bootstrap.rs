@@ -15,6 +15,7 @@
 use std::collections::BTreeMap;
 
 use crate::core::eligibility::non_sync;
+use crate::core::findings;
 use crate::core::records::topology::new_member;
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::node_config::NodeConfig;
@@ -45,11 +46,8 @@ pub fn first(
     if let Node::Unreadable { why, .. } = &snapshot.lease {
         return Err(format!("cannot read the lease znode: {why}; hint: delete it once no server is writable"));
     }
-    let own = snapshot
-        .agents
-        .get(&candidate.name)
-        .ok_or("the agent is not running on this host; hint: systemctl start mysql-ha-agent")?;
-    if own.record.server.as_ref().is_none_or(|server| server.server_uuid != facts.server_uuid) {
+    let own = findings::agent(snapshot, &candidate.name)?;
+    if own.server.as_ref().is_none_or(|server| server.server_uuid != facts.server_uuid) {
         return Err(
             "the agent with this name is not monitoring this server; hint: check that 'name' is unique".to_owned()
         );
@@ -57,7 +55,7 @@ pub fn first(
     if candidate.mode == Mode::Observe {
         return Err("failover.mode is observe, so this agent cannot promote its server".to_owned());
     }
-    if candidate.priority == 0 || own.record.manually_fenced || snapshot.pause.present().is_some() {
+    if candidate.priority == 0 || own.manually_fenced || snapshot.pause.present().is_some() {
         return Err(
             "this server cannot be promoted: failover.priority is 0, the server is manually fenced, or failover is \
              paused"
@@ -85,7 +83,7 @@ pub fn first(
     let members = BTreeMap::from([(candidate.name.clone(), member)]);
     // Never reuse an epoch if the cluster ran before. The claim increments it again.
     let epoch = snapshot.lease.record().map_or(0, |lease| lease.epoch + 1);
-    let durability = alone(candidate, &own.record, facts);
+    let durability = alone(candidate, own, facts);
     let topology =
         Topology::initial(&candidate.cluster, epoch, &candidate.name, since, Reason::Bootstrap, members, durability);
     Ok(Topology { primary: None, ..topology })

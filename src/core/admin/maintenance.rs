@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::{candidates, non_sync, problems, rehearsals};
+use crate::core::findings;
 use crate::core::message::ACCESS_DENIED;
 use crate::core::records::topology;
 use crate::core::recovery::preconditions::count_other_acknowledgers;
@@ -115,8 +116,7 @@ pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(),
     let may_degrade = snapshot.agents.iter().all(|(other, agent)| other == name || !agent.record.never_degrades);
     if needs == Needs::Commits && may_degrade {
         // A degraded primary evicts nobody, so the member's own agent must confirm that it leaves.
-        let absent = || format!("{name} has no agent; hint: run 'systemctl start mysql-ha-agent' there");
-        return snapshot.agents.get(name).map(drop).ok_or_else(absent);
+        return findings::agent(snapshot, name).map(drop).map_err(|absent| absent.on(name).into());
     }
     if lossless && !durability.is_enough(remaining) {
         let first = if may_degrade { "" } else { ", which needs degrade.allow_times above 0" };
@@ -177,8 +177,9 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
     let Some((topology, primary)) = topology.and_then(|topology| Some((topology, topology.primary.as_ref()?))) else {
         return Some("no primary is known".to_owned());
     };
-    let Some(agent) = snapshot.agents.get(name).map(|agent| &agent.record) else {
-        return Some(format!("the agent on {name} is not running; hint: run 'systemctl start mysql-ha-agent' there"));
+    let agent = match findings::agent(snapshot, name) {
+        Ok(agent) => agent,
+        Err(absent) => return Some(absent.on(name).into()),
     };
     if name == primary {
         return None;

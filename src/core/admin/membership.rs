@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::core::durability::eviction::dedicated_accounts;
 use crate::core::eligibility::non_sync;
+use crate::core::findings;
 use crate::core::recovery::preconditions::count_other_acknowledgers;
 use crate::model::action::{Op, Path, Purpose, Write};
 use crate::model::gtid::GtidSet;
@@ -74,7 +75,7 @@ pub(crate) fn remove(topology: &Versioned<Topology>, snapshot: &ClusterSnapshot,
 
 /// Checks that this member can leave, and returns the primary.
 pub(crate) fn may_leave<'a>(me: &str, snapshot: &'a ClusterSnapshot) -> Result<&'a Member, String> {
-    let topology = snapshot.topology.record().ok_or("cannot read the topology")?;
+    let topology = findings::topology(snapshot)?;
     let name = topology.primary.as_ref().ok_or("the cluster has no primary; hint: mysql-ha-agent status")?;
     if name == me || topology.last_writer.as_deref() == Some(me) {
         return Err(

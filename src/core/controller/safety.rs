@@ -5,14 +5,16 @@ use crate::core::decision::Outcome;
 use crate::core::durability::plugins;
 use crate::core::eligibility::problems;
 use crate::core::fencing::replaced;
+use crate::core::findings;
 use crate::core::lease::MASTER_VERSION;
 use crate::core::local_state::LocalState;
 use crate::core::records::ownership::master_of;
 use crate::core::recovery::clone;
 use crate::model::action::{Action, Op, Path, Purpose, Record};
 use crate::model::duration::lasting;
+use crate::model::finding::Finding;
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, Lease, Master, Role, Topology};
+use crate::model::records::{Lease, Master, Role, Topology};
 use crate::model::snapshot::{Node, Versioned};
 use crate::model::time::Moment;
 use crate::model::view::LocalLease;
@@ -37,21 +39,16 @@ pub(super) fn duplicate_uuid(ctx: &Context<'_>) -> Option<Outcome> {
     ctx.connected()?;
     let mut members = ctx.topology().into_iter().flat_map(|topology| &topology.record.members);
     let recorded = members.find(|(name, member)| *name != ctx.me() && member.server_uuid == *uuid);
-    let has_our_uuid = |agent: &&AgentRecord| agent.server.as_ref().is_some_and(|server| server.server_uuid == *uuid);
     if ctx.member().is_some() && recorded.is_none() {
         return None; // the newcomer must exit instead
     }
-    let duplicate = recorded.map(|(name, _)| name).or_else(|| Some(&ctx.others().find(has_our_uuid)?.name))?;
-    let fix_copy = "stop mysqld, remove auto.cnf from the copied data directory, then start mysqld and the agent";
-    let hint = match ctx.agent(duplicate) {
-        Some(agent) if agent.boot_id == ctx.view.config.boot_id => {
-            "two agents on one host manage the same server; stop one of them".to_owned()
-        }
-        Some(_) => fix_copy.to_owned(),
-        None => format!("if this server was renamed, set name: {duplicate} in agent.yaml; otherwise {fix_copy}"),
-    };
-    let text = format!("server_uuid {uuid} is already used by {duplicate}; nothing was changed; hint: {hint}");
-    Some(refuse(Reason::DuplicateUuid, text))
+    let renamed = recorded.map(|(name, _)| {
+        let hint =
+            format!("if this server was renamed, set name: {name} in agent.yaml; otherwise {}", findings::NEW_UUID);
+        Finding::new(format!("server_uuid {uuid} is already used by {name}"), hint)
+    });
+    let duplicate = findings::duplicate_uuid(ctx.others(), uuid).or(renamed)?;
+    Some(refuse(Reason::DuplicateUuid, duplicate.and("nothing was changed").into()))
 }
 
 /// Keeps the later rules from fencing an unexpected server until it has answered at `mysql.advertise`. Exits if it does

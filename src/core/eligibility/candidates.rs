@@ -4,7 +4,8 @@
 use super::non_sync;
 use super::problems::{self, Eligibility};
 use crate::core::context::Context;
-use crate::core::message::{ABSENT, describe_errant, split_hints};
+use crate::core::findings;
+use crate::core::message::{describe_errant, split_hints};
 use crate::model::backlog::FAR;
 use crate::model::records::{AgentRecord, IneligibleKind, MemberState, Mode, ServerRecord, Topology};
 use crate::model::snapshot::ClusterSnapshot;
@@ -74,11 +75,9 @@ pub fn why_not_promotable(
     if snapshot.maintenance_of(to).is_some() {
         return Some(format!("{to} {}; hint: mysql-ha-agent maintenance off {to}", non_sync::cause(snapshot, to)));
     }
-    let Some(agent) = snapshot.agents.get(to).map(|node| &node.record) else {
-        return Some(match snapshot.unreadable_agents.get(to) {
-            Some(why) => format!("cannot read the record of the agent on {to}: {why}"),
-            None => format!("the agent on {to} {ABSENT}"),
-        });
+    let agent = match findings::agent(snapshot, to) {
+        Ok(agent) => agent,
+        Err(absent) => return Some(format!("{to} cannot be promoted: {}", absent.problem)),
     };
     let Some(server) = agent.server.as_ref() else {
         return Some(format!("the agent on {to} has not reached MySQL yet"));

@@ -7,6 +7,7 @@ use super::non_sync;
 use crate::core::context::Context;
 use crate::model::facts::ServerFacts;
 use crate::model::filtered::FilteredData;
+use crate::model::finding::Finding;
 use crate::model::records::Topology;
 
 /// Returns the value of `Topology::filters` that the primary should record.
@@ -45,24 +46,24 @@ pub(crate) fn shared<'a>(ctx: &Context<'a>) -> &'a [String] {
     if identical { local } else { &[] }
 }
 
-/// Returns why the binary log filters exclude `schema`, followed by the fix; `None` if it is logged.
-pub fn heartbeat_not_logged(filters: &[String], schema: &str) -> Option<(String, String)> {
+/// Returns why the binary log filters exclude `schema`; `None` if it is logged.
+pub fn heartbeat_not_logged(filters: &[String], schema: &str) -> Option<Finding> {
     database_excluded(filters, "Binlog", schema).map(|(setting, fix)| {
         let problem = format!("{setting} keeps the heartbeat schema {schema} out of the binary log");
-        (problem, format!("{fix} in my.cnf on every member and restart mysqld"))
+        Finding::new(problem, format!("{fix} in my.cnf on every member and restart mysqld"))
     })
 }
 
-/// Returns why the replication filters drop the heartbeat table, followed by the fix; `None` if it is applied.
+/// Returns why the replication filters drop the heartbeat table; `None` if it is applied.
 ///
 /// Source: MySQL manual, "How Servers Evaluate Replication Filtering Rules".
-pub fn heartbeat_not_applied(filters: &[String], schema: &str) -> Option<(String, String)> {
+pub fn heartbeat_not_applied(filters: &[String], schema: &str) -> Option<Finding> {
     let rewritten = values(filters, "Replicate_Rewrite_DB").contains(&format!("({schema}").as_str());
     let rewrite = rewritten.then(|| ("replicate_rewrite_db".to_owned(), format!("remove the rule for {schema}")));
     let (setting, fix) = rewrite
         .or_else(|| database_excluded(filters, "Replicate", schema))
         .or_else(|| table_excluded(filters, schema))?;
-    Some((
+    Some(Finding::new(
         format!("{setting} drops {schema}.heartbeat on replicas: lag is unknown, and switchovers are refused"),
         format!("{fix} in my.cnf on every member, restart mysqld, and copy {schema} to replicas that lack it"),
     ))
@@ -140,7 +141,7 @@ mod tests {
         ] {
             let filters: Vec<String> = filters.split(';').map(str::to_owned).collect();
             let found = heartbeat_not_logged(&filters, "mysql_ha").or(heartbeat_not_applied(&filters, "mysql_ha"));
-            assert_eq!(found.as_ref().and_then(|(problem, _)| problem.split(' ').next()), expected, "{filters:?}");
+            assert_eq!(found.as_ref().and_then(|found| found.problem.split(' ').next()), expected, "{filters:?}");
         }
     }
 }

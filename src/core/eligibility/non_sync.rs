@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use super::policy;
 use crate::core::context::Context;
+use crate::model::finding::Finding;
 use crate::model::records::{AgentRecord, DurabilityMode, Member, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 
@@ -105,12 +106,11 @@ pub(crate) fn source_uuid<'a>(snapshot: &'a ClusterSnapshot, agent: &AgentRecord
     }
 }
 
-/// Returns why the `replica.source` of `name` is invalid, with a hint: it is not a member, or it closes a cycle.
-pub(crate) fn invalid_source(snapshot: &ClusterSnapshot, name: &str, source: &str) -> Option<String> {
+/// Returns why the `replica.source` of `name` is invalid: it is not a member, or it closes a cycle.
+pub(crate) fn invalid_source(snapshot: &ClusterSnapshot, name: &str, source: &str) -> Option<Finding> {
     if snapshot.topology.record().is_some_and(|topology| !topology.members.contains_key(source)) {
-        return Some(format!(
-            "replica.source {source} is not a cluster member; hint: correct replica.source on {name} and reload"
-        ));
+        let hint = format!("correct replica.source on {name} and reload");
+        return Some(Finding::new(format!("replica.source {source} is not a cluster member"), hint));
     }
     let mut chain = vec![name];
     let mut next = source;
@@ -120,9 +120,7 @@ pub(crate) fn invalid_source(snapshot: &ClusterSnapshot, name: &str, source: &st
     }
     // A cycle further up is refused by its own members, which then replicate from the primary.
     (next == name).then(|| {
-        format!(
-            "replica.source forms a cycle ({} -> {name}); hint: remove replica.source on one of these hosts and reload",
-            chain.join(" -> ")
-        )
+        let problem = format!("replica.source forms a cycle ({} -> {name})", chain.join(" -> "));
+        Finding::new(problem, "remove replica.source on one of these hosts and reload")
     })
 }

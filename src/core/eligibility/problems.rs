@@ -20,9 +20,11 @@ use std::time::Duration;
 use super::requirements::{LOG_BIN, LOG_REPLICA_UPDATES, PERFORMANCE_SCHEMA};
 use super::{filters, non_sync, rehearsals};
 use crate::core::context::Context;
+use crate::core::findings;
 use crate::core::flushing;
 use crate::core::message::plural;
 use crate::model::facts::{Channel, IoThread, ServerFacts};
+use crate::model::finding::Finding;
 use crate::model::gtid::GtidSet;
 use crate::model::records::{AgentRecord, DurabilityMode, Ineligibility, IneligibleKind};
 use crate::model::server::DiskSpace;
@@ -153,8 +155,8 @@ pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Ineligib
         (facts.no_performance_schema, PERFORMANCE_SCHEMA, IneligibleKind::PerformanceSchema),
     ] {
         if is_off && requirement.applies(durability) {
-            let why = format!("{} is OFF; hint: {}", requirement.variable, requirement.hint);
-            problems.push(Ineligibility::new(kind, why));
+            let found = Finding::new(format!("{} is OFF", requirement.variable), requirement.hint());
+            problems.push(Ineligibility::new(kind, found.to_string()));
         }
     }
     if !facts.channels.is_empty() {
@@ -175,7 +177,7 @@ pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Inel
     let mut add = |kind, why: Option<String>| problems.extend(why.map(|why| Ineligibility::new(kind, why)));
     let (server, channel) = (&ctx.view.server, facts.channel.as_ref());
     add(IneligibleKind::Filters, missing_data(ctx, state, facts));
-    add(IneligibleKind::BinaryLog, facts.heartbeat_not_logged.as_ref().map(|(why, fix)| format!("{why}; hint: {fix}")));
+    add(IneligibleKind::BinaryLog, facts.heartbeat_not_logged.as_ref().map(Finding::to_string));
     if let Some((kind, why)) = foreign_address(ctx, facts) {
         add(kind, Some(why));
     }
@@ -318,11 +320,8 @@ fn foreign_address(ctx: &Context<'_>, facts: &ServerFacts) -> Option<(Ineligible
 
 /// In `lossless` mode, `MysqlAction::EnableWrites` fails without the semi-sync source plugin.
 fn semi_sync_unavailable(ctx: &Context<'_>, facts: &ServerFacts) -> Option<String> {
-    let why = "the semi-sync source plugin is not loaded, but failover.durability is lossless; \
-         hint: if the agent fails to load it (see its log), include packaging/mysql-ha.cnf in my.cnf and \
-         restart mysqld";
     let lossless = ctx.topology()?.record.durability.mode == DurabilityMode::Lossless;
-    (lossless && facts.semi_sync.source.is_none()).then(|| why.to_owned())
+    (lossless && facts.semi_sync.source.is_none()).then(|| findings::semi_sync_missing().into())
 }
 
 pub(super) fn write_enable_failed(ctx: &Context<'_>, state: &Eligibility) -> Option<String> {

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use self::Need::{Advised, Always, Lossless};
+use crate::model::finding::Finding;
 use crate::model::records::DurabilityMode;
 
 #[derive(Debug, Clone, Copy)]
@@ -13,7 +14,8 @@ pub(crate) struct Requirement {
     pub need: Need,
     pub variable: &'static str,
     accepts: fn(&str) -> bool,
-    pub hint: &'static str,
+    /// The fix. With [`Init::Refuse`], only the change to `my.cnf`.
+    pub fix: &'static str,
     pub init: Option<Init>,
 }
 
@@ -33,8 +35,8 @@ pub(crate) enum Init {
     Persist(&'static str),
     /// Persists this value for the next start, before which the variable has no effect.
     PersistOnly(&'static str),
-    /// Asks for this change to `my.cnf`, because it needs a restart.
-    Refuse(&'static str),
+    /// Asks for a change to `my.cnf`, because it needs a restart.
+    Refuse,
 }
 
 impl Requirement {
@@ -48,11 +50,19 @@ impl Requirement {
         variables.get(self.variable).is_some_and(|value| !(self.accepts)(value))
     }
 
-    /// Returns `variable=value`, except for statements, which may hold secrets.
-    pub(crate) fn describe(&self, variables: &BTreeMap<String, String>) -> String {
+    /// Returns the fix as a whole instruction.
+    pub(super) fn hint(&self) -> String {
+        match self.init {
+            Some(Init::Refuse) => startup_hint(&[self.fix]),
+            _ => self.fix.to_owned(),
+        }
+    }
+
+    /// Describes the unsuitable value. Does not show statements, which may hold secrets.
+    pub(crate) fn finding(&self, variables: &BTreeMap<String, String>) -> Finding {
         match variables.get(self.variable) {
-            Some(value) if self.hint != UNSEEN_SQL => format!("{}={value}", self.variable),
-            _ => format!("{} is set", self.variable),
+            Some(value) if self.fix != UNSEEN_SQL => Finding::new(format!("{}={value}", self.variable), self.hint()),
+            _ => Finding::new(format!("{} is set", self.variable), self.hint()),
         }
     }
 
@@ -66,15 +76,22 @@ const fn row(
     need: Need,
     variable: &'static str,
     accepts: fn(&str) -> bool,
-    hint: &'static str,
+    fix: &'static str,
 ) -> Requirement {
-    Requirement { rule, need, variable, accepts, hint, init: None }
+    Requirement { rule, need, variable, accepts, fix, init: None }
 }
 
-/// Returns the [`Init`] of each unmet requirement, with its variable.
-pub(crate) fn for_init(variables: &BTreeMap<String, String>, durability: DurabilityMode) -> Vec<(&'static str, Init)> {
-    let unmet = ALL.iter().filter(|row| row.applies(durability) && row.is_unmet(variables));
-    unmet.filter_map(|row| Some((row.variable, row.init?))).collect()
+/// Returns the requirements that matter with this `failover.durability`, and are unmet.
+pub(crate) fn unmet(
+    variables: &BTreeMap<String, String>,
+    durability: DurabilityMode,
+) -> impl Iterator<Item = &'static Requirement> {
+    ALL.iter().filter(move |row| row.applies(durability) && row.is_unmet(variables))
+}
+
+/// Returns the hint for `changes` to mysqld's startup options.
+pub(crate) fn startup_hint(changes: &[&str]) -> String {
+    format!("in my.cnf, {}, then restart mysqld", changes.join(", "))
 }
 
 fn is_on(value: &str) -> bool {
@@ -99,14 +116,11 @@ const NO_WRITES: &str = "turn it off: clients cannot write to this server after 
 const UNSEEN_SQL: &str = "make sure that it neither writes data nor changes read_only, replication or semi-sync";
 
 pub(super) const LOG_BIN: Requirement =
-    row("binary-log", Always, "log_bin", is_on, "remove skip_log_bin from my.cnf and restart mysqld")
-        .init(Init::Refuse("remove skip_log_bin"));
+    row("binary-log", Always, "log_bin", is_on, "remove skip_log_bin").init(Init::Refuse);
 pub(super) const LOG_REPLICA_UPDATES: Requirement =
-    row("binary-log", Always, "log_replica_updates", is_on, "set log_replica_updates=ON in my.cnf and restart mysqld")
-        .init(Init::Refuse("set log_replica_updates=ON"));
+    row("binary-log", Always, "log_replica_updates", is_on, "set log_replica_updates=ON").init(Init::Refuse);
 pub(super) const PERFORMANCE_SCHEMA: Requirement =
-    row(SERVER_RULE, Lossless, "performance_schema", is_on, "set performance_schema=ON in my.cnf and restart mysqld")
-        .init(Init::Refuse("set performance_schema=ON"));
+    row(SERVER_RULE, Lossless, "performance_schema", is_on, "set performance_schema=ON").init(Init::Refuse);
 
 #[rustfmt::skip] // keep the table compact
 pub(crate) const ALL: &[Requirement] = &[
@@ -187,7 +201,7 @@ mod tests {
     fn statements_are_not_shown() {
         let variables = BTreeMap::from([("init_replica".to_owned(), "SET @secret=1".to_owned())]);
         let unmet: Vec<_> =
-            ALL.iter().filter(|row| row.is_unmet(&variables)).map(|row| row.describe(&variables)).collect();
+            ALL.iter().filter(|row| row.is_unmet(&variables)).map(|row| row.finding(&variables).problem).collect();
         assert_eq!(unmet, ["init_replica is set"]);
     }
 }

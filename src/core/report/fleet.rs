@@ -61,7 +61,7 @@ impl ClusterSummary {
         let topology = node.record();
         let members = topology.iter().flat_map(|topology| &topology.members);
         let unavailable = members.filter(|(_, member)| member.state == MemberState::Na);
-        let problems: Vec<String> = (topology.and_then(topology_problem).into_iter())
+        let problems: Vec<String> = (topology.and_then(topology_problem).map(String::from).into_iter())
             .chain(unavailable.map(|(name, _)| format!("{name} is not available to clients")))
             .collect();
         let state = match topology {

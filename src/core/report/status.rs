@@ -11,16 +11,17 @@ use crate::core::durability::eviction;
 use crate::core::durability::unmanaged::HINT;
 use crate::core::eligibility::problems::why_stale;
 use crate::core::eligibility::{candidates, non_sync, policy, rehearsals};
+use crate::core::findings;
 use crate::core::flow_control;
-use crate::core::message::{ABSENT, with_hint};
+use crate::core::message::with_hint;
 use crate::core::readiness::{self, Ages, Forecast, Readiness};
+use crate::model::finding::Finding;
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{
-    AgentRecord, DurabilityMode, HistoryRecord, Lease, Maintenance, MemberState, Mode, Progress, Role, ServerRecord,
-    Topology,
+    AgentRecord, HistoryRecord, Lease, Maintenance, MemberState, Mode, Progress, Role, ServerRecord, Topology,
 };
-use crate::model::snapshot::{ClusterSnapshot, Node};
+use crate::model::snapshot::ClusterSnapshot;
 
 /// A snapshot of the cluster, as printed by `status --json`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -124,7 +125,7 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
         .chain(in_service.iter().copied().filter_map(missing_guard))
         .chain(partial_fast_takeover(&members))
         .chain(members.iter().filter_map(|member| unapplied_replica_keys(snapshot, member)))
-        .chain(unmanaged_replicas(snapshot).into_iter().map(|line| format!("{line}; hint: {}", HINT)))
+        .chain(unmanaged_replicas(snapshot).map(String::from))
         .chain(eligibility_warnings(topology, snapshot))
         .collect();
     Status {
@@ -214,63 +215,35 @@ fn is_rejoining(member: &MemberStatus) -> bool {
         && server.is_some_and(|server| server.healthy && server.errant.is_empty())
 }
 
-/// The hint for an invalid `topology`, which anyone with write access to the node can cause.
-pub const UNREADABLE_TOPOLOGY: &str =
-    "restore the znode, or delete it while the primary is writable to adopt the cluster again";
-
-/// Returns a problem and a hint for each node in [`ClusterSnapshot::damaged`].
-pub fn damaged_records(snapshot: &ClusterSnapshot) -> impl Iterator<Item = (String, &'static str)> {
-    snapshot.damaged.iter().map(|(path, why)| {
-        let hint = match path.as_str() {
-            "lease" | "master" => {
-                "the primary's agent rewrites it; if that agent is down and no failover follows, make sure that its \
-                 server is read-only or stopped, then delete the znode"
-            }
-            "control/pause" => "run 'mysql-ha-agent pause' or 'mysql-ha-agent resume'",
-            _ => "delete the znode",
-        };
-        (format!("cannot read the {path} znode: {why}"), hint)
-    })
-}
-
 /// Returns whether no agent runs, and no pause keeps the primary writable without one.
 pub(super) fn lacks_agents(snapshot: &ClusterSnapshot) -> bool {
     snapshot.agents.is_empty() && snapshot.unreadable_agents.is_empty() && paused(snapshot).is_none()
 }
 
 /// Returns the worst problem that `topology` alone shows.
-pub(super) fn topology_problem(topology: &Topology) -> Option<String> {
-    if topology.primary.is_none() {
-        let last = topology.last_writer.as_ref().map(|name| format!("; the last primary was {name}"));
-        return Some(format!("no server is writable ({}){}", topology.reason, last.unwrap_or_default()));
-    }
-    topology.durability.degraded.then(|| {
-        "durability is degraded: commits do not wait for replicas, and automatic failover is disabled; hint: \
-         semi-sync resumes once enough replicas have been healthy for degrade.check_period × \
-         degrade.allow_times (20 s by default)"
-            .to_owned()
-    })
+pub(super) fn topology_problem(topology: &Topology) -> Option<Finding> {
+    let degraded = Finding::new(
+        "durability is degraded: commits do not wait for replicas, and automatic failover is disabled",
+        "semi-sync resumes once enough replicas have been healthy for degrade.check_period × degrade.allow_times \
+         (20 s by default)",
+    );
+    findings::primary(topology).err().or(topology.durability.degraded.then_some(degraded))
 }
 
 fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String> {
-    let mut problems = Vec::new();
     let leaderless = snapshot.topology.record().is_some_and(|topology| topology.primary.is_none());
     let no_agents = lacks_agents(snapshot) && !leaderless;
-    match &snapshot.topology {
-        Node::Absent => problems.push("no topology yet: the replica set has not been adopted".to_owned()),
-        Node::Unreadable { why, .. } => {
-            problems.push(format!(
-                "role changes are blocked: cannot read the topology znode: {why}; hint: {UNREADABLE_TOPOLOGY}"
-            ));
-        }
+    let worst = match findings::topology(snapshot) {
+        Err(missing) => Some(missing),
         // `topology.primary` is stale: without an agent, the server is fenced when its lease expires.
-        Node::Present(_) if no_agents => {
-            let hint = "run 'systemctl start mysql-ha-agent' on each host";
-            problems.push(format!("no agent is running or reaches ZooKeeper; the primary may be fenced; hint: {hint}"));
-        }
-        Node::Present(topology) => problems.extend(topology_problem(&topology.record)),
-    }
-    problems.extend(damaged_records(snapshot).map(|(problem, hint)| with_hint(&problem, hint)));
+        Ok(_) if no_agents => Some(Finding::new(
+            "no agent is running or reaches ZooKeeper; the primary may be fenced",
+            "run 'systemctl start mysql-ha-agent' on each host",
+        )),
+        Ok(topology) => topology_problem(topology),
+    };
+    let mut problems: Vec<String> =
+        worst.into_iter().chain(findings::damaged_records(snapshot)).map(String::from).collect();
     problems.extend(paused(snapshot));
     problems.extend(mixed_modes(snapshot));
     problems.extend(mismatched_settings(snapshot));
@@ -278,26 +251,16 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
     let evictions = snapshot.topology.record().map(|topology| eviction::describe_members(topology, &snapshot.agents));
     let evictions = evictions.unwrap_or_default();
     for member in members {
-        let eviction = evictions.get(&member.name);
-        problems.extend(match &member.agent {
-            Some(agent) => {
-                agent_problem(member, agent, leaderless).map(|problem| format!("{}: {problem}", member.name))
+        let name = &member.name;
+        problems.extend(match (findings::agent(snapshot, name), evictions.get(name)) {
+            (Ok(agent), _) => agent_problem(member, agent, leaderless).map(|problem| format!("{name}: {problem}")),
+            (Err(absent), Some(eviction)) => {
+                Some(with_hint(&format!("{name}: {}; {eviction}", absent.problem), &absent.hint))
             }
-            None if no_agents && eviction.is_none() => None,
-            None => Some(missing_agent(snapshot, &member.name, eviction)),
+            (Err(absent), None) => (!no_agents).then(|| absent.on(name).into()),
         });
     }
     problems
-}
-
-fn missing_agent(snapshot: &ClusterSnapshot, name: &str, eviction: Option<&String>) -> String {
-    let eviction = eviction.map(|text| format!("; {text}")).unwrap_or_default();
-    let Some(why) = snapshot.unreadable_agents.get(name) else {
-        let hint = format!("run 'systemctl start mysql-ha-agent' on {name}");
-        return with_hint(&format!("{name}: the agent {ABSENT}{eviction}"), &hint);
-    };
-    let hint = format!("check the agent's version on {name}, and what else writes the znode agents/{name}");
-    with_hint(&format!("{name}: cannot read the agent's record: {why}{eviction}"), &hint)
 }
 
 /// Reasons that are a problem even if the server is available.
@@ -361,18 +324,13 @@ fn overdue_renewal(snapshot: &ClusterSnapshot, members: &[MemberStatus]) -> Opti
 
 /// Only a warning: the cluster works without a guard, and its restart must not page anyone.
 fn missing_guard(member: &MemberStatus) -> Option<String> {
-    (member.agent.as_ref()?.guard == Some(false)).then(|| {
-        format!(
-            "{0}: the guard is not running, so the server would not be fenced if its agent failed; hint: \
-             run 'systemctl start mysql-ha-guard.service' on {0}",
-            member.name
-        )
-    })
+    let name = &member.name;
+    (member.agent.as_ref()?.guard == Some(false)).then(|| findings::guard_missing(name).on(name).into())
 }
 
 fn invalid_source(snapshot: &ClusterSnapshot, member: &MemberStatus) -> Option<String> {
     let source = member.agent.as_ref()?.replica_source.as_ref()?;
-    non_sync::invalid_source(snapshot, &member.name, source).map(|why| format!("{}: {why}", member.name))
+    non_sync::invalid_source(snapshot, &member.name, source).map(|invalid| invalid.on(&member.name).into())
 }
 
 /// Warns about a replica whose `replica.sync` or `replica.source` is not in effect.
@@ -390,13 +348,12 @@ fn unapplied_replica_keys(snapshot: &ClusterSnapshot, member: &MemberStatus) -> 
     (is_bypassed && invalid_source(snapshot, member).is_none()).then(|| format!("{name}: {}", member.message()))
 }
 
-/// Returns one line for each server that has unmanaged semi-sync replicas.
-pub fn unmanaged_replicas(snapshot: &ClusterSnapshot) -> Vec<String> {
-    let lines = snapshot.agents.iter().filter_map(|(name, agent)| {
+/// Returns a finding for each server that has unmanaged semi-sync replicas.
+pub(crate) fn unmanaged_replicas(snapshot: &ClusterSnapshot) -> impl Iterator<Item = Finding> {
+    snapshot.agents.iter().filter_map(|(name, agent)| {
         let report = agent.record.server.as_ref()?.unmanaged_semi_sync.as_ref()?;
-        Some(format!("{name}: {}", report.describe()))
-    });
-    lines.collect()
+        Some(Finding::new(report.describe(), HINT).on(name))
+    })
 }
 
 /// Returns the members that cannot be promoted now, with the reason for each.
@@ -469,28 +426,10 @@ fn partial_fast_takeover(members: &[MemberStatus]) -> Option<String> {
     })
 }
 
-/// Reports hosts with different durability settings, which would otherwise go unnoticed until one became primary.
 fn mismatched_settings(snapshot: &ClusterSnapshot) -> Option<String> {
-    let durability = &snapshot.topology.record()?.durability;
-    let list: Vec<String> = snapshot
-        .agents
-        .values()
-        .map(|node| &node.record)
-        .filter(|agent| agent.mode != Mode::Observe)
-        .filter_map(|agent| Some((&agent.name, agent.proposes.filter(|settings| !durability.matches(settings))?)))
-        .map(|(name, settings)| format!("{name} {} with sync_replicas {}", settings.durability, settings.sync_replicas))
-        .collect();
-    let in_effect = match durability.mode {
-        DurabilityMode::Lossless => format!("lossless with failover.sync_replicas {}", durability.ack_count()),
-        DurabilityMode::Async => "async".to_owned(),
-    };
-    (!list.is_empty()).then(|| {
-        format!(
-            "failover.durability is {in_effect}, but some hosts are configured differently: {}; \
-             hint: use the same settings on every host and reload; the primary's settings apply",
-            list.join(", ")
-        )
-    })
+    let agents = snapshot.agents.values().map(|node| &node.record).filter(|agent| agent.mode != Mode::Observe);
+    let hosts = agents.filter_map(|agent| Some((&agent.name, agent.proposes?)));
+    findings::durability_differs(&snapshot.topology.record()?.durability, hosts).map(String::from)
 }
 
 /// Describes a ZooKeeper outage that began `ago`, if that is known.
@@ -521,12 +460,8 @@ impl Status {
     /// Adds failover readiness. An obstacle that is not yet reported becomes the first warning.
     #[must_use]
     pub fn with_failover(mut self, forecast: Forecast) -> Self {
-        if !forecast.ready && !forecast.is_one_of(&ALREADY_REPORTED) {
-            self.warnings.insert(0, forecast.summary());
-        }
-        if forecast.may_be_slow() {
-            let hint = "check the replicas for locks, large transactions or overload";
-            self.warnings.insert(0, with_hint("a failover would wait for the replicas to apply their backlog", hint));
+        if let Some(finding) = forecast.finding().filter(|_| !forecast.is_one_of(&ALREADY_REPORTED)) {
+            self.warnings.insert(0, finding.into());
         }
         self.failover = Some(forecast);
         self

@@ -15,7 +15,9 @@ use super::options::Options;
 use super::settings::{replication_user, secrets_path};
 use crate::config::{Config, Secret};
 use crate::core::eligibility::requirements::{self, Init};
-use crate::model::records::{AgentRecord, DurabilityMode, Mode, Stage};
+use crate::core::findings;
+use crate::model::finding::Finding;
+use crate::model::records::{AgentRecord, DurabilityMode, Mode};
 use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::mysql::admin::provision::{self, Server};
 use crate::mysql::admin::rotation::CA_FILE;
@@ -228,7 +230,12 @@ fn role(input: &Input<'_>) -> Result<Role, String> {
             false => Ok(Role::Member),
         };
     }
-    check_identity(input)?;
+    // The configuration or the data directory may be a copy of another member's.
+    let copied =
+        findings::duplicate_name(cluster, name, uuid).or_else(|| findings::duplicate_uuid(others(input), uuid));
+    if let Some(copied) = copied {
+        return Err(copied.into());
+    }
     let Some(primary) = primary(cluster, name) else {
         return match server.sources.first() {
             _ if exists => Err("the cluster has no writable primary; hint: mysql-ha-agent status".to_owned()),
@@ -258,23 +265,9 @@ fn is_adoptable(server: &Server) -> bool {
     server.replicas > 0 && !server.is_on("read_only")
 }
 
-/// Rejects a name or `server_uuid` that was copied from another member.
-fn check_identity(input: &Input<'_>) -> Result<(), String> {
-    for agent in input.cluster.agents.values().map(|node| &node.record) {
-        let Some(other) = &agent.server else { continue };
-        let (name, address) = (&agent.name, &agent.address);
-        match (*name == input.config.name, other.server_uuid == input.server.variable("server_uuid")) {
-            (true, false) => return Err(format!("{address} already has the name {name}; hint: add --set name=NAME")),
-            (false, true) => {
-                return Err(format!(
-                    "{name} has the same server_uuid; hint: stop mysqld, delete auto.cnf from its data directory and \
-                     start it again"
-                ));
-            }
-            _ => {}
-        }
-    }
-    Ok(())
+/// Returns the agents of the other hosts.
+fn others<'a>(input: &'a Input<'_>) -> impl Iterator<Item = &'a AgentRecord> {
+    input.cluster.agents.values().map(|node| &node.record).filter(|agent| agent.name != input.config.name)
 }
 
 fn joining_role(input: &Input<'_>, primary: &AgentRecord) -> Result<Role, String> {
@@ -350,28 +343,24 @@ fn check_startup_options(input: &Input<'_>) -> Result<(), String> {
     let is_loopback = |host: &str| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     let hidden =
         server.variable("bind_address").split(',').all(is_loopback) && !is_loopback(&input.config.mysql.advertise.host);
-    let mut changes = Vec::new();
-    for (_, init) in requirements::for_init(&server.variables, input.config.failover.durability) {
-        if let Init::Refuse(change) = init {
-            changes.push(change);
-        }
-    }
+    let unmet = requirements::unmet(&server.variables, input.config.failover.durability);
+    let mut changes: Vec<_> = unmet.filter(|row| matches!(row.init, Some(Init::Refuse))).map(|row| row.fix).collect();
     // `check` needs no rule for these two, because it connects to `mysql.advertise`.
     changes.extend(server.is_on("skip_networking").then_some("remove skip_networking"));
     changes.extend(hidden.then_some("set bind_address to an address that the other hosts reach"));
-    match changes.join(", ").as_str() {
-        "" => Ok(()),
-        changes => Err(format!("mysqld needs other startup options; hint: in my.cnf, {changes}, then restart mysqld")),
+    if changes.is_empty() {
+        return Ok(());
     }
+    Err(Finding::new("mysqld needs other startup options", requirements::startup_hint(&changes)).into())
 }
 
 fn units<'a>(input: &'a Input<'_>) -> Option<&'a [String; 3]> {
     input.systemd.as_ref()?.units.as_ref()
 }
 
-fn is_rotating(input: &Input<'_>) -> bool {
+fn unfinished_rotation(input: &Input<'_>) -> Option<Finding> {
     let published = input.cluster.agents.values().filter_map(|node| node.record.rotation.as_ref());
-    published.chain(&input.config.rotation).any(|rotation| rotation.stage != Stage::Finished)
+    findings::unfinished_rotation(published.chain(&input.config.rotation))
 }
 
 fn is_lossless(config: &Config) -> bool {
@@ -470,11 +459,11 @@ impl Plan {
     fn variables(&mut self, input: &Input<'_>) -> Result<(), String> {
         let server = input.server;
         self.gtids(server)?;
-        for (name, init) in requirements::for_init(&server.variables, input.config.failover.durability) {
-            match init {
-                Init::Persist(value) => self.statement(format!("SET PERSIST {name}={value}")),
-                Init::PersistOnly(value) => self.statement(format!("SET PERSIST_ONLY {name}={value}")),
-                Init::Refuse(_) => {}
+        for row in requirements::unmet(&server.variables, input.config.failover.durability) {
+            match row.init {
+                Some(Init::Persist(value)) => self.statement(format!("SET PERSIST {}={value}", row.variable)),
+                Some(Init::PersistOnly(value)) => self.statement(format!("SET PERSIST_ONLY {}={value}", row.variable)),
+                Some(Init::Refuse) | None => {}
             }
         }
         // MHA turns this off and purges from cron. It still needs the relay logs while we only observe.
@@ -482,8 +471,7 @@ impl Plan {
             self.statement("SET PERSIST relay_log_purge=ON".to_owned());
         }
         let id = server.variable("server_id").parse().unwrap_or(0);
-        let others = input.cluster.agents.values().filter(|node| node.record.name != input.config.name);
-        let is_taken = others.filter_map(|node| node.record.server.as_ref()).any(|other| other.server_id == id);
+        let is_taken = findings::duplicate_server_id(others(input), id).is_some();
         // Hosts that join at the same time must not choose the same id, or keep the default, 1.
         if self.role == Role::New && (id <= 1 || is_taken) {
             let id = (crc32fast::hash(server.variable("server_uuid").as_bytes()) >> 1).max(2);
@@ -532,7 +520,9 @@ impl Plan {
         let is_trusted =
             input.config.mysql.tls.as_ref().is_some_and(|files| (input.read)(&files.ca_file).is_none_or(has_ca));
         // The member has moved to another CA since the secrets file was written, or is about to.
-        if self.role == Role::Member && (is_rotating(input) || (tls.has_certificate && !(is_ours && is_trusted))) {
+        if self.role == Role::Member
+            && (unfinished_rotation(input).is_some() || (tls.has_certificate && !(is_ours && is_trusted)))
+        {
             return Ok(());
         }
         if !is_trusted {
@@ -657,10 +647,8 @@ impl Plan {
             }
         }
         // A new account would get only one of the two passwords.
-        if is_primary && !users.is_empty() && is_rotating(input) {
-            return Err(
-                "a rotation is in progress; hint: run 'mysql-ha-agent rotate --finish' on each host first".to_owned()
-            );
+        if let Some(rotation) = unfinished_rotation(input).filter(|_| is_primary && !users.is_empty()) {
+            return Err(rotation.into());
         }
         if !users.is_empty() {
             let scope = if is_primary { "replicated" } else { "not logged" };

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use crate::core::findings;
 use crate::mysql::connection::dialect::SemiSync;
 use crate::mysql::connection::error::{MysqlError, code};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
@@ -72,11 +73,7 @@ pub(crate) async fn await_acknowledgements(
     }
     match try_generations(conn, "enabling semi-sync", |generation| source_on(generation, count)).await? {
         Some(_) => Ok(ActionResult::Done),
-        None => Err(ControlError::NotInForce(
-            "failover.durability is lossless, but the semi-sync plugin is not loaded; \
-             hint: include packaging/mysql-ha.cnf in my.cnf and restart mysqld"
-                .into(),
-        )),
+        None => Err(ControlError::NotInForce(findings::semi_sync_missing().into())),
     }
 }
 

@@ -83,27 +83,19 @@ impl Downtime {
     }
 }
 
-/// Lists the blocking sessions on the primary at `address`, using the agent's account.
+/// Lists the blocking sessions on the primary at `address`, and counts its open transactions.
 ///
 /// # Errors
 /// No account is configured, or the query fails.
-pub(super) async fn blocking_sessions(config: &Config, address: &str) -> Result<Vec<String>, String> {
+pub(super) async fn sessions(config: &Config, address: &str) -> Result<(Vec<String>, DrainForecast), String> {
     if !config.names_server() {
         return Err("mysql.user is not configured on this host".to_owned());
     }
-    let target = own_target(config).at(address).map_err(|error| error.to_string())?;
-    let sessions =
-        blockers::long_blockers(&mut LazyConnection::new(target), LIMIT).await.map_err(|error| error.to_string())?;
-    Ok(sessions.iter().map(blockers::Session::describe_with_duration).collect())
-}
-
-/// Counts the open transactions on the primary at `address`, using the agent's account.
-pub(super) async fn forecast_drain(config: &Config, address: &str) -> DrainForecast {
-    let count = async {
-        let target = own_target(config).at(address).map_err(|error| error.to_string())?;
-        drain::count_open(&mut LazyConnection::new(target), LIMIT).await.map_err(|error| error.to_string())
-    };
-    count.await.map_or_else(DrainForecast::Unknown, DrainForecast::OpenTransactions)
+    let conn = &mut LazyConnection::new(own_target(config).at(address).map_err(|error| error.to_string())?);
+    let blocking = blockers::long_blockers(conn, LIMIT).await.map_err(|error| error.to_string())?;
+    let open = drain::count_open(conn, LIMIT).await;
+    let drain = open.map_or_else(|error| DrainForecast::Unknown(error.to_string()), DrainForecast::OpenTransactions);
+    Ok((blocking.iter().map(blockers::Session::describe_with_duration).collect(), drain))
 }
 
 impl DryRunReport {
@@ -256,7 +248,7 @@ mod tests {
         let file = folder.path().join("agent.yaml");
         std::fs::write(&file, "cluster: orders\nzookeeper: {hosts: ['zk1:2181']}\n").unwrap();
         let config = crate::config::load_as(&file, crate::config::Program::Client).unwrap();
-        let result = blocking_sessions(&config, "127.0.0.1:1").await;
+        let result = sessions(&config, "127.0.0.1:1").await;
         assert_eq!(result, Err("mysql.user is not configured on this host".to_owned()));
     }
 }

@@ -9,10 +9,10 @@ use crate::core::eligibility::non_sync;
 use crate::core::quorum::Lock;
 use crate::core::readiness::{Ages, ExpectedVotes};
 use crate::core::records::topology;
+use crate::model::finding::Finding;
 use crate::model::records::{DurabilityMode, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Wall;
-use crate::operations::side_effects::Warning;
 
 /// Returns the maximum time until an unresponsive agent's lease expires, or `None` while that agent responds.
 ///
@@ -55,11 +55,11 @@ pub(super) fn describe(mut plan: Plan, ctx: &Context<'_>, topology: &Topology, n
 }
 
 /// Warns if no other server is available to acknowledge the commits of `target`.
-fn no_replica_left(mode: DurabilityMode, voters: &[&str], target: Option<&str>) -> Option<Warning> {
+fn no_replica_left(mode: DurabilityMode, voters: &[&str], target: Option<&str>) -> Option<Finding> {
     let target = target.filter(|_| mode == DurabilityMode::Lossless)?;
-    voters.iter().all(|voter| *voter == target).then(|| Warning {
+    voters.iter().all(|voter| *voter == target).then(|| Finding {
         problem: format!("no replica is left: writes on {target} hang until one connects or durability degrades"),
-        hint: "restore a replica; degrading takes degrade.check_period × degrade.allow_times, if enabled",
+        hint: "restore a replica; degrading takes degrade.check_period × degrade.allow_times, if enabled".to_owned(),
     })
 }
 

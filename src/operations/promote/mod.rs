@@ -14,11 +14,13 @@ use crate::config::Config;
 use crate::core::admin::promote::{Options, can_switch_over, failover_target, switchover_target};
 use crate::core::context::Context;
 use crate::core::eligibility::candidates::only_by_name;
+use crate::core::findings;
 use crate::core::hooks::pre_promote::held_until;
 use crate::core::readiness;
 use crate::core::records::topology;
 use crate::core::switchover::{Obstacle, obstacle};
 use crate::model::action::{Op, Path, Record};
+use crate::model::finding::Finding;
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::{Progress, SwitchoverRequest};
@@ -26,7 +28,7 @@ use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::{Moment, milliseconds};
 use crate::operations::Reporter;
 use crate::operations::session::{self, Tree};
-use crate::operations::side_effects::{self, Warning};
+use crate::operations::side_effects;
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use dry_run::{Downtime, DryRunReport};
@@ -41,7 +43,7 @@ pub(crate) struct Promoted {
     from: String,
     to: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<Warning>,
+    warnings: Vec<Finding>,
     /// The human-readable result, with the warnings.
     #[serde(skip)]
     pub text: String,
@@ -94,9 +96,9 @@ pub(crate) fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Optio
     let ctx = Context { view: &view, now: clock::now() };
     let Options { force, allow_newer, .. } = options;
     let mut plan = Plan { would_be_lost: "nothing".to_owned(), forced: force, allow_newer, ..Plan::default() };
-    let Some(topology) = snapshot.topology.record() else {
-        let why = "the topology is unreadable, or the cluster has not been adopted yet; hint: mysql-ha-agent status";
-        return Plan { refused: Some(why.to_owned()), ..plan };
+    let topology = match findings::topology(snapshot) {
+        Ok(topology) => topology,
+        Err(missing) => return Plan { refused: Some(missing.into()), ..plan },
     };
     plan.after_loss = !can_switch_over(&ctx, topology);
     let choose_target = if plan.after_loss { failover_target } else { switchover_target };
@@ -148,16 +150,12 @@ async fn dry_run_report(config: &Config, node: &NodeConfig, tree: &Tree, plan: &
     let cooldown = readiness::estimate_cooldown(&ctx, &ages, history.last());
     let primary = plan.from.as_ref().filter(|_| !plan.after_loss);
     let member = primary.and_then(|name| snapshot.topology.record()?.members.get(name));
-    let (held_up_by, not_asked) = match member {
-        Some(member) => match dry_run::blocking_sessions(config, &member.address).await {
-            Ok(sessions) => (Some(sessions), None),
-            Err(why) => (None, Some(why)),
+    let (held_up_by, drain, not_asked) = match member {
+        Some(member) => match dry_run::sessions(config, &member.address).await {
+            Ok((blocking, drain)) => (Some(blocking), Some(drain), None),
+            Err(why) => (None, None, Some(why)),
         },
-        None => (None, None),
-    };
-    let drain = match member.filter(|_| held_up_by.is_some()) {
-        Some(member) => Some(dry_run::forecast_drain(config, &member.address).await),
-        None => None,
+        None => (None, None, None),
     };
     let lease_left = failover_plan::silent_lease(&snapshot, &ages);
     DryRunReport {
@@ -243,7 +241,7 @@ pub(super) async fn execute(
             drain.ms
         ));
     }
-    text.extend(plan.warnings.iter().map(ToString::to_string));
+    text.push_str(&plan.warnings_text());
     Ok(Promoted { from: request.from, to: request.to, warnings: plan.warnings, text })
 }
 

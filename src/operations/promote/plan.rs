@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::dry_run::DryRunReport;
-use crate::operations::side_effects::Warning;
+use crate::model::finding::Finding;
 
 /// What `promote` would do; the JSON form of `promote --dry-run --json`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
@@ -33,7 +33,7 @@ pub(crate) struct Plan {
     /// Why a second writer cannot be ruled out. `None` if the old primary is proven read-only or waited for.
     pub second_writer: Option<String>,
     /// What the promotion would break or leave behind.
-    pub warnings: Vec<Warning>,
+    pub warnings: Vec<Finding>,
 }
 
 /// A candidate.
@@ -50,6 +50,14 @@ pub(crate) struct Candidate {
 }
 
 impl Plan {
+    /// Renders the warnings, each with its hint on the next line.
+    pub(crate) fn warnings_text(&self) -> String {
+        self.warnings
+            .iter()
+            .map(|warning| format!("warning: {}\n  hint: {}\n", warning.problem, warning.hint))
+            .collect()
+    }
+
     /// Renders the plan.
     pub(crate) fn text(&self) -> String {
         let mut text = match (&self.refused, &self.from, &self.to) {
@@ -83,7 +91,7 @@ impl Plan {
             let why = candidate.why.strip_prefix(&format!("{} {verdict}: ", candidate.name)).unwrap_or(&candidate.why);
             text.push_str(&format!("  {:<16} {verdict}: {why}\n", candidate.name));
         }
-        text.extend(self.warnings.iter().map(Warning::to_string));
+        text.push_str(&self.warnings_text());
         if let Some(dry_run_report) = &self.dry_run_report {
             text.push_str(&dry_run_report.text(self.from.as_deref()));
         }

@@ -3,15 +3,14 @@
 mod differences;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use serde::Serialize;
 
 use crate::config::Config;
 use crate::local_server::target::own_target;
 use crate::model::facts::DumpThread;
+use crate::model::finding::Finding;
 use crate::model::gtid::GtidSet;
 use crate::model::records::Topology;
 use crate::model::snapshot::ClusterSnapshot;
@@ -20,22 +19,8 @@ use crate::mysql::facts::setup::{self, Setup};
 /// The longest that an unresponsive member delays the command.
 const LIMIT: Duration = Duration::from_secs(2);
 
-#[derive(Debug, Clone, PartialEq, Serialize)]
-pub(crate) struct Warning {
-    /// What would happen.
-    pub problem: String,
-    /// How to avoid it.
-    pub hint: &'static str,
-}
-
-impl fmt::Display for Warning {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "warning: {}\n  hint: {}", self.problem, self.hint)
-    }
-}
-
 /// Inspects the healthy members. `target` is the member to promote; `None` considers every candidate.
-pub(crate) async fn inspect(config: &Config, snapshot: &ClusterSnapshot, target: Option<&str>) -> Vec<Warning> {
+pub(crate) async fn inspect(config: &Config, snapshot: &ClusterSnapshot, target: Option<&str>) -> Vec<Finding> {
     let Some(topology) = snapshot.topology.record() else { return Vec::new() };
     let mut warnings = Warnings::default();
     if !config.names_server() {
@@ -99,11 +84,11 @@ pub(crate) async fn inspect(config: &Config, snapshot: &ClusterSnapshot, target:
 }
 
 #[derive(Default)]
-struct Warnings(Vec<Warning>);
+struct Warnings(Vec<Finding>);
 
 impl Warnings {
-    fn add(&mut self, problem: String, hint: &'static str) {
-        self.0.push(Warning { problem, hint });
+    fn add(&mut self, problem: String, hint: &str) {
+        self.0.push(Finding::new(problem, hint));
     }
 
     fn member(&mut self, name: &str, setup: &Setup, tls: Option<bool>) {

@@ -81,7 +81,7 @@ pub(super) fn choose<'a>(ctx: &Context<'a>, state: &mut Cascade, primary: &'a Ma
         return direct(None);
     };
     if let Some(why) = non_sync::invalid_source(&ctx.view.snapshot, ctx.me(), name) {
-        return direct(Some(Bypass::Refused(why)));
+        return direct(Some(Bypass::Refused(why.into())));
     }
     let Some(member) = topology.record.members.get(name).filter(|_| name != primary.name) else { return direct(None) };
     let channel = ctx.channel().filter(|channel| channel.source == member.address);

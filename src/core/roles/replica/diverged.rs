@@ -7,8 +7,9 @@ use super::source;
 use super::state::{Comparison, Replica};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
+use crate::core::findings;
 use crate::core::local_state::LocalState;
-use crate::core::message::{describe_errant, join, with_hint};
+use crate::core::message::{join, with_hint};
 use crate::core::records::topology;
 use crate::core::recovery::{errant, preconditions};
 use crate::model::action::{MysqlAction, MysqlKind};
@@ -32,7 +33,8 @@ pub(super) fn report(
     }
     let examined = errant::examined(ctx);
     let scan_result = examined.map(|examined| format!("; {}", examined.text())).unwrap_or_default();
-    let summary = format!("{} not on {}{scan_result}", describe_errant(errant), upstream.primary.name);
+    let finding = findings::errant(errant, ctx.me(), &upstream.primary.name);
+    let summary = format!("{}{scan_result}", finding.problem);
     let blocker = preconditions::pending_clone(ctx)
         .filter(|pending| !pending.manual)
         .and_then(|pending| preconditions::clone_blocker(ctx, &pending));
@@ -42,7 +44,7 @@ pub(super) fn report(
     let applier = stopped.map(|channel| format!("the applier stopped with error {}; ", channel.sql_errno));
     let text = with_hint(
         &join(&summary, &format!("{}this server cannot be promoted{blocker}", applier.unwrap_or_default())),
-        &format!("run 'mysql-ha-agent rejoin --clone' on {0}, which deletes all data on {0}", ctx.me()),
+        &finding.hint,
     );
     let manual = ctx.view.config.rejoin == Policy::Manual;
     let due = !manual && source::is_due(ctx, replica, upstream, COMPARE_INTERVAL);

@@ -1,0 +1,73 @@
+//! Reads the local server once for all rules.
+
+use std::collections::BTreeMap;
+
+use super::privileges;
+use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report};
+use crate::config::Config;
+use crate::core::eligibility::requirements::SERVER_RULE;
+use crate::local_server::target::own_target;
+use crate::model::facts::ServerFacts;
+use crate::mysql::admin::grants::{self, Grants};
+use crate::mysql::connection::LazyConnection;
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::facts::{self, Reading, setup};
+use crate::os::runtime::exit::Exit;
+
+/// The local server, as the agent's account sees it.
+pub(super) struct Server {
+    /// For what only one rule needs.
+    pub conn: LazyConnection,
+    pub facts: ServerFacts,
+    /// `None` if they cannot be read, which the rule `mysql-settings` reports.
+    pub variables: Option<Variables>,
+    pub grants: Result<Grants, MysqlError>,
+}
+
+pub(super) struct Variables {
+    pub global: BTreeMap<String, String>,
+    /// The names of those that mysqld's command line sets.
+    pub command_line: Vec<String>,
+}
+
+impl Variables {
+    /// Returns a global variable, or an empty string if it does not exist.
+    pub(super) fn get(&self, name: &str) -> &str {
+        self.global.get(name).map_or("", String::as_str)
+    }
+}
+
+/// Returns the server, or reports why no rule can be checked on it.
+pub(super) async fn read(config: &Config, report: &mut Report) -> Option<Server> {
+    let target = own_target(config);
+    let mut conn = LazyConnection::new(target.clone());
+    let facts = match facts::once(&mut conn, &config.heartbeat.schema, QUERY_TIMEOUT).await {
+        Ok(Reading::Facts(facts)) => *facts,
+        Ok(Reading::Unsupported(why)) => {
+            report.fail(SERVER_RULE, why, "reconfigure or upgrade MySQL, or do not run an agent on this server");
+            return None;
+        }
+        Err(error) => {
+            let hint = "start mysqld, or check mysql.socket, mysql.host, mysql.user and mysql.password";
+            report.fail("mysql-connection", &error, hint);
+            // A server that returns an error is reachable, and a missing privilege may be the cause.
+            if matches!(error, MysqlError::Server { .. }) {
+                privileges::privileges(config, report, &grants::of_session(&mut conn, QUERY_TIMEOUT).await);
+            } else {
+                report.unreachable = Some(Exit::MysqlUnreachable);
+            }
+            return None;
+        }
+    };
+    report.pass("mysql-connection", format!("connected to MySQL {} at {}", facts.version, target.location()));
+    let variables = variables(&mut conn).await.map_err(|error| report.fail("mysql-settings", error, RUN_GRANTS)).ok();
+    let grants = grants::of_session(&mut conn, QUERY_TIMEOUT).await;
+    Some(Server { conn, facts, variables, grants })
+}
+
+async fn variables(conn: &mut LazyConnection) -> Result<Variables, MysqlError> {
+    let sql = "SELECT VARIABLE_NAME AS name FROM performance_schema.variables_info \
+               WHERE VARIABLE_SOURCE = 'COMMAND_LINE'";
+    let command_line = conn.rows(sql, QUERY_TIMEOUT).await?.iter().map(|row| row.text_or_empty("name")).collect();
+    Ok(Variables { global: setup::variables(conn.open(QUERY_TIMEOUT).await?, QUERY_TIMEOUT).await?, command_line })
+}
