@@ -2,6 +2,8 @@
 
 use std::io::{Read, Seek, SeekFrom};
 
+use mysql_ha_client::lexer::keywords;
+
 use super::event::{HEADER, kind, read_u32};
 
 /// Size of the fixed fields: thread id, execution time, schema length, error code, status variables length.
@@ -107,42 +109,6 @@ pub(crate) fn text_at(mut file: impl Read + Seek, at: u64) -> Option<String> {
 
 fn contains(text: &[u8], word: &str) -> bool {
     text.windows(word.len()).any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
-}
-
-/// Returns the first two words in upper case, or `None` for an executable or unterminated comment.
-fn keywords(text: &[u8]) -> Option<Vec<String>> {
-    let mut rest = text;
-    let mut words = Vec::new();
-    while words.len() < 2 {
-        rest = skip_blanks(rest)?;
-        let length = rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || **byte == b'_').count();
-        if length == 0 {
-            break;
-        }
-        words.push(String::from_utf8_lossy(&rest[..length]).to_ascii_uppercase());
-        rest = &rest[length..];
-    }
-    (!words.is_empty()).then_some(words)
-}
-
-/// Skips leading whitespace and comments.
-fn skip_blanks(mut text: &[u8]) -> Option<&[u8]> {
-    loop {
-        text = text.trim_ascii_start();
-        let line_comment = text.starts_with(b"#")
-            || (text.starts_with(b"-- ") || text.starts_with(b"--\n") || text.starts_with(b"--\t"));
-        if text.starts_with(b"/*!") || text.starts_with(b"/*+") {
-            return None;
-        } else if text.starts_with(b"/*") {
-            let end = text.get(2..)?.windows(2).position(|part| part == b"*/")?;
-            text = &text[2 + end + 2..];
-        } else if line_comment {
-            let end = text.iter().position(|byte| *byte == b'\n')?;
-            text = &text[end..];
-        } else {
-            return Some(text);
-        }
-    }
 }
 
 /// Returns whether `Q_DDL_LOGGED_WITH_XID` is present, or `None` for an unknown variable (`statement_events.cpp`).

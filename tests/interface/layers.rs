@@ -78,8 +78,8 @@ const ONLY_IN: &[(&str, &[&str])] = &[
     ("mysql_async", &["mysql", "client"]),
     ("mysql_ha_topology::zookeeper", &["zookeeper", "client"]),
     ("mysql_ha_topology::tls", &["mysql", "local_server", "init", "rotate", "client", "router"]),
-    // `mysql` and `agent` share the client's handling of driver panics.
-    ("mysql_ha_client", &["mysql", "agent", "route", "router"]),
+    // `mysql` and `agent` share the client's handling of driver panics, and `mysql` and `binlog` its SQL lexer.
+    ("mysql_ha_client", &["binlog", "mysql", "agent", "route", "router"]),
     ("mysql_ha_router", &["route"]),
 ];
 

@@ -86,6 +86,9 @@ mod connection;
 pub mod driver;
 mod error;
 mod group;
+// Shared with the router and the agent.
+#[doc(hidden)]
+pub mod lexer;
 mod listener;
 mod pool;
 mod reading;

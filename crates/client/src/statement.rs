@@ -1,5 +1,7 @@
 //! Classifies SQL statements as reads or writes before they are sent.
 
+use super::lexer::{Lexer, Token};
+
 /// A statement's class, judging by its text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StatementClass {
@@ -35,13 +37,14 @@ const WRITES: &[&str] = &[
 
 /// Classifies `statement` by its first keyword.
 pub(super) fn classify(statement: &[u8]) -> StatementClass {
-    let text = skip_comments(statement);
-    let end = text.iter().position(|byte| !byte.is_ascii_alphabetic()).unwrap_or(text.len());
-    let keyword = std::str::from_utf8(&text[..end]).unwrap_or_default();
-    let among = |keywords: &[&'static str]| keywords.iter().copied().find(|known| keyword.eq_ignore_ascii_case(known));
+    let mut tokens = Lexer::new(statement);
+    let first = tokens.find(|(token, text)| *token != Token::Blank && *text != b"(");
+    let Some((Token::Word, keyword)) = first else { return StatementClass::Hidden };
+    let among =
+        |keywords: &[&'static str]| keywords.iter().copied().find(|known| keyword.eq_ignore_ascii_case(known.as_bytes()));
     match among(WRITES) {
         Some(keyword) => StatementClass::Write(keyword),
-        None if among(READS).is_some() && !may_be_multiple(text) => StatementClass::Read,
+        None if among(READS).is_some() && !may_be_multiple(tokens.rest()) => StatementClass::Read,
         None => StatementClass::Hidden,
     }
 }
@@ -52,30 +55,9 @@ pub(super) fn is_single_write(statement: &[u8]) -> bool {
     changes_rows && !may_be_multiple(statement)
 }
 
-/// An inner semicolon may separate statements or be part of a string.
+/// An inner semicolon may separate statements or be part of a string. Only the session's `sql_mode` could tell which.
 fn may_be_multiple(text: &[u8]) -> bool {
     text.trim_ascii_end().strip_suffix(b";").unwrap_or(text).contains(&b';')
-}
-
-/// Skips leading whitespace, parentheses and comments. `/*!` and `/*+` do not count as comments.
-fn skip_comments(mut text: &[u8]) -> &[u8] {
-    loop {
-        text = text.trim_ascii_start();
-        let end = match text {
-            [b'(', ..] => Some(1),
-            [b'/', b'*', next, ..] if !b"!+".contains(next) => end_of(text, b"*/"),
-            [b'#', ..] | [b'-', b'-', ..] => end_of(text, b"\n"),
-            _ => None,
-        };
-        match end {
-            Some(end) => text = &text[end..],
-            None => return text,
-        }
-    }
-}
-
-fn end_of(text: &[u8], marker: &[u8]) -> Option<usize> {
-    text.windows(marker.len()).position(|part| part == marker).map(|at| at + marker.len())
 }
 
 #[cfg(test)]

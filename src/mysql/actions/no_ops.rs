@@ -6,6 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use mysql_ha_client::lexer::{Lexer, Token};
+
 use super::control::Control;
 use super::peer::{connect_to, remote_gtids};
 use crate::core::eligibility::no_ops::Scan;
@@ -187,25 +189,18 @@ fn without_use(info: &str) -> &str {
 /// MySQL logs a version comment that it skipped as a plain one, and turns a nested `/*` into `(*`. If a `/` follows, the
 /// comment now ends early, and a replica would run something else than this server did (seen on 9.7).
 pub(crate) fn is_maintenance(sql: &str) -> bool {
-    let is_known =
-        |word: &str| ["FLUSH", "ANALYZE", "OPTIMIZE", "REPAIR"].iter().any(|known| word.eq_ignore_ascii_case(known));
+    let is_known = |word: &[u8]| {
+        ["FLUSH", "ANALYZE", "OPTIMIZE", "REPAIR"].iter().any(|known| word.eq_ignore_ascii_case(known.as_bytes()))
+    };
     keyword(sql).is_some_and(is_known) && !sql.contains("(*/")
 }
 
 /// Returns the first word outside comments. MySQL has executed any `/*!` comment that is still in the log.
-fn keyword(mut sql: &str) -> Option<&str> {
-    loop {
-        sql = sql.trim_start_matches(|c: char| !c.is_ascii_alphabetic() && !"/*#-".contains(c));
-        (_, sql) = if sql.starts_with("/*!") || sql.starts_with("*/") {
-            sql.split_at(2)
-        } else if let Some(comment) = sql.strip_prefix("/*") {
-            comment.split_once("*/")?
-        } else if sql.starts_with('#') || sql.starts_with("--") {
-            sql.split_once('\n')?
-        } else {
-            return sql.split(|c: char| !c.is_ascii_alphabetic()).next().filter(|word| !word.is_empty());
-        };
-    }
+fn keyword(sql: &str) -> Option<&[u8]> {
+    // Some character sets have spaces beyond ASCII.
+    let mut tokens = Lexer::new(sql.as_bytes()).filter(|(_, text)| text[0].is_ascii_graphic());
+    let first = tokens.find(|(token, _)| !matches!(token, Token::Blank | Token::ExecutableStart | Token::ExecutableEnd));
+    first.filter(|(token, _)| *token == Token::Word).map(|(_, word)| word)
 }
 
 /// Executes `MysqlAction::ReconcileNoOps`. Repeating it is harmless.
@@ -300,6 +295,8 @@ mod tests {
             "/*!*//* REPAIR */ DROP TABLE t",
             "/* FLUSH */ TRUNCATE t",
             "/*!50000 DROP TABLE */ flush",
+            "/*! # */ FLUSH\nDROP TABLE t */",
+            "--\u{fffd}FLUSH\nDROP TABLE t",
             "/*/ FLUSH */ DROP TABLE t",
             "use `a``; FLUSH `; DROP TABLE t",
         ] {

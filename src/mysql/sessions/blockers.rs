@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use mysql_ha_client::lexer::keywords;
+
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT};
 
@@ -40,19 +42,6 @@ pub const NO_ACKNOWLEDGEMENT: &str = "no replica acknowledges the commit (semi-s
 /// help (`docs/internals/hazards.md#16-stuck-commits`).
 const LOGINS_BLOCKED: &str = "a blocked account statement prevents all logins, including replicas; \
      hint: set degrade.allow_times above 0 and reload the agent, or kill -9 mysqld";
-/// Prefixes of account statements.
-const ACCOUNT_STATEMENTS: [&str; 10] = [
-    "CREATE USER",
-    "ALTER USER",
-    "DROP USER",
-    "RENAME USER",
-    "CREATE ROLE",
-    "DROP ROLE",
-    "GRANT ",
-    "REVOKE ",
-    "SET PASSWORD",
-    "SET DEFAULT ROLE",
-];
 
 /// Session states in which the agent's write can block on a healthy server, with their explanations.
 const BENIGN_STATES: [(&str, &str); 7] = [
@@ -174,8 +163,7 @@ pub async fn long_blockers(conn: &mut LazyConnection, limit: Duration) -> Result
 
 fn session(row: &Row, agent_user: &str) -> Session {
     let user = row.text_or_empty("user");
-    let statement = row.text_or_empty("statement").split_whitespace().collect::<Vec<_>>().join(" ");
-    let upper_case = statement.to_ascii_uppercase();
+    let statement = row.text_or_empty("statement");
     Session {
         id: row.number("id").unwrap_or(0),
         thread: row.number("thread").unwrap_or(0),
@@ -184,10 +172,18 @@ fn session(row: &Row, agent_user: &str) -> Session {
         state: row.text_or_empty("state"),
         holds_lock: row.is_on("holds_lock"),
         seconds: row.number("seconds").unwrap_or(0),
-        changes_accounts: ACCOUNT_STATEMENTS.iter().any(|prefix| upper_case.starts_with(prefix)),
+        changes_accounts: is_account_statement(&statement),
         agent_statement: if user == agent_user { statement } else { String::new() },
         user,
     }
+}
+
+fn is_account_statement(statement: &str) -> bool {
+    let words = keywords(statement.as_bytes()).unwrap_or_default();
+    matches!(
+        words.iter().map(String::as_str).collect::<Vec<_>>()[..],
+        ["CREATE" | "ALTER" | "DROP" | "RENAME", "USER" | "ROLE"] | ["GRANT" | "REVOKE", ..] | ["SET", "PASSWORD" | "DEFAULT"]
+    )
 }
 
 /// Describes up to three lock holders that are not waiting themselves. Empty if there are none.

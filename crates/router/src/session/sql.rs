@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
+use mysql_ha_client::lexer::{Lexer, Token};
 use regex::bytes::{Regex, RegexSet};
 
 use super::values::Context;
@@ -91,16 +92,6 @@ static MARKS: LazyLock<RegexSet> =
 static MENTION: LazyLock<Regex> =
     LazyLock::new(|| Regex::new("(?i-u)(row_count|found_rows)\\W*\\(|@@.*_count").expect(VALID));
 static ASSIGNMENT: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"(?-u)(\w{1,64})\s*:?=").expect(VALID));
-/// Finds quoted text, user variables, comments and the table of an `INSERT`. The index is the number of quote
-/// characters within which a backslash escapes.
-static TOKENS: LazyLock<[Regex; 3]> = LazyLock::new(|| {
-    let quoted = |q, escapes| if escapes { format!(r"({q}([^{q}\\]|\\.)*{q})+") } else { format!("({q}[^{q}]*{q})+") };
-    // What is never closed takes the rest of the text. Otherwise each later token would search all of it again.
-    let rest = r#"@@|@[\w$.\x80-\xff]+|/\*.*?\*/|#[^\n]*|--(\n|[\x00-\x20][^\n]*)|\binto\s+\w+|(['"`]|/\*).*"#;
-    let pattern =
-        |n| format!("(?is-u)@?({}|{}|{})|{rest}", quoted('\'', n > 0), quoted('"', n > 1), quoted('`', false));
-    [0, 1, 2].map(|escaping| Regex::new(&pattern(escaping)).expect(VALID))
-});
 
 /// What the text of one command says.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -122,11 +113,9 @@ pub(super) struct Effects {
 impl Effects {
     pub(super) fn of(text: &[u8], context: &Context) -> Self {
         let (mode, charset) = (context.get("sql_mode"), context.get("character_set_client"));
-        let escaping =
-            if mode.contains("NO_BACKSLASH_ESCAPES") { 0 } else { 2 - usize::from(mode.contains("ANSI_QUOTES")) };
         let mut effects =
             Self { is_opaque: AMBIGUOUS_CHARSETS.contains(&charset) && !text.is_ascii(), ..Self::default() };
-        let stripped = effects.strip(text, &TOKENS[escaping], charset);
+        let stripped = effects.strip(Lexer::with_mode(text, mode), charset);
         // `earlier` has the diagnostics that still describe an earlier command.
         let (mut earlier, mut changes_mode) = (DIAGNOSTICS, false);
         for statement in stripped.split(|byte| *byte == b';') {
@@ -158,36 +147,43 @@ impl Effects {
         effects
     }
 
-    /// Returns `text` without its strings and comments, and records its user variables.
-    fn strip(&mut self, text: &[u8], tokens: &Regex, charset: &str) -> Vec<u8> {
-        // Only an unclosed token includes the final newline.
-        let (text, mut stripped, mut at) = (&[text, b"\n"].concat(), Vec::new(), 0);
-        for token in tokens.find_iter(text) {
-            stripped.extend(&text[std::mem::replace(&mut at, token.end())..token.start()]);
-            stripped.push(b' ');
-            match token.as_bytes() {
-                _ if token.end() == text.len() => self.is_opaque = true,
-                b"@@" => stripped.extend(b"@@"),
-                [b'@', name @ ..] => {
-                    self.note(name, charset);
-                    stripped.push(b'?');
-                }
-                [b'/', b'*', b'!', inner @ .., _, _] => {
-                    let (version, code) = inner.split_at(inner.iter().take_while(|it| it.is_ascii_digit()).count());
+    /// Returns the text without its strings and comments, and records its user variables.
+    fn strip(&mut self, tokens: Lexer<'_>, charset: &str) -> Vec<u8> {
+        let (mut stripped, mut is_in_executable, mut follows_into) = (Vec::new(), false, false);
+        for (token, text) in tokens {
+            // A server that skips an executable comment may see its end elsewhere.
+            self.is_opaque |= is_in_executable
+                && token != Token::ExecutableEnd
+                && text.windows(2).any(|pair| pair == b"/*" || pair == b"*/");
+            match (token, text) {
+                (Token::Unclosed, _) => self.is_opaque = true,
+                (Token::Blank, _) => stripped.push(b' '),
+                (Token::ExecutableStart | Token::ExecutableEnd, _) => {
+                    let version = text.strip_prefix(b"/*!").unwrap_or_default();
                     self.is_opaque |= !version.is_empty() && (version.len() != 5 || version > OLDEST_VERSION);
-                    stripped.extend(self.strip(code, tokens, charset).into_iter().chain([b' ']));
+                    is_in_executable = token == Token::ExecutableStart;
+                    stripped.push(b' ');
                 }
-                [b'/' | b'#' | b'-', ..] => {}
+                (Token::UserVariable, _) => {
+                    self.note(&text[1..], charset);
+                    stripped.extend(b" ?");
+                }
+                // The table of an `INSERT` may have the name of a function.
+                (Token::Word, _) if follows_into => stripped.push(b'?'),
+                (Token::Word | Token::Symbol, _) => stripped.extend(text),
                 // The names in the patterns have an underscore, and the keywords have none.
-                [b'`' | b'"', name @ .., _]
+                (Token::Quoted, [b'`' | b'"', name @ .., _])
                     if name.contains(&b'_') && name.iter().all(|it| it.is_ascii_alphabetic() || *it == b'_') =>
                 {
-                    stripped.extend(name);
+                    stripped.extend([b" ", name].concat());
                 }
-                _ => stripped.push(b'?'),
+                (Token::Quoted, _) => stripped.extend(b" ?"),
+            }
+            if token != Token::Blank {
+                follows_into = text.eq_ignore_ascii_case(b"into");
             }
         }
-        stripped.extend(&text[at..]);
+        self.is_opaque |= is_in_executable;
         stripped
     }
 
