@@ -15,7 +15,7 @@ use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::actions::accounts;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::connection::error::MysqlError;
-use crate::mysql::facts::executed;
+use crate::mysql::peer;
 use crate::operations::session::{self, Tree};
 
 /// Compares `state_dir` as well as the boot id, because containers on one host share the boot id.
@@ -75,7 +75,7 @@ pub(super) async fn advertise(
 ) {
     let address = config.mysql.advertise.to_string();
     let Ok(target) = own_target(config).at(&address) else { return };
-    let result = executed::read(&target, QUERY_TIMEOUT).await.map(|remote| remote.server_uuid);
+    let result = peer::gtids(&target, QUERY_TIMEOUT).await.map(|remote| remote.state.uuid);
     let (verdict, message, hint) = advertise_verdict(&address, result, snapshot, &facts.server_uuid);
     report.add("advertise", verdict, message, hint);
 }
@@ -215,7 +215,7 @@ pub(super) async fn errant_transactions(
     let source = source.map(|source| primary.map_or(source, |primary| primary.address.as_str()));
     let Some(source) = source.or_else(|| Some(unfollowed_primary(snapshot?, facts)?.1)) else { return };
     let Ok(target) = own_target(config).at(source) else { return };
-    let remote = match executed::read(&target, QUERY_TIMEOUT).await {
+    let remote = match peer::gtids(&target, QUERY_TIMEOUT).await {
         Ok(remote) => remote,
         Err(error) => {
             let message = format!("cannot read gtid_executed from {error}");
@@ -229,7 +229,7 @@ pub(super) async fn errant_transactions(
         }
     };
     // Ignore the source's own GTIDs: a replica receives them before the source finishes committing.
-    let errant = facts.received().subtract(&remote.executed).of_others(&remote.server_uuid);
+    let errant = facts.received().subtract(&remote.executed).of_others(&remote.state.uuid);
     if errant.is_empty() {
         return report.pass(RULE, format!("no errant transactions relative to {source}"));
     }

@@ -4,7 +4,8 @@
 //!
 //! | Directory | Purpose |
 //! | --- | --- |
-//! | [`connection`] | connections with timeouts, errors, and version differences |
+//! | [`connection`] | connections with timeouts, errors, common queries and version differences |
+//! | `peer` | reaches, identifies, asks and fences other servers |
 //! | [`sessions`] | blocking sessions, open transactions and connected replicas |
 //! | `replication` | the managed channel and semi-sync |
 //! | [`facts`] | reads a server's state |
@@ -21,6 +22,7 @@ pub mod admin;
 pub mod connection;
 pub mod facts;
 pub mod fencing;
+pub(crate) mod peer;
 pub mod probe;
 mod replication;
 pub mod sessions;

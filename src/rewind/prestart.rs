@@ -29,7 +29,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{Incident, Mode};
 use crate::model::rule::RewindRule;
-use crate::mysql::facts::executed;
+use crate::mysql::peer;
 use crate::operations::session::{self, Tree};
 use crate::os::clock;
 use crate::os::runtime::exit::Exit;
@@ -306,8 +306,8 @@ async fn read_executed(config: &Config, primary: &NewPrimary) -> Result<GtidSet,
         why: format!("{} at {}: {why}", primary.name, primary.address),
     };
     let target = own_target(config).at(&primary.address).map_err(|error| unreachable(error.to_string()))?;
-    let found = executed::read(&target, QUERY_TIMEOUT).await.map_err(|error| unreachable(error.to_string()))?;
-    if found.server_uuid != primary.server_uuid || found.read_only {
+    let found = peer::gtids(&target, QUERY_TIMEOUT).await.map_err(|error| unreachable(error.to_string()))?;
+    if found.state.uuid != primary.server_uuid || found.state.fenced {
         return Err(unreachable("the server is read-only or its server_uuid does not match the topology".into()));
     }
     Ok(found.executed)

@@ -1,4 +1,5 @@
-//! Turns panics of `mysql_async` into errors. It panics on some malformed replies, such as an invalid public key.
+//! Makes sense of what `mysql_async` returns, and turns its panics into errors. It panics on some malformed replies,
+//! such as an invalid public key.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -11,6 +12,12 @@ use mysql_async::{Conn, Error, Opts, Result};
 
 thread_local! {
     static CATCHING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether a server's error says that the server is read-only.
+pub fn is_read_only(code: u16, message: &str) -> bool {
+    // Error 1290 covers every option that forbids a statement, not just read-only.
+    code == 1836 || (code == 1290 && (message.contains("read-only") || message.contains("read_only")))
 }
 
 /// Tells a panic hook whether this thread's panic will be returned as an error.

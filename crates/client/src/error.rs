@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use mysql_async::{DriverError, Error as Mysql};
 
+use super::driver;
+
 /// A failure to obtain or use a connection.
 ///
 /// ```
@@ -82,14 +84,7 @@ pub(super) const UNNAMED: &str = "the server";
 
 /// Whether the server rejected a write because it is read-only. The cached `topology` may then be stale.
 pub(super) fn is_read_only(error: &Mysql) -> bool {
-    match error {
-        // Error 1290 covers every option that forbids a statement, not just read-only.
-        Mysql::Server(server) => match server.code {
-            1290 => server.message.contains("read-only") || server.message.contains("read_only"),
-            code => code == 1836,
-        },
-        _ => false,
-    }
+    matches!(error, Mysql::Server(server) if driver::is_read_only(server.code, &server.message))
 }
 
 /// Whether a role change or server loss could explain the error, so that a retry may succeed. Errors about the account

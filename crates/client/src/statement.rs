@@ -40,8 +40,9 @@ pub(super) fn classify(statement: &[u8]) -> StatementClass {
     let mut tokens = Lexer::new(statement);
     let first = tokens.find(|(token, text)| *token != Token::Blank && *text != b"(");
     let Some((Token::Word, keyword)) = first else { return StatementClass::Hidden };
-    let among =
-        |keywords: &[&'static str]| keywords.iter().copied().find(|known| keyword.eq_ignore_ascii_case(known.as_bytes()));
+    let among = |keywords: &[&'static str]| {
+        keywords.iter().copied().find(|known| keyword.eq_ignore_ascii_case(known.as_bytes()))
+    };
     match among(WRITES) {
         Some(keyword) => StatementClass::Write(keyword),
         None if among(READS).is_some() && !may_be_multiple(tokens.rest()) => StatementClass::Read,

@@ -16,10 +16,8 @@ use crate::core::fencing::replaced;
 use crate::core::report::health_checks::LoopSnapshot;
 use crate::model::records::Mode;
 use crate::mysql::actions::control::ControlError;
-use crate::mysql::actions::disable_writes::fence_remote;
-use crate::mysql::actions::peer;
 use crate::mysql::connection::LazyConnection;
-use crate::mysql::connection::error::MysqlError;
+use crate::mysql::peer;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -65,11 +63,11 @@ impl Addresses {
     async fn identify(self, uuid: String) {
         let address = self.ctx.config.mysql.advertise.to_string();
         let Ok(target) = self.ctx.target.at(&address) else { return };
-        let answers = match peer::connect_as(&target, &address, &uuid, TIMEOUT).await {
+        let answers = match peer::connect(&target, &uuid, TIMEOUT).await {
             Ok(_) => Some(true),
             Err(ControlError::WrongServer { .. }) => Some(false),
             // A new data directory has neither our certificate nor, perhaps, an account for the network.
-            Err(ControlError::Mysql { error: MysqlError::AccessDenied { .. } | MysqlError::Tls { .. }, .. }) => {
+            Err(ControlError::Mysql { error, .. }) if error.is_login_refused() => {
                 peer::greets_at(&self.ctx.target, &uuid, &address, TIMEOUT).await
             }
             // The name may not resolve yet.
@@ -90,15 +88,15 @@ impl Addresses {
             match peer::unmanaged_writer(&mut conn, &self.ctx.config.heartbeat.schema, TIMEOUT).await {
                 Ok(Some(uuid)) if self.ask(|ctx| replaced::must_fence(ctx, &address, &uuid)) => {
                     let found = format!("the server at {address} is not the recorded member, and was writable");
-                    match fence_remote(&self.ctx.target, &address, &uuid, TIMEOUT, false).await {
-                        Ok(_) => warn!(event = "replaced", uuid, "{found}; fenced it; hint: start its agent"),
+                    match peer::fence(conn.target(), &uuid, TIMEOUT, false).await {
+                        Ok(()) => warn!(event = "replaced", uuid, "{found}; fenced it; hint: start its agent"),
                         Err(error) => {
                             warn!(event = "replaced", uuid, %error, "{found}; hint: SET PERSIST super_read_only=ON");
                             sleep(TIMEOUT).await;
                         }
                     }
                 }
-                Err(error @ (MysqlError::AccessDenied { .. } | MysqlError::Tls { .. })) => {
+                Err(error) if error.is_login_refused() => {
                     if !std::mem::replace(&mut was_denied, true) {
                         warn!(event = "replaced", %error, "cannot check that the server at {address} is read-only");
                     }

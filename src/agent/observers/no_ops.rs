@@ -86,7 +86,7 @@ impl Classifier {
             });
         }
         if !self.facts.writable() {
-            self.scanner.checkpoint(&self.facts.version).await;
+            self.scanner.checkpoint().await;
         }
     }
 

@@ -88,7 +88,7 @@ async fn check_own_login(
     };
     let refused = match Connection::open(own, TIMEOUT).await {
         Ok(_) => None,
-        Err(error @ (MysqlError::AccessDenied { .. } | MysqlError::Tls { .. })) => Some(error),
+        Err(error) if error.is_login_refused() => Some(error),
         Err(_) => return,
     };
     *denied_at = matches!(refused, Some(MysqlError::AccessDenied { .. })).then(|| changes.clone());

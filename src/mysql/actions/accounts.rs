@@ -17,9 +17,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::control::Control;
-use crate::mysql::connection::error::{MysqlError, OrEmpty};
+use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
+use crate::mysql::peer;
 use crate::mysql::sessions::lock_waits::{BACKUP_LOCKS, holder};
 
 /// Lists the sessions of our account that change accounts. They announce that in a user variable. A named lock would be
@@ -99,7 +101,7 @@ pub(crate) async fn evict(
 pub(crate) async fn readmit(control: &mut Control, member: &str) -> Result<ActionResult, ControlError> {
     const DOING: &str = "unlocking a replication account";
     let mut session = session(control).await?;
-    let locked = parse_evicted(&session.rows(EVICTED_ACCOUNTS, STATEMENT_TIMEOUT).await.doing(DOING)?);
+    let locked = locked_for_members(&mut session, STATEMENT_TIMEOUT).await.doing(DOING)?;
     for (name, _) in locked.into_iter().filter(|(_, owner)| owner == member) {
         let sql = format!("ALTER USER {name} ACCOUNT UNLOCK ATTRIBUTE {}", literal(&eviction_attribute(None)));
         alter(&mut session, &sql, DOING).await?;
@@ -132,12 +134,7 @@ async fn forget_failed_logins(session: &mut LazyConnection) -> Result<(), MysqlE
             if delayed.is_empty() {
                 break;
             }
-            for id in delayed.iter().filter_map(|row| row.number("id")) {
-                session
-                    .run(&format!("KILL {id}"), STATEMENT_TIMEOUT)
-                    .await
-                    .or_empty_if(MysqlError::is_missing_session)?;
-            }
+            session.kill(delayed.iter().filter_map(|row| row.number("id")).collect()).await?;
             sleep(POLL).await;
         }
     }
@@ -167,16 +164,11 @@ pub(crate) async fn find_locked(conn: &mut LazyConnection) -> Result<ActionResul
 
 /// Returns the quoted name and the member of each account that an eviction has locked.
 pub(crate) async fn locked_for_members(
-    conn: &mut LazyConnection,
+    conn: &mut impl Queries,
     limit: Duration,
 ) -> Result<Vec<(String, String)>, MysqlError> {
-    Ok(parse_evicted(&conn.rows(EVICTED_ACCOUNTS, limit).await?))
-}
-
-/// Converts rows of [`EVICTED_ACCOUNTS`] to pairs of quoted account name and member.
-fn parse_evicted(rows: &[Row]) -> Vec<(String, String)> {
     let name = |row: &Row| account_name(&row.text_or_empty("user"), &row.text_or_empty("host"));
-    rows.iter().map(|row| (name(row), row.text_or_empty("member"))).collect()
+    Ok(conn.query(EVICTED_ACCOUNTS, limit).await?.iter().map(|row| (name(row), row.text_or_empty("member"))).collect())
 }
 
 /// Returns the JSON patch for an account's attribute. `None` removes the mark.
@@ -217,26 +209,20 @@ async fn accounts(session: &mut Connection, users: &BTreeSet<String>) -> Result<
 }
 
 /// Describes any account or connection that still gives these users access. `None` means that they have none.
-///
-/// # Errors
-/// See [`MysqlError`]. A server with a different `server_uuid` counts as unreachable.
 pub(crate) async fn remaining_access(
     target: &Target,
     server_uuid: &str,
     users: &BTreeSet<String>,
     limit: Duration,
-) -> Result<Option<String>, MysqlError> {
+) -> Result<Option<String>, ControlError> {
     let sql = format!(
-        "SELECT @@server_uuid AS uuid, \
+        "SELECT \
          (SELECT GROUP_CONCAT(QUOTE(User), '@', QUOTE(Host)) FROM mysql.user WHERE User = '' OR User IN ({0})) AS accounts, \
          (SELECT COUNT(*) FROM performance_schema.processlist WHERE USER IN ({0})) AS connections",
         sql_list(users)
     );
     // Accounts are read before connections, to catch a login that raced with DROP USER.
-    let row = target.query_once(&sql, limit).await?;
-    if !row.text_or_empty("uuid").eq_ignore_ascii_case(server_uuid) {
-        return Err(MysqlError::Lost { at: target.location().to_string(), why: "unexpected server_uuid".into() });
-    }
+    let row = peer::connect(target, server_uuid, limit).await?.row(&sql, limit).await.doing("reading the accounts")?;
     let connections = row.number("connections").unwrap_or(0);
     Ok(match row.text("accounts") {
         Some(accounts) => Some(format!("the account {accounts}")),
@@ -285,10 +271,7 @@ async fn kill_connections(session: &mut Connection, users: &BTreeSet<String>) ->
         if started.elapsed() >= KILL_TIMEOUT {
             return Err(ControlError::NotInForce(format!("{} connection(s) still open after KILL", to_kill.len())));
         }
-        for id in to_kill {
-            let killed = session.run(&format!("KILL {id}"), STATEMENT_TIMEOUT).await;
-            killed.or_empty_if(MysqlError::is_missing_session).doing(DOING)?;
-        }
+        session.kill(to_kill).await.doing(DOING)?;
         sleep(POLL).await;
     }
 }

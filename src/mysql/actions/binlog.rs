@@ -4,8 +4,8 @@
 //! first write on a new primary waits for that scan (observed on 9.7). A file of `max_binlog_size`, 1 GiB, takes
 //! seconds.
 
-use crate::mysql::connection::dialect::Version;
 use crate::mysql::connection::outcome::{ControlError, WithOperation};
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT};
 
 /// Rotation threshold in bytes while no client waits. Scanning a smaller file is faster than rotating it.
@@ -15,12 +15,8 @@ pub(crate) const URGENT_ROTATE_BYTES: u64 = 16 << 20;
 
 /// Rotates the binlog if the current file exceeds `limit` bytes.
 pub(crate) async fn rotate(conn: &mut LazyConnection, limit: u64) -> Result<(), ControlError> {
-    const DOING: &str = "reading the binlog position";
-    let version =
-        conn.row("SELECT @@version AS version", STATEMENT_TIMEOUT).await.doing(DOING)?.text_or_empty("version");
-    let statement = Version::parse(&version).unwrap_or(Version::OLDEST).binary_log_status();
-    let row = conn.row(statement, STATEMENT_TIMEOUT).await.doing(DOING)?;
-    if row.number("Position").is_none_or(|position| position <= limit) {
+    let status = conn.binary_log_status(STATEMENT_TIMEOUT).await.doing("reading the binlog position")?;
+    if status.and_then(|row| row.number("Position")).is_none_or(|position| position <= limit) {
         return Ok(());
     }
     // LOCAL: neither logged nor replicated.

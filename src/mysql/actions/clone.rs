@@ -9,7 +9,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 
 use super::control::Control;
-use super::{peer, replicate};
+use super::replicate;
 use crate::model::rejoin::{CloneState, CloneStatus};
 use crate::mysql::connection::error::{MysqlError, OrEmpty, code};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
@@ -86,7 +86,7 @@ pub(crate) async fn start(
     control.stop_io().await?;
     // Fails if a commit is waiting, so that the clone cannot cause a false OK.
     semisync::disable_source(&mut control.conn).await?;
-    if !is_read_only(control).await? {
+    if !control.state().await?.fenced {
         return Err(ControlError::NotInForce("clone not started: this server is not read-only".into()));
     }
     // Persisted variables survive the clone, so the server restarts read-only.
@@ -101,7 +101,7 @@ pub(crate) async fn start(
                 .into(),
         ));
     }
-    let mut donor = peer::connect_to(control, address, server_uuid, STATEMENT_TIMEOUT).await?;
+    let mut donor = control.connect_to(address, server_uuid).await?;
     load_plugin_on_donor(&mut donor).await?;
     if control.position().await?.unapplied().is_empty() {
         // Its metadata locks would block the clone from dropping tables.
@@ -112,11 +112,6 @@ pub(crate) async fn start(
     // Restore it even after a failure. It does not affect a clone that has dropped the local data.
     let restored = control.run("SET GLOBAL super_read_only=ON", "making the server read-only again").await;
     started.and_then(|dropped| restored.map(|()| ActionResult::Cloning { dropped }))
-}
-
-async fn is_read_only(control: &mut Control) -> Result<bool, ControlError> {
-    let sql = "SELECT @@global.super_read_only AND @@global.read_only AS closed";
-    Ok(control.row(sql, "reading super_read_only").await?.is_on("closed"))
 }
 
 const LOADED: &str = "SELECT COUNT(*) AS loaded FROM information_schema.PLUGINS WHERE PLUGIN_NAME = 'clone' AND PLUGIN_STATUS = 'ACTIVE'";
@@ -243,11 +238,10 @@ pub(crate) async fn cancel(control: &mut Control) -> Result<ActionResult, Contro
 /// See `MysqlAction::FinishClone`. Cloned channels have received nothing, but this is verified:
 /// if the clone's state file is unreadable, an old clone can be mistaken for a new one.
 pub(crate) async fn forget_channels(control: &mut Control) -> Result<ActionResult, ControlError> {
-    if !is_read_only(control).await? {
+    if !control.state().await?.fenced {
         return Err(ControlError::NotInForce("the server is not read-only after the clone".into()));
     }
-    control.stop_io().await?;
-    let missing = control.position().await?.unapplied();
+    let missing = control.stop_io().await?.unapplied();
     if !missing.is_empty() {
         // The next attempt proceeds once the relay log is applied.
         control.start_applier().await?;

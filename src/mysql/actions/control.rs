@@ -14,17 +14,20 @@ use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::WithOperation;
 pub use crate::mysql::connection::outcome::{ActionResult, ControlError};
-use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
-use crate::mysql::facts;
+use crate::mysql::connection::queries::{Queries, State};
+use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
 use crate::mysql::replication::channel::{self, Channels};
 use crate::mysql::replication::channel_options::{ChannelOptions, OptionStore};
 use crate::mysql::sessions::drain::Draining;
+use crate::mysql::{facts, peer};
 
 /// Interval between checks that the applier is still running.
 const APPLIER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The largest GTID set to put into a statement. MySQL needs quadratic time for it: 4 s for 50,000 intervals on 9.7.
 pub(crate) const MAX_INTERVALS_IN_SQL: usize = 1000;
+
+pub(super) const READING_GTIDS: &str = "reading the primary's gtid_executed";
 
 #[derive(Clone)]
 pub struct Settings {
@@ -145,10 +148,31 @@ impl Control {
         self.conn.row(sql, STATEMENT_TIMEOUT).await.doing(doing)
     }
 
+    /// Returns the agent's account on the member at `address`.
+    pub(super) fn at(&self, address: &str) -> Result<Target, ControlError> {
+        Ok(self.conn.target().at(address)?)
+    }
+
+    /// Connects to another member with the default timeout.
+    pub(super) async fn connect_to(&self, address: &str, server_uuid: &str) -> Result<Connection, ControlError> {
+        peer::connect(&self.at(address)?, server_uuid, STATEMENT_TIMEOUT).await
+    }
+
+    pub(super) async fn state(&mut self) -> Result<State, ControlError> {
+        self.conn.state(STATEMENT_TIMEOUT).await.doing("reading super_read_only")
+    }
+
+    /// Readmits the clients that a fence has disconnected.
+    pub(super) async fn end_offline_mode(&mut self) -> Result<(), ControlError> {
+        if self.conn.is_on("offline_mode", STATEMENT_TIMEOUT).await.doing("reading offline_mode")? {
+            self.run("SET GLOBAL offline_mode=OFF", "disabling offline_mode").await?;
+        }
+        Ok(())
+    }
+
     pub(crate) async fn channel(&mut self) -> Result<Option<Channel>, ControlError> {
-        let at = self.conn.target().location().to_string();
         let row = self.replica_status().await?;
-        row.map(|row| facts::channel(&row, &at)).transpose().doing("reading the replication status")
+        row.map(|row| facts::channel(&row, &self.conn.address())).transpose().doing("reading the replication status")
     }
 
     /// Returns the status of the managed channel.
@@ -157,18 +181,16 @@ impl Control {
     }
 
     pub(crate) async fn channels(&mut self) -> Result<Channels, ControlError> {
-        const DOING: &str = "reading the replication status";
-        let status = self.conn.rows("SHOW REPLICA STATUS", STATEMENT_TIMEOUT).await.doing(DOING)?;
-        let connection = self.conn.open(STATEMENT_TIMEOUT).await.doing(DOING)?;
-        channel::classify(connection, status, &self.settings.schema, STATEMENT_TIMEOUT).await.doing(DOING)
+        channel::read(&mut self.conn, &self.settings.schema, STATEMENT_TIMEOUT)
+            .await
+            .doing("reading the replication status")
     }
 
     /// Saves the managed channel's options before a promotion or a clone deletes the channel.
     pub(super) async fn save_channel_options(&mut self) -> Result<(), ControlError> {
         const DOING: &str = "reading the channel options";
         let status = self.replica_status().await?;
-        let connection = self.conn.open(STATEMENT_TIMEOUT).await.doing(DOING)?;
-        if let Some(options) = ChannelOptions::read(connection, status.as_ref()).await.doing(DOING)? {
+        if let Some(options) = ChannelOptions::read(&mut self.conn, status.as_ref()).await.doing(DOING)? {
             self.option_store.save(options).await;
         }
         Ok(())
@@ -184,28 +206,20 @@ impl Control {
     pub(crate) async fn position(&mut self) -> Result<Position, ControlError> {
         // Read the channel first. See `facts` for the reason.
         let channel = self.channel().await?;
-        let row = self.row("SELECT @@global.gtid_executed AS executed", "reading gtid_executed").await?;
-        let executed = facts::set(&row.text_or_empty("executed"), "").doing("reading gtid_executed")?;
+        let executed = self.conn.gtids(STATEMENT_TIMEOUT).await.doing("reading gtid_executed")?.executed;
         Ok(Position { channel, executed })
     }
 
-    /// Stops the IO thread and verifies that it stopped. Does nothing without a channel.
-    pub(crate) async fn stop_io(&mut self) -> Result<ActionResult, ControlError> {
-        // Even if it appears stopped: a concurrent START may be in progress, and STOP waits for it.
-        self.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?;
-        match self.channel().await?.map(|channel| channel.io) {
-            None | Some(IoThread::No) => Ok(ActionResult::Done),
-            Some(_) => Err(io_thread_restarted()),
-        }
-    }
-
-    /// Stops the IO thread and returns the position, whose received set is then final.
-    pub(crate) async fn stop_receiving(&mut self) -> Result<Position, ControlError> {
+    /// Stops the IO thread and returns the position, whose received set is then final. Works without a channel too.
+    pub(crate) async fn stop_io(&mut self) -> Result<Position, ControlError> {
         // Even if it appears stopped: a concurrent START may be in progress, and STOP waits for it.
         self.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?;
         let position = self.position().await?;
         if position.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No) {
-            return Err(io_thread_restarted());
+            return Err(ControlError::NotInForce(
+                "another client restarted the IO thread; hint: check for tools or operators running START REPLICA"
+                    .into(),
+            ));
         }
         Ok(position)
     }
@@ -253,12 +267,6 @@ impl Control {
             wanted = missing;
         }
     }
-}
-
-fn io_thread_restarted() -> ControlError {
-    ControlError::NotInForce(
-        "another client restarted the IO thread; hint: check for tools or operators running START REPLICA".into(),
-    )
 }
 
 pub(crate) fn applier_error(channel: &Channel) -> String {

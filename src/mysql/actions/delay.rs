@@ -11,7 +11,7 @@ use crate::mysql::connection::outcome::{ActionResult, ControlError};
 
 /// See `MysqlAction::LiftDelay`.
 pub(crate) async fn lift(control: &mut Control) -> Result<ActionResult, ControlError> {
-    let position = control.stop_receiving().await?;
+    let position = control.stop_io().await?;
     let Some(delay) = position.channel.map(|channel| channel.delay).filter(|delay| !delay.is_zero()) else {
         return Ok(ActionResult::Done);
     };

@@ -6,11 +6,6 @@
 //!
 //! An interrupted statement may leave `read_only` set, which must be undone to resume writes. An unknown outcome must
 //! be read back.
-//!
-//! **Read-only is in effect only if both variables are ON.** The statement sets `read_only`, then `super_read_only`,
-//! and can wait in each step while lock holders keep writing. Only `super_read_only` reads ON in the first step, and
-//! only `read_only` in the second (observed on 9.7, with inserts under `LOCK TABLES`). Checking both also covers
-//! another client's pending statement, whatever its text.
 
 use std::time::Duration;
 
@@ -18,15 +13,13 @@ use tokio::time::Instant;
 
 use super::control::Control;
 use super::events;
-use super::peer::connect_as;
+use crate::mysql::connection::STATEMENT_TIMEOUT;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
-use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT, Target};
-use crate::mysql::facts;
+use crate::mysql::connection::queries::{Gtids, Queries};
 use crate::mysql::sessions::{blockers, xa};
 
 const READ_ONLY: &str = "SET GLOBAL super_read_only=ON";
-const STATE: &str = "SELECT @@global.super_read_only AND @@global.read_only AS closed, @@global.read_only AS read_only, @@global.gtid_executed AS executed";
 
 /// Reads whether XA was used since startup, and the newest session id. One query, because each gathers all status.
 const COUNTERS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_xa_start', 'Connections')";
@@ -51,8 +44,8 @@ pub(crate) async fn disable_writes_for_switchover(
     set_read_only(control, limit, is_checked).await?;
     // Writes are down from here on, so use both connections at once.
     let (after, counters) =
-        tokio::join!(control.conn.row(STATE, STATEMENT_TIMEOUT), control.killer.rows(COUNTERS, STATEMENT_TIMEOUT));
-    let done = final_gtids(control, &after.doing("verifying super_read_only")?)?;
+        tokio::join!(control.conn.gtids(STATEMENT_TIMEOUT), control.killer.rows(COUNTERS, STATEMENT_TIMEOUT));
+    let done = final_gtids(after.doing("verifying super_read_only")?)?;
     // XA transactions that start later cannot write. Those from before mysqld started failed the precheck.
     let counters = counters.doing("checking for XA transactions")?;
     let count = |name: &str| {
@@ -68,21 +61,19 @@ pub(crate) async fn disable_writes_for_switchover(
         let why = format!("XA transactions did not finish within {limit} ms");
         return Err(ControlError::NotInForce(why));
     }
-    let after = control.row(STATE, "reading the final GTID set").await?;
-    final_gtids(control, &after)
+    final_gtids(control.conn.gtids(STATEMENT_TIMEOUT).await.doing("reading the final GTID set")?)
 }
 
 /// Makes the local server read-only.
 pub(crate) async fn disable_writes(control: &mut Control, limit: Duration) -> Result<ActionResult, ControlError> {
     set_read_only(control, limit, false).await?;
-    let after = control.row(STATE, "verifying super_read_only").await?;
-    final_gtids(control, &after)
+    final_gtids(control.conn.gtids(STATEMENT_TIMEOUT).await.doing("verifying super_read_only")?)
 }
 
 /// Runs the statement, which the caller must verify. `is_checked` skips the search for blockers.
 async fn set_read_only(control: &mut Control, limit: Duration, is_checked: bool) -> Result<(), ControlError> {
-    let before = control.row(STATE, "reading super_read_only").await?;
-    if before.is_on("closed") {
+    let before = control.state().await?;
+    if before.fenced {
         return Ok(());
     }
     if !is_checked {
@@ -91,7 +82,7 @@ async fn set_read_only(control: &mut Control, limit: Duration, is_checked: bool)
     let connection = control.conn.open(STATEMENT_TIMEOUT).await.doing("connecting")?;
     match connection.run_or_kill(READ_ONLY, limit, &mut control.killer).await {
         Err(MysqlError::Timeout { .. } | MysqlError::Lost { .. }) => {
-            resolve_timeout(control, limit, before.is_on("read_only")).await
+            resolve_timeout(control, limit, before.read_only).await
         }
         other => other.doing("making the server read-only"),
     }
@@ -136,12 +127,10 @@ pub(crate) async fn check_blockers(control: &mut Control) -> Result<(), ControlE
 }
 
 /// Takes the final GTID set from the row that confirms read-only, so that no further query delays the release.
-fn final_gtids(control: &Control, row: &Row) -> Result<ActionResult, ControlError> {
-    if !row.is_on("closed") {
+fn final_gtids(Gtids { state, executed, .. }: Gtids) -> Result<ActionResult, ControlError> {
+    if !state.fenced {
         return Err(ControlError::NotInForce("another client turned super_read_only off again".into()));
     }
-    let at = control.conn.target().location().to_string();
-    let executed = facts::set(&row.text_or_empty("executed"), &at).doing("reading gtid_executed")?;
     Ok(ActionResult::WritesDisabled { executed })
 }
 
@@ -151,56 +140,13 @@ async fn resolve_timeout(control: &mut Control, limit: Duration, was_read_only: 
         Ok(sessions) => blockers::describe(&sessions),
         Err(error) => format!("unknown: {error}"),
     };
-    let after = control.row(STATE, "verifying super_read_only").await?;
-    if after.is_on("closed") {
+    let after = control.state().await?;
+    if after.fenced {
         return Ok(());
     }
-    if after.is_on("read_only") && !was_read_only {
+    if after.read_only && !was_read_only {
         // Only read_only was set. Turning it off never blocks.
         control.run("SET GLOBAL read_only=OFF", "making the server writable again").await?;
     }
     Err(ControlError::WritesNotDisabled { limit, blockers })
-}
-
-/// See `MysqlAction::FenceRemote`.
-pub(crate) async fn fence_remote(
-    account: &Target,
-    address: &str,
-    server_uuid: &str,
-    limit: Duration,
-    acknowledged: bool,
-) -> Result<ActionResult, ControlError> {
-    const OFFLINE: &str = "SET GLOBAL offline_mode=ON";
-    const DISCONNECTING: &str = "disconnecting the old primary's clients";
-    let target = account.at(address)?;
-    let work = async {
-        let mut connection = connect_as(&target, address, server_uuid, limit).await?;
-        if acknowledged {
-            // Try read-only first, while replicas still acknowledge. `offline_mode` disconnects them, so a live agent's
-            // heartbeat would hang and block read-only.
-            let mut killer = LazyConnection::new(target.clone());
-            if let Err(error) = connection.run_or_kill(READ_ONLY, limit / 2, &mut killer).await {
-                tracing::debug!(%error, "cannot make the old primary read-only; enabling offline_mode");
-            }
-        }
-        // Disconnect clients that wait for an acknowledgement, without an OK. They would block read-only forever. Do
-        // this first, because a second login may hang behind blocked commits
-        // (`docs/internals/hazards.md#16-stuck-commits`).
-        connection.run(OFFLINE, limit).await.doing(DISCONNECTING)?;
-        let mut killer = LazyConnection::new(target.clone());
-        killer.open(limit).await.doing("connecting to the old primary")?;
-        connection.run_or_kill(READ_ONLY, limit, &mut killer).await.doing("making the old primary read-only")?;
-        // The old primary's agent may have resumed its lease and cleared `offline_mode` in between. Read-only alone
-        // would look like an operator's setting and never be undone (seen in a five-host chaos test). Repeat the SET
-        // only if necessary. mysqld closes an interrupted login's socket while its thread still writes, so the next
-        // login on that descriptor gets the wrong greeting and hangs (strace, 9.7).
-        let row = connection.row("SELECT @@global.offline_mode AS offline", limit).await.doing(DISCONNECTING)?;
-        if !row.is_on("offline") {
-            connection.run(OFFLINE, limit).await.doing(DISCONNECTING)?;
-        }
-        Ok(())
-    };
-    let timed_out = MysqlError::Timeout { at: address.to_owned(), after: limit };
-    let outcome = tokio::time::timeout(limit, work).await;
-    outcome.unwrap_or_else(|_| Err(timed_out).doing("making the old primary read-only")).map(|()| ActionResult::Done)
 }

@@ -19,6 +19,7 @@ use crate::os::clock;
 use super::control::Control;
 use super::{binlog, events, partial_transaction};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, literal};
 use crate::mysql::sessions::lock_waits;
 
@@ -38,10 +39,7 @@ pub(crate) async fn enable_writes(
         tracing::debug!(%error, "cannot rotate the binlog; replicas must scan the current file from its start");
     }
     // Clients that connect now briefly see a read-only server.
-    let sql = "SELECT @@global.offline_mode AS offline";
-    if control.row(sql, "reading offline_mode").await?.is_on("offline") {
-        control.run("SET GLOBAL offline_mode=OFF", "disabling offline_mode").await?;
-    }
+    control.end_offline_mode().await?;
     let locks = if was_replica { lock_waits::of_readers(&mut control.killer).await } else { BTreeSet::new() };
     if was_replica
         && let Err(error) = lock_waits::make_room(&mut control.killer, &locks, &control.settings.spare_users).await
@@ -59,7 +57,7 @@ pub(crate) async fn enable_writes(
 /// Returns whether there is a channel.
 async fn stop_io_and_check_applied(control: &mut Control) -> Result<bool, ControlError> {
     // Nothing can arrive between this read and enabling writes.
-    let position = control.stop_receiving().await?;
+    let position = control.stop_io().await?;
     match position.unapplied() {
         missing if missing.is_empty() => Ok(position.channel.is_some()),
         missing => Err(ControlError::Unapplied { what: "enable writes", missing }),
@@ -88,11 +86,8 @@ async fn clear_read_only(conn: &mut LazyConnection, not_after: Moment) -> Result
     }
     let sql = statement(&now, remaining);
     conn.run(&sql, STATEMENT_TIMEOUT).await.doing("making the server writable")?;
-    let sql = "SELECT @@global.super_read_only OR @@global.read_only AS closed";
-    match conn.row(sql, STATEMENT_TIMEOUT).await.doing("verifying super_read_only")?.is_on("closed") {
-        true => Err(ControlError::TooLate),
-        false => Ok(()),
-    }
+    let state = conn.state(STATEMENT_TIMEOUT).await.doing("verifying super_read_only")?;
+    if state.writable { Ok(()) } else { Err(ControlError::TooLate) }
 }
 
 /// Returns a statement that enables writes if it runs within `remaining` of `now`, a value of the server's

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use crate::model::gtid::GtidSet;
 
-use super::control::Control;
-use super::peer::{connect_to, remote_gtids};
+use super::control::{Control, READING_GTIDS};
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, identifier, literal, within};
 
 /// Timeout for all commits together. One that waits for semi-sync continues on the server, and a retry skips it.
@@ -63,9 +63,8 @@ pub(crate) async fn commit_on_primary(
     );
     let rows = control.conn.rows(&sql, STATEMENT_TIMEOUT).await.doing("reading the local heartbeats")?;
     let rows = statement(&schema, &rows);
-    let mut primary = connect_to(control, address, server_uuid, STATEMENT_TIMEOUT).await?;
-    let (executed, committing) = remote_gtids(&mut primary, address).await?;
-    let missing = set.subtract(&executed).subtract(&committing);
+    let mut primary = control.connect_to(address, server_uuid).await?;
+    let missing = primary.gtids(STATEMENT_TIMEOUT).await.doing(READING_GTIDS)?.lacks(set);
     let first = set.each().next();
     let committed = async {
         for gtid in missing.each() {

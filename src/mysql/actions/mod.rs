@@ -9,14 +9,13 @@ pub mod clone;
 pub(crate) mod commit_delay;
 pub mod control;
 mod delay;
-pub(crate) mod disable_writes;
+mod disable_writes;
 pub mod enable_writes;
 pub mod events;
 pub(crate) mod flushing;
 pub(super) mod heartbeats;
 pub(crate) mod no_ops;
 mod partial_transaction;
-pub(crate) mod peer;
 mod plugins;
 mod relay_log;
 mod replicate;
@@ -24,16 +23,17 @@ mod replicate;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tokio::net::{TcpStream, lookup_host};
 use tokio::time::Instant;
 
 use crate::model::action::MysqlAction;
 
 use super::connection::error::MysqlError;
 use super::connection::outcome::{ActionResult, ControlError, WithOperation};
-use super::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT, identifier};
+use super::connection::queries::Queries;
+use super::connection::{LazyConnection, STATEMENT_TIMEOUT, identifier};
+use super::peer;
 use super::replication::semisync::{self, restarts_read_only};
-use super::sessions::blockers::{Session, end_sessions};
+use super::sessions::blockers::Session;
 use super::sessions::spared::is_exempt;
 use super::sessions::{blockers, drain, dump_threads, lock_waits};
 use control::Control;
@@ -69,7 +69,7 @@ impl Control {
                 // In this order, so that a restarted IO thread acknowledges nothing
                 // (`docs/internals/hazards.md#4-ack-after-vote`).
                 semisync::set_replica(&mut self.conn, false).await?;
-                self.stop_io().await
+                self.stop_io().await.map(|_| ActionResult::Done)
             }
             MysqlAction::StartApplier => {
                 self.start_applier().await?;
@@ -96,7 +96,7 @@ impl Control {
             MysqlAction::Compare { address, server_uuid } => replicate::compare(self, address, server_uuid).await,
             MysqlAction::ReplicateFromTarget { address, server_uuid, final_set, acknowledge } => {
                 // A rollback could not get the IO thread back from a frozen target.
-                self.check_reachable(address, replicate::REACH_TIMEOUT, true).await?;
+                peer::reach(&self.at(address)?, replicate::REACH_TIMEOUT, true).await?;
                 replicate::replicate(self, address, server_uuid, address, final_set, *acknowledge).await
             }
             MysqlAction::ReconcileHeartbeats { address, server_uuid, set } => {
@@ -124,9 +124,11 @@ impl Control {
             }
             MysqlAction::DisableWrites { limit } => disable_writes::disable_writes_for_switchover(self, *limit).await,
             MysqlAction::FenceRemote { address, server_uuid, limit, acknowledged } => {
-                disable_writes::fence_remote(self.conn.target(), address, server_uuid, *limit, *acknowledged).await
+                peer::fence(&self.at(address)?, server_uuid, *limit, *acknowledged).await.map(|()| ActionResult::Done)
             }
-            MysqlAction::Reach { address, limit, greeting } => self.check_reachable(address, *limit, *greeting).await,
+            MysqlAction::Reach { address, limit, greeting } => {
+                peer::reach(&self.at(address)?, *limit, *greeting).await.map(|()| ActionResult::Done)
+            }
             MysqlAction::FlushBinaryLog => {
                 binlog::rotate(&mut self.conn, binlog::IDLE_ROTATE_BYTES).await.map(|()| ActionResult::Done)
             }
@@ -145,37 +147,6 @@ impl Control {
             MysqlAction::CancelClone => clone::cancel(self).await,
             MysqlAction::FinishClone { .. } => clone::forget_channels(self).await,
         }
-    }
-
-    /// See `MysqlAction::Reach`. Does not wait for a login, because a hung login would be inconclusive.
-    pub(super) async fn check_reachable(
-        &mut self,
-        address: &str,
-        limit: Duration,
-        greeting: bool,
-    ) -> Result<ActionResult, ControlError> {
-        let target = self.conn.target().at(address)?;
-        let at = target.location().to_string();
-        // A resolver failure says nothing about the primary, and hits all replicas at once.
-        let Ok(Ok(resolved)) = tokio::time::timeout(limit, lookup_host(address)).await else {
-            return Ok(ActionResult::Done);
-        };
-        let resolved: Vec<_> = resolved.collect();
-        let connect = async {
-            let stream = TcpStream::connect(&resolved[..]).await?;
-            if greeting { stream.readable().await } else { Ok(()) }
-        };
-        let error = match tokio::time::timeout(limit, connect).await {
-            Ok(Ok(())) => {
-                // MySQL counts a connection without a login towards `max_connect_errors`, and eventually blocks this
-                // host. A login resets the count ("DNS Lookups and the Host Cache" in the manual).
-                tokio::spawn(async move { Connection::open(&target, STATEMENT_TIMEOUT).await.map(drop) });
-                return Ok(ActionResult::Done);
-            }
-            Ok(Err(error)) => MysqlError::Refused { at, why: error.to_string() },
-            Err(_) => MysqlError::Timeout { at, after: limit },
-        };
-        Err(error).doing("checking that the host is reachable")
     }
 
     /// Kills the clients for which an applier waits. If that is needed again, keeps all clients out until this server
@@ -282,11 +253,11 @@ impl Control {
         let mut conn = LazyConnection::new(self.conn.target().clone());
         let drain_deadline = Instant::now() + DRAIN_TIME;
         tokio::spawn(async move {
-            end_sessions(&mut conn, more_idle).await?;
+            conn.kill(more_idle).await?;
             tokio::time::sleep_until(drain_deadline).await;
-            end_sessions(&mut conn, busy).await
+            conn.kill(busy).await
         });
-        end_sessions(&mut self.conn, idle).await.doing("killing client connections")?;
+        self.conn.kill(idle).await.doing("killing client connections")?;
         Ok(ActionResult::Done)
     }
 }
@@ -309,7 +280,7 @@ async fn end_abandoned_sessions(
                     sessions = before,
                     "closing the sessions that a router has not moved; hint: check that it runs and reaches ZooKeeper"
                 );
-                end_sessions(&mut conn, std::mem::take(ids)).await?;
+                conn.kill(std::mem::take(ids)).await?;
             }
         }
     }

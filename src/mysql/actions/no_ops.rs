@@ -8,15 +8,14 @@ use std::time::{Duration, Instant};
 
 use mysql_ha_client::lexer::{Lexer, Token};
 
-use super::control::Control;
-use super::peer::{connect_to, remote_gtids};
+use super::control::{Control, READING_GTIDS};
 use crate::core::eligibility::no_ops::Scan;
 use crate::model::gtid::GtidSet;
-use crate::mysql::connection::dialect::Version;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal, within};
-use crate::mysql::facts;
+use crate::mysql::peer;
 
 /// Events per query.
 const PAGE: usize = 500;
@@ -65,12 +64,11 @@ impl Scanner {
     }
 
     /// Records the end of the log if a checkpoint is due. A failure only makes the next scan longer.
-    pub(crate) async fn checkpoint(&mut self, version: &str) {
+    pub(crate) async fn checkpoint(&mut self) {
         if self.checkpointed_at.is_some_and(|at| at.elapsed() < CHECKPOINT_INTERVAL) {
             return;
         }
-        let statement = Version::parse(version).unwrap_or(Version::OLDEST).binary_log_status();
-        if let Ok(row) = self.conn.row(statement, STATEMENT_TIMEOUT).await {
+        if let Ok(Some(row)) = self.conn.binary_log_status(STATEMENT_TIMEOUT).await {
             self.checkpoints[0] = self.checkpoints[1].take();
             self.checkpoints[1] = row.text("File").zip(row.number("Position"));
         }
@@ -106,7 +104,7 @@ impl Scanner {
         let events =
             self.conn.rows(&format!("SHOW BINLOG EVENTS IN {} LIMIT 2", literal(file)), STATEMENT_TIMEOUT).await?;
         let previous = events.iter().find(|event| event.text_or_empty("Event_type") == "Previous_gtids");
-        facts::set(&previous.map(|event| event.text_or_empty("Info")).unwrap_or_default(), file)
+        previous.map_or_else(|| Ok(GtidSet::new()), |event| event.gtids("Info", file))
     }
 
     /// Feeds the events from `offset` to `end` into `search`, until it has found everything.
@@ -199,7 +197,8 @@ pub(crate) fn is_maintenance(sql: &str) -> bool {
 fn keyword(sql: &str) -> Option<&[u8]> {
     // Some character sets have spaces beyond ASCII.
     let mut tokens = Lexer::new(sql.as_bytes()).filter(|(_, text)| text[0].is_ascii_graphic());
-    let first = tokens.find(|(token, _)| !matches!(token, Token::Blank | Token::ExecutableStart | Token::ExecutableEnd));
+    let first =
+        tokens.find(|(token, _)| !matches!(token, Token::Blank | Token::ExecutableStart | Token::ExecutableEnd));
     first.filter(|(token, _)| *token == Token::Word).map(|(_, word)| word)
 }
 
@@ -210,19 +209,19 @@ pub(super) async fn reconcile(
     server_uuid: &str,
     set: &GtidSet,
 ) -> Result<ActionResult, ControlError> {
-    let mut primary = connect_to(control, address, server_uuid, BATCH_TIMEOUT).await?;
-    let (executed, committing) = remote_gtids(&mut primary, address).await?;
-    let missing = set.subtract(&executed);
-    if missing.subtract(&committing) != missing {
+    let mut primary = peer::connect(&control.at(address)?, server_uuid, BATCH_TIMEOUT).await?;
+    let gtids = primary.gtids(STATEMENT_TIMEOUT).await.doing(READING_GTIDS)?;
+    let missing = set.subtract(&gtids.executed);
+    if gtids.lacks(set) != missing {
         // An earlier commit still waits for its acknowledgement. Do not pile up sessions behind it.
         return Ok(ActionResult::NotYet { missing });
     }
-    let mut markers = connect_to(control, address, server_uuid, BATCH_TIMEOUT).await?;
+    let mut markers = peer::connect(&control.at(address)?, server_uuid, BATCH_TIMEOUT).await?;
     let started = Instant::now();
     let commit = async {
         for gtid in missing.each().take_while(|_| started.elapsed() < BATCH_TIME) {
             // super_read_only does not refuse empty transactions, so check for a demotion here.
-            if primary.row("SELECT @@global.read_only AS read_only", STATEMENT_TIMEOUT).await?.is_on("read_only") {
+            if primary.state(STATEMENT_TIMEOUT).await?.read_only {
                 break;
             }
             primary.run(&format!("SET gtid_next = {}", literal(&gtid)), STATEMENT_TIMEOUT).await?;

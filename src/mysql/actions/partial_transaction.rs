@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep};
 
 use super::control::Control;
 use crate::mysql::connection::outcome::{ControlError, WithOperation};
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{STATEMENT_TIMEOUT, literal};
-use crate::mysql::sessions::blockers::end_sessions;
 
 /// How long one call waits for the rollback, whose duration grows with the transaction.
 const WAIT: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ pub(crate) async fn roll_back(control: &mut Control) -> Result<bool, ControlErro
             let threads = threads_in_transaction(control, &status.text_or_empty("Channel_Name")).await?;
             if !threads.is_empty() {
                 tracing::info!(event = "partial_transaction", "rolling back a partly received transaction");
-                end_sessions(&mut control.conn, threads).await.doing("stopping the applier")?;
+                control.conn.kill(threads).await.doing("stopping the applier")?;
                 killed = true;
             } else if status.text_or_empty("Replica_SQL_Running_State").contains("has read all relay log") {
                 break;

@@ -6,25 +6,19 @@ use crate::mysql::admin::grants;
 use crate::mysql::connection::dialect::SemiSync;
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT};
-use crate::mysql::replication::semisync::try_generations;
+use crate::mysql::replication::semisync::{self, Side};
 
 /// A plugin that is not loaded, and its library.
 type Missing = (&'static str, &'static str);
 
-/// Maps a generation to the name of one of its plugins.
-type Name = fn(SemiSync) -> &'static str;
-
 /// Lists the sides that have no plugin loaded. Uses the new names, which all supported versions have.
 async fn missing(conn: &mut LazyConnection) -> Result<Vec<Missing>, ControlError> {
-    let sides: [(Name, &'static str); 2] =
+    let sides: [(Side, &'static str); 2] =
         [(SemiSync::source, "semisync_source.so"), (SemiSync::replica, "semisync_replica.so")];
     let mut missing = Vec::new();
-    for (name, library) in sides {
-        let found = try_generations(conn, "checking for the semi-sync plugins", |generation| {
-            format!("SELECT @@global.{}_enabled", name(generation))
-        });
-        if found.await?.is_none() {
-            missing.push((name(SemiSync::New), library));
+    for (side, library) in sides {
+        if semisync::is_enabled(conn, side).await?.is_none() {
+            missing.push((side(SemiSync::New), library));
         }
     }
     Ok(missing)

@@ -1,11 +1,11 @@
 //! Recovers a channel whose relay logs are missing, truncated or corrupt.
 
-use super::control::Control;
-use super::peer::{connect_to, remote_gtids};
+use super::control::{Control, READING_GTIDS};
 use crate::model::facts::Channel;
 use crate::model::gtid::GtidSet;
 use crate::mysql::connection::STATEMENT_TIMEOUT;
-use crate::mysql::connection::outcome::ControlError;
+use crate::mysql::connection::outcome::{ControlError, WithOperation};
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::facts::{FATAL_ERROR, RELAY_LOG_ERRORS};
 
 /// Returns whether the applier stopped because it cannot open or read the relay log.
@@ -24,10 +24,9 @@ pub(super) async fn reset_if_damaged(
     server_uuid: &str,
 ) -> Result<GtidSet, ControlError> {
     let Some(channel) = control.channel().await?.filter(is_damaged) else { return Ok(GtidSet::new()) };
-    let mut primary = connect_to(control, address, server_uuid, STATEMENT_TIMEOUT).await?;
-    let unapplied = control.stop_receiving().await?.unapplied();
-    let (executed, committing) = remote_gtids(&mut primary, address).await?;
-    let missing = unapplied.subtract(&executed).subtract(&committing);
+    let mut primary = control.connect_to(address, server_uuid).await?;
+    let unapplied = control.stop_io().await?.unapplied();
+    let missing = primary.gtids(STATEMENT_TIMEOUT).await.doing(READING_GTIDS)?.lacks(&unapplied);
     if !missing.is_empty() {
         return Err(ControlError::Unapplied { what: "discard relay logs that the primary cannot replace", missing });
     }

@@ -12,11 +12,12 @@ use crate::model::backlog::FAR;
 use crate::model::facts::{Channel, IoThread};
 use crate::model::gtid::GtidSet;
 
-use super::control::{Control, MAX_INTERVALS_IN_SQL, applier_error};
-use super::peer::{connect_as, connect_to, remote_gtids};
+use super::control::{Control, MAX_INTERVALS_IN_SQL, READING_GTIDS, applier_error};
 use crate::mysql::connection::error::{MysqlError, code};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Connection, Location, Row, STATEMENT_TIMEOUT, Target, literal};
+use crate::mysql::peer;
 use crate::mysql::replication::channel::{self, RETRY_COUNT};
 use crate::mysql::replication::channel_options::{self, ChannelOptions};
 use crate::mysql::replication::semisync;
@@ -62,7 +63,7 @@ pub(crate) async fn replicate(
     // The new primary's first commit waits for this server, and the login costs several round trips.
     if !skip_comparison {
         let primary = connect_to_compare(control, address, server_uuid).await?;
-        let errant = errant_gtids(primary, address, &local).await?;
+        let errant = errant_gtids(primary, &local).await?;
         if !errant.is_empty() {
             // An old primary may keep sending no-ops, and no comparison would ever pass.
             let sends_them = |channel: &Channel| {
@@ -73,13 +74,12 @@ pub(crate) async fn replicate(
             if control.channel().await?.as_ref().is_some_and(sends_them) {
                 // If our view is stale, the current source is the new primary, and its commits wait for us.
                 let mut primary = connect_to_compare(control, address, server_uuid).await?;
-                let row = primary.row("SELECT @@global.read_only AS is_on", STATEMENT_TIMEOUT).await;
-                if row.doing("reading read_only")?.is_on("is_on") {
+                if primary.state(STATEMENT_TIMEOUT).await.doing("reading read_only")?.read_only {
                     return Err(ControlError::NotInForce(format!(
                         "{address} is read-only, and behind the current source"
                     )));
                 }
-                control.stop_receiving().await?;
+                control.stop_io().await?;
             }
             return Ok(ActionResult::Diverged { extra: errant });
         }
@@ -93,7 +93,7 @@ pub(crate) async fn replicate(
     // The comparison reached only the primary. Do not leave the current source for one behind a firewall, or for a
     // frozen one: an IO thread that waits for the greeting cannot be stopped until `replica_net_timeout`.
     if source != address && control.channel().await?.is_none_or(|channel| channel.source != source) {
-        control.check_reachable(source, REACH_TIMEOUT, true).await?;
+        peer::reach(&control.at(source)?, REACH_TIMEOUT, true).await?;
     }
     let was_source = semisync::check_no_waiting_commits(&mut control.conn).await?;
     ensure_source(control, source, replication_account(control)).await?;
@@ -125,7 +125,7 @@ pub(crate) async fn compare(
 ) -> Result<ActionResult, ControlError> {
     let local = gtids_to_compare(control, server_uuid, &GtidSet::new()).await?;
     let primary = connect_to_compare(control, address, server_uuid).await?;
-    let errant = errant_gtids(primary, address, &local).await?;
+    let errant = errant_gtids(primary, &local).await?;
     Ok(if errant.is_empty() { ActionResult::Done } else { ActionResult::Diverged { extra: errant } })
 }
 
@@ -146,13 +146,12 @@ async fn gtids_to_compare(
 }
 
 /// Returns the GTIDs in `local` that the primary has not executed and is not committing.
-async fn errant_gtids(mut primary: Connection, address: &str, local: &GtidSet) -> Result<GtidSet, ControlError> {
+async fn errant_gtids(mut primary: Connection, local: &GtidSet) -> Result<GtidSet, ControlError> {
     if local.is_empty() {
         return Ok(GtidSet::new());
     }
     // A pending commit waits for an acknowledgement, possibly from this server.
-    let (executed, committing) = remote_gtids(&mut primary, address).await?;
-    let extra = local.subtract(&executed).subtract(&committing);
+    let extra = primary.gtids(STATEMENT_TIMEOUT).await.doing(READING_GTIDS)?.lacks(local);
     if extra.is_empty() {
         return Ok(extra);
     }
@@ -160,8 +159,7 @@ async fn errant_gtids(mut primary: Connection, address: &str, local: &GtidSet) -
     let part = extra.first_intervals(MAX_INTERVALS_IN_SQL);
     let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET({}, {COMMIT_WAIT_SECONDS})", literal(&part.to_string()));
     primary.rows(&wait, STATEMENT_TIMEOUT).await.doing("waiting for the primary's commits")?;
-    let (executed, committing) = remote_gtids(&mut primary, address).await?;
-    Ok(local.subtract(&executed).subtract(&committing))
+    Ok(primary.gtids(STATEMENT_TIMEOUT).await.doing(READING_GTIDS)?.lacks(local))
 }
 
 /// Connects to the primary to read its GTID sets, which needs no privileges.
@@ -169,26 +167,21 @@ async fn errant_gtids(mut primary: Connection, address: &str, local: &GtidSet) -
 /// Falls back to the replication account if the agent's is refused (expired, locked or changed). Otherwise no replica
 /// would attach to a new primary, and its commits would block until it degrades.
 async fn connect_to_compare(control: &Control, address: &str, server_uuid: &str) -> Result<Connection, ControlError> {
-    let result = connect_to(control, address, server_uuid, STATEMENT_TIMEOUT).await;
+    let result = control.connect_to(address, server_uuid).await;
     if matches!(result, Err(ControlError::Mysql { error: MysqlError::AccessDenied { .. }, .. }))
         && let Some(login) = replication_login(control, address)?
     {
-        return connect_as(&login, address, server_uuid, STATEMENT_TIMEOUT).await.or(result);
+        return peer::connect(&login, server_uuid, STATEMENT_TIMEOUT).await.or(result);
     }
     result
 }
 
 /// Makes a rejoining server read-only, then clears `offline_mode`.
 async fn prepare_replica(control: &mut Control) -> Result<(), ControlError> {
-    let sql = "SELECT @@global.super_read_only AND @@global.read_only AS closed, @@global.offline_mode AS offline";
-    let row = control.row(sql, "reading super_read_only").await?;
-    if !row.is_on("closed") {
+    if !control.state().await?.fenced {
         super::disable_writes::disable_writes(control, STATEMENT_TIMEOUT).await?;
     }
-    if row.is_on("offline") {
-        control.run("SET GLOBAL offline_mode=OFF", "disabling offline_mode").await?;
-    }
-    Ok(())
+    control.end_offline_mode().await
 }
 
 struct Account {
@@ -326,7 +319,7 @@ async fn ensure_source(control: &mut Control, address: &str, account: Account) -
     }
     let by_position = existing.is_some_and(|row| !row.is_on("Auto_Position"));
     if existing.is_some() {
-        let missing = control.stop_receiving().await?.unapplied();
+        let missing = control.stop_io().await?.unapplied();
         keep_relay_logs(control, by_position, missing).await?;
     }
     if tls == Some(false) && existing.is_some_and(|row| row.is_on("Source_SSL_Allowed")) {
@@ -429,7 +422,7 @@ pub(crate) async fn fetch(
         let position = control.position().await?;
         let missing = set.subtract(&position.received());
         if missing.is_empty() {
-            return control.stop_io().await;
+            return control.stop_io().await.map(|_| ActionResult::Done);
         }
         if Instant::now() >= deadline {
             return match position.channel {

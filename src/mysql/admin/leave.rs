@@ -8,24 +8,26 @@ use tokio::time::{Instant, sleep};
 use crate::model::gtid::GtidSet;
 use crate::mysql::connection::dialect::SemiSync;
 use crate::mysql::connection::outcome::{ControlError, WithOperation};
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, identifier, literal};
-use crate::mysql::facts;
 use crate::mysql::replication::semisync;
 
 /// Interval between reads of the primary's heartbeat.
 const POLL: Duration = Duration::from_millis(100);
 
+/// The variable that makes a replica acknowledge. At most one of these names exists.
+const SEMI_SYNC: [&str; 2] = ["rpl_semi_sync_replica_enabled", "rpl_semi_sync_slave_enabled"];
+
 /// A replica's state before it stopped acknowledging, saved for restoring it.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Before {
     receiving: bool,
-    acknowledging: Option<SemiSync>,
+    acknowledging: bool,
 }
 
 /// `@@server_uuid`.
 pub(crate) async fn server_uuid(conn: &mut LazyConnection) -> Result<String, ControlError> {
-    let row = conn.row("SELECT @@server_uuid AS uuid", STATEMENT_TIMEOUT).await.doing("reading server_uuid")?;
-    Ok(row.text_or_empty("uuid"))
+    Ok(conn.state(STATEMENT_TIMEOUT).await.doing("reading server_uuid")?.uuid)
 }
 
 /// Returns whether the heartbeat table exists.
@@ -43,25 +45,15 @@ pub(crate) async fn has_heartbeats(conn: &mut LazyConnection, schema: &str) -> R
 /// # Errors
 /// See [`ControlError`]. It is safe to retry.
 pub(crate) async fn stop_acknowledging(conn: &mut LazyConnection) -> Result<Before, ControlError> {
-    let generation = semisync::replica_side(conn).await?;
-    let mut acknowledging = None;
+    let acknowledging = semisync::is_enabled(conn, SemiSync::replica).await? == Some(true);
     // An interrupted `leave` leaves only the applier running. Count that as replicating, so the IO thread is restarted.
     let receiving = threads(conn).await?.is_some_and(|[io, sql]| io != "No" || sql == "Yes");
-    if let Some(generation) = generation {
-        let variable = format!("{}_enabled", generation.replica());
-        acknowledging = is_on(conn, &variable).await?.then_some(generation);
-        conn.run(&format!("SET GLOBAL {variable}=OFF"), STATEMENT_TIMEOUT)
-            .await
-            .doing("disabling semi-sync acknowledgements")?;
-        reset_persisted(conn, &variable).await?;
-    }
+    semisync::set_replica(conn, false).await?;
+    reset_persisted(conn, &SEMI_SYNC).await?;
     if threads(conn).await?.is_some() {
         conn.run("STOP REPLICA IO_THREAD", STATEMENT_TIMEOUT).await.doing("stopping the IO thread")?;
     }
-    let off = match generation {
-        Some(generation) => !is_on(conn, &format!("{}_enabled", generation.replica())).await?,
-        None => true,
-    };
+    let off = semisync::is_enabled(conn, SemiSync::replica).await? != Some(true);
     if !off || threads(conn).await?.is_some_and(|[io, _]| io != "No") {
         return Err(ControlError::NotInForce("another client re-enabled semi-sync or restarted the IO thread".into()));
     }
@@ -74,9 +66,8 @@ pub(crate) async fn restore_receiving(
     before: Before,
     acknowledge: bool,
 ) -> Result<(), ControlError> {
-    if let Some(generation) = before.acknowledging.filter(|_| acknowledge) {
-        let sql = format!("SET GLOBAL {}_enabled=ON", generation.replica());
-        conn.run(&sql, STATEMENT_TIMEOUT).await.doing("re-enabling semi-sync acknowledgements")?;
+    if before.acknowledging && acknowledge {
+        semisync::set_replica(conn, true).await?;
     }
     if before.receiving {
         conn.run("START REPLICA IO_THREAD", STATEMENT_TIMEOUT).await.doing("starting the IO thread")?;
@@ -117,25 +108,19 @@ pub(crate) async fn await_acknowledged_gtids(
         }
         sleep(POLL).await;
     }
-    let sql = "SELECT @@global.gtid_executed AS executed";
-    let row = primary.row(sql, STATEMENT_TIMEOUT).await.doing("reading the primary's gtid_executed")?;
-    facts::set(&row.text_or_empty("executed"), "the primary").doing("reading the primary's gtid_executed").map(Some)
+    Ok(Some(primary.gtids(STATEMENT_TIMEOUT).await.doing("reading the primary's gtid_executed")?.executed))
 }
 
 /// Resets the variables that the agent persisted. Their runtime values stay in effect until mysqld restarts.
 pub(crate) async fn reset_persisted_variables(conn: &mut LazyConnection) -> Result<(), ControlError> {
-    // At most one of these names exists.
-    let semi_sync = ["rpl_semi_sync_replica_enabled", "rpl_semi_sync_slave_enabled"];
-    for variable in ["super_read_only", "read_only", "skip_replica_start"].into_iter().chain(semi_sync) {
-        reset_persisted(conn, variable).await?;
-    }
-    Ok(())
+    reset_persisted(conn, &["super_read_only", "read_only", "skip_replica_start"]).await?;
+    reset_persisted(conn, &SEMI_SYNC).await
 }
 
 /// Cleans up the last member: disables semi-sync, then drops the heartbeat tables and, if no table is left, the schema.
 pub(crate) async fn clean_up_primary(conn: &mut LazyConnection, schema: &str) -> Result<(), ControlError> {
     semisync::disable_source(conn).await?;
-    if is_on(conn, "super_read_only").await? {
+    if conn.is_on("super_read_only", STATEMENT_TIMEOUT).await.doing("reading super_read_only")? {
         return Err(ControlError::NotInForce(format!(
             "cannot drop schema {schema}: the server is read-only; \
              hint: make the server writable, then drop the schema or run leave again"
@@ -154,15 +139,12 @@ pub(crate) async fn clean_up_primary(conn: &mut LazyConnection, schema: &str) ->
     Ok(())
 }
 
-async fn reset_persisted(conn: &mut LazyConnection, variable: &str) -> Result<(), ControlError> {
-    conn.run(&format!("RESET PERSIST IF EXISTS {variable}"), STATEMENT_TIMEOUT)
-        .await
-        .doing("resetting persisted variables")
-}
-
-async fn is_on(conn: &mut LazyConnection, variable: &str) -> Result<bool, ControlError> {
-    let sql = format!("SELECT @@global.{variable} AS value");
-    Ok(conn.row(&sql, STATEMENT_TIMEOUT).await.doing("reading a variable")?.is_on("value"))
+async fn reset_persisted(conn: &mut LazyConnection, variables: &[&str]) -> Result<(), ControlError> {
+    for variable in variables {
+        let sql = format!("RESET PERSIST IF EXISTS {variable}");
+        conn.run(&sql, STATEMENT_TIMEOUT).await.doing("resetting persisted variables")?;
+    }
+    Ok(())
 }
 
 /// Returns `Replica_IO_Running` and `Replica_SQL_Running`, or `None` without a channel.

@@ -4,6 +4,7 @@ use std::io::ErrorKind::{ConnectionRefused, NotFound};
 use std::time::Duration;
 
 use mysql_async::{DriverError, Error, IoError};
+use mysql_ha_client::driver;
 use mysql_ha_topology::tls::diagnosis;
 use mysql_ha_topology::tls::files::Files;
 
@@ -132,9 +133,8 @@ impl MysqlError {
             1045 | 1698 | 1130 | 1129 | 3118 => Self::AccessDenied { at, message },
             // The server's limit, the account's two limits, the operating system's limit on threads.
             1040 | 1203 | 1226 | 1135 => Self::TooManyConnections { at, message },
-            // 1290 covers every option that forbids a statement, not only read-only.
-            1290 if message.contains("read-only") || message.contains("read_only") => Self::ReadOnly { at, message },
-            1792 | 1836 => Self::ReadOnly { at, message },
+            // 1792: a read-only transaction.
+            _ if driver::is_read_only(code, &message) || code == 1792 => Self::ReadOnly { at, message },
             // Shutdown in progress, connection killed, disconnected for inactivity.
             1053 | 1927 | 3169 | 4031 => Self::Lost { at, why: message },
             _ => Self::Server { at, code, message },
@@ -147,6 +147,11 @@ impl MysqlError {
             Self::Server { code, .. } => Some(*code),
             _ => None,
         }
+    }
+
+    /// Whether the server is alive, but the login failed on the account or on TLS. Repeating it can lock the account.
+    pub(crate) fn is_login_refused(&self) -> bool {
+        matches!(self, Self::AccessDenied { .. } | Self::Tls { .. })
     }
 
     /// Whether the account lacks a privilege: for a schema, a table, a column, a statement or a routine.

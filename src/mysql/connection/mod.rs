@@ -6,6 +6,7 @@
 pub(crate) mod dialect;
 pub mod error;
 pub(super) mod outcome;
+pub mod queries;
 
 use std::fmt;
 use std::future::Future;
@@ -22,6 +23,7 @@ use tokio::runtime::Builder;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use crate::model::gtid::GtidSet;
 use crate::os::mysqld::socket::TrustedSocket;
 use error::{MysqlError, code};
 
@@ -169,12 +171,6 @@ impl Target {
         driver::connect(target.opts().await?).await.map_err(|error| self.classify(error))
     }
 
-    /// Connects and returns the first row of a query, all within `limit`.
-    pub(super) async fn query_once(&self, sql: &str, limit: Duration) -> Result<Row, MysqlError> {
-        let query = async { Connection::open(self, limit).await?.row(sql, limit).await };
-        within(limit, &self.location.to_string(), query).await
-    }
-
     /// Returns an option file (`--defaults-file`) for MySQL's client tools. It contains the password.
     pub fn option_file(&self) -> String {
         // Quoting follows "Using Option Files" in the MySQL manual.
@@ -320,6 +316,11 @@ impl Row {
     /// Returns whether the column is `1`, `ON` or `Yes`.
     pub fn is_on(&self, column: &str) -> bool {
         self.text(column).is_some_and(|text| matches!(text.to_ascii_uppercase().as_str(), "1" | "ON" | "YES"))
+    }
+
+    /// Returns the column as a GTID set. `at` names the server in an error.
+    pub(super) fn gtids(&self, column: &str, at: &str) -> Result<GtidSet, MysqlError> {
+        queries::set(&self.text_or_empty(column), at)
     }
 
     /// Returns a binary column, or `None` if it is NULL or missing.

@@ -6,17 +6,16 @@
 //! reads would be in neither. Transactions that arrive between the reads may be missed, so callers that need a final
 //! set stop the IO thread first.
 
-pub(crate) mod executed;
 pub mod setup;
 
 use std::time::{Duration, Instant};
 
 use crate::core::eligibility::filters;
 use crate::model::facts::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts, ServerFiles};
-use crate::model::gtid::GtidSet;
 
-use super::connection::dialect::{Flavor, SemiSync as Generation, Version};
+use super::connection::dialect::{Flavor, SemiSync as Generation};
 use super::connection::error::{MysqlError, OrEmpty, code};
+use super::connection::queries::{Queries, owned};
 use super::connection::{Connection, LazyConnection, Location, Row, identifier, literal, within};
 use super::replication::channel::{self, Channels};
 use super::replication::semisync::{INFINITE_TIMEOUT, restarts_read_only};
@@ -179,7 +178,7 @@ impl Reader {
             true => connection.row(UPTIME, limit).await?.number("uptime").map(Duration::from_secs),
             false => None,
         };
-        let executed = set(&globals.text_or_empty("executed"), connection.at())?;
+        let executed = globals.gtids("executed", connection.at())?;
         if let Some(channel) = channel.as_mut().filter(|channel| !executed.contains(&channel.retrieved)) {
             channel.row_operations = applier_row_operations(connection, limit).await?;
         }
@@ -375,11 +374,8 @@ async fn global_filters(connection: &mut Connection, limit: Duration) -> Result<
 
 /// Reads the binlog filters, which no system variable exposes.
 async fn log_filters(connection: &mut Connection, limit: Duration) -> Result<Vec<String>, MysqlError> {
-    let version = connection.row("SELECT @@version AS version", limit).await?.text_or_empty("version");
-    let statement = Version::parse(&version).unwrap_or(Version::OLDEST).binary_log_status();
-    // There is no row if the binlog is disabled.
-    let rows = connection.rows(statement, limit).await?;
-    Ok(rows.first().map(|row| filters_in(row, &["Binlog_Do_DB", "Binlog_Ignore_DB"])).unwrap_or_default())
+    let status = connection.binary_log_status(limit).await?;
+    Ok(status.map(|row| filters_in(&row, &["Binlog_Do_DB", "Binlog_Ignore_DB"])).unwrap_or_default())
 }
 
 /// Replaces the coordinator's generic error with the failed worker's, which names the table.
@@ -440,7 +436,7 @@ pub(crate) fn channel(row: &Row, at: &str) -> Result<Channel, MysqlError> {
             _ => IoThread::Connecting,
         },
         sql_running: row.text_or_empty("Replica_SQL_Running") == "Yes",
-        retrieved: set(&row.text_or_empty("Retrieved_Gtid_Set"), at)?,
+        retrieved: row.gtids("Retrieved_Gtid_Set", at)?,
         read_position: row.number("Read_Source_Log_Pos").unwrap_or(0),
         row_operations: 0,
         auto_position: row.is_on("Auto_Position"),
@@ -462,34 +458,6 @@ async fn applier_row_operations(connection: &mut Connection, limit: Duration) ->
          WHERE EVENT_NAME = 'wait/io/table/sql/handler'";
     let operations = connection.row(SQL, limit).await.map(|row| row.number("operations").unwrap_or(0));
     operations.or_empty_if(|error| error.code().is_some())
-}
-
-/// Parses a GTID set from the server.
-pub(crate) fn set(text: &str, at: &str) -> Result<GtidSet, MysqlError> {
-    text.parse().map_err(|error| MysqlError::Lost {
-        at: at.to_owned(),
-        why: format!("invalid GTID set in the response: {error}"),
-    })
-}
-
-/// Parses `@@gtid_owned`, such as `UUID:5#12:6#13`. Each `#` precedes a thread id, which the next UUID may follow
-/// without a separator.
-///
-/// Read it before `gtid_executed`, or a transaction that commits in between is in neither set.
-pub(crate) fn owned(text: &str, at: &str) -> Result<GtidSet, MysqlError> {
-    const UUID: usize = 36;
-    let (mut origin, mut all) = (String::new(), Vec::new());
-    for part in text.split(':') {
-        let (number, rest) = part.split_once('#').map_or((None, part), |(number, rest)| (Some(number), rest));
-        all.extend(number.map(|number| format!("{origin}:{number}")));
-        match rest.len().checked_sub(UUID).and_then(|from| rest.get(from..)) {
-            Some(uuid) if uuid.contains('-') => origin = uuid.to_owned(),
-            // A tag.
-            _ if number.is_none() => origin = format!("{origin}:{rest}"),
-            _ => {}
-        }
-    }
-    set(&all.join(","), at)
 }
 
 /// The state of an existing heartbeat table.
@@ -542,7 +510,7 @@ async fn heartbeat(
 
 #[cfg(test)]
 mod tests {
-    use super::{applier_error, owned};
+    use super::applier_error;
 
     #[test]
     fn applier_errors_quote_no_data() {
@@ -559,19 +527,5 @@ mod tests {
             assert!(error.contains(&kept) && !error.contains("secret"), "{error}");
         }
         assert_eq!(applier_error(0, ""), "");
-    }
-
-    #[test]
-    fn parses_gtid_owned() {
-        const A: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562";
-        const B: &str = "4e11fa47-71ca-11e1-9e33-c80aa9429562";
-        for (text, set) in [
-            (String::new(), String::new()),
-            (format!("{A}:5#12"), format!("{A}:5")),
-            (format!("{A}:5#12:6#13{B}:7#14"), format!("{A}:5-6,{B}:7")),
-            (format!("{A}:5#12,\n{B}:moved:7#14"), format!("{A}:5,{B}:moved:7")),
-        ] {
-            assert_eq!(owned(&text, "s").unwrap(), set.parse().unwrap(), "{text}");
-        }
     }
 }

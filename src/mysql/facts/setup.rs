@@ -97,8 +97,8 @@ async fn query(server: &mut Connection, schema: &str, limit: Duration) -> Result
         channel_filters: filters.iter().map(|row| row.text_or_empty("rule")).collect(),
         extra_channels: channels.extra,
         binlog_clients: crate::mysql::sessions::dump_threads::read(server, limit).await?,
-        executed: super::set(&summary.text_or_empty("executed"), server.at())?,
-        purged: super::set(&summary.text_or_empty("purged"), server.at())?,
+        executed: summary.gtids("executed", server.at())?,
+        purged: summary.gtids("purged", server.at())?,
         variables,
         plugins,
     })

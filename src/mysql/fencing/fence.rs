@@ -21,6 +21,7 @@ use crate::os::mysqld::shutdown::{self, Shutdown};
 use crate::os::programs::command;
 
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
+use crate::mysql::connection::queries::{Queries, State};
 use crate::mysql::connection::{LazyConnection, Location, Target, literal};
 use crate::mysql::sessions::blockers::{self, Session};
 use crate::mysql::sessions::spared::{DisconnectPolicy, is_exempt};
@@ -38,19 +39,6 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_millis(200);
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 const READ_ONLY: &str = "SET GLOBAL super_read_only = ON";
 const OFFLINE: &str = "SET GLOBAL offline_mode = ON";
-const STATE: &str =
-    "SELECT @@server_uuid AS uuid, @@global.super_read_only AS super_read_only, @@global.read_only AS read_only";
-
-/// Who may write to the server.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct State {
-    /// `super_read_only` is in effect, so nobody may.
-    pub fenced: bool,
-    /// `read_only` is on, so at most administrators may.
-    pub read_only: bool,
-    /// `@@server_uuid`.
-    pub uuid: String,
-}
 
 /// The server's state after a fence.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -183,9 +171,7 @@ impl Fence {
 
     /// Reads the server's state within `limit`.
     pub async fn read_state(&mut self, limit: Duration) -> Result<State, MysqlError> {
-        let row = self.control_conn.row(STATE, limit).await?;
-        let read_only = row.is_on("read_only");
-        Ok(State { fenced: read_only && row.is_on("super_read_only"), read_only, uuid: row.text_or_empty("uuid") })
+        self.control_conn.state(limit).await
     }
 
     /// Whether the process is known and has not exited.
@@ -205,7 +191,6 @@ impl Fence {
         let start = Instant::now();
         let mut report = Report::new();
         let steps = escalation(budget, mysqld.is_some(), self.has_command());
-        let deadline = |fence_step| start + step_deadline(&steps, fence_step);
         let probe_timeout = step_deadline(&steps, FenceStep::ReadOnly) / 2;
         let mut state = self.read_state(probe_timeout).await;
         if exited && matches!(state, Err(MysqlError::Lost { .. })) {
@@ -222,11 +207,9 @@ impl Fence {
             }
             _ => {}
         }
-        let deadlines =
-            [deadline(FenceStep::ReadOnly), deadline(FenceStep::Offline), deadline(FenceStep::KillSessions)];
-        if self.disable_writes(deadlines, mysqld, &needed, &mut report).await {
+        if self.disable_writes(start, &steps, mysqld, &needed, &mut report).await {
             // Another client may have undone it. Only an explicit OFF counts, not a failed query.
-            let remaining = deadline(FenceStep::KillSessions).saturating_duration_since(Instant::now());
+            let remaining = step_deadline(&steps, FenceStep::KillSessions).saturating_sub(start.elapsed());
             if self.read_state(remaining).await.map_or(true, |state| state.fenced) {
                 report.fenced = Fenced::ReadOnly;
                 report.fenced_after = Some(start.elapsed());
@@ -344,16 +327,19 @@ impl Fence {
         }
     }
 
-    /// Runs the first three steps within their `deadlines`, and returns whether read-only succeeded. The read-only
+    /// Runs the first three steps within their deadlines, and returns whether read-only succeeded. The read-only
     /// statement stays pending throughout, which blocks new writes.
     pub(crate) async fn disable_writes(
         &mut self,
-        deadlines: [Instant; 3],
+        start: Instant,
+        steps: &[ScheduledStep],
         mysqld: Option<&Mysqld>,
         needed: &impl Fn() -> bool,
         report: &mut Report,
     ) -> bool {
-        let [read_only_deadline, offline_deadline, end] = deadlines;
+        let [read_only_deadline, offline_deadline, end] =
+            [FenceStep::ReadOnly, FenceStep::Offline, FenceStep::KillSessions]
+                .map(|step| start + step_deadline(steps, step));
         report.fence_step = Some(FenceStep::ReadOnly);
         let Self { spare_users, disconnect_policy, read_only_conn, control_conn, .. } = self;
         let mut statement = std::pin::pin!(retry_until(read_only_conn, READ_ONLY, end));

@@ -48,13 +48,10 @@ impl Fence {
         let mysqld = mysqld.as_deref();
         let start = Instant::now();
         let steps = escalation(budget, mysqld.is_some(), self.has_command());
-        let deadline = |fence_step| start + step_deadline(&steps, fence_step);
         let mut report = Report::new();
         // Do not disconnect the clients of a server that is already read-only.
         if !self.read_state(step_deadline(&steps, FenceStep::ReadOnly)).await.is_ok_and(|state| state.fenced) {
-            let deadlines =
-                [deadline(FenceStep::ReadOnly), deadline(FenceStep::Offline), deadline(FenceStep::KillSessions)];
-            self.disable_writes(deadlines, mysqld, &|| true, &mut report).await;
+            self.disable_writes(start, &steps, mysqld, &|| true, &mut report).await;
         }
         let exited = || mysqld.is_some_and(|mysqld| mysqld.has_exited());
         if exited() {

@@ -11,10 +11,9 @@ use rustix::fs::OFlags;
 
 use crate::model::records::SourceState;
 use crate::mysql::admin::grants;
-use crate::mysql::connection::dialect::Version;
 use crate::mysql::connection::error::{MysqlError, code};
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, Target, ssl_options};
-use crate::mysql::facts;
 use crate::mysql::replication::channel;
 use crate::mysql::replication::channel_options::ChannelOptions;
 
@@ -52,7 +51,7 @@ impl LocalServer {
              @@global.datadir AS datadir, \
              @@global.protocol_compression_algorithms AS compression, \
              @@global.transaction_read_only AS read_only, @@global.sql_select_limit = 0 AS no_rows, \
-             @@global.binlog_error_action AS error_action, @@version AS version, \
+             @@global.binlog_error_action AS error_action, \
              @@global.require_secure_transport AS requires_tls, @@global.replica_compressed_protocol AS zlib, \
              @@global.server_id AS server_id";
         let grants = grants::of_session(conn, limit).await?;
@@ -65,9 +64,8 @@ impl LocalServer {
         // Such a channel can change its source only with an empty relay log.
         let must_drain = status.is_some_and(|row| !row.is_on("Auto_Position") && row.number("SQL_Delay") > Some(0));
         // The statement waits for large commits, so it runs only where the log can have stopped.
-        let log_status = Version::parse(&row.text_or_empty("version")).unwrap_or(Version::OLDEST).binary_log_status();
         let is_unlogged =
-            row.text_or_empty("error_action") == "IGNORE_ERROR" && connection.rows(log_status, limit).await?.is_empty();
+            row.text_or_empty("error_action") == "IGNORE_ERROR" && connection.binary_log_status(limit).await?.is_none();
         let lacking: Vec<&str> =
             ROLE_CHANGE.into_iter().filter(|name| !grants.has(name) && !grants.has("SUPER")).collect();
         // The agent's sessions override these defaults, but those of replication and of applications do not.
@@ -84,7 +82,7 @@ impl LocalServer {
         let state = SourceState {
             obstacle: obstacles.into_iter().flatten().next(),
             accounts_version: format!("{incarnation}/{changes}"),
-            purged: facts::set(&row.text_or_empty("purged"), connection.at())?,
+            purged: row.gtids("purged", connection.at())?,
             requires_tls: row.is_on("requires_tls"),
             compression: row.text_or_empty("compression"),
         };

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
-use crate::mysql::connection::{Connection, Row, identifier};
+use crate::mysql::connection::queries::Queries;
+use crate::mysql::connection::{Row, identifier};
 
 /// `SOURCE_RETRY_COUNT`: 100 days at one attempt per second. The default in 9.x is only 10. The value also identifies a
 /// channel that the agent has configured.
@@ -22,14 +23,14 @@ pub(crate) fn name(status: &Row) -> String {
 }
 
 /// Reads and classifies the server's channels. `limit` applies to each statement.
-pub(crate) async fn read(connection: &mut Connection, schema: &str, limit: Duration) -> Result<Channels, MysqlError> {
-    let status = connection.rows("SHOW REPLICA STATUS", limit).await?;
+pub(crate) async fn read(connection: &mut impl Queries, schema: &str, limit: Duration) -> Result<Channels, MysqlError> {
+    let status = connection.query("SHOW REPLICA STATUS", limit).await?;
     classify(connection, status, schema, limit).await
 }
 
 /// Classifies the rows of `SHOW REPLICA STATUS`. `schema` is `heartbeat.schema`.
 pub(crate) async fn classify(
-    connection: &mut Connection,
+    connection: &mut impl Queries,
     mut status: Vec<Row>,
     schema: &str,
     limit: Duration,
@@ -41,7 +42,7 @@ pub(crate) async fn classify(
 
 /// Uses only the server's own state, so that all processes agree, also after a restart and without ZooKeeper.
 async fn find_managed(
-    connection: &mut Connection,
+    connection: &mut impl Queries,
     status: &[Row],
     schema: &str,
     limit: Duration,
@@ -58,7 +59,7 @@ async fn find_managed(
         (limit / 4).as_millis().max(1),
         identifier(schema)
     );
-    let primaries = match connection.rows(&sql, limit).await {
+    let primaries = match connection.query(&sql, limit).await {
         // A locked table must not stall a server that has only one channel.
         Err(MysqlError::Server { .. }) if status.len() == 1 => Vec::new(),
         other => other.or_empty_if(MysqlError::is_missing_table)?,

@@ -16,6 +16,7 @@ use super::channel;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::{ControlError, WithOperation};
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
 use crate::store::{self, StateFile, StoreError};
 
@@ -74,7 +75,7 @@ pub(crate) struct ChannelOptions {
 
 impl ChannelOptions {
     /// Reads the options of the channel whose `SHOW REPLICA STATUS` row is `status`. `None` without a channel.
-    pub(crate) async fn read(connection: &mut Connection, status: Option<&Row>) -> Result<Option<Self>, MysqlError> {
+    pub(crate) async fn read(connection: &mut impl Queries, status: Option<&Row>) -> Result<Option<Self>, MysqlError> {
         let Some(name) = status.map(channel::name) else { return Ok(None) };
         // All columns, because they differ between versions.
         let sql = format!(
@@ -82,7 +83,7 @@ impl ChannelOptions {
              JOIN performance_schema.replication_applier_configuration USING (CHANNEL_NAME) WHERE CHANNEL_NAME = {}",
             literal(&name)
         );
-        let Some(row) = connection.rows(&sql, STATEMENT_TIMEOUT).await?.pop() else { return Ok(None) };
+        let Some(row) = connection.query(&sql, STATEMENT_TIMEOUT).await?.pop() else { return Ok(None) };
         let values = OPTIONS.iter().filter_map(|(option, column, _)| {
             Some(((*option).to_owned(), row.text(column).filter(|value| !value.is_empty())?))
         });

@@ -12,6 +12,7 @@ use crate::core::findings;
 use crate::mysql::connection::dialect::SemiSync;
 use crate::mysql::connection::error::{MysqlError, code};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT};
 use crate::mysql::sessions::blockers;
 
@@ -19,28 +20,30 @@ use crate::mysql::sessions::blockers;
 /// after 10 s (`docs/internals/hazards.md#9-semi-sync-fallback`).
 pub(crate) const INFINITE_TIMEOUT: u32 = u32::MAX;
 
+/// The source side or the replica side: maps a generation to the name of its plugin.
+pub(crate) type Side = fn(SemiSync) -> &'static str;
+
 /// Tries a statement with the new variable names, then the old ones, which is faster than looking up the plugin.
-/// Returns the generation that worked and its rows, or `None` if no plugin is loaded.
-pub(crate) async fn try_generations(
+/// Returns its rows, or `None` if no plugin is loaded.
+async fn try_generations(
     conn: &mut LazyConnection,
     doing: &'static str,
     statement: impl Fn(SemiSync) -> String,
-) -> Result<Option<(SemiSync, Vec<Row>)>, ControlError> {
+) -> Result<Option<Vec<Row>>, ControlError> {
     for generation in [SemiSync::New, SemiSync::Old] {
         match conn.rows(&statement(generation), STATEMENT_TIMEOUT).await {
             Err(MysqlError::Server { code: code::UNKNOWN_VARIABLE, .. }) => {}
-            result => return result.doing(doing).map(|rows| Some((generation, rows))),
+            result => return result.doing(doing).map(Some),
         }
     }
     Ok(None)
 }
 
-/// Returns the generation of the replica-side plugin, if one is loaded.
-pub(crate) async fn replica_side(conn: &mut LazyConnection) -> Result<Option<SemiSync>, ControlError> {
-    let found = try_generations(conn, "checking for the semi-sync plugin", |generation| {
-        format!("SELECT @@global.{}_enabled", generation.replica())
-    });
-    Ok(found.await?.map(|(generation, _)| generation))
+/// Returns whether a side is enabled, or `None` if its plugin is not loaded.
+pub(crate) async fn is_enabled(conn: &mut LazyConnection, side: Side) -> Result<Option<bool>, ControlError> {
+    let select = |generation| format!("SELECT @@global.{}_enabled AS enabled", side(generation));
+    let rows = try_generations(conn, "reading the semi-sync settings", select).await?;
+    Ok(rows.map(|rows| rows.first().is_some_and(|row| row.is_on("enabled"))))
 }
 
 /// SQL that tests whether mysqld would restart read-only, with replication stopped and replica-side semi-sync off.
@@ -102,10 +105,7 @@ pub(crate) async fn disable_source(conn: &mut LazyConnection) -> Result<(), Cont
 
 /// Returns whether source-side semi-sync is enabled. Fails if a commit is waiting for an acknowledgement.
 pub(crate) async fn check_no_waiting_commits(conn: &mut LazyConnection) -> Result<bool, ControlError> {
-    let query = try_generations(conn, "reading the semi-sync settings", |generation| {
-        format!("SELECT @@global.{}_enabled AS enabled", generation.source())
-    });
-    if !query.await?.is_some_and(|(_, rows)| rows.first().is_some_and(|row| row.is_on("enabled"))) {
+    if is_enabled(conn, SemiSync::source).await? != Some(true) {
         return Ok(false);
     }
     if waiting_commits(conn, STATEMENT_TIMEOUT).await.doing("checking for waiting commits")? > 0 {
@@ -124,15 +124,14 @@ pub(crate) async fn check_no_waiting_commits(conn: &mut LazyConnection) -> Resul
 /// maintenance statement or an `XA COMMIT`. Such clients are disconnected instead of counted, or any of them could keep
 /// a former primary from rejoining.
 pub(crate) async fn waiting_commits(conn: &mut LazyConnection, limit: Duration) -> Result<usize, MysqlError> {
-    let sql = "SELECT @@global.super_read_only AND @@global.read_only AS closed";
-    let is_read_only = conn.row(sql, limit).await?.is_on("closed");
+    let is_read_only = conn.state(limit).await?.fenced;
     let sessions = blockers::sessions(conn, limit).await?;
     let waiting = sessions.iter().filter(|session| session.waits_for_ack()).count();
     if waiting == 0 || !is_read_only {
         return Ok(waiting);
     }
     let clients = sessions.iter().filter(|session| session.is_committing() && !session.is_system);
-    blockers::end_sessions(conn, clients.map(|session| session.id).collect()).await.map(|()| 0)
+    conn.kill(clients.map(|session| session.id).collect()).await.map(|()| 0)
 }
 
 /// Sets replica-side semi-sync for the next start of the IO thread. Does nothing without the plugin, which is only

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use mysql_ha_client::lexer::keywords;
 
-use crate::mysql::connection::error::{MysqlError, OrEmpty};
-use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT};
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::{LazyConnection, Row};
 
 /// A session as the process list shows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -182,7 +182,9 @@ fn is_account_statement(statement: &str) -> bool {
     let words = keywords(statement.as_bytes()).unwrap_or_default();
     matches!(
         words.iter().map(String::as_str).collect::<Vec<_>>()[..],
-        ["CREATE" | "ALTER" | "DROP" | "RENAME", "USER" | "ROLE"] | ["GRANT" | "REVOKE", ..] | ["SET", "PASSWORD" | "DEFAULT"]
+        ["CREATE" | "ALTER" | "DROP" | "RENAME", "USER" | "ROLE"]
+            | ["GRANT" | "REVOKE", ..]
+            | ["SET", "PASSWORD" | "DEFAULT"]
     )
 }
 
@@ -202,14 +204,6 @@ pub fn describe(sessions: &[Session]) -> String {
     let busy = |session: &&Session| !session.is_system && (session.holds_lock || !session.is_idle());
     let names: Vec<_> = sessions.iter().filter(busy).take(5).map(Session::describe).collect();
     if names.is_empty() { "no blocking session found".into() } else { names.join("; ") }
-}
-
-/// Kills the sessions with these ids. Ignores those that have ended already.
-pub(crate) async fn end_sessions(conn: &mut LazyConnection, ids: Vec<u64>) -> Result<(), MysqlError> {
-    for id in ids {
-        conn.run(&format!("KILL {id}"), STATEMENT_TIMEOUT).await.or_empty_if(MysqlError::is_missing_session)?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::blockers::{end_sessions, is_dump_thread};
+use super::blockers::is_dump_thread;
 use crate::model::facts::DumpThread;
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT};
 
 /// A replica identifies itself and requests semi-sync through user variables. Servers before 8.0.26 and the old plugin
@@ -56,6 +57,6 @@ pub(crate) async fn disconnect(
     let mut threads = parse(&conn.rows(QUERY, STATEMENT_TIMEOUT).await.doing("listing dump threads")?);
     threads.retain(|thread| thread.semi_sync && replicas.contains(&thread.replica));
     let ids = threads.iter().map(|thread| thread.connection).collect();
-    end_sessions(conn, ids).await.doing("disconnecting a semi-sync replica")?;
+    conn.kill(ids).await.doing("disconnecting a semi-sync replica")?;
     Ok(ActionResult::Done)
 }

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::blockers::{self, Session, end_sessions};
+use super::blockers::{self, Session};
 use super::spared::is_exempt;
 use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target};
 
 const METADATA_LOCKS: &str = "SELECT OWNER_THREAD_ID AS thread, OWNER_EVENT_ID AS event, \
@@ -111,7 +112,7 @@ async fn kill(conn: &mut LazyConnection, sessions: &[&Session], blocked: &str) -
     for Session { id, user, .. } in sessions {
         tracing::warn!(event = "applier_freed", id, user, "killing a session whose lock blocks {blocked}");
     }
-    end_sessions(conn, sessions.iter().map(|session| session.id).collect()).await
+    conn.kill(sessions.iter().map(|session| session.id).collect()).await
 }
 
 /// Kills the clients that hold up these sessions. Returns whether there were any.
@@ -160,7 +161,7 @@ pub(crate) async fn make_room(
     sessions.retain(|session| session.is_idle() && !session.is_system && !holders.contains(&session.thread));
     sessions.retain(|session| !is_exempt(session, conn.target().user(), spare_users));
     tracing::warn!(event = "make_room", count = sessions.len(), "the server is full; closing idle connections");
-    end_sessions(conn, sessions.iter().map(|session| session.id).collect()).await
+    conn.kill(sessions.iter().map(|session| session.id).collect()).await
 }
 
 /// Kills the clients that hold up a statement on a new primary, if they have held a lock since before its promotion.

@@ -11,10 +11,11 @@
 
 use tokio::time::{Instant, timeout_at};
 
-use super::blockers::{self, Session, end_sessions};
+use super::blockers::{self, Session};
 use super::xa;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::queries::Queries;
 
 /// The clients that an unblocked fence disconnects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +45,7 @@ impl DisconnectPolicy {
             if self == Self::ExceptSpareUsers {
                 let mut clients = blockers::sessions(conn, end.saturating_duration_since(Instant::now())).await?;
                 clients.retain(|session| !session.is_system && !is_exempt(session, conn.target().user(), spare_users));
-                end_sessions(conn, clients.iter().map(|session| session.id).collect()).await?;
+                conn.kill(clients.iter().map(|session| session.id).collect()).await?;
             }
             Ok::<bool, MysqlError>(true)
         };

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::blockers::end_sessions;
 use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT};
 
 /// Poll interval. InnoDB refreshes `INNODB_TRX` only after 100 ms without a read.
@@ -75,7 +75,7 @@ async fn await_drained(conn: &mut LazyConnection, limit: Duration) -> Result<boo
         }
         if !killed && started.elapsed() >= limit / 2 {
             let ids = open.iter().filter_map(|row| row.number("id"));
-            end_sessions(conn, ids.filter(|id| *id != 0).collect()).await?;
+            conn.kill(ids.filter(|id| *id != 0).collect()).await?;
             killed = true;
         }
         sleep(POLL).await;

@@ -1,0 +1,136 @@
+//! Contacts other servers. Every contact has a time limit and a connection of its own.
+//!
+//! | Function | Question | Asked by |
+//! | --- | --- | --- |
+//! | [`reach`] | Does the host accept connections? | a replica whose primary is silent, fast takeover |
+//! | [`connect`] | Is it the expected member? The caller then asks more. | comparisons, clones, `remove` |
+//! | [`gtids`] | Which server is it, and what has it executed? | `check`, `prestart` |
+//! | [`greets_at`], [`unmanaged_writer`] | Has another server taken a member's place? | the agent |
+//!
+//! A [rehearsal](super::probe::rehearsal) is different: it logs in as the IO thread would, and parses no result.
+
+use std::time::Duration;
+
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::timeout;
+
+use super::connection::error::{MysqlError, OrEmpty};
+use super::connection::outcome::{ControlError, WithOperation};
+use super::connection::queries::{Gtids, Queries};
+use super::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT, Target, identifier, within};
+
+/// See `MysqlAction::Reach`. Does not wait for a login, because a hung login would be inconclusive.
+pub(super) async fn reach(target: &Target, limit: Duration, greeting: bool) -> Result<(), ControlError> {
+    let at = target.location().to_string();
+    // A resolver failure says nothing about the primary, and hits all replicas at once.
+    let Ok(Ok(resolved)) = timeout(limit, lookup_host(&at)).await else { return Ok(()) };
+    let resolved: Vec<_> = resolved.collect();
+    let connect = async {
+        let refused = |error: std::io::Error| MysqlError::Refused { at: at.clone(), why: error.to_string() };
+        let stream = TcpStream::connect(&resolved[..]).await.map_err(refused)?;
+        if greeting { stream.readable().await.map_err(refused) } else { Ok(()) }
+    };
+    within(limit, &at, connect).await.doing("checking that the host is reachable")?;
+    // MySQL counts a connection without a login towards `max_connect_errors`, and eventually blocks this host. A login
+    // resets the count ("DNS Lookups and the Host Cache" in the manual).
+    let target = target.clone();
+    tokio::spawn(async move { Connection::open(&target, STATEMENT_TIMEOUT).await.map(drop) });
+    Ok(())
+}
+
+/// Connects to a member and verifies its `server_uuid`. `limit` applies to each of the two.
+pub(crate) async fn connect(target: &Target, server_uuid: &str, limit: Duration) -> Result<Connection, ControlError> {
+    let mut connection = Connection::open(target, limit).await.doing("connecting to another cluster member")?;
+    let found = connection.state(limit).await.doing("reading server_uuid")?.uuid;
+    if found.eq_ignore_ascii_case(server_uuid) {
+        return Ok(connection);
+    }
+    Err(ControlError::WrongServer { address: connection.address(), expected: server_uuid.to_owned(), found })
+}
+
+/// Connects to whichever server answers and reads its GTIDs, all within `limit`.
+pub(crate) async fn gtids(target: &Target, limit: Duration) -> Result<Gtids, MysqlError> {
+    let read = async { Connection::open(target, limit).await?.gtids(limit).await };
+    within(limit, &target.location().to_string(), read).await
+}
+
+/// Returns whether a connection to `address` arrives at the server `local`, which has this UUID. It needs no login at
+/// `address`: the greeting has the connection's id ("Protocol::HandshakeV10" in MySQL's source documentation), and only
+/// that server lists the id as a login in progress.
+pub(crate) async fn greets_at(local: &Target, server_uuid: &str, address: &str, limit: Duration) -> Option<bool> {
+    const PROTOCOL_VERSION: u8 = 10;
+    let mut local = connect(local, server_uuid, limit).await.ok()?;
+    let greeting = async {
+        let mut stream = BufReader::new(TcpStream::connect(address).await?);
+        let (_header, version) = (stream.read_u32().await?, stream.read_u8().await?);
+        // An error packet, such as for a host without any account.
+        if version != PROTOCOL_VERSION {
+            return Ok(None);
+        }
+        (&mut stream).take(256).read_until(0, &mut Vec::new()).await?;
+        std::io::Result::Ok(Some((stream.read_u32_le().await?, stream)))
+    };
+    let Some((id, _open)) = timeout(limit, greeting).await.ok()?.ok()? else { return Some(false) };
+    let sql = format!("SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = {id} AND USER = 'unauthenticated user'");
+    Some(!local.rows(&sql, limit).await.ok()?.is_empty())
+}
+
+/// Returns the `server_uuid` of a server that applications can write to, unless an agent has written a heartbeat there
+/// within a minute. That server is some cluster's primary, which can get a dead member's address.
+pub(crate) async fn unmanaged_writer(
+    conn: &mut LazyConnection,
+    schema: &str,
+    limit: Duration,
+) -> Result<Option<String>, MysqlError> {
+    let state = conn.state(limit).await?;
+    if state.read_only {
+        return Ok(None);
+    }
+    let sql = format!(
+        "SELECT 1 FROM {}.heartbeat WHERE server_uuid = @@server_uuid AND written_at > UTC_TIMESTAMP() - INTERVAL 1 MINUTE",
+        identifier(schema)
+    );
+    let heartbeats = conn.rows(&sql, limit).await.or_empty_if(MysqlError::is_missing_table)?;
+    Ok(heartbeats.is_empty().then_some(state.uuid))
+}
+
+/// See `MysqlAction::FenceRemote`.
+pub(crate) async fn fence(
+    target: &Target,
+    server_uuid: &str,
+    limit: Duration,
+    acknowledged: bool,
+) -> Result<(), ControlError> {
+    const READ_ONLY: &str = "SET GLOBAL super_read_only=ON";
+    const OFFLINE: &str = "SET GLOBAL offline_mode=ON";
+    const DISCONNECTING: &str = "disconnecting the old primary's clients";
+    let work = async {
+        let mut connection = connect(target, server_uuid, limit).await?;
+        if acknowledged {
+            // Try read-only first, while replicas still acknowledge. `offline_mode` disconnects them, so a live agent's
+            // heartbeat would hang and block read-only.
+            let mut killer = LazyConnection::new(target.clone());
+            if let Err(error) = connection.run_or_kill(READ_ONLY, limit / 2, &mut killer).await {
+                tracing::debug!(%error, "cannot make the old primary read-only; enabling offline_mode");
+            }
+        }
+        // Disconnect clients that wait for an acknowledgement, without an OK. They would block read-only forever. Do
+        // this first, because a second login may hang behind blocked commits
+        // (`docs/internals/hazards.md#16-stuck-commits`).
+        connection.run(OFFLINE, limit).await.doing(DISCONNECTING)?;
+        let mut killer = LazyConnection::new(target.clone());
+        killer.open(limit).await.doing("connecting to the old primary")?;
+        connection.run_or_kill(READ_ONLY, limit, &mut killer).await.doing("making the old primary read-only")?;
+        // The old primary's agent may have resumed its lease and cleared `offline_mode` in between. Read-only alone
+        // would look like an operator's setting and never be undone (seen in a five-host chaos test). Repeat the SET
+        // only if necessary. mysqld closes an interrupted login's socket while its thread still writes, so the next
+        // login on that descriptor gets the wrong greeting and hangs (strace, 9.7).
+        if !connection.is_on("offline_mode", limit).await.doing(DISCONNECTING)? {
+            connection.run(OFFLINE, limit).await.doing(DISCONNECTING)?;
+        }
+        Ok(())
+    };
+    let timed_out = MysqlError::Timeout { at: target.location().to_string(), after: limit };
+    timeout(limit, work).await.unwrap_or_else(|_| Err(timed_out).doing("making the old primary read-only"))
+}
