@@ -97,6 +97,8 @@ pub struct Prober {
     diagnosis: Option<Diagnosis>,
     /// A lock kept the monitor from reading during the current probe.
     monitor_is_locked: bool,
+    /// The current probe has found that the heartbeat waits for an acknowledgement.
+    is_unacknowledged: bool,
     progress: WriteProgress,
     /// The heartbeat in flight, with the ack count that was in force when it was sent.
     in_flight: Heartbeat,
@@ -183,6 +185,7 @@ impl Prober {
             facts: None,
             diagnosis: None,
             monitor_is_locked: false,
+            is_unacknowledged: false,
             progress: WriteProgress::default(),
             in_flight: Heartbeat::default(),
             sequence: 0,
@@ -228,10 +231,8 @@ impl Prober {
             (outcome, _) => outcome,
         };
         let outcome = self.apply_progress(outcome);
-        // A lock wait is not a missing acknowledgement.
-        let waits = matches!(&outcome, Outcome::Blocked { by } if by.starts_with(blockers::NO_ACKNOWLEDGEMENT));
         ProbeResult {
-            unacknowledged: waits.then_some(self.in_flight.sent),
+            unacknowledged: std::mem::take(&mut self.is_unacknowledged).then_some(self.in_flight.sent),
             outcome,
             facts,
             unsupported: None,
@@ -422,7 +423,10 @@ impl Prober {
         match self.local.result(limit).await {
             Some(Err(error)) if is_storage_error(&error) => Outcome::Failure { why: format!("writes fail: {error}") },
             // Neither success nor any other error implicates the storage engine.
-            Some(_) => Outcome::Blocked { by: no_acknowledgement },
+            Some(_) => {
+                self.is_unacknowledged = true;
+                Outcome::Blocked { by: no_acknowledgement }
+            }
             None => {
                 let sessions = match self.sessions(limit).await {
                     // A backup may hold a lock, which must not cause a failover.
@@ -453,7 +457,7 @@ fn cause(sessions: &[Session], prefix: &str) -> Cause {
     let own_session = sessions.iter().find(|session| session.agent_statement.starts_with(prefix));
     let own_state = own_session.map_or("not in the process list", |session| session.state.as_str());
     match benign_explanation(own_state) {
-        Some(lock) if lock != blockers::NO_ACKNOWLEDGEMENT => Cause::Lock(lock),
+        Some(lock) if !own_session.is_some_and(Session::waits_for_ack) => Cause::Lock(lock),
         _ if sessions.iter().any(Session::waits_for_ack) => Cause::Acknowledgement,
         _ => Cause::Server(own_state.to_owned()),
     }
