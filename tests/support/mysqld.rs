@@ -145,7 +145,7 @@ impl Server {
     }
 
     /// Connects as root, with retries. A fence also kills administrator logins in progress. The next login may then get
-    /// the killed connection's handshake and hang (see `fence_remote` in `src/mysql/actions/disable_writes.rs`).
+    /// the killed connection's handshake and hang (see `fence` in `src/mysql/peer.rs`).
     pub async fn login(&self) -> Connection {
         for _ in 0..2 {
             if let Ok(connection) = Connection::open(&self.root(), LONG / 3).await {

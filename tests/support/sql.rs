@@ -12,8 +12,8 @@ use super::network::MYSQL_PORT;
 pub(crate) type Failure = String;
 
 /// Connects as root through the socket, which works in a partition and under `offline_mode`. Retries once: just after a
-/// fence, a login may get a killed connection's handshake and hang (see `fence_remote` in
-/// `src/mysql/actions/disable_writes.rs`).
+/// fence, a login may get a killed connection's handshake and hang (see `fence` in
+/// `src/mysql/peer.rs`).
 pub(crate) async fn connect_root(socket: &Path) -> Result<Conn, Failure> {
     let login = || connect(OptsBuilder::default().user(Some("root")).socket(socket.to_str()), Duration::from_secs(2));
     match login().await {
