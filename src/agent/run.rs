@@ -382,7 +382,7 @@ impl Reloader {
         let mut reloads = reloads(path);
         let fingerprints = fingerprint::of_agent(&config);
         self.mysql.ctx.shared.server.update(|server| server.fingerprints = fingerprints);
-        if config.rotation.is_some() {
+        if config.rotation().is_some() {
             self.rotate(&config).await;
         }
         while let Some(next) = reloads.recv().await {
@@ -392,13 +392,13 @@ impl Reloader {
                 let keys = changes.needs_restart.join(",");
                 warn!(event = "needs_restart", keys, "some changed keys require a restart");
             }
-            let rotation = config.rotation.clone();
+            let rotation = config.rotation();
             config = config.reloaded(&next);
             // Hooks first: a promotion that requests `pre_promote` must find its command.
             self.hooks.send_replace(config.hooks.clone());
             self.node.send_modify(|node| *node = Arc::new(reconfigured(node, &config)));
             http::listen_at(&self.listen, &config);
-            if config.rotation != rotation {
+            if config.rotation() != rotation {
                 self.rotate(&config).await;
             }
         }
@@ -412,11 +412,11 @@ impl Reloader {
         let mut control = control.lock().await;
         control.settings.replication_password = config.mysql.replication.password.reveal().to_owned();
         control.settings.replication_tls = config.mysql.replication.tls;
-        control.has_old_password |= config.rotation.as_ref().is_some_and(|it| it.stage == Stage::Switching);
+        control.has_old_password |= config.rotation().is_some_and(|it| it.stage == Stage::Switching);
         ctx.target.rotate(&own_target(config));
         self.writer.set_logins(logins(config));
         self.rehearsed.send_replace(config.clone());
-        let loaded = (config.rotation.clone(), fingerprint::of_agent(config));
+        let loaded = (config.rotation(), fingerprint::of_agent(config));
         ctx.shared.server.update(|server| (server.rotation, server.fingerprints) = loaded);
     }
 }

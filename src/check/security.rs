@@ -23,14 +23,14 @@ pub(super) fn host(config: &Config, path: &Path, report: &mut Report) {
     secrets(config, path, report);
     directories(config, report);
     certificates(config, report);
-    if let Some(unfinished) = findings::unfinished_rotation(&config.rotation) {
+    if let Some(unfinished) = findings::unfinished_rotation(&config.rotation()) {
         report.found("rotation", Verdict::Warn, unfinished);
     }
 }
 
 /// Warns before mysqld's certificate expires, if the members verify it.
 pub(super) async fn expiry(config: &Config, conn: &mut LazyConnection, report: &mut Report) {
-    let Some(expiry) = certificate_expiry(conn, QUERY_TIMEOUT).await.filter(|_| config.mysql.tls.is_some()) else {
+    let Some(expiry) = certificate_expiry(conn, QUERY_TIMEOUT).await.filter(|_| config.mysql.tls().is_some()) else {
         return;
     };
     let days = (expiry.cast_signed() - jiff::Timestamp::now().as_second()).div_euclid(24 * 60 * 60);
@@ -46,7 +46,7 @@ pub(super) async fn expiry(config: &Config, conn: &mut LazyConnection, report: &
 fn secrets(config: &Config, path: &Path, report: &mut Report) {
     let mysql = &config.mysql;
     let passwords = [&mysql.password, &mysql.replication.password].into_iter();
-    let passwords = passwords.chain(config.zookeeper.auth.iter().flat_map(Auth::passwords));
+    let passwords = passwords.chain(config.zookeeper.auth().into_iter().flat_map(Auth::passwords));
     let mut secret_files: Vec<PathBuf> = passwords
         .filter_map(|secret| match secret.origin() {
             SecretOrigin::Inline => Some(path.to_owned()),
@@ -54,8 +54,8 @@ fn secrets(config: &Config, path: &Path, report: &mut Report) {
             SecretOrigin::Environment(_) => None,
         })
         .collect();
-    let keys = [&config.zookeeper.tls, &mysql.tls].into_iter().flatten();
-    secret_files.extend(keys.filter_map(|tls| tls.identity.as_ref().map(|(_, key)| key.clone())));
+    let keys = [config.zookeeper.tls(), mysql.tls()].into_iter().flatten();
+    secret_files.extend(keys.filter_map(|tls| tls.identity.files().map(|(_, key)| key)));
     secret_files.sort();
     secret_files.dedup();
     const WORLD_READABLE: u32 = 0o004;
@@ -87,8 +87,8 @@ fn directories(config: &Config, report: &mut Report) {
 
 fn certificates(config: &Config, report: &mut Report) {
     for (rule, section, tls) in [
-        ("zookeeper-tls-files", "zookeeper.tls", &config.zookeeper.tls),
-        ("mysql-tls-files", "mysql.tls", &config.mysql.tls),
+        ("zookeeper-tls-files", "zookeeper.tls", config.zookeeper.tls()),
+        ("mysql-tls-files", "mysql.tls", config.mysql.tls()),
     ] {
         let Some(tls) = tls else { continue };
         let result = files(section, tls).read();
@@ -106,7 +106,7 @@ pub(super) async fn replication(config: &Config, report: &mut Report, server: &m
         Ok(rows) => !rows.is_empty(),
         Err(error) => return report.fail(RULE, error, RUN_GRANTS),
     };
-    let (required, verifies) = (variables.get("require_secure_transport") == "ON", config.mysql.tls.is_some());
+    let (required, verifies) = (variables.get("require_secure_transport") == "ON", config.mysql.tls().is_some());
     match config.mysql.replication.tls {
         None if required && (has_plain_channel || !verifies) => report.fail(
             RULE,
@@ -136,7 +136,7 @@ pub(super) async fn replication(config: &Config, report: &mut Report, server: &m
 
 /// Warns if anyone can change the member list, or pose as a member.
 pub(super) fn peers(config: &Config, report: &mut Report) {
-    if config.zookeeper.auth.is_some() {
+    if config.zookeeper.auth().is_some() {
         report.pass("zookeeper-auth", "ZooKeeper authentication is configured");
     } else {
         let hint = "set zookeeper.auth.user and its password on all hosts, and restart the agents one at a time";
@@ -146,7 +146,7 @@ pub(super) fn peers(config: &Config, report: &mut Report) {
             hint,
         );
     }
-    if config.mysql.tls.is_some() {
+    if config.mysql.tls().is_some() {
         report.pass("mysql-peers", "MySQL peers are verified by their TLS certificates");
     } else {
         let problem = "MySQL peers are not verified: a host that poses as a member can obtain the MySQL passwords";
@@ -157,7 +157,7 @@ pub(super) fn peers(config: &Config, report: &mut Report) {
 
 /// Compares the ACLs in ZooKeeper with `zookeeper.auth`.
 pub(super) async fn acls(config: &Config, tree: &Tree, report: &mut Report) {
-    if config.zookeeper.auth.is_none() {
+    if config.zookeeper.auth().is_none() {
         return;
     }
     let (verdict, message, hint) = acl_finding(tree)

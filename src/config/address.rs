@@ -13,6 +13,12 @@ pub struct HostPort {
     pub port: u16,
 }
 
+impl HostPort {
+    pub(super) fn loopback(port: u16) -> Self {
+        Self { host: "127.0.0.1".to_owned(), port }
+    }
+}
+
 /// A placeholder for `mysql.advertise` in a configuration without a server.
 impl Default for HostPort {
     fn default() -> Self {
@@ -30,16 +36,11 @@ impl fmt::Display for HostPort {
     }
 }
 
-/// The reason why a string is not a valid `host:port`.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct AddressError(pub String);
-
 impl FromStr for HostPort {
-    type Err = AddressError;
+    type Err = String;
 
-    fn from_str(text: &str) -> Result<Self, AddressError> {
-        let invalid = |why: &str| AddressError(format!("`{text}` {why}"));
+    fn from_str(text: &str) -> Result<Self, String> {
+        let invalid = |why: &str| format!("`{text}` {why}");
         if text.contains("//") {
             return Err(invalid("is a URL"));
         }
@@ -104,7 +105,7 @@ mod tests {
             ("tcp://db1:3306", "URL"),
             ("a/b:3306", "characters"),
         ] {
-            let invalid = text.parse::<HostPort>().unwrap_err().to_string();
+            let invalid = text.parse::<HostPort>().unwrap_err();
             assert!(invalid.contains(why), "{text}: {invalid}");
         }
     }

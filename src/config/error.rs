@@ -9,10 +9,8 @@ pub struct ConfigError {
     pub line: Option<usize>,
     /// The full key, such as `failover.durability`. Empty if the error concerns the whole file.
     pub key: String,
-    /// The problem. Never contains a secret.
-    pub what: String,
-    /// How to fix the problem.
-    pub hint: String,
+    /// `<problem>; hint: <fix>`. Never contains a secret.
+    pub message: String,
 }
 
 /// All errors in one file, sorted by line.
@@ -31,8 +29,8 @@ impl ConfigErrors {
     }
 
     /// An error that concerns the whole file.
-    pub(super) fn of_file(file: &str, line: Option<usize>, what: String, hint: &str) -> Self {
-        Self::new(file, vec![ConfigError { line, key: String::new(), what, hint: hint.to_owned() }])
+    pub(super) fn of_file(file: &str, line: Option<usize>, what: &str, hint: &str) -> Self {
+        Self::new(file, vec![ConfigError { line, key: String::new(), message: format!("{what}; hint: {hint}") }])
     }
 }
 
@@ -42,7 +40,7 @@ impl fmt::Display for ConfigErrors {
         let describe = |error: &ConfigError| {
             let line = error.line.map(|line| format!(":{line}")).unwrap_or_default();
             let key = if error.key.is_empty() { String::new() } else { format!(": {}", error.key) };
-            format!("{}{line}{key}: {}; hint: {}", self.file, error.what, error.hint)
+            format!("{}{line}{key}: {}", self.file, error.message)
         };
         f.write_str(&self.errors.iter().map(describe).collect::<Vec<_>>().join("\n"))
     }

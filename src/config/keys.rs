@@ -4,40 +4,36 @@
 
 use serde_yaml::{Mapping, Value};
 
-use super::defaults;
 use super::secret::{FORMS, form_of};
 use super::sections::Config;
 
 /// Returns every key with its value, which is null if the key is unset. Secrets are masked.
 pub(super) fn entries(config: &Config) -> Vec<(String, Value)> {
-    let mut entries = Vec::new();
-    let tree = serde_yaml::to_value(config).expect("a configuration was read from YAML");
-    flatten(config, "", tree, &mut entries);
+    let (mut entries, secrets) = (Vec::new(), config.secrets());
+    for (key, value) in flatten("", serde_yaml::to_value(config).expect("a configuration was read from YAML")) {
+        if form_of(&key).is_some() {
+            for key in FORMS.map(|form| format!("{key}{form}")) {
+                let shown = secrets.get(&key).map_or(Value::Null, |secret| secret.masked().into());
+                entries.push((key, shown));
+            }
+        } else {
+            let is_unset = value.as_str() == Some("") || value.as_sequence().is_some_and(Vec::is_empty);
+            entries.push((key, if is_unset { Value::Null } else { value }));
+        }
+    }
     entries
 }
 
-fn flatten(config: &Config, path: &str, value: Value, entries: &mut Vec<(String, Value)>) {
-    match value {
-        Value::Mapping(children) => {
-            for (name, child) in children {
-                let path = format!("{path}.{}", name.as_str().unwrap_or_default());
-                flatten(config, path.trim_start_matches('.'), child, entries);
-            }
-        }
-        _ if form_of(path).is_some() => {
-            for key in FORMS.map(|form| format!("{path}{form}")) {
-                let shown = config.secrets.get(&key).map_or(Value::Null, |secret| secret.masked().into());
-                entries.push((key, shown));
-            }
-        }
-        Value::Sequence(items) if items.is_empty() => entries.push((path.to_owned(), Value::Null)),
-        value => entries.push((path.to_owned(), value)),
-    }
+/// Returns the lists and scalars in nested maps by their dotted keys, which start with `key`.
+pub(crate) fn flatten(key: &str, value: Value) -> Vec<(String, Value)> {
+    let Value::Mapping(children) = value else { return vec![(key.to_owned(), value)] };
+    let below = |name: Value| format!("{key}.{}", name.as_str().unwrap_or_default());
+    children.into_iter().flat_map(|(name, child)| flatten(below(name).trim_start_matches('.'), child)).collect()
 }
 
 /// Returns all keys, in the order of `agent.yaml.example`.
 pub(crate) fn all() -> Vec<String> {
-    let config = Config { tags: [("<name>".to_owned(), String::new())].into(), ..defaults::section::<Config>() };
+    let config = Config { tags: [("<name>".to_owned(), String::new())].into(), ..Config::default() };
     entries(&config).into_iter().map(|(key, _)| key).collect()
 }
 

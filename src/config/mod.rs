@@ -6,11 +6,10 @@
 //! | Step | Modules |
 //! | --- | --- |
 //! | Parse YAML, keeping duplicates and line numbers | `document` |
-//! | Deserialize the tagged structs in `sections` | `reader`, with `value`, `rule`, `secret` and `defaults` |
-//! | Validate across keys and detect defaults | `validate` |
+//! | Deserialize the tagged structs in `sections` | `reader`, with `value`, `rule` and `secret` |
+//! | Validate across keys, and fill in passwords and detected defaults | `validate` |
 
 mod address;
-mod defaults;
 mod document;
 mod error;
 pub(crate) mod keys;
@@ -27,7 +26,7 @@ mod value;
 use std::path::Path;
 use std::time::Duration;
 
-pub use address::{AddressError, HostPort};
+pub use address::HostPort;
 pub use error::{ConfigError, ConfigErrors};
 pub use reload::Differences;
 pub use secret::{Secret, SecretOrigin};
@@ -39,7 +38,6 @@ use crate::model::timing::{self, Timing};
 use document::Node;
 use reader::Reader;
 use secret::Environment;
-use sections::Endpoint;
 
 /// The default for `--config`.
 pub const DEFAULT_PATH: &str = "/etc/mysql-ha-agent/agent.yaml";
@@ -63,7 +61,7 @@ pub fn load_as(path: &Path, program: Program) -> Result<Config, ConfigErrors> {
         Err(e) => {
             let hint = "run 'mysql-ha-agent init' or copy agent.yaml.example; if the file exists, check its \
                 permissions and --config";
-            Err(ConfigErrors::of_file(&file, None, format!("cannot be read: {e}"), hint))
+            Err(ConfigErrors::of_file(&file, None, &format!("cannot be read: {e}"), hint))
         }
     }
 }
@@ -85,15 +83,15 @@ fn read(text: &str, file_name: &str, env: Environment<'_>, program: Program) -> 
         let message = error.to_string();
         let what = if message.contains("string \"") { "a value does not match its `!!` tag" } else { &message };
         let hint = "check this line and the previous one for tabs or a missing colon or quote";
-        ConfigErrors::of_file(file_name, error.location().map(|at| at.line()), format!("invalid YAML: {what}"), hint)
+        ConfigErrors::of_file(file_name, error.location().map(|at| at.line()), &format!("invalid YAML: {what}"), hint)
     })?;
     let hint = "copy agent.yaml.example and edit it";
     if root.value.is_null() {
-        return Err(ConfigErrors::of_file(file_name, None, "is empty: no key is set".into(), hint));
+        return Err(ConfigErrors::of_file(file_name, None, "is empty: no key is set", hint));
     }
     if !root.value.is_mapping() {
         let what = format!("expected a mapping, found {}", value::kind(&root.value));
-        return Err(ConfigErrors::of_file(file_name, Some(1), what, hint));
+        return Err(ConfigErrors::of_file(file_name, Some(1), &what, hint));
     }
     let (mut reader, mut config) = Reader::read(text, &root, env);
     validate::validate(&mut config, &mut reader, program);
@@ -111,8 +109,7 @@ impl Config {
     /// Returns the possible socket paths, or none if the file sets the endpoint. The right path cannot be detected
     /// while mysqld is down.
     pub fn usual_sockets(&self) -> &'static [&'static str] {
-        let is_detected = self.detected.contains("mysql.socket");
-        if is_detected && matches!(self.mysql.endpoint, Endpoint::Socket(_)) { &validate::SOCKETS } else { &[] }
+        if self.detected.contains("mysql.socket") && self.mysql.socket.is_some() { &validate::SOCKETS } else { &[] }
     }
 
     /// Returns the lease timing for the `granted` session timeout. Pass the requested one before connecting.
@@ -154,6 +151,6 @@ impl Config {
             SecretOrigin::Environment(variable) => Some(variable.clone()),
             SecretOrigin::Inline | SecretOrigin::File(_) => None,
         };
-        self.secrets.values().filter_map(variable).collect()
+        self.secrets().into_values().filter_map(variable).collect()
     }
 }

@@ -4,6 +4,7 @@
 //! Passwords never pass through serde, whose messages quote values.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 
 use serde_yaml::{Mapping, Value};
 
@@ -23,7 +24,8 @@ pub(super) struct Reader<'t> {
     lines: BTreeMap<String, usize>,
     /// The valid keys, except for passwords.
     accepted: Mapping,
-    secrets: BTreeMap<String, Secret>,
+    /// The valid passwords by the key that gives them.
+    pub(super) secrets: BTreeMap<String, Secret>,
     pub(super) errors: Vec<ConfigError>,
 }
 
@@ -33,9 +35,8 @@ impl<'t> Reader<'t> {
         let (lines, accepted, secrets, errors) = (BTreeMap::new(), Mapping::new(), BTreeMap::new(), Vec::new());
         let mut reader = Self { text, env, keys: keys::all(), lines, accepted, secrets, errors };
         reader.section("", root);
-        let config: Config = serde_yaml::from_value(reader.accepted.clone().into()).expect("each key was accepted");
-        let secrets = reader.secrets.clone();
-        (reader, Config { secrets, ..config })
+        let config = serde_yaml::from_value(reader.accepted.clone().into()).expect("each key was accepted");
+        (reader, config)
     }
 
     /// Returns whether the file contains this key, even with an invalid value.
@@ -49,10 +50,10 @@ impl<'t> Reader<'t> {
     }
 
     /// Records an error at the key's line, or at its section's line if the key is missing.
-    pub(super) fn error(&mut self, path: &str, what: impl Into<String>, hint: impl Into<String>) {
+    pub(super) fn error(&mut self, path: &str, what: impl Display, hint: impl Display) {
         let mut places = std::iter::successors(Some(path), |place| place.rsplit_once('.').map(|(section, _)| section));
         let line = places.find_map(|place| self.lines.get(place).copied()).unwrap_or(1);
-        self.errors.push(ConfigError { line: Some(line), key: path.into(), what: what.into(), hint: hint.into() });
+        self.errors.push(ConfigError { line: Some(line), key: path.into(), message: format!("{what}; hint: {hint}") });
     }
 
     /// Reads one level: `prefix` is empty or ends with a dot.
@@ -71,9 +72,8 @@ impl<'t> Reader<'t> {
             } else {
                 self.entry(&path, node)
             };
-            if let Err(text) = result {
-                let (what, hint) = text.rsplit_once("; hint: ").unwrap_or((text.as_str(), "see agent.yaml.example"));
-                self.errors.push(ConfigError { line: Some(line), key: path, what: what.into(), hint: hint.into() });
+            if let Err(message) = result {
+                self.errors.push(ConfigError { line: Some(line), key: path, message });
             }
         }
     }

@@ -19,9 +19,9 @@ pub struct Differences {
 impl Config {
     /// Returns this configuration with the reloadable keys taken from `new`. `agent.yaml.example` marks them.
     pub fn reloaded(&self, new: &Config) -> Config {
-        let is_rotation = self.rotation != new.rotation && self.users() == new.users();
+        let is_rotation = self.rotation() != new.rotation() && self.users() == new.users();
         let (mut next, new) = (self.clone(), new.clone());
-        next.mysql.tls_keys.extra_names = new.mysql.tls_keys.extra_names;
+        next.mysql.tls.extra_names = new.mysql.tls.extra_names;
         next.failover.durability = new.failover.durability;
         next.failover.sync_replicas = new.failover.sync_replicas;
         next.failover.priority = new.failover.priority;
@@ -38,17 +38,19 @@ impl Config {
         next.tags = new.tags;
         // These change together, and only after `rotate` has tested them. A password must stay with its user.
         if is_rotation {
-            next.rotation_keys = new.rotation_keys;
-            next.secrets = new.secrets;
-            next.mysql.tls_keys.files.ca_file = new.mysql.tls_keys.files.ca_file;
+            next.rotation = new.rotation;
+            next.zookeeper.auth.password = new.zookeeper.auth.password;
+            next.zookeeper.auth.second_password = new.zookeeper.auth.second_password;
+            next.mysql.password = new.mysql.password;
+            next.mysql.replication.password = new.mysql.replication.password;
+            next.mysql.tls.files.ca_file = new.mysql.tls.files.ca_file;
             next.mysql.replication.tls = new.mysql.replication.tls;
         }
-        next.combine_keys();
         next
     }
 
-    fn users(&self) -> (Option<&str>, &str, &str) {
-        (self.zookeeper.auth_keys.user.as_deref(), &self.mysql.user, &self.mysql.replication.user)
+    fn users(&self) -> [&str; 3] {
+        [&self.zookeeper.auth.user, &self.mysql.user, &self.mysql.replication.user]
     }
 
     /// Returns the keys that differ in `new`, grouped by whether a reload applies them.
@@ -60,7 +62,8 @@ impl Config {
 
 fn changed_keys(old: &Config, new: &Config) -> Vec<String> {
     let [before, after]: [BTreeMap<String, Value>; 2] = [old, new].map(|it| keys::entries(it).into_iter().collect());
-    let differs = |key: &&String| before.get(*key) != after.get(*key) || old.secrets.get(*key) != new.secrets.get(*key);
+    let (old_secrets, new_secrets) = (old.secrets(), new.secrets());
+    let differs = |key: &&String| before.get(*key) != after.get(*key) || old_secrets.get(*key) != new_secrets.get(*key);
     let is_detected = |key: &String| old.detected.contains(key) && new.detected.contains(key);
     let all: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     all.into_iter().filter(differs).filter(|key| !is_detected(key)).cloned().collect()

@@ -45,6 +45,16 @@ impl Secret {
         &self.origin
     }
 
+    /// Returns the key that gives this secret: `field` with the suffix of its form. `None` for the placeholder.
+    pub(super) fn key(&self, field: &str) -> Option<String> {
+        let form = match self.origin {
+            SecretOrigin::Inline => "",
+            SecretOrigin::File(_) => "_file",
+            SecretOrigin::Environment(_) => "_env",
+        };
+        (!self.text.is_empty()).then(|| format!("{field}{form}"))
+    }
+
     /// Returns `***`, or the name of the file or variable.
     pub(super) fn masked(&self) -> &str {
         match &self.origin {

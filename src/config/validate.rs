@@ -1,11 +1,11 @@
-//! The validation pass: required keys, rules across keys, and detected defaults.
+//! The validation pass: required keys, rules across keys, passwords and detected defaults.
 
 use std::path::Path;
 
 use super::reader::Reader;
 use super::rule;
-use super::secret::FORMS;
-use super::sections::{Config, Mysql};
+use super::secret::{FORMS, Secret};
+use super::sections::{Auth, Config, Mysql};
 use crate::model::records::DurabilityMode;
 
 /// Where distributions put mysqld's socket: Debian and Ubuntu, then Red Hat and MySQL's own packages.
@@ -57,7 +57,7 @@ pub(super) fn validate(config: &mut Config, file: &mut Reader<'_>, program: Prog
     }
     if is_agent {
         endpoint(&mut config.mysql, file);
-        mysql_accounts(config, file);
+        mysql_passwords(&mut config.mysql, file);
         client_tls(file, "mysql.tls");
         timing(config, file);
         replication(config, file);
@@ -65,14 +65,9 @@ pub(super) fn validate(config: &mut Config, file: &mut Reader<'_>, program: Prog
     if program == Program::Router && config.route.writes.is_none() && config.route.reads.is_none() {
         file.error("route.writes", "and route.reads are both off", "enable at least one of them");
     }
-    let has_user = file.contains("zookeeper.auth.user");
-    if secret(file, "zookeeper.auth.password", has_user).is_some() && !has_user {
-        file.error("zookeeper.auth.user", "is required with a password", "add the user, or remove the password");
-    }
-    secret(file, "zookeeper.auth.second_password", false);
+    zookeeper_passwords(&mut config.zookeeper.auth, file);
     client_tls(file, "zookeeper.tls");
     key_pair(file, "route.tls");
-    config.combine_keys();
 }
 
 /// Requires either a socket or a TCP address, and fills in their defaults.
@@ -91,22 +86,36 @@ fn endpoint(mysql: &mut Mysql, file: &mut Reader<'_>) {
     }
 }
 
-/// Allows at most one form of a password, and returns its key.
-fn secret(file: &mut Reader<'_>, path: &str, required: bool) -> Option<String> {
-    let given: Vec<String> = FORMS.iter().map(|form| format!("{path}{form}")).filter(|p| file.contains(p)).collect();
+/// Returns the keys with which the file gives the password `field`.
+fn forms(file: &Reader<'_>, field: &str) -> Vec<String> {
+    FORMS.iter().map(|form| format!("{field}{form}")).filter(|key| file.contains(key)).collect()
+}
+
+/// Allows at most one form of a password, and returns it if it is valid.
+fn secret(file: &mut Reader<'_>, field: &str, required: bool) -> Option<Secret> {
+    let given = forms(file, field);
     match given.as_slice() {
-        [] if required => file.error(path, "is missing", format!("add one of {path}, {path}_file and {path}_env")),
+        [] if required => file.error(field, "is missing", format!("add one of {field}, {field}_file and {field}_env")),
         [first, second, ..] => file.error(second, format!("conflicts with {first}"), "keep one form of the password"),
         _ => {}
     }
-    given.into_iter().next()
+    file.secrets.get(given.first()?).cloned()
 }
 
-fn mysql_accounts(config: &Config, file: &mut Reader<'_>) {
-    secret(file, "mysql.password", true);
-    if let Some(key) = secret(file, "mysql.replication.password", true)
-        && let Some(password) = config.secrets.get(&key)
-        && password.reveal().chars().count() > MAX_REPLICATION_PASSWORD_CHARS
+fn zookeeper_passwords(auth: &mut Auth, file: &mut Reader<'_>) {
+    let has_user = file.contains("zookeeper.auth.user");
+    auth.password = secret(file, "zookeeper.auth.password", has_user).unwrap_or_default();
+    if !has_user && !forms(file, "zookeeper.auth.password").is_empty() {
+        file.error("zookeeper.auth.user", "is required with a password", "add the user, or remove the password");
+    }
+    auth.second_password = secret(file, "zookeeper.auth.second_password", false);
+}
+
+fn mysql_passwords(mysql: &mut Mysql, file: &mut Reader<'_>) {
+    mysql.password = secret(file, "mysql.password", true).unwrap_or_default();
+    mysql.replication.password = secret(file, "mysql.replication.password", true).unwrap_or_default();
+    if let Some(key) = mysql.replication.password.key("mysql.replication.password")
+        && mysql.replication.password.reveal().chars().count() > MAX_REPLICATION_PASSWORD_CHARS
     {
         let what = format!("the password is longer than {MAX_REPLICATION_PASSWORD_CHARS} characters");
         file.error(&key, what, "use a shorter password; this is MySQL's limit for replication");

@@ -11,7 +11,7 @@ use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_yaml::Value;
 
-use super::address::{AddressError, HostPort};
+use super::address::HostPort;
 use crate::model::duration;
 
 pub(super) fn invalid<T>(what: impl fmt::Display, hint: &str) -> Result<T, String> {
@@ -173,7 +173,7 @@ impl LogLevel {
 fn address(value: &Value) -> Result<HostPort, String> {
     const HINT: &str = "use host:port, for example db1.example.org:3306 or [::1]:3306";
     let Value::String(text) = value else { return invalid(unexpected(value, "an address"), HINT) };
-    text.parse().or_else(|error: AddressError| invalid(error, HINT))
+    text.parse().or_else(|error: String| invalid(error, HINT))
 }
 
 impl<'de> Deserialize<'de> for HostPort {

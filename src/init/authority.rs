@@ -68,7 +68,7 @@ fn expiry(certificate: &str) -> Option<i64> {
 pub(crate) fn issue(cluster: &str, ca: &Identity, server: &Mysql) -> Result<Identity, rcgen::Error> {
     let issuer = Issuer::new(authority(cluster), KeyPair::from_pem(&ca.key)?);
     let host = &server.advertise.host;
-    let mut names = [vec![host.clone()], server.extra_names.clone(), LOOPBACK.map(str::to_owned).to_vec()].concat();
+    let mut names = [vec![host.clone()], server.tls.extra_names.clone(), LOOPBACK.map(str::to_owned).to_vec()].concat();
     names.sort();
     names.dedup();
     let mut params = CertificateParams::new(names)?;

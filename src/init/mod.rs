@@ -25,7 +25,6 @@ use self::plan::{Account, Input, Plan, Role, Tls};
 use self::settings::Draft;
 use self::verdict::{POLL, SETTLE_TIMEOUT};
 use crate::check::report::Report;
-use crate::config::sections::Endpoint;
 use crate::config::{self, Config, HostPort};
 use crate::local_server::directories::trusted_directories;
 use crate::local_server::mysqld;
@@ -243,7 +242,7 @@ async fn inspect(args: &Options, path: &Path, draft: &mut Draft) -> Result<Local
         settings.fill("name", config.name.as_str());
         settings.fill("mysql.replication.user", settings::replication_user(&config.name));
         settings.fill("mysql.advertise", address(&server).to_string());
-        if let Endpoint::Socket(socket) = &config.mysql.endpoint {
+        if let Some(socket) = &config.mysql.socket {
             settings.fill("mysql.socket", socket.display().to_string());
         }
         if let Some(unit) = &unit {

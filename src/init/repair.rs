@@ -176,7 +176,7 @@ impl Repairer<'_> {
     fn reset(&self, cluster: &ClusterSnapshot, user: &str, password: &str, all: &[Row], unlocks: bool) -> Vec<String> {
         let (mysql, is_agent) = (&self.config.mysql, user == self.config.mysql.user);
         let with_tls = agents(cluster).filter(|agent| agent.fingerprints.contains(TLS)).count();
-        let has_tls = mysql.tls.is_some() && with_tls == cluster.agents.len();
+        let has_tls = mysql.tls().is_some() && with_tls == cluster.agents.len();
         let mut hosts: BTreeMap<_, _> = all.iter().map(|row| (row.text_or_empty("Host"), Some(row))).collect();
         if hosts.keys().all(|host| host == "localhost") {
             hosts.insert("%".to_owned(), None);
@@ -190,7 +190,7 @@ impl Repairer<'_> {
             let plugin = plugin.as_deref().unwrap_or("caching_sha2_password");
             let login =
                 format!("{}@{} IDENTIFIED WITH {plugin} BY {}", literal(user), literal(&host), literal(password));
-            let is_plain = if is_agent { mysql.tls.is_none() } else { mysql.replication.tls == Some(false) };
+            let is_plain = if is_agent { mysql.tls().is_none() } else { mysql.replication.tls == Some(false) };
             let require = match host == "localhost" || (is_plain && with_tls == 0) {
                 true => "REQUIRE NONE",
                 false if has_tls && !row.is_some_and(needs_certificate) => "REQUIRE SSL",

@@ -46,24 +46,10 @@ pub(crate) struct Settings(BTreeMap<String, Value>);
 
 impl Settings {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let mut settings = Self::default();
         // The parser's message could quote a password.
         let line = |error: serde_yaml::Error| error.location().map_or(1, |location| location.line());
-        settings
-            .flatten("", serde_yaml::from_str(text).map_err(|error| format!("invalid YAML in line {}", line(error)))?);
-        Ok(settings)
-    }
-
-    fn flatten(&mut self, key: &str, value: Value) {
-        match value {
-            Value::Null => {}
-            Value::Mapping(children) => {
-                for (name, child) in children {
-                    self.flatten(format!("{key}.{}", name.as_str().unwrap_or_default()).trim_start_matches('.'), child);
-                }
-            }
-            value => self.set(key, value),
-        }
+        let tree = serde_yaml::from_str(text).map_err(|error| format!("invalid YAML in line {}", line(error)))?;
+        Ok(Self(keys::flatten("", tree).into_iter().filter(|(_, value)| !value.is_null()).collect()))
     }
 
     /// Returns the settings that the command line gives. `path` is the configuration file.
@@ -170,7 +156,7 @@ impl Settings {
 
     /// Validates the settings. Errors have no line numbers, since the file does not exist yet.
     pub(super) fn config(&self) -> Result<Config, String> {
-        let describe = |error: &ConfigError| format!("{}: {}; hint: {}\n", error.key, error.what, error.hint);
+        let describe = |error: &ConfigError| format!("{}: {}\n", error.key, error.message);
         config::parse(&self.yaml(), "", &|name| std::env::var(name).ok())
             .map_err(|errors| errors.errors.iter().map(describe).collect())
     }
@@ -340,7 +326,7 @@ mod tests {
         assert_eq!(first.reload_differences(&second).needs_restart, ["zone"]);
         let hosts: Vec<String> = second.zookeeper.hosts.iter().map(ToString::to_string).collect();
         assert_eq!(hosts, ["zk1:2181", "zk2:2182", "[::1]:2181"]);
-        assert!(second.zookeeper.auth.is_some() && second.mysql.tls.is_some());
+        assert!(second.zookeeper.auth().is_some() && second.mysql.tls().is_some());
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub(crate) fn keyed(config: &Config, key: &str, user: &str, password: &str) -> S
 }
 
 fn of_login(config: &Config, user: &str, password: &str) -> Vec<String> {
-    match &config.zookeeper.auth {
+    match config.zookeeper.auth() {
         Some(auth) => auth.passwords().map(|key| keyed(config, key.reveal(), user, password)).collect(),
         None => vec![keyed(config, "", user, password)],
     }
@@ -38,7 +38,7 @@ pub(crate) fn of_agent(config: &Config) -> BTreeSet<String> {
     let (mysql, replication) = (&config.mysql, &config.mysql.replication);
     let mut all = BTreeSet::from_iter(of_login(config, &mysql.user, mysql.password.reveal()));
     all.extend(of_login(config, &replication.user, replication.password.reveal()));
-    all.extend((mysql.tls.is_some() && replication.tls == Some(true)).then(|| TLS.to_owned()));
+    all.extend((mysql.tls().is_some() && replication.tls == Some(true)).then(|| TLS.to_owned()));
     all
 }
 

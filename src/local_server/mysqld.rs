@@ -10,7 +10,6 @@ use tracing::{info, warn};
 
 use super::target::own_target;
 use crate::config::Config;
-use crate::config::sections::Endpoint;
 use crate::mysql::facts::UNKNOWN;
 use crate::mysql::fencing::fence::Fence;
 use crate::os::clock;
@@ -40,20 +39,12 @@ pub(crate) fn current_incarnation(mysqld: &MysqldWatch, boot_id: &str) -> String
     mysqld.borrow().as_ref().map_or_else(|| format!("{boot_id}{UNKNOWN}"), |mysqld| mysqld.incarnation(boot_id))
 }
 
-/// Returns the socket used to find the process, or `None` for TCP.
-fn socket(config: &Config) -> Option<&Path> {
-    match &config.mysql.endpoint {
-        Endpoint::Socket(socket) => Some(socket),
-        Endpoint::Tcp(_) => None,
-    }
-}
-
 /// Returns a message once mysqld appears at a default socket other than the one in use. Otherwise never returns.
 ///
 /// This happens if no socket is configured and mysqld was down at startup. A restart picks the right socket.
 pub(crate) async fn await_moved_socket(config: &Config) -> String {
     let defaults: Vec<&Path> = config.usual_sockets().iter().map(Path::new).collect();
-    let found = match socket(config) {
+    let found = match config.mysql.socket.as_deref() {
         Some(current) if !defaults.is_empty() => wait_for_socket(current, &defaults).await,
         _ => None,
     };
@@ -84,7 +75,7 @@ async fn exists(path: &Path) -> bool {
 /// Looks for mysqld once, as the agent and guard do. Returns `None` without a socket or pid file. Must run within
 /// tokio.
 pub(crate) fn find_process(config: &Config) -> Option<Result<Mysqld, FindError>> {
-    Mysqld::find(socket(config), config.fencing.mysqld_pid_file.as_deref())
+    Mysqld::find(config.mysql.socket.as_deref(), config.fencing.mysqld_pid_file.as_deref())
 }
 
 /// Checks that the configuration still leads to the mysqld that was made writable, if that is running. A fence cannot
@@ -112,7 +103,7 @@ pub(crate) fn check_process(config: &Config) -> Result<(), ExitMessage> {
 
 pub(crate) fn watch_process(config: &Config) -> MysqldWatch {
     let (sender, receiver) = watch::channel(None);
-    let socket = socket(config).map(Path::to_owned);
+    let socket = config.mysql.socket.clone();
     tokio::spawn(track_process(socket, config.fencing.mysqld_pid_file.clone(), sender));
     receiver
 }

@@ -8,14 +8,14 @@ use crate::mysql::connection::{Location, Target};
 
 /// Returns the TLS files configured in `section`.
 pub(crate) fn files(section: &'static str, tls: &Tls) -> Files {
-    Files::new(section, tls.ca_file.clone(), tls.identity.clone())
+    Files::new(section, tls.ca_file.clone(), tls.identity.files())
 }
 
 /// The agent's account on its own server.
 pub(crate) fn own_target(config: &Config) -> Target {
-    let location = match &config.mysql.endpoint {
-        Endpoint::Socket(path) => Location::Socket(path.clone()),
-        Endpoint::Tcp(address) => tcp(address),
+    let location = match config.mysql.endpoint() {
+        Endpoint::Socket(path) => Location::Socket(path),
+        Endpoint::Tcp(address) => tcp(&address),
     };
     account(config, location, &config.mysql.user, &config.mysql.password)
 }
@@ -23,7 +23,7 @@ pub(crate) fn own_target(config: &Config) -> Target {
 /// Returns the target for an account at `location`. TCP connections use TLS if `mysql.tls` is set.
 pub(crate) fn account(config: &Config, location: Location, user: &str, password: &Secret) -> Target {
     let target = Target::new(location, user, password.reveal());
-    match &config.mysql.tls {
+    match config.mysql.tls() {
         Some(tls) => target.with_tls(files("mysql.tls", tls)),
         None => target,
     }

@@ -21,7 +21,6 @@ use tokio::time::timeout;
 
 use super::{Reporter, maintenance, promote};
 use crate::config::Config;
-use crate::config::sections::Endpoint;
 use crate::local_server::mysqld;
 use crate::model::records::{DurabilityMode, Mode};
 use crate::mysql::fencing::stop::Stop;
@@ -90,7 +89,7 @@ async fn switch_over(config: &Config) -> Result<String, String> {
 /// # Errors
 /// mysqld is not running.
 fn find_and_record_stop(config: &Config, reporter: &dyn Reporter) -> Result<Option<Arc<Mysqld>>, FindError> {
-    let Endpoint::Socket(socket) = &config.mysql.endpoint else { return Ok(None) };
+    let Some(socket) = &config.mysql.socket else { return Ok(None) };
     match Mysqld::find(Some(socket), None) {
         Some(Ok(mysqld)) => {
             record_stop(config, &mysqld, reporter);

@@ -29,8 +29,9 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Tells the operator that `hosts` can still act as members.
 pub(super) fn secrets_left_on(config: &Config, hosts: &str) -> String {
-    let zookeeper = if config.zookeeper.auth.is_some() { ", the ZooKeeper password" } else { "" };
-    let keys = if config.mysql.tls.is_some() { ", its TLS key and, if it has agent.secrets, the CA's key" } else { "" };
+    let zookeeper = if config.zookeeper.auth().is_some() { ", the ZooKeeper password" } else { "" };
+    let keys =
+        if config.mysql.tls().is_some() { ", its TLS key and, if it has agent.secrets, the CA's key" } else { "" };
     format!(
         "{hosts} still knows the password of the MySQL account {}, which controls every member, the replication \
          password{zookeeper}{keys}; hint: unless you trust or erase that host, run 'mysql-ha-agent rotate' on the \

@@ -21,7 +21,7 @@ use crate::os::runtime::exit::{ExitMessage, refused, usage};
 pub(super) async fn finish(host: &mut Host<'_>, is_dry_run: bool) -> Result<String, ExitMessage> {
     let pending = Pending::read(&host.path, &host.config).map_err(usage)?;
     let progress = host.progress().await.map_err(refused)?;
-    let own = host.config.rotation.clone().filter(|own| match &pending {
+    let own = host.config.rotation().filter(|own| match &pending {
         Some(pending) => {
             pending.id == own.id && !progress.behind(&own.id, Stage::Prepared).contains(&&*host.config.name)
         }
@@ -94,7 +94,7 @@ async fn switch(host: &mut Host<'_>, pending: &Pending) -> Result<(), String> {
     }
     verify(host, pending, pending.authority()).await?;
     host.done("every member accepts the new secrets");
-    if host.config.zookeeper.auth.as_ref().is_some_and(|auth| auth.second_password.is_some()) {
+    if host.config.zookeeper.auth().is_some_and(|auth| auth.second_password.is_some()) {
         // Every agent now creates its nodes for both passwords. This covers the older nodes.
         repair_acls(host).await?;
         for node in host.tree.writer.hand_over_ancestors().await? {
@@ -103,7 +103,7 @@ async fn switch(host: &mut Host<'_>, pending: &Pending) -> Result<(), String> {
     }
     let mut changes = Vec::new();
     let mysql = &host.config.mysql;
-    let auth = host.config.zookeeper.auth.as_ref().map(|auth| (ZOOKEEPER, &auth.password));
+    let auth = host.config.zookeeper.auth().map(|auth| (ZOOKEEPER, &auth.password));
     // ZooKeeper's password file first. Until it is replaced, `verify` needs the old MySQL password.
     for (key, old) in auth.into_iter().chain([(AGENT, &mysql.password), (REPLICATION, &mysql.replication.password)]) {
         if let Some(new) = pending.password(key) {
@@ -146,14 +146,14 @@ async fn use_certificates(host: &Host<'_>, id: &str) -> Result<String, String> {
 async fn verify(host: &Host<'_>, pending: &Pending, ca: Option<authority::Identity>) -> Result<(), String> {
     let (mysql, cluster, own) = (&host.config.mysql, host.tree.now(), own_target(&host.config));
     let ca = ca.map(|ca| observe::in_memory(&ca.certificate)).transpose().map_err(text)?;
-    let identity = mysql.tls.as_ref().and_then(|tls| tls.identity.clone());
+    let identity = mysql.tls().and_then(|tls| tls.identity.files());
     let files =
         ca.as_ref().map(|ca| Files::new("mysql.tls", format!("/proc/self/fd/{}", ca.as_raw_fd()).into(), identity));
     let files = files.or_else(|| own.tls());
     let agent = (mysql.user.as_str(), pending.password(AGENT).unwrap_or(mysql.password.reveal()));
     let password = pending.password(REPLICATION).unwrap_or(mysql.replication.password.reveal());
     // The other hosts must be able to use the nodes that this agent creates from now on.
-    if let Some(auth) = &host.config.zookeeper.auth
+    if let Some(auth) = host.config.zookeeper.auth()
         && let Some(new) = pending.password(ZOOKEEPER).filter(|new| *new != auth.password.reveal())
     {
         host.prove_zookeeper(new, &[agent.1, mysql.password.reveal()])?;
@@ -196,7 +196,7 @@ async fn repair_acls(host: &Host<'_>) -> Result<(), String> {
 /// Deletes the old keys. Only a host that had the secrets file, or generated the new one, keeps that.
 fn clean_up(host: &Host<'_>, pending: &Pending, datadir: &str) -> std::io::Result<()> {
     // With a client certificate, the channel may name the old files.
-    if pending.authority().is_some() && host.config.mysql.tls.as_ref().is_some_and(|tls| tls.identity.is_none()) {
+    if pending.authority().is_some() && host.config.mysql.tls().is_some_and(|tls| tls.identity.files().is_none()) {
         for entry in fs::read_dir(datadir)? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -246,13 +246,13 @@ async fn revocation(
             users.push(user.clone());
         }
     }
-    if let Some(auth) = &host.config.zookeeper.auth {
+    if let Some(auth) = host.config.zookeeper.auth() {
         host.prove_zookeeper(auth.password.reveal(), &[mysql.password.reveal()])?;
     }
     // REQUIRE SSL would replace a REQUIRE X509.
     let requires_tls = host.uses_ca_file()
         && mysql.replication.tls == Some(true)
-        && mysql.tls.as_ref().is_some_and(|tls| tls.identity.is_none())
+        && mysql.tls().is_some_and(|tls| tls.identity.files().is_none())
         && all.has_local(&mysql.user);
     if requires_tls {
         host.prove_tls()?;
@@ -270,7 +270,7 @@ async fn revoke(host: &mut Host<'_>, pending: Option<&Pending>) -> Result<(), St
     let is_complete =
         host.change_accounts(&mut conn, &statements, |error| error.code() == Some(PASSWORD_POLICY)).await?;
     effects.iter().filter(|_| is_complete).for_each(|effect| host.done(effect));
-    if host.config.zookeeper.auth.is_some() {
+    if host.config.zookeeper.auth().is_some() {
         // The first session may still present the old password.
         host.tree = session::open(&host.config).await.map_err(|(_, why)| why)?;
         if host.tree.writer.acl_blockers(&host.tree.now()).await?.is_empty() {

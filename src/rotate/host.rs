@@ -87,7 +87,7 @@ impl<'a> Host<'a> {
     }
 
     pub(super) fn uses_ca_file(&self) -> bool {
-        self.config.mysql.tls.as_ref().is_some_and(|tls| tls.ca_file == self.ca_file())
+        self.config.mysql.tls().is_some_and(|tls| tls.ca_file == self.ca_file())
     }
 
     /// Sets the CAs that the agent and the replication channel trust. Both read them for each connection.

@@ -60,7 +60,7 @@ impl Pending {
                  \"Rotate your own certificates\" in docs/guides/tls.md"
                 .to_owned());
         }
-        if config.zookeeper.auth.is_none() && is_named(Rotated::Zookeeper) {
+        if config.zookeeper.auth().is_none() && is_named(Rotated::Zookeeper) {
             return Err("zookeeper.auth is not set; hint: see docs/guides/tls.md to enable it".to_owned());
         }
         let random = || settings::password().map_err(|error| format!("cannot read /dev/urandom: {error}"));
@@ -74,7 +74,7 @@ impl Pending {
         for (key, is_new) in [
             (AGENT, is_wanted(Rotated::Agent)),
             (REPLICATION, is_wanted(Rotated::Replication)),
-            (ZOOKEEPER, is_wanted(Rotated::Zookeeper) && config.zookeeper.auth.is_some()),
+            (ZOOKEEPER, is_wanted(Rotated::Zookeeper) && config.zookeeper.auth().is_some()),
         ] {
             if is_new {
                 remove(&mut secrets, key);

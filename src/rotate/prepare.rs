@@ -41,7 +41,7 @@ pub(super) async fn prepare(host: &mut Host<'_>, args: &Options) -> Result<Strin
     progress.may_prepare(&pending.id).map_err(refused)?;
     let option = layout::config_option(&host.path);
     let finish = format!("run on each host:\n  mysql-ha-agent rotate --finish{option}\n");
-    if host.config.rotation.as_ref().is_some_and(|own| own.id == pending.id && own.stage > Stage::Prepared) {
+    if host.config.rotation().is_some_and(|own| own.id == pending.id && own.stage > Stage::Prepared) {
         return Ok(format!("This host is past the first round of rotation {}. If not done yet, {finish}", pending.id));
     }
     check(host, &pending, &server).await.map_err(refused)?;
@@ -103,7 +103,7 @@ async fn check(host: &Host<'_>, pending: &Pending, server: &Server) -> Result<()
     }
     let Some(ca) = pending.authority() else { return Ok(()) };
     let current = Path::new(server.variable("datadir")).join(&server.certificate);
-    let is_foreign = (mysql.tls.is_some() && !host.uses_ca_file())
+    let is_foreign = (mysql.tls().is_some() && !host.uses_ca_file())
         || (current.is_file() && !authority::is_issued(&server.certificate) && !authority::is_auto_generated(&current));
     if is_foreign || (pending.replaces(CA) && server.verifies_clients) {
         return Err(
@@ -128,7 +128,7 @@ async fn run(host: &mut Host<'_>, pending: &Pending, server: &Server) -> Result<
     write(&file, &format!("{HEADER}{}", pending.settings.yaml()), 0o600)?;
     host.done(&format!("the new secrets are in {}", file.display()));
     certificate(host, pending, server.variable("datadir"))?;
-    let changes = match &host.config.zookeeper.auth {
+    let changes = match host.config.zookeeper.auth() {
         Some(auth) => host.set_password(SECOND, &auth.password, pending.password(ZOOKEEPER))?,
         None => Vec::new(),
     };
@@ -150,7 +150,7 @@ fn certificate(host: &Host<'_>, pending: &Pending, datadir: &str) -> Result<(), 
     // Another host may have made mysqld load it already.
     if !certificate.exists() {
         let mut mysql = host.config.mysql.clone();
-        mysql.extra_names.extend(pending.settings.list("mysql.tls.extra_names"));
+        mysql.tls.extra_names.extend(pending.settings.list("mysql.tls.extra_names"));
         let identity = authority::issue(&host.config.cluster, &ca, &mysql)
             .map_err(|error| format!("cannot issue a certificate: {error}"))?;
         write(&key, &identity.key, 0o600)?;

@@ -102,8 +102,8 @@ fn raise_file_limit(connections: usize) {
 
 fn session_options(config: &Config) -> SessionOptions {
     SessionOptions {
-        identity: config.route.tls.cert_file.clone().zip(config.route.tls.key_file.clone()),
-        ca_file: config.mysql.tls.as_ref().map(|tls| tls.ca_file.clone()),
+        identity: config.route.tls.files(),
+        ca_file: config.mysql.tls().map(|tls| tls.ca_file.clone()),
         move_every: std::env::var("MYSQL_HA_ROUTE_MOVE_ALWAYS").ok().and_then(|value| value.parse().ok()).unwrap_or(0),
     }
 }
@@ -131,11 +131,11 @@ fn watch_options(config: &Config) -> WatchOptions {
     // Ignore `session_timeout`: it is the lease TTL, and the router owns no ephemeral nodes. Such a short session would
     // expire whenever this host stalls, and each expiry costs a ZooKeeper transaction.
     let mut options = options.op_timeout(zookeeper.op_timeout);
-    if let Some(auth) = &zookeeper.auth {
+    if let Some(auth) = zookeeper.auth() {
         options = options.user(&auth.user, auth.password.reveal());
     }
-    if let Some(tls) = &zookeeper.tls {
-        options = options.tls(tls.ca_file.clone(), tls.identity.clone());
+    if let Some(tls) = zookeeper.tls() {
+        options = options.tls(tls.ca_file.clone(), tls.identity.files());
     }
     options
 }

@@ -247,7 +247,7 @@ fn prestop_and_prestart_leave_an_observed_server_alone() {
 /// Lets the test read the tree, which only the agents' ZooKeeper user may.
 fn use_the_generated_password(cluster: &mut Cluster) {
     let config = mysql_ha_agent::config::load(&cluster.host("db1").config()).expect("the file is valid");
-    let auth = config.zookeeper.auth.map(|auth| (auth.user, auth.password.reveal().to_owned()));
+    let auth = config.zookeeper.auth().map(|auth| (auth.user.clone(), auth.password.reveal().to_owned()));
     cluster.tree = Arc::new(Tree::new(cluster.ensemble().join(","), cluster.options.node(), auth));
 }
 

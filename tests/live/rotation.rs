@@ -66,7 +66,7 @@ async fn logs_in(address: (&str, u16), user: &str, password: &str, ca: Option<&s
 }
 
 pub(super) fn tree(cluster: &Cluster, config: &Config) -> Tree {
-    let auth = config.zookeeper.auth.clone().map(|auth| (auth.user, auth.password.reveal().to_owned()));
+    let auth = config.zookeeper.auth().map(|auth| (auth.user.clone(), auth.password.reveal().to_owned()));
     Tree::new(cluster.ensemble().join(","), cluster.options.node(), auth)
 }
 
@@ -189,7 +189,7 @@ fn only_passwords_that_nothing_uses_are_revoked() {
         }
         let planned = rotate(cluster, "db1", "--dry-run").await.expect_code(0);
         assert!(planned.stdout.contains("add the new passwords to agent, "), "{planned:?}");
-        assert!(!db1.folder.join("agent.secrets.new").exists() && config(db1).rotation.is_none());
+        assert!(!db1.folder.join("agent.secrets.new").exists() && config(db1).rotation().is_none());
 
         // The password in use is the secondary one, in both rounds.
         let stray = |password: &str| format!("ALTER USER agent IDENTIFIED BY '{password}' RETAIN CURRENT PASSWORD");

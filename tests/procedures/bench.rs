@@ -302,16 +302,14 @@ impl Bench {
     fn secrets(&self, host: &Host) -> Secrets {
         let config = config::load(&host.config()).unwrap_or_else(|why| panic!("locked out: {}: {why}", host.name));
         let (mysql, zookeeper) = (config.mysql, config.zookeeper);
+        let ca = mysql.tls().map(|tls| std::fs::read(&tls.ca_file).expect("the configured CA is readable"));
         let accounts = [(mysql.user, mysql.password), (mysql.replication.user, mysql.replication.password)];
-        let auth = zookeeper.auth.as_ref().map(|auth| (auth.user.clone(), auth.password.reveal().to_owned()));
+        let auth = zookeeper.auth().map(|auth| (auth.user.clone(), auth.password.reveal().to_owned()));
         let mut tree =
             Tree::new(self.cluster.ensemble().join(","), format!("{}/{}", zookeeper.root, config.cluster), auth);
-        tree.second_password = zookeeper.auth.and_then(|auth| Some(auth.second_password?.reveal().to_owned()));
-        Secrets {
-            accounts: accounts.map(|(user, password)| (user, password.reveal().to_owned())),
-            ca: mysql.tls.map(|tls| std::fs::read(tls.ca_file).expect("the configured CA is readable")),
-            tree,
-        }
+        tree.second_password =
+            zookeeper.auth().and_then(|auth| Some(auth.second_password.as_ref()?.reveal().to_owned()));
+        Secrets { accounts: accounts.map(|(user, password)| (user, password.reveal().to_owned())), ca, tree }
     }
 
     /// Logs in everywhere with each host's configuration, as its agent would after a restart.

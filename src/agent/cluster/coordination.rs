@@ -85,7 +85,7 @@ impl Coordination {
         tokio::spawn(cache_history(writer.clone(), viewer.view(), history_sender));
         if config.failover.mode != Mode::Observe {
             tokio::spawn(prune(session_handle.clone(), writer.clone()));
-            if config.zookeeper.auth.is_some() {
+            if config.zookeeper.auth().is_some() {
                 tokio::spawn(super::acl::maintain(config.name.clone(), writer.clone(), viewer.view()));
             }
         }
@@ -110,7 +110,7 @@ pub(crate) fn connect(config: &Config, keep_session: bool) -> SessionHandle {
         session_timeout: zookeeper.session_timeout,
         op_timeout: zookeeper.op_timeout,
         logins: logins(config),
-        tls: zookeeper.tls.as_ref().map(|tls| files("zookeeper.tls", tls)),
+        tls: zookeeper.tls().map(|tls| files("zookeeper.tls", tls)),
         keep_session,
     };
     SessionHandle::open(options, clock::now)
@@ -118,8 +118,8 @@ pub(crate) fn connect(config: &Config, keep_session: bool) -> SessionHandle {
 
 /// Returns an identity for each password in `zookeeper.auth`.
 pub(crate) fn logins(config: &Config) -> Vec<Auth> {
-    let Some(auth) = &config.zookeeper.auth else { return Vec::new() };
-    let readers = match &config.zookeeper.readers {
+    let Some(auth) = config.zookeeper.auth() else { return Vec::new() };
+    let readers = match &auth.readers {
         Readers::World => session::Readers::World,
         Readers::Digests(digests) => session::Readers::Digest(digests.clone()),
     };

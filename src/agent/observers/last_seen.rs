@@ -61,7 +61,7 @@ pub(crate) async fn record_last_seen(ctx: TaskContext) {
             known = new_info.map(|info| (facts.incarnation.clone(), info));
         }
         let Some((_, info)) = &known else { continue };
-        let ending = !answers && listener_closed(&ctx.config.mysql.endpoint).await && !mysqld.has_exited();
+        let ending = !answers && listener_closed(&ctx.config.mysql.endpoint()).await && !mysqld.has_exited();
         let info = IncarnationInfo { answers, ending, ..info.clone() };
         let topology = ctx.snapshot.borrow().topology.record().cloned();
         let primary = ctx.shared.role() == Role::Primary;

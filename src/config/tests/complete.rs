@@ -12,9 +12,9 @@ fn minimal_file_has_the_documented_defaults() {
     let config = config_with("");
     assert_eq!(config.zookeeper.root, "/mysql-ha");
     assert_eq!(config.timing(config.zookeeper.session_timeout).sum(), Duration::from_millis(5800));
-    assert_eq!(config.zookeeper.readers, Readers::World);
-    assert!(config.zookeeper.auth.is_none() && config.zookeeper.tls.is_none() && config.mysql.tls.is_none());
-    assert!(matches!(config.mysql.endpoint, Endpoint::Socket(_)));
+    assert_eq!(config.zookeeper.auth.readers, Readers::World);
+    assert!(config.zookeeper.auth().is_none() && config.zookeeper.tls().is_none() && config.mysql.tls().is_none());
+    assert!(matches!(config.mysql.endpoint(), Endpoint::Socket(_)));
     assert_eq!((config.heartbeat.retries, config.heartbeat.recover_after), (3, 3));
     assert_eq!(config.heartbeat.exit_grace, Duration::ZERO);
     assert_eq!((config.failover.mode, config.failover.durability), (Mode::Automatic, DurabilityMode::Lossless));
@@ -60,7 +60,7 @@ fn only_a_detected_socket_may_change() {
 fn port_defaults_to_3306() {
     for (given, port) in [("host: ::1", 3306), ("host: '::1'\n  port: 3307", 3307)] {
         let config = read(&minimal_with("user: agent", &format!("{given}\n  user: agent"))).unwrap();
-        assert_eq!(config.mysql.endpoint, Endpoint::Tcp(HostPort { host: "::1".into(), port }));
+        assert_eq!(config.mysql.endpoint(), Endpoint::Tcp(HostPort { host: "::1".into(), port }));
     }
 }
 

@@ -23,9 +23,8 @@ fn is_required(key: &str) -> bool {
 
 /// Returns the keys that have a fixed default.
 fn defaults() -> BTreeMap<String, Value> {
-    let config: Config = serde_yaml::from_str("{}").expect("every key has a default or a placeholder");
     let is_fixed = |(key, value): &(String, Value)| !value.is_null() && !is_required(key) && key != "name";
-    keys::entries(&config).into_iter().filter(is_fixed).collect()
+    keys::entries(&Config::default()).into_iter().filter(is_fixed).collect()
 }
 
 /// Returns a configuration with only `key` and `rotation.id` set. Errors are ignored.
@@ -37,7 +36,7 @@ fn config_setting(key: &str, value: &str) -> Config {
     let root: Node<'_> = serde_yaml::from_str(&text).expect(&text);
     let env = |_: &str| Some("secret".to_owned());
     let (mut reader, mut config) = Reader::read(&text, &root, &env);
-    validate(&mut config, &mut reader, Program::Router);
+    validate(&mut config, &mut reader, Program::Agent);
     config
 }
 
@@ -98,7 +97,7 @@ fn example_is_valid_as_shipped_and_fully_uncommented() {
     // `replica.source` conflicts with the default of `replica.sync`.
     let all = all.replace("  sync: true", "  sync: false");
     let all = read(&all).unwrap_or_else(|errors| panic!("{errors}"));
-    assert_eq!(all.zookeeper.auth.unwrap().user, "mysql-ha");
+    assert_eq!(all.zookeeper.auth().unwrap().user, "mysql-ha");
     assert_eq!(all.tags["rack"], "12");
 }
 

@@ -360,7 +360,7 @@ fn units<'a>(input: &'a Input<'_>) -> Option<&'a [String; 3]> {
 
 fn unfinished_rotation(input: &Input<'_>) -> Option<Finding> {
     let published = input.cluster.agents.values().filter_map(|node| node.record.rotation.as_ref());
-    findings::unfinished_rotation(published.chain(&input.config.rotation))
+    findings::unfinished_rotation(published.chain(&input.config.rotation()))
 }
 
 fn is_lossless(config: &Config) -> bool {
@@ -405,7 +405,7 @@ impl Plan {
         if let Some(text) = &input.agent_yaml {
             self.write("the agent's configuration", input.path.to_owned(), text.clone(), 0o640);
         }
-        if let (Some(tls), Some(files)) = (&input.tls, &input.config.mysql.tls) {
+        if let (Some(tls), Some(files)) = (&input.tls, input.config.mysql.tls()) {
             self.create(input, "the cluster's CA", (files.ca_file.clone(), tls.ca.clone()));
         }
     }
@@ -505,7 +505,7 @@ impl Plan {
         let Some(tls) = &input.tls else {
             // An interrupted join has written agent.yaml. Only the secrets file has the CA's key.
             let uses_our_ca =
-                input.config.mysql.tls.as_ref().is_some_and(|it| it.ca_file == input.path.with_extension("ca.pem"));
+                input.config.mysql.tls().is_some_and(|it| it.ca_file == input.path.with_extension("ca.pem"));
             if uses_our_ca && self.role != Role::Member && !authority::is_issued(&server.certificate) {
                 return Err("this server has no certificate from the cluster's CA yet; hint: run \
                      'mysql-ha-agent init --join FILE' with the cluster's agent.secrets"
@@ -517,8 +517,7 @@ impl Plan {
         let is_ours = authority::is_issued(&server.certificate);
         // The files have several CAs during a rotation.
         let has_ca = |text: String| text.contains(tls.ca.trim());
-        let is_trusted =
-            input.config.mysql.tls.as_ref().is_some_and(|files| (input.read)(&files.ca_file).is_none_or(has_ca));
+        let is_trusted = input.config.mysql.tls().is_some_and(|files| (input.read)(&files.ca_file).is_none_or(has_ca));
         // The member has moved to another CA since the secrets file was written, or is about to.
         if self.role == Role::Member
             && (unfinished_rotation(input).is_some() || (tls.has_certificate && !(is_ours && is_trusted)))
@@ -598,7 +597,7 @@ impl Plan {
         // In a running cluster, `rotate` adds the requirement once every member uses TLS.
         let requires_tls = match self.role {
             Role::Member => {
-                mysql.tls.is_some() && mysql.replication.tls == Some(true) && !plaintext.contains(&mysql.user)
+                mysql.tls().is_some() && mysql.replication.tls == Some(true) && !plaintext.contains(&mysql.user)
             }
             _ => input.tls.is_some(),
         };
