@@ -13,8 +13,10 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::fmt;
 
 use super::context::Context;
+use super::message::HINT;
 use crate::model::action::{Op, Path};
 use crate::model::backlog::Backlog;
 use crate::model::gtid::GtidSet;
@@ -61,45 +63,104 @@ pub(super) fn best_source<'a>(counted: &[Lock<'a>], me: &str, missing: &GtidSet)
         .copied()
 }
 
-/// Returns why the votes are not enough for a lossless promotion, or `None` if they are.
+/// Why the votes are not a quorum. It is displayed with its hint.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Shortfall {
+    /// There is no `topology`.
+    UnknownSyncSet,
+    /// Durability is degraded or the sync set is empty, so only the last writer's vote would do.
+    NeedsLastWriter(Option<String>),
+    /// Too few members of the sync set have a vote that counts.
+    TooFewVotes {
+        have: usize,
+        needed: usize,
+        sync: Vec<String>,
+        /// The members of the sync set that have not voted.
+        absent: Vec<String>,
+        /// The voters that do not count because of their incarnation.
+        rejected: Vec<String>,
+        /// The last writer, unless it is among those.
+        last_writer: Option<String>,
+    },
+}
+
+impl Shortfall {
+    /// Describes the shortfall without a hint.
+    pub(crate) fn problem(&self) -> String {
+        match self {
+            Self::UnknownSyncSet => "the sync set is unknown".to_owned(),
+            Self::NeedsLastWriter(name) => format!(
+                "only the last primary{} is known to have all acknowledged writes (durability is degraded or the sync \
+                 set is empty)",
+                name.as_ref().map(|name| format!(" ({name})")).unwrap_or_default()
+            ),
+            Self::TooFewVotes { have, needed, sync, absent, rejected, .. } => {
+                let mut text = format!("{have} of {needed} votes received from the sync set ({})", sync.join(", "));
+                if !absent.is_empty() {
+                    text += &format!(", missing: {}", absent.join(", "));
+                }
+                if !rejected.is_empty() {
+                    let why = "may have lost acknowledged writes in a reboot or restore";
+                    text += &format!("; not counted: {} ({why})", rejected.join(", "));
+                }
+                text
+            }
+        }
+    }
+}
+
+impl fmt::Display for Shortfall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const FORCE: &str = "run 'promote NAME --allow-data-loss'";
+        f.write_str(&self.problem())?;
+        match self {
+            Self::NeedsLastWriter(_) => write!(f, "{HINT}bring the last primary back"),
+            Self::TooFewVotes { rejected, last_writer, .. } if !rejected.is_empty() => match last_writer {
+                Some(name) => {
+                    write!(f, "{HINT}bring the last primary ({name}) back or, if it is permanently lost, {FORCE}")
+                }
+                None => write!(f, "{HINT}as a last resort, {FORCE}"),
+            },
+            Self::TooFewVotes { .. } | Self::UnknownSyncSet => Ok(()),
+        }
+    }
+}
+
+/// Checks that the votes are enough for a lossless promotion.
 ///
 /// At least k members of the sync set S have each acknowledged commit, so any |S| − k + 1 members include one that has
 /// it. Voters have stopped acknowledging, so the union of their received sets contains every acknowledged commit. The
 /// last writer has them all and needs no other vote (`docs/internals/hazards.md#13-last-writer-lockout`). Neither holds
 /// for an incarnation that may have lost data. The leader can fetch from such a voter, but does not count its vote
 /// (`docs/internals/hazards.md#7-relay-log-loss`).
-pub(super) fn quorum_missing(
-    counted: &[Lock<'_>],
-    durability: &Durability,
-    last_writer: Option<&str>,
-) -> Option<String> {
-    if durability.mode == DurabilityMode::Async {
-        return None;
-    }
-    let vote = |name: &str| counted.iter().find(|(_, lock)| lock.record.name == name).map(|(_, lock)| &lock.record);
-    let counts = |name: &str| vote(name).is_some_and(|vote| durability.retains_all(name, &vote.incarnation));
-    if last_writer.is_some_and(counts) {
-        return None;
+pub(super) fn check(counted: &[Lock<'_>], durability: &Durability, last_writer: Option<&str>) -> Result<(), Shortfall> {
+    let votes = || counted.iter().map(|(_, lock)| &lock.record);
+    let counts = |vote: &Vote| durability.retains_all(&vote.name, &vote.incarnation);
+    let is_last_writer = |vote: &Vote| last_writer == Some(&vote.name);
+    if durability.mode == DurabilityMode::Async || votes().any(|vote| is_last_writer(vote) && counts(vote)) {
+        return Ok(());
     }
     if durability.degraded || durability.sync.is_empty() {
-        let last = last_writer.map(|name| format!(" ({name})")).unwrap_or_default();
-        return Some(format!(
-            "only the last primary{last} is known to have all acknowledged writes (durability is degraded or the \
-             sync set is empty); hint: bring the last primary back"
-        ));
+        return Err(Shortfall::NeedsLastWriter(last_writer.map(str::to_owned)));
     }
-    let needed = durability.votes_needed();
-    let have = sync_set_votes(counted, durability);
+    let (have, needed, sync) = (sync_set_votes(counted, durability), durability.votes_needed(), &durability.sync);
     if have >= needed {
-        return None;
+        return Ok(());
     }
-    let mut text = format!("{have} of {needed} votes received from the sync set ({})", durability.sync.join(", "));
-    let absent: Vec<&str> = durability.sync.iter().map(String::as_str).filter(|name| vote(name).is_none()).collect();
-    if !absent.is_empty() {
-        text.push_str(&format!(", missing: {}", absent.join(", ")));
-    }
-    text.push_str(&not_counted(counted, durability, last_writer).unwrap_or_default());
-    Some(text)
+    let rejected = votes().filter(|vote| (sync.contains(&vote.name) || is_last_writer(vote)) && !counts(vote));
+    Err(Shortfall::TooFewVotes {
+        have,
+        needed,
+        sync: sync.clone(),
+        absent: sync.iter().filter(|name| !votes().any(|vote| vote.name == **name)).cloned().collect(),
+        rejected: rejected.map(|vote| vote.name.clone()).collect(),
+        last_writer: last_writer.filter(|_| !votes().any(is_last_writer)).map(str::to_owned),
+    })
+}
+
+/// Applies [`check`] with the durability settings and the last writer of the current view.
+pub(super) fn check_current(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Result<(), Shortfall> {
+    check(counted, &ctx.counted_by().ok_or(Shortfall::UnknownSyncSet)?, ctx.last_writer())
 }
 
 /// Returns how many votes count towards the quorum.
@@ -107,31 +168,6 @@ pub(super) fn sync_set_votes(counted: &[Lock<'_>], durability: &Durability) -> u
     let counts =
         |vote: &&Vote| durability.sync.contains(&vote.name) && durability.retains_all(&vote.name, &vote.incarnation);
     counted.iter().map(|(_, lock)| &lock.record).filter(counts).count()
-}
-
-/// Describes the votes that were rejected because of their incarnation, with a hint.
-fn not_counted(counted: &[Lock<'_>], durability: &Durability, last_writer: Option<&str>) -> Option<String> {
-    let is_relevant = |name: &String| durability.sync.contains(name) || last_writer == Some(name);
-    let rejected: Vec<&str> = counted
-        .iter()
-        .map(|(_, lock)| &lock.record)
-        .filter(|vote| is_relevant(&vote.name) && !durability.retains_all(&vote.name, &vote.incarnation))
-        .map(|vote| vote.name.as_str())
-        .collect();
-    if rejected.is_empty() {
-        return None;
-    }
-    let advice = match last_writer {
-        Some(name) if !rejected.contains(&name) => {
-            format!("bring the last primary ({name}) back or, if it is permanently lost")
-        }
-        _ => "as a last resort".to_owned(),
-    };
-    Some(format!(
-        "; not counted: {} (may have lost acknowledged writes in a reboot or restore); \
-         hint: {advice}, run 'promote NAME --allow-data-loss'",
-        rejected.join(", ")
-    ))
 }
 
 /// Returns how many candidates rank ahead of us by published received set, then priority, time to catch up and name.
@@ -180,11 +216,6 @@ pub(super) fn current_votes<'a>(ctx: &Context<'a>) -> Option<(Vec<Lock<'a>>, &'a
 pub(super) fn withdraw_ops(ctx: &Context<'_>) -> Option<Vec<Op>> {
     let (sequence, lock) = ctx.own_locks().next()?;
     Some(vec![Op::Delete(Path::Lock(sequence), lock.version)])
-}
-
-/// Applies [`quorum_missing`] with the effective durability settings. `None` without a `topology`.
-pub(super) fn votes_missing(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Option<String> {
-    quorum_missing(counted, &ctx.counted_by()?, ctx.last_writer())
 }
 
 #[cfg(test)]
@@ -251,17 +282,13 @@ mod tests {
     fn quorum_intersects_every_set_of_acknowledgers() {
         let all = [vote("b", 5, 4), vote("c", 7, 4)];
         let locks: Vec<Lock<'_>> = all.iter().enumerate().map(|(at, lock)| (at as i64, lock)).collect();
-        assert_eq!(quorum_missing(&locks, &lossless(&["b", "c"], 1), Some("a")), None);
-        assert!(quorum_missing(&locks[..1], &lossless(&["b", "c"], 1), Some("a")).is_some());
-        assert_eq!(quorum_missing(&locks[..1], &lossless(&["b", "c"], 2), Some("a")), None);
-        assert_eq!(
-            quorum_missing(&locks[..1], &lossless(&["c", "d"], 1), Some("b")),
-            None,
-            "the last writer alone is enough"
-        );
+        assert_eq!(check(&locks, &lossless(&["b", "c"], 1), Some("a")), Ok(()));
+        assert!(check(&locks[..1], &lossless(&["b", "c"], 1), Some("a")).is_err());
+        assert_eq!(check(&locks[..1], &lossless(&["b", "c"], 2), Some("a")), Ok(()));
+        assert_eq!(check(&locks[..1], &lossless(&["c", "d"], 1), Some("b")), Ok(()), "the last writer alone is enough");
         let mut degraded = lossless(&["b", "c"], 1);
         degraded.degraded = true;
-        assert!(quorum_missing(&locks, &degraded, Some("a")).is_some());
+        assert!(check(&locks, &degraded, Some("a")).is_err());
     }
 
     /// See `docs/internals/hazards.md#7-relay-log-loss`.
@@ -274,22 +301,23 @@ mod tests {
                 entries.iter().map(|(name, incarnation)| ((*name).to_owned(), (*incarnation).to_owned())).collect();
             Durability { incarnations, ..lossless(&["b", "c"], 1) }
         };
-        assert_eq!(quorum_missing(&locks, &in_incarnations(&[("b", "life"), ("c", "life")]), Some("a")), None);
-        let missing = quorum_missing(&locks, &in_incarnations(&[("b", "life"), ("c", "earlier")]), Some("a")).unwrap();
+        assert_eq!(check(&locks, &in_incarnations(&[("b", "life"), ("c", "life")]), Some("a")), Ok(()));
+        let missing =
+            check(&locks, &in_incarnations(&[("b", "life"), ("c", "earlier")]), Some("a")).unwrap_err().to_string();
         for part in ["1 of 2", "not counted: c (", "last primary (a) back", "--allow-data-loss"] {
             assert!(missing.contains(part), "{missing}");
         }
         assert!(!missing.contains("missing"), "it is there: {missing}");
         assert_eq!(received(&locks).count(), 7, "fetched from all the same");
         assert_eq!(
-            quorum_missing(&locks, &in_incarnations(&[("c", "earlier")]), Some("b")),
-            None,
+            check(&locks, &in_incarnations(&[("c", "earlier")]), Some("b")),
+            Ok(()),
             "the last writer needs nobody"
         );
         let unsynced = in_incarnations(&[("c", "earlier"), ("b", "earlier")]);
-        assert!(quorum_missing(&locks, &unsynced, Some("b")).is_some(), "unless it may have lost commits");
+        assert!(check(&locks, &unsynced, Some("b")).is_err(), "unless it may have lost commits");
         let two = Durability { sync_replicas: 2, ..in_incarnations(&[("c", "earlier")]) };
-        assert_eq!(quorum_missing(&locks, &two, Some("a")), None, "one vote of two is enough, and b's counts");
+        assert_eq!(check(&locks, &two, Some("a")), Ok(()), "one vote of two is enough, and b's counts");
     }
 
     #[test]

@@ -222,7 +222,7 @@ fn failover_from(ctx: &Context<'_>, topology: &Topology, primary: &str, cooling:
         return Readiness::NoCandidate;
     }
     // Check this before the mode. `promote` needs a quorum too, and manual mode would otherwise hide the problem.
-    if quorum::votes_missing(ctx, &ExpectedVotes::without(ctx, Some(primary)).locks()).is_some() {
+    if quorum::check_current(ctx, &ExpectedVotes::without(ctx, Some(primary)).locks()).is_err() {
         return Readiness::NoQuorum;
     }
     if !candidates.iter().any(|agent| agent.mode == Mode::Automatic) {
@@ -509,7 +509,7 @@ impl ExpectedVotes {
     /// Returns why an election with these votes would refuse to promote any server, if it would.
     pub fn obstacle(&self, ctx: &Context<'_>, topology: &Topology) -> Option<String> {
         let locks = self.locks();
-        quorum::votes_missing(ctx, &locks).or_else(|| {
+        quorum::check_current(ctx, &locks).err().map(|shortfall| shortfall.to_string()).or_else(|| {
             let lacking = topology::not_received(topology, ctx, &locks);
             (topology.durability.mode == DurabilityMode::Lossless && !lacking.is_empty())
                 .then(|| format!("no available server has the acknowledged transactions {lacking}"))

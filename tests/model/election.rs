@@ -114,7 +114,7 @@ pub(crate) fn prepare(scope: &Scope, world: &World, server: Server) -> Option<Wo
     Some(next)
 }
 
-/// `quorum::quorum_missing`.
+/// `quorum::check`.
 fn quorum(scope: &Scope, world: &World, counted: Servers) -> bool {
     let tree = &world.tree;
     if counted & bit(last_writer(scope, tree)) != 0 {

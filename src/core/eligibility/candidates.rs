@@ -119,7 +119,7 @@ pub fn why_not_promotable(
 }
 
 /// Returns whether an agent's record shows that it can vote. That does not make it promotable, and its vote may not
-/// count towards the quorum (`quorum::quorum_missing`).
+/// count towards the quorum (`quorum::check`).
 pub(crate) fn can_vote(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
     let member = ctx.topology().and_then(|topology| topology.record.members.get(&agent.name));
     let usable = agent.server.as_ref().zip(member).is_some_and(|(server, member)| {

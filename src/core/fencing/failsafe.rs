@@ -28,7 +28,7 @@
 //!    (`WritableWithoutLease`). It publishes nothing else until its lease is valid (`leased`), or it would fight over
 //!    `topology` with members that clear the primary.
 //! 7. **Replicas reconnect before the primary**, and see no `master` and an expired lease. Stopping their IO threads
-//!    would block a healthy primary. They wait (`AwaitRenewal` in `core::roles::election::voting`), for up to T while
+//!    would block a healthy primary. They wait (`AwaitRenewal` in `core::roles::election::vacancy`), for up to T while
 //!    they keep receiving transactions. Writes continue meanwhile.
 //! 8. **Only the primary loses ZooKeeper.** It cannot tell this from an outage, and would notice the election only by
 //!    missing acknowledgements. Its fence would block on those commits and end in SIGKILL, leaving errant transactions.
@@ -178,7 +178,7 @@ pub(crate) fn window_end(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Moment {
     let Some(durability) = &ctx.counted_by() else { return ctx.now + window };
     // In a forced promotion, members that did not vote keep acknowledging until they see the claim and change their
     // source (found by simulation).
-    if quorum::quorum_missing(counted, durability, None).is_some() {
+    if quorum::check(counted, durability, None).is_err() {
         return ctx.now + window + ctx.view.config.op_timeout * 2;
     }
     let stop_times = counted

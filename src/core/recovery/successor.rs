@@ -239,7 +239,7 @@ fn taking_over(snapshot: &ClusterSnapshot, topology: &Versioned<Topology>, me: &
     let locks = snapshot.locks.iter().map(|(sequence, lock)| (*sequence, lock));
     let counted = quorum::counted(locks, topology.version);
     let (_, leader) = quorum::leader(&counted).filter(|(_, lock)| lock.record.name != me)?;
-    quorum::quorum_missing(&counted, durability, topology.record.last_writer.as_deref()).is_none().then(|| {
+    quorum::check(&counted, durability, topology.record.last_writer.as_deref()).is_ok().then(|| {
         let name = &leader.record.name;
         NoRewind::refused(
             RewindRule::PromotionInProgress,

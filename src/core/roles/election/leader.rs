@@ -9,7 +9,7 @@ use crate::core::decision::Checked;
 use crate::core::eligibility::{candidates, policy};
 use crate::core::flushing;
 use crate::core::hooks::pre_promote::{self, HOOK_RETRY_INTERVAL, PrePromoteState};
-use crate::core::message::{plural, split_hints};
+use crate::core::message::plural;
 use crate::core::quorum::{self, Lock};
 use crate::core::records::topology;
 use crate::model::action::MysqlAction;
@@ -68,10 +68,11 @@ pub(super) fn await_quorum<'a>(candidate: Candidate<'a>, election: &mut Election
         election.take_lead(ctx.now);
         return Ok(Mandate::Forced(Forced(votes)));
     }
-    let durability = ctx.counted_by().ok_or_else(|| wait(Reason::NoQuorum, "the sync set is unknown"))?;
-    if let Some(missing) = quorum::quorum_missing(votes, &durability, ctx.last_writer()) {
-        let text = format!("leading the election, waiting for votes: {missing}");
-        let text = if expects_votes(candidate, election) { split_hints(&text).0.to_owned() } else { text + BLOCKED };
+    let durability = &topology.record.durability;
+    if let Err(shortfall) = quorum::check_current(ctx, votes) {
+        let why =
+            if expects_votes(candidate, election) { shortfall.problem() } else { format!("{shortfall}{BLOCKED}") };
+        let text = format!("leading the election, waiting for votes: {why}");
         return Err(wait(Reason::NoQuorum, text));
     }
     await_likely_voters(candidate, election)?;

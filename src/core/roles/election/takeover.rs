@@ -180,6 +180,6 @@ pub(super) fn is_deposed(ctx: &Context<'_>) -> bool {
 /// With |S| − k + 1 members of the sync set stopped, fewer than k are left. Neither the last writer's vote nor
 /// `--allow-data-loss` can stand in for them. The claim checks the `topology` version, so S and k are still in force.
 pub(super) fn is_revoked(ctx: &Context<'_>, counted: &[Lock<'_>]) -> bool {
-    let has_quorum = |durability| quorum::quorum_missing(counted, &durability, None).is_none();
+    let has_quorum = |durability| quorum::check(counted, &durability, None).is_ok();
     is_deposed(ctx) && ctx.counted_by().is_some_and(has_quorum)
 }

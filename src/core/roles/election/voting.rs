@@ -235,7 +235,7 @@ pub(super) fn await_leader(candidate: Candidate<'_>, election: &Election, _: Vot
     // Kill blocking sessions, such as a backup, only if that can lead to a promotion.
     let may_kill_blockers = || {
         let forced = policy::manual_promotion(ctx).is_some_and(|request| request.record.force);
-        forced || quorum::votes_missing(ctx, votes).is_none()
+        forced || quorum::check_current(ctx, votes).is_ok()
     };
     // An operator's delay, `UNTIL` or backup is overridden only for transactions that no other voter has.
     let is_needed = || {
