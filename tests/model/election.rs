@@ -179,7 +179,7 @@ pub(crate) fn replicate(scope: &Scope, world: &World, server: Server) -> Option<
 pub(crate) fn attach_early(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let primary = world.tree.master.filter(|_| scope.early_attach)?;
     let target = servers().find(|other| *other != server && *other != primary)?;
-    // `switchover::validate` runs only on a writable primary, and a request holds only in its epoch.
+    // `switchover::validation` passes only on a writable primary, and a request holds only in its epoch.
     let is_promoted = world.tree.lease.writes_enabled && world.last_writable == primary;
     if !is_promoted && scope.keeps(Rule::AttachAfterPromotion) {
         return None;

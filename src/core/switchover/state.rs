@@ -16,22 +16,53 @@ const RETRY_DELAY: Duration = Duration::from_secs(4);
 /// Retry delay if a blocking session was found before writes were affected.
 const RECHECK_DELAY: Duration = Duration::from_millis(500);
 
-/// How far a switchover has come. An attempt runs from `Preparing` to `DisablingWrites`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// How far a switchover has come. An attempt runs from `CheckingBlockers` to `DisablingWrites`.
+#[derive(Debug, Clone, PartialEq)]
 pub enum Phase {
     /// The target is not ready. An attempt returns here if that changes before it disables writes.
     AwaitingTarget,
-    /// Checking for blocking sessions, attaching replicas to the target, running `hooks.pre_demote` and announcing the
-    /// attempt.
-    Preparing { since: Moment },
+    /// Checking for sessions that would block read-only.
+    CheckingBlockers { since: Moment },
+    /// Attaching replicas to the target or running `hooks.pre_demote`, and announcing the attempt.
+    Preparing(Attempt),
     /// Waiting for open transactions. `announced` is when `topology` first showed the announcement, which clients see
-    /// at about the same time. `prepared` is when the previous phase began.
-    Draining { prepared: Moment, announced: Moment },
+    /// at about the same time.
+    Draining { attempt: Attempt, announced: Moment },
     /// The server was asked to become read-only. This lasts through the release until the request is answered, because
     /// only ZooKeeper can tell whether the release has happened.
-    DisablingWrites { since: Moment, drain: DrainRecord },
+    DisablingWrites { attempt: Attempt, since: Moment, drain: DrainRecord },
     /// The attempt has failed. Writes continue until the next one.
     BackingOff { until: Moment },
+}
+
+impl Phase {
+    /// Returns when the attempt began, while it has not begun to disable writes.
+    pub(super) fn preparing_since(&self) -> Option<Moment> {
+        match self {
+            Self::CheckingBlockers { since } => Some(*since),
+            Self::Preparing(attempt) | Self::Draining { attempt, .. } => Some(attempt.began),
+            Self::AwaitingTarget | Self::DisablingWrites { .. } | Self::BackingOff { .. } => None,
+        }
+    }
+
+    /// Returns the argument of the attempt's hooks, if it has any.
+    pub(super) fn demotion(&self) -> Option<&Demotion> {
+        match self {
+            Self::Preparing(attempt) | Self::Draining { attempt, .. } | Self::DisablingWrites { attempt, .. } => {
+                attempt.demotion.as_ref()
+            }
+            Self::AwaitingTarget | Self::CheckingBlockers { .. } | Self::BackingOff { .. } => None,
+        }
+    }
+}
+
+/// An attempt whose check for blockers has passed.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Attempt {
+    /// When that check was first requested.
+    pub began: Moment,
+    /// The argument of its hooks. `None` without hooks.
+    pub demotion: Option<Demotion>,
 }
 
 /// This agent's side of a switchover away from its server. It outlasts the primary role.
@@ -40,6 +71,8 @@ pub struct Switchover {
     pub(crate) active: Option<ActiveSwitchover>,
     /// When a switchover demoted this server, if its clients must still be disconnected.
     pub(crate) demoted_at: Option<Moment>,
+    /// Since when a pending request has affected replicas, clients or writes without a break.
+    pub(super) exclusive_since: Option<Moment>,
 }
 
 impl Switchover {
@@ -55,14 +88,19 @@ impl Switchover {
 
     /// Returns the attempt in progress, if it has hooks.
     pub(crate) fn demotion(&self, now: Moment) -> Option<&Demotion> {
-        self.active.as_ref().filter(|switchover| now < switchover.deadline)?.demotion.as_ref()
+        self.active.as_ref().filter(|switchover| now < switchover.deadline)?.phase.demotion()
     }
 
-    /// Ends an attempt that cannot proceed because ZooKeeper, the lease, the server or the target is lost.
+    /// Ends an attempt that cannot proceed because ZooKeeper, the lease, the server or the target is lost. Also
+    /// times the exclusive part.
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
         if !(ctx.connected().is_some() && ctx.may_write() && ctx.writable()) {
             self.end_preparation();
         }
+        let has_effect = Request::pending(ctx).is_some_and(|Request { node, topology, .. }| {
+            !node.record.attach.is_empty() || topology.record.draining || self.is_disabling_writes() || !ctx.writable()
+        });
+        self.exclusive_since = has_effect.then(|| self.exclusive_since.unwrap_or(ctx.now));
         // A failed target will not claim the role, so roll back at once. Only one claim can succeed in any case.
         if let Some(switchover) = &mut self.active
             && ctx.topology().is_some_and(|topology| topology.record.handover.is_some())
@@ -75,9 +113,9 @@ impl Switchover {
     /// Ends the current attempt, unless it has begun to disable writes.
     pub(super) fn end_preparation(&mut self) {
         if let Some(switchover) = &mut self.active
-            && matches!(switchover.phase, Phase::Preparing { .. } | Phase::Draining { .. })
+            && switchover.phase.preparing_since().is_some()
         {
-            (switchover.phase, switchover.demotion) = (Phase::AwaitingTarget, None);
+            switchover.phase = Phase::AwaitingTarget;
         }
     }
 
@@ -97,8 +135,6 @@ pub struct ActiveSwitchover {
     /// The switchover is rolled back after this time.
     pub deadline: Moment,
     pub phase: Phase,
-    /// The argument of the current attempt's hooks, once its check for blockers has passed. `None` without hooks.
-    pub demotion: Option<Demotion>,
     /// Why the last attempt failed.
     pub failure: Option<String>,
     /// The number of failed attempts that blocked writes.
@@ -108,11 +144,11 @@ pub struct ActiveSwitchover {
 }
 
 impl ActiveSwitchover {
-    /// Ends a failed attempt and schedules the next. `touched` means that it blocked writes.
-    pub(super) fn back_off(&mut self, why: &str, touched: bool, now: Moment) {
-        self.phase = Phase::BackingOff { until: now + if touched { RETRY_DELAY } else { RECHECK_DELAY } };
-        (self.demotion, self.failure) = (None, Some(why.to_owned()));
+    /// Records a failed attempt, and returns the phase that waits for the next. `touched` means that it blocked writes.
+    pub(super) fn back_off(&mut self, why: &str, touched: bool, now: Moment) -> Phase {
+        self.failure = Some(why.to_owned());
         self.tries += u32::from(touched);
+        Phase::BackingOff { until: now + if touched { RETRY_DELAY } else { RECHECK_DELAY } }
     }
 }
 

@@ -3,14 +3,21 @@
 use std::time::Duration;
 
 use super::state::{ActiveSwitchover, Phase, Request, Switchover};
-use super::target;
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
+use crate::core::eligibility::{candidates, non_sync};
 use crate::core::hooks::pre_demote;
+use crate::core::message::describe_errant;
+use crate::core::records::topology;
 use crate::model::action::Purpose;
 use crate::model::reason::Reason;
-use crate::model::records::{Progress, Role};
+use crate::model::records::{Progress, Role, Topology};
 use crate::model::server::Health;
+use crate::model::time::Moment;
+
+/// How often the target of a pending switchover probes its server and publishes the result. The failure detector and
+/// the ZooKeeper session need seconds, in which the primary would hand its role to a dead target.
+pub const TARGET_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why the switchover cannot proceed.
 enum Objection {
@@ -37,7 +44,6 @@ pub(super) fn refuse_or_wait(request: Request<'_>, state: &mut Switchover) -> Op
         // Count from first sight, so that a request made while we were not primary cannot run much later.
         deadline: request.node.first_seen + Duration::from_millis(record.timeout_ms),
         phase: Phase::AwaitingTarget,
-        demotion: None,
         failure: None,
         tries: 0,
         has_attached: false,
@@ -66,7 +72,7 @@ fn check(Request { ctx, node, topology }: Request<'_>, switchover: &ActiveSwitch
         let why = switchover.failure.clone().unwrap_or_else(|| format!("the primary {me} is currently read-only"));
         return Err(Objection::Permanent(why));
     }
-    if let Some(obstacle) = target::obstacle(ctx, &topology.record, to, record.allow_newer) {
+    if let Some(obstacle) = obstacle(ctx, &topology.record, to, record.allow_newer) {
         let objection = if obstacle.transient { Objection::Transient } else { Objection::Permanent };
         return Err(objection(obstacle.why));
     }
@@ -101,13 +107,13 @@ fn check_catch_up(ctx: &Context<'_>, switchover: &ActiveSwitchover, to: &str) ->
     if ctx.view.snapshot.agents.get(to).is_none_or(|agent| agent.first_seen <= fresh) && !late {
         return Err(Objection::NoReport);
     }
-    if target::overdue(ctx, to) > ctx.view.config.op_timeout {
+    if overdue(ctx, to) > ctx.view.config.op_timeout {
         return Err(Objection::Transient(format!("mysqld or the agent on {to} does not respond")));
     }
     let Some(lag) = ctx.server_of(to).and_then(|server| server.lag_ms).map(Duration::from_millis) else {
         return Err(Objection::Transient(format!("{to} has not caught up: its lag is unknown")));
     };
-    if lag > target::max_target_lag(ctx) {
+    if lag > max_target_lag(ctx) {
         // Lag compares two hosts' clocks, which may disagree.
         let hint = "hint: if that looks wrong, compare clocks with 'mysql-ha-agent check'";
         let seconds = lag.as_secs_f64();
@@ -116,7 +122,7 @@ fn check_catch_up(ctx: &Context<'_>, switchover: &ActiveSwitchover, to: &str) ->
     if !late {
         return Ok(());
     }
-    let awaits_hook = switchover.demotion.as_ref().is_some_and(|demotion| !pre_demote::has_succeeded(ctx, demotion));
+    let awaits_hook = switchover.phase.demotion().is_some_and(|demotion| !pre_demote::has_succeeded(ctx, demotion));
     Err(Objection::Permanent(match awaits_hook {
         true => format!("the request timed out while waiting for hooks.pre_demote on {}", ctx.me()),
         false => "the request timed out before the switchover could start".to_owned(),
@@ -137,4 +143,98 @@ fn refuse(state: &mut Switchover, request: Request<'_>, why: String) -> Outcome 
     Outcome::wait(Role::Primary, reason, format!("switchover to {} {verb}: {why}", request.node.record.to))
         .write(Purpose::Progress, vec![request.answer(progress, why)])
         .urgent()
+}
+
+/// Returns when the local server last answered, if it is the target of a pending switchover.
+pub(crate) fn target_probed_at(ctx: &Context<'_>) -> Option<Moment> {
+    let request = ctx.view.snapshot.switchover.record()?;
+    let is_pending = request.progress == Progress::Requested && ctx.topology()?.record.primary.is_some();
+    ctx.view.server.answered_at.max(ctx.facts_at()).filter(|_| is_pending && request.to == ctx.me())
+}
+
+/// Returns by how long the target's next probe is overdue. Zero while it reports none: before it has seen the
+/// request, and always in 0.2.0.
+pub(super) fn overdue(ctx: &Context<'_>, to: &str) -> Duration {
+    let silence = ctx.view.snapshot.agents.get(to).and_then(|agent| {
+        let age = Duration::from_millis(agent.record.server.as_ref()?.probe_age_ms?);
+        Some(ctx.now.since(agent.first_seen) + age)
+    });
+    silence.unwrap_or_default().saturating_sub((TARGET_PROBE_INTERVAL * 3).max(ctx.view.config.heartbeat_timeout / 4))
+}
+
+/// An obstacle to a switchover.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Obstacle {
+    pub why: String,
+    /// The obstacle is transient, so the switchover waits for it.
+    pub transient: bool,
+}
+
+/// Returns why `to` cannot take over now. Also used by `promote --dry-run`.
+pub fn obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<Obstacle> {
+    let permanent = |why| Obstacle { why, transient: false };
+    permanent_obstacle(ctx, topology, to, allow_newer)
+        .map(permanent)
+        .or_else(|| unclassified_errant(ctx, to))
+        .or_else(|| not_replicating(ctx, topology, to))
+}
+
+/// The target has extra transactions that its agent has not classified yet. It will report them as errant or as no-ops.
+/// Transactions too recent to show here are caught by the target itself, against the final set.
+fn unclassified_errant(ctx: &Context<'_>, to: &str) -> Option<Obstacle> {
+    let extra = topology::extra_on_replica(ctx, to).filter(|extra| !extra.is_empty())?;
+    Some(Obstacle { why: format!("{to} has {}", describe_errant(&extra)), transient: true })
+}
+
+/// Returns an obstacle that waiting will not resolve.
+fn permanent_obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<String> {
+    if topology.primary.as_deref() == Some(to) {
+        return Some(format!("{to} is already the primary"));
+    }
+    if let Some(why) = candidates::why_not_promotable(&ctx.view.snapshot, topology, to, allow_newer) {
+        return Some(why);
+    }
+    let server = ctx.server_of(to)?;
+    if let Some(ineligible) = server.ineligible.first() {
+        return Some(format!("{to} cannot be promoted: {}", ineligible.why));
+    }
+    if let Some(why) = non_sync::why_commits_would_block(ctx, topology, to) {
+        return Some(why);
+    }
+    let error = server.source.as_ref()?.error.as_ref().filter(|_| !is_cascading(ctx, topology, to))?;
+    Some(format!("replication on {to} has failed: {error}"))
+}
+
+/// Returns whether `to` applies from a `replica.source` other than the primary. A connection error is then no reason to
+/// refuse, because the request makes it change its source to the primary.
+fn is_cascading(ctx: &Context<'_>, topology: &Topology, to: &str) -> bool {
+    let configured = ctx.agent(to).and_then(|agent| agent.replica_source.as_ref());
+    let member =
+        configured.filter(|name| topology.primary.as_ref() != Some(*name)).and_then(|name| topology.members.get(name));
+    let source = ctx.server_of(to).and_then(|server| server.source.as_ref());
+    member.zip(source).is_some_and(|(member, source)| source.address == member.address && source.sql_running)
+}
+
+/// Returns an obstacle if the target is not replicating, which is transient after a restart or role change. This uses
+/// its agent's record, which is newer than its state in `topology`.
+fn not_replicating(ctx: &Context<'_>, topology: &Topology, to: &str) -> Option<Obstacle> {
+    let (agent, primary) = (ctx.agent(to)?, topology.members.get(topology.primary.as_ref()?)?);
+    if topology::replicates_from(agent, &primary.server_uuid) && topology::receives(agent) {
+        return None;
+    }
+    let needs_operator = match agent.reason {
+        Reason::ReplicationBroken => !is_cascading(ctx, topology, to),
+        reason => matches!(reason, Reason::WaitingForRejoin | Reason::Rebuilding),
+    };
+    // Quote its agent, since it may be receiving but not applying.
+    let why = match needs_operator {
+        true => format!("{to}: {}", agent.detail),
+        false => format!("{to} is not replicating from the primary yet"),
+    };
+    Some(Obstacle { why, transient: !needs_operator })
+}
+
+/// Returns the maximum lag of a caught-up target. Writing and observing a heartbeat each take up to one interval.
+pub(crate) fn max_target_lag(ctx: &Context<'_>) -> Duration {
+    ctx.view.config.heartbeat_interval * 2 + Duration::from_secs(1)
 }

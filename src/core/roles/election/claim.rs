@@ -1,35 +1,30 @@
-//! The ZooKeeper transaction that claims `master` and begins a new epoch. Both ways to it take evidence.
+//! The ZooKeeper transaction that claims `master` and begins a new epoch. It takes the evidence of an election, or of
+//! a switchover's handover, which needs no votes.
 
-use super::handover::FinalSetApplied;
-use super::leader::{Approved, CaughtUp, Mandate};
-use super::remote_fence::PauseChecked;
+use super::phase::{Mandate, Won};
 use super::state::{Claim, Election, WAIT_SLICE, wait};
 use super::takeover;
 use crate::core::context::Context;
-use crate::core::decision::Outcome;
-use crate::core::eligibility::policy;
+use crate::core::decision::{Checked, Outcome};
+use crate::core::eligibility::{no_ops, policy};
 use crate::core::fencing::failsafe;
 use crate::core::flushing;
+use crate::core::hooks::pre_promote::{self, PrePromoteState};
+use crate::core::local_state::LocalState;
+use crate::core::message::describe_errant;
 use crate::core::quorum::Lock;
 use crate::core::records::ownership::{claim_lease, own_master, write_lease};
 use crate::core::records::topology;
-use crate::model::action::{Op, Path, Purpose, Record};
-use crate::model::facts::ServerFacts;
+use crate::model::action::{MysqlAction, Op, Path, Purpose, Record};
+use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
-use crate::model::records::{Progress, SwitchoverRequest};
+use crate::model::records::{Handover, Progress, SwitchoverRequest};
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 
 /// Claims the primary role as the winner of an election.
-pub(super) fn as_leader(
-    ctx: &Context<'_>,
-    election: &mut Election,
-    pause: PauseChecked,
-    mandate: Mandate<'_>,
-    _: CaughtUp,
-    _: Approved,
-) -> Outcome {
+pub(super) fn as_leader(ctx: &Context<'_>, election: &mut Election, Won { pause, mandate, .. }: Won<'_>) -> Outcome {
     if election.fetching.is_some_and(|asked| may_still_fetch(ctx, asked)) {
         return wait(Reason::Fetching, "caught up; waiting for the last fetch to finish");
     }
@@ -48,9 +43,9 @@ pub(super) fn after_handover(
     ctx: &Context<'_>,
     election: &mut Election,
     cause: Reason,
-    applied: FinalSetApplied,
+    FinalSetApplied(received): FinalSetApplied,
 ) -> Outcome {
-    claim(ctx, election, cause, &[], applied.into_received(), None, false).unwrap_or_else(incomplete)
+    claim(ctx, election, cause, &[], received, None, false).unwrap_or_else(incomplete)
 }
 
 fn incomplete() -> Outcome {
@@ -114,4 +109,72 @@ fn claim(
         ops.push(Op::Set(Path::Switchover, Record::Switchover(record), request.version));
     }
     Some(wait(cause, format!("caught up; claiming the primary role for epoch {epoch}")).write(Purpose::Claim, ops))
+}
+
+/// Evidence that a handover lets this server claim the role, and that the server has executed its final set. It holds
+/// what the server received from the old primary, for the history record. That is empty on the old primary.
+pub(super) struct FinalSetApplied(GtidSet);
+
+/// A handover that this server may accept now.
+pub(super) struct Offer<'a>(&'a Handover);
+
+/// Returns the handover to this server, until its hold expires. If the server has failed or was fenced since, the old
+/// primary reclaims the role.
+pub(super) fn offered_handover<'a>(ctx: &Context<'a>) -> Option<Offer<'a>> {
+    let topology = ctx.topology()?;
+    let handover = topology.record.handover.as_ref().filter(|handover| handover.to == ctx.me())?;
+    let is_held = ctx.now < pre_promote::held_until(topology, &handover.operation)?;
+    (is_held && ctx.healthy() && !ctx.view.server.manually_fenced).then_some(Offer(handover))
+}
+
+/// Makes the target of a switchover apply the final set.
+pub(super) fn accept_handover(
+    ctx: &Context<'_>,
+    election: &mut Election,
+    Offer(handover): Offer<'_>,
+) -> Checked<FinalSetApplied> {
+    election.take_lead(ctx.now);
+    let writer = ctx.last_writer().and_then(|name| ctx.topology()?.record.members.get(name));
+    let (Some(facts), Some(writer)) = (ctx.facts(), writer) else {
+        return Err(wait(Reason::CatchingUp, "switchover: cannot compare this server with the old primary"));
+    };
+    // The old primary still logs maintenance statements. They can be classified once they are applied.
+    let beyond = facts.received().subtract(&handover.final_set);
+    let late = beyond.of_server(&writer.server_uuid);
+    if !late.is_empty() && ctx.channel().is_some_and(|channel| channel.io != IoThread::No) {
+        let text = "switchover: the old primary is still logging statements; stopping the IO thread";
+        return Err(wait(Reason::CatchingUp, text).mysql(MysqlAction::StopIo));
+    }
+    // Anything else outside the final set is errant, and a promotion would spread it to every member.
+    let errant = beyond.subtract(&late.subtract(&facts.executed)).subtract(&no_ops::known(ctx));
+    if !errant.is_empty() {
+        let text = format!("switchover: this server cannot be promoted: {}", describe_errant(&errant));
+        return Err(wait(Reason::Diverged, text));
+    }
+    let set = handover.final_set.union(&late);
+    if !facts.executed.contains(&set) {
+        let text = "switchover: applying the old primary's last transactions";
+        return Err(wait(Reason::CatchingUp, text).mysql(MysqlAction::WaitApplied { set, limit: WAIT_SLICE }));
+    }
+    // The primary has waited for the hook, but it runs again if this agent has restarted since.
+    match pre_promote::for_switchover(ctx, &handover.operation) {
+        PrePromoteState::Approved => Ok(FinalSetApplied(handover.final_set.clone())),
+        PrePromoteState::Pending => Err(wait(Reason::Electing, "switchover: waiting for hooks.pre_promote")),
+        PrePromoteState::Refused(why) => {
+            Err(wait(Reason::HookFailed, format!("switchover: hooks.pre_promote refused the promotion: {why}")))
+        }
+    }
+}
+
+/// Lets the old primary resume its role. It claims `master` before it enables writes
+/// (`docs/internals/hazards.md#19-abandoned-switchover`). Until the deadline, the controller keeps it a replica.
+pub(super) fn reclaimable_handover(ctx: &Context<'_>, local: &LocalState) -> Option<FinalSetApplied> {
+    let handover = ctx.topology()?.record.handover.as_ref()?;
+    let is_ours = local.switchover.source_of(handover).is_some();
+    let request = ctx.view.snapshot.switchover.record();
+    let released = request
+        .is_some_and(|request| request.operation == handover.operation && request.progress == Progress::Released);
+    let is_eligible = ctx.healthy() && !ctx.view.server.manually_fenced;
+    let has_final_set = ctx.facts()?.executed.contains(&handover.final_set);
+    (is_ours && released && is_eligible && has_final_set).then(|| FinalSetApplied(GtidSet::new()))
 }

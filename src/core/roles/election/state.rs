@@ -1,37 +1,33 @@
-//! A member's state during an election.
+//! What a member remembers during an election, and what it knows in one step.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
+use crate::core::eligibility::{candidates, policy};
 use crate::core::fencing::remote::RemoteFence;
 use crate::core::local_state::LocalState;
 use crate::core::quorum::{self, Lock};
-use crate::model::action::MysqlAction;
+use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::backlog::Backlog;
-use crate::model::facts::{IoThread, ServerFacts};
+use crate::model::facts::{Channel, IoThread, ServerFacts, has_data_conflict};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
-use crate::model::records::{Role, Topology, Vote};
+use crate::model::records::{Phases, Role, Topology, Vote};
 use crate::model::snapshot::Versioned;
-use crate::model::time::Moment;
+use crate::model::time::{Moment, in_ms};
 
 /// Timeout for a single wait on MySQL. The rule repeats it as needed.
 pub(super) const WAIT_SLICE: Duration = Duration::from_millis(500);
 
-/// How far this member has come. A phase only times things. It permits nothing, because every step checks anew.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Phase {
-    /// It votes, and waits for a leader or a quorum. A leader that yields returns here.
-    Voting,
-    /// It leads with a quorum, or is the target of a switchover, and catches up.
-    Leading { since: Moment },
-    /// It has caught up and claims `master`. `led` is when the previous phase began.
-    Claiming { led: Moment, since: Moment },
-}
+/// An applier that commits nothing for this long may be blocked by a lock.
+const STALL_TIME: Duration = Duration::from_secs(2);
 
-/// The role of a member in an election.
+/// Minimum interval between restarts of a failing applier.
+const RESTART_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What a member remembers of an election: when things began, and what it has tried. The phase is not stored.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Election {
     /// When this agent noticed that there is no primary.
@@ -39,8 +35,9 @@ pub struct Election {
     pub(super) cause: Reason,
     /// The previous primary.
     pub(crate) from: Option<String>,
-    pub(crate) phase: Phase,
-    /// The latest attempt to claim `master`. It outlasts its phase, because it may still succeed after we yield.
+    /// Our turn as the leader. It ends when we yield.
+    pub(super) lead: Option<Lead>,
+    /// The latest attempt to claim `master`. It outlasts our lead, because it may still succeed after we yield.
     pub(crate) claim: Option<Claim>,
     /// When a fetch from another voter was last requested.
     pub(super) fetching: Option<Moment>,
@@ -65,7 +62,7 @@ impl Election {
             noticed: ctx.now,
             cause,
             from: published.or(ctx.last_writer()).map(str::to_owned),
-            phase: Phase::Voting,
+            lead: None,
             claim: None,
             fetching: None,
             proving: None,
@@ -83,15 +80,22 @@ impl Election {
 
     /// Returns when this agent took the lead.
     pub(super) fn led(&self) -> Option<Moment> {
-        match self.phase {
-            Phase::Voting => None,
-            Phase::Leading { since: led } | Phase::Claiming { led, .. } => Some(led),
-        }
+        self.lead.map(|lead| lead.since)
     }
 
     pub(super) fn take_lead(&mut self, now: Moment) {
-        if self.phase == Phase::Voting {
-            self.phase = Phase::Leading { since: now };
+        self.lead.get_or_insert(Lead { since: now, caught_up: None });
+    }
+
+    /// Returns the durations of an election that has been won `now`, for the history record.
+    pub(crate) fn durations(&self, now: Moment) -> Phases {
+        let led = self.led().unwrap_or(self.noticed);
+        let caught_up = self.lead.and_then(|lead| lead.caught_up).unwrap_or(led);
+        Phases {
+            elected: in_ms(led.since(self.noticed)),
+            caught_up: in_ms(caught_up.since(led)),
+            claimed: in_ms(now.since(caught_up)),
+            ..Phases::default()
         }
     }
 
@@ -102,11 +106,17 @@ impl Election {
             claim.lease_over = claim.lease_over.max(earlier.lease_over);
             claim.released &= earlier.released;
         }
-        if !matches!(self.phase, Phase::Claiming { .. }) {
-            self.phase = Phase::Claiming { led: self.led().unwrap_or(self.noticed), since: claim.at };
-        }
+        self.lead.get_or_insert(Lead { since: self.noticed, caught_up: None }).caught_up.get_or_insert(claim.at);
         self.claim.insert(claim).wait_until
     }
+}
+
+/// A turn as the leader with a quorum, or as the target of a switchover.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Lead {
+    since: Moment,
+    /// When it first requested a claim.
+    caught_up: Option<Moment>,
 }
 
 /// A move of our vote to the back of the queue.
@@ -174,6 +184,58 @@ impl<'a> Candidate<'a> {
     pub(super) fn backlog(self, required: &GtidSet) -> Backlog {
         let transactions = required.subtract(&self.facts.executed).count();
         Backlog { transactions, rate: self.ctx.view.server.apply_rate.per_second() }
+    }
+
+    /// Returns the priority for this agent's vote, or 0 if it must not lead now.
+    pub(super) fn priority(self) -> u32 {
+        let Self { ctx, local, .. } = self;
+        let configured = ctx.view.config.priority;
+        match policy::manual_promotion(ctx) {
+            Some(request) if request.record.to == ctx.me() => configured.max(1),
+            Some(_) => 0,
+            None if policy::promotion_blocker(ctx, &local.epochs).is_some()
+                || candidates::deprioritized(ctx, &local.eligibility).is_some() =>
+            {
+                0
+            }
+            None => configured,
+        }
+    }
+
+    /// Returns the sequence of our newest lock.
+    pub(super) fn own_lock(self) -> Option<i64> {
+        self.ctx.own_locks().last().map(|(sequence, _)| sequence)
+    }
+
+    /// Returns true if the relay log has unapplied transactions.
+    pub(super) fn has_unapplied(self) -> bool {
+        !self.facts.executed.contains(&self.facts.received())
+    }
+
+    /// Returns true if the relay log has unapplied transactions that no other voter has received.
+    pub(super) fn has_unique_unapplied(self) -> bool {
+        let others = self.votes.iter().filter(|(_, lock)| lock.record.name != self.ctx.me());
+        let available = others.fold(self.facts.executed.clone(), |all, (_, lock)| all.union(&lock.record.received));
+        !available.contains(&self.facts.received())
+    }
+
+    /// Returns true if the applier has stalled, for example on a report's metadata lock or a backup's read lock.
+    /// `StartApplier` kills such blockers, which would otherwise delay the failover indefinitely.
+    pub(super) fn applier_is_stalled(self) -> bool {
+        self.local.eligibility.progress.is_stalled(STALL_TIME) && !self.applier_started_since(self.ctx.now - STALL_TIME)
+    }
+
+    /// Returns true if a failed applier should be restarted: periodically, and at once after taking the lead at
+    /// `led_at`. The error may be transient (lock timeout, full disk), and rule `RepairReplication` only retries when
+    /// there is a primary. Data conflicts need an operator.
+    pub(super) fn should_restart_applier(self, channel: &Channel, led_at: Option<Moment>) -> bool {
+        let recent = (self.ctx.now - RESTART_INTERVAL).max(led_at.unwrap_or(Moment(0)));
+        !has_data_conflict(channel) && !self.applier_started_since(recent)
+    }
+
+    /// Returns true if an applier start was attempted since `since`.
+    fn applier_started_since(self, since: Moment) -> bool {
+        self.ctx.attempts(MysqlKind::StartApplier).returned_at() >= Some(since)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Detects that there is no primary, and decides whether an election may start.
+//! Detects that there is no primary, and decides whether an election may start and this member may take part.
 
 use std::time::Duration;
 
@@ -6,16 +6,20 @@ use super::state::wait;
 use super::takeover;
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
-use crate::core::eligibility::policy;
+use crate::core::durability::history;
+use crate::core::eligibility::{no_ops, non_sync, policy, problems};
 use crate::core::fencing::failsafe::Growth;
 use crate::core::local_state::LocalState;
-use crate::core::message::incident;
+use crate::core::message::{describe_errant, incident};
 use crate::core::quorum;
 use crate::core::records::ownership::master_of;
 use crate::core::records::topology;
+use crate::core::recovery::restart;
 use crate::model::action::{Op, Path, Purpose, Record};
+use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::Role;
+use crate::model::server::Health;
 
 /// Returns why there is no primary, or `None` if there is one.
 pub(crate) fn cause(ctx: &Context<'_>, growth: &Growth) -> Option<Reason> {
@@ -139,8 +143,70 @@ pub(crate) fn await_permission(ctx: &Context<'_>, local: &LocalState) -> Option<
     Some(with_vote_withdrawn(ctx, Outcome::wait(Role::Replica, reason, why)))
 }
 
+/// Keeps this server out of the election if it is not a member, is non-sync, unhealthy, diverged or untrusted.
+pub(super) fn abstain(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
+    let (reason, text) = if ctx.member().is_none() {
+        (Reason::NotMember, "not voting: this server is not a cluster member".to_owned())
+    } else if non_sync::is_local(ctx) && !non_sync::vote_is_wanted(ctx, ctx.me()) {
+        (Reason::NeverPromoted, format!("not voting: this server {}", non_sync::cause(&ctx.view.snapshot, ctx.me())))
+    } else if ctx.exited() {
+        (Reason::Unhealthy, format!("not voting: {}", restart::describe_exit(ctx)))
+    } else if !ctx.healthy() {
+        (Reason::Unhealthy, format!("not voting: the local MySQL server is unavailable: {}", why_unhealthy(ctx)))
+    } else if let Some(target) = history::forced_target(ctx) {
+        (Reason::NotTrusted, (target != ctx.me()).then(|| format!("not voting: {target} has another GTID history"))?)
+    } else if let Some(extra) = errant_transactions(ctx) {
+        (Reason::Diverged, format!("not voting: {}", describe_errant(&extra)))
+    } else if let Some(why) = problems::cannot_vote(ctx, &local.eligibility) {
+        (Reason::NotTrusted, format!("not voting: {why}"))
+    } else {
+        return None;
+    };
+    Some(with_vote_withdrawn(ctx, wait(reason, text)))
+}
+
+fn why_unhealthy<'a>(ctx: &Context<'a>) -> &'a str {
+    match &ctx.view.server.health {
+        Health::Failed { why, .. } | Health::Unreachable { why } | Health::Slow { why } => why,
+        Health::Unknown | Health::Healthy | Health::Blocked { .. } => "no response yet",
+    }
+}
+
+/// Returns the errant GTIDs that disqualify this server from the election.
+///
+/// There may be no comparison with a primary, if the agent restarted or the server returned too late. The leader still
+/// must not fetch an earlier primary's unacknowledged commits. So everything is errant except the floor, the watermark,
+/// no-ops, GTIDs with the last writer's UUID, announced heartbeat copies, and what the last writer's other replicas
+/// also have. The last two cover copies that reached replicas before any watermark. A vote has passed this check, and
+/// still vouches for its GTIDs once the voter has changed its source to fetch.
+fn errant_transactions(ctx: &Context<'_>) -> Option<GtidSet> {
+    let compared = ctx.disqualifying_errant(&ctx.view.server.errant);
+    if !compared.is_empty() {
+        return Some(compared);
+    }
+    let (topology, version) = ctx.topology().map(|topology| (&topology.record, topology.version))?;
+    let floor = &topology.durability.floor;
+    let writer = topology.members.get(ctx.last_writer()?)?;
+    // Without a floor, the history from before adoption is unknown.
+    if floor.is_empty() {
+        return None;
+    }
+    let known = topology::acknowledged(topology, ctx).union(&no_ops::known(ctx));
+    let extra = ctx.facts()?.received().subtract(&known).of_others(&writer.server_uuid);
+    let servers = ctx.view.snapshot.agents.values().filter_map(|agent| agent.record.server.as_ref());
+    let extra = servers.fold(extra, |extra, server| extra.subtract(&server.given));
+    let replicas = ctx.others().filter(|agent| topology::replicates_from(agent, &writer.server_uuid));
+    let extra = replicas
+        .filter_map(|agent| agent.server.as_ref())
+        .fold(extra, |extra, server| extra.subtract(&server.received()));
+    let votes = ctx.view.snapshot.locks.values().map(|lock| &lock.record);
+    let votes = votes.filter(|vote| vote.topology_version == version && vote.name != ctx.me());
+    let extra = votes.fold(extra, |extra, vote| extra.subtract(&vote.received));
+    (!extra.is_empty()).then_some(extra)
+}
+
 /// Adds the withdrawal of our vote, which is valid only while we keep the IO thread stopped.
-pub(super) fn with_vote_withdrawn(ctx: &Context<'_>, outcome: Outcome) -> Outcome {
+fn with_vote_withdrawn(ctx: &Context<'_>, outcome: Outcome) -> Outcome {
     match quorum::withdraw_ops(ctx) {
         Some(ops) => outcome.write(Purpose::Withdraw, ops).urgent(),
         None => outcome,

@@ -1,59 +1,62 @@
 //! Decides when the election leader moves its vote to the back of the queue (`docs/internals/protocol.md#election`).
 
-use super::state::{self, Candidate, Election, Phase, Requeue, wait};
-use super::{applier, voting};
-use crate::core::context::Context;
-use crate::core::decision::Outcome;
+use super::state::{self, Candidate, Election};
 use crate::core::eligibility::{no_ops, policy};
 use crate::core::hooks::pre_promote::HOOK_RETRY_INTERVAL;
 use crate::core::quorum;
-use crate::model::action::{MysqlAction, MysqlKind, Op, Path, Purpose};
+use crate::model::action::MysqlKind;
 use crate::model::backlog::Backlog;
 use crate::model::reason::Reason;
 use crate::model::records::Vote;
 use crate::model::time::Moment;
 
-/// Yields if another candidate is ahead or this server cannot catch up. If none can, each yields at most once per
-/// `HOOK_RETRY_INTERVAL`.
-pub(super) fn if_behind(candidate: Candidate<'_>, election: &mut Election) -> Option<Outcome> {
-    let Candidate { ctx, facts, votes, .. } = candidate;
+/// Why the leader does not simply catch up.
+pub(super) enum Setback<'a> {
+    /// Another candidate has everything that we have, so it should lead.
+    Outranked(Reason, String),
+    /// Another candidate may do better, so the others get a turn.
+    TurnOver(Reason, String),
+    /// The applier has stopped with this error, and a restart is due.
+    ApplierStopped(&'a str),
+    /// The same, but no restart is due and no other candidate can take over.
+    Stuck(&'a str),
+}
+
+/// Returns a setback if another candidate is ahead or this server cannot catch up. If none can, each yields at most
+/// once per `HOOK_RETRY_INTERVAL`.
+pub(super) fn setback<'a>(candidate: Candidate<'a>, election: &mut Election) -> Option<Setback<'a>> {
+    let Candidate { ctx, facts, .. } = candidate;
     if let Some(why) = better_voter(candidate, election) {
-        return Some(requeue(candidate, election, Reason::CatchingUp, &why));
+        return Some(Setback::Outranked(Reason::CatchingUp, why));
     }
     let may_yield = can_yield(candidate, election);
     if may_yield && !state::is_fetching(candidate, election) {
         let failure = ctx.attempts(MysqlKind::RestoreFlushing).failure();
         if let Some(why) = far_ahead(candidate).or_else(|| failure.map(|failure| failure.why.clone())) {
-            return Some(yield_once(candidate, election, Reason::CatchingUp, &why));
+            return Some(Setback::TurnOver(Reason::CatchingUp, why));
         }
     }
-    if facts.executed.contains(&facts.received()) {
+    if !candidate.has_unapplied() {
         return cannot_fetch(candidate, election);
     }
     let channel = facts.channel.as_ref()?;
-    let broken = !channel.sql_running && !channel.sql_error.is_empty();
+    let error = &channel.sql_error;
+    if !channel.sql_running && !error.is_empty() {
+        return Some(if candidate.should_restart_applier(channel, election.led()) {
+            Setback::ApplierStopped(error)
+        } else if may_yield {
+            Setback::TurnOver(Reason::ApplierBroken, format!("the applier has stopped: {error}"))
+        } else {
+            Setback::Stuck(error)
+        });
+    }
+    // Time spent fetching does not count. Yielding gains nothing if the next leader needs our applier to finish. With no
+    // alternative, a working applier continues past the timeout.
     let last_received = candidate.local.receiver.growth.grew().unwrap_or(Moment(0));
-    // Time spent fetching does not count. Yielding gains nothing if the next leader needs our applier to finish.
-    let timed_out =
-        election.led().is_some_and(|led| ctx.now.since(led.max(last_received)) > ctx.view.config.catch_up_timeout)
-            && !applier::has_unique_unapplied(ctx, votes);
-    if !broken && !timed_out {
-        return None;
-    }
-    if broken && applier::should_restart(ctx, channel, election.led()) {
-        let text = format!("restarting the stopped applier: {}", channel.sql_error);
-        return Some(wait(Reason::CatchingUp, text).mysql(MysqlAction::StartApplier));
-    }
-    let (reason, why) = if broken {
-        (Reason::ApplierBroken, format!("the applier has stopped: {}", channel.sql_error))
-    } else {
-        (Reason::CatchingUp, "this server did not catch up within failover.catch_up_timeout".to_owned())
-    };
-    if may_yield {
-        return Some(yield_once(candidate, election, reason, &why));
-    }
-    // With no alternative, a working applier continues past the timeout.
-    broken.then(|| wait(reason, format!("{why}; no other candidate can take over")))
+    let timed_out = ctx.now.since(election.led()?.max(last_received)) > ctx.view.config.catch_up_timeout;
+    let why = "this server did not catch up within failover.catch_up_timeout";
+    (timed_out && may_yield && !candidate.has_unique_unapplied())
+        .then(|| Setback::TurnOver(Reason::CatchingUp, why.to_owned()))
 }
 
 /// Describes an eligible voter that has all our transactions, and either more of them or a higher priority. Records
@@ -61,8 +64,9 @@ pub(super) fn if_behind(candidate: Candidate<'_>, election: &mut Election) -> Op
 ///
 /// We decide once per voter, so that nothing interrupts the fetch that ends the election. If we lead again, that voter
 /// could not be promoted. One that becomes eligible later may be a delayed replica that lifted its delay for our fetch.
-fn better_voter(Candidate { ctx, facts, votes, .. }: Candidate<'_>, election: &mut Election) -> Option<String> {
-    let lock = own_lock(ctx).filter(|_| policy::promotion_for_us(ctx).is_none())?;
+fn better_voter(candidate: Candidate<'_>, election: &mut Election) -> Option<String> {
+    let Candidate { ctx, facts, votes, .. } = candidate;
+    let lock = candidate.own_lock().filter(|_| policy::promotion_for_us(ctx).is_none())?;
     let received = facts.received();
     let mut found = None;
     // No-ops are quick to fetch and say nothing about who is ahead.
@@ -116,7 +120,7 @@ fn far_ahead(candidate: Candidate<'_>) -> Option<String> {
 ///
 /// If another candidate has everything, always yield, which moves it up the queue. Otherwise let the others try once,
 /// then resume fetching.
-fn cannot_fetch(candidate: Candidate<'_>, election: &mut Election) -> Option<Outcome> {
+fn cannot_fetch<'a>(candidate: Candidate<'a>, election: &Election) -> Option<Setback<'a>> {
     let Candidate { ctx, facts, votes, .. } = candidate;
     let all = quorum::received(votes);
     if facts.received().contains(&all) {
@@ -125,20 +129,9 @@ fn cannot_fetch(candidate: Candidate<'_>, election: &mut Election) -> Option<Out
     let failure = ctx.attempts(MysqlKind::Fetch).since(election.led()?).failure()?;
     let why = format!("cannot fetch missing transactions: {}", failure.why);
     if candidate.rivals().any(|vote| vote.received.contains(&all)) {
-        return Some(requeue(candidate, election, Reason::Fetching, &why));
+        return Some(Setback::Outranked(Reason::Fetching, why));
     }
-    can_yield(candidate, election).then(|| yield_once(candidate, election, Reason::Fetching, &why))
-}
-
-fn own_lock(ctx: &Context<'_>) -> Option<i64> {
-    ctx.own_locks().last().map(|(sequence, _)| sequence)
-}
-
-/// Moves our vote to the back of the queue and records that for [`can_yield`].
-pub(super) fn yield_once(candidate: Candidate<'_>, election: &mut Election, reason: Reason, why: &str) -> Outcome {
-    let (at, rivals) = (candidate.ctx.now, candidate.rivals().count());
-    election.requeued = own_lock(candidate.ctx).map(|lock| Requeue { lock, at, rivals });
-    requeue(candidate, election, reason, why)
+    can_yield(candidate, election).then_some(Setback::TurnOver(Reason::Fetching, why))
 }
 
 /// Returns true if there is another candidate, unless we yielded recently and their number has not grown since.
@@ -150,16 +143,7 @@ pub(super) fn can_yield(candidate: Candidate<'_>, election: &Election) -> bool {
     let (ctx, rivals) = (candidate.ctx, candidate.rivals().count());
     let has_yielded = election.requeued.is_some_and(|last| {
         let turn_end = last.at.max(election.led().unwrap_or(last.at)) + HOOK_RETRY_INTERVAL;
-        Some(last.lock) != own_lock(ctx) && ctx.now < turn_end && rivals <= last.rivals
+        Some(last.lock) != candidate.own_lock() && ctx.now < turn_end && rivals <= last.rivals
     });
     rivals > 0 && !has_yielded
-}
-
-/// Moves our vote to the back of the queue atomically. In `async` mode, a gap would let the next leader claim without
-/// the transactions that only we have.
-fn requeue(candidate: Candidate<'_>, election: &mut Election, reason: Reason, why: &str) -> Outcome {
-    let mut ops = voting::vote_ops(candidate, election);
-    ops.extend(candidate.ctx.own_locks().map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)));
-    election.phase = Phase::Voting;
-    wait(reason, format!("yielding to the next candidate: {why}")).write(Purpose::Withdraw, ops)
 }

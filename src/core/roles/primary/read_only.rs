@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::{step_down, writes};
+use super::step_down;
+use super::writes::{self, OldPrimaryFenced};
 use crate::core::context::{Context, Term};
 use crate::core::decision::Outcome;
 use crate::core::eligibility::policy;
@@ -68,7 +69,7 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
     }
     let text = "the primary is read-only but still holds the lease; enabling writes";
     let outcome = Outcome::wait(Role::Primary, Reason::EnablingWrites, text).urgent();
-    Some(writes::enable(ctx, local, &topology.record, outcome))
+    Some(writes::enable(ctx, local, &OldPrimaryFenced::by_publication(ctx, term)?, outcome))
 }
 
 /// Gives up the role of a manually read-only primary when an operator promotes another member. An election follows. Our

@@ -1,13 +1,11 @@
 //! The promoting role: from the claim of `master` until the new primary is published.
 //!
-//! [`Promotion::step`] lists the rules in order, and the functions below follow that order.
-
-mod old_lease;
+//! [`Promotion::step`] says what happens in each phase.
 
 use std::time::Duration;
 
-use self::old_lease::{OldLease, OldPrimaryFenced};
-use super::{steady, step_down, writes};
+use super::writes::{self, OldLease, OldPrimaryFenced};
+use super::{steady, step_down};
 use crate::core::context::{Context, Term};
 use crate::core::decision::{Outcome, Ruling, require, try_rule};
 use crate::core::eligibility::candidates;
@@ -15,7 +13,7 @@ use crate::core::local_state::LocalState;
 use crate::core::message::{incident, plural};
 use crate::core::records::ownership::release_ops;
 use crate::core::records::topology;
-use crate::core::roles::election::state::{Election, Phase as ElectionPhase};
+use crate::core::roles::election::state::Election;
 use crate::model::action::{MysqlKind, Op, Path, Purpose, Record};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
@@ -27,7 +25,7 @@ use crate::model::time::{Moment, in_ms};
 /// How long to try enabling writes before yielding the role.
 const ENABLE_WRITES_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How far the promotion has come. A phase only times things. Every step checks the old lease anew.
+/// How far the promotion has come. No phase permits anything: every step checks the old lease anew.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     /// This agent holds `master`, and the old primary may still accept writes.
@@ -69,12 +67,6 @@ impl Promotion {
     pub fn new(ctx: &Context<'_>, term: Term<'_>, election: Option<&Election>) -> Self {
         let topology = &term.topology.record;
         let claim = election.and_then(|election| election.claim.as_ref());
-        let noticed = election.map_or(ctx.now, |election| election.noticed);
-        let (led, caught_up) = match election.map(|election| election.phase) {
-            Some(ElectionPhase::Claiming { led, since }) => (led, since),
-            Some(ElectionPhase::Leading { since }) => (since, since),
-            Some(ElectionPhase::Voting) | None => (noticed, noticed),
-        };
         let from = election.and_then(|election| election.from.as_deref()).or(topology.last_writer.as_deref());
         Self {
             epoch: topology.epoch,
@@ -85,12 +77,7 @@ impl Promotion {
             received: claim.map(|claim| claim.received.clone()).unwrap_or_default(),
             expected: claim.map_or(&topology.lost, |claim| &claim.expected).clone(),
             heartbeat: newest_heartbeat(ctx),
-            durations: Phases {
-                elected: in_ms(led.since(noticed)),
-                caught_up: in_ms(caught_up.since(led)),
-                claimed: in_ms(ctx.now.since(caught_up)),
-                ..Phases::default()
-            },
+            durations: election.map(|election| election.durations(ctx.now)).unwrap_or_default(),
         }
     }
 
@@ -114,8 +101,36 @@ impl Promotion {
             return ruling;
         }
         let fenced = require!(Rule::AwaitOldLease, self.old_lease.wait_for_end(ctx, local, term));
-        try_rule!(Rule::EnableWrites, enable_writes(ctx, self, local, term.topology, &fenced));
-        try_rule!(Rule::Publish, publish(ctx, self, local, term.topology, &fenced));
+        let is_read_only = ctx.healthy() && !ctx.accepts_writes();
+        // Require a lease. Under the failsafe alone, other members would keep clearing what we publish.
+        let is_writable = ctx.accepts_writes() && ctx.leased();
+        loop {
+            self.phase = match self.phase {
+                Phase::AwaitingOldLease { since } if is_read_only => {
+                    self.durations.waited = in_ms(ctx.now.since(since));
+                    Phase::EnablingWrites { since: ctx.now }
+                }
+                Phase::EnablingWrites { since } if is_read_only => {
+                    // A switchover target may have claimed with an older probe. Use the one taken after it caught up.
+                    self.heartbeat = newest_heartbeat(ctx);
+                    try_rule!(Rule::EnableWrites, enable_writes(ctx, local, &fenced, since));
+                    break;
+                }
+                // A restarted agent may find the server writable already.
+                Phase::AwaitingOldLease { since } | Phase::EnablingWrites { since } if is_writable => {
+                    self.durations.promoted = in_ms(ctx.now.since(since));
+                    Phase::Publishing { since: ctx.now }
+                }
+                Phase::Publishing { .. } if is_writable => return publish(ctx, local, &fenced).by(Rule::Publish),
+                // A late fence has overtaken the publication.
+                Phase::Publishing { since } if is_read_only => {
+                    try_rule!(Rule::EnableWrites, enable_writes(ctx, local, &fenced, since));
+                    break;
+                }
+                // The server does not answer, or the lease is overdue.
+                _ => break,
+            };
+        }
         steady::status(ctx, local, term.topology).by(Rule::SteadyPrimary)
     }
 }
@@ -134,26 +149,14 @@ fn newest_heartbeat(ctx: &Context<'_>) -> Option<Moment> {
 /// Enables writes after `writes_enabled` is recorded in the lease. The statement carries the lease's deadline.
 fn enable_writes(
     ctx: &Context<'_>,
-    promotion: &mut Promotion,
     local: &mut LocalState,
-    topology: &Versioned<Topology>,
-    _: &OldPrimaryFenced,
+    fenced: &OldPrimaryFenced<'_>,
+    since: Moment,
 ) -> Option<Outcome> {
-    if ctx.accepts_writes() || !ctx.healthy() {
-        return None;
-    }
-    let now = ctx.now;
-    if let Phase::AwaitingOldLease { since } = promotion.phase {
-        promotion.durations.waited = in_ms(now.since(since));
-        promotion.phase = Phase::EnablingWrites { since: now };
-    }
-    // A switchover target may have claimed with an older probe. Use the one taken after it caught up.
-    if !promotion.enabled_writes() {
-        promotion.heartbeat = newest_heartbeat(ctx);
-    }
-    let failed = ctx.attempts(MysqlKind::EnableWrites).since(promotion.phase.since()).failure();
+    let (now, topology) = (ctx.now, fenced.term().topology);
+    let failed = ctx.attempts(MysqlKind::EnableWrites).since(since).failure();
     let text = match failed {
-        Some(failure) if now >= promotion.phase.since() + ENABLE_WRITES_TIMEOUT => {
+        Some(failure) if now >= since + ENABLE_WRITES_TIMEOUT => {
             if candidates::other_eligible(ctx, &topology.record).is_some() {
                 local.eligibility.write_enable_failure = Some((now, failure.why.clone()));
                 return give_up(ctx, topology, &failure.why);
@@ -163,12 +166,8 @@ fn enable_writes(
         Some(failure) => format!("enabling writes; the last attempt failed: {}", failure.why),
         None => "enabling writes".to_owned(),
     };
-    let outcome = writes::enable(
-        ctx,
-        local,
-        &topology.record,
-        Outcome::wait(Role::Replica, Reason::EnablingWrites, text).urgent(),
-    );
+    let outcome =
+        writes::enable(ctx, local, fenced, Outcome::wait(Role::Replica, Reason::EnablingWrites, text).urgent());
     if !outcome.actions.is_empty() {
         // Record it first. Otherwise a restarted agent could vote while this server still has commits in flight.
         local.writable_incarnation = ctx.facts().map(|facts| facts.incarnation.clone());
@@ -185,29 +184,16 @@ fn give_up(ctx: &Context<'_>, topology: &Versioned<Topology>, why: &str) -> Opti
 }
 
 /// Publishes this server as the primary once it is writable.
-fn publish(
-    ctx: &Context<'_>,
-    promotion: &mut Promotion,
-    local: &mut LocalState,
-    topology: &Versioned<Topology>,
-    _: &OldPrimaryFenced,
-) -> Option<Outcome> {
-    // Require a lease. Under the failsafe alone, other members would keep clearing what we publish.
-    if !ctx.accepts_writes() || !ctx.leased() {
-        return None;
-    }
+fn publish(ctx: &Context<'_>, local: &mut LocalState, fenced: &OldPrimaryFenced<'_>) -> Outcome {
+    let topology = fenced.term().topology;
     local.writable_incarnation = ctx.facts().map(|facts| facts.incarnation.clone());
     local.switchover.demoted_at = None;
-    if !promotion.enabled_writes() {
-        promotion.durations.promoted = in_ms(ctx.now.since(promotion.phase.since()));
-        promotion.phase = Phase::Publishing { since: ctx.now };
-    }
     let next = topology::published(&topology.record, ctx);
     let mut ops = vec![Op::set_topology(next, topology.version)];
     ops.extend(finished_request(ctx));
     ops.extend(ctx.own_locks().map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)));
     let text = "writes are enabled; publishing the new primary";
-    Some(Outcome::wait(Role::Primary, Reason::EnablingWrites, text).write(Purpose::Publish, ops).urgent())
+    Outcome::wait(Role::Primary, Reason::EnablingWrites, text).write(Purpose::Publish, ops).urgent()
 }
 
 /// Marks a released switchover request as done or undone, in the transaction that publishes the primary.
@@ -234,8 +220,6 @@ pub(crate) fn record_history(
     if !writes::is_published(ctx, &topology.record) || promotion.epoch != topology.record.epoch {
         return None;
     }
-    let mut promotion = promotion.clone();
-    promotion.durations.published = in_ms(ctx.now.since(promotion.phase.since()));
     let writes_stopped_ms = promotion.heartbeat.map(|heartbeat| in_ms(promotion.phase.since().since(heartbeat)));
     let executed = ctx.facts()?.executed.clone();
     let request = executed_request(ctx, promotion.epoch);
@@ -243,10 +227,10 @@ pub(crate) fn record_history(
         epoch: promotion.epoch,
         at: ctx.view.wall.clone(),
         cause: promotion.cause,
-        from: promotion.from,
+        from: promotion.from.clone(),
         to: ctx.me().to_owned(),
-        phases: promotion.durations,
-        received: promotion.received,
+        phases: Phases { published: in_ms(ctx.now.since(promotion.phase.since())), ..promotion.durations },
+        received: promotion.received.clone(),
         lost: promotion.expected.subtract(&executed),
         executed,
         writes_stopped_ms,
