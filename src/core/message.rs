@@ -22,9 +22,6 @@ pub(super) fn record_incident(ctx: &Context<'_>, outcome: Outcome, kind: Reason,
 /// Separates the problem from the fix in a message.
 pub(crate) const HINT: &str = "; hint: ";
 
-/// Marks a login that MySQL has denied. An agent that has never logged in publishes no other sign of that.
-pub(crate) const ACCESS_DENIED: &str = "access denied";
-
 /// Splits a message before its first hint. The second part is empty or starts with [`HINT`].
 pub(crate) fn split_hints(message: &str) -> (&str, &str) {
     message.split_at(message.find(HINT).unwrap_or(message.len()))

@@ -25,6 +25,8 @@ pub struct Server {
     pub actions: ActionResults,
     /// The failure detector's verdict.
     pub health: Health,
+    /// The server denied the login of the last probe.
+    pub login_denied: bool,
     /// The process behind the socket.
     pub process: Process,
     /// mysqld counts as exited because it has closed all sockets, but its process still runs.

@@ -451,6 +451,7 @@ fn agent(name: &str) -> AgentRecord {
         non_sync: false,
         replica_source: None,
         never_degrades: false,
+        login_denied: false,
         rotation: None,
         fingerprints: Default::default(),
         server: Some(ServerRecord {

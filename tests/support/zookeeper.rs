@@ -308,6 +308,7 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         non_sync: false,
         replica_source: None,
         never_degrades: false,
+        login_denied: false,
         rotation: None,
         fingerprints: Default::default(),
         server: None,

@@ -135,6 +135,7 @@ impl Watcher {
         let fence_report = self.ctx.shared.prepare_reading(probe.facts.as_ref().map(|(facts, _)| facts)).await;
         self.ctx.shared.server.update(|server| {
             server.unacknowledged = probe.unacknowledged;
+            server.login_denied = matches!(probe.outcome, Outcome::Refused { login_denied: true, .. });
             if probe.unlogged {
                 server.unlogged_in = Some(incarnation);
             }

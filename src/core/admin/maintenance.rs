@@ -10,7 +10,6 @@ use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::{candidates, non_sync, problems, rehearsals};
 use crate::core::findings;
-use crate::core::message::ACCESS_DENIED;
 use crate::core::records::topology;
 use crate::core::recovery::preconditions::count_other_acknowledgers;
 use crate::model::action::{Op, Path, Purpose, Record};
@@ -223,7 +222,7 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
 pub(crate) fn needs_operator(snapshot: &ClusterSnapshot, name: &str) -> bool {
     snapshot.agents.get(name).map(|agent| &agent.record).is_some_and(|agent| {
         let reasons = [Reason::WaitingForRejoin, Reason::Diverged, Reason::ReplicationBroken, Reason::NotMember];
-        agent.detail.contains(ACCESS_DENIED)
+        agent.login_denied
             || reasons.contains(&agent.reason)
             || (agent.reason == Reason::Replicating && problems::lacks_data(agent))
     })

@@ -59,7 +59,11 @@ pub enum Outcome {
         by: String,
     },
     /// The server is alive but refuses the connection.
-    Refused { why: String },
+    Refused {
+        why: String,
+        /// The account is at fault, rather than a limit, TLS or a privilege.
+        login_denied: bool,
+    },
     /// The process that we watched has exited, or has closed all its sockets in order to exit.
     Exited,
     /// A new process is listening on the socket.
@@ -120,7 +124,7 @@ impl FailureDetector {
             }
             Outcome::Failure { why } => self.failed(why, now),
             Outcome::Blocked { by } => self.responded(Health::Blocked { by }),
-            Outcome::Refused { why } => self.refused(why),
+            Outcome::Refused { why, .. } => self.refused(why),
             Outcome::Exited => self.exited(now),
             // Finding the first process is not a restart.
             Outcome::NewProcess if self.process == Process::Unknown => self.process = Process::Alive,
@@ -280,7 +284,7 @@ mod tests {
     fn a_failed_server_is_described_by_the_latest_observation() {
         let observations = [
             (Outcome::NewProcess, "has started"),
-            (Outcome::Refused { why: "denied".into() }, "denied"),
+            (Outcome::Refused { why: "denied".into(), login_denied: false }, "denied"),
             (Outcome::Failure { why: "silent".into() }, "silent"),
             (Outcome::Stalled { why: "stalled".into() }, "stalled"),
             (Outcome::ShuttingDown, "shutting down"),
@@ -400,7 +404,7 @@ mod tests {
             detector.observe(Outcome::Blocked { by: "a backup".into() }, at(second));
         }
         assert_eq!(detector.health(), &Health::Blocked { by: "a backup".into() });
-        detector.observe(Outcome::Refused { why: "wrong password".into() }, at(100));
+        detector.observe(Outcome::Refused { why: "wrong password".into(), login_denied: false }, at(100));
         assert_eq!(detector.health(), &Health::Unreachable { why: "wrong password".into() });
         detector.observe(Outcome::Success, at(101));
         assert_eq!(detector.health(), &Health::Healthy);
@@ -410,7 +414,7 @@ mod tests {
     fn a_failed_server_that_refuses_is_still_failed() {
         let mut detector = healthy(CONFIG);
         detector.observe(Outcome::Exited, at(1));
-        detector.observe(Outcome::Refused { why: "all connections taken".into() }, at(2));
+        detector.observe(Outcome::Refused { why: "all connections taken".into(), login_denied: false }, at(2));
         assert!(matches!(detector.health(), Health::Failed { .. }));
         assert_eq!(detector.process(), Process::Alive);
     }

@@ -48,6 +48,7 @@ pub fn agent_record(
         non_sync: config.non_sync || decision.is_some_and(|decision| decision.non_sync),
         replica_source: config.replica_source.clone(),
         never_degrades: config.degrade.times.is_none(),
+        login_denied: server.login_denied,
         rejoin: rejoin_record(server, outcome),
         server: server.facts.as_ref().map(|(facts, at)| {
             server_record(server, facts, facts.lag(now.since(*at), config.heartbeat_interval), decision, now)

@@ -8,16 +8,13 @@ use mysql_ha_client::driver;
 use mysql_ha_topology::tls::diagnosis;
 use mysql_ha_topology::tls::files::Files;
 
-use crate::core::message::ACCESS_DENIED;
-
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MysqlError {
     /// The server is alive but rejects the login.
     #[error(
-        "{at}: {} ({message}); \
+        "{at}: access denied ({message}); \
          hint: check mysql.user and mysql.password, and that the account is not locked or expired; \
-         hint: to repair the account, run 'mysql-ha-agent init' on that host",
-        ACCESS_DENIED
+         hint: to repair the account, run 'mysql-ha-agent init' on that host"
     )]
     AccessDenied { at: String, message: String },
     /// A certificate is invalid, or the two sides disagree on using TLS.

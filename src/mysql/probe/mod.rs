@@ -284,7 +284,7 @@ impl Prober {
         match &self.facts {
             // Such a server cannot vote, so it must not count as healthy indefinitely.
             Some((_, requested_at)) if !committed && clock::now().since(*requested_at) > READ_LIMIT => {
-                Outcome::Refused { why }
+                Outcome::Refused { why, login_denied: false }
             }
             _ if committed => Outcome::Slow { why },
             _ => Outcome::Stalled { why },
@@ -492,7 +492,7 @@ fn refusal(error: &MysqlError) -> Option<Outcome> {
         _ if error.is_denied() => format!("{error}; hint: grant the privileges in packaging/grants.sql"),
         _ => return None,
     };
-    Some(Outcome::Refused { why })
+    Some(Outcome::Refused { why, login_denied: matches!(error, MysqlError::AccessDenied { .. }) })
 }
 
 /// Classifies a failed heartbeat write.

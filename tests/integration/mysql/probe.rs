@@ -204,12 +204,15 @@ async fn killed_and_refused_connections_are_no_failure() {
 
     let wrong = Target::new(server.agent().location().clone(), "agent", "wrong");
     let shown = Prober::new(wrong, None, "mysql_ha".into()).probe(None, "life", LONG).await.outcome;
-    assert!(matches!(&shown, Outcome::Refused { why } if why.contains("mysql.password")), "{shown:?}");
+    assert!(
+        matches!(&shown, Outcome::Refused { why, login_denied: true } if why.contains("mysql.password")),
+        "{shown:?}"
+    );
     // For an unknown account MySQL still asks for a password. The authentication plugin depends on the name.
     for number in 0..16 {
         let missing = Target::new(server.agent().location().clone(), &format!("missing{number}"), "wrong");
         let shown = Prober::new(missing, None, "mysql_ha".into()).probe(None, "life", LONG).await.outcome;
-        assert!(matches!(&shown, Outcome::Refused { why } if why.contains("mysql.user")), "{number}: {shown:?}");
+        assert!(matches!(&shown, Outcome::Refused { why, .. } if why.contains("mysql.user")), "{number}: {shown:?}");
     }
 
     server.root_runs(&["REVOKE INSERT, DELETE, UPDATE ON mysql_ha.* FROM mysql_ha_agent"]).await;
@@ -228,7 +231,7 @@ async fn killed_and_refused_connections_are_no_failure() {
         sessions.push(root);
     }
     let shown = outcome(&mut prober(&server), LONG).await;
-    assert!(matches!(&shown, Outcome::Refused { why } if why.contains("mysql.admin")), "{shown:?}");
+    assert!(matches!(&shown, Outcome::Refused { why, .. } if why.contains("mysql.admin")), "{shown:?}");
 }
 
 #[tokio::test]

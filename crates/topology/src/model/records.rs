@@ -530,6 +530,9 @@ pub struct AgentRecord {
     /// `degrade.allow_times` is 0.
     #[serde(default, skip_serializing_if = "is_false")]
     pub never_degrades: bool,
+    /// The server denied the agent's last login.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub login_denied: bool,
     /// The server's state. None until it first responds.
     pub server: Option<ServerRecord>,
     /// The last rotation of secrets that this agent has taken part in.
