@@ -88,6 +88,17 @@ fn drain_does_not_delay_a_fence() {
 }
 
 #[test]
+fn stalled_switchover_stops_excluding_the_upkeep() {
+    let mut world = draining();
+    world.view.server.actions.drained = Some(NOW);
+    assert_eq!(actions(&mut world), "DisableWrites");
+    assert!(world.step().outcome.exclusive);
+    world.now = NOW + ms(30_000);
+    let decision = world.step();
+    assert!(!decision.outcome.exclusive && !decision.heartbeat_write, "{decision:?}");
+}
+
+#[test]
 fn interrupted_drain_releases_the_clients_and_starts_over() {
     let mut world = draining();
     world.view.server.health = Health::Blocked { by: "a read lock".into() };
