@@ -156,7 +156,7 @@ impl Bench {
         // The applications retry an insert whose outcome is unknown. The crashed primary may have that row too, and
         // `heal` keeps its errant transactions.
         let mysqld = vec!["--replica-exec-mode=IDEMPOTENT".into()];
-        let options = ClusterOptions { name: "bench".into(), hosts, mysqld, ..lossless().for_older_builds() };
+        let options = ClusterOptions { name: "bench".into(), hosts, mysqld, ..lossless() };
         let options = if hosts < 3 { options.standalone() } else { options };
         let options = if setup.default_timing { options.default_timing() } else { options };
         let cluster = Cluster::start(sandbox, setup.apply(options)).await;

@@ -84,12 +84,6 @@ impl ClusterOptions {
         Self { standalone: true, ..self }
     }
 
-    /// Omits the keys that `e0e9862` rejects, so that it can run in the same cluster.
-    pub fn for_older_builds(mut self) -> Self {
-        self.settings.retain(|(_, key, _)| key != "heartbeat.stall_timeout");
-        self
-    }
-
     /// Uses the product's default timeouts instead of the short ones that most tests run with.
     pub fn default_timing(mut self) -> Self {
         let shortened = Self::default().settings;

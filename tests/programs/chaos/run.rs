@@ -93,8 +93,7 @@ pub(crate) async fn run(stage: &Sandbox, order: Order, story: &EventLog) -> Coun
     };
     // With five hosts the loss of one replica and the primary must leave a quorum: |S| - k + 1 = 3 of 4.
     let options = options.set("*", "failover.sync_replicas", if order.hosts > 3 { 2 } else { 1 });
-    // Older builds reject the key.
-    let options = if order.fast_takeover { options.set("*", "failover.fast_takeover", true) } else { options };
+    let options = options.set("*", "failover.fast_takeover", order.fast_takeover);
     // The bound is short, so that the backlogs after faults and large jobs exceed it.
     let options = if order.flow_control { options.set("*", "flow_control.max_catch_up", "2s") } else { options };
     let options = (1..=order.hosts)
