@@ -20,7 +20,7 @@ use crate::operations::session::{self, Tree};
 
 /// Compares `state_dir` as well as the boot id, because containers on one host share the boot id.
 fn is_local_agent(node: &NodeConfig, agent: &AgentRecord) -> bool {
-    agent.boot_id == node.boot_id && (agent.home.is_none() || agent.home == node.home)
+    agent.boot_id == node.boot_id && agent.home == node.home
 }
 
 /// Checks that `name` belongs to this server. This catches a configuration copied from another host.
@@ -41,8 +41,7 @@ pub(super) fn name(node: &NodeConfig, report: &mut Report, snapshot: &ClusterSna
     let member = snapshot.topology.record().and_then(|topology| topology.members.get(name));
     if let Some(agent) = agent.filter(|agent| !is_local_agent(node, agent) || agent.address != node.address) {
         let address = &agent.address;
-        // Without its `state_dir`, a record may be that of another agent on this host.
-        if is_local_agent(node, agent) && agent.home.is_some() {
+        if is_local_agent(node, agent) {
             let message =
                 format!("the running agent has mysql.advertise {address}, but {} is configured", node.address);
             report.warn(RULE, message, "restart the agent to apply the new address");
@@ -255,7 +254,7 @@ pub(super) fn replication_accounts(config: &Config, report: &mut Report, snapsho
     let user = &config.mysql.replication.user;
     let others = snapshot.agents.values().map(|node| &node.record).filter(|agent| agent.name != config.name);
     let sharing: Vec<&str> =
-        others.filter(|agent| agent.replication_user.as_ref() == Some(user)).map(|agent| agent.name.as_str()).collect();
+        others.filter(|agent| agent.replication_user == *user).map(|agent| agent.name.as_str()).collect();
     if sharing.is_empty() {
         return report.pass(RULE, format!("no other host uses the replication account '{user}'"));
     }
@@ -323,9 +322,12 @@ mod tests {
     fn agent(name: &str, address: &str, boot_id: &str, home: &str, uuid: &str) -> AgentRecord {
         let json = serde_json::json!({
             "name": name, "address": address, "boot_id": boot_id, "home": home, "instance": "i", "agent_version": "0",
+            "proposes": {"durability": "async", "sync_replicas": 1}, "replication_user": "repl",
+            "limits": {"cooldown_ms": 60_000, "max_lag_ms": 30_000},
             "at": "2026-11-30T10:00:00.000Z", "priority": 100, "role": "replica", "row": "SteadyReplica",
             "reason": "following", "detail": "",
             "server": {"server_uuid": uuid, "server_id": 1, "version": "9.7.0", "healthy": true, "writable": false,
+                       "replicas": [], "acknowledges": false, "acknowledging": false, "incarnation": "boot",
                        "executed": "", "retrieved": ""},
         });
         serde_json::from_value(json).unwrap()

@@ -15,7 +15,7 @@ use crate::model::backlog::Backlog;
 use crate::model::finding::Finding;
 use crate::model::reason::Reason;
 use crate::model::records::{
-    AgentRecord, DurabilityMode, HistoryRecord, IneligibleKind, Limits, Mode, Rehearsal, Report, Topology, Vote,
+    AgentRecord, DurabilityMode, HistoryRecord, IneligibleKind, Mode, Rehearsal, Report, Topology, Vote,
 };
 use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use crate::model::time::{Moment, Wall, milliseconds};
@@ -267,7 +267,7 @@ pub(super) fn failover_obstacle(ctx: &Context<'_>, since: Moment, cooldown: Opti
 /// Estimates how long a candidate needs to apply its relay log, and in `async` mode what it must fetch first.
 fn applier_backlog(ctx: &Context<'_>, agent: &AgentRecord) -> Duration {
     let is_async = ctx.topology().is_some_and(|topology| topology.record.durability.mode == DurabilityMode::Async);
-    let must_fetch = |lag: Option<u64>| is_async && lag.is_none_or(|lag| lag > limits(ctx, agent).max_lag_ms);
+    let must_fetch = |lag: Option<u64>| is_async && lag.is_none_or(|lag| lag > agent.limits.max_lag_ms);
     let behind = agent
         .server
         .as_ref()
@@ -293,14 +293,8 @@ pub fn estimate_cooldown(ctx: &Context<'_>, ages: &Ages, newest: Option<&History
     };
     let age = (ages.between)(since, &ages.now).filter(|_| failover)?;
     // The first candidate whose cooldown ends starts the election.
-    let left = |agent| Duration::from_millis(limits(ctx, agent).cooldown_ms).saturating_sub(age);
+    let left = |agent: &AgentRecord| Duration::from_millis(agent.limits.cooldown_ms).saturating_sub(age);
     automatic_candidates(ctx, topology, primary).into_iter().map(left).min().filter(|left| !left.is_zero())
-}
-
-/// Returns the limits that a candidate publishes. The caller's own may be mere defaults, so they are only a fallback
-/// for older agents.
-fn limits(ctx: &Context<'_>, agent: &AgentRecord) -> Limits {
-    agent.limits.unwrap_or_else(|| ctx.view.config.limits())
 }
 
 /// Estimates how long the fastest candidate would need to catch up if the primary failed now. A slower leader yields to
@@ -438,7 +432,7 @@ fn automatic_candidates<'a>(ctx: &Context<'a>, topology: &'a Topology, primary: 
         return all;
     }
     let lag = |agent: &AgentRecord| agent.server.as_ref()?.lag_ms;
-    let allows = |agent: &AgentRecord, lag: Option<u64>| lag.is_some_and(|lag| lag <= limits(ctx, agent).max_lag_ms);
+    let allows = |agent: &AgentRecord, lag: Option<u64>| lag.is_some_and(|lag| lag <= agent.limits.max_lag_ms);
     if all.iter().any(|agent| allows(agent, lag(agent))) {
         all.retain(|agent| allows(agent, lag(agent)));
     } else {
@@ -491,7 +485,7 @@ impl ExpectedVotes {
                 received: server.received(),
                 priority: agent.priority,
                 topology_version: 0,
-                incarnation: server.incarnation.clone().unwrap_or_default(),
+                incarnation: server.incarnation.clone(),
                 io_thread_stopped: true,
                 io_thread_stopped_ms: 0,
                 yielded: false,

@@ -58,11 +58,9 @@ impl Repairer<'_> {
         let (config, mysql) = (self.config, &self.config.mysql);
         let password = mysql.replication.password.reveal();
         let mut users = BTreeSet::from([&mysql.replication.user]);
-        for agent in agents(cluster) {
-            users.extend(
-                agent.replication_user.iter().filter(|it| fingerprint::agent_uses(config, agent, it, password)),
-            );
-        }
+        let has_password =
+            |agent: &&AgentRecord| fingerprint::agent_uses(config, agent, &agent.replication_user, password);
+        users.extend(agents(cluster).filter(has_password).map(|agent| &agent.replication_user));
         let users = users.into_iter().map(|user| (user, password)).chain([(&mysql.user, mysql.password.reveal())]);
         let mut repairs = Vec::new();
         for (user, password) in users {
@@ -83,7 +81,7 @@ impl Repairer<'_> {
         let accounts = LazyConnection::new(self.admin.clone()).rows(&sql, STATEMENT_TIMEOUT).await;
         let accounts = accounts.map_err(|error| error.to_string())?;
         let (is_agent, is_primary) = (user == config.mysql.user, topology.primary.as_ref() == Some(me));
-        let owners = agents(cluster).filter(|it| it.replication_user.as_deref() == Some(user)).map(|it| &it.name);
+        let owners = agents(cluster).filter(|it| it.replication_user == user).map(|it| &it.name);
         let owners = owners.chain((user == config.mysql.replication.user).then_some(me));
         let locks: Vec<_> = owners.filter_map(|name| topology.durability.evicted.get(name)).flatten().collect();
         // A login from here says nothing about an account for another subnet, or for mysqld's client certificate.

@@ -49,7 +49,7 @@ pub(crate) fn of_guard(config: &Config) -> String {
 
 /// Returns whether the host of `agent` logs in as `user`.
 pub(crate) fn has_user(config: &Config, agent: &AgentRecord, user: &str) -> bool {
-    user == config.mysql.user || agent.replication_user.as_deref() == Some(user)
+    user == config.mysql.user || agent.replication_user == user
 }
 
 /// Returns whether `agent` shows that it has loaded this login.

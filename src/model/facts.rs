@@ -281,14 +281,12 @@ pub struct ServerFiles {
     /// `@@log_bin_index`.
     pub index: String,
     /// `@@relay_log_basename`.
-    #[serde(default)]
     pub relay: String,
     /// The first file of `innodb_data_file_path`, which a running server keeps locked.
     pub system: String,
     /// The file of `innodb_temp_data_file_path`.
     pub temporary: String,
-    /// `@@log_bin_basename`. Empty in the state files of older versions.
-    #[serde(default)]
+    /// `@@log_bin_basename`.
     pub basename: String,
     /// The uid of the mysqld process, if known. It comes from the kernel, so the server cannot forge it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -196,10 +196,7 @@ async fn leave_sync_set(config: &Config) -> Result<(), String> {
     }
     store(&tree, name, Some(&entry), check).await.map_err(|(_, why)| why)?;
     tree.until(SHUTDOWN_TIMEOUT, |snapshot| maintenance::why_not_out(snapshot, name).is_none()).await;
-    let Some(why) = maintenance::why_not_out(&tree.now(), name) else { return Ok(()) };
-    // An older agent would never remove the entry.
-    withdraw(&tree, name, &entry, None).await;
-    Err(why)
+    maintenance::why_not_out(&tree.now(), name).map_or(Ok(()), Err)
 }
 
 /// Like [`maintenance::check`], for a member that must not be the primary, or about to become it.

@@ -76,7 +76,7 @@ fn check_allowed(
              hint: for a new cluster, run 'mysql-ha-agent bootstrap' on the intended primary",
     )?;
     let agent = findings::agent(snapshot, &node.name)?;
-    if agent.home.is_some() && agent.home != node.home {
+    if agent.home != node.home {
         return Err("the running agent with this name uses a different state_dir; \
              hint: check that 'name' is unique and that this is the agent's configuration file"
             .to_owned());

@@ -234,7 +234,7 @@ impl<'a> Host<'a> {
     pub(super) async fn replication_users(&self, address: &str, all: &Accounts) -> Result<BTreeSet<String>, String> {
         let cluster = self.tree.now();
         let mut users: BTreeSet<String> =
-            cluster.agents.values().filter_map(|node| node.record.replication_user.clone()).collect();
+            cluster.agents.values().map(|node| node.record.replication_user.clone()).collect();
         let password = self.config.mysql.replication.password.reveal();
         for (user, _) in all.0.iter().filter(|(user, host)| user.starts_with("repl_") && host == "%") {
             if !users.contains(user) && self.accepts(address, user, password).await? {

@@ -87,8 +87,7 @@ pub(super) async fn prepare(host: &mut Host<'_>, args: &Options) -> Result<Strin
 async fn check(host: &Host<'_>, pending: &Pending, server: &Server) -> Result<(), String> {
     let (mysql, cluster) = (&host.config.mysql, host.tree.now());
     host.check_own_login().await?;
-    if let Some(node) = cluster.agents.values().find(|node| node.record.replication_user.as_ref() == Some(&mysql.user))
-    {
+    if let Some(node) = cluster.agents.values().find(|node| node.record.replication_user == mysql.user) {
         return Err(format!(
             "{} replicates as mysql.user; hint: give it its own mysql.replication.user",
             node.record.name

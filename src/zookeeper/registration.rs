@@ -192,10 +192,9 @@ impl Registration {
 
 /// Returns whether `other` held the `state_dir` lock that we hold now. The boot id is not enough, since containers
 /// share it. The address may change at a restart, and a primary's agent that waited for its predecessor would lose the
-/// lease. The address is therefore only a fallback for older agents that do not publish their `state_dir`.
+/// lease.
 fn same_state_dir(record: &AgentRecord, other: &AgentRecord) -> bool {
-    let same_dir = if other.home.is_some() { other.home == record.home } else { other.address == record.address };
-    same_dir && other.boot_id == record.boot_id
+    other.home.is_some() && other.home == record.home && other.boot_id == record.boot_id
 }
 
 /// Returns whether updates prove the owner alive. One write may have been in flight when it died, but not two.
@@ -216,6 +215,8 @@ mod tests {
     fn agent(address: &str, boot_id: &str, home: Option<&str>) -> AgentRecord {
         let json = serde_json::json!({
             "name": "db1", "address": address, "boot_id": boot_id, "home": home, "instance": "i", "agent_version": "0",
+            "proposes": {"durability": "async", "sync_replicas": 1}, "replication_user": "repl",
+            "limits": {"cooldown_ms": 60_000, "max_lag_ms": 30_000},
             "at": "2026-11-30T10:00:00.000Z", "priority": 100, "role": "primary", "row": "SteadyPrimary",
             "reason": "primary", "detail": "",
             "server": null,
@@ -230,8 +231,7 @@ mod tests {
             (agent("10.0.0.1:3306", "boot", Some("home")), true),
             (agent("db1:3306", "boot", Some("another")), false),
             (agent("db1:3306", "another", Some("home")), false),
-            (agent("db1:3306", "boot", None), true),
-            (agent("10.0.0.1:3306", "boot", None), false),
+            (agent("db1:3306", "boot", None), false),
         ] {
             assert_eq!(same_state_dir(&record, &other), expected, "{other:?}");
         }

@@ -43,7 +43,7 @@ fn last_writer_suffices_only_in_the_incarnation_that_has_its_data() {
     assert!(topology.durability.retains_all("db2", "boot"));
     let incarnation = |incarnation: &str| {
         let incarnation = incarnation.to_owned();
-        lost().with(move |w| w.agent("db2").incarnation = Some(incarnation))
+        lost().with(move |w| w.agent("db2").incarnation = incarnation)
     };
     let cloned = bootstrapped(&mut incarnation("boot+2")).unwrap().durability;
     assert!(cloned.retains_all("db2", "boot+2") && cloned.retains_all("db2", "next boot+2"), "{cloned:?}");

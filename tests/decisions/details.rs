@@ -182,7 +182,7 @@ fn retiring() -> World {
         w.topology().durability.retiring = vec!["db3".into()];
         w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
         w.agent("db3").source.as_mut().unwrap().sql_running = false;
-        w.agent("db3").acknowledges = Some(false);
+        w.agent("db3").acknowledges = false;
     })
 }
 
@@ -239,7 +239,7 @@ fn member_publishes_before_it_acknowledges() {
     for (output, actions) in [(false, ""), (true, "Acknowledge")] {
         let mut world = replica().with(|w| {
             w.facts().semi_sync.replica = Some(SemiSyncReplica { enabled: false, active: false });
-            w.agent("db2").acknowledges = Some(output);
+            w.agent("db2").acknowledges = output;
         });
         let decision = world.step();
         assert_eq!((decision.rule, names(&decision).join(" ")), (Rule::ReconcileAcks, actions.to_owned()));

@@ -36,9 +36,19 @@ fn set_earlier(w: &mut World, count: u32) {
     (source.on, source.count) = (count > 0, count.max(1));
 }
 
+/// Every agent is configured for `async`, while `lossless` is in effect.
+fn wants_async() -> World {
+    primary().with(|w| {
+        w.view.config.durability = DurabilityMode::Async;
+        for name in ["db1", "db2", "db3"] {
+            w.proposes(name, DurabilityMode::Async);
+        }
+    })
+}
+
 /// The primary is configured for `async`, and has recorded `degraded` for that.
 fn giving_up() -> World {
-    let mut world = primary().with(|w| w.view.config.durability = DurabilityMode::Async);
+    let mut world = wants_async();
     world.step_at(NOW - Duration::from_millis(1500), |past| {
         let Node::Present(topology) = &mut past.view.snapshot.topology else { panic!("no topology") };
         topology.version = VERSION - 1;
@@ -137,7 +147,6 @@ fn durability_settings(case: Add<'_>) {
         wants(2).with(|w| w.topology().durability.degraded = true),
     );
 
-    let wants_async = || primary().with(|w| w.view.config.durability = DurabilityMode::Async);
     case(Rule::ChangeDurability, "primary", "Members", "async: recorded as degraded first", wants_async());
     case(Rule::SteadyPrimary, "primary", "", "async, and the file of another asks for lossless", {
         wants_async().with(|w| w.proposes("db3", DurabilityMode::Lossless))
@@ -225,7 +234,7 @@ fn sync_set(case: Add<'_>) {
     case(Rule::SteadyPrimary, "degraded", "", "degraded, no replica acknowledges", {
         degraded().with(source_off).with(|w| {
             for replica in ["db2", "db3"] {
-                w.agent(replica).acknowledges = Some(false);
+                w.agent(replica).acknowledges = false;
                 w.agent(replica).acknowledging = false;
             }
         })
@@ -407,7 +416,7 @@ fn sync_set(case: Add<'_>) {
     });
     let confirmed = |after: u64| {
         retiring(failing(primary())).with(|w| {
-            w.agent("db3").acknowledges = Some(false);
+            w.agent("db3").acknowledges = false;
             w.step();
             beat(w, after);
         })
@@ -463,7 +472,7 @@ fn sync_set(case: Add<'_>) {
         replica().with(silent),
     );
     case(Rule::ReconcileAcks, "following", "", "recorded, and has not published its intent yet", {
-        replica().with(silent).with(|w| w.agent("db2").acknowledges = Some(false))
+        replica().with(silent).with(|w| w.agent("db2").acknowledges = false)
     });
     case(Rule::DisableAcks, "following", "Acknowledge", "not recorded: switches off", {
         replica().with(|w| w.topology().durability.sync.retain(|name| name != "db2"))
@@ -501,7 +510,7 @@ fn acknowledged(w: &mut World, after: u64, executed: u64) {
 /// db3's host has rebooted, which the primary noticed at `NOW`.
 fn rebooted_member() -> World {
     primary().with(|w| {
-        w.agent("db3").incarnation = Some("db3 anew".into());
+        w.agent("db3").incarnation = "db3 anew".into();
         acknowledged(w, 0, 9);
         w.step();
     })
@@ -540,7 +549,7 @@ fn incarnations(case: Add<'_>) {
         rebooted_member().with(|w| {
             acknowledged(w, 1, 9);
             w.now = NOW + Duration::from_millis(2);
-            w.agent("db3").incarnation = Some("db3 once more".into());
+            w.agent("db3").incarnation = "db3 once more".into();
         })
     });
     case(
@@ -554,13 +563,6 @@ fn incarnations(case: Add<'_>) {
                 w.topology().durability.degraded = true;
             })
         },
-    );
-    case(
-        Rule::SteadyPrimary,
-        "primary",
-        "Members",
-        "an agent of an earlier version has come back: counted as it always was",
-        primary().with(|w| w.agent("db3").incarnation = None),
     );
     case(Rule::SteadyPrimary, "primary", "Members", "a member without a recorded incarnation is accepted", {
         primary().with(|w| drop(w.topology().durability.incarnations.remove("db3")))
@@ -582,7 +584,7 @@ fn incarnations(case: Add<'_>) {
             w.topology().durability.incarnations.insert("db3".into(), "another life".into());
         })
     });
-    case(Rule::Claim, "mysql_down", "Claim", "the same, and an earlier version recorded the sync set", {
+    case(Rule::Claim, "mysql_down", "Claim", "the same, and no incarnation is recorded yet", {
         voted().with(another(2)).with(|w| w.topology().durability.incarnations.clear())
     });
     case(Rule::Claim, "mysql_down", "Claim", "the same, and the last writer votes", {
@@ -918,7 +920,7 @@ fn removal_drops_the_incarnation_and_a_winner_needs_none() {
     let mut leaves = primary().with(|w| {
         w.topology().durability.retiring = vec!["db3".into()];
         w.agent("db3").source.as_mut().unwrap().sql_running = false;
-        w.agent("db3").acknowledges = Some(false);
+        w.agent("db3").acknowledges = false;
         w.step();
         acknowledged(w, 1, 9);
     });

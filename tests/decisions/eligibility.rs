@@ -533,7 +533,7 @@ fn readiness_uses_the_limits_of_the_candidates() {
             w.topology().reason = Reason::MysqlDown;
             for (name, cooldown_ms) in ["db2", "db3"].into_iter().zip(cooldowns) {
                 let agent = &mut w.view.snapshot.agents.get_mut(name).unwrap().record;
-                agent.limits = Some(Limits { cooldown_ms, max_lag_ms });
+                agent.limits = Limits { cooldown_ms, max_lag_ms };
             }
         })
     };

@@ -38,10 +38,10 @@ fn account_discovery(case: Add<'_>) {
         primary().with(|w| drop(w.topology().durability.accounts.remove("db3")))
     });
     case(Rule::RecordAccounts, "primary", "Members", "its channel uses another account than its file names", {
-        primary().with(|w| w.agent("db3").source.as_mut().unwrap().user = Some("repl".into()))
+        primary().with(|w| w.agent("db3").source.as_mut().unwrap().user = "repl".into())
     });
-    case(Rule::RecordAccounts, "primary", "Members", "its agent is of an earlier version now: it obeys no entry", {
-        primary().with(|w| w.view.snapshot.agents.get_mut("db3").unwrap().record.replication_user = None)
+    case(Rule::RecordAccounts, "primary", "Members", "its channel names no account: the entry is removed", {
+        primary().with(|w| w.agent("db3").source.as_mut().unwrap().user.clear())
     });
     case(Rule::SteadyPrimary, "primary", "", "its agent has just started and not seen its server: the entry stays", {
         primary().with(|w| w.view.snapshot.agents.get_mut("db3").unwrap().record.server = None)
@@ -127,14 +127,14 @@ fn eviction(case: Add<'_>) {
     case(Rule::SteadyPrimary, "primary", "", "its agent has been gone for the lease TTL", gone(T));
     case(Rule::SteadyPrimary, "primary", "", "its account is ours too", {
         long_gone().with(|w| {
-            w.view.snapshot.agents.get_mut("db1").unwrap().record.replication_user = Some(account("db3"));
+            w.view.snapshot.agents.get_mut("db1").unwrap().record.replication_user = account("db3");
         })
     });
     case(Rule::SteadyPrimary, "primary", "", "it shares its account with a server outside the sync set", {
         long_gone().with(|w| {
             let mut other = w.view.snapshot.agents["db2"].clone();
             other.record.name = "db4".into();
-            other.record.replication_user = Some(account("db3"));
+            other.record.replication_user = account("db3");
             other.record.server = None;
             w.view.snapshot.agents.insert("db4".into(), other);
         })
@@ -234,7 +234,7 @@ fn back() -> World {
 fn back_outside(acknowledges: bool) -> World {
     back().with(|w| {
         w.topology().durability.sync.retain(|name| name != "db3");
-        w.agent("db3").acknowledges = Some(acknowledges);
+        w.agent("db3").acknowledges = acknowledges;
         w.agent("db3").acknowledging = acknowledges;
     })
 }
@@ -331,7 +331,7 @@ fn locks_taken_over(case: Add<'_>) {
     case(Rule::RecoverEvictions, "primary", "Members", "locked, but not recorded", found(&["db3"]));
     case(Rule::SteadyPrimary, "primary", "", "not locked by an agent: the operator's lock stays", found(&[]));
     case(Rule::SteadyPrimary, "primary", "", "locked, and may acknowledge outside the sync set", {
-        found(&["db3"]).with(|w| w.agent("db3").acknowledges = Some(true))
+        found(&["db3"]).with(|w| w.agent("db3").acknowledges = true)
     });
     case(Rule::SteadyPrimary, "primary", "", "another member is locked, and its agent is gone", found(&["db4"]));
     case(Rule::Readmit, "primary", "Readmit", "recorded: the ordinary way", {
@@ -364,7 +364,7 @@ fn used_as_recorded(case: Add<'_>) {
         "the recorded account is another than the channel's: switches off",
         replica().with(|w| w.channel().user = "repl".into()),
     );
-    case(Rule::SteadyReplica, "following", "", "no account is recorded: as in earlier versions", {
+    case(Rule::SteadyReplica, "following", "", "no account is recorded: it keeps acknowledging", {
         replica().with(|w| w.topology().durability.accounts.clear())
     });
     let both = || {
@@ -402,7 +402,7 @@ fn next(decision: &Decision) -> (Topology, Vec<Op>) {
 fn account_is_recorded_with_a_version_check() {
     let reported = primary().with(|w| {
         w.topology().durability.accounts.remove("db3");
-        w.agent("db3").source.as_mut().unwrap().user = Some("repl".into());
+        w.agent("db3").source.as_mut().unwrap().user = "repl".into();
     });
     let (topology, checks) = next(&reported.clone().step());
     let both: BTreeSet<String> = ["repl".to_owned(), account("db3")].into();
@@ -442,19 +442,15 @@ fn eviction_carries_over_to_the_next_primary() {
     };
     let gone = claim(|w| drop((w.view.snapshot.agents.remove("db3"), w.view.snapshot.locks.remove(&2))));
     assert_eq!(gone, ["db2", "db3"]);
-    assert_eq!(claim(|w| w.agent("db3").acknowledges = Some(true)), ["db2", "db3"]);
-    assert_eq!(
-        claim(|w| w.agent("db3").acknowledges = Some(false)),
-        ["db2"],
-        "db3 reports that it does not acknowledge"
-    );
+    assert_eq!(claim(|w| w.agent("db3").acknowledges = true), ["db2", "db3"]);
+    assert_eq!(claim(|w| w.agent("db3").acknowledges = false), ["db2"], "db3 reports that it does not acknowledge");
 }
 
 #[test]
 fn status_reports_evicted_and_unevictable_members() {
     let detail = |mut world: World| world.step().outcome.detail;
     let shared = detail(long_gone().with(|w| {
-        w.view.snapshot.agents.get_mut("db1").unwrap().record.replication_user = Some(account("db3"));
+        w.view.snapshot.agents.get_mut("db1").unwrap().record.replication_user = account("db3");
     }));
     assert!(shared.contains("'repl_db3' is shared with db1"), "{shared}");
     let out = detail(recorded().with(|w| w.topology().durability.sync = vec!["db2".into()]));

@@ -170,7 +170,7 @@ fn commands_wait_for_each_step() {
     assert!(missing(back().with(|w| w.topology().durability.forget("db3")), GtidSet::new()).contains("sync set"));
     let rebooted = back().with(|w| {
         w.topology().durability.incarnations.insert("db3".into(), "boot 1".into());
-        w.agent("db3").incarnation = Some("boot 2".into());
+        w.agent("db3").incarnation = "boot 2".into();
     });
     assert!(missing(rebooted, GtidSet::new()).contains("sync set"), "its vote does not count yet");
 }

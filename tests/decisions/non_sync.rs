@@ -35,7 +35,7 @@ fn configure(world: &mut World, name: &str) {
 /// Makes a host a non-sync replica that has left the sync set.
 pub(super) fn leave(world: &mut World, name: &str) {
     configure(world, name);
-    (world.agent(name).acknowledges, world.agent(name).acknowledging) = (Some(false), false);
+    (world.agent(name).acknowledges, world.agent(name).acknowledging) = (false, false);
     world.topology().durability.forget(name);
     world.topology().members.get_mut(name).unwrap().non_sync = true;
     if world.view.config.name == name {
@@ -303,7 +303,7 @@ fn adoption_includes_a_non_sync_replica_in_the_sync_set_only_if_it_may_acknowled
     let adopted =
         |change: fn(&mut World)| next_topology(&mut unadopted("db1").with(|w| configure(w, "db3")).with(change));
     assert_eq!(adopted(|_| {}).durability.sync, ["db2", "db3"]);
-    assert_eq!(adopted(|w| w.agent("db3").acknowledges = Some(false)).durability.sync, ["db2"]);
+    assert_eq!(adopted(|w| w.agent("db3").acknowledges = false).durability.sync, ["db2"]);
     let chained = adopted(|w| {
         publish_cascade(w, "db3", "db2");
         w.facts().replicas.pop();
@@ -387,7 +387,7 @@ fn cluster_without_a_sync_replica_is_adopted_as_degraded() {
         w.facts().semi_sync.source.as_mut().unwrap().on = false;
         for name in ["db2", "db3"] {
             configure(w, name);
-            w.agent(name).acknowledges = Some(false);
+            w.agent(name).acknowledges = false;
         }
     });
     let durability = next_topology(&mut world).durability;

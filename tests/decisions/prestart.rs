@@ -129,7 +129,7 @@ fn only_the_binlog_of_the_last_start_counts_as_tried() {
     let another = Some(FileId { born: 5, ..LOG });
     assert_eq!(rule("binlog.000006", Some(LOG), Some(LOG)), Ok(WROTE));
     assert_eq!(rule("binlog.000007", another, Some(LOG)), Ok(WROTE));
-    // If a file id is unknown, as with an older `prestart`, only the names are compared.
+    // If a file id is unknown, only the names are compared.
     for (then, now) in [(Some(LOG), Some(LOG)), (None, Some(LOG)), (another, None)] {
         assert_eq!(rule("binlog.000007", then, now), Err(RewindRule::InterruptedRecovery), "{then:?} {now:?}");
     }

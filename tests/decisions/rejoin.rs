@@ -101,7 +101,7 @@ fn stop(world: &mut World) {
     let replica = world.facts().semi_sync.replica.as_mut().unwrap();
     (replica.enabled, replica.active) = (false, false);
     let agent = world.agent("db2");
-    (agent.acknowledges, agent.acknowledging) = (Some(false), false);
+    (agent.acknowledges, agent.acknowledging) = (false, false);
     agent.source.as_mut().unwrap().io_running = false;
 }
 
@@ -183,7 +183,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "rebuilding",
         "",
         "stopped, and ZooKeeper does not have it yet",
-        ready().with(|world| world.agent("db2").acknowledges = Some(true)),
+        ready().with(|world| world.agent("db2").acknowledges = true),
     );
     case(
         Rule::StartClone,

@@ -1481,7 +1481,7 @@ fn replicas(case: Add<'_>) {
     let cleared = |age| {
         given(false).with(|w| {
             w.view.snapshot.agents.remove("db3");
-            w.agent("db2").acknowledges = Some(false);
+            w.agent("db2").acknowledges = false;
             let Node::Present(topology) = &mut w.view.snapshot.topology else { unreachable!() };
             topology.first_seen = NOW - age;
         })

@@ -93,7 +93,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         (world.view.snapshot, world.view.config) = (agreed().view.snapshot, agreed().view.config);
         world
     });
-    steady("the vote of db3 would not count", agreed().with(|w| w.agent("db3").incarnation = Some("new".into())));
+    steady("the vote of db3 would not count", agreed().with(|w| w.agent("db3").incarnation = "new".into()));
     steady("an unmanaged replica can acknowledge alone", {
         let report = Report { replicas: [("id".into(), "repl@host".into())].into(), protected: false };
         agreed().with(|w| w.agent("db1").unmanaged_semi_sync = Some(report))

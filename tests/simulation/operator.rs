@@ -97,7 +97,7 @@ impl World {
             epoch,
             from,
             to: format!("db{}", to + 1),
-            by: None,
+            by: "ann".into(),
             timeout_ms: 3_000,
             at: Wall::default(),
             progress: Progress::Requested,

@@ -56,8 +56,6 @@ pub(crate) struct Plan {
 /// How replication accounts are assigned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Accounts {
-    /// Agents do not publish their account, as in older versions.
-    Unknown,
     /// All hosts share one account.
     Shared,
     /// Each host has its own account.
@@ -84,7 +82,7 @@ impl Plan {
             more_faults: false,
             zones: vec![],
             quiet: false,
-            accounts: Accounts::Unknown,
+            accounts: Accounts::Shared,
             absences: false,
             large_transactions: false,
             speeds: Speeds::FAST,
@@ -107,7 +105,6 @@ impl Plan {
     /// `mysql.replication.user` of a host.
     pub(crate) fn account(&self, host: usize) -> String {
         match self.accounts {
-            Accounts::Unknown => String::new(),
             Accounts::Shared => "repl".into(),
             Accounts::Own => format!("repl{}", host + 1),
         }
@@ -135,7 +132,7 @@ impl Plan {
         }
         let [guards, force, more_faults] = [70, 30, 70].map(|percent| rng.percent(percent));
         let (cooldown, zones, quiet) = (Duration::ZERO, vec![], false);
-        let (accounts, absences) = (Accounts::Unknown, false);
+        let (accounts, absences) = (Accounts::Shared, false);
         Self {
             hosts,
             durability,

@@ -17,8 +17,8 @@ use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::node_config::{NodeConfig, Policy};
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{
-    AgentRecord, Durability, DurabilityMode, DurabilitySettings, Handover, Lease, Master, Member, MemberState, Mode,
-    Progress, Role, ServerRecord, SourceRecord, SwitchoverRequest, Topology, Vote,
+    AgentRecord, Durability, DurabilityMode, DurabilitySettings, Handover, Lease, Limits, Master, Member, MemberState,
+    Mode, Progress, Role, ServerRecord, SourceRecord, SwitchoverRequest, Topology, Vote,
 };
 use mysql_ha_agent::model::results::{Failure, Returned};
 use mysql_ha_agent::model::server::{Health, Heartbeat, Process, Server};
@@ -240,7 +240,7 @@ pub fn request(progress: Progress) -> SwitchoverRequest {
         epoch: 7,
         from: "db1".into(),
         to: "db2".into(),
-        by: None,
+        by: "ann".into(),
         timeout_ms: 30_000,
         at: Wall::default(),
         progress,
@@ -434,9 +434,9 @@ fn agent(name: &str) -> AgentRecord {
         zone: None,
         priority: 100,
         mode: Mode::Automatic,
-        proposes: None,
-        limits: None,
-        replication_user: Some(account(name)),
+        proposes: DurabilitySettings { durability: DurabilityMode::Lossless, sync_replicas: 1 },
+        limits: Limits { cooldown_ms: 60_000, max_lag_ms: 30_000 },
+        replication_user: account(name),
         manually_fenced: false,
         tags: BTreeMap::new(),
         role: if replicates { Role::Replica } else { Role::Primary },
@@ -465,7 +465,7 @@ fn agent(name: &str) -> AgentRecord {
             retrieved: gtids(9),
             source: replicates.then(|| SourceRecord {
                 address: address("db1"),
-                user: Some(account(name)),
+                user: account(name),
                 server_uuid: Some(uuid("db1")),
                 io_running: true,
                 sql_running: true,
@@ -478,7 +478,7 @@ fn agent(name: &str) -> AgentRecord {
             commit_delay_us: None,
             replicas: vec![],
             blocked: None,
-            acknowledges: Some(replicates),
+            acknowledges: replicates,
             acknowledging: replicates,
             errant: GtidSet::new(),
             given: GtidSet::new(),
@@ -492,7 +492,7 @@ fn agent(name: &str) -> AgentRecord {
             freshness: Default::default(),
             ineligible: Vec::new(),
             divergence: None,
-            incarnation: Some(name.into()),
+            incarnation: name.into(),
             last_seen_epoch: Some(7),
             last_primary_epoch: None,
             rehearsals: None,
@@ -578,7 +578,7 @@ impl World {
     /// Sets the durability mode that the agent `name` proposes.
     pub fn proposes(&mut self, name: &str, durability: DurabilityMode) {
         let record = &mut self.view.snapshot.agents.get_mut(name).unwrap().record;
-        record.proposes = Some(DurabilitySettings { durability, sync_replicas: 1 });
+        record.proposes = DurabilitySettings { durability, sync_replicas: 1 };
     }
 
     /// A vote of `name` with transactions up to `received`.

@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 use mysql_ha_agent::model::action::{Op, Path, Purpose, Record, Write};
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::reason::Reason;
-use mysql_ha_agent::model::records::{AgentRecord, Durability, DurabilityMode, Lease, Master, Role, Topology};
+use mysql_ha_agent::model::records::{
+    AgentRecord, Durability, DurabilityMode, DurabilitySettings, Lease, Limits, Master, Role, Topology,
+};
 use mysql_ha_agent::model::snapshot::ClusterSnapshot;
 use mysql_ha_agent::model::time::{Moment, Wall};
 use mysql_ha_agent::zookeeper::lease_keeper::LeaseKeeper;
@@ -283,7 +285,7 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         needs_operator: false,
         name: name.into(),
         address: format!("{name}:3306"),
-        home: None,
+        home: Some("home".into()),
         boot_id: "boot".into(),
         instance: instance.into(),
         agent_version: "0".into(),
@@ -291,9 +293,9 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         zone: None,
         priority: 100,
         mode: Default::default(),
-        proposes: None,
-        limits: None,
-        replication_user: None,
+        proposes: DurabilitySettings { durability: DurabilityMode::Lossless, sync_replicas: 1 },
+        limits: Limits { cooldown_ms: 60_000, max_lag_ms: 30_000 },
+        replication_user: "repl".into(),
         manually_fenced: false,
         tags: Default::default(),
         role: Role::Unknown,

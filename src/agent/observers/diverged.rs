@@ -396,6 +396,7 @@ mod tests {
         let files = ServerFiles {
             datadir: dir.path().display().to_string(),
             index: at("binlog.index").display().to_string(),
+            basename: at("binlog").display().to_string(),
             ..ServerFiles::default()
         };
         let extra: GtidSet = "3e11fa47-71ca-11e1-9e33-c80aa9429562:5".parse().unwrap();

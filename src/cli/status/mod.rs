@@ -236,7 +236,7 @@ mod tests {
         ");
         let slow = history_text(&[HistoryRecord { writes_stopped_ms: Some(9_654.0), ..record.clone() }]);
         assert_eq!(slow, full.replace("413 ms", "9.7 s"));
-        // Older agents do not write these fields.
+        // These fields are optional.
         (record.writes_stopped_ms, record.asked_by, record.drain) = (None, None, None);
         let expected = full.replace("   requested by: ann on db3\n", "").replace("≤ 413 ms", "unknown");
         let expected =

@@ -143,7 +143,7 @@ fn alone(candidate: &NodeConfig, own: &AgentRecord, facts: &ServerFacts) -> Dura
     let lossless = candidate.durability == DurabilityMode::Lossless;
     let mut durability =
         Durability { degraded: lossless, ..Durability::without_members(candidate.durability_settings()) };
-    let incarnation = own.server.as_ref().and_then(|server| server.incarnation.clone()).unwrap_or_default();
+    let incarnation = own.server.as_ref().map(|server| server.incarnation.clone()).unwrap_or_default();
     durability.record_own_incarnation(&candidate.name, incarnation, facts.synced_commits);
     durability
 }

@@ -202,8 +202,7 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
     }
     let durability = &topology.durability;
     let is_counted = if non_sync::is_listed(snapshot, name) {
-        let votes = server.incarnation.as_ref().is_none_or(|incarnation| durability.retains_all(name, incarnation));
-        durability.counts_on(name) && server.acknowledging && votes
+        durability.counts_on(name) && server.acknowledging && durability.retains_all(name, &server.incarnation)
     } else {
         let is_local =
             agent.zone.is_some() && snapshot.agents.get(primary).is_some_and(|p| p.record.zone == agent.zone);

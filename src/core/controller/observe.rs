@@ -94,7 +94,7 @@ pub(super) fn simulated_view(simulated: &mut Option<Topology>, view: &View, now:
     let mut topology = simulated.clone()?;
     let name = topology.primary.clone()?;
     // Assume that the accounts are recorded. Otherwise recording them would be the only action ever reported.
-    let accounts_of = |agent: &&AgentRecord| Some((agent.name.clone(), eviction::reported_users(agent)??));
+    let accounts_of = |agent: &&AgentRecord| Some((agent.name.clone(), eviction::reported_users(agent)?));
     topology.durability.accounts = agents.iter().filter(|agent| agent.name != name).filter_map(accounts_of).collect();
     let mut next = view.clone();
     let is_primary = name == view.config.name;

@@ -74,5 +74,5 @@ pub(crate) fn allowed(ctx: &Context<'_>) -> bool {
 /// Returns true if our record in ZooKeeper says that we acknowledge. The `topology` in the same snapshot is at least as
 /// recent.
 pub(crate) fn announced(ctx: &Context<'_>) -> bool {
-    ctx.server_of(ctx.me()).is_some_and(|server| server.acknowledges == Some(true))
+    ctx.server_of(ctx.me()).is_some_and(|server| server.acknowledges)
 }

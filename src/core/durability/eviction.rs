@@ -72,14 +72,11 @@ pub struct Eviction {
     pub asked: Moment,
 }
 
-/// Returns a server's configured and current replication users. `None` if they are not known yet. `Some(None)` if the
-/// agent does not report them, as with older versions, which also ignore the recorded accounts.
-pub(crate) fn reported_users(agent: &AgentRecord) -> Option<Option<BTreeSet<String>>> {
-    let Some(configured) = &agent.replication_user else { return Some(None) };
-    let server = agent.server.as_ref()?;
-    let channel_user = server.source.as_ref().map(|source| source.user.clone());
-    let users: Option<BTreeSet<String>> = [Some(configured.clone())].into_iter().chain(channel_user).collect();
-    Some(users.filter(|users| !users.contains("")))
+/// Returns a server's configured and current replication users, or `None` if one of them is unknown.
+pub(crate) fn reported_users(agent: &AgentRecord) -> Option<BTreeSet<String>> {
+    let channel_user = agent.server.as_ref()?.source.as_ref().map(|source| &source.user);
+    let users: BTreeSet<String> = channel_user.into_iter().chain([&agent.replication_user]).cloned().collect();
+    Some(users).filter(|users| !users.contains(""))
 }
 
 /// Returns true if our recorded accounts, if any, include both the configured user and the channel's.
@@ -94,8 +91,8 @@ pub(crate) fn record_accounts(ctx: &Context<'_>) -> Option<Outcome> {
     let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
     let (name, version, users) = durability.sync.iter().find_map(|name| {
-        let agent = ctx.view.snapshot.agents.get(name)?;
-        let users = reported_users(&agent.record)?;
+        let agent = ctx.view.snapshot.agents.get(name).filter(|agent| agent.record.server.is_some())?;
+        let users = reported_users(&agent.record);
         (durability.accounts.get(name) != users.as_ref()).then_some((name, agent.version, users))
     })?;
     let mut next = durability.clone();
@@ -129,14 +126,14 @@ pub fn dedicated_accounts<'a>(
 ) -> Result<&'a BTreeSet<String>, String> {
     let durability = &topology.durability;
     let users = durability.accounts.get(name).ok_or("the member's replication account was never recorded")?;
-    let reported = |member: &str| agents.get(member).and_then(|agent| reported_users(&agent.record)).flatten();
+    let reported = |member: &str| agents.get(member).and_then(|agent| reported_users(&agent.record));
     let others: BTreeSet<&String> =
         topology.members.keys().chain(agents.keys()).filter(|member| *member != name).collect();
     let mut sharing = Vec::new();
     for other in others {
         let other_users: BTreeSet<String> =
             durability.accounts.get(other).cloned().into_iter().chain(reported(other)).flatten().collect();
-        let configured = agents.get(other).and_then(|agent| agent.record.replication_user.as_ref());
+        let configured = agents.get(other).map(|agent| &agent.record.replication_user);
         if durability.sync.contains(other) && other_users.is_empty() && configured.is_none() {
             return Err(format!("the replication account of {other} is unknown"));
         }
@@ -251,7 +248,7 @@ fn may_connect(ctx: &Context<'_>, topology: &Topology, name: &str) -> bool {
 /// Like `may_connect`, but does not exempt non-members. Absence from a recreated `topology` proves nothing.
 fn is_safe_to_readmit(ctx: &Context<'_>, durability: &Durability, name: &str) -> bool {
     let Some(agent) = ctx.agent(name) else { return false };
-    let confirmed_off = agent.server.as_ref().is_some_and(|server| server.acknowledges == Some(false));
+    let confirmed_off = agent.server.as_ref().is_some_and(|server| !server.acknowledges);
     match durability.mode {
         DurabilityMode::Async => true, // commits do not wait
         DurabilityMode::Lossless if durability.sync.iter().any(|member| member == name) => durability.counts_on(name),

@@ -32,7 +32,7 @@ use crate::core::decision::Outcome;
 use crate::core::message::incident;
 use crate::core::records::topology;
 use crate::model::reason::Reason;
-use crate::model::records::{Durability, DurabilityMode, DurabilitySettings, Mode, Role, Topology};
+use crate::model::records::{Durability, DurabilityMode, Mode, Role, Topology};
 use crate::model::snapshot::Versioned;
 
 /// Returns true if the cluster should leave `lossless`: we are configured for `async` and no running agent disagrees.
@@ -44,9 +44,8 @@ pub(super) fn is_leaving_lossless(ctx: &Context<'_>, durability: &Durability) ->
 
 /// Returns the other agents configured for `lossless`, except those in `observe` mode.
 fn lossless_agents<'a>(ctx: &Context<'a>) -> impl Iterator<Item = &'a str> {
-    let is_lossless = |settings: DurabilitySettings| settings.durability == DurabilityMode::Lossless;
     ctx.others()
-        .filter(move |agent| agent.mode != Mode::Observe && agent.proposes.is_some_and(is_lossless))
+        .filter(move |agent| agent.mode != Mode::Observe && agent.proposes.durability == DurabilityMode::Lossless)
         .map(|agent| agent.name.as_str())
 }
 

@@ -138,7 +138,7 @@ pub(crate) fn remove(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     let confirmed =
         durability.retiring.iter().filter(|name| !durability.degraded || leaves_degraded(ctx, name)).find_map(|name| {
             let agent = ctx.view.snapshot.agents.get(name)?;
-            (agent.record.server.as_ref()?.acknowledges == Some(false)).then_some((name, agent))
+            (!agent.record.server.as_ref()?.acknowledges).then_some((name, agent))
         });
     let Some((name, agent)) = confirmed else {
         state.confirmed = None;
@@ -184,7 +184,7 @@ pub(crate) fn record_incarnation(ctx: &Context<'_>, state: &mut SyncState) -> Op
         state.new_incarnations.clear();
         return None;
     }
-    let incarnation = |name: &str| ctx.server_of(name)?.incarnation.as_deref();
+    let incarnation = |name: &str| ctx.server_of(name).map(|server| server.incarnation.as_str());
     let new_incarnation =
         |name: &String| incarnation(name).filter(|incarnation| !durability.retains_all(name, incarnation));
     state

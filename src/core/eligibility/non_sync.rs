@@ -89,10 +89,8 @@ pub(crate) fn why_commits_would_block(ctx: &Context<'_>, topology: &Topology, to
 /// with that mark is left out of every later sync set.
 pub(crate) fn record(members: &mut BTreeMap<String, Member>, sync: &[String], ctx: &Context<'_>) {
     for (name, member) in members {
-        let reported = ctx.agent(name).and_then(|agent| {
-            let acknowledges = agent.server.as_ref()?.acknowledges;
-            Some(is_configured(&ctx.view.snapshot, name) && acknowledges == Some(false))
-        });
+        let reported =
+            ctx.server_of(name).map(|server| is_configured(&ctx.view.snapshot, name) && !server.acknowledges);
         member.non_sync = !sync.contains(name) && reported.unwrap_or(member.non_sync);
     }
 }

@@ -50,7 +50,7 @@ pub(crate) fn is_adopted_into_sync_set(agent: &AgentRecord, primary_uuid: &str) 
     let Some(server) = agent.server.as_ref().filter(|_| agent.non_sync) else { return true };
     let source =
         server.source.as_ref().filter(|source| source.io_running).and_then(|source| source.server_uuid.as_ref());
-    server.acknowledges != Some(false) && source.is_none_or(|uuid| uuid == primary_uuid)
+    server.acknowledges && source.is_none_or(|uuid| uuid == primary_uuid)
 }
 
 /// Returns the topology after the primary fails or steps down. Keeps the sync set, floor and last writer.
@@ -142,7 +142,7 @@ pub(crate) fn claimed(topology: &Topology, ctx: &Context<'_>, reason: Reason) ->
 /// set before we enable writes, and stay until we evict them ourselves.
 fn evicted_by_others(topology: &Topology, ctx: &Context<'_>) -> Vec<String> {
     let durability = &topology.durability;
-    let confirmed_off = |name: &String| ctx.server_of(name).is_some_and(|server| server.acknowledges == Some(false));
+    let confirmed_off = |name: &String| ctx.server_of(name).is_some_and(|server| !server.acknowledges);
     let counts = |name: &&String| {
         topology.members.get(*name).is_some_and(|member| !member.non_sync)
             && *name != ctx.me()
@@ -227,11 +227,8 @@ pub(crate) fn record_incarnations(durability: &mut Durability, ctx: &Context<'_>
     let Durability { sync, incarnations, evicted, .. } = durability;
     incarnations.retain(|name, _| sync.contains(name) || evicted.contains_key(name));
     for name in sync.iter().filter(|name| *name != ctx.me()) {
-        match ctx.server_of(name).map(|server| &server.incarnation) {
-            Some(Some(incarnation)) => drop(incarnations.entry(name.clone()).or_insert_with(|| incarnation.clone())),
-            // An older agent reports no incarnation, so its vote always counts.
-            Some(None) => drop(incarnations.remove(name)),
-            None => {}
+        if let Some(server) = ctx.server_of(name) {
+            incarnations.entry(name.clone()).or_insert_with(|| server.incarnation.clone());
         }
     }
     if let Some(facts) = ctx.facts() {
@@ -306,13 +303,13 @@ pub(crate) fn read_states_changed(
 /// Returns whether a replica is fit to join the sync set of the primary with this UUID.
 fn may_join(ctx: &Context<'_>, name: &str, primary_uuid: Option<&str>) -> bool {
     let Some(agent) = ctx.agent(name) else { return false };
-    let acknowledges = agent.server.as_ref().and_then(|server| server.acknowledges);
     // An observing agent never enables semi-sync, so its server joins only if an operator did.
-    let reports_acks = if agent.mode == Mode::Observe { acknowledges == Some(true) } else { acknowledges.is_some() };
+    let will_acknowledge =
+        agent.server.as_ref().is_some_and(|server| server.acknowledges || agent.mode != Mode::Observe);
     // A replica that cannot receive (purged logs) never acknowledges, yet elections would wait for its vote.
     let replicates = primary_uuid.is_some_and(|uuid| replicates_from(agent, uuid)) && receives(agent);
     let has_right_data = !lacks_rows(agent) && !problems::lacks_data(agent) && has_no_errant(ctx, name);
-    reports_acks && replicates && has_right_data && !non_sync::is_configured(&ctx.view.snapshot, name)
+    will_acknowledge && replicates && has_right_data && !non_sync::is_configured(&ctx.view.snapshot, name)
 }
 
 /// How long after a claim or an aborted switchover a replica stays readable without replicating from the primary.

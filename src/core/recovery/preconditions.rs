@@ -282,9 +282,7 @@ pub(crate) fn clone_action(
 /// snapshot is at least as recent.
 pub(crate) fn published_stopped(ctx: &Context<'_>) -> bool {
     let server = ctx.server_of(ctx.me());
-    server.is_some_and(|server| {
-        server.acknowledges == Some(false) && server.source.as_ref().is_none_or(|source| !source.io_running)
-    })
+    server.is_some_and(|server| !server.acknowledges && server.source.as_ref().is_none_or(|source| !source.io_running))
 }
 
 /// Returns true if the IO thread is running, or the server could acknowledge once it starts.

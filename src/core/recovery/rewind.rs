@@ -53,10 +53,8 @@ pub struct LastSeen {
     pub log: Option<String>,
     /// Since the last successful probe, none has failed while mysqld was running. There is thus no sign of a clean
     /// shutdown, which would release waiting commits.
-    #[serde(default)]
     pub answers: bool,
     /// A shutdown had begun: mysqld was running but no longer listened on its socket.
-    #[serde(default)]
     pub ending: bool,
     /// The most recent earlier incarnation that was writable.
     #[serde(default, skip_serializing_if = "Option::is_none")]

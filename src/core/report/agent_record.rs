@@ -38,9 +38,9 @@ pub fn agent_record(
         reason: outcome.map_or(Reason::Starting, |outcome| outcome.reason),
         detail: outcome.map_or_else(String::new, |outcome| outcome.detail.clone()),
         needs_operator: outcome.is_some_and(|outcome| outcome.needs_operator),
-        proposes: Some(config.durability_settings()),
-        limits: Some(config.limits()),
-        replication_user: Some(config.replication_user.clone()).filter(|user| !user.is_empty()),
+        proposes: config.durability_settings(),
+        limits: config.limits(),
+        replication_user: config.replication_user.clone(),
         guard: None,
         pre_promote: decision.and_then(|decision| decision.pre_promote_result.clone()),
         fast_takeover: config.fast_takeover,
@@ -126,10 +126,8 @@ fn server_record(
             Health::Healthy | Health::Unknown => None,
         },
         // Once `skip_replica_start` is persisted, mysqld restarts with replication stopped.
-        acknowledges: Some(
-            !(exited && facts.persisted_read_only)
-                && (may_acknowledge || server.actions.enabling != Enabling::No || facts.semi_sync.may_acknowledge()),
-        ),
+        acknowledges: !(exited && facts.persisted_read_only)
+            && (may_acknowledge || server.actions.enabling != Enabling::No || facts.semi_sync.may_acknowledge()),
         acknowledging: !exited && facts.semi_sync.replica.is_some_and(|replica| replica.active),
         unmanaged_semi_sync: decision.and_then(|decision| decision.unmanaged.clone()),
         errant: server.errant.clone(),
@@ -146,7 +144,7 @@ fn server_record(
         freshness: decision.map_or(Freshness::Behind, |decision| decision.freshness),
         ineligible: decision.map(|decision| decision.ineligible.clone()).unwrap_or_default(),
         divergence: examined(server).map(Examined::record),
-        incarnation: Some(facts.data_incarnation()),
+        incarnation: facts.data_incarnation(),
         // The observation may be newer than the decision, but never older.
         last_seen_epoch: decision.and_then(|decision| decision.last_seen_epoch),
         last_primary_epoch: decision.and_then(|decision| decision.last_primary_epoch),
@@ -163,7 +161,7 @@ fn source_record(channel: &Channel) -> SourceRecord {
     let error = [&channel.sql_error, &channel.io_error].into_iter().find(|error| !error.is_empty()).cloned();
     SourceRecord {
         address: channel.source.clone(),
-        user: Some(channel.user.clone()),
+        user: channel.user.clone(),
         server_uuid: Some(channel.source_uuid.clone()).filter(|uuid| !uuid.is_empty()),
         io_running: channel.io == IoThread::Yes,
         sql_running: channel.sql_running,

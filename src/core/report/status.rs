@@ -428,7 +428,7 @@ fn partial_fast_takeover(members: &[MemberStatus]) -> Option<String> {
 
 fn mismatched_settings(snapshot: &ClusterSnapshot) -> Option<String> {
     let agents = snapshot.agents.values().map(|node| &node.record).filter(|agent| agent.mode != Mode::Observe);
-    let hosts = agents.filter_map(|agent| Some((&agent.name, agent.proposes?)));
+    let hosts = agents.map(|agent| (&agent.name, agent.proposes));
     findings::durability_differs(&snapshot.topology.record()?.durability, hosts).map(String::from)
 }
 

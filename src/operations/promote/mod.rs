@@ -256,7 +256,7 @@ fn request(tree: &Tree, plan: &Plan, timeout: Duration, by: String) -> Result<Sw
         epoch,
         from,
         to,
-        by: Some(by),
+        by,
         timeout_ms: milliseconds(timeout),
         at: clock::wall(),
         progress: Progress::Requested,
@@ -479,7 +479,8 @@ mod tests {
         topology.record.handover = Some(Handover { operation, to, final_set: GtidSet::new(), hold_ms: 7_000 });
         let request = |progress: &str| {
             let json = serde_json::json!({
-                "operation": "op", "epoch": 2, "from": "db2", "to": "db1", "timeout_ms": 30_000, "at": at(10),
+                "operation": "op", "epoch": 2, "from": "db2", "to": "db1", "by": "ann", "timeout_ms": 30_000,
+                "at": at(10),
                 "progress": progress,
             });
             Node::Present(seen(serde_json::from_value(json).unwrap()))
@@ -519,7 +520,7 @@ mod tests {
             let server_uuid = server_uuid.clone();
             let source = SourceRecord {
                 address,
-                user: None,
+                user: "repl".into(),
                 server_uuid,
                 io_running,
                 sql_running: true,

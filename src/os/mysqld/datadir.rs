@@ -75,7 +75,7 @@ fn owned_by_mysqld(files: &ServerFiles, file: RegularFile) -> io::Result<Regular
 
 /// Looks up an entry of the binlog index, which the mysql user can point anywhere.
 fn find_binary_log(files: &ServerFiles, path: &Path) -> io::Result<RegularFile> {
-    let base = Path::new(&files.datadir).join(if files.basename.is_empty() { &files.index } else { &files.basename });
+    let base = Path::new(&files.datadir).join(&files.basename);
     let (Some(expected), Some(listed), Some(name)) = (base.parent(), path.parent(), path.file_name()) else {
         return Err(io::Error::other("not a binary log file"));
     };

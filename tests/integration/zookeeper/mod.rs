@@ -51,7 +51,7 @@ fn request(operation: &str) -> Record {
         epoch: 1,
         from: "db1".into(),
         to: "db2".into(),
-        by: None,
+        by: "ann".into(),
         timeout_ms: 1,
         at: Wall::default(),
         progress: Progress::Requested,

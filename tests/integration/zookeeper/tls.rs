@@ -181,9 +181,9 @@ async fn a_client_certificate_grants_nothing() {
     assert_eq!(without_password.delete(TOPOLOGY, None).await, Err(Error::NoAuth));
     assert_eq!(without_password.set_data(TOPOLOGY, b"", None).await, Err(Error::NoAuth));
 
-    // Older agents wrote the `auth` scheme.
-    let older = connector.with_auth("digest", b"ha:secret").secure_connect(&options.hosts[0]).await.unwrap();
-    older.set_acl(TOPOLOGY, &Acls::creator_all(), None).await.unwrap();
+    // The `auth` scheme adds the certificate. The agent removes such an entry.
+    let operator = connector.with_auth("digest", b"ha:secret").secure_connect(&options.hosts[0]).await.unwrap();
+    operator.set_acl(TOPOLOGY, &Acls::creator_all(), None).await.unwrap();
     without_password.set_data(TOPOLOGY, b"", None).await.unwrap();
     assert_eq!(repair(&agent).await, Ok(1));
     assert_eq!(without_password.set_data(TOPOLOGY, b"", None).await, Err(Error::NoAuth));

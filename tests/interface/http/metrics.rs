@@ -291,7 +291,7 @@ fn failover_readiness_metric() {
         ),
         (
             "a sync set member has a new incarnation",
-            primary().with(|w| w.agent("db3").incarnation = Some("anew".into())),
+            primary().with(|w| w.agent("db3").incarnation = "anew".into()),
             Readiness::NoQuorum,
         ),
         (

@@ -54,10 +54,10 @@ pub struct Member {
     /// What clients may do with it.
     pub state: MemberState,
     /// It has `replica.sync: false` or is in maintenance, is outside the sync set and has confirmed that it does not
-    /// acknowledge. Older agents drop this field.
+    /// acknowledge.
     #[serde(default, skip_serializing_if = "is_false")]
     pub non_sync: bool,
-    /// It is `NA` only because of maintenance, so running statements may finish. Older agents drop this field.
+    /// It is `NA` only because of maintenance, so running statements may finish.
     #[serde(default, skip_serializing_if = "is_false")]
     pub draining: bool,
 }
@@ -159,8 +159,8 @@ pub struct Durability {
     pub floor: GtidSet,
     /// The recorded incarnation of each sync set member ([`ServerRecord::incarnation`]). Another incarnation may have
     /// lost acknowledged transactions, so its vote does not count until the primary has seen it catch up
-    /// (`docs/internals/hazards.md#7-relay-log-loss`). Older agents record no entry, and such a member counts in any
-    /// incarnation. The last writer has an entry only if its commits were not synced.
+    /// (`docs/internals/hazards.md#7-relay-log-loss`). The last writer has an entry only if its commits were not
+    /// synced.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub incarnations: BTreeMap<String, String>,
 }
@@ -270,7 +270,7 @@ pub struct Topology {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forced: Option<u64>,
     /// Every epoch after this one began with all acknowledged writes. `prestart` relies on this. `None` if the last
-    /// promotion was in `async` mode, was forced, or was made by an older agent, which drops this field.
+    /// promotion was in `async` mode or was forced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_since: Option<u64>,
     /// A switchover is imminent. The primary is still writable, but clients should drain and wait for the next one.
@@ -284,7 +284,7 @@ pub struct Topology {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub filters: Vec<String>,
     /// The `server_uuid` of each server whose GTIDs do not describe the cluster's data
-    /// (`docs/internals/hazards.md#28-broken-gtid-history`). Older agents drop this field.
+    /// (`docs/internals/hazards.md#28-broken-gtid-history`).
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub detached: BTreeSet<String>,
 }
@@ -399,7 +399,7 @@ pub struct Lease {
     /// (`docs/internals/hazards.md#12-unseen-resume`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<String>,
-    /// When this version was sent, on the holder's clock (`timing::sent_by`). None from older agents.
+    /// When this version was sent, on the holder's clock (`timing::sent_by`). The lease keeper sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sent: Option<Sent>,
 }
@@ -462,7 +462,7 @@ pub struct AgentRecord {
     /// The host's boot id.
     pub boot_id: String,
     /// Device and inode of `state_dir`. Its lock proves that a predecessor is dead, so only an agent with the same
-    /// directory can take over. None from older agents.
+    /// directory can take over. None if it cannot be examined.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<String>,
     /// The agent process.
@@ -497,22 +497,19 @@ pub struct AgentRecord {
     /// An action keeps failing, as `detail` explains. This is a problem whatever the reason code.
     #[serde(default, skip_serializing_if = "is_false")]
     pub needs_operator: bool,
-    /// The configured durability settings, which may not be in effect. None from older agents.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub proposes: Option<DurabilitySettings>,
-    /// The configured promotion limits, used to assess failover readiness. None from older agents.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub limits: Option<Limits>,
-    /// The configured `mysql.replication.user`. None from older agents.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replication_user: Option<String>,
+    /// The configured durability settings, which may not be in effect.
+    pub proposes: DurabilitySettings,
+    /// The configured promotion limits, used to assess failover readiness.
+    pub limits: Limits,
+    /// The configured `mysql.replication.user`.
+    pub replication_user: String,
     /// Whether a guard is running on this host, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub guard: Option<bool>,
     /// The current or last operation started by `rejoin` or `rejoin.policy`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejoin: Option<RejoinRecord>,
-    /// The `pre_promote` hook's result for a switchover. None without that hook, and from older agents.
+    /// The `pre_promote` hook's result for a switchover. None without that hook.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pre_promote: Option<PrePromoteRecord>,
     /// `failover.fast_takeover`.
@@ -538,7 +535,7 @@ pub struct AgentRecord {
     /// The last rotation of secrets that this agent has taken part in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotation: Option<Rotation>,
-    /// Keyed hashes of the logins that the agent and its guard have loaded. Empty from older agents.
+    /// Keyed hashes of the logins that the agent and its guard have loaded. Empty from 0.2.0.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub fingerprints: BTreeSet<String>,
 }
@@ -579,7 +576,7 @@ pub struct ServerRecord {
     pub healthy: bool,
     /// Neither `super_read_only` nor `offline_mode` keeps clients from writing.
     pub writable: bool,
-    /// `@@read_only`, which does not stop administrators.
+    /// `@@read_only`, which does not stop administrators. False from 0.2.0.
     #[serde(default)]
     pub read_only: bool,
     /// `@@gtid_executed`.
@@ -595,23 +592,20 @@ pub struct ServerRecord {
     /// The time since the server last answered, in milliseconds. Only from the target of a pending switchover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe_age_ms: Option<u64>,
-    /// Transactions applied per second (`model::backlog::ApplyRate::per_second`). None from older agents.
+    /// Transactions applied per second (`model::backlog::ApplyRate::per_second`), if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub apply_rate: Option<u64>,
     /// The delay that flow control imposes on commits, in microseconds. None while it imposes none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit_delay_us: Option<u64>,
     /// UUIDs of the replicas connected to it.
-    #[serde(default)]
     pub replicas: Vec<String>,
     /// Why the server is slow, blocked, unreachable or failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked: Option<String>,
-    /// Whether it may acknowledge commits, or is about to. `false` only if it certainly cannot. None from older agents.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub acknowledges: Option<bool>,
+    /// Whether it may acknowledge commits, or is about to. `false` only if it certainly cannot.
+    pub acknowledges: bool,
     /// The IO thread is currently connected with semi-sync.
-    #[serde(default)]
     pub acknowledging: bool,
     /// Connected semi-sync replicas outside the sync set, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -634,7 +628,7 @@ pub struct ServerRecord {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub log_filters: Vec<String>,
     /// Replication filters seen since the data was last replaced. If set, the server may lack data that its GTIDs
-    /// claim. None from older agents.
+    /// claim.
     #[serde(rename = "left_out", default, skip_serializing_if = "Option::is_none")]
     pub filtered: Option<String>,
     /// Any row may be missing: the host rebooted with unflushed commits, or replication has skipped transactions.
@@ -643,7 +637,7 @@ pub struct ServerRecord {
     /// It has received no transaction for several seconds, although the lease's watermark was ahead all that time.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub receives_nothing: bool,
-    /// Whether its data keeps up with the primary's.
+    /// Whether its data keeps up with the primary's. A 0.2.0 agent's server counts as caught up.
     #[serde(default)]
     pub freshness: Freshness,
     /// Problems that affect its eligibility for promotion.
@@ -653,18 +647,17 @@ pub struct ServerRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub divergence: Option<DivergenceRecord>,
     /// Changes whenever received transactions may have been lost: with a host reboot, and under `relay_log_recovery`
-    /// with a mysqld restart (`docs/internals/hazards.md#7-relay-log-loss`). None from older agents.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub incarnation: Option<String>,
+    /// with a mysqld restart (`docs/internals/hazards.md#7-relay-log-loss`).
+    pub incarnation: String,
     /// The last epoch known to have enabled writes before this observation. The record therefore covers everything
-    /// received in earlier epochs. None before the first such observation, and from older agents.
+    /// received in earlier epochs. None before the first such observation.
     #[serde(rename = "read_in", default, skip_serializing_if = "Option::is_none")]
     pub last_seen_epoch: Option<u64>,
     /// The last epoch in which the server was observed as the primary. It had applied everything by then, and received
     /// nothing more in that epoch. Unlike `last_seen_epoch`, this is kept when mysqld dies.
     #[serde(rename = "led_in", default, skip_serializing_if = "Option::is_none")]
     pub last_primary_epoch: Option<u64>,
-    /// Whether it could replicate from each other member. None in `observe` mode, and from older agents.
+    /// Whether it could replicate from each other member. None in `observe` mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rehearsals: Option<Rehearsals>,
 }
@@ -751,9 +744,8 @@ impl ServerRecord {
 pub struct SourceRecord {
     /// `host:port` as configured.
     pub address: String,
-    /// The account that the channel actually uses. None from older agents.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub user: Option<String>,
+    /// The account that the channel actually uses.
+    pub user: String,
     /// The source's UUID, once it has been connected to.
     pub server_uuid: Option<String>,
     /// The IO thread is running *and* connected.
@@ -830,13 +822,13 @@ pub struct HistoryRecord {
     pub lost: GtidSet,
     /// Upper bound on the write outage, in milliseconds: from the old primary's last applied heartbeat until writes
     /// were enabled. It relies on both hosts' wall clocks and can overstate by one `heartbeat.interval`. None if no
-    /// heartbeat was known, and from older agents.
+    /// heartbeat was known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub writes_stopped_ms: Option<f64>,
-    /// Who requested the change. None if it was automatic, and from older agents.
+    /// Who requested the change. None if it was automatic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asked_by: Option<String>,
-    /// The drain before a switchover. None for other role changes, and from older agents.
+    /// The drain before a switchover. None for other role changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainRecord>,
 }
@@ -918,9 +910,8 @@ pub struct SwitchoverRequest {
     pub from: String,
     /// The target.
     pub to: String,
-    /// Who made the request, for `history`. None from older versions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub by: Option<String>,
+    /// Who made the request, for `history`.
+    pub by: String,
     /// The overall timeout in milliseconds, counted from when the primary's agent first sees the request.
     pub timeout_ms: u64,
     /// When the request was made.
@@ -943,7 +934,7 @@ pub struct SwitchoverRequest {
     /// (`docs/internals/hazards.md#31-early-attach`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub attach: Vec<String>,
-    /// The drain, once the lease is released. None from older agents.
+    /// The drain, once the lease is released.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainRecord>,
 }

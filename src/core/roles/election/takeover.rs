@@ -138,8 +138,7 @@ fn depose(ctx: &Context<'_>, local: &LocalState, lease: &Versioned<Lease>) -> Op
     let durability = &topology.record.durability;
     let agrees = |name: &&String| {
         let suspects = *name == ctx.me() || ctx.agent(name).is_some_and(|agent| agent.suspects == Some(lease.version));
-        let incarnation = ctx.server_of(name).and_then(|server| server.incarnation.as_ref());
-        suspects && incarnation.is_some_and(|incarnation| durability.retains_all(name, incarnation))
+        suspects && ctx.server_of(name).is_some_and(|server| durability.retains_all(name, &server.incarnation))
     };
     let agreed: Vec<&str> = durability.sync.iter().filter(agrees).map(String::as_str).collect();
     // One vote can be a quorum. Our own bad link must still not be enough, if there is another replica to ask.

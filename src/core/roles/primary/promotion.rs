@@ -234,7 +234,7 @@ pub(crate) fn record_history(
         lost: promotion.expected.subtract(&executed),
         executed,
         writes_stopped_ms,
-        asked_by: request.and_then(|request| request.by.clone()),
+        asked_by: request.map(|request| request.by.clone()),
         drain: request.and_then(|request| request.drain),
     };
     let text = format!("became primary of epoch {} in {:.0} ms", record.epoch, record.phases.total());
