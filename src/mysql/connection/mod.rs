@@ -320,7 +320,7 @@ impl Row {
 
     /// Returns the column as a GTID set. `at` names the server in an error.
     pub(super) fn gtids(&self, column: &str, at: &str) -> Result<GtidSet, MysqlError> {
-        queries::set(&self.text_or_empty(column), at)
+        gtid_set(&self.text_or_empty(column), at)
     }
 
     /// Returns a binary column, or `None` if it is NULL or missing.
@@ -550,6 +550,14 @@ impl LazyConnection {
     pub async fn row(&mut self, sql: &str, limit: Duration) -> Result<Row, MysqlError> {
         first_row(self.rows(sql, limit).await?, &self.target.location.to_string())
     }
+}
+
+/// Parses a GTID set from the server.
+fn gtid_set(text: &str, at: &str) -> Result<GtidSet, MysqlError> {
+    text.parse().map_err(|error| MysqlError::Lost {
+        at: at.to_owned(),
+        why: format!("invalid GTID set in the response: {error}"),
+    })
 }
 
 fn first_row(rows: Vec<Row>, at: &str) -> Result<Row, MysqlError> {

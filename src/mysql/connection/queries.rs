@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::dialect::Version;
 use super::error::{MysqlError, OrEmpty};
-use super::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, first_row};
+use super::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, first_row, gtid_set};
 use crate::model::gtid::GtidSet;
 
 const STATE: &str =
@@ -117,14 +117,6 @@ impl Queries for LazyConnection {
     }
 }
 
-/// Parses a GTID set from the server.
-pub(super) fn set(text: &str, at: &str) -> Result<GtidSet, MysqlError> {
-    text.parse().map_err(|error| MysqlError::Lost {
-        at: at.to_owned(),
-        why: format!("invalid GTID set in the response: {error}"),
-    })
-}
-
 /// Parses `@@gtid_owned`, such as `UUID:5#12:6#13`. Each `#` precedes a thread id, which the next UUID may follow
 /// without a separator.
 ///
@@ -142,7 +134,7 @@ pub(crate) fn owned(text: &str, at: &str) -> Result<GtidSet, MysqlError> {
             _ => {}
         }
     }
-    set(&all.join(","), at)
+    gtid_set(&all.join(","), at)
 }
 
 #[cfg(test)]
