@@ -15,7 +15,11 @@ pub(crate) fn topology(snapshot: &ClusterSnapshot) -> Result<&Topology, Finding>
     match &snapshot.topology {
         Node::Present(topology) => Ok(&topology.record),
         Node::Absent => {
-            Err(Finding::new("no topology yet: the replica set has not been adopted", "start the agent on each host"))
+            let hint = match snapshot.agents.is_empty() {
+                true => "start the agent on each host",
+                false => "each agent's log says what it is waiting for",
+            };
+            Err(Finding::new("no topology yet: the replica set has not been adopted", hint))
         }
         Node::Unreadable { why, .. } => Err(Finding::new(
             format!("role changes are blocked: cannot read the topology znode: {why}"),
@@ -65,7 +69,7 @@ pub(crate) fn damaged_records(snapshot: &ClusterSnapshot) -> impl Iterator<Item 
 pub(crate) fn guard_missing(host: &str) -> Finding {
     Finding::new(
         "the guard is not running, so the server would not be fenced if its agent failed",
-        format!("run 'systemctl start mysql-ha-guard.service' on {host}"),
+        format!("run 'systemctl enable --now mysql-ha-guard' on {host}"),
     )
 }
 

@@ -312,7 +312,7 @@ mod tests {
         ~  failover NOT READY (no_candidate): no replica is eligible for promotion
         ~  mysql-orders-01.eu-central-1.prod.example.com: the guard is not running, so the server would not
            be fenced if its agent failed
-           hint: run 'systemctl start mysql-ha-guard.service' on
+           hint: run 'systemctl enable --now mysql-ha-guard' on
            mysql-orders-01.eu-central-1.prod.example.com
         cluster c   epoch 2   primary db2   since 2026-11-30T10:00:10.000Z (switchover)
 
@@ -345,7 +345,7 @@ mod tests {
         !  db10, db3: the agent is not running or cannot reach ZooKeeper
            hint: run 'systemctl start mysql-ha-agent' on db10, db3
         ~  db1, db2: the guard is not running, so the server would not be fenced if its agent failed
-           hint: run 'systemctl start mysql-ha-guard.service' on db1, db2
+           hint: run 'systemctl enable --now mysql-ha-guard' on db1, db2
         ~  db1, db2 have an eligibility problem: the disk is full
         ~  db1: retired
            hint: mysql-ha-agent remove db1
