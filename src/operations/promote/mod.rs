@@ -383,11 +383,11 @@ async fn await_result(
         }
     };
     let last_answer = async {
-        withdraw(tree, request, why).await;
-        tree.wait(GRACE, finished).await
+        let is_withdrawn = withdraw(tree, request, why).await;
+        (tree.wait(GRACE, finished).await, is_cancelled && is_withdrawn)
     };
     tokio::select! {
-        result = last_answer => (result, is_cancelled),
+        answer = last_answer => answer,
         Ok(()) = ctrl_c() => (None, true),
     }
 }
@@ -399,17 +399,22 @@ fn describe_timeout(tree: &Tree, request: &SwitchoverRequest) -> String {
 }
 
 /// Tries twice, because the primary may just have added `attach`. Once it has released the role, a result will follow.
-async fn withdraw(tree: &Tree, request: &SwitchoverRequest, detail: String) {
-    for detail in [detail.clone(), detail] {
+/// Returns whether our answer is the one that was stored.
+async fn withdraw(tree: &Tree, request: &SwitchoverRequest, detail: String) -> bool {
+    let mut ours = None;
+    for _ in 0..2 {
         let snapshot = tree.now();
-        let Some(current) = snapshot.switchover.present() else { return };
+        let Some(current) = snapshot.switchover.present() else { break };
         if current.record.operation != request.operation || current.record.progress != Progress::Requested {
-            return;
+            break;
         }
-        let record = SwitchoverRequest { progress: Progress::Refused, detail, ..current.record.clone() };
+        let record =
+            SwitchoverRequest { progress: Progress::Refused, detail: detail.clone(), ..current.record.clone() };
+        ours = Some(record.clone());
         let _ = tree.write(Op::Set(Path::Switchover, Record::Switchover(record), current.version)).await;
         let _ = tree.viewer.refresh(vec![Path::Switchover]).await;
     }
+    ours.is_some() && tree.now().switchover.record() == ours.as_ref()
 }
 
 /// Writes the request to ZooKeeper, unless a switchover is in progress.
