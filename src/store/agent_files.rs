@@ -54,7 +54,8 @@ impl AgentFiles {
             member: Persisted::open(files::member(&config.state_dir), unmarked),
             filtered: Persisted::open(files::filtered(config), retrying),
         };
-        let mut state = files.state.get().unwrap_or_else(|| import::read(config, boot_id, now));
+        let is_stale = import::is_newer_than(config, files::agent_state(config).path());
+        let mut state = files.state.get().filter(|_| !is_stale).unwrap_or_else(|| import::read(config, boot_id, now));
         state.enter_boot(boot_id, now);
         files.state.set(Some(state));
         if writes {

@@ -1,5 +1,7 @@
 //! Reads the files that 0.2.0 had instead of `agent.json`. Delete this module when upgrades from 0.2.0 end.
 
+use std::path::Path;
+
 use super::error::StoreError;
 use super::file::{RawFile, StateFile};
 use super::formats::{AgentState, FenceState};
@@ -41,6 +43,12 @@ pub(super) fn read(config: &Config, boot_id: &str, now: Moment) -> AgentState {
             demotion: demotion.and_then(|text| serde_json::from_str(&text).ok()),
         },
     }
+}
+
+/// Returns whether 0.2.0 has run since `agent.json` was written, as after a downgrade. It always writes `holdings`.
+pub(super) fn is_newer_than(config: &Config, agent_state: &Path) -> bool {
+    let modified = |path: &Path| path.metadata().and_then(|metadata| metadata.modified()).ok();
+    modified(file(config, "holdings").path()).zip(modified(agent_state)).is_some_and(|(old, new)| old > new)
 }
 
 /// Removes the old files, and returns the failures.
