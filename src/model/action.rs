@@ -357,6 +357,15 @@ pub struct ActionError {
 }
 
 impl MysqlKind {
+    /// Returns whether the action stops and starts replication threads, so that a reading may show it half done.
+    #[must_use]
+    pub fn restarts_replication(self) -> bool {
+        matches!(
+            self,
+            Self::Replicate | Self::ReplicateFromTarget | Self::Acknowledge | Self::Fetch | Self::LoadSemiSync
+        )
+    }
+
     /// Returns the name for logs and for `observe` mode.
     #[must_use]
     pub fn name(self) -> &'static str {

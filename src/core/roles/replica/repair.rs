@@ -28,6 +28,7 @@ use crate::core::durability::acks;
 use crate::core::eligibility::{non_sync, policy, problems, rehearsals};
 use crate::core::local_state::LocalState;
 use crate::core::message::record_incident;
+use crate::model::action::MysqlKind;
 use crate::model::facts::{IoThread, has_data_conflict};
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, DurabilityMode, IneligibleKind, Role};
@@ -166,8 +167,8 @@ pub(super) fn repair_replication(
         replica.repair = replica.repair.take().filter(|repair| !repair.backoff.is_over(ctx.now));
         return None;
     };
-    // An action stops and starts the threads one at a time, and a reading may show it half done.
-    if ctx.actions().running.is_some() && replica.repair.as_ref().is_none_or(|repair| repair.backoff.tries == 0) {
+    let is_own_change = ctx.actions().running.is_some_and(MysqlKind::restarts_replication);
+    if is_own_change && replica.repair.as_ref().is_none_or(|repair| repair.backoff.tries == 0) {
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, "reconfiguring replication"));
     }
     let wait = |text: String| Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text));

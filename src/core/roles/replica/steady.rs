@@ -64,7 +64,7 @@ pub(super) fn maintain(
 ) -> Option<Outcome> {
     let facts = ctx.facts()?;
     // An outdated change of source may still be running. Its result must not look like an operator's change.
-    let is_changing = matches!(ctx.actions().running, Some(MysqlKind::Replicate | MysqlKind::ReplicateFromTarget));
+    let is_changing = ctx.actions().running.is_some_and(MysqlKind::restarts_replication);
     if !is_changing
         && !replica.source_change.as_ref().is_some_and(|attempt| attempt.ran_from(upstream.address, &facts.incarnation))
     {
@@ -87,10 +87,10 @@ pub(super) fn maintain(
     Some(Outcome::wait(Role::Replica, Reason::Replicating, text).maybe_mysql(action))
 }
 
-/// Makes a member, or a server that has replaced one, restart read-only. An operator's maintenance is left alone.
+/// Makes a member restart read-only, unless it is in maintenance. So too for any server that has replaced a member.
 pub(super) fn persist_read_only(ctx: &Context<'_>) -> Option<MysqlAction> {
-    let is_managed = ctx.member().is_some() || replaced::is_local(ctx);
-    let may_change = is_managed && ctx.healthy() && ctx.view.snapshot.planned_maintenance(ctx.me()).is_none();
+    let is_ours = ctx.member().is_some() && ctx.view.snapshot.planned_maintenance(ctx.me()).is_none();
+    let may_change = (is_ours || replaced::is_local(ctx)) && ctx.healthy();
     (may_change && !ctx.facts()?.persisted_read_only).then_some(MysqlAction::PersistReadOnly)
 }
 
