@@ -16,13 +16,15 @@ pub(crate) struct Plan<'a> {
     lead: Ruling,
     /// The rules of the upkeep that act in this step. Their actions are in `lead`.
     acting: Vec<Ruling>,
+    /// Describes the actions that keep failing.
+    failures: Vec<String>,
 }
 
 impl<'a> Plan<'a> {
     /// Starts with the ruling of the role's procedure, or with its steady state.
     pub(crate) fn new(ctx: &'a Context<'a>, mut lead: Ruling) -> Self {
         lead.outcome.withhold_retries(ctx);
-        Self { ctx, lead, acting: Vec::new() }
+        Self { ctx, lead, acting: Vec::new(), failures: Vec::new() }
     }
 
     /// Adds the outcome of a rule, which is logged when it acts. A retry is not logged again.
@@ -69,13 +71,16 @@ impl<'a> Plan<'a> {
     fn report_failure(&mut self, action: &Action) -> bool {
         let Action::Mysql(action) = action else { return false };
         let Some(failure) = self.ctx.attempts(action.kind()).retried_failure() else { return false };
-        self.report(Some(format!("cannot {}: {}", failure.kind.name(), failure.why)));
-        self.lead.outcome.needs_operator = true;
+        self.failures.push(format!("cannot {}: {}", failure.kind.name(), failure.why));
         true
     }
 
     /// Returns the ruling of the procedure, with the upkeep beside it.
-    pub(crate) fn beside_procedure(self) -> Ruling {
+    pub(crate) fn beside_procedure(mut self) -> Ruling {
+        for failure in std::mem::take(&mut self.failures) {
+            self.report(Some(failure));
+            self.lead.outcome.needs_operator = true;
+        }
         let Self { mut lead, acting, .. } = self;
         lead.outcome.urgent |= acting.iter().any(|ruling| ruling.outcome.urgent);
         lead.outcome.beside = acting;
@@ -86,8 +91,7 @@ impl<'a> Plan<'a> {
     pub(crate) fn in_steady_state(mut self) -> Ruling {
         if !self.acting.is_empty() {
             let Ruling { rule, outcome } = self.acting.remove(0);
-            let Outcome { actions, needs_operator, .. } = self.lead.outcome;
-            self.lead = Outcome { actions, needs_operator, ..outcome }.by(rule);
+            self.lead = Outcome { actions: self.lead.outcome.actions, ..outcome }.by(rule);
         }
         self.beside_procedure()
     }
