@@ -1,4 +1,5 @@
-//! The candidate role: from the loss of the primary to the claim of a new epoch (`docs/protocol.md#election`).
+//! The candidate role: from the loss of the primary to the claim of a new epoch
+//! (`docs/internals/protocol.md#election`).
 //!
 //! [`step`] says what a member does in each phase. Each action leaves a state from which any other agent can continue.
 

@@ -1,4 +1,5 @@
-//! The phases of an election, and the checks that lead from each to the next (`docs/protocol.md#election`).
+//! The phases of an election, and the checks that lead from each to the next
+//! (`docs/internals/protocol.md#election`).
 //!
 //! The election's safety rests on these checks and on the claim. Each returns evidence, or else the phase in which the
 //! member is held. Only a check can build its evidence, and a later one takes it, so none can be skipped.

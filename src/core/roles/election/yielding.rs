@@ -2,6 +2,7 @@
 
 use super::state::{self, Candidate, Election};
 use crate::core::eligibility::{no_ops, policy};
+use crate::core::flushing;
 use crate::core::hooks::pre_promote::HOOK_RETRY_INTERVAL;
 use crate::core::quorum;
 use crate::model::action::MysqlKind;
@@ -31,7 +32,7 @@ pub(super) fn setback<'a>(candidate: Candidate<'a>, election: &mut Election) -> 
     }
     let may_yield = can_yield(candidate, election);
     if may_yield && !state::is_fetching(candidate, election) {
-        let failure = ctx.attempts(MysqlKind::RestoreFlushing).failure();
+        let failure = ctx.attempts(MysqlKind::RestoreFlushing).failure().filter(|_| flushing::is_relaxed(ctx));
         if let Some(why) = far_ahead(candidate).or_else(|| failure.map(|failure| failure.why.clone())) {
             return Some(Setback::TurnOver(Reason::CatchingUp, why));
         }
