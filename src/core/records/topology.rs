@@ -241,7 +241,7 @@ pub(crate) fn record_incarnations(durability: &mut Durability, ctx: &Context<'_>
 /// The old primary of a switchover gets its entry only now. Until the claim it counts as the last writer in any
 /// incarnation. With an entry from the handover, a cluster-wide power loss left no valid vote (found by simulation).
 ///
-/// A member without an entry or an agent gets an empty entry, because it could return, acknowledge and crash unnoticed.
+/// A member without an entry or a report gets an empty entry, because it could return, acknowledge and crash unnoticed.
 /// Its vote counts once it has caught up (rule `RecordIncarnation`).
 fn record_incarnations_at_claim(durability: &mut Durability, ctx: &Context<'_>) {
     record_incarnations(durability, ctx);
@@ -249,7 +249,7 @@ fn record_incarnations_at_claim(durability: &mut Durability, ctx: &Context<'_>) 
         return;
     }
     let Durability { sync, incarnations, .. } = durability;
-    for name in sync.iter().filter(|name| *name != ctx.me() && ctx.agent(name).is_none()) {
+    for name in sync.iter().filter(|name| *name != ctx.me() && ctx.server_of(name).is_none()) {
         incarnations.entry(name.clone()).or_default();
     }
 }
