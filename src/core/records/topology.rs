@@ -261,10 +261,11 @@ pub(crate) fn members_changed(
     ctx: &Context<'_>,
     unreported_since: &mut BTreeMap<String, Moment>,
     enough_remote: bool,
+    holds_clients: bool,
 ) -> Option<Topology> {
     let mut next = topology.clone();
-    // The announced switchover did not happen.
-    next.draining = false;
+    // Otherwise the announced switchover did not happen.
+    next.draining &= holds_clients;
     next.members = current_members(topology, ctx, &briefly_unreported(topology, ctx, unreported_since));
     next.filters = filters::to_record(&next, ctx);
     let own_uuid = next.members.get(ctx.me()).map(|member| member.server_uuid.clone());

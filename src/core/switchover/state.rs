@@ -76,6 +76,11 @@ pub struct Switchover {
 }
 
 impl Switchover {
+    /// Returns whether an attempt relies on its announcement in `topology`.
+    pub(crate) fn holds_clients(&self) -> bool {
+        self.is_disabling_writes() || self.active.as_ref().is_some_and(|it| matches!(it.phase, Phase::Draining { .. }))
+    }
+
     /// Returns whether the switchover has begun to disable writes.
     pub fn is_disabling_writes(&self) -> bool {
         self.active.as_ref().is_some_and(|switchover| matches!(switchover.phase, Phase::DisablingWrites { .. }))

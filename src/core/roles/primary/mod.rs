@@ -133,7 +133,8 @@ fn maintain_records(
     let next = match sync.filter(|_| ctx.healthy() && ctx.accepts_writes() && writes::is_published(ctx, before)) {
         _ if !ctx.leased() => None,
         Some(sync) => {
-            topology::members_changed(before, ctx, unreported, zones::enough_in_other_zones(ctx, &sync.degrade))
+            let enough_remote = zones::enough_in_other_zones(ctx, &sync.degrade);
+            topology::members_changed(before, ctx, unreported, enough_remote, local.switchover.holds_clients())
         }
         None => topology::read_states_changed(before, ctx, unreported),
     };
