@@ -41,7 +41,9 @@ async fn fencing_task(
     panic: PanicFlag,
 ) -> (Fencer, mpsc::Sender<Reason>, mpsc::Receiver<HookRequest>) {
     let config = configuration(server, folder);
-    store::agent_state(&config).write(&AgentState { fence: recorded, ..AgentState::default() }).unwrap();
+    if recorded.is_some() {
+        store::agent_state(&config).write(&AgentState { fence: recorded, ..AgentState::default() }).unwrap();
+    }
     let shared = Shared {
         config: watch::channel(Arc::new(node_config(&config, "instance", true).unwrap())).1,
         server: restore_server(&config, "boot"),
