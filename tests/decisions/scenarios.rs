@@ -390,6 +390,12 @@ fn holder(case: Add<'_>) {
             w.agent("db3").healthy = false;
         }),
     );
+    case(Rule::SteadyPrimary, "unhealthy", "Members", "never logged in, and a replica is down: no reads from it", {
+        primary().with(|w| {
+            (w.view.server.facts, w.view.server.health) = (None, Health::Unreachable { why: "denied".into() });
+            w.agent("db3").healthy = false;
+        })
+    });
     case(Rule::AwaitOldLease, "waiting_old_lease", "FenceRemote", "claimed, the old lease may be in use", {
         promoted_over_lease(Duration::from_secs(5))
     });

@@ -334,7 +334,8 @@ fn briefly_unreported(
 
 fn current_members(topology: &Topology, ctx: &Context<'_>, unreported: &BTreeSet<String>) -> BTreeMap<String, Member> {
     let mut members = topology.members.clone();
-    let Some(primary) = own_member(ctx) else { return members };
+    // An agent that has restarted and cannot log in has no reading.
+    let Some(primary) = own_member(ctx).or_else(|| ctx.member().cloned()) else { return members };
     let own_uuid = primary.server_uuid.clone();
     let answered = ctx.view.snapshot.switchover.present().map(|request| request.first_seen);
     let changed = ctx.own_master().map(|master| master.first_seen).max(answered);
