@@ -453,6 +453,13 @@ fn the_others(case: Add<'_>) {
         w.channel().io = IoThread::No;
     });
     case(Rule::ProbePrimaryWithoutSession, "frozen_early", "", "the IO thread stays stopped", stopped.clone());
+    case(Rule::ProbePrimaryWithoutSession, "frozen_early", "Reach", "the next check follows the stop at once", {
+        twice(2000).with(|w| {
+            w.now = w.now + ms(1);
+            w.step();
+            w.channel().io = IoThread::No;
+        })
+    });
     let over = |w: &mut World| {
         w.now = NOW + ms(4000);
         w.view.server.actions = Default::default();

@@ -128,7 +128,8 @@ fn probe_state(ctx: &Context<'_>, receiver: &mut Receiver) -> Option<ProbeState>
     };
     let recent = grew.is_some_and(|grew| ctx.now.since(grew) < ctx.view.config.heartbeat_interval * silence);
     if !recent && early.missed + 1 >= misses {
-        (early.unreachable, early.without_session) = (true, has_no_session(ctx));
+        // The next check follows the stop at once. A primary that is back has little time left without acknowledgements.
+        (early.unreachable, early.without_session, early.asked) = (true, has_no_session(ctx), ctx.now);
         return Some(ProbeState::Unreachable);
     }
     Some(match grew.is_some_and(|grew| grew > failed) {
