@@ -118,7 +118,7 @@ impl LocalState {
         self.history.observe(ctx);
         self.unmanaged.observe(ctx);
         self.switchover.observe(ctx);
-        self.unreported_since.retain(|_, _| ctx.term().is_some());
+        self.unreported_since.retain(|_, _| ctx.view.lease.is_some());
         clone::clear_if_finished(ctx, &mut self.cloning);
         restart::reset_backoff(ctx, &mut self.restart);
     }
