@@ -80,7 +80,11 @@ impl World {
         let acknowledges = |i: &usize| {
             let channel = self.servers[*i].channel.as_ref().filter(|channel| channel.source == primary);
             let is_reported = self.agents[*i].works() && self.agents[*i].connected && !self.is_diverged(*i);
-            is_reported && channel.is_some_and(|channel| channel.connected && channel.acknowledges && channel.sql)
+            // A member in maintenance is leaving too.
+            let stays = self.agents[*i].decision.as_ref().is_some_and(|decision| !decision.non_sync);
+            is_reported
+                && stays
+                && channel.is_some_and(|channel| channel.connected && channel.acknowledges && channel.sql)
         };
         let counted = durability.sync.iter().filter(|name| durability.counts_on(name));
         durability.is_enough(counted.map(|name| host_of(name)).filter(acknowledges).count())
