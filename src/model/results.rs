@@ -36,7 +36,7 @@ pub struct ActionResults {
 }
 
 impl ActionResults {
-    /// Records the result of a MySQL action. A server that has become writable starts without its earlier failures.
+    /// Records the result of a MySQL action. Enabling writes clears the failures of earlier local actions.
     pub fn record(&mut self, kind: MysqlKind, returned: Returned) {
         if kind == MysqlKind::EnableWrites && returned.result.is_ok() {
             // An immediate retry of the remote fence would occupy the executor while the first commits wait for it.

@@ -41,8 +41,8 @@ impl Primary {
 
     /// Keeps the primary writable and its commits protected, or gives up the role.
     ///
-    /// The upkeep runs beside the procedure. It pauses only for a fence or a release, which the fencing escalation and
-    /// the lease bound, and for the end of a switchover ([`switchover::is_exclusive`]).
+    /// The upkeep runs beside the procedure. It pauses only during a fence, a release, the write that records a broken
+    /// GTID history, and the end of a switchover ([`switchover::is_exclusive`]).
     pub fn step(&mut self, ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Ruling {
         let detach = |local: &mut LocalState, sync| history::on_primary(ctx, &mut local.history, sync);
         let procedure = step_down::step(ctx, local, term)
