@@ -130,6 +130,23 @@ fn replica_attaches_early_only_while_the_request_holds_and_the_target_is_up() {
 }
 
 #[test]
+fn early_replica_stays_through_the_default_drain_while_the_target_answers() {
+    let asked = SwitchoverRequest { to: "db3".into(), attach: vec!["db2".into()], ..request(Progress::Requested) };
+    let returns = |asked_ms, silent_ms| {
+        let mut world = replica().with(|w| {
+            w.view.snapshot.switchover = Node::Present(seen(asked.clone(), 0, Duration::from_millis(asked_ms)));
+            w.channel().source = address("db3");
+            w.view.snapshot.agents.get_mut("db3").unwrap().first_seen = w.now;
+            w.agent("db3").probe_age_ms = Some(silent_ms);
+        });
+        change(&mut world).is_some()
+    };
+    assert!(!returns(2_400, 100));
+    assert!(returns(2_400, 1_000));
+    assert!(returns(2_500, 100));
+}
+
+#[test]
 fn replica_that_is_recalled_while_it_moves_returns_at_once() {
     let asked = SwitchoverRequest { to: "db3".into(), attach: vec!["db2".into()], ..request(Progress::Requested) };
     let mut world = replica().with(|w| w.view.snapshot.switchover = Node::Present(seen(asked, 0, Duration::ZERO)));

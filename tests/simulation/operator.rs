@@ -7,6 +7,9 @@ use mysql_ha_agent::model::time::Wall;
 use super::plan::below;
 use super::world::{World, host_of};
 
+/// The usual timeout of a switchover request.
+const TIMEOUT_MS: u64 = 3_000;
+
 impl World {
     /// Runs a random operator command.
     pub(super) fn operator(&mut self, any: usize) {
@@ -82,12 +85,16 @@ impl World {
     }
 
     pub(super) fn ask_for_a_switchover(&mut self, to: usize) {
+        self.ask_for_a_switchover_within(to, TIMEOUT_MS);
+    }
+
+    pub(super) fn ask_for_a_switchover_within(&mut self, to: usize, timeout_ms: u64) {
         let Some(topology) = self.topology().filter(|_| !self.outages.lasts()) else { return };
         let Some(from) = topology.primary.clone() else { return };
         let epoch = topology.epoch;
         // Some switchovers find an open transaction, and some of those outlast the drain.
         self.servers[host_of(&from)].transaction_until = self.t + u64::from(self.operations % 3) * 600;
-        let request = self.request(epoch, from, to);
+        let request = SwitchoverRequest { timeout_ms, ..self.request(epoch, from, to) };
         self.write(Path::Switchover, Record::Switchover(request));
     }
 
@@ -98,7 +105,7 @@ impl World {
             from,
             to: format!("db{}", to + 1),
             by: "ann".into(),
-            timeout_ms: 3_000,
+            timeout_ms: TIMEOUT_MS,
             at: Wall::default(),
             progress: Progress::Requested,
             detail: String::new(),

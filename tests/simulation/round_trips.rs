@@ -92,7 +92,8 @@ fn after_early_attach(script: impl Fn(&mut World)) {
     run(
         || Plan::three_hosts(DurabilityMode::Lossless),
         |w| {
-            w.ask_for_a_switchover(1);
+            // A drain gets half of the timeout.
+            w.ask_for_a_switchover_within(1, 8_000);
             w.run_until("db3 replicates from db2", |w| w.source(2) == Some(1));
             assert!(w.servers[0].accepts());
             script(w);

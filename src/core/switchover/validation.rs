@@ -152,13 +152,16 @@ pub(crate) fn target_probed_at(ctx: &Context<'_>) -> Option<Moment> {
     ctx.view.server.answered_at.max(ctx.facts_at()).filter(|_| is_pending && request.to == ctx.me())
 }
 
-/// Returns by how long the target's next probe is overdue. Zero while it reports none: before it has seen the
-/// request, and always in 0.2.0.
+/// Returns how long ago the target's server last answered a probe. `None` while it reports none: before it has seen
+/// the request, and always in 0.2.0.
+pub(crate) fn target_silence(ctx: &Context<'_>, to: &str) -> Option<Duration> {
+    let agent = ctx.view.snapshot.agents.get(to)?;
+    Some(ctx.now.since(agent.first_seen) + Duration::from_millis(agent.record.server.as_ref()?.probe_age_ms?))
+}
+
+/// Returns by how long the target's next probe is overdue. Zero while it reports none.
 pub(super) fn overdue(ctx: &Context<'_>, to: &str) -> Duration {
-    let silence = ctx.view.snapshot.agents.get(to).and_then(|agent| {
-        let age = Duration::from_millis(agent.record.server.as_ref()?.probe_age_ms?);
-        Some(ctx.now.since(agent.first_seen) + age)
-    });
+    let silence = target_silence(ctx, to);
     silence.unwrap_or_default().saturating_sub((TARGET_PROBE_INTERVAL * 3).max(ctx.view.config.heartbeat_timeout / 4))
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::core::context::Context;
 use crate::core::eligibility::{non_sync, problems};
 use crate::core::records::topology;
+use crate::core::switchover;
 use crate::model::action::MysqlKind;
 use crate::model::facts::{Channel, IoThread};
 use crate::model::records::{IneligibleKind, Master, MemberState, Progress, Topology};
@@ -24,9 +25,11 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 const LEAVE_LAG: Duration = Duration::from_secs(60);
 const RETURN_LAG: Duration = Duration::from_secs(10);
 
-/// How long a replica stays on the target of a pending switchover. The primary's commits lack its acknowledgements
-/// meanwhile, so the limit does not depend on the primary's agent.
-const EARLY_ATTACH_LIMIT: Duration = Duration::from_secs(1);
+/// How long a replica stays on the target of a pending switchover, and on one that is silent. The primary's commits
+/// lack its acknowledgements meanwhile, so neither limit depends on the primary's agent. The first covers an attempt
+/// with the default `switchover.drain_timeout`.
+const EARLY_ATTACH_LIMIT: Duration = Duration::from_millis(2500);
+const MAX_TARGET_SILENCE: Duration = Duration::from_secs(1);
 
 /// The server that this replica should replicate from.
 #[derive(Debug, Clone)]
@@ -98,8 +101,11 @@ pub(super) fn choose<'a>(ctx: &Context<'a>, state: &mut Cascade, primary: &'a Ma
 /// Returns the target of a pending switchover, if the primary wants this replica there already and the target is up
 /// (`docs/internals/hazards.md#31-early-attach`).
 fn switchover_target<'a>(ctx: &Context<'a>, primary: &'a Master) -> Option<Upstream<'a>> {
-    let node = ctx.view.snapshot.switchover.present().filter(|node| ctx.now < node.first_seen + EARLY_ATTACH_LIMIT)?;
-    let request = Some(&node.record).filter(|request| request.progress == Progress::Requested)?;
+    let node = ctx.view.snapshot.switchover.present()?;
+    let age = ctx.now.since(node.first_seen);
+    let silence = switchover::target_silence(ctx, &node.record.to).map_or(age, |silence| silence.min(age));
+    let is_under_way = silence < MAX_TARGET_SILENCE && age < EARLY_ATTACH_LIMIT;
+    let request = Some(&node.record).filter(|request| request.progress == Progress::Requested && is_under_way)?;
     let is_asked = request.epoch == primary.epoch && request.attach.iter().any(|name| name == ctx.me());
     let target =
         ctx.agent(&request.to).filter(|agent| is_asked && topology::replicates_from(agent, &primary.server_uuid))?;
