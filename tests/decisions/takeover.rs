@@ -8,7 +8,9 @@ use mysql_ha_agent::core::report::status::status;
 use mysql_ha_agent::model::action::{MysqlKind, Op, Path, Record};
 use mysql_ha_agent::model::facts::IoThread;
 use mysql_ha_agent::model::reason::Reason;
-use mysql_ha_agent::model::records::{DurabilityMode, Mode, Progress, Report, SwitchoverRequest};
+use mysql_ha_agent::model::records::{
+    DurabilityMode, Mode, Progress, Rehearsal, Rehearsals, Report, SwitchoverRequest,
+};
 use mysql_ha_agent::model::rule::Rule;
 use mysql_ha_agent::model::snapshot::{Node, Session};
 use mysql_ha_agent::model::time::Wall;
@@ -68,6 +70,16 @@ pub(crate) fn scenarios(case: Add<'_>) {
         overdue().with(|w| check(w, false)),
     );
     case(Rule::DeposePrimary, "fast_takeover", "Depose", "a quorum suspects the primary", agreed());
+    case(Rule::DeposePrimary, "fast_takeover", "Depose", "its host resets the replicas' connections", {
+        agreed().with(|w| {
+            for (name, other) in [("db2", "db3"), ("db3", "db2")] {
+                let results = [(other.to_owned(), Rehearsal::Passed)].into();
+                w.agent(name).rehearsals = Some(Rehearsals { results, ..Rehearsals::default() });
+                let source = w.agent(name).source.as_mut().unwrap();
+                (source.io_running, source.error) = (false, Some("Can't connect to MySQL server".into()));
+            }
+        })
+    });
     let mut steady = |name, world| case(Rule::SteadyReplica, "following", "", name, world);
     steady("not overdue yet", overdue().with(|w| w.lease().overdue_ms = 1001));
     steady("the primary has not opted in", overdue().with(|w| w.lease().overdue_ms = 0));
@@ -78,6 +90,10 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "the only sync replica suspects it",
         suspected().with(|w| w.topology().durability.sync = vec!["db2".into()]),
     );
+    steady("db3 would refuse the login of db2", {
+        let results = [("db3".to_owned(), Rehearsal::Refused("denied".into()))].into();
+        agreed().with(|w| w.agent("db2").rehearsals = Some(Rehearsals { results, ..Rehearsals::default() }))
+    });
     steady("it still sends", agreed().with(|w| w.channel().read_position += 1));
     steady("degraded", agreed().with(|w| w.topology().durability.degraded = true));
     steady("paused", agreed().with(|w| w.lease().paused = Some("op".into())));

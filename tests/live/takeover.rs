@@ -84,6 +84,22 @@ fn dead_host_was_the_zookeeper_leader() {
     });
 }
 
+/// mysqld and its agent die together, and the kernel answers with resets.
+#[test]
+#[ignore = "needs servers"]
+fn stopped_container_is_replaced_within_its_lease() {
+    run("takeover_container", async |sandbox| {
+        let bed = TestBed::start(&sandbox, options().standalone()).await;
+        let since = Instant::now();
+        ready(&bed, "db1").await;
+        bed.cluster.host("db1").kill_all();
+        let primary = taken_over(&bed, "db1", since).await;
+        bed.cluster.start_host("db1", true).await;
+        bed.returns("db1", &primary).await;
+        bed.end().await;
+    });
+}
+
 /// Clients still reach the old primary, but none of their commits is acknowledged, even after the partition ends. It is
 /// then fenced and rewound. See `docs/internals/hazards.md#22-restored-acknowledgements`.
 #[test]

@@ -152,8 +152,8 @@ fn depose(ctx: &Context<'_>, local: &LocalState, lease: &Versioned<Lease>) -> Op
     let may_lead = ctx.view.config.priority > 0
         && policy::promotion_blocker(ctx, &local.epochs).is_none()
         && candidates::deprioritized(ctx, &local.eligibility).is_none();
-    // `promotion_blocker` has covered the cooldown.
-    if !may_lead || readiness::failover(ctx, false) != Readiness::Ready {
+    // `promotion_blocker` has covered the cooldown. The failure itself takes evidence away, such as a working channel.
+    if !may_lead || !matches!(readiness::failover(ctx, false), Readiness::Ready | Readiness::Unproven) {
         return None;
     }
     let text = format!("fast takeover: {primary} is unreachable from {}; deposing it", agreed.join(", "));
