@@ -99,8 +99,6 @@ fn configured(config: &Config, boot_id: &str, home: Option<String>, instance: &s
                 Duration::ZERO => config.heartbeat.interval * 2,
                 period => period,
             },
-            // One interval to read the replica, one to publish, and a 50% margin for delivery.
-            report_age: (config.heartbeat.interval + config.zookeeper.renew_interval) * 3 / 2,
             times: Some(config.degrade.allow_times).filter(|times| *times > 0),
         },
         rejoin: config.rejoin.policy,

@@ -15,6 +15,7 @@ use crate::model::records::AgentRecord;
 use crate::model::server::Health;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Moment;
+use crate::model::timing;
 
 /// The assumed time between two commits of a writer, without our delay. A writer's rate is inversely proportional to
 /// the sum of both. Assuming too little only slows the inner loop down, while too much would make it oscillate.
@@ -80,7 +81,7 @@ fn backlogs(ctx: &Context<'_>) -> Option<Vec<Backlog>> {
     let works = |agent: &&AgentRecord| {
         let Some((seen, server)) = snapshot.agents.get(&agent.name).zip(agent.server.as_ref()) else { return false };
         let runs = server.source.as_ref().is_some_and(|source| source.io_running && source.sql_running);
-        let is_fresh = ctx.now.since(seen.first_seen) <= config.renew_interval * 2 + config.op_timeout;
+        let is_fresh = !timing::has_missed(seen, 2, config.op_timeout, ctx.now);
         runs && is_fresh && !server.receives_nothing && server.apply_rate != Some(0)
     };
     let candidates = readiness::candidates(ctx, topology, ctx.me()).into_iter().filter(works).collect();

@@ -19,6 +19,7 @@ use crate::model::records::{
 };
 use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use crate::model::time::{Moment, Wall, milliseconds};
+use crate::model::timing;
 use crate::model::voting::VotingRules;
 
 /// A failover that is estimated to take longer is reported as slow. The packaged alert has the same threshold.
@@ -236,10 +237,9 @@ fn failover_from(ctx: &Context<'_>, topology: &Topology, primary: &str, cooling:
 
 /// Returns why fencing the local primary, which has been failing `since`, would not lead to a timely failover.
 pub(super) fn failover_obstacle(ctx: &Context<'_>, since: Moment, cooldown: Option<Duration>) -> Option<String> {
-    let own = &ctx.view.config;
     let mut view = ctx.view.clone();
-    // Agents publish once per renewal interval. The record of a dead host remains until its session expires.
-    view.snapshot.agents.retain(|_, seen| ctx.now.since(seen.first_seen) <= own.renew_interval * 2 + own.op_timeout);
+    // The record of a dead host remains until its session expires.
+    view.snapshot.agents.retain(|_, seen| !timing::has_missed(seen, 2, ctx.view.config.op_timeout, ctx.now));
     // A failed primary writes no heartbeats, so the published lag grows even on a replica that has everything.
     let last_heartbeat = ctx.view.server.heartbeat.as_ref().map_or(since, |heartbeat| heartbeat.sent);
     let watermark = ctx.lease_node().map(|lease| &lease.record.watermark).filter(|set| !set.is_empty());

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::records::{DurabilityMode, DurabilitySettings, Limits, Mode};
+use super::records::{DurabilityMode, DurabilitySettings, Intervals, Limits, Mode};
 use super::rejoin;
 use super::time::milliseconds;
 
@@ -95,6 +95,11 @@ impl NodeConfig {
     pub fn limits(&self) -> Limits {
         Limits { cooldown_ms: milliseconds(self.cooldown), max_lag_ms: milliseconds(self.max_lag) }
     }
+
+    /// Returns how often this agent reports.
+    pub fn intervals(&self) -> Intervals {
+        Intervals { renew_ms: milliseconds(self.renew_interval), heartbeat_ms: milliseconds(self.heartbeat_interval) }
+    }
 }
 
 /// `degrade.*`.
@@ -102,8 +107,6 @@ impl NodeConfig {
 pub struct Policy {
     /// `degrade.check_period`, or twice `heartbeat.interval` if that is 0.
     pub period: Duration,
-    /// The maximum age of the received set in a healthy replica's report.
-    pub report_age: Duration,
     /// `degrade.allow_times`. `None` means never degrade.
     pub times: Option<u32>,
 }

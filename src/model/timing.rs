@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use super::records::Lease;
-use super::snapshot::Versioned;
+use super::records::{AgentRecord, Lease};
+use super::snapshot::{ClusterSnapshot, Versioned};
 use super::time::Moment;
 
 /// How many timed-out calls a renewal must survive (`docs/internals/protocol.md#lease`).
@@ -78,6 +78,21 @@ pub fn sent_by(before: Option<&Versioned<Lease>>, lease: &Lease, reconnected: bo
     // Both are rounded down, so the real gap may be a microsecond longer.
     let between = Duration::from_micros((this.at_us - earlier.at_us).saturating_add(1));
     seen_at.min(before.first_seen + between + drift(between))
+}
+
+/// Returns whether an agent has missed `reports` of its own reports, with `margin` for their delivery.
+#[must_use]
+pub fn has_missed(agent: &Versioned<AgentRecord>, reports: u32, margin: Duration, now: Moment) -> bool {
+    now.since(agent.first_seen) > Duration::from_millis(agent.record.intervals.renew_ms) * reports + margin
+}
+
+/// Returns how old a reading can be in the record of any healthy member: one interval to read its server, one to
+/// publish, and a 50% margin for delivery.
+#[must_use]
+pub fn report_age(snapshot: &ClusterSnapshot) -> Duration {
+    let intervals = snapshot.agents.values().map(|agent| agent.record.intervals);
+    let slowest = intervals.map(|it| it.heartbeat_ms.saturating_add(it.renew_ms)).max();
+    Duration::from_millis(slowest.unwrap_or_default()) * 3 / 2
 }
 
 /// What has to fit into one lease.

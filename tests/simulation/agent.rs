@@ -139,7 +139,7 @@ impl Agent {
             fast_takeover: plan.fast_takeover.contains(&id),
             non_sync: plan.keys(id) != ReplicaKeys::Sync,
             replica_source: plan.keys(id).source().map(|source| format!("db{}", source + 1)),
-            degrade: Policy { period: ms(400), report_age: ms(400), times: Some(5) },
+            degrade: Policy { period: ms(400), times: Some(5) },
             rejoin: Default::default(),
             service_unit: plan.service_unit.then(|| "mysql.service".into()),
             pre_promote: plan.hook.is_some(),

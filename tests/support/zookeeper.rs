@@ -295,6 +295,7 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         mode: Default::default(),
         proposes: DurabilitySettings { durability: DurabilityMode::Lossless, sync_replicas: 1 },
         limits: Limits { cooldown_ms: 60_000, max_lag_ms: 30_000 },
+        intervals: Default::default(),
         replication_user: "repl".into(),
         manually_fenced: false,
         tags: Default::default(),

@@ -17,6 +17,7 @@ use crate::config::Config;
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::records::{Mode, Rehearsal, Rehearsals, SourceState, Topology};
 use crate::model::snapshot::{ClusterSnapshot, Versioned};
+use crate::model::timing;
 use crate::mysql::admin::rotation::certificate_expiry;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, LazyConnection, Target};
@@ -190,10 +191,7 @@ impl Round<'_> {
         if let Some((own, _)) = own.zip(server).filter(|(own, other)| own.server_id == other.server_id) {
             return Rehearsal::Refused(format!("both have server_id {}; hint: set a unique one", own.server_id));
         }
-        let zookeeper = &self.config.zookeeper;
-        if agent.is_some_and(|agent| {
-            now().since(agent.first_seen) > zookeeper.renew_interval * 3 + zookeeper.op_timeout * 2
-        }) {
+        if agent.is_some_and(|agent| timing::has_missed(agent, 3, self.config.zookeeper.op_timeout * 2, now())) {
             return Rehearsal::Silent;
         }
         // The previous round's state, because our own reading may be older than the latest purge.

@@ -7,6 +7,7 @@
 //! *received* a GTID set that is old enough to appear in their reports.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use crate::model::gtid::GtidSet;
 use crate::model::node_config::Policy;
@@ -35,6 +36,8 @@ pub struct AckState<'a> {
     /// The send time of the heartbeat that is still waiting, if any.
     pub missing: Option<Moment>,
     pub executed: &'a GtidSet,
+    /// The maximum age of the received set in a healthy replica's report.
+    pub report_age: Duration,
 }
 
 impl Counters {
@@ -64,7 +67,7 @@ impl Counters {
         }
         let failed = acks.missing.is_some_and(|sent| now.since(sent) >= policy.period);
         // Compare with an older set. Reports always trail a busy primary, which would otherwise stay degraded forever.
-        while self.executed.get(1).is_some_and(|(at, _)| now.since(*at) >= policy.report_age) {
+        while self.executed.get(1).is_some_and(|(at, _)| now.since(*at) >= acks.report_age) {
             self.executed.pop_front();
         }
         let succeeded =
@@ -99,10 +102,9 @@ impl Counters {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
-    const POLICY: Policy =
-        Policy { period: Duration::from_secs(2), report_age: Duration::from_secs(3), times: Some(3) };
+    const REPORT_AGE: Duration = Duration::from_secs(3);
+    const POLICY: Policy = Policy { period: Duration::from_secs(2), times: Some(3) };
 
     fn at(ms: u64) -> Moment {
         Moment(0) + Duration::from_millis(ms)
@@ -116,6 +118,7 @@ mod tests {
             for step in 0..=4 {
                 now = start + step * 500;
                 let acks = AckState {
+                    report_age: REPORT_AGE,
                     acknowledged: Some(at(now)).filter(|_| *ok && !degraded),
                     missing: Some(at(start)).filter(|_| !*ok && !degraded),
                     executed: &GtidSet::new(),
@@ -152,7 +155,7 @@ mod tests {
         let after = |late: u64| {
             let mut counters = Counters::default();
             for now in (1000..30_000).step_by(500) {
-                let acks = AckState { acknowledged: None, missing: None, executed: &upto(now) };
+                let acks = AckState { acknowledged: None, missing: None, executed: &upto(now), report_age: REPORT_AGE };
                 counters.observe(
                     POLICY,
                     true,
@@ -182,7 +185,8 @@ mod tests {
             let waits = now < sent + latency_ms;
             let last = if waits { sent.checked_sub(round) } else { Some(sent) };
             let missing = waits.then(|| at(sent));
-            let acks = AckState { acknowledged: last.map(at), missing, executed: &GtidSet::new() };
+            let acks =
+                AckState { acknowledged: last.map(at), missing, executed: &GtidSet::new(), report_age: REPORT_AGE };
             counters.observe(POLICY, false, acks, |_| true, at(now));
             counters.too_many_failures(POLICY)
         })

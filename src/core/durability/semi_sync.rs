@@ -19,6 +19,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, Role, ServerRecord, Topology};
 use crate::model::time::Moment;
+use crate::model::timing;
 
 /// Initial delay before an unacknowledged marker is repeated. It doubles each time.
 const MARKER_DELAY: Duration = Duration::from_secs(3);
@@ -38,7 +39,8 @@ pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState) {
         state.promoted_at = None;
     }
     let acknowledged = server.heartbeat.as_ref().map(|heartbeat| heartbeat.sent);
-    let acks = AckState { acknowledged, missing: server.unacknowledged, executed };
+    let report_age = timing::report_age(&ctx.view.snapshot);
+    let acks = AckState { acknowledged, missing: server.unacknowledged, executed, report_age };
     let received = |set: &GtidSet| {
         let has_received = |name: &&String| {
             let record = ctx.server_of(name);

@@ -3,9 +3,11 @@
 //! Clients reach a member at its address, so the address decides whether a server is ours. `mysql.socket` does not.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use crate::core::context::Context;
 use crate::model::records::Member;
+use crate::model::timing;
 
 /// Returns whether the unexpected local server answers at `mysql.advertise`. `None` until that has been tried.
 pub(crate) fn is_advertised(ctx: &Context<'_>) -> Option<bool> {
@@ -24,7 +26,7 @@ pub(crate) fn unattended<'a>(ctx: &Context<'a>) -> BTreeSet<&'a str> {
     let is_reported = |name: &str, member: &Member| {
         // A dead agent's record lasts as long as its session.
         let agent = ctx.view.snapshot.agents.get(name);
-        agent.is_some_and(|agent| ctx.now.since(agent.first_seen) < ctx.view.config.renew_interval * 2)
+        agent.is_some_and(|agent| !timing::has_missed(agent, 2, Duration::ZERO, ctx.now))
             && ctx.server_of(name).is_some_and(|server| server.server_uuid == member.server_uuid)
     };
     let members =

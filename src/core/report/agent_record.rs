@@ -40,6 +40,7 @@ pub fn agent_record(
         needs_operator: outcome.is_some_and(|outcome| outcome.needs_operator),
         proposes: config.durability_settings(),
         limits: config.limits(),
+        intervals: config.intervals(),
         replication_user: config.replication_user.clone(),
         guard: None,
         pre_promote: decision.and_then(|decision| decision.pre_promote_result.clone()),

@@ -26,6 +26,7 @@ use crate::model::reason::Reason;
 use crate::model::records::{Progress, SwitchoverRequest};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::{Moment, milliseconds};
+use crate::model::timing;
 use crate::operations::Reporter;
 use crate::operations::session::{self, Tree};
 use crate::operations::side_effects;
@@ -127,7 +128,7 @@ async fn await_final_reports(node: &NodeConfig, tree: &mut Tree, options: Option
         let plan = plan(node, snapshot, Options { force: false, ..options });
         !plan.after_loss || plan.refused.is_none()
     };
-    tree.until(node.degrade.report_age, is_settled).await;
+    tree.until(timing::report_age(&tree.now()), is_settled).await;
 }
 
 fn candidate(ctx: &Context<'_>, name: &str, obstacle: Option<Obstacle>) -> Candidate {

@@ -131,6 +131,22 @@ pub struct Limits {
     pub max_lag_ms: u64,
 }
 
+/// How often an agent reports. Members may differ, so others must judge the age of its record by these.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Intervals {
+    /// `zookeeper.renew_interval`: between two records. Unit: milliseconds.
+    pub renew_ms: u64,
+    /// `heartbeat.interval`: between two readings of its server. Unit: milliseconds.
+    pub heartbeat_ms: u64,
+}
+
+impl Default for Intervals {
+    /// The defaults of 0.2.0, which does not publish them.
+    fn default() -> Self {
+        Self { renew_ms: 1000, heartbeat_ms: 1000 }
+    }
+}
+
 /// The durability in force, recorded before it takes effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Durability {
@@ -501,6 +517,9 @@ pub struct AgentRecord {
     pub proposes: DurabilitySettings,
     /// The configured promotion limits, used to assess failover readiness.
     pub limits: Limits,
+    /// How often the agent reports.
+    #[serde(default)]
+    pub intervals: Intervals,
     /// The configured `mysql.replication.user`.
     pub replication_user: String,
     /// Whether a guard is running on this host, if known.
