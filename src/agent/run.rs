@@ -178,6 +178,7 @@ impl Startup {
             return Err((Exit::Refused, OBSERVED_PRIMARY.to_owned()));
         }
         let opened = (node.mode != Mode::Observe).then(|| LeaseFile::open(&path, &node.boot_id, &instance));
+        let opened = opened.map(|file| file.map(|file| file.with_budget(node.fencing_budget)));
         let lease_file = opened.transpose().unwrap_or_else(|error| {
             warn!(event = "lease_file", %error, "cannot open the lease file; an agent restart will fence the server");
             None

@@ -27,6 +27,8 @@ pub struct Files {
     boot_id: String,
     reader: LeaseReader,
     lease: Option<Lease>,
+    /// `fencing.budget`. The agent's value replaces ours, which may be older and too large for its lease.
+    pub budget: Duration,
     marker: Marker,
     /// The agent's pid: the process that has locked `state_dir`.
     agent: Option<u32>,
@@ -47,6 +49,7 @@ impl Files {
             boot_id: boot_id.to_owned(),
             reader: LeaseReader::default(),
             lease: None,
+            budget: config.fencing.budget,
             marker: Marker::Unknown,
             agent: None,
             marker_io: BackgroundIo::default(),
@@ -64,6 +67,7 @@ impl Files {
     pub fn lease(&mut self) -> Option<Lease> {
         let problem = match self.reader.read(&self.lease_path) {
             Ok(Some(state)) if state.boot_id == self.boot_id => {
+                self.budget = state.budget.unwrap_or(self.budget);
                 self.lease = Some(Lease { until: state.until, instance: state.instance });
                 None
             }
@@ -104,21 +108,22 @@ impl Files {
         agent_leases.next().map(|(path, _)| path)
     }
 
-    /// Whether the file shows a lease with more than `budget` left. Called during a fence.
-    pub fn is_lease_renewed(&self, budget: Duration, now: Moment) -> bool {
+    /// Whether the file shows a lease with more than the budget left. Called during a fence.
+    pub fn is_lease_renewed(&self, now: Moment) -> bool {
         let state = self.reader.clone().read(&self.lease_path).ok().flatten();
-        let until = state.filter(|state| state.boot_id == self.boot_id).and_then(|state| state.until);
-        until.is_some_and(|until| now < until - budget)
+        let state = state.filter(|state| state.boot_id == self.boot_id);
+        state.and_then(|state| state.fence_at(self.budget)).is_some_and(|start| now < start)
     }
 
-    /// Completes when the lease file shows no more than `budget` of the lease left.
-    pub fn fence_due(&self, budget: Duration) -> impl Future<Output = ()> + use<> {
+    /// Completes when the lease file shows no more than the budget of the lease left.
+    pub fn fence_due(&self) -> impl Future<Output = ()> + use<> {
+        let budget = self.budget;
         let (mut reader, path, boot_id) = (self.reader.clone(), self.lease_path.clone(), self.boot_id.clone());
         async move {
             loop {
                 let state = reader.read(&path).ok().flatten();
                 let remaining = match state.filter(|state| state.boot_id == boot_id) {
-                    Some(state) => state.until.map_or(Duration::ZERO, |until| (until - budget).until(clock::now())),
+                    Some(state) => state.fence_at(budget).map_or(Duration::ZERO, |start| start.until(clock::now())),
                     None => POLL_INTERVAL,
                 };
                 if remaining.is_zero() {
@@ -175,6 +180,7 @@ mod tests {
             boot_id: BOOT.into(),
             reader: LeaseReader::default(),
             lease: None,
+            budget: Duration::from_secs(1),
             marker: Marker::Unknown,
             agent: None,
             marker_io: BackgroundIo::default(),

@@ -128,7 +128,6 @@ struct Guard {
     written_report: GuardReport,
     boot_id: String,
     observe: bool,
-    budget: Duration,
     /// The rule that matched last, for the log.
     rule: &'static str,
     /// Whether it was logged as a warning.
@@ -169,7 +168,6 @@ impl Guard {
             written_report: report,
             boot_id,
             observe: config.failover.mode == Mode::Observe,
-            budget: config.fencing.budget,
             rule: "",
             warned: false,
             silent_since: None,
@@ -201,13 +199,13 @@ impl Guard {
             Action::Wait(start) => {
                 self.log_decision(&verdict, answer.as_ref());
                 // The timeouts in `keep_open` assume the lease just read, but a lease shrinks when a pause ends.
-                let fence_due = self.files.fence_due(self.budget);
+                let fence_due = self.files.fence_due();
                 tokio::select! {
                     () = self.keep_open(start, answer.as_ref()) => {}
                     () = fence_due, if start.is_some() => {}
                 }
                 let until = start.and_then(|_| self.files.lease()?.until);
-                let remaining = until.map(|until| (until - self.budget).until(clock::now()));
+                let remaining = until.map(|until| (until - self.files.budget).until(clock::now()));
                 remaining.map_or(POLL_INTERVAL, |remaining| remaining.clamp(Duration::from_millis(1), POLL_INTERVAL))
             }
             Action::Query => POLL_INTERVAL,
@@ -221,8 +219,13 @@ impl Guard {
     /// Decides the next action. Reads the file before the clock, so a pause in between can only age the lease.
     async fn decide(&mut self) -> (Verdict, Option<Answer>) {
         let lease = self.files.lease();
-        let mut inputs =
-            GuardInputs { lease, marker: Marker::Unknown, answer: None, observe: self.observe, budget: self.budget };
+        let mut inputs = GuardInputs {
+            lease,
+            marker: Marker::Unknown,
+            answer: None,
+            observe: self.observe,
+            budget: self.files.budget,
+        };
         let verdict = step(&mut self.state.clone(), &inputs, clock::now());
         if matches!(verdict.action, Action::Wait(_)) {
             return (verdict, None);
@@ -291,7 +294,8 @@ impl Guard {
         };
         let unreachable = matches!(answer, Answer::Down | Answer::Unresponsive(_));
         let (lease, answer) = (self.files.lease(), Some(answer));
-        let inputs = GuardInputs { lease, marker: Marker::Unknown, answer, observe: self.observe, budget: self.budget };
+        let inputs =
+            GuardInputs { lease, marker: Marker::Unknown, answer, observe: self.observe, budget: self.files.budget };
         // Only update the state. The next cycle decides.
         let _ = step(&mut self.state, &inputs, clock::now());
         if !unreachable {
@@ -318,8 +322,8 @@ impl Guard {
         // Report first, so that the agent does not mistake a partial fence for a manual change or a finished one.
         self.state.fence_begins(reason, started + within);
         self.write_report();
-        let (files, budget) = (&self.files, self.budget);
-        let report = self.fence.escalate(within, || !files.is_lease_renewed(budget, clock::now())).await;
+        let files = &self.files;
+        let report = self.fence.escalate(within, || !files.is_lease_renewed(clock::now())).await;
         let result = match &report.fenced {
             Fenced::ReadOnly | Fenced::Dead if report.fence_step.is_none() => FenceResult::NothingToDo,
             Fenced::ReadOnly | Fenced::Dead => FenceResult::Fenced,

@@ -68,7 +68,7 @@ mod tests {
         let now = Moment(5_000_000_000);
         let state = |boot_id: &str, until| {
             let boot_id = boot_id.to_owned();
-            LeaseState { sequence: 1, until, pid: 1, boot_id, instance: "i".into() }
+            LeaseState { sequence: 1, until, pid: 1, budget: None, boot_id, instance: "i".into() }
         };
         let in_two = Some(now + Duration::from_secs(2));
         assert_eq!(state("b", in_two).left("b", now), Some(Duration::from_secs(2)));

@@ -121,6 +121,7 @@ fn status_without_zookeeper_shows_the_lease_file() {
         sequence: 1,
         until: Some(clock::now() + std::time::Duration::from_secs(600)),
         pid: 1,
+        budget: None,
         boot_id: clock::boot_id().expect("the boot id is readable"),
         instance: "agent".into(),
     };

@@ -9,7 +9,7 @@
 //! | 8 | 8 | sequence, counts writes |
 //! | 16 | 8 | lease expiry or failsafe deadline, in nanoseconds on `CLOCK_BOOTTIME`; 0 for no lease |
 //! | 24 | 4 | pid of the agent |
-//! | 28 | 4 | reserved, 0 |
+//! | 28 | 4 | the agent's `fencing.budget` in milliseconds; 0 in 0.2.0 |
 //! | 32 | 36 | boot id, since the deadline is meaningless in another boot |
 //! | 68 | 36 | instance id of the agent |
 //! | 104 | 8 | FNV-1a checksum of the preceding bytes |
@@ -46,6 +46,8 @@ pub struct LeaseState {
     /// When the server must be read-only; none while no lease is held.
     pub until: Option<Moment>,
     pub pid: u32,
+    /// How long before `until` the agent starts to fence, if it says.
+    pub budget: Option<Duration>,
     /// The boot that `until` refers to.
     pub boot_id: String,
     pub instance: String,
@@ -58,12 +60,19 @@ impl LeaseState {
         Some(until.until(now))
     }
 
+    /// Returns when fencing starts, if there is a lease. `budget` applies unless the file has one.
+    pub fn fence_at(&self, budget: Duration) -> Option<Moment> {
+        Some(self.until? - self.budget.unwrap_or(budget))
+    }
+
     pub fn encode(&self) -> [u8; SIZE] {
         let mut bytes = [0; SIZE];
         bytes[..8].copy_from_slice(MAGIC);
         bytes[8..16].copy_from_slice(&self.sequence.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.until.map_or(0, |moment| moment.0).to_le_bytes());
         bytes[24..28].copy_from_slice(&self.pid.to_le_bytes());
+        let budget_ms = self.budget.map_or(0, |budget| u32::try_from(budget.as_millis()).unwrap_or(u32::MAX));
+        bytes[28..32].copy_from_slice(&budget_ms.to_le_bytes());
         put_id(&mut bytes[32..32 + ID], &self.boot_id);
         put_id(&mut bytes[68..68 + ID], &self.instance);
         let sum = checksum(&bytes[..104]);
@@ -88,6 +97,7 @@ impl LeaseState {
             sequence: number(&bytes[8..16]),
             until: (until != 0).then_some(Moment(until)),
             pid: number(&bytes[24..28]) as u32,
+            budget: Some(Duration::from_millis(number(&bytes[28..32]))).filter(|budget| !budget.is_zero()),
             boot_id: get_id(&bytes[32..32 + ID]),
             instance: get_id(&bytes[68..68 + ID]),
         })
@@ -146,10 +156,18 @@ impl LeaseFile {
             sequence,
             until: None,
             pid: std::process::id(),
+            budget: None,
             boot_id: boot_id.to_owned(),
             instance: instance.to_owned(),
         };
         Ok(Self { path: path.to_owned(), file, state, stored })
+    }
+
+    /// Writes `fencing.budget` with every deadline.
+    #[must_use]
+    pub fn with_budget(mut self, budget: Duration) -> Self {
+        self.state.budget = Some(budget);
+        self
     }
 
     /// Writes the deadline by which the server must be read-only. `None` means no lease: it is read-only or dead.
@@ -274,6 +292,7 @@ mod tests {
             sequence: 2,
             until: Some(Moment(8)),
             pid: std::process::id(),
+            budget: None,
             boot_id: BOOT.into(),
             instance: INSTANCE.into(),
         };
@@ -333,7 +352,8 @@ mod tests {
         #[test]
         fn torn_write_is_never_read_as_a_lease(cut in 1..SIZE, old in 1..u64::MAX, new in 1..u64::MAX) {
             let state = |sequence, until| LeaseState {
-                sequence, until: Some(Moment(until)), pid: 1, boot_id: BOOT.into(), instance: INSTANCE.into(),
+                sequence, until: Some(Moment(until)), pid: 1, budget: None,
+                boot_id: BOOT.into(), instance: INSTANCE.into(),
             };
             let (before, after) = (state(1, old).encode(), state(2, new).encode());
             let mut torn = after;

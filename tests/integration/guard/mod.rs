@@ -19,6 +19,22 @@ use support::mysqld::LONG;
 /// A lease long enough to do something in, short enough to wait for.
 const LEASE: Duration = Duration::from_secs(3);
 
+/// The agent was restarted with a lease that is shorter than the budget which the guard has read.
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn uses_the_budget_of_the_agent() {
+    let bench = Bench::managed().await;
+    let budget = BUDGET / 4;
+    let mut lease = bench.lease_file().with_budget(budget);
+    lease.write(Some(now() + LEASE * 10)).unwrap();
+    let guard = bench.guard();
+    guard.wait_for_rule(GuardRule::LeaseValid).await;
+    let until = now() + BUDGET;
+    lease.write(Some(until)).unwrap();
+    let (_, closed) = bench.closes().await;
+    assert!(closed >= until - budget, "fenced {:?} too early", (until - budget).since(closed));
+}
+
 /// 1 and 2: the guard does nothing while the lease is renewed. It then fences between `until − budget` and `until`.
 #[tokio::test]
 #[ignore = "needs servers"]
