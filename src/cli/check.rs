@@ -37,7 +37,8 @@ pub(crate) fn nagios(report: &Report) -> (u8, String) {
         return (0, format!("OK: {} rules\n", report.findings.len()));
     };
     let (code, status) = if worst.verdict == Verdict::Fail { (2, "CRITICAL") } else { (1, "WARNING") };
-    let others: Vec<&str> = others.iter().map(|finding| finding.rule).collect();
+    let mut others: Vec<&str> = others.iter().map(|finding| finding.rule).filter(|rule| *rule != worst.rule).collect();
+    others.dedup();
     let others = if others.is_empty() { String::new() } else { format!("; also: {}", others.join(", ")) };
     (code, format!("{}\n", single_line(&format!("{status}: {}: {}{others}", worst.rule, worst.message))))
 }
