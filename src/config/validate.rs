@@ -1,12 +1,14 @@
 //! The validation pass: required keys, rules across keys, passwords and detected defaults.
 
 use std::path::Path;
+use std::time::Duration;
 
 use super::reader::Reader;
 use super::rule;
 use super::secret::{FORMS, Secret};
 use super::sections::{Auth, Config, Mysql};
 use crate::model::records::DurabilityMode;
+use crate::model::time::milliseconds;
 
 /// Where distributions put mysqld's socket: Debian and Ubuntu, then Red Hat and MySQL's own packages.
 pub(super) const SOCKETS: [&str; 2] = ["/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock"];
@@ -59,6 +61,7 @@ pub(super) fn validate(config: &mut Config, file: &mut Reader<'_>, program: Prog
         endpoint(&mut config.mysql, file);
         mysql_passwords(&mut config.mysql, file);
         client_tls(file, "mysql.tls");
+        derive_timing(config, file);
         timing(config, file);
         replication(config, file);
     }
@@ -139,6 +142,23 @@ fn client_tls(file: &mut Reader<'_>, section: &str) {
     if key_pair(file, section) && !file.contains(&ca) {
         let hint = "add the CA bundle that signed the server certificates";
         file.error(&ca, format!("is required with {section}.cert_file"), hint);
+    }
+}
+
+/// Shortens the omitted timings to their share of the session timeout. With these shares, the renewals and the failsafe
+/// window fit into any lease (`model::timing`).
+fn derive_timing(config: &mut Config, file: &Reader<'_>) {
+    let session_timeout_ms = milliseconds(config.zookeeper.session_timeout);
+    for (key, value, percent) in [
+        ("zookeeper.renew_interval", &mut config.zookeeper.renew_interval, 10),
+        ("zookeeper.op_timeout", &mut config.zookeeper.op_timeout, 15),
+        ("heartbeat.interval", &mut config.heartbeat.interval, 10),
+        ("heartbeat.timeout", &mut config.heartbeat.timeout, 20),
+        ("fencing.budget", &mut config.fencing.budget, 20),
+    ] {
+        if !file.contains(key) {
+            *value = (*value).min(Duration::from_millis(session_timeout_ms * percent / 100));
+        }
     }
 }
 

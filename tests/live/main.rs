@@ -11,6 +11,7 @@ mod balancers;
 mod binlogs;
 mod blocked_appliers;
 mod busy;
+mod calm;
 mod channels;
 mod crashes;
 mod dashboard;

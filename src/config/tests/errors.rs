@@ -194,7 +194,8 @@ fn replica_source_must_be_another_member_of_a_non_sync_replica() {
 #[test]
 fn the_timing_hint_warns_if_the_failsafe_does_not_fit() {
     let warns = |timeout: &str, durability: &str| {
-        let file = minimal_with("hosts:", &format!("session_timeout: {timeout}\n  hosts:"));
+        let file = minimal_with("hosts:", &format!("session_timeout: {timeout}\n  op_timeout: 1200ms\n  hosts:"))
+            + "heartbeat: {interval: 1s, timeout: 1s}\nfencing: {budget: 1s}\n";
         let errors = read(&file.replace("lossless", durability)).unwrap_err();
         errors.errors[0].message.rsplit_once("; hint: ").unwrap().1.contains("failover.failsafe is unavailable")
     };
@@ -205,11 +206,32 @@ fn the_timing_hint_warns_if_the_failsafe_does_not_fit() {
 }
 
 #[test]
+fn any_session_timeout_works_on_its_own() {
+    for ms in (1_000..=12_000).step_by(37).chain([600_000]) {
+        let config = read(&minimal_with("hosts:", &format!("session_timeout: {ms}ms\n  hosts:"))).unwrap();
+        assert!(config.failsafe_window(config.zookeeper.session_timeout).is_some(), "{ms} ms");
+    }
+}
+
+#[test]
+fn only_omitted_timings_follow_the_session_timeout() {
+    let timings = |keys: &str| {
+        let super::super::Config { zookeeper, heartbeat, fencing, .. } =
+            read(&minimal_with("hosts:", &format!("{keys}\n  hosts:"))).unwrap();
+        [zookeeper.renew_interval, zookeeper.op_timeout, heartbeat.interval, heartbeat.timeout, fencing.budget]
+            .map(|timing| timing.as_millis())
+    };
+    assert_eq!(timings("session_timeout: 4s"), [400, 600, 400, 800, 800]);
+    assert_eq!(timings("session_timeout: 4s\n  renew_interval: 1s"), [1000, 600, 400, 800, 800]);
+    assert_eq!(timings("session_timeout: 1m"), [1000, 1200, 1000, 1000, 1000]);
+}
+
+#[test]
 fn timing_error_shows_the_sum_and_the_keys() {
     check(vec![
         replaced(
             "hosts:",
-            "session_timeout: 5s\n  hosts:",
+            "session_timeout: 5s\n  renew_interval: 1s\n  op_timeout: 1200ms\n  hosts:",
             (
                 4,
                 "zookeeper.session_timeout",

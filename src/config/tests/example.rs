@@ -17,6 +17,10 @@ const REFERENCE: &str = include_str!("../../../docs/reference/configuration.md")
 /// Stands for all tags, which have user-defined names.
 const TAGS: &str = "tags.<name>";
 
+/// The keys that follow `zookeeper.session_timeout`. A copy of the example must not fix them.
+const DERIVED: [&str; 5] =
+    ["zookeeper.renew_interval", "zookeeper.op_timeout", "heartbeat.interval", "heartbeat.timeout", "fencing.budget"];
+
 fn is_required(key: &str) -> bool {
     REQUIRED.iter().any(|(required, _)| *required == key)
 }
@@ -112,9 +116,11 @@ fn example_lists_exactly_the_known_keys() {
 
 #[test]
 fn example_shows_the_defaults() {
-    let (shown, defaults) = (leaves(EXAMPLE), defaults());
+    let (shown, commented, defaults) = (leaves(EXAMPLE), leaves(&uncommented(false)), defaults());
     for key in keys::all() {
-        if let Some(default) = defaults.get(&key) {
+        if DERIVED.contains(&key.as_str()) {
+            assert_eq!((shown.get(&key), commented.get(&key)), (None, defaults.get(&key)), "{key}");
+        } else if let Some(default) = defaults.get(&key) {
             assert_eq!(shown.get(&key), Some(default), "{key}");
         } else {
             let sample_of_a_required_secret = key.starts_with("mysql.") && key.ends_with(".password");
