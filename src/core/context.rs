@@ -8,7 +8,7 @@ use crate::model::action::{Action, MysqlKind};
 use crate::model::facts::{Channel, ServerFacts};
 use crate::model::gtid::GtidSet;
 use crate::model::records::{
-    AgentRecord, Durability, DurabilityMode, Lease, Master, Member, ServerRecord, Topology, Vote,
+    AgentRecord, Durability, DurabilityMode, Intervals, Lease, Master, Member, ServerRecord, Topology, Vote,
 };
 use crate::model::results::ActionResults;
 use crate::model::server::{Heartbeat, Process};
@@ -232,6 +232,12 @@ impl<'a> Context<'a> {
     /// See `ClusterSnapshot::last_writer`.
     pub fn last_writer(&self) -> Option<&'a str> {
         self.view.snapshot.last_writer()
+    }
+
+    /// Returns the pace of the primary's renewals and heartbeats. Once its agent's record is gone, we assume ours.
+    pub fn primary_intervals(&self) -> Intervals {
+        let agent = self.last_writer().and_then(|name| self.agent(name));
+        agent.map_or(self.view.config.intervals(), |agent| agent.intervals)
     }
 
     /// Returns whether the current epoch was claimed but never enabled writes. If so, every acknowledged write is in

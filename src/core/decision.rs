@@ -161,6 +161,8 @@ pub struct Decision {
     pub epoch: u64,
     /// Whether probes write the heartbeat, as on a writable primary, or only read it.
     pub heartbeat_write: bool,
+    /// How often the primary writes a heartbeat.
+    pub primary_heartbeat: Duration,
     /// How long commits should wait ([`crate::core::flow_control`]).
     pub commit_delay: Duration,
     /// Whether to record `writes_enabled` in the lease.

@@ -113,7 +113,8 @@ impl ServerFacts {
     }
 
     /// Returns the replication lag `age` after this reading: 0 if the replica is up to date, else the age of its newest
-    /// heartbeat. `None` if that is unknown or the server is not a replica. `interval` is `heartbeat.interval`.
+    /// heartbeat. `None` if that is unknown or the server is not a replica. `interval` is the longer of its own and
+    /// the primary's `heartbeat.interval`.
     #[must_use]
     pub fn lag(&self, age: Duration, interval: Duration) -> Option<Duration> {
         const JITTER: Duration = Duration::from_millis(500);

@@ -83,16 +83,21 @@ pub fn sent_by(before: Option<&Versioned<Lease>>, lease: &Lease, reconnected: bo
 /// Returns whether an agent has missed `reports` of its own reports, with `margin` for their delivery.
 #[must_use]
 pub fn has_missed(agent: &Versioned<AgentRecord>, reports: u32, margin: Duration, now: Moment) -> bool {
-    now.since(agent.first_seen) > Duration::from_millis(agent.record.intervals.renew_ms) * reports + margin
+    now.since(agent.first_seen) > agent.record.intervals.renew() * reports + margin
 }
 
-/// Returns how old a reading can be in the record of any healthy member: one interval to read its server, one to
-/// publish, and a 50% margin for delivery.
+/// Returns how old a reading can be in the record of the slowest member: one interval to read its server, and one to
+/// publish.
+#[must_use]
+pub fn observation_age(snapshot: &ClusterSnapshot) -> Duration {
+    let intervals = snapshot.agents.values().map(|agent| agent.record.intervals);
+    intervals.map(|it| it.heartbeat() + it.renew()).max().unwrap_or_default()
+}
+
+/// Returns [`observation_age`] with a 50% margin for delivery.
 #[must_use]
 pub fn report_age(snapshot: &ClusterSnapshot) -> Duration {
-    let intervals = snapshot.agents.values().map(|agent| agent.record.intervals);
-    let slowest = intervals.map(|it| it.heartbeat_ms.saturating_add(it.renew_ms)).max();
-    Duration::from_millis(slowest.unwrap_or_default()) * 3 / 2
+    observation_age(snapshot) * 3 / 2
 }
 
 /// What has to fit into one lease.

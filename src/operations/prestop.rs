@@ -23,6 +23,7 @@ use super::{Reporter, maintenance, promote};
 use crate::config::Config;
 use crate::local_server::mysqld;
 use crate::model::records::{DurabilityMode, Mode};
+use crate::model::timing;
 use crate::mysql::fencing::stop::Stop;
 use crate::operations::local_lease;
 use crate::operations::session;
@@ -74,9 +75,8 @@ async fn leave_service(config: &Config) -> String {
 /// Switches over and returns the new primary's name.
 async fn switch_over(config: &Config) -> Result<String, String> {
     let mut tree = session::open_briefly(config).await?;
-    // The primary needs an observation from the target made at least one heartbeat after the request. The target
-    // publishes once per renewal interval.
-    let observation = config.heartbeat.interval + config.zookeeper.renew_interval;
+    // The primary needs an observation that the target made after the request.
+    let observation = timing::observation_age(&tree.now());
     let hook = config.hooks.pre_demote.as_ref().map_or(Duration::ZERO, |_| config.hooks.timeout);
     let limit = observation + hook + config.switchover.drain_timeout + SWITCHOVER_TIME;
     let switchover = promote::before_stop(config, &mut tree, limit);

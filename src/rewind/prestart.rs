@@ -29,6 +29,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{Incident, Mode};
 use crate::model::rule::RewindRule;
+use crate::model::timing;
 use crate::mysql::peer;
 use crate::operations::session::{self, Tree};
 use crate::os::clock;
@@ -249,8 +250,7 @@ async fn await_successor(
     let opened = timeout_at(end, session::open(config)).await;
     let opened = opened.map_err(|_| unreachable("cannot determine the primary: ZooKeeper is not responding".into()))?;
     let mut tree = opened.map_err(|(_, why)| unreachable(why))?;
-    // A published observation can be one renewal interval plus one heartbeat interval old.
-    let max_age = config.zookeeper.renew_interval + config.heartbeat.interval;
+    let max_age = timing::observation_age(&tree.now());
     let now = clock::now();
     let down_for = ExitRecord::new(config).down(seen.incarnation, now).map_or(Duration::ZERO, |down| down.ago);
     let published_after = now + max_age.saturating_sub(down_for);

@@ -308,6 +308,17 @@ fn the_others(case: Add<'_>) {
         back_since(9900, wrote),
     );
     case(Rule::ClearPrimary, "agent_lost", "Members", "and no more than the lease TTL", back_since(10_000, wrote));
+    let short_lease = |w: &mut World| {
+        w.lease().ttl_ms = 4000;
+        first_seen(w, NOW - ms(4100));
+    };
+    case(
+        Rule::AwaitRenewal,
+        "settling",
+        "",
+        "the primary wrote until the end of its lease, which is shorter than ours",
+        back_since(100, wrote).with(short_lease),
+    );
 
     case(
         Rule::FenceBeforeVoting,

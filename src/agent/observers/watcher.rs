@@ -283,6 +283,7 @@ mod tests {
             outcome: decision::Outcome::wait(Role::Primary, Reason::Primary, ""),
             epoch: 1,
             heartbeat_write: true,
+            primary_heartbeat: Duration::from_secs(1),
             commit_delay: Duration::ZERO,
             want_writes_enabled: true,
             may_acknowledge: false,

@@ -258,6 +258,7 @@ impl Controller {
             unmanaged: unmanaged::report(ctx),
             pre_promote_result: pre_promote::record(ctx),
             target_probed_at: switchover::target_probed_at(ctx),
+            primary_heartbeat: ctx.primary_intervals().heartbeat(),
             suspects: match &self.state {
                 State::Replica(replica) => replica.checks.and_then(|checks| checks.suspects(ctx)),
                 _ => None,

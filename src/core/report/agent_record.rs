@@ -20,6 +20,7 @@ pub fn agent_record(
     now: Moment,
 ) -> AgentRecord {
     let outcome = decision.map(|decision| &decision.outcome);
+    let interval = decision.map_or(Duration::ZERO, |it| it.primary_heartbeat).max(config.heartbeat_interval);
     AgentRecord {
         name: config.name.clone(),
         address: config.address.clone(),
@@ -52,7 +53,7 @@ pub fn agent_record(
         login_denied: server.login_denied,
         rejoin: rejoin_record(server, outcome),
         server: server.facts.as_ref().map(|(facts, at)| {
-            server_record(server, facts, facts.lag(now.since(*at), config.heartbeat_interval), decision, now)
+            server_record(server, facts, facts.lag(now.since(*at), interval), decision, now)
         }),
         rotation: server.rotation.clone(),
         fingerprints: &server.fingerprints | &server.guard_fingerprints,

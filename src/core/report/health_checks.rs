@@ -188,7 +188,8 @@ impl<'a> HealthCheck<'a> {
     /// Returns the current [`ServerFacts::lag`].
     pub fn lag(&self) -> Option<Duration> {
         let (facts, read_at) = self.server.facts.as_ref()?;
-        facts.lag(self.now.since(*read_at), self.config().heartbeat_interval)
+        let interval = self.last_cycle.decision.primary_heartbeat.max(self.config().heartbeat_interval);
+        facts.lag(self.now.since(*read_at), interval)
     }
 
     fn matches(&self, filter: &ReplicaFilter) -> Result<(), String> {

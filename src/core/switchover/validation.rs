@@ -11,8 +11,9 @@ use crate::core::message::describe_errant;
 use crate::core::records::topology;
 use crate::model::action::Purpose;
 use crate::model::reason::Reason;
-use crate::model::records::{Progress, Role, Topology};
+use crate::model::records::{AgentRecord, Progress, Role, Topology};
 use crate::model::server::Health;
+use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 
 /// How often the target of a pending switchover probes its server and publishes the result. The failure detector and
@@ -103,8 +104,8 @@ fn check(Request { ctx, node, topology }: Request<'_>, switchover: &ActiveSwitch
 fn check_catch_up(ctx: &Context<'_>, switchover: &ActiveSwitchover, to: &str) -> Result<(), Objection> {
     let late = ctx.now >= switchover.deadline;
     // Require a probe taken after the request. A record published within one heartbeat interval may predate it.
-    let fresh = switchover.started + ctx.view.config.heartbeat_interval;
-    if ctx.view.snapshot.agents.get(to).is_none_or(|agent| agent.first_seen <= fresh) && !late {
+    let fresh = |agent: &Versioned<AgentRecord>| agent.first_seen > switchover.started + agent.record.intervals.heartbeat();
+    if !ctx.view.snapshot.agents.get(to).is_some_and(fresh) && !late {
         return Err(Objection::NoReport);
     }
     if overdue(ctx, to) > ctx.view.config.op_timeout {

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -138,6 +139,20 @@ pub struct Intervals {
     pub renew_ms: u64,
     /// `heartbeat.interval`: between two readings of its server. Unit: milliseconds.
     pub heartbeat_ms: u64,
+}
+
+impl Intervals {
+    /// Returns [`Self::renew_ms`].
+    #[must_use]
+    pub fn renew(self) -> Duration {
+        Duration::from_millis(self.renew_ms)
+    }
+
+    /// Returns [`Self::heartbeat_ms`].
+    #[must_use]
+    pub fn heartbeat(self) -> Duration {
+        Duration::from_millis(self.heartbeat_ms)
+    }
 }
 
 impl Default for Intervals {

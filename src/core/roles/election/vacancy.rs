@@ -50,11 +50,8 @@ pub(crate) fn cause(ctx: &Context<'_>, growth: &Growth) -> Option<Reason> {
 /// The primary's host or network has then failed, perhaps with the ZooKeeper leader, and a grace period is pointless. A
 /// primary that only lost ZooKeeper would have written until near the lease's end. False if we never saw it write.
 fn fell_silent_early(ctx: &Context<'_>, growth: &Growth) -> bool {
-    let Some((lease, ((_, session_timeout), last_received))) = ctx.lease_node().zip(ctx.connected().zip(growth.grew()))
-    else {
-        return false;
-    };
-    let half = session_timeout.saturating_sub(ctx.view.config.fencing_budget) / 2;
+    let Some((lease, last_received)) = ctx.lease_node().zip(growth.grew()) else { return false };
+    let half = Duration::from_millis(lease.record.ttl_ms).saturating_sub(ctx.view.config.fencing_budget) / 2;
     ctx.now >= ctx.lease_over_at() && last_received <= lease.first_seen + half
 }
 
@@ -63,11 +60,10 @@ fn fell_silent_early(ctx: &Context<'_>, growth: &Growth) -> bool {
 /// Under the failsafe it may still be writable, and stopping IO threads would block its commits. It then gets two call
 /// timeouts, or a full lease TTL while its writes keep arriving.
 fn grace_period(ctx: &Context<'_>, growth: &Growth, calls: u32) -> Duration {
-    let config = &ctx.view.config;
+    let primary = ctx.primary_intervals();
     let failsafe = ctx.lease_node().is_some_and(|lease| lease.record.failsafe_window_ms > 0);
-    let grace = config.renew_interval + config.op_timeout * if failsafe { 2 } else { calls };
-    let recent = config.heartbeat_interval * 3;
-    let is_writing = growth.grew().is_some_and(|at| ctx.now.since(at) <= recent);
+    let grace = primary.renew() + ctx.view.config.op_timeout * if failsafe { 2 } else { calls };
+    let is_writing = growth.grew().is_some_and(|at| ctx.now.since(at) <= primary.heartbeat() * 3);
     match ctx.connected() {
         Some((_, session_timeout)) if failsafe && is_writing => grace.max(session_timeout),
         _ => grace,

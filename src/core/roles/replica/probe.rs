@@ -126,7 +126,7 @@ fn probe_state(ctx: &Context<'_>, receiver: &mut Receiver) -> Option<ProbeState>
         Some(Ok(at)) => return Some(next_check(at, 0)),
         Some(Err(failure)) => failure.at,
     };
-    let recent = grew.is_some_and(|grew| ctx.now.since(grew) < ctx.view.config.heartbeat_interval * silence);
+    let recent = grew.is_some_and(|grew| ctx.now.since(grew) < ctx.primary_intervals().heartbeat() * silence);
     if !recent && early.missed + 1 >= misses {
         // The next check follows the stop at once. A primary that is back has little time left without acknowledgements.
         (early.unreachable, early.without_session, early.asked) = (true, has_no_session(ctx), ctx.now);
@@ -173,7 +173,7 @@ fn reach(ctx: &Context<'_>, name: &str, outcome: Outcome) -> Option<Outcome> {
 /// Returns true if we have been connected for long enough to see a renewal, and have seen none. We may have had to
 /// reconnect first, because our ZooKeeper server froze together with the primary.
 fn is_overdue(ctx: &Context<'_>, lease: &Versioned<Lease>) -> bool {
-    let limit = ctx.view.config.renew_interval + ctx.view.config.op_timeout;
+    let limit = ctx.primary_intervals().renew() + ctx.view.config.op_timeout;
     ctx.connected().is_some_and(|(since, _)| ctx.now.since(since.max(lease.first_seen)) > limit)
 }
 
