@@ -285,6 +285,11 @@ fn failover_failed_runs_on_one_agent() {
     assert_eq!(after(&mut world, &mut tracker, Duration::ZERO), None);
     assert_eq!(after(&mut world, &mut tracker, T * 20), None, "db2 is also a candidate");
     let (mut tracker, mut world) = (HookTracker::default(), lost("db2"));
+    let leader = &mut world.view.snapshot.agents.get_mut("db3").unwrap().record;
+    (leader.reason, leader.rule) = (Reason::Electing, "AwaitHook".into());
+    assert_eq!(after(&mut world, &mut tracker, Duration::ZERO), None);
+    assert_eq!(after(&mut world, &mut tracker, T), None, "pre_promote still runs on db3");
+    let (mut tracker, mut world) = (HookTracker::default(), lost("db2"));
     world.view.snapshot.agents.get_mut("db3").unwrap().record.reason = Reason::CatchingUp;
     assert_eq!(after(&mut world, &mut tracker, Duration::ZERO), None);
     assert_eq!(after(&mut world, &mut tracker, T), None, "db3 is making progress");

@@ -11,7 +11,8 @@ use crate::core::eligibility::policy;
 use crate::model::action::Demotion;
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
-use crate::model::records::Topology;
+use crate::model::records::{AgentRecord, Topology};
+use crate::model::rule::Rule;
 use crate::model::time::Moment;
 
 /// An event that triggers a hook.
@@ -188,8 +189,7 @@ impl HookTracker {
             return None;
         }
         let vacancy = self.vacancy.get_or_insert(Vacancy { since: ctx.now, reported: false });
-        let reasons = || ctx.view.snapshot.agents.values().map(|node| node.record.reason);
-        let timeout = match reasons().any(makes_progress) {
+        let timeout = match ctx.view.snapshot.agents.values().any(|node| makes_progress(&node.record)) {
             true => session_timeout + ctx.view.config.catch_up_timeout,
             false => session_timeout,
         };
@@ -246,15 +246,17 @@ impl HookTracker {
     }
 }
 
-/// Returns whether an agent in this state is moving towards a promotion.
-fn makes_progress(reason: Reason) -> bool {
-    matches!(
-        reason,
-        Reason::CatchingUp
-            | Reason::Fetching
-            | Reason::HeldBack
-            | Reason::EnablingWrites
-            | Reason::Settling
-            | Reason::WaitingOldLease
-    )
+/// Returns whether an agent is moving towards a promotion.
+fn makes_progress(agent: &AgentRecord) -> bool {
+    let awaits_hook = agent.reason == Reason::Electing && agent.rule == Rule::AwaitHook.name();
+    awaits_hook
+        || matches!(
+            agent.reason,
+            Reason::CatchingUp
+                | Reason::Fetching
+                | Reason::HeldBack
+                | Reason::EnablingWrites
+                | Reason::Settling
+                | Reason::WaitingOldLease
+        )
 }
