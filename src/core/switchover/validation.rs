@@ -104,7 +104,8 @@ fn check(Request { ctx, node, topology }: Request<'_>, switchover: &ActiveSwitch
 fn check_catch_up(ctx: &Context<'_>, switchover: &ActiveSwitchover, to: &str) -> Result<(), Objection> {
     let late = ctx.now >= switchover.deadline;
     // Require a probe taken after the request. A record published within one heartbeat interval may predate it.
-    let fresh = |agent: &Versioned<AgentRecord>| agent.first_seen > switchover.started + agent.record.intervals.heartbeat();
+    let fresh =
+        |agent: &Versioned<AgentRecord>| agent.first_seen > switchover.started + agent.record.intervals.heartbeat();
     if !ctx.view.snapshot.agents.get(to).is_some_and(fresh) && !late {
         return Err(Objection::NoReport);
     }
@@ -238,7 +239,8 @@ fn not_replicating(ctx: &Context<'_>, topology: &Topology, to: &str) -> Option<O
     Some(Obstacle { why, transient: !needs_operator })
 }
 
-/// Returns the maximum lag of a caught-up target. Writing and observing a heartbeat each take up to one interval.
+/// Returns the maximum lag of a caught-up target. Writing and observing a heartbeat each take up to one interval. The
+/// minimum keeps a short lease from refusing a busy target.
 pub(crate) fn max_target_lag(ctx: &Context<'_>) -> Duration {
-    ctx.view.config.heartbeat_interval * 2 + Duration::from_secs(1)
+    (ctx.view.config.heartbeat_interval * 2 + Duration::from_secs(1)).max(Duration::from_secs(3))
 }
