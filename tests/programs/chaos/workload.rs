@@ -1,8 +1,10 @@
-//! Production load: sysbench, large transactions, DDL, log rotation and slow links. None of it may change a role.
+//! Production load: sysbench, large transactions, DDL, log rotation, slow links and busy CPUs. None of it may change a
+//! role.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use mysql_async::prelude::Queryable;
 use support::rng::Rng;
 use support::{Cluster, Host, Program, sysbench, wait_for};
@@ -25,17 +27,20 @@ pub(crate) enum Job {
     AlterTable,
     /// Flushes the logs on every server, as logrotate does. This creates errant GTIDs on the replicas.
     RotateLogs,
+    /// Keeps eight threads per core busy for ten seconds, at the servers' priority.
+    SaturateCpus,
 }
 
 impl Job {
     /// Picks the job of one round.
     pub(crate) fn random(chance: &mut Rng) -> Self {
-        match chance.between(0, 20) {
+        match chance.between(0, 23) {
             0 => Self::LargeTransaction { megabytes: 500 },
             1..=6 => Self::LargeTransaction { megabytes: chance.between(10, 100) },
             7..=10 => Self::ThrottledTransaction { megabytes: chance.between(5, 40), megabits_per_second: 40 },
             11..=15 => Self::AlterTable,
-            _ => Self::RotateLogs,
+            16..=19 => Self::RotateLogs,
+            _ => Self::SaturateCpus,
         }
     }
 
@@ -56,6 +61,17 @@ impl Job {
                 for host in &cluster.hosts {
                     execute(host, "FLUSH SLOW LOGS; FLUSH BINARY LOGS").await?;
                 }
+                Ok(())
+            }
+            Self::SaturateCpus => {
+                let end = Instant::now() + Duration::from_secs(10);
+                let cores = std::thread::available_parallelism().map_or(1, usize::from);
+                let spin = move || {
+                    while Instant::now() < end {
+                        std::hint::spin_loop();
+                    }
+                };
+                join_all((0..8 * cores).map(|_| tokio::task::spawn_blocking(spin))).await;
                 Ok(())
             }
         }
