@@ -61,13 +61,15 @@ impl<'a> Contender<'a> {
             return group::at_rest(&self.cluster).await;
         }
         at_rest(&self.cluster, &self.primary).await;
-        if self.case == Case::LeaderHost {
+        if self.case.kills_host() {
             self.cluster.wait_for_ensemble().await;
             let leader = self.cluster.zookeeper_leader().await.name.clone();
-            if leader != self.primary {
-                self.promote(&leader).await;
-                at_rest(&self.cluster, &leader).await;
-                self.primary = leader;
+            let fits = |name: &&String| (**name == leader) != (self.case == Case::Host);
+            if !fits(&&self.primary) {
+                let next = self.cluster.hosts.iter().map(|host| &host.name).find(fits).expect("three hosts").clone();
+                self.promote(&next).await;
+                at_rest(&self.cluster, &next).await;
+                self.primary = next;
             }
         }
         let names = self.cluster.hosts.iter().map(|host| host.name.as_str());
@@ -82,7 +84,7 @@ impl<'a> Contender<'a> {
             cluster.start_mysqld(name).await;
             return group::join(cluster, host, false).await;
         }
-        if self.case == Case::LeaderHost {
+        if self.case.kills_host() {
             cluster.start_host(name, true).await;
             host.start(Kind::Guard);
         }
@@ -146,7 +148,7 @@ impl<'a> Contender<'a> {
                 return self.promote(&ring.nth(1).expect("the primary is a host").name).await;
             }
             Case::Backlog | Case::DistantCrash => self.cluster.host(&self.primary).kill(Kind::Mysqld),
-            Case::LeaderHost => self.cluster.kill_host(&self.primary),
+            Case::Host | Case::LeaderHost | Case::FastTakeover => self.cluster.kill_host(&self.primary),
         }
         self.crashed = Some(self.primary.clone());
     }
@@ -169,7 +171,7 @@ fn options(plan: &Plan, case: Case, system: System) -> ClusterOptions {
     }
     plan.setup.apply(match (case, system) {
         (Case::Backlog, System::Agent) => options.set("*", "flow_control.max_catch_up", &*plan.comparison.max_catch_up),
-        (Case::LeaderHost, _) => options.set("*", "failover.fast_takeover", true),
+        (Case::FastTakeover, _) => options.set("*", "failover.fast_takeover", true),
         _ => options,
     })
 }

@@ -76,8 +76,18 @@ enum Case {
     Switchover,
     /// mysqld is killed, with latency between the hosts.
     DistantCrash,
-    /// The primary's host loses power. With the agent, it also runs ZooKeeper's leader, and fast takeover is on.
+    /// The primary's host loses power. It runs a ZooKeeper follower.
+    Host,
+    /// The same, but the host runs ZooKeeper's leader.
     LeaderHost,
+    /// The same with fast takeover.
+    FastTakeover,
+}
+
+impl Case {
+    fn kills_host(self) -> bool {
+        matches!(self, Self::Host | Self::LeaderHost | Self::FastTakeover)
+    }
 }
 
 /// A column of the table.
@@ -184,7 +194,9 @@ impl Plan {
             Case::DistantSwitchover => format!("Switchover, {round_trip} ms round trip"),
             Case::Switchover => "Switchover, no added latency".into(),
             Case::DistantCrash => format!("mysqld killed, {round_trip} ms round trip"),
-            Case::LeaderHost => "Host killed with ZooKeeper's leader, fast takeover".into(),
+            Case::Host => "Host killed".into(),
+            Case::LeaderHost => "Host killed with ZooKeeper's leader".into(),
+            Case::FastTakeover => "Host killed with ZooKeeper's leader, fast takeover".into(),
         }
     }
 
