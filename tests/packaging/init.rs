@@ -3,6 +3,7 @@
 mod maintenance;
 
 use std::net::TcpListener;
+use std::time::Duration;
 
 use support::zookeeper;
 
@@ -260,7 +261,14 @@ async fn running_replica_set_is_adopted() {
         // `skip_name_resolve` takes effect at the next restart.
         host.warns_about(&["name-resolution"]);
     }
-    println!("{} writes during the adoption, none refused", writer.stop().await);
+    // The package restarts the agent and the guard within the default lease.
+    let (agents, epoch) = (crate::pids(&db1.machine), crate::epoch(&db1.machine));
+    copy_packages(&db1.machine, 2);
+    db1.machine.shell(&DPKG.install(2));
+    assert_ne!(crate::pids(&db1.machine), agents);
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    assert_eq!(crate::epoch(&db1.machine), epoch);
+    println!("{} writes during the adoption and an upgrade, none refused", writer.stop().await);
     assert_eq!(hosts.each_ref().map(Host::mysqld_pid), before);
     let modes = "cd /etc/mysql-ha-agent && stat -c '%a %U:%G' agent.secrets agent.yaml /etc/mysql/conf.d/mysql-ha.cnf";
     assert_eq!(db1.machine.shell(modes), "600 root:mysql-ha\n640 root:mysql-ha\n644 root:root");
