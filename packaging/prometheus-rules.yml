@@ -166,7 +166,7 @@ groups:
           action: Run mysql-ha-agent status to see whether it replicates.
           runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#replica-lags
       - alert: MysqlHaSlowRenewals
-        expr: histogram_quantile(0.99, rate(mysql_ha_lease_renewal_seconds_bucket[5m])) > 0.5
+        expr: histogram_quantile(0.99, rate(mysql_ha_lease_renewal_seconds_bucket[5m])) > 0.25
         for: 5m
         labels: {severity: warning}
         annotations:

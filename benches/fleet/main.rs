@@ -53,10 +53,10 @@ struct Options {
     #[arg(long, default_value_t = 60)]
     seconds: u64,
     /// `zookeeper.renew_interval`.
-    #[arg(long, default_value = "1s")]
+    #[arg(long, default_value = "400ms")]
     renew_interval: String,
     /// `zookeeper.op_timeout`. An idle session pings after three eighths of it.
-    #[arg(long, default_value = "1200ms")]
+    #[arg(long, default_value = "600ms")]
     op_timeout: String,
     /// Given by cargo.
     #[arg(long, hide = true)]

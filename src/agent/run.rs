@@ -431,8 +431,9 @@ mod tests {
     /// Sets each key to a non-default value.
     #[test]
     fn every_reloadable_key_reaches_the_controller() {
-        let least = "cluster: orders\nname: db1\nzookeeper: {hosts: ['zk1:2181']}\nmysql: {user: agent, password: a, \
-                     advertise: 'db1:3306', replication: {user: repl, password: b}}\n";
+        let least = "cluster: orders\nname: db1\nzookeeper: {hosts: ['zk1:2181'], session_timeout: 4s}\n\
+                     mysql: {user: agent, password: a, advertise: 'db1:3306', \
+                     replication: {user: repl, password: b}}\n";
         let read = |more: &str| {
             let failover = if more.contains("failover: {") { "" } else { "failover: {durability: lossless}\n" };
             crate::config::parse(&format!("{least}{failover}{more}"), "agent.yaml", &|_| None).unwrap()

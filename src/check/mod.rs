@@ -32,7 +32,7 @@ use crate::core::report::status::is_silenced;
 use crate::local_server::mysqld;
 use crate::local_server::target::own_target;
 use crate::model::facts::ServerFacts;
-use crate::model::records::{DurabilityMode, DurabilitySettings, Mode};
+use crate::model::records::{DurabilitySettings, Mode};
 use crate::model::snapshot::{ClusterSnapshot, Session};
 use crate::mysql::admin::grants;
 use crate::mysql::connection::LazyConnection;
@@ -238,7 +238,7 @@ fn records(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
 
 /// Checks that this configuration lets a primary stay writable during a ZooKeeper outage.
 fn failsafe(config: &Config, report: &mut Report, granted: Duration) {
-    if !config.failover.failsafe || config.failover.durability != DurabilityMode::Lossless {
+    if !config.has_failsafe() {
         return;
     }
     if let Some(window) = config.failsafe_window(granted).map(|window| window.as_secs_f64()) {

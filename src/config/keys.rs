@@ -8,7 +8,7 @@ use super::secret::{FORMS, form_of};
 use super::sections::Config;
 
 /// Returns every key with its value, which is null if the key is unset. Secrets are masked.
-pub(super) fn entries(config: &Config) -> Vec<(String, Value)> {
+pub(crate) fn entries(config: &Config) -> Vec<(String, Value)> {
     let (mut entries, secrets) = (Vec::new(), config.secrets());
     for (key, value) in flatten("", serde_yaml::to_value(config).expect("a configuration was read from YAML")) {
         if form_of(&key).is_some() {

@@ -112,15 +112,19 @@ impl Config {
         if self.detected.contains("mysql.socket") && self.mysql.socket.is_some() { &validate::SOCKETS } else { &[] }
     }
 
+    /// Returns whether the failsafe is enabled, and the durability allows it.
+    pub fn has_failsafe(&self) -> bool {
+        self.failover.failsafe && self.failover.durability == DurabilityMode::Lossless
+    }
+
     /// Returns the lease timing for the `granted` session timeout. Pass the requested one before connecting.
     pub fn timing(&self, granted: Duration) -> Timing {
-        let failsafe = self.failover.failsafe && self.failover.durability == DurabilityMode::Lossless;
         Timing {
             session_timeout: granted,
             renew_interval: self.zookeeper.renew_interval,
             op_timeout: self.zookeeper.op_timeout,
             fencing_budget: self.fencing.budget,
-            failsafe_heartbeat: failsafe.then_some((self.heartbeat.interval, self.heartbeat.timeout)),
+            failsafe_heartbeat: self.has_failsafe().then_some((self.heartbeat.interval, self.heartbeat.timeout)),
         }
     }
 

@@ -109,7 +109,8 @@ pub struct ZooKeeper {
     #[default("/mysql-ha")]
     #[serde(deserialize_with = "rule::root")]
     pub root: String,
-    /// The requested lease TTL. All calculations use the value that ZooKeeper granted.
+    /// The requested lease TTL. All calculations use the value that ZooKeeper granted. Validation shortens this
+    /// default where it can, and the other timings with it.
     #[default(Duration::from_secs(10))]
     #[serde(with = "Millis::<1000, TEN_MINUTES>")]
     pub session_timeout: Duration,

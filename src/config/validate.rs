@@ -26,6 +26,9 @@ pub(super) const REQUIRED: [(&str, &str); 6] = [
 /// MySQL's limit for the password in `CHANGE REPLICATION SOURCE TO`.
 const MAX_REPLICATION_PASSWORD_CHARS: usize = 32;
 
+/// The default session timeout where the failsafe covers a ZooKeeper pause (`docs/guides/tuning.md#session-timeout`).
+const SHORT_SESSION_TIMEOUT: Duration = Duration::from_secs(4);
+
 /// The program that reads the file, which determines the required keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Program {
@@ -61,6 +64,7 @@ pub(super) fn validate(config: &mut Config, file: &mut Reader<'_>, program: Prog
         endpoint(&mut config.mysql, file);
         mysql_passwords(&mut config.mysql, file);
         client_tls(file, "mysql.tls");
+        default_session_timeout(config, file);
         derive_timing(config, file);
         timing(config, file);
         replication(config, file);
@@ -142,6 +146,18 @@ fn client_tls(file: &mut Reader<'_>, section: &str) {
     if key_pair(file, section) && !file.contains(&ca) {
         let hint = "add the CA bundle that signed the server certificates";
         file.error(&ca, format!("is required with {section}.cert_file"), hint);
+    }
+}
+
+/// Shortens an omitted session timeout if the failsafe still works then, and the explicit timings still fit.
+fn default_session_timeout(config: &mut Config, file: &Reader<'_>) {
+    let mut short = config.clone();
+    short.zookeeper.session_timeout = SHORT_SESSION_TIMEOUT;
+    derive_timing(&mut short, file);
+    let fits =
+        short.timing(SHORT_SESSION_TIMEOUT).check().is_ok() && short.failsafe_window(SHORT_SESSION_TIMEOUT).is_some();
+    if !file.contains("zookeeper.session_timeout") && config.has_failsafe() && fits {
+        *config = short;
     }
 }
 

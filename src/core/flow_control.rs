@@ -94,7 +94,7 @@ fn horizon(config: &NodeConfig) -> Duration {
     (config.heartbeat_interval + config.renew_interval).max(Duration::from_secs(2)) * 3
 }
 
-/// Returns the cap of the delay, 100 ms by default. A commit can wait for it twice, behind the previous group and in
+/// Returns the cap of the delay, at most 100 ms. A commit can wait for it twice, behind the previous group and in
 /// its own. That leaves four fifths of every timeout that includes a commit.
 fn max_delay(config: &NodeConfig) -> Duration {
     config.heartbeat_timeout.min(config.degrade.period).min(config.fencing_budget).min(Duration::from_secs(1)) / 10

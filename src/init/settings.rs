@@ -115,8 +115,12 @@ impl Settings {
 
     /// Returns whether this is the example that the package installs, perhaps of an older version.
     pub(super) fn is_example(&self) -> bool {
-        self.text("mysql.password").is_some()
-            && Self::parse(EXAMPLE).is_ok_and(|example| self.differences(&example).is_empty())
+        let Ok(mut example) = Self::parse(EXAMPLE) else { return false };
+        // An older example sets defaults that are now commented out.
+        for (key, default) in keys::entries(&Config::default()) {
+            example.0.entry(key).or_insert(default);
+        }
+        self.text("mysql.password").is_some() && self.differences(&example).is_empty()
     }
 
     /// Applies a repeated command to the configuration of a host that has not joined yet. Returns whether it differs.
@@ -332,6 +336,8 @@ mod tests {
     #[test]
     fn an_existing_file_is_used_unless_it_is_the_example() {
         assert!(!draft(FIRST, Some(EXAMPLE), None).unwrap().exists);
+        let older = EXAMPLE.replace("#session_timeout", "session_timeout").replace("#op_timeout", "op_timeout");
+        assert!(!draft(FIRST, Some(&older), None).unwrap().exists);
         let edited = EXAMPLE.replace("priority: 100", "priority: 1");
         assert!(error(FIRST, Some(&edited), None).contains("a password from the example"));
         let first = draft(FIRST, None, None).unwrap();

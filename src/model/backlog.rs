@@ -11,7 +11,7 @@ use super::time::Moment;
 /// The number of transactions that can be fetched or applied in a second or two.
 pub(crate) const FAR: u64 = 500;
 
-/// The shortest interval between two samples of the apply rate. It is just below the default `heartbeat.interval`.
+/// The shortest interval between two samples of the apply rate. It is just below one or two default heartbeats.
 pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_millis(750);
 
 /// Measures the applier's speed. Only a busy applier shows it: one that keeps up runs at the primary's speed.

@@ -1,4 +1,4 @@
-//! With a 4 s lease, ordinary disturbances change no role and fail no write (`docs/guides/tuning.md#session-timeout`).
+//! With the default 4 s lease, ordinary disturbances change no role and fail no write (`docs/guides/tuning.md#session-timeout`).
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::sleep;
 const BLIP: Duration = Duration::from_millis(1500);
 
 fn options() -> ClusterOptions {
-    lossless().default_timing().set("*", "zookeeper.session_timeout", "4s")
+    lossless().default_timing()
 }
 
 /// Runs `disturb` on a busy cluster whose primary is db1. A fence would fail writes, and so would a killed mysqld.

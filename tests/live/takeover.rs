@@ -1,4 +1,4 @@
-//! Tests `failover.fast_takeover` with the default timing (`docs/guides/fast-takeover.md`).
+//! Tests `failover.fast_takeover` (`docs/guides/fast-takeover.md`).
 
 use std::time::{Duration, Instant};
 
@@ -6,14 +6,14 @@ use support::test_bed::{TestBed, at_rest, epoch, lossless, nothing_happened, ren
 use support::{ClusterOptions, Direction, Follow, Kind, Span, Writer, WriterOptions, run};
 use tokio::time::sleep;
 
-/// The default lease TTL.
+/// The lease TTL. It is long, so that a takeover cannot be mistaken for an expired lease.
 const TTL: Duration = Duration::from_secs(10);
 
 /// Long enough for a takeover, and too short for the lease to expire.
 const STALL: Duration = Duration::from_secs(3);
 
 fn options() -> ClusterOptions {
-    lossless().default_timing().set("*", "failover.fast_takeover", true)
+    lossless().long_lease().set("*", "failover.fast_takeover", true)
 }
 
 /// Waits until every replica could vote, and returns just after a renewal.

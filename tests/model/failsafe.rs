@@ -67,15 +67,15 @@
 //! # Additional timing constraints
 //!
 //! - A healthy primary must extend its window in time: `heartbeat.interval + heartbeat.timeout + fencing.budget +
-//!   drift(P) ≤ P`. The defaults give 1 + 1 + 1 + 0.06 s. **P = 2 s is too short**: one slow heartbeat would fence a
+//!   drift(P) ≤ P`. The defaults give 0.4 + 0.8 + 0.8 + 0.04 s. **P = 2 s is too short**: one slow heartbeat would fence a
 //!   healthy primary.
 //! - A healthy primary's replicas must not stop early: `renew_interval + 3 × op_timeout + drift(T) ≤ T − P`. The
-//!   defaults give P ≤ 10 − 4.8 = 5.2 s.
+//!   defaults give P ≤ 4 − 2.28 = 1.72 s.
 //! - P ≤ T, so that a primary without ZooKeeper and replicas is read-only within the session timeout
 //!   ([`without_ensemble_and_replicas_it_is_read_only_within_the_ttl`]).
 //! - All agents must use the same P, so `lease` records it.
 //!
-//! The agents use `model::timing::failsafe_window` (5 s by default), which also allows a full timeout for reading the
+//! The agents use `model::timing::failsafe_window` (2.86 s by default), which also allows a full timeout for reading the
 //! server's state before each heartbeat. If no P fits, the failsafe is off and `check` reports it. The agents do not
 //! need the second constraint: they stop early only if the primary's host is unreachable and nothing is received.
 //!

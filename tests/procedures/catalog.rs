@@ -153,8 +153,8 @@ pub(crate) const PROCEDURES: &[Procedure] = &[
 
 impl Procedure {
     pub(crate) fn options(&self) -> ClusterOptions {
-        // With the default timeouts, the load of the other clusters expires no lease.
-        let options = lossless().standalone().default_timing().set("*", "route.drain", "100ms");
+        // The load of the other clusters must not expire the lease.
+        let options = lossless().standalone().long_lease().set("*", "route.drain", "100ms");
         let options = options.set("*", "zookeeper.auth.user", "ha").set("*", "zookeeper.auth.password", "zk-secret");
         let (own_accounts, zookeeper) = (self.goal != Goal::Initialized, vec!["tickTime=2000".into()]);
         let options = ClusterOptions { own_accounts, zookeeper, mysqld: light_mysqld(), ..options };

@@ -91,6 +91,11 @@ impl ClusterOptions {
         self
     }
 
+    /// Uses a 10 s lease and the timeouts that follow from it.
+    pub fn long_lease(self) -> Self {
+        self.default_timing().set("*", "zookeeper.session_timeout", "10s")
+    }
+
     /// Sets an agent configuration key on `host`, or on all hosts with `*`.
     pub fn set(mut self, host: &str, key: &str, value: impl Into<Value>) -> Self {
         self.settings.push((host.into(), key.into(), value.into()));

@@ -72,8 +72,8 @@ pub(crate) struct Bench<'a> {
 
 impl<'a> Bench<'a> {
     pub(crate) async fn start(sandbox: &Sandbox, fixture: &'a str) -> Self {
-        // With default timing, the load of the other clusters expires no lease.
-        let options = lossless().standalone().default_timing();
+        // The load of the other clusters must not expire the lease.
+        let options = lossless().standalone().long_lease();
         // A fixed winner makes the cases on one replica repeatable.
         let options = options.set("db2", "failover.priority", 200);
         let zookeeper = vec!["tickTime=2000".into()];

@@ -50,7 +50,7 @@ struct Trial<'a> {
 
 impl Bench {
     pub(crate) async fn start(sandbox: &Sandbox, variant: &'static str) -> Self {
-        // The shortest lease that the default intervals and timeouts allow.
+        // The shortest lease that these intervals and timeouts allow.
         let mut options = lossless().standalone().default_timing().set("*", "zookeeper.session_timeout", "6s");
         for (key, value) in
             [("zookeeper.renew_interval", "1s"), ("zookeeper.op_timeout", "1200ms"), ("heartbeat.interval", "1s")]

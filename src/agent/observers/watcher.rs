@@ -316,7 +316,7 @@ mod tests {
         let started = Instant::now();
         let ended = started + Duration::from_secs(1);
         let mut watcher = Watcher::new(ctx, watch::channel(GtidSet::new()).0);
-        for (period, ms) in [("2s", 1000), ("300ms", 300), ("1ms", 100), ("0", 1000)] {
+        for (period, ms) in [("2s", 400), ("300ms", 300), ("1ms", 100), ("0", 400)] {
             reload.send_replace(node_config(&start.reloaded(&with_period(period))));
             assert_eq!(watcher.next_probe(started, ended), started + Duration::from_millis(ms), "{period}");
         }

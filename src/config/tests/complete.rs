@@ -11,7 +11,8 @@ use crate::model::records::DurabilityMode;
 fn minimal_file_has_the_documented_defaults() {
     let config = config_with("");
     assert_eq!(config.zookeeper.root, "/mysql-ha");
-    assert_eq!(config.timing(config.zookeeper.session_timeout).sum(), Duration::from_millis(5800));
+    assert_eq!(config.zookeeper.session_timeout, Duration::from_secs(4));
+    assert_eq!(config.timing(config.zookeeper.session_timeout).sum(), Duration::from_millis(3080));
     assert_eq!(config.zookeeper.auth.readers, Readers::World);
     assert!(config.zookeeper.auth().is_none() && config.zookeeper.tls().is_none() && config.mysql.tls().is_none());
     assert!(matches!(config.mysql.endpoint(), Endpoint::Socket(_)));

@@ -227,6 +227,19 @@ fn only_omitted_timings_follow_the_session_timeout() {
 }
 
 #[test]
+fn default_session_timeout_is_short_only_with_a_working_failsafe() {
+    let seconds = |from: &str, to: &str| read(&minimal_with(from, to)).unwrap().zookeeper.session_timeout.as_secs();
+    assert_eq!(seconds("lossless", "lossless"), 4);
+    assert_eq!(seconds("lossless", "async"), 10);
+    assert_eq!(seconds("lossless", "lossless\n  failsafe: false"), 10);
+    assert_eq!(seconds("hosts:", "session_timeout: 10s\n  hosts:"), 10);
+    assert_eq!(seconds("hosts:", "renew_interval: 1s\n  hosts:"), 4);
+    // These were valid with the default of 0.2.0, and need a longer lease or failsafe window.
+    assert_eq!(seconds("hosts:", "op_timeout: 1200ms\n  hosts:"), 10);
+    assert_eq!(seconds("failover:", "heartbeat: {timeout: 2s}\nfailover:"), 10);
+}
+
+#[test]
 fn timing_error_shows_the_sum_and_the_keys() {
     check(vec![
         replaced(

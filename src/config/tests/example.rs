@@ -17,9 +17,15 @@ const REFERENCE: &str = include_str!("../../../docs/reference/configuration.md")
 /// Stands for all tags, which have user-defined names.
 const TAGS: &str = "tags.<name>";
 
-/// The keys that follow `zookeeper.session_timeout`. A copy of the example must not fix them.
-const DERIVED: [&str; 5] =
-    ["zookeeper.renew_interval", "zookeeper.op_timeout", "heartbeat.interval", "heartbeat.timeout", "fencing.budget"];
+/// The keys whose default depends on other keys. A copy of the example must not fix them.
+const DERIVED: [&str; 6] = [
+    "zookeeper.session_timeout",
+    "zookeeper.renew_interval",
+    "zookeeper.op_timeout",
+    "heartbeat.interval",
+    "heartbeat.timeout",
+    "fencing.budget",
+];
 
 fn is_required(key: &str) -> bool {
     REQUIRED.iter().any(|(required, _)| *required == key)

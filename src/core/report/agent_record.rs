@@ -52,9 +52,10 @@ pub fn agent_record(
         never_degrades: config.degrade.times.is_none(),
         login_denied: server.login_denied,
         rejoin: rejoin_record(server, outcome),
-        server: server.facts.as_ref().map(|(facts, at)| {
-            server_record(server, facts, facts.lag(now.since(*at), interval), decision, now)
-        }),
+        server: server
+            .facts
+            .as_ref()
+            .map(|(facts, at)| server_record(server, facts, facts.lag(now.since(*at), interval), decision, now)),
         rotation: server.rotation.clone(),
         fingerprints: &server.fingerprints | &server.guard_fingerprints,
     }

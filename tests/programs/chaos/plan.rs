@@ -137,13 +137,13 @@ pub(crate) struct Fault {
 }
 
 impl Fault {
-    /// Returns whether the primary is down for much longer than the lease TTL (10 s), so a failover is expected.
+    /// Returns whether the primary is down for much longer than the lease TTL (4 s), so a failover is expected.
     pub(crate) fn outlasts_the_lease(&self) -> bool {
         let away = matches!(
             self.what,
             FaultKind::Kill(Kind::Mysqld) | FaultKind::KillHost | FaultKind::FreezeHost | FaultKind::CutHost
         );
-        away && self.place == Place::Primary && self.length > Duration::from_secs(16)
+        away && self.place == Place::Primary && self.length > Duration::from_secs(10)
     }
 }
 
@@ -226,13 +226,13 @@ impl Plan {
             false => Place::Host(1 + self.small(self.hosts)),
         };
         let after = if first || what == FaultKind::Pause { 0 } else { self.chance.between(0, 4000) };
-        // Shorter than, close to, or much longer than the 10 s session timeout.
+        // Shorter than, close to, or much longer than the 4 s session timeout.
         let length = match self.chance.between(0, 3) {
             // Long enough that an unpaused cluster would fail over.
             _ if what == FaultKind::Pause => self.chance.between(20_000, 30_000),
-            0 => self.chance.between(100, 6000),
-            1 => self.chance.between(6000, 14_000),
-            _ => self.chance.between(14_000, 25_000),
+            0 => self.chance.between(100, 2500),
+            1 => self.chance.between(2500, 6000),
+            _ => self.chance.between(6000, 25_000),
         };
         let ms = Duration::from_millis;
         Fault { what, place, peer: 1 + self.small(self.hosts - 1), after: ms(after), length: ms(length) }

@@ -25,7 +25,7 @@ const HEALED: Duration = Duration::from_secs(90);
 /// The interval at which mysqld retries a write to a full disk.
 const ROOM: Duration = Duration::from_secs(60);
 /// The default lease TTL.
-const TTL: Duration = Duration::from_secs(10);
+const TTL: Duration = Duration::from_secs(4);
 /// Number of writers. Each has `WORKERS` connections and writes `RATE` rows per second.
 const WRITERS: usize = 3;
 const WORKERS: u32 = 2;

@@ -20,7 +20,7 @@ use zookeeper_client::{Client, Connector, Error};
 
 /// How long to wait for more servers after a usable one has accepted.
 const GRACE_PERIOD: Duration = Duration::from_millis(5);
-/// If only avoided servers have accepted, wait `limit / FOR_OTHERS` for others (100 ms by default).
+/// If only avoided servers have accepted, wait for others for the limit divided by this.
 const AVOIDED_WAIT_DIVISOR: u32 = 12;
 /// How long to avoid a server that closed the connection. It has no quorum, but may soon have one.
 const AVOID_CLOSED: Duration = Duration::from_secs(1);
