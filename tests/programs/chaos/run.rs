@@ -380,6 +380,10 @@ impl Run<'_> {
                 }
             };
             if !well {
+                // A replica that has lost its reads gets them back only once it has caught up.
+                if *reason == "following" && agent["server"]["freshness"] == "behind" {
+                    self.let_replicas_catch_up(faults_ended);
+                }
                 return Err(format!("{name} is {state}: {reason}: {detail} (primary {primary})"));
             }
         }
@@ -389,18 +393,19 @@ impl Run<'_> {
         if durability["degraded"] != false || durability["sync"] != serde_json::json!(expected) {
             return Err(format!("not protected as it should be: {durability}"));
         }
-        let caught_up = self.alike(&primary).await;
-        // The agents have recovered under load. On a slow machine the appliers have no capacity left for a backlog.
-        let lagging = caught_up.is_err() && faults_ended.elapsed() > HEALED / 3;
-        if lagging && !self.sysbench_paused.swap(true, Ordering::Relaxed) {
-            self.tell("  replicas still lag: sysbench pauses until the next round".into());
-        }
-        caught_up?;
+        self.alike(&primary).await.inspect_err(|_| self.let_replicas_catch_up(faults_ended))?;
         put_back?;
         password::forget_second(self.cluster, self.struck).await?;
         let lease = tree.get("lease").await?.ok_or("there is no lease")?;
         let number = |value: &Value| value.as_u64().unwrap_or_default();
         Ok(SteadyState { primary, epoch: number(&topology["epoch"]), renewals: number(&lease["sequence"]) })
+    }
+
+    /// Pauses sysbench if the lag persists. On a slow machine the appliers have no capacity left for a backlog.
+    fn let_replicas_catch_up(&self, faults_ended: Instant) {
+        if faults_ended.elapsed() > HEALED / 3 && !self.sysbench_paused.swap(true, Ordering::Relaxed) {
+            self.tell("  replicas still lag: sysbench pauses until the next round".into());
+        }
     }
 
     /// Checks directly in MySQL that each replica catches up with the primary and has no errant transactions.
