@@ -225,10 +225,9 @@ impl MysqlExecutor {
             Ok(false) => return drop(taken),
             Err(error) => Err(error),
         };
-        if action.kind() != MysqlKind::WaitApplied {
-            self.log_result(action, now().since(started), &result);
-        }
+        let took = now().since(started);
         if let Ok(result) = &result {
+            log_success(action, took, result);
             self.ctx.shared.server.update(|server| execution.confirm(server, result, now()));
         }
         let result = match (action, result) {
@@ -245,6 +244,9 @@ impl MysqlExecutor {
         // A drain changes nothing, and clients are waiting for the action that follows it.
         let facts = if action.kind() == MysqlKind::Drain { None } else { self.read_facts(&mut control).await };
         drop(control);
+        if let Err(error) = &result {
+            self.log_failure(action, took, error, facts.is_some() || action.kind() == MysqlKind::Drain);
+        }
         let read = ReadBack { sent, fence_report: self.ctx.shared.prepare_reading(facts.as_ref()).await, facts };
         let result = result.map_err(|error| (&error).into());
         self.ctx.shared.server.update(|server| execution.finish(server, result, read, now()));
@@ -260,23 +262,16 @@ impl MysqlExecutor {
         }
     }
 
-    /// Logs an action's result. The decision's log line already gave the reason.
-    fn log_result(&self, action: &MysqlAction, took: Duration, result: &Result<ActionResult, ControlError>) {
+    /// Logs a failed action. An unavailable server is for the probes to warn about, because it may be shutting down.
+    fn log_failure(&self, action: &MysqlAction, took: Duration, error: &ControlError, is_available: bool) {
         let (kind, peer, ms) = (action.kind(), action.peer(), in_ms(took));
-        match result {
-            // `Diverged` is always slow, because the check waits for the primary's commits.
-            Ok(done) if took >= SLOW && !matches!(done, ActionResult::Diverged { .. }) => {
-                info!(event = "done", action = kind.name(), peer, ms, "MySQL action completed slowly")
-            }
-            // No decision logs these, and their success is the last news of an old primary.
-            Ok(_) if LOGGED_AT_INFO.contains(&kind) => {
-                info!(event = "done", action = kind.name(), peer, ms, "MySQL action completed")
-            }
-            Ok(_) => debug!(event = "done", action = kind.name(), peer, ms, "MySQL action completed"),
-            Err(error) if self.ctx.shared.server.inspect(|server| fails_again(server, kind)) => {
+        match kind {
+            MysqlKind::WaitApplied => {}
+            _ if self.ctx.shared.server.inspect(|server| fails_again(server, kind)) => {
                 debug!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed again")
             }
-            Err(error) => warn!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed"),
+            _ if is_available => warn!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed"),
+            _ => info!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed"),
         }
     }
 
@@ -352,6 +347,23 @@ impl MysqlExecutor {
             }
             _ => Ok(true),
         }
+    }
+}
+
+/// Logs a successful action. The decision's log line already gave the reason.
+fn log_success(action: &MysqlAction, took: Duration, done: &ActionResult) {
+    let (kind, peer, ms) = (action.kind(), action.peer(), in_ms(took));
+    match kind {
+        MysqlKind::WaitApplied => {}
+        // `Diverged` is always slow, because the check waits for the primary's commits.
+        _ if took >= SLOW && !matches!(done, ActionResult::Diverged { .. }) => {
+            info!(event = "done", action = kind.name(), peer, ms, "MySQL action completed slowly")
+        }
+        // No decision logs these, and their success is the last news of an old primary.
+        _ if LOGGED_AT_INFO.contains(&kind) => {
+            info!(event = "done", action = kind.name(), peer, ms, "MySQL action completed")
+        }
+        _ => debug!(event = "done", action = kind.name(), peer, ms, "MySQL action completed"),
     }
 }
 
