@@ -93,8 +93,8 @@ async fn operate(cluster: &Cluster, host: &str, line: &str) {
 fn routine_operations_log_no_warning_and_faults_do() {
     const PRIMARY_STOPS: &str = "stopping the primary's agent";
     run("warnings", async |sandbox| {
-        // With the tests' short timeouts, a busy machine causes true warnings.
-        let cluster = Cluster::start(&sandbox, rotation::options().default_timing()).await;
+        // With shorter timeouts, a busy machine or a replica that reconnects causes true warnings.
+        let cluster = Cluster::start(&sandbox, rotation::options().long_lease()).await;
         cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
         let (mut bed, mut logs) = (TestBed::of(cluster).await, Logs::default());
         let [db1, db2, db3] = ["db1", "db2", "db3"].map(|name| bed.cluster.host(name).clone());
