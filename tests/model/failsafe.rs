@@ -67,8 +67,8 @@
 //! # Additional timing constraints
 //!
 //! - A healthy primary must extend its window in time: `heartbeat.interval + heartbeat.timeout + fencing.budget +
-//!   drift(P) ≤ P`. The defaults give 0.4 + 0.8 + 0.8 + 0.04 s. **P = 2 s is too short**: one slow heartbeat would fence a
-//!   healthy primary.
+//!   drift(P) ≤ P`. The defaults give 0.4 + 0.8 + 0.8 + 0.04 s. With less, one slow heartbeat would fence a healthy
+//!   primary.
 //! - A healthy primary's replicas must not stop early: `renew_interval + 3 × op_timeout + drift(T) ≤ T − P`. The
 //!   defaults give P ≤ 4 − 2.28 = 1.72 s.
 //! - P ≤ T, so that a primary without ZooKeeper and replicas is read-only within the session timeout
