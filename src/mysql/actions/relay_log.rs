@@ -30,13 +30,20 @@ pub(super) async fn reset_if_damaged(
     if !missing.is_empty() {
         return Err(ControlError::Unapplied { what: "discard relay logs that the primary cannot replace", missing });
     }
-    control.run_on_channel("RESET REPLICA", "discarding the damaged relay logs").await?;
-    // The delay is the only option that RESET REPLICA clears.
-    if !channel.delay.is_zero() {
-        let sql = format!("CHANGE REPLICATION SOURCE TO SOURCE_DELAY={}", channel.delay.as_secs());
-        control.run_on_channel(&sql, "restoring the replication delay").await?;
-    }
+    reset(control).await?;
     tracing::warn!(event = "relay_log_reset", error = channel.sql_error, "discarded damaged relay logs");
     control.start_applier().await?;
     Ok(unapplied)
+}
+
+/// Discards the relay logs and the applier's positions, and keeps the channel's options. Both threads must be stopped.
+pub(super) async fn reset(control: &mut Control) -> Result<(), ControlError> {
+    let delay = control.channel().await?.map(|channel| channel.delay).unwrap_or_default();
+    control.run_on_channel("RESET REPLICA", "discarding the relay logs").await?;
+    // The delay is the only option that RESET REPLICA clears.
+    if !delay.is_zero() {
+        let sql = format!("CHANGE REPLICATION SOURCE TO SOURCE_DELAY={}", delay.as_secs());
+        control.run_on_channel(&sql, "restoring the replication delay").await?;
+    }
+    Ok(())
 }

@@ -362,7 +362,10 @@ async fn keep_relay_logs(control: &mut Control, by_position: bool, missing: Gtid
             return Err(ControlError::Unapplied { what: WHAT, missing });
         }
         super::partial_transaction::ensure_rolled_back(control).await?;
-        return control.run_on_channel("STOP REPLICA", "stopping replication").await;
+        control.run_on_channel("STOP REPLICA", "stopping replication").await?;
+        // After a killed or failed applier, MySQL refuses any change until it has recovered the positions (error 1802).
+        // They are obsolete, because the executed GTIDs replace them.
+        return super::relay_log::reset(control).await;
     }
     if missing.is_empty() {
         return Ok(());

@@ -13,7 +13,7 @@ use support::mysqld::{LONG, Server};
 use tokio::io::{AsyncReadExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::control::{act, control, open_until};
+use super::control::{act, control, follow, open_until, status};
 use super::fence::{fence_of, server, session};
 
 async fn connect_3000(server: &Server) -> Vec<Connection> {
@@ -101,5 +101,26 @@ async fn progress_is_visible_within_a_transaction_and_a_partial_one_is_discarded
     replica.until(started).await;
     open_until(&replica, clock::now() + LONG).await.unwrap();
     act(&replica, MysqlAction::RemoveSource).await.unwrap();
+    assert_eq!(replica.value("(SELECT COUNT(*) FROM app.big)").await, "1");
+}
+
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn channel_by_position_is_converted_in_the_middle_of_a_transaction() {
+    let (primary, replica) = (server().await, Server::start().await);
+    primary.root_runs(&["CREATE TABLE app.big (v LONGBLOB)"]).await;
+    replica.replicate_from(&primary).await;
+    replica.catch_up(&primary).await;
+    let port = truncating_proxy(primary.address()).await;
+    let change = format!("CHANGE REPLICATION SOURCE TO SOURCE_PORT = {port}, SOURCE_AUTO_POSITION = 0");
+    replica.root_runs(&["STOP REPLICA", &change, "START REPLICA"]).await;
+    let (small, large) = ("INSERT INTO app.x VALUES (1)", "INSERT INTO app.big VALUES (REPEAT('x', 2000000))");
+    primary.root_runs(&["INSERT INTO app.x VALUES (0)", "BEGIN", small, large, "COMMIT"]).await;
+    replica.until("EXISTS (SELECT 1 FROM app.x)").await;
+    replica.until("EXISTS (SELECT 1 FROM performance_schema.data_locks WHERE OBJECT_NAME = 'x')").await;
+
+    follow(&replica, &primary).await.unwrap();
+    replica.catch_up(&primary).await;
+    assert_eq!(status(&replica, "Auto_Position").await, "1");
     assert_eq!(replica.value("(SELECT COUNT(*) FROM app.big)").await, "1");
 }
