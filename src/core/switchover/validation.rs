@@ -34,7 +34,8 @@ enum Objection {
 pub(super) fn refuse_or_wait(request: Request<'_>, state: &mut Switchover) -> Option<Outcome> {
     let (ctx, record, epoch) = (request.ctx, &request.node.record, request.topology.record.epoch);
     if record.epoch != epoch || record.from != ctx.me() {
-        let why = format!("the request is for epoch {}, but the current epoch is {epoch}", record.epoch);
+        let (asked, from, me) = (record.epoch, &record.from, ctx.me());
+        let why = format!("the request is for {from} in epoch {asked}, but {me} is the primary of epoch {epoch}");
         return Some(refuse(state, request, why));
     }
     state.active.take_if(|switchover| switchover.operation != record.operation);
