@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_take_5_8_of_10_seconds() {
+    fn the_timings_of_a_10_second_lease_take_5_8_seconds() {
         let defaults = timing(10_000, 1000, 1200, 1000);
         assert_eq!(defaults.sum(), Duration::from_millis(5800));
         assert_eq!(defaults.check(), Ok(()));
