@@ -156,7 +156,7 @@ pub(crate) fn write_marker(ctx: &Context<'_>, state: &mut SyncState) -> Option<O
         state.marked.extend(served.into_iter().map(|name| (name, sent)));
         return None;
     }
-    let text = format!("{name} resumed semi-sync; writing a marker to release blocked commits");
+    let text = format!("commits are blocked; writing a marker, which releases them if {name} acknowledges it");
     Some(Outcome::wait(Role::Primary, Reason::Blocked, text).mysql(MysqlAction::CommitMarker))
 }
 
