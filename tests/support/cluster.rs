@@ -92,7 +92,7 @@ impl Cluster {
 
     async fn create_servers(&self) {
         self.on_each(async |cluster, host| {
-            let from = cluster.sandbox.servers("data-template");
+            let from = cluster.sandbox.mysql(cluster.options.version, "data-template");
             if let Some(megabytes) = cluster.options.small_disks {
                 cluster.mount_data_disk(&host.name, megabytes);
             }
@@ -168,7 +168,7 @@ impl Cluster {
     pub fn erase_host(&self, name: &str) {
         self.kill_host(name);
         empty_directories(self.host(name));
-        fill_data_directory(self.host(name), &self.sandbox.servers("data-template"));
+        fill_data_directory(self.host(name), &self.sandbox.mysql(self.options.version, "data-template"));
     }
 
     /// Starts the host's member of ZooKeeper, if it has one.
@@ -352,20 +352,21 @@ impl Cluster {
 
     /// Sets up replication from db1 and semi-sync, and makes the replicas read-only.
     async fn replicate(&self) {
+        let first = &self.hosts[0].name;
         self.on_each(async |cluster, host| {
             if cluster.options.semi_sync {
                 cluster.acknowledge(&host.name).await;
             }
-            if cluster.options.replicate && host.name != "db1" {
+            if cluster.options.replicate && host.name != *first {
                 host.execute(&["SET GLOBAL super_read_only = ON"]).await;
-                cluster.follow(&host.name, "db1").await;
-                cluster.wait_for_replica(&host.name, "db1").await;
+                cluster.follow(&host.name, first).await;
+                cluster.wait_for_replica(&host.name, first).await;
             }
         })
         .await;
         // Last, so that no commit can wait for a replica that is not there yet.
         if self.options.semi_sync && self.options.replicate {
-            self.wait_for_acknowledgements("db1").await;
+            self.wait_for_acknowledgements(first).await;
         }
     }
 
@@ -421,7 +422,8 @@ fn make_host(
     ensemble: &[Ipv4Addr],
     folder: &Path,
 ) -> Host {
-    let name = if number > options.hosts { "zk".to_owned() } else { format!("db{number}") };
+    let id = options.first + number - 1;
+    let name = if number > options.hosts { "zk".to_owned() } else { format!("db{id}") };
     let address = sandbox.network().address(cluster, number);
     let folder = folder.join(&name);
     let socket = sandbox.sockets().join(format!("{cluster}-{name}.sock"));
@@ -445,7 +447,7 @@ fn make_host(
     Host {
         launches: [
             (sandbox.servers("bin/zookeeper"), vec![zoo_cfg]),
-            mysqld(sandbox, options, number, address, &folder, &socket),
+            mysqld(sandbox, options, id, address, &folder, &socket),
             subcommand("run"),
             subcommand("guard"),
         ],
@@ -497,7 +499,7 @@ fn mysqld(
     ]);
     arguments.extend(options.secure_mysqld(folder));
     arguments.extend(options.mysqld.iter().cloned());
-    (sandbox.servers("bin/mysqld"), arguments)
+    (sandbox.mysql(options.version, "bin/mysqld"), arguments)
 }
 
 fn empty_directories(host: &Host) {

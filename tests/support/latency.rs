@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use super::checks::wait_for;
 use super::cluster::Cluster;
-use super::network::within;
 use super::program::Program;
 use super::sandbox::repository;
 
@@ -16,15 +15,25 @@ impl Cluster {
     /// Adds `round_trip` between every two hosts. They cannot reach each other once the returned relay is dropped.
     /// Needs namespaces and `/dev/net/tun`.
     pub async fn add_latency(&self, round_trip: Duration) -> Program {
-        let network = self.sandbox.network();
-        let hub = network.hub().expect("latency needs namespaces: run as root");
-        let [_, _, number, _] = self.hosts[0].address.octets();
+        let relay = self.delay_routed_packets(round_trip).await;
+        let gateway = self.sandbox.network().own_address(self.number()).to_string();
+        for host in &self.hosts {
+            for peer in self.hosts.iter().filter(|peer| peer.name != host.name) {
+                host.run(&["ip", "route", "add", &peer.address.to_string(), "via", &gateway]);
+            }
+        }
+        relay
+    }
+
+    /// Delays the packets that this cluster's hosts send through the hub, by half of `round_trip`.
+    pub(super) async fn delay_routed_packets(&self, round_trip: Duration) -> Program {
+        let number = self.number();
         let (device, table) = (format!("delay{number}"), 100 + u32::from(number));
         let script = repository().join("tests/support/delay.py").display().to_string();
         let one_way = (round_trip / 2).as_secs_f64().to_string();
         let relay = self.start_program(&device, Path::new("python3"), &[&script, &device, &one_way]);
         wait_for("the relay has created its device", Duration::from_secs(30), async || {
-            let links = within(hub, &["ip", "-brief", "link"]);
+            let links = self.in_hub("ip -brief link");
             if links.contains(&device) { Ok(()) } else { Err(relay.log()) }
         })
         .await;
@@ -34,13 +43,7 @@ impl Cluster {
              ip link set {device} txqueuelen 10000 up && ip route add default dev {device} table {table} && \
              ip rule add iif br{number} table {table}"
         );
-        within(hub, &["sh", "-c", &forward]);
-        let gateway = network.own_address(number).to_string();
-        for host in &self.hosts {
-            for peer in self.hosts.iter().filter(|peer| peer.name != host.name) {
-                host.run(&["ip", "route", "add", &peer.address.to_string(), "via", &gateway]);
-            }
-        }
+        self.in_hub(&forward);
         relay
     }
 }

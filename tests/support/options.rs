@@ -18,6 +18,10 @@ pub struct ClusterOptions {
     pub binary: PathBuf,
     /// How many hosts, named db1, db2, …; db1 starts as the primary.
     pub hosts: u8,
+    /// The number in the first host's name, and its `server_id`.
+    pub first: u8,
+    /// Another MySQL version than the usual one ([`super::install_mysql`]).
+    pub version: Option<&'static str>,
     /// Whether the other hosts initially replicate from db1. If false, every server is writable.
     pub replicate: bool,
     /// Whether the harness enables semi-sync at startup: the source side on db1, and the replica side everywhere.
@@ -62,6 +66,8 @@ impl Default for ClusterOptions {
             name: "live".into(),
             binary: super::binary(),
             hosts: 3,
+            first: 1,
+            version: None,
             replicate: true,
             semi_sync: true,
             own_accounts: false,

@@ -137,6 +137,18 @@ impl Sandbox {
     pub(super) fn servers(&self, name: &str) -> PathBuf {
         repository().join("target/servers").join(name)
     }
+
+    /// Like [`Self::servers`], for a `version` from [`install_mysql`] if one is given.
+    pub(super) fn mysql(&self, version: Option<&str>, name: &str) -> PathBuf {
+        self.servers(version.unwrap_or_default()).join(name)
+    }
+}
+
+/// Installs another MySQL version, with micromamba. Call it before [`run`], whose namespace has no network.
+pub fn install_mysql(version: &str) {
+    let place = format!("MYSQL_HA_SERVERS={}", repository().join("target/servers").join(version).display());
+    let script = repository().join("tests/servers").display().to_string();
+    command(&["env", &format!("MYSQL_HA_TEST_VERSION={version}"), &place, &script]);
 }
 
 impl Drop for Inner {

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::cluster::Cluster;
 use super::network::Namespace;
+use super::test_bed::LIMIT;
 
 /// The result of a subcommand.
 #[derive(Debug)]
@@ -76,6 +77,11 @@ impl Cluster {
         self.subcommand_with_input(host, args, None).await
     }
 
+    /// Like [`Self::subcommand`], for one that may take up to `limit`.
+    pub async fn subcommand_within(&self, host: &str, args: &[&str], limit: Duration) -> CommandOutput {
+        self.output_of(host, &self.subcommand_line(host, args), Stdio::null(), limit).await
+    }
+
     /// Like [`Self::subcommand`], with `input` in a pipe on stdin. It must fit the pipe's buffer.
     pub async fn subcommand_with_input(&self, host: &str, args: &[&str], input: Option<&[u8]>) -> CommandOutput {
         let stdin = input.map_or_else(Stdio::null, |input| {
@@ -83,7 +89,7 @@ impl Cluster {
             writer.write_all(input).expect("the pipe is open");
             reader.into()
         });
-        self.output_of(host, &self.subcommand_line(host, args), stdin).await
+        self.output_of(host, &self.subcommand_line(host, args), stdin, LIMIT).await
     }
 
     /// Like [`Self::subcommand`], as the last arguments of the command `wrapper`.
@@ -94,16 +100,16 @@ impl Cluster {
             .position(|word| self.options.binary.as_os_str() == word.as_str())
             .expect("the line names the binary");
         line.splice(at..at, wrapper.iter().map(ToString::to_string));
-        self.output_of(host, &line, Stdio::null()).await
+        self.output_of(host, &line, Stdio::null(), LIMIT).await
     }
 
-    async fn output_of(&self, host: &str, line: &[String], stdin: Stdio) -> CommandOutput {
+    async fn output_of(&self, host: &str, line: &[String], stdin: Stdio, limit: Duration) -> CommandOutput {
         let mut command = tokio::process::Command::new(&line[0]);
         command.envs(self.host(host).environment.iter().cloned());
         command.args(&line[1..]).stdin(stdin).kill_on_drop(true);
-        let output = tokio::time::timeout(Duration::from_secs(60), command.output()).await;
+        let output = tokio::time::timeout(limit, command.output()).await;
         let output = output
-            .unwrap_or_else(|_| panic!("`{}` did not exit within a minute", line.join(" ")))
+            .unwrap_or_else(|_| panic!("`{}` did not exit within {limit:?}", line.join(" ")))
             .unwrap_or_else(|error| panic!("cannot start `{}`: {error}", line.join(" ")));
         CommandOutput {
             code: output.status.code().unwrap_or(-1),
