@@ -327,3 +327,20 @@ tests:
       - expr: count by (instance) (ALERTS{alertname="MysqlHaDiskSpaceLow",alertstate="firing"})
         eval_time: 4m
         exp_samples: [{labels: '{instance="db1"}', value: 1}]
+
+  - name: a standby has no primary, and its link breaks
+    interval: 15s
+    input_series:
+      - {series: 'mysql_ha_role{role="primary",cluster="dr",instance="db4"}', values: '0x40'}
+      - {series: 'mysql_ha_standby{cluster="dr",instance="db4"}', values: '1x40'}
+      - {series: 'mysql_ha_site_switchover_ready{cluster="dr",instance="db4"}', values: '1x3 0x36'}
+    alert_rule_test:
+      - {eval_time: 7m, alertname: MysqlHaNoPrimary, exp_alerts: []}
+      - eval_time: 7m
+        alertname: MysqlHaStandbyNotReady
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: dr}
+            exp_annotations:
+              summary: The link between dr and its other site is broken or lags.
+              action: Run mysql-ha-agent status for the cause.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/standby.md#problems

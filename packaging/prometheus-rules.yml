@@ -16,7 +16,7 @@ groups:
       - alert: MysqlHaNoPrimary
         # A primary keeps its role if an operator makes it read-only, or if it exits during a pause or in manual mode.
         # The second condition covers those cases.
-        expr: sum by (cluster) (mysql_ha_role{role="primary"}) < 1 or count by (cluster) (mysql_ha_failover_ready{reason="no_primary"})
+        expr: (sum by (cluster) (mysql_ha_role{role="primary"}) < 1 unless on (cluster) mysql_ha_standby == 1) or count by (cluster) (mysql_ha_failover_ready{reason="no_primary"})
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -93,6 +93,14 @@ groups:
           summary: A failover of {{ $labels.cluster }} would take more than 10 s, or an unknown time.
           action: Run mysql-ha-agent status for the estimate, and find out why the replicas have a backlog.
           runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#replica-lags
+      - alert: MysqlHaStandbyNotReady
+        expr: max by (cluster) (mysql_ha_site_switchover_ready) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The link between {{ $labels.cluster }} and its other site is broken or lags.
+          action: Run mysql-ha-agent status for the cause.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/guides/standby.md#problems
       - alert: MysqlHaDegraded
         expr: max by (cluster) (mysql_ha_degraded) == 1
         for: 1m

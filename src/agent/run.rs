@@ -25,6 +25,7 @@ use super::observers::diverged::watch_errant;
 use super::observers::last_seen::record_last_seen;
 use super::observers::no_ops::watch_no_ops;
 use super::observers::rehearsal::rehearse;
+use super::observers::remote::watch_remote;
 use super::observers::watcher::Watcher;
 use super::reporting::http;
 use super::shared::{Deadline, GuardFile, Shared, now};
@@ -265,6 +266,7 @@ impl Startup {
         }
         let flow_control = (!observes).then(|| tokio::spawn(apply_delay(ctx.clone())));
         tokio::spawn(watch_disk_space(shared.server.clone()));
+        tokio::spawn(watch_remote(ctx.clone(), configs.clone()));
         tokio::spawn(rehearse(ctx.clone(), configs));
         tokio::spawn(Watcher::new(ctx.clone(), watermarks).run());
         tokio::spawn(mysql.clone().keep_open());

@@ -207,6 +207,12 @@ pub(super) async fn errant_transactions(
     facts: &ServerFacts,
 ) {
     const RULE: &str = "own-transactions";
+    // A standby receives any server's GTIDs ahead of its source's `gtid_executed`, so use the agent's comparison.
+    if let Some(snapshot) = snapshot.filter(|it| it.topology.record().is_some_and(|it| it.standby().is_some())) {
+        let server = snapshot.agents.get(&config.name).and_then(|agent| agent.record.server.as_ref());
+        let errant = server.map(|server| server.errant.count()).unwrap_or_default();
+        return report.must(RULE, errant == 0, format!("errant transactions: {errant}"), "see 'mysql-ha-agent status'");
+    }
     let source = facts.channel.as_ref().filter(|_| !facts.writable()).map(|channel| channel.source.as_str());
     // A cascade can be ahead of its source, or share its errant transactions.
     let topology = snapshot.and_then(|snapshot| snapshot.topology.record()).filter(|_| config.replica.source.is_some());

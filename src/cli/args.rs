@@ -11,7 +11,9 @@ use clap::{Args, Command, Parser, Subcommand};
 
 use crate::config::{self, Program};
 use crate::core::admin::promote;
+use crate::core::standby::follow::Data;
 use crate::model::duration;
+use crate::operations::standby::follow;
 use crate::operations::{maintenance, rejoin};
 use crate::rotate::Rotated;
 use crate::{init, rotate};
@@ -68,6 +70,11 @@ Examples:
   mysql-ha-agent rotate --join agent.secrets.new    # on each other host
   mysql-ha-agent rotate --finish                    # then on every host";
 
+const FOLLOW_EXAMPLES: &str = "\
+Examples:
+  mysql-ha-agent standby follow orders --zookeeper zk1,zk2,zk3
+  mysql-ha-agent standby follow old-db:3306";
+
 /// The headings of the top-level help, each with its subcommands.
 const HELP_GROUPS: [(&str, &[&str]); 3] = [
     (
@@ -88,6 +95,7 @@ const HELP_GROUPS: [(&str, &[&str]); 3] = [
             "leave",
             "remove",
             "rotate",
+            "standby",
         ],
     ),
     ("Commands for systemd and the package manager", &["run", "guard", "route", "prestart", "prestop", "preremove"]),
@@ -237,6 +245,10 @@ pub enum CliCommand {
     #[command(after_help = ROTATE_EXAMPLES)]
     Rotate(RotateArgs),
 
+    /// Follow another site as its standby, or take over from it
+    #[command(subcommand)]
+    Standby(StandbyCommand),
+
     /// Run the TCP router for application connections
     Route,
 
@@ -274,6 +286,10 @@ pub struct InitArgs {
     /// Members then verify each other. Clients that verify the old certificate need the new CA.
     #[arg(long, help_heading = "First host")]
     pub tls: bool,
+
+    /// Take the passwords and the CA from another cluster's secrets file, to become its standby
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["tls", "join"], requires = "zookeeper", help_heading = "First host")]
+    pub share: Option<PathBuf>,
 
     /// Start a new cluster from a server without replicas; briefly interrupts its writes
     #[arg(long, help_heading = "First host")]
@@ -430,6 +446,72 @@ pub struct RotateArgs {
     pub defaults_file: Option<PathBuf>,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
+pub enum StandbyCommand {
+    /// Make this cluster a read-only standby of another cluster or of a MySQL server
+    ///
+    /// Clones the source if this cluster is empty, or if it has diverged and its extra transactions are saved.
+    #[command(after_help = FOLLOW_EXAMPLES)]
+    Follow(FollowArgs),
+
+    /// Make this standby the active cluster, without loss
+    ///
+    /// A source cluster is drained and becomes the standby. A server without an agent must be read-only already.
+    Switchover {
+        /// Show whether it would succeed now; change nothing
+        #[arg(long)]
+        dry_run: bool,
+
+        /// How long to wait for the standby to catch up; the source stays writable until it is within a second
+        #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = nonzero_duration)]
+        timeout: Duration,
+    },
+
+    /// Make this standby the active cluster after the loss of its source
+    ///
+    /// Refused while a server of the source is reachable and writable.
+    Promote {
+        /// Accept the loss of whatever this standby has not received
+        #[arg(long)]
+        allow_data_loss: bool,
+
+        /// Show the last received transaction and its age; change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
+
+    /// After an outage, enable writes without an answer from the standby
+    ///
+    /// Make sure that the standby was not promoted, or both clusters will be writable.
+    Override,
+
+    /// Make this active cluster forget its standby
+    Remove,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct FollowArgs {
+    /// A cluster's name with --zookeeper, or else HOST:PORT of a server [default: the present source]
+    #[arg(value_name = "SOURCE")]
+    pub source: Option<String>,
+
+    /// The source cluster's ZooKeeper servers, separated by commas; the default port is 2181
+    #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
+    pub zookeeper: Vec<String>,
+
+    /// REPLACE ALL DATA of this cluster with a clone of the source
+    #[arg(long)]
+    pub clone: bool,
+
+    /// Confirm that this cluster's data is a copy of the source's, such as a dump that was loaded with its GTIDs
+    #[arg(long, conflicts_with = "clone")]
+    pub keep_data: bool,
+
+    /// Check both sides and show the plan; change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Subcommand)]
 pub enum ConfigCommand {
     /// Print the configuration, including defaults, with secrets masked
@@ -441,9 +523,34 @@ pub enum ConfigCommand {
 
 impl InitArgs {
     pub(super) fn options(&self) -> init::Options {
-        let Self { cluster, zookeeper, replicas, tls, bootstrap, join, clone, from, set, defaults_file, dry_run } =
-            self.clone();
-        init::Options { cluster, zookeeper, replicas, tls, bootstrap, join, clone, from, set, defaults_file, dry_run }
+        let Self {
+            cluster,
+            zookeeper,
+            replicas,
+            tls,
+            share,
+            bootstrap,
+            join,
+            clone,
+            from,
+            set,
+            defaults_file,
+            dry_run,
+        } = self.clone();
+        init::Options {
+            cluster,
+            zookeeper,
+            replicas,
+            tls,
+            share,
+            bootstrap,
+            join,
+            clone,
+            from,
+            set,
+            defaults_file,
+            dry_run,
+        }
     }
 }
 
@@ -464,6 +571,14 @@ impl MaintenanceArgs {
 impl RejoinArgs {
     pub(super) fn options(&self) -> rejoin::Options {
         rejoin::Options { clone: self.clone, data_complete: self.data_complete, from: self.from.clone() }
+    }
+}
+
+impl FollowArgs {
+    pub(super) fn options(&self) -> follow::Options {
+        let Self { source, zookeeper, clone, keep_data, dry_run } = self.clone();
+        let data = clone.then_some(Data::Replace).or(keep_data.then_some(Data::Keep));
+        follow::Options { source, zookeeper, data, dry_run }
     }
 }
 
@@ -562,6 +677,7 @@ mod tests {
           leave        Remove this host from the cluster and clean up its MySQL and ZooKeeper state
           remove       Remove dead hosts from the cluster
           rotate       Replace the cluster's passwords and certificates, or turn on TLS
+          standby      Follow another site as its standby, or take over from it
 
         Commands for systemd and the package manager:
           run          Run the agent
@@ -633,6 +749,11 @@ mod tests {
             ("rotate --only agent,ca --tls", "rotate"),
             ("rotate --join file", "rotate"),
             ("rotate --finish", "rotate"),
+            ("standby follow orders --zookeeper zk1,zk2 --clone --dry-run", "standby follow"),
+            ("standby switchover --timeout 1m", "standby switchover"),
+            ("standby promote --allow-data-loss --dry-run", "standby promote"),
+            ("standby override", "standby override"),
+            ("standby remove", "standby remove"),
             ("route", "route"),
             ("config show", "config show"),
             ("config test", "config test"),

@@ -9,7 +9,7 @@ mod status;
 
 use std::process::ExitCode;
 
-use args::{Cli, CliCommand, ConfigCommand, InitArgs, MaintenanceCommand};
+use args::{Cli, CliCommand, ConfigCommand, InitArgs, MaintenanceCommand, StandbyCommand};
 use clap::{CommandFactory, FromArgMatches};
 use output::printer::{Printer, to_json};
 use output::screen::{Screen, print_stderr};
@@ -21,7 +21,7 @@ use crate::check::monitor;
 use crate::config::{self, Config};
 use crate::operations::{
     bootstrap, config_test, fence, leave, local_lease, maintenance, pause, preremove, prestop, promote, rejoin, remove,
-    session,
+    session, standby,
 };
 use crate::os::runtime::exit::{Exit, ExitMessage};
 use crate::rewind::prestart;
@@ -140,6 +140,7 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
         CliCommand::Preremove => done(preremove::preremove(config)?),
         CliCommand::Leave => done(leave::leave_cluster(config, out).await?),
         CliCommand::Rotate(args) => done(rotate::rotate(&args.options(), config.clone(), path, out).await?),
+        CliCommand::Standby(command) => done(standby_command(config, command, out).await?),
         CliCommand::Bootstrap => done(bootstrap::bootstrap(config).await?),
         CliCommand::Remove { names } => done(remove::remove(config, names, out).await?),
         CliCommand::Rejoin(args) => done(rejoin::rejoin(config, &args.options(), out).await?),
@@ -172,6 +173,20 @@ fn fail((exit, text): ExitMessage) -> ExitCode {
 async fn init_command(cli: &Cli, args: &InitArgs, out: &Printer) -> Result<ExitCode, ExitMessage> {
     let outcome = crate::init::init(&args.options(), &cli.config, out).await?;
     Ok(out.show(&outcome, &init::text(&outcome), outcome.exit()))
+}
+
+async fn standby_command(config: &Config, command: &StandbyCommand, out: &Printer) -> Result<String, ExitMessage> {
+    match command {
+        StandbyCommand::Follow(args) => standby::follow::follow(config, &args.options(), out).await,
+        StandbyCommand::Switchover { dry_run, timeout } => {
+            standby::takeover::switchover(config, *timeout, *dry_run, out).await
+        }
+        StandbyCommand::Promote { allow_data_loss, dry_run } => {
+            standby::takeover::promote(config, *allow_data_loss, *dry_run, out).await
+        }
+        StandbyCommand::Override => standby::override_standby(config).await,
+        StandbyCommand::Remove => standby::remove(config).await,
+    }
 }
 
 async fn status_command(config: &Config, json: bool, watch: bool) -> Result<ExitCode, ExitMessage> {

@@ -17,6 +17,11 @@ impl HostPort {
     pub(super) fn loopback(port: u16) -> Self {
         Self { host: "127.0.0.1".to_owned(), port }
     }
+
+    /// Parses an address on the command line, which may omit the `port`.
+    pub(crate) fn parse_or(text: &str, port: u16) -> Result<Self, String> {
+        if text.contains(':') && !text.ends_with(']') { text.parse() } else { format!("{text}:{port}").parse() }
+    }
 }
 
 /// A placeholder for `mysql.advertise` in a configuration without a server.

@@ -112,6 +112,18 @@ impl Config {
         if self.detected.contains("mysql.socket") && self.mysql.socket.is_some() { &validate::SOCKETS } else { &[] }
     }
 
+    /// Returns the configuration with which to reach the cluster at the other end of a link. It has our secrets and
+    /// `zookeeper.root`. Invalid `hosts` are left out.
+    pub fn of_cluster(&self, name: &str, hosts: &[String]) -> Self {
+        let mut other = self.clone();
+        other.cluster = name.to_owned();
+        other.zookeeper.hosts = hosts.iter().filter_map(|host| host.parse().ok()).collect();
+        // It is further away than our own ensemble, and no lease depends on the session.
+        other.zookeeper.op_timeout = self.zookeeper.op_timeout.max(Duration::from_secs(2));
+        other.zookeeper.session_timeout = other.zookeeper.op_timeout * 5;
+        other
+    }
+
     /// Returns whether the failsafe is enabled, and the durability allows it.
     pub fn has_failsafe(&self) -> bool {
         self.failover.failsafe && self.failover.durability == DurabilityMode::Lossless

@@ -497,6 +497,19 @@ pub struct Route {
     pub keep_sessions: bool,
     /// The certificate that clients see with `keep_sessions`.
     pub tls: KeyPair,
+    pub standby: RouteStandby,
+}
+
+/// The cluster at the other site. The router uses whichever of the two is active.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RouteStandby {
+    /// Its name, or empty if that is `cluster`.
+    #[serde(deserialize_with = "rule::cluster")]
+    pub cluster: String,
+    /// Its ZooKeeper servers. Empty without another site.
+    #[serde(deserialize_with = "value::hosts")]
+    pub zookeeper: Vec<HostPort>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, SmartDefault, Serialize, Deserialize)]

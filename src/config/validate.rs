@@ -75,6 +75,9 @@ pub(super) fn validate(config: &mut Config, file: &mut Reader<'_>, program: Prog
     zookeeper_passwords(&mut config.zookeeper.auth, file);
     client_tls(file, "zookeeper.tls");
     key_pair(file, "route.tls");
+    if file.contains("route.standby.cluster") && !file.contains("route.standby.zookeeper") {
+        file.error("route.standby.zookeeper", "is required with route.standby.cluster", "list that cluster's servers");
+    }
 }
 
 /// Requires either a socket or a TCP address, and fills in their defaults.

@@ -7,6 +7,7 @@ use super::attempts::Attempts;
 use crate::model::action::{Action, MysqlKind};
 use crate::model::facts::{Channel, ServerFacts};
 use crate::model::gtid::GtidSet;
+use crate::model::link::Link;
 use crate::model::records::{
     AgentRecord, Durability, DurabilityMode, Intervals, Lease, Master, Member, ServerRecord, Topology, Vote,
 };
@@ -62,6 +63,36 @@ impl<'a> Context<'a> {
 
     pub fn topology(&self) -> Option<&'a Versioned<Topology>> {
         self.view.snapshot.topology.present()
+    }
+
+    /// Returns our side of the link to a source or standby. It is the last known one while ZooKeeper is unavailable.
+    pub fn link(&self) -> Option<&'a Link> {
+        self.view.snapshot.last_topology()?.link.as_ref()
+    }
+
+    /// Returns the link if this cluster is a standby.
+    pub fn standby(&self) -> Option<&'a Link> {
+        self.link().filter(|link| link.standby)
+    }
+
+    /// Returns false if this cluster is a standby, or has seen that its standby was promoted.
+    pub fn is_active_side(&self) -> bool {
+        self.link().is_none_or(|link| {
+            !link.standby && self.view.server.remote.counterpart(link).is_none_or(|other| !link.is_superseded_by(other))
+        })
+    }
+
+    /// Returns whether the local server is as the holder of the lease should have it: open to applications' writes, or
+    /// on a standby read-only.
+    pub fn serves(&self) -> bool {
+        if self.standby().is_some() { !self.writable() } else { self.accepts_writes() }
+    }
+
+    /// Returns the GTIDs of `set`, read on the server `uuid`, that cannot have come from the `writer` ahead of what it
+    /// has published. The leader of a standby passes on the GTIDs of any other server.
+    pub fn not_from_writer(&self, set: &GtidSet, uuid: &str, writer: &str) -> GtidSet {
+        let others = set.of_others(writer);
+        if self.standby().is_some() { others.of_server(uuid) } else { others }
     }
 
     /// Returns our entry in `topology`, unless its UUID differs from the local server's.
@@ -190,7 +221,7 @@ impl<'a> Context<'a> {
     pub fn may_write(&self) -> bool {
         let in_failsafe =
             || failsafe_deadline(self).is_some_and(|until| self.now + self.view.config.fencing_budget < until);
-        (self.leased() || in_failsafe()) && self.unexpected_uuid().is_none()
+        (self.leased() || in_failsafe()) && self.unexpected_uuid().is_none() && self.is_active_side()
     }
 
     /// Returns whether the lease allows writes, without relying on the failsafe.
@@ -258,6 +289,10 @@ impl<'a> Context<'a> {
     pub fn counted_by(&self) -> Option<Durability> {
         let topology = &self.topology()?.record;
         let mut durability = topology.durability.clone();
+        // No client has relied on a standby's acknowledgements, and the source has what the next leader lacks.
+        if topology.standby().is_some() {
+            durability.mode = DurabilityMode::Async;
+        }
         if self.never_enabled_writes() {
             durability.accept_any_boot();
         }

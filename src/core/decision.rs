@@ -5,7 +5,9 @@ use std::time::Duration;
 use super::context::Context;
 use super::lease::{PauseTerm, Wanted};
 use crate::model::action::{Action, MysqlAction, Op, Purpose, Write};
+use crate::model::facts::ServerFacts;
 use crate::model::gtid::GtidSet;
+use crate::model::link::LinkReport;
 use crate::model::reason::Reason;
 use crate::model::records::{Freshness, Ineligibility, PrePromoteRecord, Report, Role};
 use crate::model::rule::Rule;
@@ -150,6 +152,25 @@ macro_rules! require {
 pub(crate) use require;
 pub(crate) use try_rule;
 
+/// A way to tell the local server's replication lag.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lag {
+    /// By its newest heartbeat. This is the longer of its own and the primary's `heartbeat.interval`.
+    ByHeartbeat(Duration),
+    /// It is known from samples of an outside source ([`crate::core::standby`]), or unknown.
+    Sampled(Option<Duration>),
+}
+
+impl Lag {
+    /// Returns the lag `age` after the reading `facts`, if it is known.
+    pub fn of(self, facts: &ServerFacts, age: Duration) -> Option<Duration> {
+        match self {
+            Self::ByHeartbeat(interval) => facts.lag(age, interval),
+            Self::Sampled(lag) => lag,
+        }
+    }
+}
+
 /// The decision of one step.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Decision {
@@ -161,8 +182,12 @@ pub struct Decision {
     pub epoch: u64,
     /// Whether probes write the heartbeat, as on a writable primary, or only read it.
     pub heartbeat_write: bool,
-    /// How often the primary writes a heartbeat.
-    pub primary_heartbeat: Duration,
+    /// How the local server's lag is measured.
+    pub lag: Lag,
+    /// Whether the local server leads a standby. Its executed set is then the lease's watermark.
+    pub leads_standby: bool,
+    /// The state of the cluster's link, on the holder of the lease.
+    pub link: Option<LinkReport>,
     /// How long commits should wait ([`crate::core::flow_control`]).
     pub commit_delay: Duration,
     /// Whether to record `writes_enabled` in the lease.

@@ -31,8 +31,9 @@ pub(crate) fn topology(snapshot: &ClusterSnapshot) -> Result<&Topology, Finding>
 /// Returns the primary's name, or since what there is none. The fix is in the agents' messages.
 pub(crate) fn primary(topology: &Topology) -> Result<&str, Finding> {
     topology.primary.as_deref().ok_or_else(|| {
-        let last = topology.last_writer.as_ref().map(|name| format!("; the last primary was {name}"));
-        Finding::new(format!("no server is writable ({}){}", topology.reason, last.unwrap_or_default()), "")
+        let last = topology.last_writer.as_ref().map(|name| format!("; the last {} was {name}", topology.title()));
+        let problem = if topology.standby().is_some() { "the standby has no leader" } else { "no server is writable" };
+        Finding::new(format!("{problem} ({}){}", topology.reason, last.unwrap_or_default()), "")
     })
 }
 

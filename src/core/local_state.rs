@@ -19,9 +19,12 @@ use super::lease::PauseTerm;
 use super::recovery::clone::{self, Attempt};
 use super::recovery::errant::Diverged;
 use super::recovery::restart::{self, Restart};
+use super::standby::lag::SourceSamples;
+use super::standby::witness::Witness;
 use super::switchover::Switchover;
 use crate::model::action::Demotion;
 use crate::model::facts::ServerFacts;
+use crate::model::link::Link;
 use crate::model::time::Moment;
 
 /// What the controller knows about its own node, in any role.
@@ -64,6 +67,12 @@ pub struct LocalState {
     pub restart: Option<Restart>,
     /// The last requested clone attempt.
     pub cloning: Option<Attempt>,
+    /// Our side of the link. `bootstrap` restores it if ZooKeeper has lost its data.
+    pub link: Option<Link>,
+    /// Whether the standby can have been promoted unnoticed.
+    pub witness: Witness,
+    /// The progress of an outside source.
+    pub source_samples: SourceSamples,
     /// The last known errant transactions.
     pub diverged: Option<Diverged>,
 }
@@ -81,6 +90,9 @@ pub struct DurableState {
     pub unmanaged: Vec<String>,
     /// See [`DemotionHooks::pending`].
     pub demotion: Option<Demotion>,
+    /// See [`LocalState::link`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub link: Option<Link>,
 }
 
 impl LocalState {
@@ -91,6 +103,7 @@ impl LocalState {
             epochs: Epochs { writable: persisted.writable_epoch, last_primary_epoch: None },
             unmanaged: Tracker::restore(persisted.unmanaged),
             demotion_hooks: DemotionHooks::restore(persisted.demotion),
+            link: persisted.link,
             ..Self::default()
         }
     }
@@ -102,6 +115,7 @@ impl LocalState {
             writable_epoch: self.epochs.writable.clone(),
             unmanaged: self.unmanaged.persisted(),
             demotion: self.demotion_hooks.pending.clone(),
+            link: self.link.clone(),
         }
     }
 
@@ -118,6 +132,11 @@ impl LocalState {
         self.history.observe(ctx);
         self.unmanaged.observe(ctx);
         self.switchover.observe(ctx);
+        if let Some(topology) = ctx.topology() {
+            self.link.clone_from(&topology.record.link);
+        }
+        self.witness.observe(ctx);
+        self.source_samples.observe(ctx);
         self.unreported_since.retain(|_, _| ctx.view.lease.is_some());
         clone::clear_if_finished(ctx, &mut self.cloning);
         restart::reset_backoff(ctx, &mut self.restart);

@@ -27,4 +27,5 @@ pub(crate) mod records;
 pub mod recovery;
 pub mod report;
 pub mod roles;
+pub mod standby;
 pub mod switchover;

@@ -211,7 +211,7 @@ fn failover_from(ctx: &Context<'_>, topology: &Topology, primary: &str, cooling:
     if policy::paused_lease(ctx) {
         return Readiness::Paused;
     }
-    let lossless = topology.durability.mode == DurabilityMode::Lossless;
+    let lossless = topology.durability.mode == DurabilityMode::Lossless && topology.standby().is_none();
     if lossless && (topology.durability.degraded || topology.durability.sync.is_empty()) {
         return Readiness::Degraded;
     }
@@ -363,6 +363,7 @@ fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>, cooldown
                 names.retain(|name| yields(name).is_none());
             }
             let lost = match lost {
+                _ if ctx.standby().is_some() => "it would lead the standby, and stay read-only".to_owned(),
                 Some(0) if has_filters(ctx) => "only writes that the filters exclude would be lost".to_owned(),
                 Some(0) => "no acknowledged writes would be lost".to_owned(),
                 Some(count) => format!("about {count} transactions would be lost, as of the last reports"),
@@ -428,7 +429,7 @@ pub(super) fn candidates<'a>(ctx: &Context<'a>, topology: &'a Topology, primary:
 fn automatic_candidates<'a>(ctx: &Context<'a>, topology: &'a Topology, primary: &str) -> Vec<&'a AgentRecord> {
     let mut all = candidates(ctx, topology, primary);
     all.retain(|agent| agent.mode == Mode::Automatic);
-    if topology.durability.mode == DurabilityMode::Lossless {
+    if topology.durability.mode == DurabilityMode::Lossless || topology.standby().is_some() {
         return all;
     }
     let lag = |agent: &AgentRecord| agent.server.as_ref()?.lag_ms;
@@ -453,7 +454,7 @@ fn voters<'a>(ctx: &Context<'a>, lost: Option<&str>, all: bool) -> Vec<&'a Agent
 /// Estimates the number of transactions that a failover would lose. The quorum makes that 0 in `lossless` mode. In
 /// `async` mode only those that no voter has received are lost, because the leader fetches from the others.
 fn would_be_lost(ctx: &Context<'_>, topology: &Topology) -> Option<u64> {
-    if topology.durability.mode == DurabilityMode::Lossless {
+    if topology.durability.mode == DurabilityMode::Lossless || topology.standby().is_some() {
         return Some(0);
     }
     let primary = topology.primary.as_ref()?;
@@ -527,7 +528,7 @@ pub fn best_candidate<'a>(ctx: &Context<'a>, topology: &Topology, allow_newer: b
 pub fn acknowledging(ctx: &Context<'_>) -> Option<usize> {
     let topology = &ctx.topology()?.record;
     let (facts, lossless) = (ctx.facts()?, topology.durability.mode == DurabilityMode::Lossless);
-    if topology.primary.as_deref() != Some(ctx.me()) || !lossless {
+    if topology.primary.as_deref() != Some(ctx.me()) || !lossless || topology.standby().is_some() {
         return None;
     }
     let connected = |name: &&String| {

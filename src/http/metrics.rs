@@ -8,7 +8,7 @@ use crate::core::eligibility::policy;
 use crate::core::fencing::escalation::FenceStep;
 use crate::core::readiness::{self, Readiness};
 use crate::core::report::health_checks::HealthCheck;
-use crate::core::report::status::is_silenced;
+use crate::core::report::status::{LinkStatus, is_silenced};
 use crate::model::duration::is_indefinite;
 use crate::model::reason::Reason;
 use crate::model::records::{HistoryRecord, Role};
@@ -149,10 +149,16 @@ fn cluster_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
     let topology = ctx.topology().map(|node| &node.record);
     let epoch = topology.map(|topology| topology.epoch as f64);
     scrape.gauge("epoch", "The epoch, incremented by every promotion.", epoch);
-    let degraded = topology.map(|topology| topology.durability.degraded);
+    let degraded = topology.map(|topology| topology.is_degraded());
     scrape.gauge("degraded", "Whether a lossless cluster is running without semi-sync.", degraded);
     scrape.gauge("paused", "Whether automatic failover is paused.", Some(policy::paused_lease(&ctx)));
     let snapshot = &ctx.view.snapshot;
+    scrape.gauge("standby", "Whether this cluster is a standby.", topology.map(|it| it.standby().is_some()));
+    let link = LinkStatus::of(snapshot);
+    let lag = link.as_ref().and_then(|link| link.report.lag_ms).map(|ms| ms as f64 / 1000.0);
+    scrape.gauge("standby_lag_seconds", "How far the standby is behind its source; absent when unknown.", lag);
+    let help = "Whether 'standby switchover' would succeed now; absent without a link.";
+    scrape.gauge("site_switchover_ready", help, link.map(|link| link.switchover_ready));
     let own = scrape.gauge_vec("maintenance", "Whether this agent's member is in maintenance.", &["member"]);
     own.with_label_values(&[ctx.me()]).set(f64::from(is_silenced(snapshot, ctx.me())));
     // A host that is down cannot report its own maintenance.

@@ -27,12 +27,12 @@ pub(crate) struct Identity {
     pub key: String,
 }
 
-/// The CA's name must not change: [`issue`] rebuilds it instead of parsing the certificate.
-fn authority(cluster: &str) -> CertificateParams {
+/// Nothing but `name` may vary: [`issue`] rebuilds the rest instead of parsing the certificate.
+fn authority(name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    params.distinguished_name.push(DnType::CommonName, format!("{cluster:.61} CA"));
+    params.distinguished_name.push(DnType::CommonName, name);
     params
 }
 
@@ -43,7 +43,7 @@ fn generate_key() -> Result<KeyPair, rcgen::Error> {
 
 /// Creates a self-signed CA.
 pub(crate) fn create(cluster: &str) -> Result<Identity, rcgen::Error> {
-    let (key, mut params) = (generate_key()?, authority(cluster));
+    let (key, mut params) = (generate_key()?, authority(&format!("{cluster:.61} CA")));
     set_validity(&mut params, Timestamp::now().as_second() + CA_LIFETIME);
     Ok(Identity { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
 }
@@ -64,9 +64,20 @@ fn expiry(certificate: &str) -> Option<i64> {
     Some(format!("20{date}T{time}Z").parse::<Timestamp>().ok()?.as_second())
 }
 
+/// Returns the common name of the issuer of one of our certificates. A standby's CA has the name of its source.
+fn issuer_name(certificate: &str) -> Option<String> {
+    // The OID of a common name, and the tag of a UTF8String. Its length follows.
+    const PREFIX: [u8; 6] = [0x06, 3, 0x55, 4, 3, 0x0c];
+    let der = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
+    let at = der.windows(PREFIX.len()).position(|bytes| bytes == PREFIX)? + PREFIX.len();
+    let (length, rest) = der[at..].split_first()?;
+    String::from_utf8(rest.get(..usize::from(*length))?.to_vec()).ok()
+}
+
 /// Issues a certificate for a server. It does not outlast the CA, so its own expiry is the only one to monitor.
-pub(crate) fn issue(cluster: &str, ca: &Identity, server: &Mysql) -> Result<Identity, rcgen::Error> {
-    let issuer = Issuer::new(authority(cluster), KeyPair::from_pem(&ca.key)?);
+pub(crate) fn issue(ca: &Identity, server: &Mysql) -> Result<Identity, rcgen::Error> {
+    let name = issuer_name(&ca.certificate).ok_or(rcgen::Error::CouldNotParseCertificate)?;
+    let issuer = Issuer::new(authority(&name), KeyPair::from_pem(&ca.key)?);
     let host = &server.advertise.host;
     let mut names = [vec![host.clone()], server.tls.extra_names.clone(), LOOPBACK.map(str::to_owned).to_vec()].concat();
     names.sort();
@@ -102,10 +113,11 @@ mod tests {
         let now = Timestamp::now().as_second();
         let days = |identity: &Identity| (expiry(&identity.certificate).unwrap() - now) / DAY;
         let mut ca = create("c").unwrap();
-        assert_eq!((days(&ca), days(&issue("c", &ca, &server).unwrap())), (3650, 730));
-        let mut params = authority("c");
+        assert_eq!((days(&ca), days(&issue(&ca, &server).unwrap())), (3650, 730));
+        assert_eq!(issuer_name(&issue(&ca, &server).unwrap().certificate).as_deref(), Some("c CA"));
+        let mut params = authority("c CA");
         set_validity(&mut params, now + 9 * DAY);
         ca.certificate = params.self_signed(&KeyPair::from_pem(&ca.key).unwrap()).unwrap().pem();
-        assert_eq!(days(&issue("c", &ca, &server).unwrap()), 9);
+        assert_eq!(days(&issue(&ca, &server).unwrap()), 9);
     }
 }

@@ -77,7 +77,8 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
         }
         _ => false,
     };
-    let mut draft = Draft::new(args, path, existing, secrets).map_err(usage)?;
+    let share = args.share.as_deref().map(observe::secrets).transpose().map_err(usage)?;
+    let mut draft = Draft::new(args, path, existing, secrets, share).map_err(usage)?;
     draft.exists &= !is_corrected;
     if let Some(previous) = previous.filter(|_| draft.exists && !args.dry_run) {
         apply::await_rejoin(&previous, reporter).await;
@@ -273,7 +274,7 @@ fn tls(draft: &Draft, config: &Config, server: &Server) -> Result<Option<Tls>, r
     let current = Path::new(server.variable("datadir")).join(&server.certificate);
     Ok(Some(Tls {
         ca: ca.certificate.clone(),
-        identity: authority::issue(&config.cluster, ca, &config.mysql)?,
+        identity: authority::issue(ca, &config.mysql)?,
         has_certificate: current.is_file() && !authority::is_auto_generated(&current),
     }))
 }

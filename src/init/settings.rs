@@ -11,7 +11,7 @@ use serde_yaml::{Mapping, Value};
 
 use super::authority::{self, Identity};
 use super::options::Options;
-use crate::config::{self, Config, ConfigError, keys};
+use crate::config::{self, Config, ConfigError, HostPort, keys};
 
 const EXAMPLE: &str = include_str!("../../agent.yaml.example");
 
@@ -59,8 +59,8 @@ impl Settings {
             settings.set("cluster", cluster.as_str());
         }
         if !args.zookeeper.is_empty() {
-            let has_port = |host: &str| host.contains(':') && !host.ends_with(']');
-            let address = |host: &String| if has_port(host) { host.clone() } else { format!("{host}:2181") };
+            // The validation reports an invalid address.
+            let address = |host: &String| HostPort::parse_or(host, 2181).map_or(host.clone(), |it| it.to_string());
             settings.set("zookeeper.hosts", args.zookeeper.iter().map(address).collect::<Vec<_>>());
         }
         if args.tls {
@@ -178,6 +178,7 @@ pub(super) struct Draft {
 
 impl Draft {
     /// Combines the options with the configuration at `path` and the secrets file, each `None` if it does not exist.
+    /// `share` is another cluster's secrets file, from which a new one is made.
     ///
     /// # Errors
     /// They contradict each other, or a required option is missing.
@@ -186,11 +187,24 @@ impl Draft {
         path: &Path,
         existing: Option<Settings>,
         secrets: Option<Settings>,
+        share: Option<Settings>,
     ) -> Result<Self, String> {
         let mut options = Settings::of_options(args, path)?;
+        let has_own = secrets.is_some();
+        if share
+            .as_ref()
+            .zip(secrets.as_ref())
+            .is_some_and(|(it, own)| PASSWORDS.iter().any(|key| it.text(key) != own.text(key)))
+        {
+            return Err(format!(
+                "{} has other passwords than the file of --share; hint: use --share on a host that is not set up yet",
+                secrets_path(path).display()
+            ));
+        }
+        let secrets = secrets.or(share);
         let mut authority = secrets.as_ref().and_then(Settings::authority);
         if let Some(existing) = existing.filter(|existing| !existing.0.is_empty() && !existing.is_example()) {
-            if let Some(cluster) = secrets.as_ref().and_then(|secrets| secrets.text("cluster")) {
+            if let Some(cluster) = secrets.as_ref().and_then(|secrets| secrets.text("cluster")).filter(|_| has_own) {
                 options.fill("cluster", cluster);
             }
             if PASSWORDS.iter().any(|key| existing.text(key).is_some_and(|text| text.starts_with("change-me"))) {
@@ -211,7 +225,7 @@ impl Draft {
                  agent.secrets from the host that ran the first init or the last rotate"
                 .to_owned());
         }
-        if secrets.is_some() && args.join.is_none() {
+        if has_own && args.join.is_none() {
             agree(&options.shared(), &settings, &secrets_path(path), "but keep its passwords and keys")?;
         }
         settings.0.extend(options.0);
@@ -226,10 +240,7 @@ impl Draft {
         if authority.is_some() {
             settings.use_authority(path);
         }
-        let secrets = match secrets {
-            Some(_) => None,
-            None => Some(generate_secrets(&mut settings, authority.as_ref())?),
-        };
+        let secrets = (!has_own).then(|| generate_secrets(&mut settings, authority.as_ref())).transpose()?;
         Ok(Self { settings, exists: false, secrets, authority })
     }
 
@@ -303,7 +314,7 @@ mod tests {
 
     fn draft(args: &str, existing: Option<&str>, secrets: Option<&str>) -> Result<Draft, String> {
         let parse = |text| Settings::parse(text).unwrap();
-        Draft::new(&init_args(args), Path::new("/etc/ha/agent.yaml"), existing.map(parse), secrets.map(parse))
+        Draft::new(&init_args(args), Path::new("/etc/ha/agent.yaml"), existing.map(parse), secrets.map(parse), None)
     }
 
     fn config(mut draft: Draft) -> Config {
@@ -331,6 +342,20 @@ mod tests {
         let hosts: Vec<String> = second.zookeeper.hosts.iter().map(ToString::to_string).collect();
         assert_eq!(hosts, ["zk1:2181", "zk2:2182", "[::1]:2181"]);
         assert!(second.zookeeper.auth().is_some() && second.mysql.tls().is_some());
+    }
+
+    #[test]
+    fn a_standby_shares_the_passwords_and_the_ca() {
+        let first = draft(&format!("{FIRST} --tls"), None, None).unwrap();
+        let parse = |text: &Option<String>| text.as_deref().map(|text| Settings::parse(text).unwrap());
+        let (args, path) = (init_args("--share f --cluster dr --zookeeper zk4"), Path::new("/etc/ha/agent.yaml"));
+        let second = Draft::new(&args, path, None, None, parse(&first.secrets)).unwrap();
+        let (theirs, ours) = (parse(&first.secrets).unwrap(), parse(&second.secrets).unwrap());
+        assert_eq!(ours.differences(&theirs), ["cluster", "zookeeper.hosts"]);
+        let again = Draft::new(&args, path, parse(&second.agent_yaml()), Some(ours), Some(theirs.clone())).unwrap();
+        assert!(again.agent_yaml().is_none() && again.secrets.is_none());
+        let other = parse(&draft(FIRST, None, None).unwrap().secrets);
+        assert!(Draft::new(&args, path, None, other, Some(theirs)).err().unwrap().contains("other passwords"));
     }
 
     #[test]

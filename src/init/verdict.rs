@@ -58,7 +58,9 @@ fn join_problem(cluster: &ClusterSnapshot, name: &str) -> Option<String> {
             ),
             // The first host can get no further until a replica has an agent.
             None => agent.reason == Reason::NoReplicas,
-            Some(topology) if topology.primary.as_deref() == Some(name) => server.writable,
+            Some(topology) if topology.primary.as_deref() == Some(name) => {
+                server.writable || topology.standby().is_some()
+            }
             Some(topology) => {
                 let is_attached = topology
                     .members

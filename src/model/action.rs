@@ -173,6 +173,17 @@ pub enum MysqlAction {
         /// As for `Replicate`.
         acknowledge: bool,
     },
+    /// Like `Replicate`, for the leader of a standby. The channel uses TLS and never acknowledges.
+    FollowSource {
+        /// `host:port` of the source's primary, with which the GTIDs are compared.
+        address: String,
+        /// Its UUID. Any other server at that address is refused.
+        server_uuid: String,
+        /// As for `Replicate`.
+        via: Option<String>,
+        /// GTIDs that are not errant although the source lacks them.
+        known: GtidSet,
+    },
     /// Commit this server's errant heartbeats on the primary under the same GTIDs, so that they are no longer errant.
     ReconcileHeartbeats {
         /// `host:port` of the primary.
@@ -362,7 +373,12 @@ impl MysqlKind {
     pub fn restarts_replication(self) -> bool {
         matches!(
             self,
-            Self::Replicate | Self::ReplicateFromTarget | Self::Acknowledge | Self::Fetch | Self::LoadSemiSync
+            Self::Replicate
+                | Self::ReplicateFromTarget
+                | Self::FollowSource
+                | Self::Acknowledge
+                | Self::Fetch
+                | Self::LoadSemiSync
         )
     }
 
@@ -380,6 +396,7 @@ impl MysqlKind {
             Self::Replicate => "replicate from primary",
             Self::Compare => "check for errant transactions",
             Self::ReplicateFromTarget => "replicate from switchover target",
+            Self::FollowSource => "replicate from source",
             Self::ReconcileHeartbeats => "reconcile errant heartbeats",
             Self::ReconcileNoOps => "inject empty transactions",
             Self::Acknowledge => "configure replica semi-sync",
@@ -426,9 +443,10 @@ impl MysqlAction {
     #[must_use]
     pub fn peer(&self) -> Option<&str> {
         match self {
-            Self::Fetch { from, .. } => Some(from),
+            Self::Fetch { from, .. } | Self::FollowSource { via: Some(from), .. } => Some(from),
             Self::Replicate { address, .. }
             | Self::Compare { address, .. }
+            | Self::FollowSource { address, .. }
             | Self::ReplicateFromTarget { address, .. }
             | Self::ReconcileHeartbeats { address, .. }
             | Self::ReconcileNoOps { address, .. }

@@ -12,6 +12,7 @@ pub mod finding;
 pub mod high_water_mark;
 pub mod node_config;
 pub mod rejoin;
+pub mod remote;
 pub mod results;
 pub mod rule;
 pub mod server;
@@ -20,4 +21,4 @@ pub mod unit;
 pub mod view;
 pub mod voting;
 
-pub use mysql_ha_topology::model::{gtid, reason, records, snapshot, time};
+pub use mysql_ha_topology::model::{gtid, link, reason, records, snapshot, time};

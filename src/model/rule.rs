@@ -56,6 +56,16 @@ rules! {
     Adopt,
     /// Not adopted, read-only: wait.
     AwaitAdoption,
+    /// The other side of the link has taken over: record that.
+    RecordLink,
+    /// A standby's data is being replaced: clone the source, or wait for the member that does.
+    Seed,
+    /// Leader of a standby: take over from the source.
+    Activate,
+    /// Leader of a standby: replicate from the source.
+    FollowSource,
+    /// Leader of a standby, with nothing to do.
+    LeadStandby,
     /// Primary in failsafe, ZooKeeper is back: recreate master.
     ResumeAfterFailsafe,
     /// Nodes of the previous session: take over the role.

@@ -11,6 +11,7 @@ use super::gtid::GtidSet;
 use super::high_water_mark::HighWaterMark;
 use super::records::{DivergenceRecord, Rehearsals, Rotation, Stage};
 use super::rejoin::{CloneProgress, CloneRecord, RejoinRequest, RejoinResult};
+use super::remote::RemoteView;
 use super::results::ActionResults;
 use super::time::Moment;
 use super::unit::{Start, Termination, UnitObservation};
@@ -69,6 +70,8 @@ pub struct Server {
     pub login_refused: Option<String>,
     /// The results of logging in to the other members. `None` if this agent does not rehearse.
     pub rehearsals: Option<Rehearsals>,
+    /// The other side of the cluster's link, if it has one.
+    pub remote: RemoteView,
     /// The progress of the last rotation of secrets.
     pub rotation: Option<Rotation>,
     /// The fingerprints of the secrets that the agent has loaded.
@@ -256,8 +259,8 @@ impl Examined {
     /// Returns the record for `agents/<name>`.
     #[must_use]
     pub fn record(&self) -> DivergenceRecord {
-        let Self { verdict, copy, error, .. } = self.clone();
-        DivergenceRecord { unacknowledged: verdict.unacknowledged, why: verdict.why, copy, error }
+        let Self { verdict, copy, whole, error, .. } = self.clone();
+        DivergenceRecord { unacknowledged: verdict.unacknowledged, why: verdict.why, copy, whole, error }
     }
 
     /// Returns a summary for the operator.

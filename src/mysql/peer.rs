@@ -5,6 +5,7 @@
 //! | [`reach`] | Does the host accept connections? | a replica whose primary is silent, fast takeover |
 //! | [`connect`] | Is it the expected member? The caller then asks more. | comparisons, clones, `remove` |
 //! | [`gtids`] | Which server is it, and what has it executed? | `check`, `prestart` |
+//! | [`outside_source`] | How far is a standby's source, and is it writable? | the agent, `standby` |
 //! | [`greets_at`], [`unmanaged_writer`] | Has another server taken a member's place? | the agent |
 //!
 //! A [rehearsal](super::probe::rehearsal) is different: it logs in as the IO thread would, and parses no result.
@@ -19,6 +20,8 @@ use super::connection::error::{MysqlError, OrEmpty};
 use super::connection::outcome::{ControlError, WithOperation};
 use super::connection::queries::{Gtids, Queries};
 use super::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT, Target, identifier, within};
+use crate::model::remote::{RemoteServer, RemoteView};
+use crate::model::time::Moment;
 
 /// See `MysqlAction::Reach`. Does not wait for a login, because a hung login would be inconclusive.
 pub(super) async fn reach(target: &Target, limit: Duration, greeting: bool) -> Result<(), ControlError> {
@@ -53,6 +56,29 @@ pub(crate) async fn connect(target: &Target, server_uuid: &str, limit: Duration)
 pub(crate) async fn gtids(target: &Target, limit: Duration) -> Result<Gtids, MysqlError> {
     let read = async { Connection::open(target, limit).await?.gtids(limit).await };
     within(limit, &target.location().to_string(), read).await
+}
+
+/// Reads a source that has no agent. That needs no privileges. `now` is when the caller asks.
+pub(crate) async fn outside_source(connection: &mut LazyConnection, now: Moment) -> Result<RemoteView, MysqlError> {
+    // `read_only` is ON before its statement has finished waiting, so the GTIDs are read afterwards.
+    let (state, address) = (connection.state(STATEMENT_TIMEOUT).await?, connection.address());
+    let row = connection.row("SELECT @@server_id AS id, @@global.gtid_purged AS purged", STATEMENT_TIMEOUT).await?;
+    let gtids = connection.gtids(STATEMENT_TIMEOUT).await?;
+    let head = RemoteServer {
+        purged: row.gtids("purged", &address)?,
+        address,
+        server_uuid: state.uuid,
+        writable: !(state.read_only && gtids.state.read_only),
+        executed: gtids.executed.union(&gtids.committing),
+        lag: None,
+    };
+    Ok(RemoteView {
+        read_at: Some(now),
+        addresses: [head.address.clone()].into(),
+        server_ids: row.number("id").and_then(|id| u32::try_from(id).ok()).into_iter().collect(),
+        head: Some(head),
+        ..RemoteView::default()
+    })
 }
 
 /// Returns whether a connection to `address` arrives at the server `local`, which has this UUID. It needs no login at

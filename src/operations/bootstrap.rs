@@ -10,16 +10,19 @@ use std::time::Duration;
 use crate::config::Config;
 use crate::core::admin::bootstrap::first;
 use crate::core::eligibility::problems;
+use crate::core::standby::sides;
 use crate::local_server::directories::trusted_directories;
 use crate::local_server::target::own_target;
 use crate::model::action::{Op, Path, Purpose, Record, Write};
 use crate::model::facts::ServerFacts;
+use crate::model::records::Topology;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::facts::{self, Reading};
 use crate::operations::session::{self, Tree};
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, ExitMessage, refused};
+use crate::store;
 use crate::zookeeper::writer::Outcome;
 
 /// Timeout for one statement.
@@ -34,6 +37,12 @@ pub(crate) async fn bootstrap(config: &Config) -> Result<String, ExitMessage> {
     let facts = read_facts(config).await?;
     let candidate = session::node_config(config, "bootstrap")?;
     let topology = first(&candidate, &tree.now(), &facts, clock::wall()).map_err(refused)?;
+    let state = store::agent_state(config).try_read().map_err(|error| refused(error.to_string()))?;
+    let link = state.and_then(|state| state.controller.link).map(|link| link.with_role(link.generation, link.standby));
+    let topology = match link {
+        Some(link) if link.standby => sides::as_standby(&topology, link, topology.reason, clock::wall()),
+        link => Topology { link, ..topology },
+    };
     let ops = vec![Op::Create(Path::Topology, Record::Topology(Box::new(topology)))];
     session::stored(tree.writer.commit(&Write { purpose: Purpose::Adopt, ops }).await)?;
     wait_for_promotion(config, &mut tree).await

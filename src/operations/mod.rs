@@ -17,6 +17,7 @@ pub(crate) mod rejoin;
 pub(crate) mod remove;
 pub(crate) mod session;
 pub(crate) mod side_effects;
+pub(crate) mod standby;
 #[cfg(test)]
 pub(crate) mod tests;
 

@@ -14,7 +14,7 @@ use crate::local_server::target::own_target;
 use crate::model::records::Stage;
 use crate::mysql::admin::rotation::{self, Accounts};
 use crate::mysql::connection::{LazyConnection, Location, Target};
-use crate::operations::session;
+use crate::operations::session::Tree;
 use crate::os::runtime::exit::{ExitMessage, refused, usage};
 
 /// Returns what is left for the operator.
@@ -96,9 +96,11 @@ async fn switch(host: &mut Host<'_>, pending: &Pending) -> Result<(), String> {
     host.done("every member accepts the new secrets");
     if host.config.zookeeper.auth().is_some_and(|auth| auth.second_password.is_some()) {
         // Every agent now creates its nodes for both passwords. This covers the older nodes.
-        repair_acls(host).await?;
-        for node in host.tree.writer.hand_over_ancestors().await? {
-            host.done(&format!("the old ZooKeeper password keeps its permissions on {node}, which others share"));
+        for tree in host.trees() {
+            repair_acls(tree).await?;
+            for node in tree.writer.hand_over_ancestors().await? {
+                host.done(&format!("the old ZooKeeper password keeps its permissions on {node}, which others share"));
+            }
         }
     }
     let mut changes = Vec::new();
@@ -130,7 +132,7 @@ async fn switch(host: &mut Host<'_>, pending: &Pending) -> Result<(), String> {
 async fn use_certificates(host: &Host<'_>, id: &str) -> Result<String, String> {
     // First, because the socket also works once the certificates have expired.
     let datadir = rotation::use_certificate(&own_target(&host.config), id).await.map_err(text)?;
-    let cluster = host.tree.now();
+    let cluster = host.cluster();
     for member in cluster.agents.values().map(|node| &node.record) {
         if member.name != host.config.name && member.rotation.as_ref().is_some_and(|it| it.stage == Stage::Prepared) {
             rotation::use_certificate(&host.target(member)?, id).await.map_err(|error| {
@@ -144,7 +146,7 @@ async fn use_certificates(host: &Host<'_>, id: &str) -> Result<String, String> {
 
 /// Logs in to every member as this host will, with only the new secrets.
 async fn verify(host: &Host<'_>, pending: &Pending, ca: Option<authority::Identity>) -> Result<(), String> {
-    let (mysql, cluster, own) = (&host.config.mysql, host.tree.now(), own_target(&host.config));
+    let (mysql, cluster, own) = (&host.config.mysql, host.cluster(), own_target(&host.config));
     let ca = ca.map(|ca| observe::in_memory(&ca.certificate)).transpose().map_err(text)?;
     let identity = mysql.tls().and_then(|tls| tls.identity.files());
     let files =
@@ -185,9 +187,9 @@ async fn verify(host: &Host<'_>, pending: &Pending, ca: Option<authority::Identi
 }
 
 /// Gives every node of the cluster the ACL that the session's passwords ask for.
-async fn repair_acls(host: &Host<'_>) -> Result<(), String> {
-    let wrong = host.tree.writer.audit_acls().await?.wrong;
-    match host.tree.writer.repair_acls(&wrong, false).await?.first() {
+async fn repair_acls(tree: &Tree) -> Result<(), String> {
+    let wrong = tree.writer.audit_acls().await?.wrong;
+    match tree.writer.repair_acls(&wrong, false).await?.first() {
         Some(denied) => Err(format!("cannot set the ACL of {}; hint: {}", denied.node, denied.admin_hint())),
         None => Ok(()),
     }
@@ -272,10 +274,12 @@ async fn revoke(host: &mut Host<'_>, pending: Option<&Pending>) -> Result<(), St
     effects.iter().filter(|_| is_complete).for_each(|effect| host.done(effect));
     if host.config.zookeeper.auth().is_some() {
         // The first session may still present the old password.
-        host.tree = session::open(&host.config).await.map_err(|(_, why)| why)?;
-        if host.tree.writer.acl_blockers(&host.tree.now()).await?.is_empty() {
-            repair_acls(host).await?;
-            host.done("the cluster's ZooKeeper nodes accept only the current password");
+        host.reconnect().await.map_err(|(_, why)| why)?;
+        for tree in host.trees() {
+            if tree.writer.acl_blockers(&tree.now()).await?.is_empty() {
+                repair_acls(tree).await?;
+                host.done("the cluster's ZooKeeper nodes accept only the current password");
+            }
         }
     }
     is_complete.then_some(()).ok_or_else(|| {

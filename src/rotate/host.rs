@@ -10,14 +10,17 @@ use std::time::Duration;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_yaml::Value;
+use tokio::time::Instant;
 
 use super::edit::{Change, edit};
 use super::pending::FORMS;
 use super::progress::Progress;
+use super::sites;
 use crate::config::{self, Config, Secret, SecretOrigin};
 use crate::init::apply;
 use crate::local_server::fingerprint;
 use crate::local_server::target::own_target;
+use crate::model::link::Remote;
 use crate::model::records::{AgentRecord, Stage};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::admin::leave;
@@ -40,6 +43,8 @@ pub(super) struct Host<'a> {
     /// The configuration file.
     pub path: PathBuf,
     pub tree: Tree,
+    /// The cluster at the other end of the link. It has the same secrets, so its hosts take part.
+    other: Option<(Remote, Tree)>,
     reporter: &'a dyn Reporter,
     /// Keeps a second `rotate` out of the configuration's directory.
     _lock: File,
@@ -64,6 +69,20 @@ pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), String> {
     apply::write(path, text, mode).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
+async fn open_other(config: &Config, tree: &Tree) -> Result<Option<(Remote, Tree)>, ExitMessage> {
+    let Some(link) = tree.now().topology.record().and_then(|topology| topology.link.clone()) else { return Ok(None) };
+    match &link.remote {
+        Remote::Cluster { name, zookeeper } => {
+            let hint = |(exit, why)| (exit, format!("{} must take part: {why}; hint: restore it first", link.remote));
+            Ok(Some((link.remote.clone(), session::open(&config.of_cluster(name, zookeeper)).await.map_err(hint)?)))
+        }
+        Remote::Server { .. } if link.standby => {
+            Err(refused(format!("the accounts come from {}; hint: rotate after the cut-over", link.remote)))
+        }
+        _ => Ok(None),
+    }
+}
+
 impl<'a> Host<'a> {
     pub(super) async fn open(config: Config, path: &Path, reporter: &'a dyn Reporter) -> Result<Self, ExitMessage> {
         let usage = |error: std::io::Error| (Exit::Usage, format!("{}: {error}", path.display()));
@@ -72,9 +91,42 @@ impl<'a> Host<'a> {
         flock(&lock, FlockOperation::NonBlockingLockExclusive)
             .map_err(|_| refused("another 'rotate' is running on this host; hint: wait for it"))?;
         let tree = session::open(&config).await?;
-        let host = Self { config, path, tree, reporter, _lock: lock };
+        let other = open_other(&config, &tree).await?;
+        let host = Self { config, path, tree, other, reporter, _lock: lock };
         host.agent_pid().map_err(refused)?;
         Ok(host)
+    }
+
+    /// Opens new sessions, which present only the present ZooKeeper password.
+    pub(super) async fn reconnect(&mut self) -> Result<(), ExitMessage> {
+        self.tree = session::open(&self.config).await?;
+        self.other = open_other(&self.config, &self.tree).await?;
+        Ok(())
+    }
+
+    /// Returns our tree, and the other site's.
+    pub(super) fn trees(&self) -> impl Iterator<Item = &Tree> {
+        std::iter::once(&self.tree).chain(self.other.iter().map(|(_, tree)| tree))
+    }
+
+    /// Returns the name of the other site's cluster.
+    pub(super) fn other_cluster(&self) -> Option<&str> {
+        match &self.other {
+            Some((Remote::Cluster { name, .. }, _)) => Some(name),
+            _ => None,
+        }
+    }
+
+    /// Returns the hosts that share the secrets, as one cluster.
+    pub(super) fn cluster(&self) -> ClusterSnapshot {
+        sites::merged(&self.tree.now(), self.other.as_ref().map(|(_, tree)| tree.now()).as_deref())
+    }
+
+    /// Returns the configuration with which the fingerprints of `agent` are computed.
+    fn config_of(&self, agent: &AgentRecord) -> Config {
+        let mut config = self.config.clone();
+        sites::cluster_of(&agent.name).unwrap_or(&self.config.cluster).clone_into(&mut config.cluster);
+        config
     }
 
     pub(super) fn done(&self, step: &str) {
@@ -97,8 +149,11 @@ impl<'a> Host<'a> {
     }
 
     pub(super) async fn progress(&mut self) -> Result<Progress, String> {
-        let progress = self.tree.wait(MEMBER_TIMEOUT, |cluster| Progress::of(cluster).ok()).await;
-        progress.map_or_else(|| Progress::of(&self.tree.now()), Ok)
+        let deadline = Instant::now() + MEMBER_TIMEOUT;
+        while Progress::of(&self.cluster()).is_err() && Instant::now() < deadline {
+            self.tree.changed().await;
+        }
+        Progress::of(&self.cluster())
     }
 
     /// Returns the changes that set a password, or remove it. If `old` is not in `agent.yaml`, the new one gets a file
@@ -165,7 +220,7 @@ impl<'a> Host<'a> {
 
     /// Proves that every member has a running agent, and that none `lacks` the secret `what`.
     fn prove(&self, what: &str, lacks: impl Fn(&AgentRecord) -> bool) -> Result<(), String> {
-        let cluster = self.tree.now();
+        let cluster = self.cluster();
         Progress::of(&cluster)?;
         let hosts = cluster.agents.iter().filter(|(_, node)| lacks(&node.record)).map(|(name, _)| name.as_str());
         match Vec::from_iter(hosts).join(", ").as_str() {
@@ -179,7 +234,8 @@ impl<'a> Host<'a> {
 
     /// Returns the statement that leaves `user` only this password, if no agent or guard needs another.
     pub(super) fn keep_only(&self, all: &Accounts, user: &str, password: &str) -> Result<Option<String>, String> {
-        let needs_another = |agent: &AgentRecord| fingerprint::needs_another(&self.config, agent, user, password);
+        let needs_another =
+            |agent: &AgentRecord| fingerprint::needs_another(&self.config_of(agent), agent, user, password);
         self.prove(&format!("password for {user}"), needs_another)?;
         Ok(all.keep_only(user, password))
     }
@@ -187,16 +243,16 @@ impl<'a> Host<'a> {
     /// Proves that the other hosts' agents and guards have loaded this `mysql.password`.
     pub(super) fn prove_others_use(&self, password: &str) -> Result<(), String> {
         let Config { name, mysql, .. } = &self.config;
-        let lacks =
-            |it: &AgentRecord| it.name != *name && fingerprint::needs_another(&self.config, it, &mysql.user, password);
+        let lacks = |it: &AgentRecord| {
+            it.name != *name && fingerprint::needs_another(&self.config_of(it), it, &mysql.user, password)
+        };
         self.prove(&format!("password for {}", mysql.user), lacks)
     }
 
     /// Proves that every agent has the ZooKeeper password `key`. Each uses one of these `passwords` for MySQL.
     pub(super) fn prove_zookeeper(&self, key: &str, passwords: &[&str]) -> Result<(), String> {
-        let of = |password: &&str| fingerprint::keyed(&self.config, key, &self.config.mysql.user, password);
-        let any: BTreeSet<String> = passwords.iter().map(of).collect();
-        self.prove("passwords", |agent| agent.fingerprints.is_disjoint(&any))
+        let of = |agent: &AgentRecord, it| fingerprint::keyed(&self.config_of(agent), key, &self.config.mysql.user, it);
+        self.prove("passwords", |agent| !passwords.iter().any(|it| agent.fingerprints.contains(&of(agent, it))))
     }
 
     pub(super) fn prove_tls(&self) -> Result<(), String> {
@@ -212,7 +268,7 @@ impl<'a> Host<'a> {
     }
 
     pub(super) fn primary(&self) -> Result<AgentRecord, String> {
-        let cluster = self.tree.now();
+        let cluster = self.cluster();
         let agent = cluster.topology.record().and_then(|topology| cluster.agents.get(topology.primary.as_ref()?));
         agent.map(|node| node.record.clone()).ok_or_else(|| "the cluster has no primary".to_owned())
     }
@@ -232,7 +288,7 @@ impl<'a> Host<'a> {
     /// Returns the members' replication users, and the others that `init` created with the same password. Those belong
     /// to hosts that have left, or have not joined yet.
     pub(super) async fn replication_users(&self, address: &str, all: &Accounts) -> Result<BTreeSet<String>, String> {
-        let cluster = self.tree.now();
+        let cluster = self.cluster();
         let mut users: BTreeSet<String> =
             cluster.agents.values().map(|node| node.record.replication_user.clone()).collect();
         let password = self.config.mysql.replication.password.reveal();

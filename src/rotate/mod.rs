@@ -13,6 +13,7 @@ mod options;
 mod pending;
 mod prepare;
 mod progress;
+mod sites;
 
 use std::path::Path;
 

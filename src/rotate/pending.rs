@@ -33,7 +33,16 @@ pub(super) fn path(config: &Path) -> PathBuf {
 }
 
 impl Pending {
-    pub(super) fn of(settings: Settings, config: &Config) -> Result<Self, String> {
+    /// Reads the file of `--join`. It may be from the `other` site's cluster.
+    pub(super) fn given(mut settings: Settings, config: &Config, other: Option<&str>) -> Result<Self, String> {
+        if other.is_some() && settings.text("cluster") == other {
+            settings.set("cluster", config.cluster.as_str());
+            settings.set("zookeeper.hosts", config.zookeeper.hosts.iter().map(ToString::to_string).collect::<Vec<_>>());
+        }
+        Self::of(settings, config)
+    }
+
+    fn of(settings: Settings, config: &Config) -> Result<Self, String> {
         let id = settings.text("rotation.id").filter(|id| id.bytes().all(|it| it.is_ascii_hexdigit() || it == b'-'));
         match id.filter(|_| settings.text(HOST).is_some() && settings.text("cluster") == Some(config.cluster.as_str()))
         {

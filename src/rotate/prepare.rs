@@ -17,7 +17,9 @@ const HEADER: &str = "# Written by `mysql-ha-agent rotate`. Protect it like MySQ
 /// Returns what is left for the operator.
 pub(super) async fn prepare(host: &mut Host<'_>, args: &Options) -> Result<String, ExitMessage> {
     let given = match &args.join {
-        Some(file) => observe::secrets(file).and_then(|settings| Pending::of(settings, &host.config)).map(Some),
+        Some(file) => observe::secrets(file)
+            .and_then(|settings| Pending::given(settings, &host.config, host.other_cluster()))
+            .map(Some),
         None => Pending::read(&host.path, &host.config),
     };
     let given = given.map_err(usage)?;
@@ -85,7 +87,7 @@ pub(super) async fn prepare(host: &mut Host<'_>, args: &Options) -> Result<Strin
 
 /// Refuses a rotation that would lock out this host or a client.
 async fn check(host: &Host<'_>, pending: &Pending, server: &Server) -> Result<(), String> {
-    let (mysql, cluster) = (&host.config.mysql, host.tree.now());
+    let (mysql, cluster) = (&host.config.mysql, host.cluster());
     host.check_own_login().await?;
     if let Some(node) = cluster.agents.values().find(|node| node.record.replication_user == mysql.user) {
         return Err(format!(
@@ -93,10 +95,10 @@ async fn check(host: &Host<'_>, pending: &Pending, server: &Server) -> Result<()
             node.record.name
         ));
     }
-    if pending.replaces(ZOOKEEPER) {
-        let blockers = host.tree.writer.acl_blockers(&cluster).await?;
-        let wrong = host.tree.writer.audit_acls().await?.wrong;
-        if !blockers.is_empty() || !host.tree.writer.repair_acls(&wrong, true).await?.is_empty() {
+    for tree in host.trees().filter(|_| pending.replaces(ZOOKEEPER)) {
+        let blockers = tree.writer.acl_blockers(&tree.now()).await?;
+        let wrong = tree.writer.audit_acls().await?.wrong;
+        if !blockers.is_empty() || !tree.writer.repair_acls(&wrong, true).await?.is_empty() {
             return Err("the agents cannot set their ACLs in ZooKeeper; hint: mysql-ha-agent check".to_owned());
         }
     }
@@ -150,8 +152,7 @@ fn certificate(host: &Host<'_>, pending: &Pending, datadir: &str) -> Result<(), 
     if !certificate.exists() {
         let mut mysql = host.config.mysql.clone();
         mysql.tls.extra_names.extend(pending.settings.list("mysql.tls.extra_names"));
-        let identity = authority::issue(&host.config.cluster, &ca, &mysql)
-            .map_err(|error| format!("cannot issue a certificate: {error}"))?;
+        let identity = authority::issue(&ca, &mysql).map_err(|error| format!("cannot issue a certificate: {error}"))?;
         write(&key, &identity.key, 0o600)?;
         write(&certificate, &identity.certificate, 0o644)?;
         host.done(&format!("the new certificate is in {}", certificate.display()));
@@ -187,7 +188,7 @@ async fn accounts(
         let old = mysql.replication.password.reveal();
         users.extend(host.replication_users(&address, &all).await?.into_iter().map(|user| (user, old, new)));
     }
-    let (cluster, mut names) = (host.tree.now(), Vec::new());
+    let (cluster, mut names) = (host.cluster(), Vec::new());
     for (user, old, new) in &users {
         let is_added = host.accepts(&address, user, new).await?;
         // A replica may have been restored or repaired since.

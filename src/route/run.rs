@@ -11,8 +11,8 @@ use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use super::pages::{self, LIMITS};
-use crate::config::Config;
-use crate::config::sections::{Listen, Route};
+use crate::config::sections::{Listen, Route, RouteStandby};
+use crate::config::{Config, HostPort};
 use crate::http::server::Endpoint;
 use crate::os::clock;
 use crate::os::files::private;
@@ -126,11 +126,15 @@ fn router_options(route: &Route) -> Options {
 
 fn watch_options(config: &Config) -> WatchOptions {
     let zookeeper = &config.zookeeper;
-    let hosts: Vec<String> = zookeeper.hosts.iter().map(ToString::to_string).collect();
-    let options = WatchOptions::new(&config.cluster, &hosts.join(",")).root(&zookeeper.root);
+    let list = |hosts: &[HostPort]| hosts.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let options = WatchOptions::new(&config.cluster, &list(&zookeeper.hosts)).root(&zookeeper.root);
     // Ignore `session_timeout`: it is the lease TTL, and the router owns no ephemeral nodes. Such a short session would
     // expire whenever this host stalls, and each expiry costs a ZooKeeper transaction.
     let mut options = options.op_timeout(zookeeper.op_timeout);
+    let RouteStandby { cluster, zookeeper: hosts } = &config.route.standby;
+    if !hosts.is_empty() {
+        options = options.standby(if cluster.is_empty() { &config.cluster } else { cluster }, &list(hosts));
+    }
     if let Some(auth) = zookeeper.auth() {
         options = options.user(&auth.user, auth.password.reveal());
     }

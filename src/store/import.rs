@@ -37,6 +37,7 @@ pub(super) fn read(config: &Config, boot_id: &str, now: Moment) -> AgentState {
         high_water: holdings.map(|text| high_water(&text).unwrap_or(AgentState::lost().high_water)).unwrap_or_default(),
         promoted_epoch: term.and_then(|text| text.strip_prefix(boot_id)?.strip_prefix(' ')?.parse().ok()),
         controller: DurableState {
+            link: None,
             writable_incarnation: None,
             writable_epoch: epoch.and_then(|text| writable_epoch(&text, boot_id, now)),
             unmanaged: unmanaged.unwrap_or_default().lines().map(str::to_owned).collect(),

@@ -30,6 +30,7 @@ mod restart;
 mod rotation;
 mod round_trips;
 mod scenarios;
+mod standby;
 mod takeover;
 mod unmanaged;
 

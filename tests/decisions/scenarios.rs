@@ -38,6 +38,11 @@ fn exited(world: &mut World) {
 
 /// All scenarios, in the order of the table.
 pub(crate) fn all() -> Vec<Scenario> {
+    // Without optimization, every world that a function builds has its own place on the stack.
+    std::thread::Builder::new().stack_size(16 << 20).spawn(build).unwrap().join().unwrap()
+}
+
+fn build() -> Vec<Scenario> {
     let mut all = Vec::new();
     let mut case =
         |rule, reason, actions, name, world: World| all.push(Scenario { name, rule, reason, actions, world });
@@ -58,6 +63,7 @@ pub(crate) fn all() -> Vec<Scenario> {
     }
     before_roles(&mut case);
     adoption(&mut case);
+    super::standby::scenarios(&mut case);
     holder(&mut case);
     switchover(&mut case);
     election(&mut case);

@@ -119,7 +119,10 @@ const CRATES: &[(&str, &[&str])] = &[
         "topology",
         &["rustls", "serde", "serde_json", "thiserror", "tokio", "tokio-rustls", "tracing", "zookeeper-client"],
     ),
-    ("client", &["deadpool", "mysql-ha-topology", "mysql_async", "serde", "thiserror", "tokio", "tracing"]),
+    (
+        "client",
+        &["deadpool", "futures-util", "mysql-ha-topology", "mysql_async", "serde", "thiserror", "tokio", "tracing"],
+    ),
     (
         "router",
         &[

@@ -64,6 +64,7 @@ prop_compose! {
                 .unwrap_or_default(),
             promoted_epoch,
             controller: DurableState {
+            link: None,
                 writable_epoch: epoch
                     .map(|(epoch, primary, at, failover)| WritableEpoch { epoch, primary, at: Moment(at), failover }),
                 unmanaged,

@@ -61,6 +61,7 @@ mod rotation;
 mod security;
 mod session_limits;
 mod sessions;
+mod standby;
 mod state_files;
 mod storage;
 mod switchovers;

@@ -7,7 +7,7 @@ use support::doc_blocks::Block;
 
 pub(crate) const INSTALL: Block = Block::sh(&["packaging/build"]);
 pub(crate) const ADOPT: Block = Block::sh(&["# On each replica:"]);
-pub(crate) const BOOTSTRAP: Block = Block::sh(&["--bootstrap"]);
+pub(crate) const BOOTSTRAP: Block = Block::sh(&["--bootstrap", "--cluster orders "]);
 pub(crate) const SWITCHOVER: Block = Block::sh(&["promote db2", "mysql-ha-agent history"]);
 pub(crate) const ROLLING_RESTART: Block = Block::sh(&["for host in"]);
 pub(crate) const BACKUP: Block = Block::sh(&["--dump-replica"]);

@@ -147,6 +147,7 @@ impl World {
                 assert!(has_known || self.primary() != Some(primary), "the primary lacks the floor {known}");
                 self.follow(i, [primary, source], server_uuid, known, *acknowledge)
             }
+            MysqlAction::FollowSource { .. } => unreachable!("a simulated cluster has no link"),
             MysqlAction::Compare { address, server_uuid } => {
                 let primary = host_of(address);
                 if !self.reaches(i, primary) || !self.servers[primary].answers() {

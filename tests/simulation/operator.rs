@@ -100,6 +100,7 @@ impl World {
 
     pub(super) fn request(&mut self, epoch: u64, from: String, to: usize) -> SwitchoverRequest {
         SwitchoverRequest {
+            site: false,
             operation: format!("operation{}", self.operation()),
             epoch,
             from,

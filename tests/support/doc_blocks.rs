@@ -12,6 +12,7 @@ const PAGES: &[&str] = &[
     "docs/guides/operations.md",
     "docs/guides/recovery.md",
     "docs/reference/metrics.md",
+    "docs/guides/standby.md",
     "docs/guides/tls.md",
     "docs/guides/troubleshooting.md",
 ];
@@ -51,6 +52,13 @@ impl Block {
     /// Returns the block as it is printed.
     pub fn text(self) -> String {
         block_in(self.language, self.parts)
+    }
+
+    /// Returns the arguments of the block's `N` calls of `mysql-ha-agent`.
+    pub fn arguments<const N: usize>(self) -> [String; N] {
+        let block = self.text();
+        let lines = block.lines().filter_map(|line| line.strip_prefix("mysql-ha-agent ")?.split('#').next());
+        Vec::from_iter(lines.map(|line| line.trim().to_owned())).try_into().expect("the block has that many commands")
     }
 
     /// Returns the block's two `init` commands: for the primary, and for another host.

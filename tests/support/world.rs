@@ -246,6 +246,7 @@ pub fn request(progress: Progress) -> SwitchoverRequest {
         progress,
         detail: String::new(),
         after_loss: false,
+        site: false,
         force: false,
         allow_newer: false,
         attach: Vec::new(),
@@ -294,6 +295,7 @@ fn topology() -> Topology {
         filters: Vec::new(),
         draining: false,
         lost: GtidSet::new(),
+        link: None,
     }
 }
 
@@ -423,6 +425,7 @@ fn facts(name: &str) -> ServerFacts {
 fn agent(name: &str) -> AgentRecord {
     let replicates = name != "db1";
     AgentRecord {
+        link: None,
         needs_operator: false,
         name: name.into(),
         address: address(name),

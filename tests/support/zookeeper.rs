@@ -224,6 +224,7 @@ pub fn write(purpose: Purpose, ops: Vec<Op>) -> Write {
 
 pub fn topology(epoch: u64) -> Record {
     Record::Topology(Box::new(Topology {
+        link: None,
         format: Topology::FORMAT,
         cluster: "orders".into(),
         epoch,
@@ -282,6 +283,7 @@ pub fn lease(name: &str, epoch: u64, sequence: u64) -> Lease {
 
 pub fn record(name: &str, instance: &str) -> AgentRecord {
     AgentRecord {
+        link: None,
         needs_operator: false,
         name: name.into(),
         address: format!("{name}:3306"),

@@ -98,6 +98,7 @@ mod scope;
 mod search;
 mod selector;
 mod server;
+mod sites;
 mod snapshot;
 mod source;
 mod state;

@@ -26,6 +26,9 @@ pub(super) struct Stamp {
     pub(super) version: i32,
     /// The epoch in the record.
     pub(super) epoch: u64,
+    /// The site whose `topology` it is ([`super::sites`]).
+    #[serde(default)]
+    pub(super) site: usize,
 }
 
 /// A `topology` that an application can persist with `serde`. It lets the application restart while ZooKeeper is
@@ -138,8 +141,15 @@ impl Snapshot {
             change(name, self.state(name), DsState::Na);
         }
         // An epoch that was skipped may have begun with a failover.
-        let is_planned = matches!(topology.reason, Reason::Switchover | Reason::SwitchoverUndone)
-            && stamp.epoch <= self.epoch() + u64::from(topology.handover.is_none());
+        let is_planned = match &self.last {
+            Some(last) if last.stamp.site != stamp.site => {
+                topology.reason == Reason::SiteSwitchover && last.topology.draining
+            }
+            _ => {
+                matches!(topology.reason, Reason::Switchover | Reason::SwitchoverUndone)
+                    && stamp.epoch <= self.epoch() + u64::from(topology.handover.is_none())
+            }
+        };
         let mut servers = BTreeMap::new();
         for (name, member) in &topology.members {
             let state = state(topology, name, member);
@@ -261,7 +271,7 @@ mod tests {
     }
 
     fn stamp(created: i64, version: i32, epoch: u64) -> Stamp {
-        Stamp { created, version, epoch }
+        Stamp { created, version, epoch, site: 0 }
     }
 
     #[test]

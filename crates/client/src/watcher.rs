@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
 
+use futures_util::future::{join_all, select_all};
 use mysql_ha_topology::model::records::{AgentRecord, Topology};
 use mysql_ha_topology::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use mysql_ha_topology::model::time::Moment;
@@ -20,6 +21,7 @@ use tokio::time::{sleep, sleep_until};
 use tracing::{info, warn};
 
 use super::listener::{DsChangeEvent, locked};
+use super::sites;
 use super::snapshot::{Lag, LastTopology, Snapshot, Stamp, Verdict, compare_versions};
 
 /// The minimum time between refreshes, so that a burst of rejected writes is coalesced.
@@ -38,6 +40,8 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct WatchOptions {
     tree: Tree,
     session: Options,
+    /// The name and the ZooKeeper hosts of the cluster at the other site.
+    standby: Option<(String, Vec<String>)>,
     lag: bool,
     cached: Option<(LastTopology, Duration)>,
 }
@@ -47,20 +51,27 @@ impl WatchOptions {
     #[must_use]
     pub fn new(cluster: &str, hosts: &str) -> Self {
         let session = Options {
-            hosts: hosts.split(',').map(|host| host.trim().to_owned()).collect(),
+            hosts: split_hosts(hosts),
             session_timeout: Duration::from_secs(10),
             op_timeout: Duration::from_millis(1200),
             logins: Vec::new(),
             tls: None,
             keep_session: false,
         };
-        Self { tree: Tree::new("/mysql-ha", cluster), session, lag: false, cached: None }
+        Self { tree: Tree::new("/mysql-ha", cluster), session, standby: None, lag: false, cached: None }
     }
 
     /// Sets the agents' `zookeeper.root`. The default is `/mysql-ha`.
     #[must_use]
     pub fn root(self, root: &str) -> Self {
         Self { tree: Tree::new(root, self.tree.cluster()), ..self }
+    }
+
+    /// Also watches the cluster at the other site, and uses whichever is active. It has the same root, credentials and
+    /// TLS files. Its members are named `cluster/member`.
+    #[must_use]
+    pub fn standby(self, cluster: &str, hosts: &str) -> Self {
+        Self { standby: Some((cluster.to_owned(), split_hosts(hosts))), ..self }
     }
 
     /// Sets digest credentials for one of `zookeeper.auth.readers`. Needed if `topology` is not world-readable.
@@ -97,9 +108,20 @@ impl WatchOptions {
     /// another cluster is ignored.
     #[must_use]
     pub fn beginning_with(self, last: LastTopology, age: Duration) -> Self {
-        let same_cluster = last.topology.cluster == self.tree.cluster();
-        Self { cached: same_cluster.then_some((last, age)), ..self }
+        Self { cached: Some((last, age)), ..self }
     }
+
+    /// Returns the tree and the session options of each site.
+    fn sites(&self) -> impl Iterator<Item = (Tree, Options)> {
+        let other = self.standby.iter().map(|(cluster, hosts)| {
+            (self.tree.sibling(cluster), Options { hosts: hosts.clone(), ..self.session.clone() })
+        });
+        std::iter::once((self.tree.clone(), self.session.clone())).chain(other)
+    }
+}
+
+fn split_hosts(hosts: &str) -> Vec<String> {
+    hosts.split(',').map(|host| host.trim().to_owned()).collect()
 }
 
 /// Watches one cluster's `topology` for all data sources created from it. Cheap to clone. The ZooKeeper session ends
@@ -123,7 +145,8 @@ pub struct ZkWatcher(Arc<Shared>);
 
 struct Shared {
     cluster: String,
-    session_handle: SessionHandle,
+    /// One for each site.
+    sessions: Vec<SessionHandle>,
     /// Whether replica lag is tracked.
     lag: bool,
     snapshot: watch::Receiver<Arc<Snapshot>>,
@@ -133,8 +156,12 @@ struct Shared {
     runtime: Handle,
 }
 
-/// Connection status and replica lag, which change independently of the snapshot.
+/// The connection status and replica lag of a site, which change independently of the snapshot.
+#[derive(Clone)]
 struct Connectivity {
+    site: usize,
+    /// The site's own `topology`, as it was last accepted.
+    last: Option<LastTopology>,
     /// Since when `topology` changes may have been missed. `None` while it is current.
     stale_since: Option<Moment>,
     /// Since when ZooKeeper has been unreachable. `None` while it is connected.
@@ -170,37 +197,38 @@ impl ZkWatcher {
     /// Outside a tokio runtime.
     #[must_use]
     pub fn start(options: WatchOptions) -> Self {
-        let session_handle = SessionHandle::open(options.session, now);
         let follow = if options.lag { Viewer::of_published } else { Viewer::of_topology };
-        let viewer = follow(&session_handle, options.tree.clone(), now);
+        let (mut sessions, mut sites) = (Vec::new(), Vec::new());
+        for (site, (tree, session)) in options.sites().enumerate() {
+            let is_ours = |last: &LastTopology| last.stamp.site == site && last.topology.cluster == tree.cluster();
+            let (session, start) = (SessionHandle::open(session, now), Some(now()));
+            let state = Connectivity {
+                site,
+                last: None,
+                stale_since: start,
+                disconnected_since: start,
+                unreadable: None,
+                lags: BTreeMap::new(),
+            };
+            let cached = options.cached.clone().filter(|(last, _)| is_ours(last));
+            let (cluster, viewer) = (tree.cluster().to_owned(), follow(&session, tree, now));
+            sites.push(Site { cluster, view: viewer.view(), viewer, state, cached, rejected: None });
+            sessions.push(session);
+        }
         let (publish, snapshot) = watch::channel(Arc::default());
-        let start = Some(now());
-        let connectivity =
-            Connectivity { stale_since: start, disconnected_since: start, unreadable: None, lags: BTreeMap::new() };
-        let connectivity = Arc::new(RwLock::new(connectivity));
+        let connectivity = Arc::new(RwLock::new(sites[0].state.clone()));
         let (sinks, refresh_requested) = (Arc::<Sinks>::default(), Arc::<Notify>::default());
         let task = WatchTask {
-            viewer,
+            sites,
             snapshot: publish,
             connectivity: Arc::clone(&connectivity),
             sinks: Arc::clone(&sinks),
             refresh_requested: Arc::clone(&refresh_requested),
-            cached: options.cached,
-            rejected: None,
         };
         tokio::spawn(task.run());
         let cluster = options.tree.cluster().to_owned();
         let (lag, runtime) = (options.lag, Handle::current());
-        Self(Arc::new(Shared {
-            cluster,
-            session_handle,
-            lag,
-            snapshot,
-            connectivity,
-            sinks,
-            refresh_requested,
-            runtime,
-        }))
+        Self(Arc::new(Shared { cluster, sessions, lag, snapshot, connectivity, sinks, refresh_requested, runtime }))
     }
 
     /// The cluster's name.
@@ -226,7 +254,7 @@ impl ZkWatcher {
     /// Returns the `topology` in use, if any, to persist for [`WatchOptions::beginning_with`].
     #[must_use]
     pub fn last_topology(&self) -> Option<LastTopology> {
-        self.0.snapshot.borrow().last.clone().map(LastTopology::without_drain)
+        self.connectivity(|connectivity| connectivity.last.clone()).map(LastTopology::without_drain)
     }
 
     /// Requests a refresh from ZooKeeper. Call it when a rejected write suggests that the topology is stale.
@@ -272,7 +300,7 @@ impl ZkWatcher {
     /// Describes the known state for an error message.
     pub(super) fn describe(&self) -> String {
         let mut text = self.0.snapshot.borrow().to_string();
-        let trouble = match self.0.session_handle.why_down() {
+        let trouble = match self.0.sessions[self.connectivity(|connectivity| connectivity.site)].why_down() {
             Some(why) => Some(("ZooKeeper unreachable", why)),
             None => self
                 .connectivity(|connectivity| connectivity.unreadable.clone())
@@ -311,65 +339,109 @@ fn now() -> Moment {
 }
 
 struct WatchTask {
-    viewer: Viewer,
+    sites: Vec<Site>,
     snapshot: watch::Sender<Arc<Snapshot>>,
+    /// That of the site in use.
     connectivity: Arc<RwLock<Connectivity>>,
     sinks: Arc<Sinks>,
     refresh_requested: Arc<Notify>,
-    /// The cached topology and its age. Cleared once it is used or `topology` has been read.
-    cached: Option<(LastTopology, Duration)>,
-    /// An apparently older `topology`, and since when every read has returned it.
-    rejected: Option<(Stamp, Moment)>,
 }
 
 impl WatchTask {
     async fn run(mut self) {
-        let mut view = self.viewer.view();
         let mut refresh: Option<JoinHandle<()>> = None;
         let startup_deadline = tokio::time::Instant::now() + STARTUP_TIMEOUT;
         loop {
             let idle = refresh.as_ref().is_none_or(JoinHandle::is_finished);
+            let has_cached = self.sites.iter().any(|site| site.cached.is_some());
+            let has_rejected = self.sites.iter().any(|site| site.rejected.is_some());
             tokio::select! {
                 () = self.snapshot.closed() => return,
-                changed = view.changed() => match changed {
-                    Ok(()) => {
-                        let cluster = Arc::clone(&view.borrow_and_update());
-                        self.process(&cluster);
-                    }
-                    Err(_) => return,
+                changed = next_change(&mut self.sites) => match changed {
+                    Some(site) => self.sites[site].process(),
+                    None => return,
                 },
-                () = sleep_until(startup_deadline), if self.cached.is_some() => self.use_cached(),
+                () = sleep_until(startup_deadline), if has_cached => self.sites.iter_mut().for_each(Site::use_cached),
                 () = self.refresh_requested.notified(), if idle => refresh = Some(self.spawn_refresh()),
-                () = sleep(MIN_REFRESH_INTERVAL), if !idle || self.rejected.is_some() => {
+                () = sleep(MIN_REFRESH_INTERVAL), if !idle || has_rejected => {
                     if idle { refresh = Some(self.spawn_refresh()) }
                 }
             }
+            self.publish();
         }
     }
 
     /// Refreshes in a separate task, so that this one keeps running. Errors are ignored: a reconnect rereads
     /// everything.
     fn spawn_refresh(&self) -> JoinHandle<()> {
-        let viewer = self.viewer.clone();
+        let viewers: Vec<Viewer> = self.sites.iter().map(|site| site.viewer.clone()).collect();
         tokio::spawn(async move {
-            let _ = viewer.refresh_all().await;
+            join_all(viewers.iter().map(Viewer::refresh_all)).await;
             sleep(MIN_REFRESH_INTERVAL).await;
         })
     }
 
+    /// Publishes a new snapshot if the `topology` to use has changed. That wakes waiting callers. Then notifies the
+    /// listeners.
+    fn publish(&self) {
+        let known: Vec<_> = self.sites.iter().map(Site::topology).collect();
+        let in_use = self.snapshot.borrow().stamp().map(|stamp| stamp.site);
+        let cached = self.sites.iter().position(|site| site.cached.is_some());
+        let site = &self.sites[sites::choose(in_use.or(cached), &known).unwrap_or(0)].state;
+        // Do this first: a listener that persists the new `topology` checks its age.
+        *self.connectivity.write().unwrap_or_else(PoisonError::into_inner) = site.clone();
+        let Some(LastTopology { stamp, topology }) = &site.last else { return };
+        let last = LastTopology { stamp: *stamp, topology: sites::merged(site.site, topology, &known) };
+        if self.snapshot.borrow().last.as_ref() == Some(&last) {
+            return;
+        }
+        let (snapshot, changes) = self.snapshot.borrow().next(last.stamp, &last.topology);
+        info!(cluster = topology.cluster, topology = %snapshot, "the topology has changed");
+        self.snapshot.send_replace(Arc::new(snapshot));
+        for sink in self.sinks.live().iter().filter_map(Weak::upgrade) {
+            changes.iter().for_each(|change| sink.process(&Handle::current(), change));
+        }
+    }
+}
+
+/// Waits until a site has a new snapshot, and returns its index. `None` if its viewer has ended.
+async fn next_change(sites: &mut [Site]) -> Option<usize> {
+    let (changed, site, _) = select_all(sites.iter_mut().map(|site| Box::pin(site.view.changed()))).await;
+    changed.ok().map(|()| site)
+}
+
+/// One watched cluster.
+struct Site {
+    cluster: String,
+    viewer: Viewer,
+    view: watch::Receiver<Arc<ClusterSnapshot>>,
+    state: Connectivity,
+    /// The cached topology and its age. Cleared once it is used or `topology` has been read.
+    cached: Option<(LastTopology, Duration)>,
+    /// An apparently older `topology`, and since when every read has returned it.
+    rejected: Option<(Stamp, Moment)>,
+}
+
+impl Site {
+    /// Returns the last known `topology`. A cached one keeps an outdated site from being used before this one answers.
+    fn topology(&self) -> Option<&Topology> {
+        self.state.last.as_ref().or(self.cached.as_ref().map(|(last, _)| last)).map(|last| &last.topology)
+    }
+
     fn use_cached(&mut self) {
         let Some((last, age)) = self.cached.take() else { return };
-        self.connectivity.write().unwrap_or_else(PoisonError::into_inner).stale_since = Some(now() - age);
         warn!(?age, "cannot read `topology` from ZooKeeper; starting with the cached topology");
-        self.publish(last.stamp, &last.topology);
+        (self.state.last, self.state.stale_since) = (Some(last), Some(now() - age));
     }
 
     /// Applies a new ZooKeeper snapshot.
-    fn process(&mut self, cluster: &ClusterSnapshot) {
-        // Do this first: a listener that persists the new `topology` checks its age.
-        self.update_connectivity(cluster);
+    fn process(&mut self) {
+        let cluster = Arc::clone(&self.view.borrow_and_update());
+        self.update_connectivity(&cluster);
         if !cluster.is_usable() {
-            return self.cancel_drain();
+            // The primary may stay writable throughout the outage, and clients would have no server for writes.
+            self.state.last = self.state.last.take().map(LastTopology::without_drain);
+            return;
         }
         match &cluster.topology {
             Node::Present(read) => {
@@ -381,41 +453,31 @@ impl WatchTask {
         }
     }
 
-    /// Cancels a drain when ZooKeeper is lost. The primary may stay writable throughout the outage, and clients would
-    /// otherwise have no server for writes.
-    fn cancel_drain(&self) {
-        let draining = self.snapshot.borrow().last.clone().filter(|last| last.topology.draining);
-        if let Some(last) = draining.map(LastTopology::without_drain) {
-            self.publish(last.stamp, &last.topology);
-        }
-    }
-
-    fn update_connectivity(&self, cluster: &ClusterSnapshot) {
+    fn update_connectivity(&mut self, cluster: &ClusterSnapshot) {
         let unreadable = if cluster.is_usable() { why_unreadable(&cluster.topology) } else { None };
-        let mut connectivity = self.connectivity.write().unwrap_or_else(PoisonError::into_inner);
+        let state = &mut self.state;
         let since = |before: Option<Moment>, over: bool| if over { None } else { before.or_else(|| Some(now())) };
-        connectivity.disconnected_since = since(connectivity.disconnected_since, cluster.is_usable());
-        connectivity.stale_since = since(connectivity.stale_since, cluster.is_usable() && unreadable.is_none());
-        let lag = |agent: &Versioned<_>| published_lag(agent);
-        connectivity.lags =
-            cluster.agents.iter().filter_map(|(name, agent)| Some((name.clone(), lag(agent)?))).collect();
-        let before = std::mem::replace(&mut connectivity.unreadable, unreadable.clone());
-        drop(connectivity);
+        state.disconnected_since = since(state.disconnected_since, cluster.is_usable());
+        state.stale_since = since(state.stale_since, cluster.is_usable() && unreadable.is_none());
+        let name = |name| sites::member_name(state.site, &self.cluster, name);
+        state.lags = cluster.agents.iter().filter_map(|(key, it)| Some((name(key), published_lag(it)?))).collect();
+        let before = std::mem::replace(&mut state.unreadable, unreadable.clone());
         if let Some(why) = unreadable.as_ref().filter(|_| unreadable != before) {
-            let known = self.snapshot.borrow().last.is_some();
-            let meanwhile = if known { "using the last known topology" } else { "no topology is known yet" };
+            let meanwhile =
+                if state.last.is_some() { "using the last known topology" } else { "no topology is known yet" };
             warn!(why, "cannot read `topology`; {meanwhile}");
         }
     }
 
     fn accept_if_newer(&mut self, read: &Versioned<Topology>) {
-        let stamp = Stamp { created: read.created, version: read.version, epoch: read.record.epoch };
+        let (created, version, site) = (read.created, read.version, self.state.site);
+        let stamp = Stamp { created, version, epoch: read.record.epoch, site };
         let before = self.rejected.take();
         let rejected = before.map(|(stamp, since)| (stamp, now().since(since)));
-        let in_use = self.snapshot.borrow().stamp();
+        let in_use = self.state.last.as_ref().map(|last| last.stamp);
         match compare_versions(in_use, stamp, rejected) {
             Verdict::Known => {}
-            Verdict::Accept => self.publish(stamp, &read.record),
+            Verdict::Accept => self.state.last = Some(LastTopology { stamp, topology: read.record.clone() }),
             Verdict::Reread => {
                 let same = before.filter(|(rejected, _)| *rejected == stamp);
                 if same.is_none() {
@@ -423,16 +485,6 @@ impl WatchTask {
                 }
                 self.rejected = same.or_else(|| Some((stamp, now())));
             }
-        }
-    }
-
-    /// Publishes the new snapshot, which wakes waiting callers, and then notifies the listeners.
-    fn publish(&self, stamp: Stamp, topology: &Topology) {
-        let (snapshot, changes) = self.snapshot.borrow().next(stamp, topology);
-        info!(cluster = topology.cluster, topology = %snapshot, "the topology has changed");
-        self.snapshot.send_replace(Arc::new(snapshot));
-        for sink in self.sinks.live().iter().filter_map(Weak::upgrade) {
-            changes.iter().for_each(|change| sink.process(&Handle::current(), change));
         }
     }
 }

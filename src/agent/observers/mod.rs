@@ -6,4 +6,5 @@ pub mod diverged;
 pub(crate) mod last_seen;
 pub(crate) mod no_ops;
 pub(crate) mod rehearsal;
+pub(crate) mod remote;
 pub(crate) mod watcher;

@@ -127,8 +127,10 @@ impl Watcher {
         if let Some(heartbeat) = &probe.heartbeat {
             self.watermarks.send_replace(heartbeat.executed.clone());
         } else if heartbeat_row.is_none() {
-            // A clone may replace this history before the next term.
-            self.watermarks.send_replace(GtidSet::new());
+            // Otherwise a clone may replace this history before the next term.
+            let leads = self.ctx.shared.decision.borrow().as_ref().is_some_and(|decision| decision.leads_standby);
+            let executed = probe.facts.as_ref().filter(|_| leads).map(|(facts, _)| facts.executed.clone());
+            self.watermarks.send_replace(executed.unwrap_or_default());
         }
         // The guard may have fenced while the agent was paused or cut off. Without its report, read-only would be
         // attributed to an operator and never lifted.
@@ -283,7 +285,9 @@ mod tests {
             outcome: decision::Outcome::wait(Role::Primary, Reason::Primary, ""),
             epoch: 1,
             heartbeat_write: true,
-            primary_heartbeat: Duration::from_secs(1),
+            lag: decision::Lag::ByHeartbeat(Duration::from_secs(1)),
+            leads_standby: false,
+            link: None,
             commit_delay: Duration::ZERO,
             want_writes_enabled: true,
             may_acknowledge: false,

@@ -38,9 +38,9 @@ impl RoleChanges {
             return;
         }
         match topology.reason {
-            Reason::Switchover => metrics.switchovers.with_label_values(&["done"]).inc(),
+            Reason::Switchover | Reason::SiteSwitchover => metrics.switchovers.with_label_values(&["done"]).inc(),
             // Not failovers. `count_switchover` counts an undone switchover.
-            Reason::Adopted | Reason::Bootstrap | Reason::SwitchoverUndone => {}
+            Reason::Adopted | Reason::Bootstrap | Reason::SwitchoverUndone | Reason::Standby | Reason::Superseded => {}
             reason => metrics.failovers.with_label_values(&[reason.code()]).inc(),
         }
     }

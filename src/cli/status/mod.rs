@@ -22,12 +22,17 @@ pub(crate) fn text(status: &Status, colours: bool) -> String {
     let mut page = Page { colours, messages: Messages::new(&status.members), text: String::new() };
     page.add_once(Level::Problem, "!  ", &status.problems);
     page.add_once(Level::Warning, "~  ", &status.warnings);
-    let primary = status.primary.as_deref().unwrap_or("none");
-    let mut head = format!("cluster {}   epoch {}   primary {primary}", status.cluster, status.epoch);
+    let role = status.link.as_ref().filter(|link| link.standby).map(|link| ("leader", &link.leader));
+    let (title, name) = role.unwrap_or(("primary", &status.primary));
+    let name = name.as_deref().unwrap_or("none");
+    let mut head = format!("cluster {}   epoch {}   {title} {name}", status.cluster, status.epoch);
     if let (Some(since), Some(reason)) = (&status.since, &status.reason) {
         head.push_str(&format!("   since {since} ({reason})"));
     }
     page.add(Level::Normal, &head);
+    if let Some(link) = &status.link {
+        page.add(Level::of_link(link), &format!("{}: {}", link.sides(), link.details().join(", ")));
+    }
     if let Some(forecast) = &status.failover {
         let (level, verdict) = (Level::of_forecast(forecast), forecast.verdict());
         if forecast.ready {

@@ -111,7 +111,7 @@ pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(),
     // A switchover uses up one of them.
     let promoted = usize::from(name == primary);
     let (durability, remaining) = (&topology.durability, replicas.len().saturating_sub(promoted));
-    let lossless = durability.mode == DurabilityMode::Lossless;
+    let lossless = durability.mode == DurabilityMode::Lossless && topology.standby().is_none();
     let may_degrade = snapshot.agents.iter().all(|(other, agent)| other == name || !agent.record.never_degrades);
     if needs == Needs::Commits && may_degrade {
         // A degraded primary evicts nobody, so the member's own agent must confirm that it leaves.
@@ -202,7 +202,8 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
     }
     let durability = &topology.durability;
     let is_counted = if non_sync::is_listed(snapshot, name) {
-        durability.counts_on(name) && server.acknowledging && durability.retains_all(name, &server.incarnation)
+        let votes = topology.standby().is_some() || durability.retains_all(name, &server.incarnation);
+        durability.counts_on(name) && server.acknowledging && votes
     } else {
         let is_local =
             agent.zone.is_some() && snapshot.agents.get(primary).is_some_and(|p| p.record.zone == agent.zone);
@@ -211,7 +212,7 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
         // The sync set leaves out the primary's zone while the others suffice.
         agent.non_sync || (is_local && durability.sync.iter().all(is_remote) && durability.is_enough(others))
     };
-    if durability.degraded && durability.is_enough(count_other_acknowledgers(snapshot, topology, primary)) {
+    if topology.is_degraded() && durability.is_enough(count_other_acknowledgers(snapshot, topology, primary)) {
         return Some("semi-sync has not resumed yet".to_owned());
     }
     (durability.mode == DurabilityMode::Lossless && !is_counted).then(|| format!("{name} is not in the sync set yet"))

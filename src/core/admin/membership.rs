@@ -37,7 +37,8 @@ pub(crate) fn check_removable<'a>(
     }
     let durability = &topology.durability;
     let in_sync_set = durability.sync.iter().any(|member| member == name);
-    if durability.mode == DurabilityMode::Async || (!in_sync_set && !durability.evicted.contains_key(name)) {
+    let has_no_acks = durability.mode == DurabilityMode::Async || topology.standby().is_some();
+    if has_no_acks || (!in_sync_set && !durability.evicted.contains_key(name)) {
         return Ok(None);
     }
     Err(match dedicated_accounts(topology, &snapshot.agents, name) {
@@ -59,6 +60,7 @@ pub(crate) fn check_removable<'a>(
 pub(crate) fn awaits_eviction(snapshot: &ClusterSnapshot, name: &str) -> bool {
     snapshot.topology.record().is_some_and(|topology| {
         topology.primary.is_some()
+            && topology.standby().is_none()
             && non_sync::is_listed(snapshot, name)
             && !snapshot.agents.contains_key(name)
             && dedicated_accounts(topology, &snapshot.agents, name).is_ok()
@@ -81,6 +83,9 @@ pub(crate) fn may_leave<'a>(me: &str, snapshot: &'a ClusterSnapshot) -> Result<&
         return Err(
             "this server is the primary; hint: start the agent and run 'mysql-ha-agent promote' first".to_owned()
         );
+    }
+    if topology.standby().is_some() {
+        return Err(format!("this cluster is a standby; hint: stop mysqld, and run 'mysql-ha-agent remove {me}'"));
     }
     if topology.handover.is_some() || snapshot.master.record().is_none_or(|master| master.name != *name) {
         return Err("a role change is in progress; hint: try again when it has finished".to_owned());

@@ -93,7 +93,8 @@ impl Execution {
         if server.actions.enabling == Enabling::UnderWay {
             server.actions.enabling = Enabling::Returned(read.sent);
         }
-        let replicates = kind == MysqlKind::Replicate && result == Ok(ActionResult::Done);
+        let replicates =
+            matches!(kind, MysqlKind::Replicate | MysqlKind::FollowSource) && result == Ok(ActionResult::Done);
         match result {
             Ok(result) => self.record_success(server, result, now),
             Err(error) => self.record_failure(server, error, now),
@@ -131,7 +132,12 @@ impl Execution {
                 (actions.writes_enabled_at, actions.enabling_writes_until, server.errant) =
                     (Some(now), None, GtidSet::new());
             }
-            (MysqlAction::Replicate { .. } | MysqlAction::ReplicateFromTarget { .. }, _) => {
+            (
+                MysqlAction::Replicate { .. }
+                | MysqlAction::ReplicateFromTarget { .. }
+                | MysqlAction::FollowSource { .. },
+                _,
+            ) => {
                 server.errant = GtidSet::new();
                 let has_reconnected = self.has_new_secrets && server.is_switching_secrets();
                 if let Some(rotation) = server.rotation.as_mut().filter(|_| has_reconnected) {

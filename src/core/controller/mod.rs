@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::admin::maintenance;
 use super::context::{Context, Term, failsafe_deadline};
-use super::decision::{Decision, Outcome, Ruling, try_rule};
+use super::decision::{Decision, Lag, Outcome, Ruling, try_rule};
 use super::durability::{acks, history, unmanaged};
 use super::eligibility::{non_sync, policy, problems};
 use super::fencing::failsafe;
@@ -26,6 +26,7 @@ use super::roles::rebuilding::Rebuilding;
 use super::roles::replica::state::Replica;
 use super::roles::replica::{self, probe, source};
 use super::roles::resume;
+use super::standby::{self, seed, sides};
 use super::{flushing, switchover};
 use crate::model::action::{Action, AwaitedHook, MysqlAction, Purpose};
 use crate::model::reason::Reason;
@@ -193,6 +194,7 @@ impl Controller {
         if ctx.topology().is_none() {
             return Some(state.become_unadopted().step(ctx, local));
         }
+        try_rule!(Rule::RecordLink, sides::record(ctx));
         try_rule!(Rule::ResumeAfterFailsafe, resume::after_failsafe(ctx));
         try_rule!(Rule::ResumeAfterRestart, resume::after_restart(ctx));
         try_rule!(Rule::ResumeDuringPause, resume::during_pause(ctx));
@@ -207,6 +209,7 @@ impl Controller {
         if let Some(record) = &ctx.view.server.clone_record {
             return Some(state.become_rebuilding().step(ctx, local, record));
         }
+        try_rule!(Rule::Seed, seed::step(ctx, &mut local.cloning));
         try_rule!(Rule::Detach, history::detach_self(ctx, &mut local.history));
         try_rule!(Rule::EndMaintenance, maintenance::end(ctx, Role::Replica));
         if let Some(cause) = vacancy::cause(ctx, &local.receiver.growth) {
@@ -230,6 +233,15 @@ impl Controller {
         failsafe::record_decision(ctx, &mut self.local.receiver, &outcome);
         let lease = ctx.view.lease.as_ref();
         let heartbeat_write = ctx.may_write() && ctx.writable() && !self.local.switchover.is_disabling_writes();
+        let lag = match standby::lag::applies(ctx) {
+            true => Lag::Sampled(self.local.source_samples.lag(ctx.now)),
+            false => Lag::ByHeartbeat(ctx.primary_intervals().heartbeat().max(ctx.view.config.heartbeat_interval)),
+        };
+        let own_lag = || ctx.view.server.facts.as_ref().and_then(|(facts, at)| lag.of(facts, ctx.now.since(*at)));
+        // To clients and monitoring, the leader of a standby is a replica.
+        if outcome.role == Role::Primary && ctx.standby().is_some() {
+            outcome.role = Role::Replica;
+        }
         Decision {
             rule,
             epoch: lease.map_or(0, |lease| lease.epoch),
@@ -258,7 +270,9 @@ impl Controller {
             unmanaged: unmanaged::report(ctx),
             pre_promote_result: pre_promote::record(ctx),
             target_probed_at: switchover::target_probed_at(ctx),
-            primary_heartbeat: ctx.primary_intervals().heartbeat(),
+            lag,
+            leads_standby: ctx.standby().is_some() && ctx.term().is_some(),
+            link: ctx.link().and_then(|link| standby::report::of_holder(ctx, link, own_lag())),
             suspects: match &self.state {
                 State::Replica(replica) => replica.checks.and_then(|checks| checks.suspects(ctx)),
                 _ => None,
@@ -309,6 +323,7 @@ fn step_without_primary(ctx: &Context<'_>, state: &mut State, local: &mut LocalS
 fn assert_safe(ctx: &Context<'_>, decision: &Decision) {
     for action in &decision.outcome.actions {
         if let Action::Mysql(MysqlAction::EnableWrites { not_after, .. }) = action {
+            assert!(ctx.is_active_side(), "invariant: a standby or a superseded cluster never enables writes");
             let lease = ctx.lease().expect("invariant: enabling writes requires a valid lease");
             assert!(
                 lease.writes_enabled && *not_after < lease.until,

@@ -126,6 +126,8 @@ pub(super) fn writable_without_lease(
         return Some(Outcome::wait(Role::Primary, Reason::Adopted, text).urgent());
     }
     let (reason, why) = match (&ctx.view.lease, ctx.topology()) {
+        _ if ctx.standby().is_some() => (Reason::Standby, "the server is writable in a standby cluster".to_owned()),
+        _ if !ctx.is_active_side() => (Reason::Superseded, "the standby cluster has been promoted".to_owned()),
         (Some(lease), Some(topology)) if lease.epoch != topology.record.epoch => (
             Reason::LeaseLost,
             format!("epoch {} has started, but this agent's lease is for epoch {}", topology.record.epoch, lease.epoch),
@@ -164,7 +166,9 @@ pub(super) fn no_zookeeper(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
         return None;
     }
     let (role, reason, text) = match ctx.lease() {
-        Some(lease) if lease.writes_enabled => (Role::Primary, Reason::NoZookeeper, describe_lease(ctx, local, lease)),
+        Some(lease) if lease.writes_enabled && ctx.is_active_side() => {
+            (Role::Primary, Reason::NoZookeeper, describe_lease(ctx, local, lease))
+        }
         _ if ctx.may_write() && ctx.writable() => (Role::Primary, Reason::Failsafe, describe_failsafe(ctx)),
         // Not urgent: we will see the registration when it appears, and it may never succeed.
         _ if ctx.view.snapshot.complete => {

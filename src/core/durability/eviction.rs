@@ -37,7 +37,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::members::{
-    acknowledged_since, acknowledging_members, as_lossless_primary, as_writable_primary, record_durability,
+    acknowledged_since, acknowledging_members, as_lossless_leader, as_lossless_primary, as_writable_primary,
+    record_durability,
 };
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
@@ -88,7 +89,7 @@ pub(super) fn accounts_are_recorded(ctx: &Context<'_>, durability: &Durability) 
 
 /// Records a sync set member's accounts when its agent reports a change. The member does not acknowledge until then.
 pub(crate) fn record_accounts(ctx: &Context<'_>) -> Option<Outcome> {
-    let topology = as_lossless_primary(ctx)?;
+    let topology = as_lossless_leader(ctx)?;
     let durability = &topology.record.durability;
     let (name, version, users) = durability.sync.iter().find_map(|name| {
         let agent = ctx.view.snapshot.agents.get(name).filter(|agent| agent.record.server.is_some())?;

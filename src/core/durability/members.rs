@@ -23,6 +23,16 @@ pub(super) fn as_lossless_primary<'a>(ctx: &Context<'a>) -> Option<&'a Versioned
     as_writable_primary(ctx).filter(|topology| topology.record.durability.mode == DurabilityMode::Lossless)
 }
 
+/// Like [`as_lossless_primary`], but also for the leader of a standby, which keeps a sync set ready.
+pub(super) fn as_lossless_leader<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<Topology>> {
+    let leads = |topology: &&Versioned<Topology>| {
+        let Topology { primary, durability, .. } = &topology.record;
+        primary.as_deref() == Some(ctx.me()) && durability.mode == DurabilityMode::Lossless
+    };
+    let standby = ctx.standby().and(ctx.own_master()).and(ctx.topology()).filter(leads);
+    standby.filter(|_| ctx.leased() && ctx.healthy()).or_else(|| as_lossless_primary(ctx))
+}
+
 /// Returns a member's record if it replicates from this server.
 pub(super) fn replica_record<'a>(ctx: &Context<'a>, name: &str) -> Option<&'a AgentRecord> {
     let facts = ctx.facts()?;

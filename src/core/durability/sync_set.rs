@@ -34,7 +34,8 @@
 //!   is recorded as degraded, which prevents automatic promotion.
 
 use super::members::{
-    acknowledged_since, acknowledging_members, as_lossless_primary, is_acknowledging, record_durability, replica_record,
+    acknowledged_since, acknowledging_members, as_lossless_leader, as_lossless_primary, is_acknowledging,
+    record_durability, replica_record,
 };
 use super::state::{NewIncarnation, SyncState};
 use super::zones;
@@ -53,7 +54,7 @@ use crate::model::voting::VotingRules;
 /// acknowledged for a lease TTL, lacks filtered data, is non-sync, or is in our zone
 /// ([`crate::core::durability::zones`]).
 pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
-    let topology = as_lossless_primary(ctx)?;
+    let topology = as_lossless_leader(ctx)?;
     let durability = &topology.record.durability;
     let (_, session_timeout) = ctx.connected()?;
     let enough_remote = zones::enough_in_other_zones(ctx, &state.degrade);
@@ -85,7 +86,7 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
         let name = durability.sync.iter().find(|name| durability.counts_on(name) && leaves_degraded(ctx, name))?;
         let mut next = durability.clone();
         next.retiring.push(name.clone());
-        let text = format!("{name} is in maintenance; removing it from the sync set");
+        let text = format!("{name} {}; removing it from the sync set", non_sync::cause(&ctx.view.snapshot, name));
         return Some(record_durability(topology, next, Vec::new(), text));
     }
     ctx.track(&mut state.missed, durability.sync.iter().filter(|name| !is_acknowledging(ctx, name)));
@@ -128,12 +129,13 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
 /// elections need the last writer, and restoring semi-sync records a new floor.
 fn leaves_degraded(ctx: &Context<'_>, name: &str) -> bool {
     let is_off = ctx.facts().is_some_and(|facts| facts.semi_sync.source.is_none_or(|source| !source.on));
-    is_off && ctx.view.snapshot.maintenance_of(name).is_some_and(|entry| entry.degrades)
+    let is_standing_by = ctx.standby().is_some() && non_sync::is_configured(&ctx.view.snapshot, name);
+    is_off && (is_standing_by || ctx.view.snapshot.maintenance_of(name).is_some_and(|entry| entry.degrades))
 }
 
 /// Removes a retiring member once it has stopped acknowledging and the others have acknowledged a later heartbeat.
 pub(crate) fn remove(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
-    let topology = as_lossless_primary(ctx)?;
+    let topology = as_lossless_leader(ctx)?;
     let durability = &topology.record.durability;
     let confirmed =
         durability.retiring.iter().filter(|name| !durability.degraded || leaves_degraded(ctx, name)).find_map(|name| {

@@ -55,10 +55,15 @@ pub fn proofs_survive(before: &ServerFacts, now: &ServerFacts) -> bool {
 /// Returns the GTIDs on this server that the primary is not known to have, or `None` if that cannot be told now.
 ///
 /// GTIDs with the primary's own UUID are excluded, because it may assign those numbers to clients at any time. The
-/// exception is what it logs after a handover.
+/// exception is what it logs after a handover. For a standby, the source is the primary.
 pub fn candidates(server: &Server, snapshot: &ClusterSnapshot) -> Option<GtidSet> {
     let (facts, _) = server.facts.as_ref().filter(|_| snapshot.is_usable() && server.clone_record.is_none())?;
     let topology = snapshot.topology.record()?;
+    if let Some(link) = topology.standby() {
+        let (known, local) = (server.remote.head.as_ref()?, link.local.as_ref()?);
+        let own = facts.executed.of_server(&facts.server_uuid).subtract(local);
+        return Some(own.union(&server.errant).union(&server.no_ops).subtract(&known.executed));
+    }
     let writer = topology.members.get(snapshot.last_writer()?)?;
     if writer.server_uuid == facts.server_uuid {
         return Some(GtidSet::new());

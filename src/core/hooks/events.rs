@@ -169,7 +169,7 @@ impl HookTracker {
         if self.term.is_none() || ctx.may_write() || !read_only {
             return None;
         }
-        let is_published = topology.primary.as_deref() == Some(ctx.me());
+        let is_published = topology.primary.as_deref() == Some(ctx.me()) && topology.standby().is_none();
         // Wait for `topology` to show the demotion and its reason.
         if is_published && ctx.connected().is_some() {
             return None;
@@ -184,7 +184,7 @@ impl HookTracker {
         let (_, session_timeout) = ctx.connected()?;
         let topology = &ctx.topology()?.record;
         let has_primary = topology.primary.is_some() || ctx.view.snapshot.master.present().is_some();
-        if has_primary || policy::paused(ctx).is_some() {
+        if has_primary || policy::paused(ctx).is_some() || ctx.standby().is_some_and(|link| link.seed.is_some()) {
             self.vacancy = None;
             return None;
         }

@@ -56,18 +56,20 @@ fn run_for<'a>(run: Option<&'a HookRun>, demotion: &Demotion) -> Option<&'a Hook
 
 fn has_completed(ctx: &Context<'_>, demotion: &Demotion) -> bool {
     ctx.topology().map(|node| &node.record).is_some_and(|topology| {
-        topology.primary.as_ref() == Some(&demotion.to) && topology.reason == Reason::Switchover
+        let has_moved = topology.primary.as_ref() == Some(&demotion.to) || topology.standby().is_some();
+        has_moved && topology.reason == Reason::Switchover
     })
 }
 
 /// Describes the attempt to switch over to `to` that begins now.
 pub(crate) fn new_attempt(ctx: &Context<'_>, operation: &str, to: &str) -> Option<Demotion> {
     let topology = &ctx.topology()?.record;
+    let standby = || ctx.view.server.remote.head.as_ref().map(|leader| &leader.address);
     Some(Demotion {
         attempt: format!("{operation} {}", ctx.now.0),
         epoch: topology.epoch,
         to: to.to_owned(),
-        to_address: topology.members.get(to)?.address.clone(),
+        to_address: topology.members.get(to).map(|member| &member.address).or_else(standby)?.clone(),
     })
 }
 

@@ -121,8 +121,8 @@ pub(crate) fn claimed(topology: &Topology, ctx: &Context<'_>, reason: Reason) ->
     next.last_writer = ctx.last_writer().map(str::to_owned);
     // A forced claim clears this.
     next.kept_since = match topology.durability.mode {
-        DurabilityMode::Lossless => topology.kept_since.or(Some(topology.epoch)),
-        DurabilityMode::Async => None,
+        DurabilityMode::Lossless if topology.standby().is_none() => topology.kept_since.or(Some(topology.epoch)),
+        _ => None,
     };
     if topology.is_detached(ctx.me()) {
         next.detach_all_but(ctx.me());
@@ -163,12 +163,18 @@ pub(crate) fn acknowledged(topology: &Topology, ctx: &Context<'_>) -> GtidSet {
 
 /// Returns the GTIDs known to be acknowledged that no voter has received.
 pub(crate) fn not_received(topology: &Topology, ctx: &Context<'_>, counted: &[Lock<'_>]) -> GtidSet {
-    acknowledged(topology, ctx).subtract(&quorum::received(counted))
+    required(topology, ctx).subtract(&quorum::received(counted))
+}
+
+/// Returns the GTIDs that the next primary must have. The next leader of a standby gets them from the source,
+/// unless that is still waiting for our final set.
+fn required(topology: &Topology, ctx: &Context<'_>) -> GtidSet {
+    topology.standby().map_or_else(|| acknowledged(topology, ctx), |link| link.final_set.clone().unwrap_or_default())
 }
 
 /// Returns the acknowledged GTIDs, plus those that `topology` records as lost.
 pub(crate) fn expected(topology: &Topology, ctx: &Context<'_>) -> GtidSet {
-    acknowledged(topology, ctx).union(&topology.lost)
+    required(topology, ctx).union(&topology.lost)
 }
 
 /// Returns the GTIDs on this replica that the primary has not published, or `None` if unknown. Excludes no-ops, and the
@@ -180,7 +186,7 @@ pub(crate) fn unpublished_gtids(ctx: &Context<'_>) -> Option<GtidSet> {
     let current = primary.epoch == topology.epoch && ctx.lease_node()?.record.epoch == topology.epoch;
     let facts = ctx.facts().filter(|_| current && topology.primary.is_some())?;
     let known = acknowledged(topology, ctx).union(&no_ops::known(ctx));
-    Some(facts.received().subtract(&known).of_others(&primary.server_uuid))
+    Some(ctx.not_from_writer(&facts.received().subtract(&known), &facts.server_uuid, &primary.server_uuid))
 }
 
 /// Returns the GTIDs that a replica reports and this primary lacks. Returns `None` if the report is newer than our
@@ -192,7 +198,8 @@ pub(crate) fn extra_on_replica(ctx: &Context<'_>, name: &str) -> Option<GtidSet>
     // Include commits that still wait for an acknowledgement, possibly from this replica.
     let local = facts.executed.union(&facts.committing);
     let replica = agent.record.server.as_ref()?;
-    let extra = replica.received().subtract(&local).subtract(&replica.no_ops).of_others(&facts.server_uuid);
+    let extra = replica.received().subtract(&local).subtract(&replica.no_ops);
+    let extra = ctx.not_from_writer(&extra, &replica.server_uuid, &facts.server_uuid);
     (extra.is_empty() || agent.first_seen <= *read_at).then_some(extra)
 }
 
@@ -412,7 +419,8 @@ fn replica_member(ctx: &Context<'_>, agent: &AgentRecord, primary_uuid: &str) ->
 
 /// Returns the entry of this server as the primary.
 fn own_member(ctx: &Context<'_>) -> Option<Member> {
-    Some(new_member(&ctx.view.config.address, &ctx.facts()?.server_uuid, MemberState::ReadWrite))
+    let state = if ctx.standby().is_some() { MemberState::Read } else { MemberState::ReadWrite };
+    Some(new_member(&ctx.view.config.address, &ctx.facts()?.server_uuid, state))
 }
 
 /// Returns the entry of a member that is neither non-sync nor draining.

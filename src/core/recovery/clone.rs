@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use super::preconditions;
+use super::preconditions::{self, Donor};
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::message::{describe_errant, record_incident};
 use crate::model::action::{Action, MysqlKind};
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, Role};
+use crate::model::records::Role;
 use crate::model::rejoin::RejoinResult;
 use crate::model::time::Moment;
 
@@ -48,7 +48,7 @@ pub(crate) fn is_starting(ctx: &Context<'_>, last: Option<&Attempt>) -> bool {
 pub(crate) fn start(
     ctx: &Context<'_>,
     last: &mut Option<Attempt>,
-    donor: &AgentRecord,
+    donor: &Donor,
     operation: &str,
     from: Option<&str>,
 ) -> Outcome {
@@ -89,7 +89,8 @@ pub(crate) fn finish(operation: &str, reason: Reason, detail: &str) -> Outcome {
 
 /// Clears the state of a finished clone.
 pub(crate) fn clear_if_finished(ctx: &Context<'_>, last: &mut Option<Attempt>) {
-    if ctx.view.server.clone_record.is_none() && preconditions::pending_clone(ctx).is_none() {
+    let is_seeding = ctx.standby().is_some_and(|link| link.seed.is_some());
+    if !is_seeding && ctx.view.server.clone_record.is_none() && preconditions::pending_clone(ctx).is_none() {
         *last = None;
     }
 }

@@ -125,6 +125,7 @@ mod tests {
     fn topology() -> Topology {
         let settings = DurabilitySettings { durability: DurabilityMode::Lossless, sync_replicas: 1 };
         Topology {
+            link: None,
             format: 1,
             cluster: "c".into(),
             epoch: 8,

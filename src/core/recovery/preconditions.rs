@@ -40,8 +40,11 @@ use crate::core::fencing::replaced;
 use crate::core::records::topology;
 use crate::model::action::MysqlAction;
 use crate::model::facts::{Channel, IoThread, ServerFacts};
-use crate::model::records::{AgentRecord, DurabilityMode, Progress, RejoinProgress, SwitchoverRequest, Topology};
+use crate::model::records::{
+    AgentRecord, DurabilityMode, Member, Progress, RejoinProgress, RejoinRecord, SwitchoverRequest, Topology,
+};
 use crate::model::rejoin::{CloneParams, CloneRecord, CloneState, Policy};
+use crate::model::remote::RemoteServer;
 use crate::model::server::Server;
 use crate::model::snapshot::ClusterSnapshot;
 
@@ -60,12 +63,30 @@ pub(crate) struct PendingClone<'a> {
 /// The operation id of a clone started by `rejoin.policy`.
 const POLICY_OPERATION: &str = "policy";
 
+/// The operation id of the clones that follow a standby's seed ([`crate::core::standby`]).
+const STANDBY_OPERATION: &str = "standby";
+
+/// Returns whether `standby follow` has given up this server's data, and it is its turn. A donor serves one clone at a
+/// time. A server that has given up waits for `rejoin --clone`.
+fn is_next_to_be_reseeded(ctx: &Context<'_>) -> bool {
+    let Some((topology, link)) = ctx.topology().map(|node| &node.record).zip(ctx.standby()) else { return false };
+    let is_waiting = |(name, member): &(&String, &Member)| {
+        let has_failed = |it: &RejoinRecord| it.operation == STANDBY_OPERATION && it.progress == RejoinProgress::Failed;
+        let is_willing = ctx.agent(name).is_some_and(|agent| !agent.rejoin.as_ref().is_some_and(has_failed));
+        is_willing && link.discarded.contains(&member.server_uuid) && topology.is_detached(name)
+    };
+    ctx.is_detached() && topology.members.iter().find(is_waiting).is_some_and(|(name, _)| name == ctx.me())
+}
+
 /// Returns the clone that an operator or `rejoin.policy` calls for, if any.
 pub(crate) fn pending_clone<'a>(ctx: &Context<'a>) -> Option<PendingClone<'a>> {
     let server = &ctx.view.server;
     if let Some(request) = &server.rejoin {
         let from = request.from.as_deref();
         return request.clone.then_some(PendingClone { operation: &request.operation, from, manual: true });
+    }
+    if is_next_to_be_reseeded(ctx) {
+        return Some(PendingClone { operation: STANDBY_OPERATION, from: None, manual: true });
     }
     // The primary may still have the logs that `replica.source` has purged.
     let is_relayed = |channel: &Channel| {
@@ -81,6 +102,8 @@ pub(crate) fn pending_clone<'a>(ctx: &Context<'a>) -> Option<PendingClone<'a>> {
         && server.rejoined.as_ref().is_none_or(|result| result.done);
     let needs_clone = is_replaced || (needs_clone && ctx.member().is_some());
     let is_managed = ctx.view.snapshot.planned_maintenance(ctx.me()).is_none();
+    // Without its source, this may be a standby's most advanced server.
+    let is_managed = is_managed && (ctx.standby().is_none() || server.remote.head.is_some());
     let automatic = PendingClone { operation: POLICY_OPERATION, from: None, manual: false };
     (ctx.view.config.rejoin == Policy::Clone && needs_clone && is_managed).then_some(automatic)
 }
@@ -193,13 +216,27 @@ pub(crate) fn holds_other_data(server: &Server, record: &CloneRecord) -> bool {
         && !facts.executed.is_empty()
 }
 
+/// The server that a clone copies.
+pub(crate) struct Donor {
+    pub name: String,
+    address: String,
+    server_uuid: String,
+}
+
 /// Chooses a clone donor: `replica.source`, else a replica, the primary, or a non-sync replica, which may be remote.
-/// Uses `avoid` only as a last resort.
+/// Uses `avoid` only as a last resort. The seed of a standby clones the source, in the same order.
 ///
 /// # Errors
 /// No member qualifies. The message gives the reason for each.
-pub(crate) fn donor<'a>(ctx: &Context<'a>, from: Option<&str>, avoid: Option<&str>) -> Result<&'a AgentRecord, String> {
+pub(crate) fn donor(ctx: &Context<'_>, from: Option<&str>, avoid: Option<&str>) -> Result<Donor, String> {
     let topology = &ctx.topology().ok_or("the cluster has no topology")?.record;
+    if let Some(link) = topology.standby().filter(|link| link.seed.is_some()) {
+        let servers = ctx.view.server.remote.relays.iter().chain(&ctx.view.server.remote.head);
+        let server = servers.min_by_key(|server| avoid == Some(&server.address));
+        let RemoteServer { address, server_uuid, .. } =
+            server.ok_or(format!("{} has no primary", link.remote))?.clone();
+        return Ok(Donor { name: address.clone(), address, server_uuid });
+    }
     let mut eligible = Vec::new();
     let mut rejections = Vec::new();
     for name in topology.members.keys().filter(|name| *name != ctx.me()) {
@@ -217,7 +254,12 @@ pub(crate) fn donor<'a>(ctx: &Context<'a>, from: Option<&str>, avoid: Option<&st
         let is_primary = topology.primary.as_ref() == Some(&agent.name);
         (avoid == Some(agent.name.as_str()), !is_source, agent.non_sync, is_primary, lag, agent.name.clone())
     };
-    eligible.into_iter().min_by_key(key).ok_or_else(|| match from {
+    let donor = eligible.into_iter().min_by_key(key).map(|agent| Donor {
+        name: agent.name.clone(),
+        address: agent.address.clone(),
+        server_uuid: agent.server.as_ref().map(|server| server.server_uuid.clone()).unwrap_or_default(),
+    });
+    donor.ok_or_else(|| match from {
         Some(from) if rejections.is_empty() => format!("{from} is not another member of the cluster"),
         _ => format!("no clone donor is available ({})", rejections.join("; ")),
     })
@@ -246,7 +288,11 @@ fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result
         return Err("the server runs a different MySQL release series");
     }
     if topology.primary.as_deref() == Some(name) {
-        return if server.writable { Ok(agent) } else { Err("the primary is not writable") };
+        return if server.writable || topology.standby().is_some() {
+            Ok(agent)
+        } else {
+            Err("the primary is not writable")
+        };
     }
     let primary = topology.primary.as_ref().and_then(|primary| topology.members.get(primary));
     if !primary.is_some_and(|primary| topology::replicates_from(agent, &primary.server_uuid)) {
@@ -261,7 +307,7 @@ fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result
 
 /// Returns the action that starts a clone attempt.
 pub(crate) fn clone_action(
-    donor: &AgentRecord,
+    donor: &Donor,
     operation: &str,
     from: Option<&str>,
     attempt: u32,
@@ -270,7 +316,7 @@ pub(crate) fn clone_action(
     MysqlAction::Clone(Box::new(CloneParams {
         donor: donor.name.clone(),
         address: donor.address.clone(),
-        server_uuid: donor.server.as_ref().map(|server| server.server_uuid.clone()).unwrap_or_default(),
+        server_uuid: donor.server_uuid.clone(),
         operation: operation.to_owned(),
         from: from.map(str::to_owned),
         attempt,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::core::decision::{Decision, Outcome};
+use crate::core::decision::{Decision, Lag, Outcome};
 use crate::model::facts::{Channel, IoThread, ServerFacts};
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
@@ -20,7 +20,7 @@ pub fn agent_record(
     now: Moment,
 ) -> AgentRecord {
     let outcome = decision.map(|decision| &decision.outcome);
-    let interval = decision.map_or(Duration::ZERO, |it| it.primary_heartbeat).max(config.heartbeat_interval);
+    let lag = decision.map_or(Lag::ByHeartbeat(config.heartbeat_interval), |decision| decision.lag);
     AgentRecord {
         name: config.name.clone(),
         address: config.address.clone(),
@@ -55,9 +55,10 @@ pub fn agent_record(
         server: server
             .facts
             .as_ref()
-            .map(|(facts, at)| server_record(server, facts, facts.lag(now.since(*at), interval), decision, now)),
+            .map(|(facts, at)| server_record(server, facts, lag.of(facts, now.since(*at)), decision, now)),
         rotation: server.rotation.clone(),
         fingerprints: &server.fingerprints | &server.guard_fingerprints,
+        link: decision.and_then(|decision| decision.link.clone()),
     }
 }
 

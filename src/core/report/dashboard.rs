@@ -4,7 +4,7 @@
 use serde::Serialize;
 
 use super::display::{self, COLUMNS, Level, Messages, RoleChange};
-use super::status::{MemberStatus, Status};
+use super::status::{LinkStatus, MemberStatus, Status};
 use crate::core::message::{HINT, plural, split_hints};
 use crate::core::readiness::Forecast;
 use crate::model::records::{Durability, DurabilityMode, HistoryRecord, ServerRecord, SourceRecord};
@@ -92,13 +92,15 @@ impl Dashboard {
             (count, _) => Notice::new(Level::Problem, &plural(count, "problem")),
         };
         let problems = problems.iter().map(|problem| Notice::new(Level::Problem, problem));
-        let durability = status.topology.as_ref().map(|topology| durability_tile(&topology.durability));
+        let active = status.topology.as_ref().filter(|topology| topology.standby().is_none());
+        let (durability, link) =
+            (active.map(|it| durability_tile(&it.durability)), status.link.as_ref().map(link_tile));
         Self {
             cluster: status.cluster.clone(),
             agent: agent.to_owned(),
             stale,
             health,
-            tiles: [Some(primary_tile(status)), status.failover.as_ref().map(failover_tile), durability]
+            tiles: [Some(primary_tile(status)), status.failover.as_ref().map(failover_tile), durability, link]
                 .into_iter()
                 .flatten()
                 .collect(),
@@ -112,13 +114,14 @@ impl Dashboard {
 }
 
 fn primary_tile(status: &Status) -> Tile {
-    let primary = status.members.iter().find(|member| Some(&member.name) == status.primary.as_ref());
+    let name = status.topology.as_ref().and_then(|topology| topology.primary.as_ref());
+    let primary = status.members.iter().find(|member| Some(&member.name) == name);
     let since = status.since.as_ref().zip(status.reason.as_ref());
     let since = since.map(|(since, reason)| format!("since {since} ({reason})"));
     Tile {
-        title: "Primary",
+        title: if status.link.as_ref().is_some_and(|link| link.standby) { "Leader" } else { "Primary" },
         level: primary.map_or(Level::Problem, Level::of_member),
-        value: status.primary.as_deref().unwrap_or("none").to_owned(),
+        value: name.map_or("none", String::as_str).to_owned(),
         details: [format!("epoch {}", status.epoch)].into_iter().chain(since).collect(),
     }
 }
@@ -131,6 +134,10 @@ fn failover_tile(forecast: &Forecast) -> Tile {
         value: forecast.verdict(),
         details: [split_hints(&forecast.text).0.to_owned()].into_iter().chain(estimate).collect(),
     }
+}
+
+fn link_tile(link: &LinkStatus) -> Tile {
+    Tile { title: "Standby", level: Level::of_link(link), value: link.sides(), details: link.details().into() }
 }
 
 fn durability_tile(durability: &Durability) -> Tile {

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::status::{MemberStatus, Status};
+use super::status::{LinkStatus, MemberStatus, Status};
 use crate::core::message::split_hints;
 use crate::core::readiness::Forecast;
 use crate::model::reason::Reason;
@@ -30,6 +30,10 @@ impl Level {
             (Some(MemberState::ReadWrite | MemberState::Write), _) => Self::Good,
             (Some(MemberState::Read), _) => Self::Normal,
         }
+    }
+
+    pub(crate) fn of_link(link: &LinkStatus) -> Self {
+        if link.switchover_ready { Self::Good } else { Self::Warning }
     }
 
     pub(crate) fn of_forecast(forecast: &Forecast) -> Self {

@@ -82,7 +82,7 @@ impl ClusterSummary {
         Self {
             cluster,
             state,
-            primary: topology.and_then(|topology| topology.primary.clone()),
+            primary: topology.filter(|it| it.standby().is_none()).and_then(|topology| topology.primary.clone()),
             epoch: topology.map(|topology| topology.epoch),
             members: topology.map(|topology| topology.members.len()),
             available: topology.map(available),

@@ -188,8 +188,7 @@ impl<'a> HealthCheck<'a> {
     /// Returns the current [`ServerFacts::lag`].
     pub fn lag(&self) -> Option<Duration> {
         let (facts, read_at) = self.server.facts.as_ref()?;
-        let interval = self.last_cycle.decision.primary_heartbeat.max(self.config().heartbeat_interval);
-        facts.lag(self.now.since(*read_at), interval)
+        self.last_cycle.decision.lag.of(facts, self.now.since(*read_at))
     }
 
     fn matches(&self, filter: &ReplicaFilter) -> Result<(), String> {

@@ -17,6 +17,7 @@ use crate::core::message::with_hint;
 use crate::core::readiness::{self, Ages, Forecast, Readiness};
 use crate::model::finding::Finding;
 use crate::model::gtid::GtidSet;
+use crate::model::link::LinkReport;
 use crate::model::reason::Reason;
 use crate::model::records::{
     AgentRecord, HistoryRecord, Lease, Maintenance, MemberState, Mode, Progress, Role, ServerRecord, Topology,
@@ -43,6 +44,8 @@ pub struct Status {
     pub reason: Option<String>,
     /// Failover readiness, time and expected data loss, if requested.
     pub failover: Option<Forecast>,
+    /// The link to the cluster's source or standby, if it has one.
+    pub link: Option<LinkStatus>,
     /// The full `topology` record.
     pub topology: Option<Topology>,
     /// Transactions known to be lost in the promotion that began this epoch.
@@ -51,6 +54,57 @@ pub struct Status {
     pub not_promoted: BTreeMap<String, String>,
     /// All known servers, including those not in `topology`.
     pub members: Vec<MemberStatus>,
+}
+
+/// A link between two sites, as one of them sees it.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct LinkStatus {
+    /// Whether this cluster is the standby.
+    pub standby: bool,
+    /// The other side, such as `cluster orders`.
+    pub remote: String,
+    /// This cluster's leader, if it is the standby.
+    pub leader: Option<String>,
+    /// Whether `standby switchover` would succeed now.
+    pub switchover_ready: bool,
+    #[serde(flatten)]
+    pub report: LinkReport,
+}
+
+impl LinkStatus {
+    /// Returns `None` without a link, or after the cut-over from an outside server.
+    pub(crate) fn of(snapshot: &ClusterSnapshot) -> Option<Self> {
+        let topology = snapshot.topology.record()?;
+        let link = topology.link.as_ref().filter(|link| link.standby || link.remote.is_cluster())?;
+        let report = topology.primary.as_ref().and_then(|name| snapshot.agents.get(name)?.record.link.clone());
+        let obstacle = Some(format!("this cluster has no {}", topology.title()));
+        let report = report.unwrap_or(LinkReport { obstacle, ..LinkReport::default() });
+        Some(Self {
+            standby: link.standby,
+            remote: link.remote.to_string(),
+            leader: topology.primary.clone().filter(|_| link.standby),
+            switchover_ready: report.obstacle.is_none(),
+            report,
+        })
+    }
+
+    /// Describes the two sides.
+    pub fn sides(&self) -> String {
+        if self.standby { format!("standby of {}", self.remote) } else { format!("{} is the standby", self.remote) }
+    }
+
+    /// Describes the lag, and whether a site switchover would succeed.
+    pub fn details(&self) -> [String; 2] {
+        let LinkReport { lag_ms, problem, obstacle } = &self.report;
+        let lag = lag_ms.map_or("lag unknown".to_owned(), |ms| format!("lag {:.1} s", ms as f64 / 1000.0));
+        let readiness = match obstacle {
+            None => "site switchover ready".to_owned(),
+            // It is listed already.
+            Some(_) if problem.is_some() => "site switchover NOT READY".to_owned(),
+            Some(why) => format!("site switchover NOT READY: {why}"),
+        };
+        [lag, readiness]
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -115,8 +169,12 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
     let rejoining = rejoining
         .iter()
         .map(|member| format!("{}: rejoining as a replica after the switchover: {}", member.name, member.message()));
+    let link = LinkStatus::of(snapshot);
+    // The standby's own status has it as a problem. It does not affect this cluster.
+    let standby = link.iter().filter(|link| !link.standby).filter_map(|link| link.report.problem.as_ref());
     let warnings = overdue_renewal(snapshot, &members)
         .into_iter()
+        .chain(standby.map(|problem| format!("standby: {problem}")))
         .chain(members.iter().filter_map(|member| {
             Some(format!("{}: {}", member.name, maintenance::describe(&member.name, member.maintenance.as_ref()?)))
         }))
@@ -134,10 +192,11 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
         problems,
         warnings,
         epoch: topology.map_or(0, |topology| topology.epoch),
-        primary: topology.and_then(|topology| topology.primary.clone()),
+        primary: topology.filter(|it| it.standby().is_none()).and_then(|topology| topology.primary.clone()),
         since: topology.map(|topology| topology.since.0.clone()),
         reason: topology.map(|topology| topology.reason.code().to_owned()),
         failover: None,
+        link,
         topology: topology.cloned(),
         lost: GtidSet::new(),
         not_promoted: not_promoted(topology, snapshot),
@@ -195,10 +254,16 @@ fn source_name(snapshot: &ClusterSnapshot, server: &ServerRecord) -> Option<Stri
 fn wanted(name: &str, topology: &Topology, snapshot: &ClusterSnapshot) -> Option<Role> {
     topology.members.get(name)?;
     let request = snapshot.switchover.record().filter(|request| {
-        request.epoch == topology.epoch && matches!(request.progress, Progress::Requested | Progress::Released)
+        request.epoch == topology.epoch
+            && matches!(request.progress, Progress::Requested | Progress::Released)
+            && !request.site
     });
     let primary = request.map(|request| &request.to).or(topology.primary.as_ref());
-    Some(if primary.is_some_and(|primary| primary == name) { Role::Primary } else { Role::Replica })
+    Some(if primary.is_some_and(|primary| primary == name) && topology.standby().is_none() {
+        Role::Primary
+    } else {
+        Role::Replica
+    })
 }
 
 /// Returns true if a healthy member is still changing its source to the new primary.
@@ -227,7 +292,7 @@ pub(super) fn topology_problem(topology: &Topology) -> Option<Finding> {
         "semi-sync resumes once enough replicas have been healthy for degrade.check_period × degrade.allow_times \
          (20 s by default)",
     );
-    findings::primary(topology).err().or(topology.durability.degraded.then_some(degraded))
+    findings::primary(topology).err().or(topology.is_degraded().then_some(degraded))
 }
 
 fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String> {
@@ -264,8 +329,14 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
 }
 
 /// Reasons that are a problem even if the server is available.
-const NEEDS_OPERATOR: [Reason; 5] =
-    [Reason::OldPrimaryUnfenced, Reason::NotAutomatic, Reason::ManualFence, Reason::Blocked, Reason::ReplicationBroken];
+const NEEDS_OPERATOR: [Reason; 6] = [
+    Reason::AwaitingStandby,
+    Reason::OldPrimaryUnfenced,
+    Reason::NotAutomatic,
+    Reason::ManualFence,
+    Reason::Blocked,
+    Reason::ReplicationBroken,
+];
 
 fn agent_problem(member: &MemberStatus, agent: &AgentRecord, leaderless: bool) -> Option<String> {
     let message = member.message();

@@ -140,7 +140,8 @@ fn report_progress(ctx: &Context<'_>, record: &CloneRecord, progress: &CloneProg
     let attempt = describe_attempt(record.attempt);
     let text = format!("cloning from {} ({stage}{megabytes} MB{percent}; {attempt})", record.donor);
     let server = ctx.server_of(&record.donor);
-    let donor_is_down = server.is_none_or(|server| !server.healthy);
+    let is_source = ctx.standby().is_some_and(|link| link.seed.is_some());
+    let donor_is_down = !is_source && server.is_none_or(|server| !server.healthy);
     if donor_is_down && ctx.now.since(progress.grew) > STALL_TIMEOUT {
         let text = format!("{text}: aborting, because the donor is unavailable and the transfer has stalled");
         return clone::waiting(text).mysql(MysqlAction::CancelClone);
@@ -209,7 +210,7 @@ fn handle_failure(
     }
     // Attempts are numbered per request, and a new request supersedes the old one.
     clone::record_attempt(ctx, last, operation, next);
-    let action = preconditions::clone_action(donor, operation, from, next, dropped);
+    let action = preconditions::clone_action(&donor, operation, from, next, dropped);
     clone::waiting(format!("retrying from {}; {failure_text}", donor.name)).mysql(action).urgent()
 }
 

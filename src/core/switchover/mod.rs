@@ -70,6 +70,11 @@ pub(super) fn hand_over(ctx: &Context<'_>, state: &mut Switchover) -> Option<Rul
             switchover.phase = switchover.back_off(&blocker.why, false, now);
         }
         switchover.phase = match switchover.phase.clone() {
+            // A standby has no writes to drain.
+            Phase::AwaitingTarget if ctx.standby().is_some() => {
+                let drain = DrainRecord { ms: 0, timed_out: false };
+                Phase::DisablingWrites { attempt: Attempt { began: now, demotion: None }, since: now, drain }
+            }
             Phase::AwaitingTarget => Phase::CheckingBlockers { since: now },
             Phase::CheckingBlockers { since } => {
                 let demotion = pre_demote::new_attempt(ctx, &switchover.operation, &switchover.to);
@@ -92,6 +97,8 @@ pub(super) fn hand_over(ctx: &Context<'_>, state: &mut Switchover) -> Option<Rul
                 let failure = ctx.attempts(MysqlKind::DisableWrites).failure();
                 if let Some(failure) = failure.filter(|failure| failure.at >= since) {
                     switchover.back_off(&failure.why, failure.touched, now)
+                } else if ctx.standby().is_some() && now >= since + HANDOVER_TIMEOUT {
+                    return Some(roll_back(request, switchover).by(Rule::HandOver));
                 } else {
                     let disabled = require!(Rule::DisableWrites, disable_writes(request, switchover, since));
                     switchover.deadline = switchover.deadline.min(since + HANDOVER_TIMEOUT);
@@ -151,9 +158,9 @@ fn prepare(request: Request<'_>, switchover: &ActiveSwitchover, attempt: &Attemp
 
 /// Chooses the replicas that will acknowledge the target's first commit, if enough others acknowledge ours until then
 /// (`docs/internals/hazards.md#31-early-attach`). That happens at most once per request, and not if time is short.
-fn early_replicas(Request { ctx, topology, .. }: Request<'_>, switchover: &ActiveSwitchover) -> Option<Vec<String>> {
+fn early_replicas(Request { ctx, topology, node }: Request<'_>, switchover: &ActiveSwitchover) -> Option<Vec<String>> {
     // Before the hook, commits would depend on the target while it runs. After it, a drained proxy would have to wait.
-    if ctx.view.config.demotion_hooks || switchover.has_attached {
+    if ctx.view.config.demotion_hooks || switchover.has_attached || node.record.site {
         return None;
     }
     let durability = &topology.record.durability;
@@ -184,6 +191,10 @@ fn await_drain(request: Request<'_>, switchover: &ActiveSwitchover, announced: M
 
 /// Makes the server read-only, which was first requested at `since`.
 fn disable_writes(request: Request<'_>, switchover: &ActiveSwitchover, since: Moment) -> Checked<WritesDisabled> {
+    if request.ctx.standby().is_some() {
+        let report = |action| request.report("applying the relay log").mysql(action);
+        return handover::replication_stopped(request.ctx, since).map_err(report);
+    }
     handover::writes_disabled(request.ctx, since).ok_or_else(|| {
         let limit = (switchover.deadline.until(request.ctx.now) / 2).min(DISABLE_WRITES_TIMEOUT);
         request.report("disabling writes").mysql(MysqlAction::DisableWrites { limit })
@@ -235,7 +246,11 @@ pub(super) fn clear_if_finished(ctx: &Context<'_>, state: &mut Switchover) {
         let has_successor = ctx
             .topology()
             .is_some_and(|topology| topology.record.primary.as_deref().is_some_and(|primary| primary != ctx.me()));
-        let disconnect = has_successor && state.is_disabling_writes() && ctx.view.config.kill_connections;
+        let has_lost_writes = match request.is_some_and(|request| request.site) {
+            true => ctx.standby().is_some(),
+            false => has_successor && ctx.standby().is_none(),
+        };
+        let disconnect = has_lost_writes && state.is_disabling_writes() && ctx.view.config.kill_connections;
         state.demoted_at = disconnect.then_some(ctx.now);
         state.active = None;
     }

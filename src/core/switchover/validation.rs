@@ -9,9 +9,10 @@ use crate::core::eligibility::{candidates, non_sync};
 use crate::core::hooks::pre_demote;
 use crate::core::message::describe_errant;
 use crate::core::records::topology;
+use crate::core::standby;
 use crate::model::action::Purpose;
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, Progress, Role, Topology};
+use crate::model::records::{AgentRecord, Freshness, Progress, Role, ServerRecord, Topology};
 use crate::model::server::Health;
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
@@ -70,11 +71,11 @@ fn check(Request { ctx, node, topology }: Request<'_>, switchover: &ActiveSwitch
         return Ok(());
     }
     // A restart, fence or operator disabled writes. Refuse now, so that `primary::read_only` can handle it.
-    if !ctx.writable() {
+    if !ctx.writable() && ctx.standby().is_none() {
         let why = switchover.failure.clone().unwrap_or_else(|| format!("the primary {me} is currently read-only"));
         return Err(Objection::Permanent(why));
     }
-    if let Some(obstacle) = obstacle(ctx, &topology.record, to, record.allow_newer) {
+    if let Some(obstacle) = obstacle(ctx, &topology.record, to, record.allow_newer).filter(|_| !record.site) {
         let objection = if obstacle.transient { Objection::Transient } else { Objection::Permanent };
         return Err(objection(obstacle.why));
     }
@@ -98,7 +99,21 @@ fn check(Request { ctx, node, topology }: Request<'_>, switchover: &ActiveSwitch
     if let Health::Blocked { by } | Health::Slow { why: by } = &ctx.view.server.health {
         return Err(Objection::Transient(format!("a write on {me} is blocked: {by}")));
     }
-    check_catch_up(ctx, switchover, to)
+    if record.site { check_standby(ctx, switchover) } else { check_catch_up(ctx, switchover, to) }
+}
+
+/// Passes if the standby's leader has reported since the request that it could take over.
+fn check_standby(ctx: &Context<'_>, switchover: &ActiveSwitchover) -> Result<(), Objection> {
+    let link = ctx.link().filter(|link| link.remote.is_cluster());
+    let link = link.ok_or_else(|| Objection::Permanent("this cluster has no standby".to_owned()))?;
+    if let Some(why) = standby::report::of_standby(ctx, link).obstacle {
+        return Err(Objection::Transient(why));
+    }
+    if ctx.now >= switchover.deadline {
+        return Err(Objection::Permanent("the request timed out before the switchover could start".to_owned()));
+    }
+    let is_fresh = ctx.view.server.remote.report.as_ref().is_some_and(|(_, seen)| *seen > switchover.started);
+    if is_fresh { Ok(()) } else { Err(Objection::NoReport) }
 }
 
 /// Passes if the target has caught up before the request's timeout.
@@ -113,7 +128,12 @@ fn check_catch_up(ctx: &Context<'_>, switchover: &ActiveSwitchover, to: &str) ->
     if overdue(ctx, to) > ctx.view.config.op_timeout {
         return Err(Objection::Transient(format!("mysqld or the agent on {to} does not respond")));
     }
-    let Some(lag) = ctx.server_of(to).and_then(|server| server.lag_ms).map(Duration::from_millis) else {
+    // In a standby, the lag includes the leader's.
+    let lag_ms = |server: &ServerRecord| match ctx.standby() {
+        Some(_) if server.freshness == Freshness::CaughtUp => Some(0),
+        _ => server.lag_ms,
+    };
+    let Some(lag) = ctx.server_of(to).and_then(lag_ms).map(Duration::from_millis) else {
         return Err(Objection::Transient(format!("{to} has not caught up: its lag is unknown")));
     };
     if lag > max_target_lag(ctx) {
@@ -195,7 +215,7 @@ fn unclassified_errant(ctx: &Context<'_>, to: &str) -> Option<Obstacle> {
 /// Returns an obstacle that waiting will not resolve.
 fn permanent_obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<String> {
     if topology.primary.as_deref() == Some(to) {
-        return Some(format!("{to} is already the primary"));
+        return Some(format!("{to} is already the {}", topology.title()));
     }
     if let Some(why) = candidates::why_not_promotable(&ctx.view.snapshot, topology, to, allow_newer) {
         return Some(why);

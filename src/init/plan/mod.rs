@@ -186,12 +186,13 @@ pub(super) fn plan(input: &Input<'_>) -> Result<Plan, String> {
     Ok(plan)
 }
 
-/// Returns the agent of the writable server that this host would replicate from.
+/// Returns the agent of the writable server, or of a standby's leader, that this host would replicate from.
 pub(super) fn primary<'a>(cluster: &'a ClusterSnapshot, me: &str) -> Option<&'a AgentRecord> {
     let is_named = |name: &String| cluster.topology.record().is_none_or(|it| it.primary.as_ref() == Some(name));
     let is_writable = |agent: &AgentRecord| agent.server.as_ref().is_some_and(|server| server.writable);
+    let is_standby = cluster.topology.record().is_some_and(|topology| topology.standby().is_some());
     let mut agents = cluster.agents.values().map(|node| &node.record);
-    agents.find(|agent| agent.name != me && is_named(&agent.name) && is_writable(agent))
+    agents.find(|agent| agent.name != me && is_named(&agent.name) && (is_standby || is_writable(agent)))
 }
 
 /// Returns the user and password of the agent's account, of this host's replication account, and of those for
@@ -473,7 +474,8 @@ impl Plan {
         let id = server.variable("server_id").parse().unwrap_or(0);
         let is_taken = findings::duplicate_server_id(others(input), id).is_some();
         // Hosts that join at the same time must not choose the same id, or keep the default, 1.
-        if self.role == Role::New && (id <= 1 || is_taken) {
+        let is_standby = self.role == Role::Primary && input.args.share.is_some();
+        if (self.role == Role::New || is_standby) && (id <= 1 || is_taken) {
             let id = (crc32fast::hash(server.variable("server_uuid").as_bytes()) >> 1).max(2);
             self.statement(format!("SET PERSIST server_id={id}"));
         }

@@ -37,6 +37,7 @@ use super::sessions::blockers::Session;
 use super::sessions::spared::is_exempt;
 use super::sessions::{blockers, drain, dump_threads, lock_waits};
 use control::Control;
+use replicate::Route;
 
 /// Further sessions are killed in the background. Thousands take seconds, and the new primary's commits may be waiting
 /// for this server to start replicating.
@@ -91,13 +92,33 @@ impl Control {
             MysqlAction::Fetch { from, set, limit } => replicate::fetch(self, from, set, *limit).await,
             MysqlAction::Replicate { address, server_uuid, via, known, acknowledge } => {
                 let source = via.as_ref().unwrap_or(address);
-                replicate::replicate(self, address, server_uuid, source, known, *acknowledge).await
+                replicate::replicate(
+                    self,
+                    address,
+                    server_uuid,
+                    source,
+                    known,
+                    Route::Local { acknowledge: *acknowledge },
+                )
+                .await
+            }
+            MysqlAction::FollowSource { address, server_uuid, via, known } => {
+                let source = via.as_ref().unwrap_or(address);
+                replicate::replicate(self, address, server_uuid, source, known, Route::Remote).await
             }
             MysqlAction::Compare { address, server_uuid } => replicate::compare(self, address, server_uuid).await,
             MysqlAction::ReplicateFromTarget { address, server_uuid, final_set, acknowledge } => {
                 // A rollback could not get the IO thread back from a frozen target.
                 peer::reach(&self.at(address)?, replicate::REACH_TIMEOUT, true).await?;
-                replicate::replicate(self, address, server_uuid, address, final_set, *acknowledge).await
+                replicate::replicate(
+                    self,
+                    address,
+                    server_uuid,
+                    address,
+                    final_set,
+                    Route::Local { acknowledge: *acknowledge },
+                )
+                .await
             }
             MysqlAction::ReconcileHeartbeats { address, server_uuid, set } => {
                 heartbeats::commit_on_primary(self, address, server_uuid, set).await

@@ -45,15 +45,24 @@ pub(super) const REACH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for the primary to commit a transaction that this server has already received, in seconds.
 const COMMIT_WAIT_SECONDS: f64 = 1.0;
 
-/// See `MysqlAction::Replicate` and `ReplicateFromTarget`. Changes the source to `source`, unless this server
-/// has transactions that the primary at `address` lacks. GTIDs in `assumed` count as present there.
+/// The kind of channel that [`replicate`] configures.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// Within the cluster, with or without semi-sync.
+    Local { acknowledge: bool },
+    /// To another site: always with TLS, and without semi-sync.
+    Remote,
+}
+
+/// See `MysqlAction::Replicate`, `ReplicateFromTarget` and `FollowSource`. Changes the source to `source`, unless this
+/// server has transactions that the primary at `address` lacks. GTIDs in `assumed` count as present there.
 pub(crate) async fn replicate(
     control: &mut Control,
     address: &str,
     server_uuid: &str,
     source: &str,
     assumed: &GtidSet,
-    acknowledge: bool,
+    route: Route,
 ) -> Result<ActionResult, ControlError> {
     // Disable writes first, even on a diverged server, so that clients cannot add transactions.
     prepare_replica(control).await?;
@@ -62,7 +71,22 @@ pub(crate) async fn replicate(
     let skip_comparison = local.is_empty() && !assumed.is_empty();
     // The new primary's first commit waits for this server, and the login costs several round trips.
     if !skip_comparison {
-        let primary = connect_to_compare(control, address, server_uuid).await?;
+        let primary = match route {
+            Route::Local { .. } => connect_to_compare(control, address, server_uuid).await?,
+            // A source without an agent has no other account.
+            Route::Remote => {
+                let Account { user, password } = replication_account(control);
+                let login = control.conn.target().account_at(address, &user, &password)?.encrypted();
+                peer::connect(&login, server_uuid, STATEMENT_TIMEOUT).await.map_err(|error| match error {
+                    ControlError::Mysql { error: MysqlError::AccessDenied { message, .. }, .. } => {
+                        ControlError::NotInForce(format!(
+                            "{message}; hint: give '{user}' on the source the password in mysql.replication"
+                        ))
+                    }
+                    error => error,
+                })?
+            }
+        };
         let errant = errant_gtids(primary, &local).await?;
         if !errant.is_empty() {
             // An old primary may keep sending no-ops, and no comparison would ever pass.
@@ -71,7 +95,7 @@ pub(crate) async fn replicate(
                     && channel.io != IoThread::No
                     && !errant.of_server(&channel.source_uuid).is_empty()
             };
-            if control.channel().await?.as_ref().is_some_and(sends_them) {
+            if route != Route::Remote && control.channel().await?.as_ref().is_some_and(sends_them) {
                 // If our view is stale, the current source is the new primary, and its commits wait for us.
                 let mut primary = connect_to_compare(control, address, server_uuid).await?;
                 if primary.state(STATEMENT_TIMEOUT).await.doing("reading read_only")?.read_only {
@@ -96,8 +120,8 @@ pub(crate) async fn replicate(
         peer::reach(&control.at(source)?, REACH_TIMEOUT, true).await?;
     }
     let was_source = semisync::check_no_waiting_commits(&mut control.conn).await?;
-    ensure_source(control, source, replication_account(control)).await?;
-    semisync::set_replica(&mut control.conn, acknowledge).await?;
+    ensure_source(control, source, replication_account(control), route).await?;
+    semisync::set_replica(&mut control.conn, route == Route::Local { acknowledge: true }).await?;
     if was_source {
         // The applier is still running if the role moves back within a second. It would block on semi-sync.
         // Under a backup lock, the statement fails even if there is nothing to stop.
@@ -298,9 +322,14 @@ pub(crate) async fn ca_file(control: &mut Control) -> Result<Option<String>, Con
 }
 
 /// Stops the IO thread and changes the source to `address`. Does nothing if the channel already matches.
-async fn ensure_source(control: &mut Control, address: &str, account: Account) -> Result<(), ControlError> {
+async fn ensure_source(
+    control: &mut Control,
+    address: &str,
+    account: Account,
+    route: Route,
+) -> Result<(), ControlError> {
+    let tls = if route == Route::Remote { Some(true) } else { control.settings.replication_tls };
     let Location::Tcp { host, port } = Location::tcp(address)? else { return Ok(()) };
-    let tls = control.settings.replication_tls;
     let ca = if tls == Some(true) { ca_file(control).await? } else { None };
     let source = Source { host, port, account, tls, ca };
     let row = control.replica_status().await?;
@@ -335,7 +364,12 @@ async fn ensure_source(control: &mut Control, address: &str, account: Account) -
         options.name = channel::name(row);
     } else {
         let Control { option_store, conn, settings, .. } = control;
-        options = channel_options::for_new_channel(option_store, conn, &settings.schema, address).await?;
+        options = match route {
+            Route::Local { .. } => {
+                channel_options::for_new_channel(option_store, conn, &settings.schema, address).await?
+            }
+            Route::Remote => option_store.load().await.unwrap_or_default(),
+        };
         // Never overwrite one of the operator's other channels.
         if control.channels().await?.extra.iter().any(|name| name.eq_ignore_ascii_case(&options.name)) {
             options.name.clear();
@@ -416,7 +450,7 @@ pub(crate) async fn fetch(
         let account = account_for_fetching(control, from, limit / 2).await?;
         // A former primary's applier would otherwise wait forever for semi-sync acknowledgements.
         semisync::disable_source(&mut control.conn).await?;
-        ensure_source(control, from, account).await?;
+        ensure_source(control, from, account, Route::Local { acknowledge: false }).await?;
         control.run_on_channel("START REPLICA", "starting replication").await?;
         deadline = deadline.max(Instant::now() + MIN_CONNECT_TIME);
     }

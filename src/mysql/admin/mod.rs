@@ -4,3 +4,4 @@ pub mod grants;
 pub(crate) mod leave;
 pub(crate) mod provision;
 pub(crate) mod rotation;
+pub(crate) mod standby;

@@ -159,7 +159,7 @@ impl OptionStore {
         Self { saved: None, file: Some(store::channel_options(state_dir)), cluster: Some(cluster) }
     }
 
-    async fn load(&self) -> Option<ChannelOptions> {
+    pub(crate) async fn load(&self) -> Option<ChannelOptions> {
         match &self.saved {
             Some(saved) => Some(saved.clone()),
             None => self.access_file(StateFile::try_read).await.flatten(),

@@ -23,7 +23,7 @@ use crate::model::action::{Op, Path, Record};
 use crate::model::finding::Finding;
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
-use crate::model::records::{Progress, SwitchoverRequest};
+use crate::model::records::{Progress, SwitchoverRequest, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::{Moment, milliseconds};
 use crate::model::timing;
@@ -220,13 +220,14 @@ pub(super) async fn execute(
         return Err(see_status(Exit::Unknown, &why));
     }
     let detail = current.detail;
+    let title = tree.now().topology.record().map_or("primary", Topology::title);
     let mut text = match current.progress {
-        Progress::Done if plan.after_loss => Ok(format!("{to} is the primary ({ms:.0} ms)\n")),
+        Progress::Done if plan.after_loss => Ok(format!("{to} is the {title} ({ms:.0} ms)\n")),
         Progress::Done => {
-            Ok(format!("{to} is the primary ({ms:.0} ms); {}\n", describe_old_primary(tree, from, to).await))
+            Ok(format!("{to} is the {title} ({ms:.0} ms); {}\n", describe_old_primary(tree, from, to).await))
         }
         Progress::Requested | Progress::Refused if is_primary(tree, to) => {
-            Ok(format!("{to} is the primary: another role change completed first ({ms:.0} ms)\n"))
+            Ok(format!("{to} is the {title}: another role change completed first ({ms:.0} ms)\n"))
         }
         Progress::Requested => Err(see_status(Exit::No, "another server was promoted first")),
         Progress::Refused if is_cancelled => Err((Exit::No, detail)),
@@ -252,7 +253,13 @@ fn request(tree: &Tree, plan: &Plan, timeout: Duration, by: String) -> Result<Sw
     let (None, Some(from), Some(to), Some(epoch)) = (&plan.refused, plan.from.clone(), plan.to.clone(), epoch) else {
         return Err((Exit::Refused, plan.text()));
     };
-    Ok(SwitchoverRequest {
+    let (after_loss, force, allow_newer) = (plan.after_loss, plan.forced, plan.allow_newer);
+    Ok(SwitchoverRequest { after_loss, force, allow_newer, ..new_request(epoch, from, to, timeout, by) })
+}
+
+/// Returns a request without options.
+pub(super) fn new_request(epoch: u64, from: String, to: String, timeout: Duration, by: String) -> SwitchoverRequest {
+    SwitchoverRequest {
         operation: clock::new_instance().unwrap_or_else(|_| clock::wall().0),
         epoch,
         from,
@@ -262,12 +269,13 @@ fn request(tree: &Tree, plan: &Plan, timeout: Duration, by: String) -> Result<Sw
         at: clock::wall(),
         progress: Progress::Requested,
         detail: String::new(),
-        after_loss: plan.after_loss,
-        force: plan.forced,
-        allow_newer: plan.allow_newer,
+        after_loss: false,
+        site: false,
+        force: false,
+        allow_newer: false,
         attach: Vec::new(),
         drain: None,
-    })
+    }
 }
 
 /// Like [`handover()`], for `prestop`, which has no time for a grace period. Returns the new primary's name. The request
@@ -341,7 +349,7 @@ fn describe_wait(snapshot: &ClusterSnapshot, request: &SwitchoverRequest) -> Str
     }
     // The agent has started the switchover and reports its own progress.
     let agent = snapshot.agents.get(&request.from).map(|node| &node.record);
-    if let Some(agent) = agent.filter(|agent| agent.reason == Reason::Switchover) {
+    if let Some(agent) = agent.filter(|agent| matches!(agent.reason, Reason::Switchover | Reason::SiteSwitchover)) {
         return format!("{}: {} ...", request.from, agent.detail);
     }
     format!("waiting for the agent on {} to start the switchover; hint: mysql-ha-agent status", request.from)
@@ -350,7 +358,7 @@ fn describe_wait(snapshot: &ClusterSnapshot, request: &SwitchoverRequest) -> Str
 /// Waits for the result, and withdraws a request that has not started in time, or on Ctrl-C. A release or a claim
 /// updates the request in the same transaction, so a withdrawn request cannot be executed. Also returns whether the
 /// operator cancelled.
-async fn await_result(
+pub(super) async fn await_result(
     tree: &mut Tree,
     request: &SwitchoverRequest,
     limit: Duration,
@@ -395,8 +403,9 @@ async fn await_result(
 
 fn describe_timeout(tree: &Tree, request: &SwitchoverRequest) -> String {
     let snapshot = tree.now();
-    let detail = snapshot.agents.get(&request.to).map_or("the agent is not running", |agent| &agent.record.detail);
-    format!("the request timed out and was withdrawn; {}: {detail}", request.to)
+    let name = if request.site { &request.from } else { &request.to };
+    let detail = snapshot.agents.get(name).map_or("the agent is not running", |agent| &agent.record.detail);
+    format!("the request timed out and was withdrawn; {name}: {detail}")
 }
 
 /// Tries twice, because the primary may just have added `attach`. Once it has released the role, a result will follow.
@@ -419,7 +428,7 @@ async fn withdraw(tree: &Tree, request: &SwitchoverRequest, detail: String) -> b
 }
 
 /// Writes the request to ZooKeeper, unless a switchover is in progress.
-async fn submit(tree: &Tree, request: &SwitchoverRequest) -> Result<(), ExitMessage> {
+pub(super) async fn submit(tree: &Tree, request: &SwitchoverRequest) -> Result<(), ExitMessage> {
     let snapshot = tree.now();
     // After the primary is lost, nobody will answer the old request, so replace it. If one of its two servers still
     // claims the role, the epoch changes and voids ours.

@@ -47,6 +47,7 @@ fn vote(name: &str) -> Record {
 
 fn request(operation: &str) -> Record {
     Record::Switchover(SwitchoverRequest {
+        site: false,
         operation: operation.into(),
         epoch: 1,
         from: "db1".into(),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use mysql_ha_agent::agent::reporting::role_changes::RoleChanges;
 use mysql_ha_agent::core::readiness::Readiness;
 use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_agent::model::link::{Link, LinkReport, Remote};
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::model::records::{DurabilityMode, HistoryRecord, Mode, Phases, Progress};
 use mysql_ha_agent::model::server::DiskSpace;
@@ -18,7 +19,10 @@ use support::world::{NOW, World, gtids, primary, replica, request, seen, unadopt
 use super::{AgentFixture, tool};
 
 /// The stable metric names (`docs/reference/metrics.md`).
-const NAMES: [&str; 28] = [
+const NAMES: [&str; 31] = [
+    "standby",
+    "standby_lag_seconds",
+    "site_switchover_ready",
     "role",
     "phase_code",
     "epoch",
@@ -89,7 +93,11 @@ fn failover(at: &str) -> HistoryRecord {
 
 /// Returns the pages of a primary and a replica, which together contain every metric.
 pub(crate) fn full() -> [String; 2] {
-    [primary(), replica()].map(|world| {
+    [primary(), replica()].map(|mut world| {
+        let remote = Remote::Cluster { name: "dr".into(), zookeeper: Vec::new() };
+        world.topology().link = Some(Link::new("link".into(), remote, 1, false));
+        let report = LinkReport { lag_ms: Some(0), ..LinkReport::default() };
+        world.view.snapshot.agents.get_mut("db1").unwrap().record.link = Some(report);
         let mut agent = AgentFixture::of(world);
         agent.history = Some(vec![failover("2026-11-30T10:00:00.250Z")]);
         agent.server.certificate_expiry = Some(1_900_000_000);

@@ -179,6 +179,14 @@ reasons! {
     HookFailed = ("hook_failed", 67),
     /// This server is in maintenance, or is being shut down.
     Maintenance = ("maintenance", 69),
+    /// This server leads a standby cluster.
+    Standby = ("standby", 70),
+    /// A standby takes over from its source without loss.
+    SiteSwitchover = ("site_switchover", 71),
+    /// The standby was promoted in place of this cluster.
+    Superseded = ("superseded", 72),
+    /// The cluster was wholly down, and its standby has not confirmed that it was not promoted.
+    AwaitingStandby = ("awaiting_standby", 73),
 }
 
 impl Reason {
@@ -197,6 +205,9 @@ impl Reason {
                 | Self::ManualFence
                 | Self::ManualReadOnly
                 | Self::Failsafe
+                | Self::Standby
+                | Self::SiteSwitchover
+                | Self::Superseded
         )
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::gtid::GtidSet;
+use super::link::{Link, LinkReport};
 use super::reason::Reason;
 use super::time::{Moment, Wall};
 
@@ -273,6 +274,7 @@ pub struct Handover {
 
 /// `topology`: the authoritative cluster state. A versioned write always replaces the whole record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct Topology {
     /// Version of this layout.
     pub format: u32,
@@ -281,7 +283,8 @@ pub struct Topology {
     /// Grows by one with every promotion.
     #[serde(deserialize_with = "counter")]
     pub epoch: u64,
-    /// The writable server, if any.
+    /// The writable server, or the leader of a standby. The JSON form has the latter as `link.leader`, because its
+    /// readers send their writes to `primary`.
     pub primary: Option<String>,
     /// When the roles last changed.
     pub since: Wall,
@@ -318,6 +321,27 @@ pub struct Topology {
     /// (`docs/internals/hazards.md#28-broken-gtid-history`).
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub detached: BTreeSet<String>,
+    /// The link to this cluster's source or standby, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<Link>,
+}
+
+impl Serialize for Topology {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut stored = self.clone();
+        if let Some(link) = stored.link.as_mut().filter(|link| link.standby) {
+            link.leader = stored.primary.take();
+        }
+        Topology::serialize(&stored, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Topology {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut topology = Topology::deserialize(deserializer)?;
+        topology.primary = topology.link.as_mut().and_then(|link| link.leader.take()).or(topology.primary);
+        Ok(topology)
+    }
 }
 
 impl Topology {
@@ -352,7 +376,26 @@ impl Topology {
             lost: GtidSet::new(),
             filters: Vec::new(),
             detached: BTreeSet::new(),
+            link: None,
         }
+    }
+
+    /// Returns the link if this cluster is a standby.
+    #[must_use]
+    pub fn standby(&self) -> Option<&Link> {
+        self.link.as_ref().filter(|link| link.standby)
+    }
+
+    /// Returns true if the cluster accepts writes without the protection of `lossless`. A standby accepts none.
+    #[must_use]
+    pub fn is_degraded(&self) -> bool {
+        self.durability.degraded && self.standby().is_none()
+    }
+
+    /// Returns the name of the role that [`Self::primary`] has.
+    #[must_use]
+    pub fn title(&self) -> &'static str {
+        if self.standby().is_some() { "leader" } else { "primary" }
     }
 
     /// Returns true if this member's server is in [`Self::detached`].
@@ -572,6 +615,9 @@ pub struct AgentRecord {
     /// Keyed hashes of the logins that the agent and its guard have loaded. Empty from 0.2.0.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub fingerprints: BTreeSet<String>,
+    /// The state of the cluster's link. Only from the holder of the lease.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<LinkReport>,
 }
 
 /// One host's progress in a rotation of secrets (`docs/guides/tls.md#rotate-secrets`).
@@ -958,6 +1004,10 @@ pub struct SwitchoverRequest {
     /// Requested when no primary could hand over. Only `to` may lead the election.
     #[serde(default, skip_serializing_if = "is_false")]
     pub after_loss: bool,
+    /// Moves the writes between the sides of the link. An active cluster hands them to its standby, and a standby takes
+    /// them from an outside server or by force. `to` then describes the cluster that takes over.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub site: bool,
     /// `--allow-data-loss`: skips the quorum and watermark checks.
     #[serde(default, skip_serializing_if = "is_false")]
     pub force: bool,
@@ -1091,6 +1141,9 @@ pub struct DivergenceRecord {
     /// The directory of the saved copy on that host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<String>,
+    /// Whether the copy has every errant transaction.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub whole: bool,
     /// Why the copy is incomplete or missing.
     #[serde(rename = "fault", default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,

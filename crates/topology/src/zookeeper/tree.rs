@@ -49,6 +49,12 @@ impl Tree {
         Tree { base: format!("{}/{cluster}", root.trim_end_matches('/')), cluster: cluster.to_owned() }
     }
 
+    /// The tree of another `cluster` below the same root.
+    #[must_use]
+    pub fn sibling(&self, cluster: &str) -> Self {
+        Self::new(self.base.strip_suffix(&self.cluster).unwrap_or_default(), cluster)
+    }
+
     /// `<root>/<cluster>`.
     pub fn base(&self) -> &str {
         &self.base

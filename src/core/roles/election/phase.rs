@@ -246,7 +246,7 @@ pub(super) fn mandate<'a>(
         return Err(Phase::BehindWatermark(missing));
     }
     election.take_lead(ctx.now);
-    if mode == DurabilityMode::Async && request.is_none() {
+    if mode == DurabilityMode::Async && request.is_none() && ctx.standby().is_none() {
         check_lag(candidate, election)?;
     }
     Ok(Mandate::Quorum(Quorum(votes)))

@@ -30,6 +30,8 @@ pub(crate) fn cause(ctx: &Context<'_>, growth: &Growth) -> Option<Reason> {
     }
     let released = topology.record.primary.is_none() && ctx.lease_node().is_none_or(|lease| lease.record.released);
     let cause = match topology.record.reason {
+        // `standby follow` has ended the last epoch.
+        Reason::Standby if topology.record.primary.is_none() => Reason::Standby,
         _ if !released => Reason::AgentLost,
         // The role was released for a manual promotion, which may have been abandoned. A winner that inherited this
         // reason would appear manually read-only and never enable writes.
@@ -188,7 +190,8 @@ fn errant_transactions(ctx: &Context<'_>) -> Option<GtidSet> {
         return None;
     }
     let known = topology::acknowledged(topology, ctx).union(&no_ops::known(ctx));
-    let extra = ctx.facts()?.received().subtract(&known).of_others(&writer.server_uuid);
+    let facts = ctx.facts()?;
+    let extra = ctx.not_from_writer(&facts.received().subtract(&known), &facts.server_uuid, &writer.server_uuid);
     let servers = ctx.view.snapshot.agents.values().filter_map(|agent| agent.record.server.as_ref());
     let extra = servers.fold(extra, |extra, server| extra.subtract(&server.given));
     let replicas = ctx.others().filter(|agent| topology::replicates_from(agent, &writer.server_uuid));

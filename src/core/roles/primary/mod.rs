@@ -1,5 +1,6 @@
 //! The roles of the agent that holds `master` and the lease.
 
+mod leader;
 mod old_primary;
 pub(crate) mod promotion;
 mod read_only;
@@ -7,20 +8,16 @@ mod steady;
 mod step_down;
 mod writes;
 
-use crate::core::admin::maintenance;
 use crate::core::context::{Context, Term};
 use crate::core::decision::Ruling;
 use crate::core::durability::eviction::{self, Evictions};
 use crate::core::durability::state::SyncState;
 use crate::core::durability::unmanaged::{self, Tracker};
-use crate::core::durability::{history, semi_sync, settings, sync_set, zones};
+use crate::core::durability::{history, semi_sync, settings, sync_set};
 use crate::core::flow_control::FlowControl;
 use crate::core::local_state::LocalState;
 use crate::core::plan::Plan;
-use crate::core::records::topology;
 use crate::core::switchover;
-use crate::model::action::{Action, Op, Path, Purpose, Write};
-use crate::model::records::{Role, Topology};
 use crate::model::rule::Rule;
 use crate::model::time::Moment;
 
@@ -44,6 +41,9 @@ impl Primary {
     /// The upkeep runs beside the procedure. It pauses only during a fence, a release, the write that records a broken
     /// GTID history, and the end of a switchover ([`switchover::is_exclusive`]).
     pub fn step(&mut self, ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Ruling {
+        if let Some(link) = ctx.standby() {
+            return leader::step(ctx, &mut self.sync, local, term, link);
+        }
         let detach = |local: &mut LocalState, sync| history::on_primary(ctx, &mut local.history, sync);
         let procedure = step_down::step(ctx, local, term)
             .or_else(|| Some(detach(local, &mut self.sync)?.by(Rule::Detach)))
@@ -70,7 +70,7 @@ impl Primary {
         plan.add(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
         self.keep_commits_durable(ctx, &mut local.unmanaged, &mut plan);
         self.maintain_sync_set(ctx, &mut plan);
-        maintain_records(ctx, local, term, Some(&self.sync), &mut plan);
+        steady::maintain_records(ctx, local, term, Some(&self.sync), &mut plan);
         steady::maintain_server(ctx, local, term.topology, &mut plan);
         old_primary::retry_fence(ctx, local, &mut plan);
         plan.mysql(eviction::end_login_delays(ctx));
@@ -113,41 +113,7 @@ pub(crate) fn beside_promotion(ctx: &Context<'_>, local: &mut LocalState, term: 
     }
     let mut plan = Plan::new(ctx, ruling);
     plan.add(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
-    maintain_records(ctx, local, term, None, &mut plan);
+    steady::maintain_records(ctx, local, term, None, &mut plan);
     old_primary::retry_fence(ctx, local, &mut plan);
     plan.beside_procedure()
-}
-
-/// Ends pauses and maintenances, and keeps the members' states true. Only a writable primary, which has `sync`, changes
-/// the membership.
-fn maintain_records(
-    ctx: &Context<'_>,
-    local: &mut LocalState,
-    Term { topology, .. }: Term<'_>,
-    sync: Option<&SyncState>,
-    plan: &mut Plan<'_>,
-) {
-    plan.add(Rule::ExpirePause, steady::expire_pause(ctx, local));
-    plan.add(Rule::EndMaintenance, maintenance::end(ctx, Role::Primary));
-    let (before, unreported) = (&topology.record, &mut local.unreported_since);
-    let next = match sync.filter(|_| ctx.healthy() && ctx.accepts_writes() && writes::is_published(ctx, before)) {
-        _ if !ctx.leased() => None,
-        Some(sync) => {
-            let enough_remote = zones::enough_in_other_zones(ctx, &sync.degrade);
-            topology::members_changed(before, ctx, unreported, enough_remote, local.switchover.holds_clients())
-        }
-        None => topology::read_states_changed(before, ctx, unreported),
-    };
-    if let Some(next) = next {
-        let mut ops = check_new_members(ctx, before, &next);
-        ops.push(Op::set_topology(next, topology.version));
-        plan.act(Action::Write(Write { purpose: Purpose::Members, ops }));
-    }
-}
-
-/// Returns checks that each new member's agent is still registered. A stale snapshot could re-add one that just left.
-fn check_new_members(ctx: &Context<'_>, before: &Topology, next: &Topology) -> Vec<Op> {
-    let new = next.members.keys().filter(|name| !before.members.contains_key(*name));
-    let agent = |name: &String| Some(Op::Check(Path::Agent(name.clone()), ctx.view.snapshot.agents.get(name)?.version));
-    new.filter_map(agent).collect()
 }

@@ -101,6 +101,10 @@ impl Promotion {
             return ruling;
         }
         let fenced = require!(Rule::AwaitOldLease, self.old_lease.wait_for_end(ctx, local, term));
+        if ctx.standby().is_some() {
+            self.heartbeat = None;
+            return lead_standby(ctx, local, &fenced).by(Rule::Publish);
+        }
         let is_read_only = ctx.healthy() && !ctx.accepts_writes();
         // Require a lease. Under the failsafe alone, other members would keep clearing what we publish.
         let is_writable = ctx.accepts_writes() && ctx.leased();
@@ -154,6 +158,10 @@ fn enable_writes(
     since: Moment,
 ) -> Option<Outcome> {
     let (now, topology) = (ctx.now, fenced.term().topology);
+    let side = match local.witness.check(ctx) {
+        Ok(side) => side,
+        Err(wait) => return Some(wait),
+    };
     let failed = ctx.attempts(MysqlKind::EnableWrites).since(since).failure();
     let text = match failed {
         Some(failure) if now >= since + ENABLE_WRITES_TIMEOUT => {
@@ -167,7 +175,7 @@ fn enable_writes(
         None => "enabling writes".to_owned(),
     };
     let outcome =
-        writes::enable(ctx, local, fenced, Outcome::wait(Role::Replica, Reason::EnablingWrites, text).urgent());
+        writes::enable(ctx, local, fenced, side, Outcome::wait(Role::Replica, Reason::EnablingWrites, text).urgent());
     if !outcome.actions.is_empty() {
         // Record it first. Otherwise a restarted agent could vote while this server still has commits in flight.
         local.writable_incarnation = ctx.facts().map(|facts| facts.incarnation.clone());
@@ -183,17 +191,29 @@ fn give_up(ctx: &Context<'_>, topology: &Versioned<Topology>, why: &str) -> Opti
     Some(Outcome::wait(Role::Replica, Reason::CannotEnableWrites, text).write(Purpose::Release, ops).urgent())
 }
 
+/// Publishes this server as a standby's leader, once its lease is in the state that a primary's has.
+fn lead_standby(ctx: &Context<'_>, local: &mut LocalState, fenced: &OldPrimaryFenced<'_>) -> Outcome {
+    let outcome = Outcome::wait(Role::Replica, Reason::Standby, "becoming the leader of the standby").urgent();
+    let is_ready = ctx.leased() && ctx.healthy();
+    let outcome = if is_ready { outcome.write(Purpose::Publish, publication(ctx, local, fenced)) } else { outcome };
+    Outcome { enables_writes: true, ..outcome }
+}
+
 /// Publishes this server as the primary once it is writable.
 fn publish(ctx: &Context<'_>, local: &mut LocalState, fenced: &OldPrimaryFenced<'_>) -> Outcome {
-    let topology = fenced.term().topology;
     local.writable_incarnation = ctx.facts().map(|facts| facts.incarnation.clone());
+    let (text, ops) = ("writes are enabled; publishing the new primary", publication(ctx, local, fenced));
+    Outcome::wait(Role::Primary, Reason::EnablingWrites, text).write(Purpose::Publish, ops).urgent()
+}
+
+fn publication(ctx: &Context<'_>, local: &mut LocalState, fenced: &OldPrimaryFenced<'_>) -> Vec<Op> {
+    let topology = fenced.term().topology;
     local.switchover.demoted_at = None;
     let next = topology::published(&topology.record, ctx);
     let mut ops = vec![Op::set_topology(next, topology.version)];
     ops.extend(finished_request(ctx));
     ops.extend(ctx.own_locks().map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)));
-    let text = "writes are enabled; publishing the new primary";
-    Outcome::wait(Role::Primary, Reason::EnablingWrites, text).write(Purpose::Publish, ops).urgent()
+    ops
 }
 
 /// Marks a released switchover request as done or undone, in the transaction that publishes the primary.
@@ -202,7 +222,7 @@ fn finished_request(ctx: &Context<'_>) -> Option<Op> {
     if request.record.progress != Progress::Released {
         return None;
     }
-    let progress = if request.record.to == ctx.me() { Progress::Done } else { Progress::Undone };
+    let progress = if request.record.to == ctx.me() || request.record.site { Progress::Done } else { Progress::Undone };
     let detail = match progress {
         Progress::Undone => format!("{} did not take over in time; {} is now the primary", request.record.to, ctx.me()),
         _ => String::new(),
@@ -223,11 +243,13 @@ pub(crate) fn record_history(
     let writes_stopped_ms = promotion.heartbeat.map(|heartbeat| in_ms(promotion.phase.since().since(heartbeat)));
     let executed = ctx.facts()?.executed.clone();
     let request = executed_request(ctx, promotion.epoch);
+    let has_taken_over = promotion.cause == Reason::SiteSwitchover || request.is_some_and(|request| request.site);
+    let former_source = ctx.link().filter(|_| has_taken_over);
     let record = HistoryRecord {
         epoch: promotion.epoch,
         at: ctx.view.wall.clone(),
         cause: promotion.cause,
-        from: promotion.from.clone(),
+        from: former_source.map(|link| link.remote.to_string()).or(promotion.from.clone()),
         to: ctx.me().to_owned(),
         phases: Phases { published: in_ms(ctx.now.since(promotion.phase.since())), ..promotion.durations },
         received: promotion.received.clone(),
@@ -237,7 +259,8 @@ pub(crate) fn record_history(
         asked_by: request.map(|request| request.by.clone()),
         drain: request.and_then(|request| request.drain),
     };
-    let text = format!("became primary of epoch {} in {:.0} ms", record.epoch, record.phases.total());
+    let text =
+        format!("became {} of epoch {} in {:.0} ms", topology.record.title(), record.epoch, record.phases.total());
     let lost = (!record.lost.is_empty()).then(|| {
         let old = record.from.as_deref().unwrap_or("the old primary");
         let detail = format!(
@@ -261,5 +284,5 @@ pub(crate) fn record_history(
 fn executed_request<'a>(ctx: &Context<'a>, epoch: u64) -> Option<&'a SwitchoverRequest> {
     let request = ctx.view.snapshot.switchover.record()?;
     let executed = matches!(request.progress, Progress::Released | Progress::Done);
-    (executed && request.to == ctx.me() && request.epoch + 1 == epoch).then_some(request)
+    (executed && (request.to == ctx.me() || request.site) && request.epoch + 1 == epoch).then_some(request)
 }

@@ -69,7 +69,8 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
     }
     let text = "the primary is read-only but still holds the lease; enabling writes";
     let outcome = Outcome::wait(Role::Primary, Reason::EnablingWrites, text).urgent();
-    Some(writes::enable(ctx, local, &OldPrimaryFenced::by_publication(ctx, term)?, outcome))
+    let fenced = OldPrimaryFenced::by_publication(ctx, term)?;
+    Some(local.witness.check(ctx).map_or_else(|wait| wait, |side| writes::enable(ctx, local, &fenced, side, outcome)))
 }
 
 /// Gives up the role of a manually read-only primary when an operator promotes another member. An election follows. Our

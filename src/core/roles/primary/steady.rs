@@ -1,18 +1,25 @@
 //! Routine work and status of an agent that holds the lease.
 
-use super::old_primary;
-use crate::core::context::Context;
+use std::time::Duration;
+
+use super::{old_primary, writes};
+use crate::core::admin::maintenance;
+use crate::core::context::{Context, Term};
 use crate::core::decision::Outcome;
-use crate::core::durability::{history, plugins, semi_sync};
+use crate::core::durability::state::SyncState;
+use crate::core::durability::{history, plugins, semi_sync, zones};
 use crate::core::eligibility::policy;
 use crate::core::local_state::LocalState;
 use crate::core::message::incident;
 use crate::core::plan::Plan;
 use crate::core::quorum;
-use crate::model::action::{Action, MysqlAction, Op, Path, Purpose, Write};
+use crate::core::records::topology;
+use crate::core::standby::sides;
+use crate::model::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose, Write};
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::reason::Reason;
 use crate::model::records::{Role, Topology};
+use crate::model::rule::Rule;
 use crate::model::server::Health;
 use crate::model::snapshot::Versioned;
 
@@ -68,21 +75,27 @@ pub(super) fn maintain_server(
         plan.mysql(plugins::load(ctx, &mut local.loading, &local.eligibility.progress, false));
         plan.mysql((!facts.persisted_read_only).then_some(MysqlAction::PersistReadOnly));
         plan.mysql((!facts.heartbeat_table).then_some(MysqlAction::CreateHeartbeatTable));
-        plan.mysql(has_leftover_channel(&topology.record, facts).then_some(MysqlAction::RemoveSource));
+        plan.mysql(has_leftover_channel(ctx, &topology.record, facts).then_some(MysqlAction::RemoveSource));
     }
 }
 
-/// Returns true if a stopped channel to another member can be removed. Any other channel belongs to the operator.
-fn has_leftover_channel(topology: &Topology, facts: &ServerFacts) -> bool {
+/// Returns true if a stopped channel to another member or the former source can be removed. Any other channel belongs
+/// to the operator.
+fn has_leftover_channel(ctx: &Context<'_>, topology: &Topology, facts: &ServerFacts) -> bool {
     // Wait for a replica to connect. Deleting and syncing files would delay the first acknowledgement.
     !facts.replicas.is_empty()
         && facts.channel.as_ref().is_some_and(|channel| {
-            channel.io == IoThread::No && topology.members.values().any(|member| member.address == channel.source)
+            // After a takeover the replicas are connected at once, while enabling the events holds the backup lock.
+            let is_settled = !ctx.attempts(MysqlKind::EnableWrites).returned_within(Duration::from_secs(2));
+            let is_linked =
+                is_settled && topology.link.as_ref().is_some_and(|link| link.servers.contains(&channel.source));
+            let is_ours = is_linked || topology.members.values().any(|member| member.address == channel.source);
+            channel.io == IoThread::No && is_ours
         })
 }
 
 /// Removes an expired pause. The primary that acknowledged it, or its successor, does this.
-pub(super) fn expire_pause(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
+fn expire_pause(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
     let pause = ctx.view.snapshot.pause.present()?;
     // If the lease carries the pause but `local` does not, `policy::acknowledge` has expired it.
     let in_lease = ctx.lease_node().is_some_and(|lease| lease.record.paused.as_ref() == Some(&pause.record.operation));
@@ -93,4 +106,40 @@ pub(super) fn expire_pause(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
     let text = "the pause has expired; resuming normal operation";
     let ops = vec![Op::Delete(Path::Pause, pause.version)];
     Some(Outcome::wait(Role::Primary, Reason::Primary, text).write(Purpose::Progress, ops))
+}
+
+/// Ends pauses and maintenances, and keeps the members' states true. Only a writable primary or a standby's leader,
+/// which have `sync`, change the membership.
+pub(super) fn maintain_records(
+    ctx: &Context<'_>,
+    local: &mut LocalState,
+    Term { topology, .. }: Term<'_>,
+    sync: Option<&SyncState>,
+    plan: &mut Plan<'_>,
+) {
+    plan.add(Rule::ExpirePause, expire_pause(ctx, local));
+    plan.add(Rule::EndMaintenance, maintenance::end(ctx, Role::Primary));
+    let (before, unreported) = (&topology.record, &mut local.unreported_since);
+    let next = match sync.filter(|_| ctx.healthy() && ctx.serves() && writes::is_published(ctx, before)) {
+        _ if !ctx.leased() => None,
+        Some(sync) => {
+            let enough_remote = zones::enough_in_other_zones(ctx, &sync.degrade);
+            let next =
+                topology::members_changed(before, ctx, unreported, enough_remote, local.switchover.holds_clients());
+            next.or_else(|| sides::maintained(ctx, before))
+        }
+        None => topology::read_states_changed(before, ctx, unreported),
+    };
+    if let Some(next) = next {
+        let mut ops = check_new_members(ctx, before, &next);
+        ops.push(Op::set_topology(next, topology.version));
+        plan.act(Action::Write(Write { purpose: Purpose::Members, ops }));
+    }
+}
+
+/// Returns checks that each new member's agent is still registered. A stale snapshot could re-add one that just left.
+fn check_new_members(ctx: &Context<'_>, before: &Topology, next: &Topology) -> Vec<Op> {
+    let new = next.members.keys().filter(|name| !before.members.contains_key(*name));
+    let agent = |name: &String| Some(Op::Check(Path::Agent(name.clone()), ctx.view.snapshot.agents.get(name)?.version));
+    new.filter_map(agent).collect()
 }

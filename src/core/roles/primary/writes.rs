@@ -1,5 +1,6 @@
 //! The barrier against two writers. [`enable`] is the only way to make the server writable, for a promotion and for a
-//! primary that was fenced or restarted. It takes the evidence that the old primary is fenced.
+//! primary that was fenced or restarted. It takes the evidence that the old primary is fenced, and that no standby has
+//! taken over.
 
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use crate::core::fencing::remote::{self, RemoteFence};
 use crate::core::flushing;
 use crate::core::local_state::LocalState;
 use crate::core::roles::election::state::Claim;
+use crate::core::standby::witness::ActiveSide;
 use crate::model::action::MysqlAction;
 use crate::model::reason::Reason;
 use crate::model::records::{DurabilityMode, Role, Topology};
@@ -52,6 +54,7 @@ pub(super) fn enable(
     ctx: &Context<'_>,
     local: &LocalState,
     fenced: &OldPrimaryFenced<'_>,
+    _: ActiveSide,
     outcome: Outcome,
 ) -> Outcome {
     let outcome = Outcome { enables_writes: true, ..outcome };

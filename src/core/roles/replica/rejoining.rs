@@ -40,7 +40,7 @@ pub(super) fn start_clone(ctx: &Context<'_>, local: &mut LocalState) -> Option<O
     // Let rule `Diverged` report the errant transactions first, once they have been saved if possible.
     let errant = &ctx.view.server.errant;
     let reported = local.diverged.as_ref().is_some_and(|diverged| diverged.extra == *errant && diverged.reported);
-    if !errant.is_empty() && !reported {
+    if !errant.is_empty() && !reported && !ctx.is_detached() {
         return None;
     }
     let facts = ctx.facts()?;
@@ -58,7 +58,7 @@ pub(super) fn start_clone(ctx: &Context<'_>, local: &mut LocalState) -> Option<O
     }
     Some(match preconditions::donor(ctx, pending.from, None) {
         Err(reason) => clone::waiting(format!("cannot clone yet: {reason}")),
-        Ok(donor) => clone::start(ctx, &mut local.cloning, donor, pending.operation, pending.from),
+        Ok(donor) => clone::start(ctx, &mut local.cloning, &donor, pending.operation, pending.from),
     })
 }
 

@@ -90,11 +90,14 @@ fn change_action(ctx: &Context<'_>, upstream: &Upstream<'_>) -> MysqlAction {
     // The claim recorded the winner's executed set as the floor, so a voter need not ask the winner for it. Any other
     // server does, which also verifies the primary's identity (`docs/internals/benchmarks.md#round-trips`).
     let topology = ctx.topology().filter(|_| ctx.own_locks().next().is_some());
+    let floor = topology.map(|topology| topology.record.durability.floor.clone()).unwrap_or_default();
+    // The leader of a standby will receive whatever the source has.
+    let source = ctx.standby().and(ctx.view.server.remote.head.as_ref());
     MysqlAction::Replicate {
         address: upstream.primary.address.clone(),
         server_uuid: upstream.primary.server_uuid.clone(),
         via: (!upstream.is_direct()).then(|| upstream.address.to_owned()),
-        known: topology.map(|topology| topology.record.durability.floor.clone()).unwrap_or_default(),
+        known: source.map_or(floor.clone(), |source| floor.union(&source.executed)),
         acknowledge: acks::allowed(ctx) && acks::announced(ctx),
     }
 }

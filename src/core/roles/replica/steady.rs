@@ -13,6 +13,7 @@ use crate::core::fencing::replaced;
 use crate::core::local_state::LocalState;
 use crate::core::quorum;
 use crate::core::recovery::restart;
+use crate::core::standby::upstream::reconcile;
 use crate::core::switchover::Switchover;
 use crate::model::action::{MysqlAction, MysqlKind, Purpose};
 use crate::model::facts::IoThread;
@@ -82,7 +83,7 @@ pub(super) fn maintain(
         None => format!("replicating from {}", upstream.name),
     };
     let action = plugins::load(ctx, &mut local.loading, &local.eligibility.progress, true)
-        .or_else(|| no_ops::reconcile(ctx, upstream.primary))
+        .or_else(|| ctx.standby().map_or_else(|| no_ops::reconcile(ctx, upstream.primary), |it| reconcile(ctx, it)))
         .or(is_switchover_target(ctx).then_some(MysqlAction::FlushBinaryLog));
     Some(Outcome::wait(Role::Replica, Reason::Replicating, text).maybe_mysql(action))
 }

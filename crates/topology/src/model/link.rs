@@ -1,0 +1,145 @@
+//! The link between a standby cluster and its source (`docs/internals/standby.md`).
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::gtid::GtidSet;
+
+/// The other end of a link.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum Remote {
+    /// A cluster with agents. It has the same `zookeeper.root` and secrets.
+    Cluster {
+        /// Its `cluster`.
+        name: String,
+        /// Its `zookeeper.hosts`, each `host:port`.
+        zookeeper: Vec<String>,
+    },
+    /// A MySQL server without an agent.
+    Server {
+        /// `host:port`.
+        address: String,
+    },
+    /// After `standby remove`. The generation still tells clients and a former source which side is active.
+    Removed,
+}
+
+impl Remote {
+    /// Returns true for [`Remote::Cluster`].
+    #[must_use]
+    pub fn is_cluster(&self) -> bool {
+        matches!(self, Self::Cluster { .. })
+    }
+}
+
+impl fmt::Display for Remote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cluster { name, .. } => write!(f, "cluster {name}"),
+            Self::Server { address } => write!(f, "server {address}"),
+            Self::Removed => f.write_str("a removed standby"),
+        }
+    }
+}
+
+/// One cluster's side of a link, in its `topology`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Link {
+    /// The same on both sides.
+    pub id: String,
+    /// The other side.
+    pub remote: Remote,
+    /// Grows whenever writes move to the other side. Of two active clusters, the one with the lower value gives way.
+    pub generation: u32,
+    /// No server of this cluster may be writable.
+    pub standby: bool,
+    /// `Topology::primary` of a standby, in the JSON form only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) leader: Option<String>,
+    /// The last executed set of a cluster that has given up its writes in a site switchover. The other side takes over
+    /// `generation` once it has applied all of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub final_set: Option<GtidSet>,
+    /// The other side's servers as last seen, each `host:port`. They can be asked while its ZooKeeper is down.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub servers: BTreeSet<String>,
+    /// The transactions from before the link that the source lacked. They are not errant. `None` until the leader has
+    /// recorded them.
+    pub local: Option<GtidSet>,
+    /// The `server_uuid` of each server whose data `standby follow` has given up.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub discarded: BTreeSet<String>,
+    /// The member that is cloning the source. There is no leader until it has finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seed: Option<String>,
+    /// `standby override`: writes may be enabled once without an answer from the standby.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub overridden: bool,
+}
+
+impl Link {
+    /// Returns a side that has nothing in progress.
+    #[must_use]
+    pub fn new(id: String, remote: Remote, generation: u32, standby: bool) -> Self {
+        Self {
+            id,
+            remote,
+            generation,
+            standby,
+            leader: None,
+            final_set: None,
+            servers: BTreeSet::new(),
+            local: Some(GtidSet::new()),
+            discarded: BTreeSet::new(),
+            seed: None,
+            overridden: false,
+        }
+    }
+
+    /// Returns this side with another role. What was in progress ends.
+    #[must_use]
+    pub fn with_role(&self, generation: u32, standby: bool) -> Self {
+        Self { servers: self.servers.clone(), ..Self::new(self.id.clone(), self.remote.clone(), generation, standby) }
+    }
+
+    /// Returns whether this side is active, and must give way to the `other`.
+    #[must_use]
+    pub fn is_superseded_by(&self, other: &Self) -> bool {
+        !self.standby && (other.generation, !other.standby) > (self.generation, false)
+    }
+
+    /// Returns the final set with which the `other` side offers the writes to this standby.
+    #[must_use]
+    pub fn offer<'a>(&self, other: &'a Self) -> Option<&'a GtidSet> {
+        other.final_set.as_ref().filter(|_| self.standby && other.generation > self.generation)
+    }
+
+    /// Orders the two sides for clients. The higher one is active, or was the last to be.
+    #[must_use]
+    pub fn rank(&self) -> (u32, bool, bool) {
+        (self.generation, !self.standby, self.final_set.is_some())
+    }
+}
+
+/// The state of a link, in the record of the agent that holds the lease.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LinkReport {
+    /// How far the standby's leader is behind the source, in milliseconds. `None` if unknown.
+    pub lag_ms: Option<u64>,
+    /// Why the link does not work, with a hint.
+    pub problem: Option<String>,
+    /// Why a site switchover would not succeed now. A problem is one too.
+    pub obstacle: Option<String>,
+}
+
+impl LinkReport {
+    /// Returns the report of a link that does not work.
+    #[must_use]
+    pub fn broken(problem: String) -> Self {
+        Self { lag_ms: None, obstacle: Some(problem.clone()), problem: Some(problem) }
+    }
+}

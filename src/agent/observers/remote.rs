@@ -1,0 +1,116 @@
+//! Watches the other side of the cluster's link. It only reads.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{interval, sleep};
+
+use crate::agent::cluster::coordination;
+use crate::agent::context::TaskContext;
+use crate::agent::shared::now;
+use crate::config::Config;
+use crate::local_server::target::own_target;
+use crate::model::link::Remote;
+use crate::model::records::Progress;
+use crate::model::remote::RemoteView;
+use crate::model::snapshot::ClusterSnapshot;
+use crate::mysql::connection::LazyConnection;
+use crate::mysql::peer;
+use crate::os::clock;
+use crate::zookeeper::tree::Tree;
+use crate::zookeeper::viewer::Viewer;
+
+/// The time between two reads. Changes in another cluster arrive at once.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The same for an outside server during a cut-over, when writes are down.
+const CUT_OVER_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Returns the other side, unless it is an outside server that this cluster has replaced.
+fn watched(snapshot: &ClusterSnapshot) -> Option<(String, Remote)> {
+    let link = snapshot.last_topology()?.link.as_ref().filter(|link| link.standby || link.remote.is_cluster())?;
+    Some((link.id.clone(), link.remote.clone()))
+}
+
+/// Maintains `Server::remote` until the program ends. `configs` has the current secrets.
+pub(crate) async fn watch_remote(ctx: TaskContext, mut configs: watch::Receiver<Config>) {
+    let mut snapshots = ctx.snapshot.clone();
+    loop {
+        let (current, config) = (watched(&snapshots.borrow()), configs.borrow_and_update().clone());
+        let watching = async {
+            match current.as_ref().map(|(_, remote)| remote) {
+                Some(Remote::Cluster { name, zookeeper }) => {
+                    watch_cluster(&ctx, config.of_cluster(name, zookeeper)).await
+                }
+                Some(Remote::Server { address }) => watch_server(&ctx, &config, address).await,
+                Some(Remote::Removed) | None => {}
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = watching => {}
+            Ok(()) = configs.changed() => continue,
+            _ = snapshots.wait_for(|snapshot| watched(snapshot) != current) => {}
+        }
+        ctx.shared.server.update(|server| server.remote = RemoteView::default());
+    }
+}
+
+/// Stores a new view, or why there is none.
+fn store(ctx: &TaskContext, view: Result<RemoteView, String>) {
+    ctx.shared.server.update(|server| match view {
+        Ok(view) => server.remote = view,
+        Err(why) => server.remote.error = Some(why),
+    });
+}
+
+async fn watch_cluster(ctx: &TaskContext, config: Config) {
+    let session = coordination::connect(&config, false);
+    let viewer = Viewer::of_published(&session, Tree::new(&config.zookeeper.root, &config.cluster), clock::now);
+    let (synced, mut synced_at) = watch::channel(None);
+    // A watch shows changes, but only a sync shows that none was missed.
+    let sync = async {
+        let mut ticks = interval(INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let asked = now();
+            match viewer.refresh_all().await {
+                Ok(()) => drop(synced.send_replace(Some(asked))),
+                Err(_) => store(ctx, Err(session.why_down().unwrap_or("its ZooKeeper does not answer".to_owned()))),
+            }
+        }
+    };
+    let mut view = viewer.view();
+    let publish = async {
+        loop {
+            tokio::select! {
+                _ = view.changed() => {}
+                _ = synced_at.changed() => {}
+            }
+            // In this order, so that the snapshot is not older than the sync.
+            let (read_at, snapshot) = (*synced_at.borrow_and_update(), view.borrow_and_update().clone());
+            if let Some(read_at) = read_at.filter(|_| snapshot.is_usable()) {
+                store(ctx, RemoteView::of_cluster(&snapshot, read_at));
+            }
+        }
+    };
+    tokio::join!(sync, publish);
+}
+
+async fn watch_server(ctx: &TaskContext, config: &Config, address: &str) {
+    let login = &config.mysql.replication;
+    let target = match own_target(config).account_at(address, &login.user, login.password.reveal()) {
+        Ok(target) => target.encrypted(),
+        Err(error) => return store(ctx, Err(error.to_string())),
+    };
+    let (mut connection, mut snapshots) = (LazyConnection::new(target), ctx.snapshot.clone());
+    let is_cutting_over = |snapshot: &std::sync::Arc<ClusterSnapshot>| {
+        snapshot.switchover.record().is_some_and(|request| request.site && request.progress == Progress::Requested)
+    };
+    loop {
+        store(ctx, peer::outside_source(&mut connection, now()).await.map_err(|error| error.to_string()));
+        sleep(CUT_OVER_INTERVAL).await;
+        let _ = tokio::time::timeout(INTERVAL, async { snapshots.wait_for(is_cutting_over).await.map(drop) }).await;
+    }
+}

@@ -1,0 +1,13 @@
+//! A standby cluster, and the link to its source (`docs/internals/standby.md`).
+//!
+//! A standby's leader is a primary without writes: it holds the lease, and the other members replicate from it. Each
+//! side changes only its own `topology`, and watches the other's.
+
+pub(crate) mod activation;
+pub mod follow;
+pub(crate) mod lag;
+pub(crate) mod report;
+pub(crate) mod seed;
+pub mod sides;
+pub(crate) mod upstream;
+pub(crate) mod witness;

@@ -1,0 +1,45 @@
+//! What the `standby` subcommands read from a server.
+
+use std::time::Duration;
+
+use crate::model::gtid::GtidSet;
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::queries::Queries;
+use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT};
+
+/// Returns whether the server has no schema besides MySQL's own and the `heartbeat` schema. Any global privilege shows
+/// all of them ("SHOW DATABASES Statement" in the manual).
+pub(crate) async fn is_empty(conn: &mut LazyConnection, heartbeat: &str) -> Result<bool, MysqlError> {
+    let known = ["mysql", "sys", "information_schema", "performance_schema", heartbeat];
+    let schemas = conn.rows("SHOW DATABASES", STATEMENT_TIMEOUT).await?;
+    Ok(schemas.iter().filter_map(Row::first_text).all(|name| known.contains(&name.as_str())))
+}
+
+/// Returns `@@version`.
+pub(crate) async fn donor_version(conn: &mut LazyConnection) -> Result<String, MysqlError> {
+    Ok(conn.row("SELECT @@version AS version", STATEMENT_TIMEOUT).await?.text_or_empty("version"))
+}
+
+/// Returns the part of `set` that the server does not have.
+pub(crate) async fn lacks(conn: &mut LazyConnection, set: &GtidSet) -> Result<GtidSet, MysqlError> {
+    Ok(conn.gtids(STATEMENT_TIMEOUT).await?.lacks(set))
+}
+
+/// Returns the last GTID in the relay log, and the time since its original commit by this server's clock.
+pub(crate) async fn last_received(conn: &mut LazyConnection) -> Result<Option<(String, Duration)>, MysqlError> {
+    const SQL: &str = "SELECT gtid, GREATEST(0, TIMESTAMPDIFF(MICROSECOND, at, NOW(6))) AS age FROM (\
+         SELECT LAST_QUEUED_TRANSACTION AS gtid, LAST_QUEUED_TRANSACTION_ORIGINAL_COMMIT_TIMESTAMP AS at \
+         FROM performance_schema.replication_connection_status UNION ALL \
+         SELECT LAST_APPLIED_TRANSACTION, LAST_APPLIED_TRANSACTION_ORIGINAL_COMMIT_TIMESTAMP \
+         FROM performance_schema.replication_applier_status_by_worker) AS seen \
+         WHERE gtid <> '' ORDER BY at DESC LIMIT 1";
+    let rows = conn.rows(SQL, STATEMENT_TIMEOUT).await?;
+    Ok(rows.first().and_then(|row| Some((row.text("gtid")?, Duration::from_micros(row.number("age")?)))))
+}
+
+/// Returns whether a scheduled event has run since mysqld started.
+pub(crate) async fn has_run_events(conn: &mut LazyConnection) -> Result<bool, MysqlError> {
+    const SQL: &str = "SELECT 1 FROM performance_schema.events_statements_summary_by_program \
+         WHERE OBJECT_TYPE = 'EVENT' AND COUNT_STATEMENTS > 0 LIMIT 1";
+    Ok(!conn.rows(SQL, STATEMENT_TIMEOUT).await?.is_empty())
+}

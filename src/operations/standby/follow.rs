@@ -1,0 +1,265 @@
+//! `standby follow`: makes this cluster a standby.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{has_writer, source, update};
+use crate::config::{Config, HostPort};
+use crate::core::eligibility::candidates::allows_promotion;
+use crate::core::findings;
+use crate::core::report::status::LinkStatus;
+use crate::core::standby::follow::{self, Data, Sides};
+use crate::local_server::target::own_target;
+use crate::model::link::{Link, Remote};
+use crate::model::reason::Reason;
+use crate::model::records::{AgentRecord, Mode, RejoinProgress, Topology};
+use crate::model::remote::RemoteView;
+use crate::model::snapshot::ClusterSnapshot;
+use crate::mysql::admin::standby;
+use crate::mysql::connection::LazyConnection;
+use crate::operations::Reporter;
+use crate::operations::session::{self, Tree};
+use crate::os::clock;
+use crate::os::runtime::exit::{Exit, ExitMessage, refused, usage};
+
+/// How long the agents may make no progress.
+const STALL_TIMEOUT: Duration = Duration::from_secs(45);
+
+/// The options, which `docs/reference/cli.md` describes.
+pub(crate) struct Options {
+    pub source: Option<String>,
+    pub zookeeper: Vec<String>,
+    pub data: Option<Data>,
+    pub dry_run: bool,
+}
+
+/// Links the cluster to its source, and waits until it replicates.
+pub(crate) async fn follow(config: &Config, args: &Options, reporter: &dyn Reporter) -> Result<String, ExitMessage> {
+    let mut tree = session::open(config).await?;
+    let own = tree.now();
+    let topology = findings::topology(&own).map_err(refused)?;
+    let remote = remote(config, args, topology).map_err(usage)?;
+    if let Some(link) = topology.link.as_ref().filter(|link| link.remote.is_cluster() && has_writer(&own)) {
+        return Err(refused(format!(
+            "this cluster is active, and {} is its standby; hint: to swap them, run 'mysql-ha-agent standby \
+             switchover' there; hint: to forget it, run 'standby remove' here",
+            link.remote
+        )));
+    }
+    let mut other = match &remote {
+        Remote::Cluster { name, zookeeper } => Some(session::open(&config.of_cluster(name, zookeeper)).await?),
+        _ => None,
+    };
+    let theirs = other.as_ref().map(Tree::now);
+    let (link, data) = plan(config, &own, theirs.as_deref(), remote, args.data).await.map_err(refused)?;
+    let remote = &link.remote;
+    reporter.step(&match data {
+        Data::Replace => format!("Plan: REPLACE ALL DATA of this cluster with a clone of {remote}, and replicate.\n"),
+        _ => format!("Plan: keep this cluster's data, make it read-only, and replicate from {remote}.\n"),
+    });
+    if args.dry_run {
+        return Ok("Dry run: nothing was changed.\n".to_owned());
+    }
+    // Our side first. Until the other has its own, `status` says what is missing.
+    let change = |now: &Topology| match (now.epoch, &now.link) == (topology.epoch, &topology.link) {
+        true => Ok(follow::following(now, link.clone(), data, &config.name, clock::wall())),
+        false => Err("the cluster has changed meanwhile; hint: try again".to_owned()),
+    };
+    update(&tree, change).await?;
+    if let Some(other) = &other {
+        let unknown = |(_, why): ExitMessage| {
+            (Exit::Unknown, format!("this cluster is a standby, but {remote} may not know it: {why}; hint: try again"))
+        };
+        update(other, |theirs| with_standby(config, theirs, &link)).await.map_err(unknown)?;
+    }
+    await_replication(&mut tree, reporter).await?;
+    if let Some(other) = &mut other {
+        await_source(other, remote).await?;
+    }
+    Ok(format!("this cluster is the standby of {remote}; hint: 'mysql-ha-agent status' shows its lag\n"))
+}
+
+/// Returns the source that the options name, or else the present one.
+fn remote(config: &Config, args: &Options, topology: &Topology) -> Result<Remote, String> {
+    let address = |text: &str, port| HostPort::parse_or(text, port).map(|address| address.to_string());
+    let zookeeper = args.zookeeper.iter().map(|host| address(host, 2181)).collect::<Result<Vec<_>, _>>()?;
+    match &args.source {
+        name if !zookeeper.is_empty() => {
+            let name = name.clone().unwrap_or_else(|| config.cluster.clone());
+            let is_ours = config.zookeeper.hosts.iter().any(|host| zookeeper.contains(&host.to_string()));
+            match is_ours && name == config.cluster {
+                true => Err("that is this cluster; hint: give the source's name and ZooKeeper servers".to_owned()),
+                false => Ok(Remote::Cluster { name, zookeeper }),
+            }
+        }
+        Some(server) => Ok(Remote::Server { address: address(server, 3306)? }),
+        None => topology.standby().map(|link| link.remote.clone()).ok_or_else(|| {
+            "the source is not named; hint: give CLUSTER --zookeeper HOSTS, or HOST:PORT for a server without an agent"
+                .to_owned()
+        }),
+    }
+}
+
+/// Checks both sides. Returns our side of the link, and what becomes of the data.
+async fn plan(
+    config: &Config,
+    own: &ClusterSnapshot,
+    theirs: Option<&ClusterSnapshot>,
+    remote: Remote,
+    asked: Option<Data>,
+) -> Result<(Link, Data), String> {
+    let topology = findings::topology(own)?;
+    let members: Vec<&AgentRecord> = own.agents.values().map(|node| &node.record).collect();
+    let cluster = theirs.map(|it| {
+        RemoteView::of_cluster(it, clock::now()).map_err(|why| format!("{remote}: {why}; hint: check its name"))
+    });
+    let cluster = cluster.transpose()?;
+    let address = match (&remote, &cluster) {
+        (Remote::Server { address }, _) => address.clone(),
+        (_, view) => {
+            let primary = view.as_ref().and_then(|view| view.head.as_ref()).filter(|head| head.writable);
+            primary.ok_or(format!("{remote} has no writable primary; hint: run 'status' there"))?.address.clone()
+        }
+    };
+    let paired = topology.standby().and_then(|link| cluster.as_ref()?.counterpart(link));
+    let id = || clock::new_instance().unwrap_or_else(|_| clock::wall().0);
+    let mut link = match paired {
+        Some(other) => Link::new(other.id.clone(), remote, other.generation, true),
+        None => {
+            std::iter::once(own).chain(theirs).try_for_each(check_agents)?;
+            Link::new(id(), remote, 1, true)
+        }
+    };
+    if let Some(theirs) = theirs {
+        with_standby(config, findings::topology(theirs)?, &link)?;
+    }
+    source::check_logins(config, &link.remote, &address, &members).await?;
+    let server = source::read(config, &address).await?;
+    let RemoteView { addresses, server_ids, .. } = cluster.as_ref().unwrap_or(&server);
+    if let Some(member) =
+        members.iter().find(|it| it.server.as_ref().is_some_and(|it| server_ids.contains(&it.server_id)))
+    {
+        return Err(format!(
+            "{0} has a server_id that the source uses; hint: run SET PERSIST server_id=N on {0}, with an unused N",
+            member.name
+        ));
+    }
+    link.servers.clone_from(addresses);
+    let me =
+        findings::agent(own, &config.name)?.server.as_ref().filter(|_| topology.members.contains_key(&config.name));
+    let me = me.ok_or("this host is not a member; hint: run this command on one")?;
+    let head = topology.primary.as_ref().and_then(|name| topology.members.get(name));
+    let head = head.map_or(Ok(own_target(config)), |head| own_target(config).at(&head.address));
+    let mut head = LazyConnection::new(head.map_err(|error| error.to_string())?);
+    let sides = Sides {
+        own,
+        source: server.head.as_ref().ok_or("the source has not answered")?,
+        is_empty: standby::is_empty(&mut head, &config.heartbeat.schema).await.map_err(|error| error.to_string())?,
+        not_clonable: source::check_clonable(config, &address, &me.version).await.err(),
+    };
+    let data = follow::choose(&sides, topology, asked)?;
+    if data == Data::Keep && standby::has_run_events(&mut head).await.map_err(|error| error.to_string())? {
+        return Err("scheduled events have run here, so this is no longer a copy of the source; hint: load the dump \
+                    again, with event_scheduler=OFF"
+            .to_owned());
+    }
+    if data == Data::Replace
+        && (!allows_promotion(findings::agent(own, &config.name)?) || own.pause.present().is_some())
+    {
+        return Err(
+            "this server would clone the source, but could not lead; hint: end a pause, or use a host that can \
+                    be promoted"
+                .to_owned(),
+        );
+    }
+    Ok((link, data))
+}
+
+/// Fails unless every member has an agent that will honour a link.
+fn check_agents(cluster: &ClusterSnapshot) -> Result<(), String> {
+    let topology = findings::topology(cluster)?;
+    for name in topology.members.keys() {
+        let host = format!("{name} of cluster {}", topology.cluster);
+        let agent = findings::agent(cluster, name).map_err(|finding| finding.on(&host))?;
+        if agent.fingerprints.is_empty() || agent.mode == Mode::Observe {
+            return Err(format!("the agent on {host} is too old, or only observes; hint: upgrade it, or change that"));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the source's `topology` with its side of our `link`.
+fn with_standby(config: &Config, topology: &Topology, link: &Link) -> Result<Topology, String> {
+    let zookeeper: Vec<String> = config.zookeeper.hosts.iter().map(ToString::to_string).collect();
+    let is_ours = |remote: &Remote| match remote {
+        Remote::Cluster { name, zookeeper: hosts } => {
+            *name == config.cluster && hosts.iter().any(|it| zookeeper.contains(it))
+        }
+        _ => true,
+    };
+    match &topology.link {
+        Some(other) if other.standby => return Err(format!("{} is a standby itself", link.remote)),
+        Some(other) if other.id != link.id && !is_ours(&other.remote) => {
+            return Err(format!(
+                "{} has a standby already, {}; hint: if that is gone, run 'standby remove' on the source",
+                link.remote, other.remote
+            ));
+        }
+        _ => {}
+    }
+    let remote = Remote::Cluster { name: config.cluster.clone(), zookeeper };
+    let kept = topology.link.as_ref().filter(|other| other.id == link.id);
+    let side = Link::new(link.id.clone(), remote, kept.map_or(link.generation, |other| other.generation), false);
+    Ok(Topology { link: Some(side), ..topology.clone() })
+}
+
+/// Shows the members' progress until all of them replicate.
+async fn await_replication(tree: &mut Tree, reporter: &dyn Reporter) -> Result<(), ExitMessage> {
+    let (mut deadline, mut last) = (Instant::now() + STALL_TIMEOUT, None);
+    loop {
+        let snapshot = tree.now();
+        let Some((name, agent)) = unfinished(&snapshot) else { return Ok(()) };
+        let text = format!("{name}: {}", agent.detail);
+        let is_cloning = agent.rejoin.as_ref().is_some_and(|it| it.progress == RejoinProgress::Copying);
+        if is_cloning {
+            deadline = Instant::now() + STALL_TIMEOUT;
+        } else if Instant::now() > deadline {
+            return Err((Exit::No, format!("this cluster is a standby, but does not replicate yet: {text}")));
+        }
+        if is_cloning && last.replace(text.clone()).as_ref() != Some(&text) {
+            reporter.note(&text);
+        }
+        tree.changed().await;
+    }
+}
+
+/// Returns the agent that the standby is waiting for.
+fn unfinished(snapshot: &ClusterSnapshot) -> Option<(&String, &AgentRecord)> {
+    let topology = snapshot.last_topology()?;
+    let link = topology.standby()?;
+    let is_done = |name: &String, agent: &AgentRecord| {
+        let source = agent.server.as_ref().and_then(|server| server.source.as_ref());
+        let is_running = source.is_some_and(|source| source.io_running && source.sql_running);
+        let leads = agent.reason == Reason::Standby && source.is_some_and(|it| link.servers.contains(&it.address));
+        is_running && !topology.is_detached(name) && topology.primary.as_ref().is_some_and(|it| it != name || leads)
+    };
+    let members = snapshot.agents.iter().filter(|(name, _)| snapshot.planned_maintenance(name).is_none());
+    let waiting = members.map(|(name, node)| (name, &node.record)).filter(|(name, agent)| !is_done(name, agent));
+    waiting.min_by_key(|(name, agent)| {
+        let is_cloning = agent.rejoin.as_ref().is_some_and(|it| it.progress == RejoinProgress::Copying);
+        (!is_cloning, link.seed.as_ref().or(topology.primary.as_ref()) != Some(name))
+    })
+}
+
+/// Waits until the source's primary has seen the standby. It must, to enable writes after an outage.
+async fn await_source(source: &mut Tree, remote: &Remote) -> Result<(), ExitMessage> {
+    let works = |snapshot: &ClusterSnapshot| LinkStatus::of(snapshot).is_some_and(|it| it.report.lag_ms.is_some());
+    if source.until(STALL_TIMEOUT, works).await {
+        return Ok(());
+    }
+    match LinkStatus::of(&source.now()).and_then(|link| link.report.problem) {
+        Some(why) => Err((Exit::No, format!("this cluster replicates, but {remote} reports: {why}"))),
+        None => Ok(()),
+    }
+}

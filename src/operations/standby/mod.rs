@@ -1,0 +1,86 @@
+//! The `standby` subcommands (`docs/guides/standby.md`). They write a link or a request, and the agents do the rest.
+
+pub(crate) mod follow;
+mod source;
+pub(crate) mod takeover;
+
+use crate::config::Config;
+use crate::core::findings;
+use crate::model::action::Op;
+use crate::model::link::{Link, Remote};
+use crate::model::records::Topology;
+use crate::model::snapshot::ClusterSnapshot;
+use crate::operations::session::{self, Tree};
+use crate::os::runtime::exit::{ExitMessage, refused};
+use crate::zookeeper::writer::Outcome;
+
+/// How often a change of `topology` is tried. The agents write it too.
+const ATTEMPTS: usize = 5;
+
+/// Replaces `topology` with what `change` makes of it.
+async fn update(tree: &Tree, change: impl Fn(&Topology) -> Result<Topology, String>) -> Result<(), ExitMessage> {
+    let mut attempt = 1;
+    loop {
+        let snapshot = tree.now();
+        let next = change(findings::topology(&snapshot).map_err(refused)?).map_err(refused)?;
+        let outcome = tree.write(Op::set_topology(next, snapshot.topology.version().unwrap_or_default())).await;
+        let _ = tree.viewer.refresh_all().await;
+        if attempt == ATTEMPTS || !matches!(outcome, Outcome::Rejected { .. }) {
+            return session::stored(outcome);
+        }
+        attempt += 1;
+    }
+}
+
+fn has_writer(snapshot: &ClusterSnapshot) -> bool {
+    snapshot.agents.values().any(|agent| agent.record.server.as_ref().is_some_and(|server| server.writable))
+}
+
+/// Returns the link of an active cluster.
+fn active_link(topology: &Topology) -> Result<Link, String> {
+    match &topology.link {
+        Some(link) if !link.standby && link.remote.is_cluster() => Ok(link.clone()),
+        Some(link) if link.standby => Err(format!(
+            "this cluster is the standby of {}; hint: to make it writable, run 'mysql-ha-agent standby switchover' or \
+             'standby promote'",
+            link.remote
+        )),
+        _ => Err("this cluster has no standby".to_owned()),
+    }
+}
+
+/// Lets a cluster that was wholly down enable writes without an answer from its standby.
+pub(crate) async fn override_standby(config: &Config) -> Result<String, ExitMessage> {
+    let tree = session::open(config).await?;
+    let change = |topology: &Topology| {
+        let mut link = active_link(topology)?;
+        if has_writer(&tree.now()) {
+            return Err("this cluster is writable already".to_owned());
+        }
+        link.overridden = true;
+        Ok(Topology { link: Some(link), ..topology.clone() })
+    };
+    update(&tree, change).await?;
+    Ok("this cluster enables writes without asking its standby, once; if that was promoted, both accept writes until \
+        they reach each other\n"
+        .to_owned())
+}
+
+/// Makes the active cluster forget its standby.
+pub(crate) async fn remove(config: &Config) -> Result<String, ExitMessage> {
+    let tree = session::open(config).await?;
+    let change = |topology: &Topology| {
+        let mut link = active_link(topology)?;
+        if !has_writer(&tree.now()) {
+            return Err(
+                "this cluster has no writable primary, and may have been replaced; hint: see 'status'".to_owned()
+            );
+        }
+        link.remote = Remote::Removed;
+        Ok(Topology { link: Some(link), ..topology.clone() })
+    };
+    update(&tree, change).await?;
+    Ok("this cluster has no standby now; one that still runs keeps replicating, and its promotion would not fence \
+        this cluster\n"
+        .to_owned())
+}
