@@ -48,8 +48,8 @@ pub(crate) const APPLIER_UNTIL: &str = "the applier has an UNTIL condition, so t
 
 /// Describes a detached server ([`crate::core::durability::history`]).
 pub(crate) const DETACHED: &str = "this server's GTIDs no longer match the cluster's data: the GTID history was reset \
-     (RESET BINARY LOGS AND GTIDS) here or on the primary, transactions were skipped here (gtid_next, gtid_purged), or \
-     the primary's binary log failed; \
+     (RESET BINARY LOGS AND GTIDS) here or on the primary, transactions were skipped here (gtid_next, gtid_purged), \
+     the primary's binary log failed, or 'standby follow' gave up this data; \
      hint: run 'mysql-ha-agent rejoin --clone' here (docs/guides/recovery.md#reset-or-failed-binary-logs)";
 
 /// What the eligibility of the local server depends on, besides its latest reading.

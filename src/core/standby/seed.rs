@@ -18,7 +18,7 @@ pub(crate) fn step(ctx: &Context<'_>, attempt: &mut Option<Attempt>) -> Option<O
     let Some(facts) = ctx.facts().filter(|_| ctx.healthy()) else {
         return Some(clone::waiting("waiting for the local MySQL server to respond"));
     };
-    let (server, operation) = (&ctx.view.server, format!("standby-{}", topology.record.epoch));
+    let (server, operation) = (&ctx.view.server, format!("standby-{}-{}", topology.created, topology.record.epoch));
     if let Some(ops) = quorum::withdraw_ops(ctx) {
         return Some(
             clone::waiting("preparing to clone: withdrawing this server's vote").write(Purpose::Withdraw, ops),
@@ -33,7 +33,10 @@ pub(crate) fn step(ctx: &Context<'_>, attempt: &mut Option<Attempt>) -> Option<O
     if seed != ctx.me() {
         return Some(clone::waiting(format!("waiting for {seed} to clone {}", link.remote)));
     }
-    let has_cloned = server.rejoin.as_ref().is_some_and(|request| request.operation == operation);
+    // The request ends before `topology` shows that, and the server may have kept its UUID.
+    let result = server.rejoined.as_ref().filter(|result| result.operation == operation);
+    let has_cloned = server.rejoin.as_ref().is_some_and(|request| request.operation == operation)
+        || result.is_some_and(|result| result.done);
     if has_cloned || !link.discarded.contains(&facts.server_uuid) {
         let mut next = topology.record.clone();
         let member = new_member(&ctx.view.config.address, &facts.server_uuid, MemberState::Na);
@@ -44,7 +47,7 @@ pub(crate) fn step(ctx: &Context<'_>, attempt: &mut Option<Attempt>) -> Option<O
         let outcome = clone::finish(&operation, Reason::Replicating, &format!("cloned {}", link.remote));
         return Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]));
     }
-    if let Some(failed) = server.rejoined.as_ref().filter(|result| result.operation == operation && !result.done) {
+    if let Some(failed) = result {
         let text = format!("{}; hint: fix the cause, and run 'mysql-ha-agent standby follow' again", failed.detail);
         return Some(Outcome::wait(Role::Replica, Reason::WaitingForRejoin, text));
     }
