@@ -40,7 +40,12 @@ impl RoleChanges {
         match topology.reason {
             Reason::Switchover | Reason::SiteSwitchover => metrics.switchovers.with_label_values(&["done"]).inc(),
             // Not failovers. `count_switchover` counts an undone switchover.
-            Reason::Adopted | Reason::Bootstrap | Reason::SwitchoverUndone | Reason::Standby | Reason::Superseded => {}
+            Reason::Adopted
+            | Reason::Bootstrap
+            | Reason::SwitchoverUndone
+            | Reason::Standby
+            | Reason::AwaitingStandby
+            | Reason::Superseded => {}
             reason => metrics.failovers.with_label_values(&[reason.code()]).inc(),
         }
     }

@@ -206,6 +206,7 @@ impl Reason {
                 | Self::ManualReadOnly
                 | Self::Failsafe
                 | Self::Standby
+                | Self::AwaitingStandby
                 | Self::SiteSwitchover
                 | Self::Superseded
         )

@@ -105,6 +105,10 @@ impl Promotion {
             self.heartbeat = None;
             return lead_standby(ctx, local, &fenced).by(Rule::Publish);
         }
+        // The wait for a standby does not use up the time for enabling writes.
+        if let (Phase::EnablingWrites { since }, Err(_)) = (&mut self.phase, local.witness.check(ctx)) {
+            *since = ctx.now;
+        }
         let is_read_only = ctx.healthy() && !ctx.accepts_writes();
         // Require a lease. Under the failsafe alone, other members would keep clearing what we publish.
         let is_writable = ctx.accepts_writes() && ctx.leased();

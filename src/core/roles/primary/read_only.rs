@@ -70,7 +70,14 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
     let text = "the primary is read-only but still holds the lease; enabling writes";
     let outcome = Outcome::wait(Role::Primary, Reason::EnablingWrites, text).urgent();
     let fenced = OldPrimaryFenced::by_publication(ctx, term)?;
-    Some(local.witness.check(ctx).map_or_else(|wait| wait, |side| writes::enable(ctx, local, &fenced, side, outcome)))
+    Some(match local.witness.check(ctx) {
+        Ok(side) => writes::enable(ctx, local, &fenced, side, outcome),
+        // The wait has no limit, so `topology` must not name a primary meanwhile.
+        Err(wait) => {
+            let next = topology::without_primary(&topology.record, ctx, wait.reason);
+            wait.write(Purpose::Members, vec![Op::set_topology(next, topology.version)])
+        }
+    })
 }
 
 /// Gives up the role of a manually read-only primary when an operator promotes another member. An election follows. Our
