@@ -290,7 +290,7 @@ impl<'a> Context<'a> {
         let topology = &self.topology()?.record;
         let mut durability = topology.durability.clone();
         // No client has relied on a standby's acknowledgements, and the source has what the next leader lacks.
-        if topology.standby().is_some() {
+        if !topology.is_lossless() {
             durability.mode = DurabilityMode::Async;
         }
         if self.never_enabled_writes() {

@@ -191,7 +191,7 @@ fn missing_proof(ctx: &Context<'_>) -> Option<(Readiness, String)> {
             return Some((if found.refused { Readiness::LoginRefused } else { Readiness::Unproven }, found.why));
         }
         let replicas = rehearsals::future_replicas(snapshot, &agent.name).len();
-        if durability.mode == DurabilityMode::Lossless && agent.never_degrades && !durability.is_enough(replicas) {
+        if topology.is_lossless() && agent.never_degrades && !durability.is_enough(replicas) {
             let (name, count) = (&agent.name, durability.ack_count());
             let text =
                 format!("{name} would have {replicas} of {count} required replicas, and degrade.allow_times is 0");
@@ -211,8 +211,7 @@ fn failover_from(ctx: &Context<'_>, topology: &Topology, primary: &str, cooling:
     if policy::paused_lease(ctx) {
         return Readiness::Paused;
     }
-    let lossless = topology.durability.mode == DurabilityMode::Lossless && topology.standby().is_none();
-    if lossless && (topology.durability.degraded || topology.durability.sync.is_empty()) {
+    if topology.is_lossless() && (topology.durability.degraded || topology.durability.sync.is_empty()) {
         return Readiness::Degraded;
     }
     if unmanaged_on_primary(&ctx.view.snapshot).is_some_and(|report| !report.protected) {
@@ -527,10 +526,7 @@ pub fn best_candidate<'a>(ctx: &Context<'a>, topology: &Topology, allow_newer: b
 /// server is a `lossless` primary.
 pub fn acknowledging(ctx: &Context<'_>) -> Option<usize> {
     let topology = &ctx.topology()?.record;
-    let (facts, lossless) = (ctx.facts()?, topology.durability.mode == DurabilityMode::Lossless);
-    if topology.primary.as_deref() != Some(ctx.me()) || !lossless || topology.standby().is_some() {
-        return None;
-    }
+    let facts = ctx.facts().filter(|_| topology.primary.as_deref() == Some(ctx.me()) && topology.is_lossless())?;
     let connected = |name: &&String| {
         let server = ctx.agent(name).and_then(|agent| agent.server.as_ref());
         server.is_some_and(|server| {

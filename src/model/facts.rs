@@ -164,6 +164,12 @@ pub struct Channel {
 }
 
 impl Channel {
+    /// Whether the source rejects the replication account: a wrong password (error 1045) or a lock (3118).
+    #[must_use]
+    pub fn is_refused(&self) -> bool {
+        self.io == IoThread::Connecting && self.io_error.contains("Access denied")
+    }
+
     /// Whether the source has purged binary logs that this server needs (error 1236, as worded in 8.0 and later).
     #[must_use]
     pub fn is_purged(&self) -> bool {

@@ -12,7 +12,7 @@ pub(super) fn merged(own: &ClusterSnapshot, other: Option<&ClusterSnapshot>) -> 
     let name = |name: &String| format!("{}/{name}", theirs.cluster);
     ours.record.members.extend(theirs.members.iter().map(|(key, member)| (name(key), member.clone())));
     if ours.record.standby().is_some() {
-        ours.record.primary = theirs.primary.as_ref().filter(|_| theirs.standby().is_none()).map(name);
+        ours.record.primary = theirs.writer().map(name);
     }
     for (key, node) in &other.agents {
         all.agents.entry(name(key)).or_insert_with(|| node.clone()).record.name = name(key);

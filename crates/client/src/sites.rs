@@ -13,7 +13,8 @@ pub(super) fn choose(current: Option<usize>, sites: &[Option<&Topology>]) -> Opt
     let is_eligible = |site: &usize| sites[*site].is_some() && (*site == 0 || link(*site).is_some());
     (0..sites.len()).filter(is_eligible).max_by_key(|site| {
         let rank = link(*site).filter(|_| is_paired).map(|link| link.rank());
-        // Otherwise a site has been rebuilt. One that has taken over has the data.
+        // Without a pair, one site is unknown or was rebuilt. Prefer one that is no standby. Of two, the rebuilt one has
+        // never taken over, and has none of the data.
         let has_taken_over = link(*site).is_some_and(|link| link.generation > 1);
         (rank, link(*site).is_none_or(|link| !link.standby), has_taken_over, current == Some(*site), *site == 0)
     })

@@ -111,7 +111,7 @@ pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(),
     // A switchover uses up one of them.
     let promoted = usize::from(name == primary);
     let (durability, remaining) = (&topology.durability, replicas.len().saturating_sub(promoted));
-    let lossless = durability.mode == DurabilityMode::Lossless && topology.standby().is_none();
+    let lossless = topology.is_lossless();
     let may_degrade = snapshot.agents.iter().all(|(other, agent)| other == name || !agent.record.never_degrades);
     if needs == Needs::Commits && may_degrade {
         // A degraded primary evicts nobody, so the member's own agent must confirm that it leaves.

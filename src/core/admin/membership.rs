@@ -37,8 +37,7 @@ pub(crate) fn check_removable<'a>(
     }
     let durability = &topology.durability;
     let in_sync_set = durability.sync.iter().any(|member| member == name);
-    let has_no_acks = durability.mode == DurabilityMode::Async || topology.standby().is_some();
-    if has_no_acks || (!in_sync_set && !durability.evicted.contains_key(name)) {
+    if !topology.is_lossless() || (!in_sync_set && !durability.evicted.contains_key(name)) {
         return Ok(None);
     }
     Err(match dedicated_accounts(topology, &snapshot.agents, name) {
@@ -59,8 +58,7 @@ pub(crate) fn check_removable<'a>(
 /// Returns whether `name` is absent and in the sync set, and has an account that the primary can lock.
 pub(crate) fn awaits_eviction(snapshot: &ClusterSnapshot, name: &str) -> bool {
     snapshot.topology.record().is_some_and(|topology| {
-        topology.primary.is_some()
-            && topology.standby().is_none()
+        topology.writer().is_some()
             && non_sync::is_listed(snapshot, name)
             && !snapshot.agents.contains_key(name)
             && dedicated_accounts(topology, &snapshot.agents, name).is_ok()

@@ -169,7 +169,7 @@ impl HookTracker {
         if self.term.is_none() || ctx.may_write() || !read_only {
             return None;
         }
-        let is_published = topology.primary.as_deref() == Some(ctx.me()) && topology.standby().is_none();
+        let is_published = topology.writer().is_some_and(|name| name == ctx.me());
         // Wait for `topology` to show the demotion and its reason.
         if is_published && ctx.connected().is_some() {
             return None;

@@ -120,10 +120,7 @@ pub(crate) fn claimed(topology: &Topology, ctx: &Context<'_>, reason: Reason) ->
     next.handover = None;
     next.last_writer = ctx.last_writer().map(str::to_owned);
     // A forced claim clears this.
-    next.kept_since = match topology.durability.mode {
-        DurabilityMode::Lossless if topology.standby().is_none() => topology.kept_since.or(Some(topology.epoch)),
-        _ => None,
-    };
+    next.kept_since = topology.kept_since.or(Some(topology.epoch)).filter(|_| topology.is_lossless());
     if topology.is_detached(ctx.me()) {
         next.detach_all_but(ctx.me());
     }

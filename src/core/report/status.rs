@@ -192,7 +192,7 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
         problems,
         warnings,
         epoch: topology.map_or(0, |topology| topology.epoch),
-        primary: topology.filter(|it| it.standby().is_none()).and_then(|topology| topology.primary.clone()),
+        primary: topology.and_then(Topology::writer).cloned(),
         since: topology.map(|topology| topology.since.0.clone()),
         reason: topology.map(|topology| topology.reason.code().to_owned()),
         failover: None,

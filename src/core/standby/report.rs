@@ -100,7 +100,7 @@ fn describe_error(channel: &Channel) -> Option<String> {
         }
         _ if channel.is_purged() => (&channel.io_error, format!("it has purged binary logs that are needed; {CLONE}")),
         _ if channel.io == IoThread::Yes || channel.io_error.is_empty() => return None,
-        _ if channel.io_error.contains("Access denied") => {
+        _ if channel.is_refused() => {
             (&channel.io_error, format!("give '{}' on the source the password in mysql.replication", channel.user))
         }
         _ => (&channel.io_error, "check the source, and the network between the sites".to_owned()),

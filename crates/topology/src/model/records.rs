@@ -386,6 +386,18 @@ impl Topology {
         self.link.as_ref().filter(|link| link.standby)
     }
 
+    /// Returns the primary, unless it only leads a standby.
+    #[must_use]
+    pub fn writer(&self) -> Option<&String> {
+        self.primary.as_ref().filter(|_| self.standby().is_none())
+    }
+
+    /// Returns true if clients rely on this cluster's acknowledgements. A standby keeps its mode only for a takeover.
+    #[must_use]
+    pub fn is_lossless(&self) -> bool {
+        self.durability.mode == DurabilityMode::Lossless && self.standby().is_none()
+    }
+
     /// Returns true if the cluster accepts writes without the protection of `lossless`. A standby accepts none.
     #[must_use]
     pub fn is_degraded(&self) -> bool {

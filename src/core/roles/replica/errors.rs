@@ -27,15 +27,10 @@ pub(super) fn report(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstre
         );
     }
     let retry_due = source::is_due(ctx, replica, upstream, RETRY_DELAY);
-    if channel.sql_running && (is_refused(channel) || channel.is_purged()) && retry_due {
+    if channel.sql_running && (channel.is_refused() || channel.is_purged()) && retry_due {
         return Some(source::change(ctx, replica, upstream, Reason::ReplicationBroken, text));
     }
     Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text))
-}
-
-/// Returns true if the primary rejects the replication account (error 1045, matched by its message).
-fn is_refused(channel: &Channel) -> bool {
-    channel.io == IoThread::Connecting && channel.io_error.contains("Access denied")
 }
 
 /// Describes a data conflict, purged binlog or connection error on this channel.
@@ -51,7 +46,7 @@ pub(super) fn describe(channel: &Channel, upstream: &Upstream<'_>) -> Option<Str
         return Some(text);
     }
     if channel.io == IoThread::Connecting && !channel.io_error.is_empty() {
-        let hint = if is_refused(channel) {
+        let hint = if channel.is_refused() {
             "; hint: check the account on the primary and the user and password in mysql.replication; restart the \
              agent after a change"
         } else {
