@@ -135,7 +135,7 @@ async fn plan(
         with_standby(config, findings::topology(theirs)?, &link)?;
     }
     source::check_logins(config, &link.remote, &address, &members).await?;
-    let server = source::read(config, &address).await?;
+    let server = source::read(config, &address).await.map_err(source::without_hint)?;
     let RemoteView { addresses, server_ids, .. } = cluster.as_ref().unwrap_or(&server);
     if let Some(member) =
         members.iter().find(|it| it.server.as_ref().is_some_and(|it| server_ids.contains(&it.server_id)))

@@ -12,19 +12,19 @@ use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, Target};
 use crate::mysql::peer;
 use crate::os::clock;
 
-fn replica_at(config: &Config, address: &str, user: &str) -> Result<Target, String> {
+fn replica_at(config: &Config, address: &str, user: &str) -> Result<Target, MysqlError> {
     let target = own_target(config).account_at(address, user, config.mysql.replication.password.reveal());
-    target.map(Target::encrypted).map_err(|error| error.to_string())
+    target.map(Target::encrypted).map_err(|error| MysqlError::Refused { at: address.into(), why: error.to_string() })
 }
 
 /// Reads the server at `address` with this host's replication account.
-pub(super) async fn read(config: &Config, address: &str) -> Result<RemoteView, String> {
+pub(super) async fn read(config: &Config, address: &str) -> Result<RemoteView, MysqlError> {
     let mut connection = LazyConnection::new(replica_at(config, address, &config.mysql.replication.user)?);
-    peer::outside_source(&mut connection, clock::now()).await.map_err(|error| without_hint(&error))
+    peer::outside_source(&mut connection, clock::now()).await
 }
 
 /// The hints of these errors are about the local server.
-fn without_hint(error: &MysqlError) -> String {
+pub(super) fn without_hint(error: MysqlError) -> String {
     crate::core::message::split_hints(&error.to_string()).0.to_owned()
 }
 
@@ -37,7 +37,7 @@ pub(super) async fn check_logins(
 ) -> Result<(), String> {
     let mut denied = Vec::new();
     for member in members {
-        let login = replica_at(config, address, &member.replication_user)?;
+        let login = replica_at(config, address, &member.replication_user).map_err(without_hint)?;
         match login.try_replica_login(None, STATEMENT_TIMEOUT).await {
             Ok(()) => {}
             Err(error) if error.is_denied() || matches!(error, MysqlError::AccessDenied { .. }) => denied.push(*member),
@@ -76,7 +76,7 @@ pub(super) async fn check_clonable(config: &Config, address: &str, version: &str
     const DUMP: &str = "set this cluster up from a dump (docs/guides/standby.md), and add --keep-data";
     let mut donor = LazyConnection::new(own_target(config).at(address).map_err(|it| it.to_string())?.encrypted());
     let theirs = standby::donor_version(&mut donor).await.map_err(|error| {
-        let why = without_hint(&error);
+        let why = without_hint(error);
         format!(
             "cannot clone the source: {why}; hint: create {} there as grants.sql does, or {DUMP}",
             config.mysql.user

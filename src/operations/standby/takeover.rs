@@ -16,6 +16,7 @@ use crate::model::records::{Progress, SwitchoverRequest};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::admin::standby;
 use crate::mysql::connection::LazyConnection;
+use crate::mysql::connection::error::MysqlError;
 use crate::operations::Reporter;
 use crate::operations::promote::{self, DEFAULT_TIMEOUT};
 use crate::operations::session::{self, Tree};
@@ -77,7 +78,7 @@ impl<'a> Standby<'a> {
 
     /// Waits until this cluster has a primary, and returns its name.
     async fn await_writes(&mut self, limit: Duration) -> Result<String, ExitMessage> {
-        let primary = |it: &ClusterSnapshot| it.topology.record().filter(|it| it.standby().is_none())?.primary.clone();
+        let primary = |it: &ClusterSnapshot| it.topology.record()?.writer().cloned();
         self.tree.wait(limit, primary).await.ok_or_else(|| {
             let snapshot = self.tree.now();
             if !snapshot.is_usable() {
@@ -105,7 +106,7 @@ impl<'a> Standby<'a> {
 
     /// Verifies after a cut-over that the outside server at `address` has nothing that the new primary lacks.
     async fn verify_cut_over(&self, address: &str, connection: &mut LazyConnection) -> Result<(), String> {
-        let head = source::read(self.config, address).await?.head.unwrap_or_default();
+        let head = source::read(self.config, address).await.map_err(source::without_hint)?.head.unwrap_or_default();
         let missing = standby::lacks(connection, &head.executed).await.map_err(|error| error.to_string())?;
         match missing.is_empty() && !head.writable {
             true => Ok(()),
@@ -215,7 +216,7 @@ async fn abandon_seed(config: &Config, reporter: &dyn Reporter) -> Result<(), Ex
     Ok(())
 }
 
-/// Fails if a server of the source accepts writes. Otherwise returns a line about each.
+/// Fails if a server of the source accepts writes, or does not let us ask. Otherwise returns a line about each.
 async fn check_source_is_read_only(config: &Config, link: &Link) -> Result<String, ExitMessage> {
     let read = async |address| (address, timeout(PROBE_TIMEOUT, source::read(config, address)).await);
     let mut text = String::new();
@@ -229,7 +230,13 @@ async fn check_source_is_read_only(config: &Config, link: &Link) -> Result<Strin
                 return Err(refused(format!("the source is writable at {address}; hint: {hint}")));
             }
             Ok(Ok(_)) => "read-only".to_owned(),
-            Ok(Err(why)) => why.trim_start_matches(&format!("{address}: ")).to_owned(),
+            Ok(Err(MysqlError::AccessDenied { message, .. } | MysqlError::TooManyConnections { message, .. })) => {
+                return Err(refused(format!(
+                    "the source is running at {address}, and may be writable: {message}; hint: fix the login, stop \
+                     that server, or block it in this host's firewall"
+                )));
+            }
+            Ok(Err(error)) => source::without_hint(error).trim_start_matches(&format!("{address}: ")).to_owned(),
             Err(_) => "no answer".to_owned(),
         };
         text.push_str(&format!("  {address}: {state}\n"));
