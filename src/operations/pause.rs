@@ -114,7 +114,7 @@ fn failover_warning(snapshot: &ClusterSnapshot) -> Option<String> {
     let topology = snapshot.topology.record()?;
     let primary = topology.primary.as_ref().or(topology.last_writer.as_ref())?;
     let server = snapshot.agents.get(primary).and_then(|agent| agent.record.server.as_ref());
-    let writable = server.is_some_and(|server| server.healthy && server.writable);
+    let writable = server.is_some_and(|server| server.healthy && (server.writable || topology.standby().is_some()));
     (!writable).then(|| format!("{primary} is not writable yet: a failover may start now\n"))
 }
 

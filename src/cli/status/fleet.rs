@@ -100,7 +100,7 @@ fn row(cluster: &ClusterSummary) -> [String; 7] {
     [
         cell(&cluster.cluster),
         label(cluster.state).0.to_owned(),
-        cluster.primary.as_deref().map_or_else(dash, cell),
+        if cluster.standby { "(standby)".to_owned() } else { cluster.primary.as_deref().map_or_else(dash, cell) },
         cluster.epoch.map_or_else(dash, |epoch| epoch.to_string()),
         cluster.available.zip(cluster.members).map_or_else(dash, |(available, all)| format!("{available}/{all}")),
         cluster.failover.as_ref().map_or_else(dash, |forecast| forecast.reason.to_owned()),

@@ -179,7 +179,11 @@ impl RoleChange {
             Some(ms) => format!("≤ {:.1} s", (ms / 100.0).ceil() / 10.0),
             None => "unknown".to_owned(),
         };
-        let lost = if record.lost.is_empty() { "none known".to_owned() } else { record.lost.to_string() };
+        let lost = match record.cause {
+            _ if !record.lost.is_empty() => record.lost.to_string(),
+            Reason::Forced => "unknown, because it was forced".to_owned(),
+            _ => "none known".to_owned(),
+        };
         let drain = record.drain.map(|drain| {
             let timed_out = if drain.timed_out { " (timed out)" } else { "" };
             format!("drain before the switchover: {} ms{timed_out}, in addition to the downtime", drain.ms)

@@ -32,6 +32,9 @@ pub(crate) struct ClusterSummary {
     pub members: Option<usize>,
     /// The members that clients may use.
     pub available: Option<usize>,
+    /// A standby has no primary, however healthy it is.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub standby: bool,
     /// `None` if the agents' records may not be read.
     pub failover: Option<Forecast>,
     pub problems: Vec<String>,
@@ -82,10 +85,11 @@ impl ClusterSummary {
         Self {
             cluster,
             state,
-            primary: topology.filter(|it| it.standby().is_none()).and_then(|topology| topology.primary.clone()),
+            primary: topology.and_then(Topology::writer).cloned(),
             epoch: topology.map(|topology| topology.epoch),
             members: topology.map(|topology| topology.members.len()),
             available: topology.map(available),
+            standby: topology.is_some_and(|topology| topology.standby().is_some()),
             failover: None,
             problems: Vec::new(),
             warnings: Vec::new(),

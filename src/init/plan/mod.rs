@@ -401,7 +401,7 @@ impl Plan {
             self.add("stop the agent and the guard, to correct agent.yaml", Action::Stop(units.clone()));
         }
         if let Some(text) = &input.secrets {
-            self.write("new secrets, for the other hosts", secrets_path(input.path), text.clone(), 0o600);
+            self.write("the secrets, for the other hosts", secrets_path(input.path), text.clone(), 0o600);
         }
         if let Some(text) = &input.agent_yaml {
             self.write("the agent's configuration", input.path.to_owned(), text.clone(), 0o640);

@@ -229,7 +229,7 @@ fn a_running_primary_stays_writable() {
     host.server.plugins.clear();
     // Asking for a bootstrap must not interrupt the writes either.
     insta::assert_snapshot!(host.steps("--replicas db1,db2,db3.example.org --bootstrap"), @r"
-    write /etc/mysql-ha-agent/agent.secrets (new secrets, for the other hosts)
+    write /etc/mysql-ha-agent/agent.secrets (the secrets, for the other hosts)
     write /etc/mysql-ha-agent/agent.yaml (the agent's configuration)
     write /etc/ca.pem (the cluster's CA)
     write /etc/mysql/conf.d/mysql-ha.cnf (for mysqld's next start)
