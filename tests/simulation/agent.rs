@@ -29,6 +29,7 @@ use super::lease::{QueuedRenewal, Running};
 use super::mysqld::{Tx, address};
 use super::non_sync::ReplicaKeys;
 use super::plan::Plan;
+use super::sites::RemoteWatch;
 use super::world::World;
 
 /// `zookeeper.renew_interval`, `zookeeper.op_timeout`, `fencing.budget`, `heartbeat.interval`: milliseconds.
@@ -67,6 +68,7 @@ pub(crate) struct Agent {
     detector: FailureDetector,
     pub(crate) server: Server,
     pub(crate) snapshot: ClusterSnapshot,
+    pub(crate) remote: RemoteWatch,
     pub(crate) session: Option<i64>,
     pub(crate) connected: bool,
     pub(crate) heard: u64,
@@ -113,7 +115,7 @@ impl Agent {
         let config = NodeConfig {
             cluster: "orders".into(),
             name: format!("db{}", id + 1),
-            address: address(id),
+            address: address(plan.first + id),
             zone: plan.zones.get(id).map(|zone| (*zone).to_owned()),
             tags: Default::default(),
             home: None,
@@ -163,6 +165,7 @@ impl Agent {
             }),
             server: Server::default(),
             snapshot: ClusterSnapshot::default(),
+            remote: RemoteWatch::default(),
             session: None,
             connected: false,
             heard: now,
@@ -227,6 +230,7 @@ impl World {
         self.watch_server(i);
         self.fencer(i);
         self.watch_unit(i);
+        self.watch_remote(i);
         self.watch_rejoin(i);
         self.poll_hook(i);
         self.act(i);

@@ -8,9 +8,9 @@ use mysql_ha_agent::model::rejoin::{
 };
 use mysql_ha_agent::model::unit::Terminator;
 
-use super::mysqld::uuid;
+use super::mysqld::{SITE, uuid};
 use super::throughput::{MB, per_tick};
-use super::world::{World, host_of};
+use super::world::World;
 
 /// The size of every server's data.
 const DATA_BYTES: u64 = 200 * MB;
@@ -67,8 +67,8 @@ impl World {
 
     /// Records the attempt, drops the server's data and starts the transfer.
     pub(crate) fn start_clone(&mut self, i: usize, params: &CloneParams) -> Result<(), String> {
-        let donor = host_of(&params.donor);
-        assert_eq!(uuid(donor), params.server_uuid);
+        let donor = self.host_at(&params.address);
+        assert_eq!(uuid(self.server(donor).id), params.server_uuid);
         let is_same = |record: &CloneRecord| record.operation == params.operation && record.attempt >= params.attempt;
         if self.hosts[i].clone_record.as_ref().is_some_and(is_same) {
             return Ok(());
@@ -81,14 +81,14 @@ impl World {
             incarnation: self.servers[i].incarnation_id(self.hosts[i].boot),
             before: self.servers[i].clone_job.as_ref().and_then(|job| job.status.began.clone()),
             dropped: params.dropped,
-            server_uuid: Some(uuid(i)),
+            server_uuid: Some(uuid(self.servers[i].id)),
         };
         self.hosts[i].clone_record = Some(record.clone());
         (self.agents[i].server.clone_record, self.agents[i].server.cloning) = (Some(record), None);
         if !self.servers[i].super_read_only {
             return Err("clone not started: this server is not read-only".into());
         }
-        if !self.reaches(i, donor) || !self.servers[donor].answers() {
+        if !self.reaches(i, donor) || !self.server(donor).answers() {
             return Err("cannot connect".into());
         }
         self.assert_data_is_dispensable(i);
@@ -134,7 +134,10 @@ impl World {
             if !self.reaches(i, donor) {
                 continue;
             }
-            let [server, source] = self.servers.get_disjoint_mut([i, donor]).unwrap();
+            let [server, source] = match &mut self.other {
+                Some(other) if donor >= SITE => [&mut self.servers[i], &mut other.servers[donor - SITE]],
+                _ => self.servers.get_disjoint_mut([i, donor]).unwrap(),
+            };
             if !server.answers() || !source.answers() {
                 continue;
             }

@@ -7,7 +7,7 @@ use mysql_ha_agent::model::action::{ActionError, ActionResult, MysqlAction, Mysq
 use mysql_ha_agent::model::gtid::GtidSet;
 
 use super::disk::StateFiles;
-use super::mysqld::{Replication, address, to_gtids, uuid};
+use super::mysqld::{Replication, SITE, to_gtids, uuid};
 use super::round_trips::{ATTACH, COMPARISON, GREETING};
 use super::world::World;
 
@@ -27,10 +27,6 @@ impl From<Result<(), String>> for Done {
     fn from(result: Result<(), String>) -> Self {
         result.map_or_else(Self::Failed, |()| Self::Yes)
     }
-}
-
-fn host_of(at: &str) -> usize {
-    (0..9).find(|host| address(*host) == at).unwrap()
 }
 
 impl World {
@@ -126,7 +122,7 @@ impl World {
                 if received || late {
                     return Done::Yes;
                 }
-                let source = host_of(from);
+                let source = self.host_at(from);
                 if self.purged == Some(source) {
                     self.stop_io(i);
                     return Done::Failed("the source has purged it".into());
@@ -142,22 +138,29 @@ impl World {
                 Done::NotYet
             }
             MysqlAction::Replicate { address, server_uuid, via, known, acknowledge } => {
-                let (primary, source) = (host_of(address), host_of(via.as_ref().unwrap_or(address)));
-                let has_known = self.servers[primary].executed.gtids().contains(known);
+                let (primary, source) = (self.host_at(address), self.host_at(via.as_ref().unwrap_or(address)));
+                // A standby's leader is about to get what the source has.
+                let has_known = self.server(primary).executed.gtids().contains(known) || self.is_standby();
                 assert!(has_known || self.primary() != Some(primary), "the primary lacks the floor {known}");
                 self.follow(i, [primary, source], server_uuid, known, *acknowledge)
             }
-            MysqlAction::FollowSource { .. } => unreachable!("a simulated cluster has no link"),
+            MysqlAction::FollowSource { address, server_uuid, via, known } => {
+                let hosts = [address, via.as_ref().unwrap_or(address)].map(|at| self.host_at(at));
+                self.follow(i, hosts, server_uuid, known, false)
+            }
+            MysqlAction::ReconcileNoOps { address, set, .. } if self.host_at(address) >= SITE => {
+                self.commit_on_source(i, self.host_at(address), set).into()
+            }
             MysqlAction::Compare { address, server_uuid } => {
-                let primary = host_of(address);
-                if !self.reaches(i, primary) || !self.servers[primary].answers() {
+                let primary = self.host_at(address);
+                if !self.reaches(i, primary) || !self.server(primary).answers() {
                     return Done::Failed("cannot connect".into());
                 }
                 let extra = self.errant_gtids(i, primary, server_uuid, &GtidSet::new());
                 if extra.is_empty() { Done::Yes } else { Done::Diverged(extra) }
             }
             MysqlAction::ReplicateFromTarget { address, server_uuid, final_set, acknowledge } => {
-                self.follow(i, [host_of(address); 2], server_uuid, final_set, *acknowledge)
+                self.follow(i, [self.host_at(address); 2], server_uuid, final_set, *acknowledge)
             }
             MysqlAction::Acknowledge { on } => {
                 let server = &mut self.servers[i];
@@ -236,7 +239,7 @@ impl World {
                 }
             }
             MysqlAction::Reach { address, limit, .. } => {
-                let other = host_of(address);
+                let other = self.host_at(address);
                 let answers = self.reaches(i, other) && self.servers[other].answers();
                 match (answers, over(*limit)) {
                     (true, _) => Done::Yes,
@@ -246,8 +249,8 @@ impl World {
             }
             MysqlAction::FenceRemote { address, server_uuid, limit, acknowledged } => {
                 let late = over(*limit);
-                let old = host_of(address);
-                assert_eq!(uuid(old), *server_uuid);
+                let old = self.host_at(address);
+                assert_eq!(uuid(self.servers[old].id), *server_uuid);
                 if self.outages.account_refused {
                     return Done::Failed("access denied".into());
                 }
@@ -335,8 +338,8 @@ impl World {
             own = own.subtract(&format!("{server_uuid}:1-9999999").parse().unwrap());
         }
         // Through another replica, a server can receive a commit that still waits for its acknowledgement.
-        own = own.subtract(&to_gtids(&self.servers[primary].awaiting_acknowledgement().collect()));
-        own.subtract(&self.servers[primary].executed.gtids())
+        own = own.subtract(&to_gtids(&self.server(primary).awaiting_acknowledgement().collect()));
+        own.subtract(&self.server(primary).executed.gtids())
     }
 
     /// Returns whether the first of an action's two statements should take effect now.
@@ -358,7 +361,7 @@ impl World {
         known: &GtidSet,
         acknowledge: bool,
     ) -> Done {
-        assert_eq!(uuid(primary), server_uuid);
+        assert_eq!(uuid(self.server(primary).id), server_uuid);
         if self.agents[i].action_in_progress.as_ref().unwrap().half_way {
             let first_arrival = self.t + self.latency(ATTACH);
             let server = &mut self.servers[i];
@@ -369,7 +372,7 @@ impl World {
             return Done::Yes;
         }
         let compares = known.is_empty() || !known.contains(&self.servers[i].received());
-        if compares && (!self.reaches(i, primary) || !self.servers[primary].answers()) {
+        if compares && (!self.reaches(i, primary) || !self.server(primary).answers()) {
             return Done::Failed("cannot connect".into());
         }
         // Like `mysql::actions::replicate`, set read-only first. A waiting commit blocks that.
@@ -385,7 +388,7 @@ impl World {
         let is_new = self.servers[i].channel.as_ref().is_none_or(|channel| channel.source != source);
         let kind = self.agents[i].action_in_progress.as_ref().unwrap().execution.action().kind();
         let checks_source = (is_new && source != primary) || kind == MysqlKind::ReplicateFromTarget;
-        if checks_source && !(self.reaches(i, source) && self.servers[source].answers()) {
+        if checks_source && !(self.reaches(i, source) && self.server(source).answers()) {
             return Done::Failed("cannot reach the source".into());
         }
         self.servers[i].acknowledgements = 0;

@@ -133,7 +133,8 @@ impl World {
     /// Returns the guard's decision, or `None` while a query is pending.
     fn verdict(&mut self, i: usize) -> Option<Verdict> {
         let now = self.now(i);
-        let marker = if self.hosts[i].disk.state_dir.managed { Marker::Of(uuid(i)) } else { Marker::Absent };
+        let marker =
+            if self.hosts[i].disk.state_dir.managed { Marker::Of(uuid(self.plan.first + i)) } else { Marker::Absent };
         let mut inputs = GuardInputs {
             lease: self.hosts[i].lease_file.clone(),
             marker: Marker::Unknown,
@@ -169,8 +170,8 @@ impl World {
             (false, _) => Answer::Down,
             (true, true) => Answer::Unresponsive("no answer".into()),
             // As in the real fence, a server whose read-only statement is blocked counts as writable.
-            _ if server.super_read_only => Answer::ReadOnly { uuid: uuid(i) },
-            _ => Answer::Writable { uuid: uuid(i), admins_only: false },
+            _ if server.super_read_only => Answer::ReadOnly { uuid: uuid(self.plan.first + i) },
+            _ => Answer::Writable { uuid: uuid(self.plan.first + i), admins_only: false },
         }
     }
 

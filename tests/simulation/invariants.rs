@@ -21,7 +21,7 @@ use super::world::{Transactions, World, host_of};
 /// The history that the checks need.
 #[derive(Default)]
 pub(crate) struct History {
-    acknowledged: Transactions,
+    pub(crate) acknowledged: Transactions,
     /// The sync set at the previous tick.
     sync: Vec<String>,
     /// The durability mode recorded when each server was last the primary.
@@ -105,7 +105,11 @@ impl World {
         if let Some(p) = self.primary().filter(|_| self.seen.began > self.seen.named) {
             self.seen.named = self.seen.began;
             self.promotions += 1;
-            if std::mem::take(&mut self.seen.loss_allowed) {
+            let loss_allowed = std::mem::take(&mut self.seen.loss_allowed);
+            if self.is_standby() {
+                return;
+            }
+            if loss_allowed {
                 let executed = &self.servers[p].executed.all;
                 self.seen.acknowledged.retain(|tx| executed.contains(tx));
             }
@@ -115,7 +119,7 @@ impl World {
 
     /// Returns true if this host has supervised its server for long enough to fence it. A restarted agent needs a
     /// moment, and a suspended server is fenced within a second of resuming (`docs/internals/protocol.md#guarantees`).
-    fn is_watched(&self, i: usize) -> bool {
+    pub(crate) fn is_watched(&self, i: usize) -> bool {
         let long = |since: u64| self.t - since.max(self.hosts[i].thawed) > 2 * BUDGET;
         let (agent, guard) = (&self.agents[i], &self.guards[i]);
         (agent.works() && long(agent.since_work)) || (guard.works() && long(guard.since))
@@ -163,6 +167,7 @@ impl World {
         assert!(epoch >= self.seen.began, "the epoch went back from {} to {epoch}", self.seen.began);
         let taking_over = topology.primary.is_none() && topology.reason == Reason::FastTakeover;
         let (lease, master) = (self.lease().cloned(), self.master());
+        let is_standby = self.is_standby();
         let seen = &mut self.seen;
         if epoch > seen.began {
             seen.began = epoch;
@@ -173,7 +178,8 @@ impl World {
             if let Some(old) = old.filter(|_| seen.taking_over && skipped_wait) {
                 seen.revoked.insert(old, floor.clone());
             }
-            if let Some(before) = &seen.lease {
+            // A standby's next leader gets from the source what it lacks.
+            if let Some(before) = seen.lease.as_ref().filter(|_| !is_standby) {
                 seen.expected.insert(epoch, before.watermark.union(&seen.floor));
             }
             if forced == Some(epoch) {
@@ -227,7 +233,7 @@ impl World {
         let epoch = lease.epoch;
         let Some(topology) = self.topology() else { return };
         let manual = [Reason::Switchover, Reason::SwitchoverUndone, Reason::ManualPromotion, Reason::Forced];
-        let asked = manual.contains(&topology.reason);
+        let asked = manual.contains(&topology.reason) || topology.reason == Reason::SiteSwitchover;
         let began = topology.epoch;
         if let Some(paused) = self.seen.paused {
             assert!(began == paused || asked, "epoch {began} began by itself during a pause");

@@ -5,7 +5,7 @@
 //! (`faults.rs`) and operator commands, including `promote --allow-data-loss`. The invariants are in `invariants.rs`
 //! and `progress.rs`.
 //!
-//! By default each test runs a small sample. `SIM_SEEDS=standard` runs 4,200 seeds in total.
+//! By default each test runs a small sample. `SIM_SEEDS=standard` runs 4,900 seeds in total.
 //!
 //! `SIM_SEEDS=N` runs N seeds, starting at `SIM_FIRST` (default 0). `SIM_SEED=S` runs one seed and prints its trace.
 //! `SIM_TRACES=DIRECTORY` saves every trace, so that the decisions of two commits can be compared with `diff`.
@@ -43,6 +43,7 @@ mod progress;
 mod round_trips;
 mod scenarios;
 mod script;
+mod sites;
 mod takeover;
 mod throughput;
 mod unit;
@@ -62,6 +63,7 @@ const ZONES: u64 = 300;
 const ABSENT: u64 = 600;
 const NON_SYNC: u64 = 500;
 const MAINTENANCE: u64 = 500;
+const SITES: u64 = 200;
 
 /// Divides the standard counts when `SIM_SEEDS` is not set, to keep an unoptimised `cargo test` short.
 const SAMPLE_DIVISOR: u64 = 50;
@@ -79,6 +81,9 @@ impl Run {
     /// Returns the trace and the number of events that the scenario targets, such as promotions, outages or evictions.
     /// On failure, returns the trace followed by the panic message.
     fn run(self) -> Result<(u64, String), String> {
+        if self.scenario == FaultScenario::Sites {
+            return sites::run(self.seed);
+        }
         let mut world = World::new(self.seed, self.scenario);
         let outcome = catch_unwind(AssertUnwindSafe(|| world.run()));
         if let Ok(directory) = std::env::var("SIM_TRACES") {
@@ -92,20 +97,19 @@ impl Run {
                     FaultScenario::Calm => world.outages.count,
                     FaultScenario::Zones => world.zones.kept,
                     FaultScenario::Absent => world.evicted * 4,
-                    FaultScenario::Mixed
-                    | FaultScenario::Power
-                    | FaultScenario::NonSync
-                    | FaultScenario::Maintenance => world.promotions,
+                    _ => world.promotions,
                 };
                 Ok((happened, trace))
             }
-            Err(cause) => {
-                let text = cause.downcast_ref::<String>().cloned();
-                let text = text.or_else(|| cause.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-                Err(format!("{trace}\n{:>6} SIM_SEED={}: {}", world.t, self.seed, text.unwrap_or_default()))
-            }
+            Err(cause) => Err(format!("{trace}\n{:>6} SIM_SEED={}: {}", world.t, self.seed, message(&*cause))),
         }
     }
+}
+
+/// Returns the message of a panic.
+fn message(cause: &(dyn std::any::Any + Send)) -> String {
+    let text = cause.downcast_ref::<String>().cloned();
+    text.or_else(|| cause.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default()
 }
 
 fn number(variable: &str) -> Option<u64> {
@@ -203,4 +207,11 @@ fn invariants_hold_with_non_sync_replicas() {
 #[test]
 fn invariants_hold_with_maintenance() {
     run_all(FaultScenario::Maintenance, MAINTENANCE);
+}
+
+/// Two linked clusters, each with its own faults, and site switchovers, partitions and forced promotions
+/// (`docs/internals/standby.md`).
+#[test]
+fn two_sites_have_one_writer() {
+    run_all(FaultScenario::Sites, SITES);
 }

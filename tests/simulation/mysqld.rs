@@ -65,12 +65,21 @@ pub(crate) fn to_gtids(all: &BTreeSet<Tx>) -> GtidSet {
     text.parse().unwrap()
 }
 
-pub(crate) fn uuid(host: usize) -> String {
-    format!("00000000-0000-0000-0000-00000000000{}", host + 1)
+/// The most hosts of a site. In a [`World`](super::world::World), the indexes from here on are the other site's.
+pub(crate) const SITE: usize = 5;
+
+/// Converts between a site's host indexes and the ids of both sites, in either direction. `first` is the site's first
+/// id.
+pub(crate) fn shift(host: usize, first: usize) -> usize {
+    (host + first) % (2 * SITE)
 }
 
-pub(crate) fn address(host: usize) -> String {
-    format!("db{}:3306", host + 1)
+pub(crate) fn uuid(id: usize) -> String {
+    format!("00000000-0000-0000-0000-00000000000{:x}", id + 1)
+}
+
+pub(crate) fn address(id: usize) -> String {
+    format!("db{}:3306", id + 1)
 }
 
 pub(crate) struct Replication {
@@ -156,7 +165,8 @@ pub(crate) struct Mysqld {
 
 impl Mysqld {
     pub(crate) fn new(id: usize, acknowledgements: u32, user: String, speeds: Speeds) -> Self {
-        let channel = (id > 0).then_some(Replication {
+        let is_replica = !id.is_multiple_of(SITE);
+        let channel = is_replica.then_some(Replication {
             source: 0,
             io: true,
             sql: true,
@@ -173,7 +183,7 @@ impl Mysqld {
             up: true,
             frozen: false,
             incarnation: 1,
-            super_read_only: id > 0,
+            super_read_only: is_replica,
             offline: false,
             disabling_writes: false,
             transaction_until: 0,
@@ -184,8 +194,8 @@ impl Mysqld {
             relay: VecDeque::new(),
             channel,
             waiting: vec![],
-            acknowledgements: if id == 0 { acknowledgements } else { 0 },
-            replica_enabled: id > 0 && acknowledgements > 0,
+            acknowledgements: if is_replica { 0 } else { acknowledgements },
+            replica_enabled: is_replica && acknowledgements > 0,
             user,
             locked: BTreeMap::new(),
             next: 0,
@@ -246,6 +256,13 @@ impl Mysqld {
         }
         self.waiting.push(Waiting { tx, at, client, by: BTreeSet::new() });
         Some((tx, false))
+    }
+
+    /// Commits an empty transaction with the GTID of `tx`, unless the server has that.
+    pub(crate) fn commit_empty(&mut self, tx: Tx) {
+        if !self.log.contains(&tx) && !self.waiting.iter().any(|waiting| waiting.tx == tx) {
+            self.waiting.push(Waiting { tx, at: None, client: false, by: BTreeSet::new() });
+        }
     }
 
     /// Returns whether a commit waits for the disk.
@@ -364,7 +381,7 @@ impl Mysqld {
         self.relaxed = false;
         self.commit_delay = Duration::ZERO;
         // Crash recovery rolls back what is not in the binary log, and its GTIDs are used again.
-        if let Some(first) = self.waiting.iter().find(|waiting| waiting.at.is_none()) {
+        if let Some(first) = self.waiting.iter().find(|waiting| waiting.at.is_none() && waiting.tx.origin == self.id) {
             self.next = first.tx.number - 1;
         }
         self.waiting.clear();
@@ -387,7 +404,7 @@ impl Mysqld {
         self.log = donor.log.iter().filter(|tx| donor.executed.all.contains(tx)).copied().collect();
         self.lacks_rows = donor.lacks_rows;
         if let Some(channel) = &donor.channel {
-            self.point_at(channel.source, &channel.user);
+            self.point_at(shift(channel.source, (self.id / SITE + donor.id / SITE) * SITE), &channel.user);
         }
     }
 
@@ -458,9 +475,10 @@ impl Mysqld {
             (true, false) => IoThread::Connecting,
             _ => IoThread::No,
         };
+        let source = |channel: &Replication| shift(channel.source, self.id / SITE * SITE);
         ServerFacts {
             server_uuid: uuid(self.id),
-            server_id: 1,
+            server_id: u32::try_from(self.id + 1).unwrap(),
             version: "9.7.0".into(),
             losses: 0,
             // The variable reads ON while the statement still waits for commits.
@@ -472,9 +490,9 @@ impl Mysqld {
             executed: self.executed.gtids(),
             committing: to_gtids(&self.awaiting_acknowledgement().collect()),
             channel: self.channel.as_ref().map(|channel| Channel {
-                source: address(channel.source),
+                source: address(source(channel)),
                 user: channel.user.clone(),
-                source_uuid: uuid(channel.source),
+                source_uuid: uuid(source(channel)),
                 io: io(channel),
                 sql_running: channel.sql,
                 retrieved: self.retrieved.gtids(),

@@ -17,6 +17,8 @@ pub(crate) fn below(rng: &mut Rng, end: usize) -> usize {
 
 pub(crate) struct Plan {
     pub(crate) hosts: usize,
+    /// The id of the first host. It is not 0 at a second site.
+    pub(crate) first: usize,
     pub(crate) durability: DurabilityMode,
     /// `failover.sync_replicas`.
     pub(crate) k: u32,
@@ -72,6 +74,7 @@ impl Plan {
     pub(crate) fn three_hosts(durability: DurabilityMode) -> Self {
         Self {
             hosts: 3,
+            first: 0,
             durability,
             k: 1,
             max_lag: Duration::from_secs(30),
@@ -135,6 +138,7 @@ impl Plan {
         let (accounts, absences) = (Accounts::Shared, false);
         Self {
             hosts,
+            first: 0,
             durability,
             k,
             max_lag,

@@ -35,7 +35,7 @@ pub(crate) fn run(plan: impl Fn() -> Plan, script: impl Fn(&mut World)) {
 }
 
 impl World {
-    fn is_adopted(&self) -> bool {
+    pub(crate) fn is_adopted(&self) -> bool {
         let sync = (1..self.plan.hosts).filter(|i| self.plan.keys(*i) == ReplicaKeys::Sync).count();
         let members = if self.plan.acknowledgements() > 0 { sync } else { 0 };
         self.primary() == Some(0)

@@ -16,7 +16,7 @@ use super::files::Files;
 use super::guard::Guard;
 use super::host::Host;
 use super::invariants::History;
-use super::mysqld::{Mysqld, Tx};
+use super::mysqld::{Mysqld, SITE, Tx, address, shift};
 use super::outage::Outages;
 use super::plan::{Plan, below};
 use super::power::Power;
@@ -49,6 +49,8 @@ pub(crate) enum FaultScenario {
     NonSync,
     /// Like `Mixed` or `Absent`, with members that enter and leave maintenance.
     Maintenance,
+    /// Two linked clusters (`sites.rs`).
+    Sites,
 }
 
 pub(crate) struct World {
@@ -73,6 +75,10 @@ pub(crate) struct World {
     pub(crate) fetch_time: u64,
     /// The round trip time between hosts, in milliseconds. If set, it replaces the random delays (`round_trips.rs`).
     pub(crate) round_trip: Option<u64>,
+    /// The other site, while this one takes its turn (`sites.rs`).
+    pub(crate) other: Option<Box<World>>,
+    /// The sites are partitioned from each other.
+    pub(crate) is_cut_off: bool,
     pub(crate) servers: Vec<Mysqld>,
     pub(crate) hosts: Vec<Host>,
     pub(crate) agents: Vec<Agent>,
@@ -113,7 +119,7 @@ impl World {
             FaultScenario::Calm => Plan::plain(&mut rng),
             FaultScenario::Mixed => Plan::mixed(&mut more),
             FaultScenario::Zones => Plan::zones(&mut more),
-            FaultScenario::Power => Plan::lossless(&mut more),
+            FaultScenario::Power | FaultScenario::Sites => Plan::lossless(&mut more),
             FaultScenario::Absent => Plan::absences(&mut more),
             FaultScenario::NonSync => Plan::non_sync(&mut more),
             FaultScenario::Maintenance if more.percent(30) => Plan::absences(&mut more),
@@ -150,12 +156,14 @@ impl World {
             purged: purged(seed, plan.hosts),
             fetch_time: if seed.is_multiple_of(3) { 3000 } else { 0 },
             round_trip: None,
+            other: None,
+            is_cut_off: false,
             power: (scenario == FaultScenario::Power).then(|| Power::new(seed)),
             calm: scenario == FaultScenario::Calm,
             maintains: scenario == FaultScenario::Maintenance,
             servers: ids
                 .clone()
-                .map(|id| Mysqld::new(id, plan.acknowledgements(), plan.account(id), plan.speeds))
+                .map(|id| Mysqld::new(plan.first + id, plan.acknowledgements(), plan.account(id), plan.speeds))
                 .collect(),
             agents: ids.clone().map(|id| Agent::new(id, 1, 1, &plan, 0)).collect(),
             guards: ids.map(|_| Guard::new(plan.guards, GuardReport::default(), 0)).collect(),
@@ -202,27 +210,33 @@ impl World {
         [plan, &self.trace[skip..]].concat().join("\n")
     }
 
+    /// Returns the site of a host, and the host's index there.
+    pub(crate) fn locate(&self, host: usize) -> (&Self, usize) {
+        if host < SITE { (self, host) } else { (self.other.as_ref().unwrap(), host - SITE) }
+    }
+
+    pub(crate) fn server(&self, host: usize) -> &Mysqld {
+        let (site, i) = self.locate(host);
+        &site.servers[i]
+    }
+
+    /// Converts a server's address to a host index.
+    pub(crate) fn host_at(&self, at: &str) -> usize {
+        shift((0..2 * SITE).find(|id| address(*id) == at).unwrap(), self.plan.first)
+    }
+
     pub(crate) fn reaches(&self, a: usize, b: usize) -> bool {
-        let open = |i: usize| self.hosts[i].up && !self.hosts[i].network_cut;
+        let open = |host: usize| {
+            let (site, i) = self.locate(host);
+            site.hosts[i].up && !site.hosts[i].network_cut && !(self.is_cut_off && host >= SITE)
+        };
         let apart = self.apart.is_some_and(|(x, y, _)| (x, y) == (a, b) || (x, y) == (b, a));
         a == b || (open(a) && open(b) && !apart)
     }
 
     pub(crate) fn run(&mut self) {
         while self.t < END {
-            self.t += TICK;
-            if !self.plan.quiet {
-                self.outages(FAULTS_END);
-            }
-            if self.calm {
-                self.moments();
-            }
-            self.zones();
-            if !self.outages.is_stalled() {
-                self.zk.expire(self.t);
-            }
-            self.inject_faults();
-            self.run_components();
+            self.tick_with_faults();
             if self.t >= FAULTS_END && !self.faults && self.healed() {
                 let since = *self.healed_since.get_or_insert(self.t);
                 if self.t - since > 1_000 {
@@ -245,6 +259,23 @@ impl World {
             self.log(i, text);
         }
         panic!("not healed {} s after the last fault", (END - FAULTS_END) / 1000);
+    }
+
+    /// Advances by one tick, with the faults that the seed selects.
+    pub(crate) fn tick_with_faults(&mut self) {
+        self.t += TICK;
+        if !self.plan.quiet {
+            self.outages(FAULTS_END);
+        }
+        if self.calm {
+            self.moments();
+        }
+        self.zones();
+        if !self.outages.is_stalled() {
+            self.zk.expire(self.t);
+        }
+        self.inject_faults();
+        self.run_components();
     }
 
     /// Advances by one tick without injecting faults.
@@ -301,7 +332,7 @@ impl World {
             }
             let Some(channel) = &self.servers[i].channel else { continue };
             let (source, io) = (channel.source, channel.io);
-            let open = io && self.servers[i].answers() && self.servers[source].answers() && self.reaches(i, source);
+            let open = io && self.servers[i].answers() && self.server(source).answers() && self.reaches(i, source);
             if !open || !self.is_readmitted(i, source) {
                 self.servers[i].channel.as_mut().unwrap().connected = false;
                 continue;
@@ -315,8 +346,9 @@ impl World {
                 continue;
             }
             let (from, acknowledges) = (channel.position, channel.acknowledges);
-            let next: Vec<Tx> = self.servers[source].log.iter().skip(from).take(20).copied().collect();
+            let next: Vec<Tx> = self.server(source).log.iter().skip(from).take(20).copied().collect();
             if let Some(position) = self.servers[i].receive(&next).filter(|_| acknowledges) {
+                assert!(source < SITE, "db{} acknowledges to the other site", i + 1);
                 self.assert_in_sync_set(i, source);
                 for tx in self.servers[source].acknowledged(i, position) {
                     self.acknowledge(source, tx);
@@ -327,9 +359,9 @@ impl World {
 
     /// Returns whether the source accepts the replica. An account lock rejects only new connections.
     fn is_readmitted(&mut self, i: usize, source: usize) -> bool {
-        let incarnation = self.servers[source].incarnation;
+        let incarnation = self.server(source).incarnation;
         let user = &self.servers[i].channel.as_ref().unwrap().user;
-        let refused = self.servers[source].locked.contains_key(user);
+        let refused = self.server(source).locked.contains_key(user);
         let channel = self.servers[i].channel.as_mut().unwrap();
         if channel.readmit != Some(incarnation) {
             channel.readmit = (!refused).then_some(incarnation);
