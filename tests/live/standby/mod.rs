@@ -11,7 +11,7 @@ use serde_json::json;
 use support::test_bed::{LIMIT, epoch, says, two_leases_pass};
 use support::{Cluster, Kind, Outcome, Span, ask, missing, run_alone, wait_for};
 
-use self::bed::{Bed, command, head, options, reports};
+use self::bed::{Bed, command, command_on, head, options, reports};
 use super::documented;
 
 /// Cuts the power of a whole site, including its ZooKeeper.
@@ -46,11 +46,13 @@ fn the_link_survives_role_changes_on_both_sides_and_the_standby_never_writes() {
         for cluster in [east, west] {
             assert!(command(cluster, "status").await.expect_code(0).stdout.contains("site switchover ready"));
             command(cluster, "check").await.expect_code(0);
+            assert!(ask(&cluster.hosts[1], "/ui/state").await.unwrap().body.contains("site switchover ready"));
             let page = ask(&cluster.hosts[1], "/metrics").await.unwrap().body;
             assert!(
                 page.contains("mysql_ha_site_switchover_ready 1") && page.contains("mysql_ha_standby_lag_seconds ")
             );
         }
+        assert!(command(west, "status --all").await.expect_code(0).stdout.contains("(standby)"));
         let router = west.start_router(json!({"wait": "1s"}));
         wait_for("the router serves reads", LIMIT, async || router.reads().await.map_err(|it| it.to_string())).await;
         assert!(router.writes().await.is_err(), "a standby's router accepts writes");
@@ -100,7 +102,8 @@ fn a_site_switchover_loses_nothing_and_keeps_sessions() {
         let event = "CREATE EVENT app.tick ON SCHEDULE EVERY 1 HOUR DO DELETE FROM app.t WHERE id = 0";
         head(east).await.execute(&[event]).await;
         let standby = json!({"cluster": "west", "zookeeper": west.ensemble()});
-        let router = east.start_router(json!({"keep_sessions": true, "standby": standby}));
+        let settings = json!({"keep_sessions": true, "standby": standby});
+        let router = east.start_router(settings.clone());
         let connect = async || router.writes().await.map_err(|error| error.to_string());
         let mut session = wait_for("the router listens", LIMIT, connect).await;
         session.query_drop("SET time_zone = '+03:00'").await.unwrap();
@@ -118,6 +121,10 @@ fn a_site_switchover_loses_nothing_and_keeps_sessions() {
             let primary = head(to).await;
             let found = session.query_first("SELECT @@server_id, @@time_zone LIMIT 1").await.unwrap();
             assert_eq!(found, Some((primary.value::<u32>("SELECT @@server_id").await, "+03:00".to_owned())));
+            let fresh = east.start_router(settings.clone());
+            let connect = async || fresh.writes().await.map_err(|error| error.to_string());
+            let mut first = wait_for("a new router listens", LIMIT, connect).await;
+            assert_eq!(first.query_first("SELECT @@server_id").await.unwrap(), found.map(|(id, _)| id));
             let status = "SELECT STATUS FROM information_schema.EVENTS WHERE EVENT_NAME = 'tick'";
             assert_eq!(primary.value::<String>(status).await, "ENABLED");
         }
@@ -139,7 +146,7 @@ fn a_lost_site_returns_read_only_and_becomes_the_standby() {
         bed.sites.cut();
         power_off(east);
         power_on(east).await;
-        reports(east, &["may have been promoted", "standby override"]).await;
+        reports(east, &["may have been promoted", "standby override", "no server is writable"]).await;
         command(east, &documented::OVERRIDE.arguments::<1>()[0]).await.expect_code(0);
         bed.writers.wait_for_acknowledged(50).await;
 
@@ -151,6 +158,7 @@ fn a_lost_site_returns_read_only_and_becomes_the_standby() {
         assert!(plan.contains("last received transaction: ") && plan.contains(" s ago"), "{plan}");
         command(west, "standby promote").await.expect_code(5);
         command(west, &promote).await.expect_code(0);
+        assert!(command(west, "history").await.stdout.contains("lost transactions: unknown"));
         let (before, probed) = bed.restart_writers().await;
         probed.assert_one_writer();
         let (east, west) = (&bed.sites.east, &bed.sites.west);
@@ -225,6 +233,8 @@ fn a_wrong_password_and_purged_logs_are_reported_with_a_fix() {
         reports(east, &["standby: not replicating"]).await;
         command(west, "standby switchover --timeout 2s").await.expect_code(5);
         assert!(command(west, "standby follow").await.expect_code(5).stderr.contains("denies replication"));
+        let promote = command_on(west, &leader.name, "standby promote --dry-run").await.expect_code(5);
+        assert!(promote.stderr.contains("may be writable"), "{promote:?}");
 
         for host in &east.hosts {
             host.execute(&["FLUSH NO_WRITE_TO_BINLOG BINARY LOGS", "PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY"])
@@ -252,6 +262,33 @@ fn a_site_that_has_lost_its_zookeeper_data_is_no_second_writer() {
         says(east, &old.name, "no_writable_server").await;
         command(east, "bootstrap").await;
         east.wait_for_topology("it is the standby", LIMIT, |it| it["link"]["standby"] == true).await;
+        bed.writers.wait_for_acknowledged(200).await;
+        bed.writers.stop().await.1.assert_one_writer();
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_standby_that_may_lack_rows_does_not_take_over_and_can_be_removed() {
+    run_alone("standby_remove", async |sandbox| {
+        let bed = Bed::start(&sandbox, options().set("*", "failover.catch_up_timeout", "5s")).await;
+        let (east, west) = (&bed.sites.east, &bed.sites.west);
+        let filter = "CHANGE REPLICATION FILTER REPLICATE_IGNORE_TABLE = (app.t)";
+        head(west).await.execute(&["STOP REPLICA SQL_THREAD", filter, "START REPLICA SQL_THREAD"]).await;
+        wait_for("the source knows of the filter", LIMIT, async || {
+            let link = bed::status(&east.hosts[0]).await?["link"].to_string();
+            if link.contains("may lack rows") { Ok(()) } else { Err(link) }
+        })
+        .await;
+        let refused = command(west, "standby switchover --timeout 2s").await.expect_code(5);
+        assert!(refused.stderr.contains("may lack rows"), "{refused:?}");
+
+        command(west, "standby remove").await.expect_code(5);
+        power_off(west);
+        command(east, "standby remove").await.expect_code(0);
+        assert!(!command(east, "status").await.expect_code(0).stdout.contains("standby"));
+        power_off(east);
+        power_on(east).await;
         bed.writers.wait_for_acknowledged(200).await;
         bed.writers.stop().await.1.assert_one_writer();
     });

@@ -157,3 +157,56 @@ fn plain_mysql_8_0_migrates_into_a_cluster_on_8_4() {
         assert_nothing_lost(west, &written).await;
     });
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_cluster_that_was_loaded_from_a_dump_follows_with_keep_data() {
+    run_alone("standby_dump", async |sandbox| {
+        let plain = ClusterOptions { hosts: 1, own_accounts: false, ..options() };
+        let sites = Sites::start(&sandbox, plain, ClusterOptions { hosts: 2, ..options() }).await;
+        let (old, west) = (sites.east.host("db1"), &sites.west);
+        let insert = "INSERT INTO app.t (id) VALUES (1 << 40)";
+        old.execute(&[insert, "FLUSH BINARY LOGS", "PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY"]).await;
+        create_accounts(old, west).await;
+        let follow = format!("standby follow {}:{MYSQL_PORT}", old.address);
+        let dumped: String = old.value("SELECT @@global.gtid_executed").await;
+        west.start_agents();
+        at_rest(west, "db4").await;
+        let keep = format!("{follow} --keep-data");
+        assert!(command(west, &keep).await.expect_code(5).stderr.contains("purged binary logs"));
+
+        // The statements that mysqldump writes.
+        for host in &west.hosts {
+            host.stop(Kind::Agent).await;
+        }
+        for host in &west.hosts {
+            let restore = format!("SET GLOBAL super_read_only={}", host.name != "db4");
+            let gtids = format!("SET GLOBAL gtid_purged='+{dumped}'");
+            host.execute(&["SET sql_log_bin=0", "SET GLOBAL super_read_only=OFF", &gtids, insert, &restore]).await;
+        }
+        west.start_agents();
+        at_rest(west, "db4").await;
+        assert!(command(west, &follow).await.expect_code(5).stderr.contains("--keep-data"));
+        let (first, runs) = (west.host("db4"), "performance_schema.events_statements_summary_by_program");
+        first.execute(&["CREATE EVENT app.tick ON SCHEDULE EVERY 1 HOUR DO DELETE FROM app.t WHERE id = 0"]).await;
+        wait_for("the event has run", LIMIT, async || {
+            let sql = format!("SELECT COUNT(*) FROM {runs} WHERE OBJECT_TYPE = 'EVENT' AND COUNT_STATEMENTS > 0");
+            if first.value::<u64>(&sql).await > 0 { Ok(()) } else { Err("not yet".to_owned()) }
+        })
+        .await;
+        assert!(command(west, &keep).await.expect_code(5).stderr.contains("scheduled events have run"));
+        first.execute(&["DROP EVENT app.tick"]).await;
+        command(west, &keep).await.expect_code(0);
+
+        let writers =
+            SiteWriters::start(&sites, [WriterOptions { follow: Follow::Fixed("db1".into()), ..writer() }, writer()]);
+        writers.wait_for_acknowledged(50).await;
+        wait_for("the standby is ready", LIMIT, async || is_ready(west).await).await;
+        old.execute(&["SET PERSIST super_read_only=ON"]).await;
+        command(west, "standby switchover").await.expect_code(0);
+        writers.wait_for_acknowledged(50).await;
+        let (written, probed) = writers.stop().await;
+        probed.assert_one_writer();
+        assert_nothing_lost(west, &written).await;
+    });
+}
