@@ -216,6 +216,9 @@ fn leader_yields_after_the_catch_up_timeout() {
         let make = "CREATE TABLE app.late (n INT)";
         cluster.host("db1").execute(&[make, "SET SESSION binlog_format = STATEMENT", slow]).await;
         let paused = bed.writer.pause_between_writes().await;
+        // A leader that alone has a transaction does not yield.
+        let all: String = cluster.host("db1").value("SELECT @@global.gtid_executed").await;
+        assert_eq!(cluster.host("db3").value::<u8>(&format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{all}', 3)")).await, 0);
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
         assert_eq!(bed.failed_over_from("db1").await, "db3");

@@ -118,12 +118,14 @@ fn a_full_server_makes_room_for_its_replicas() {
         let cluster = &bed.cluster;
         let mut idle: Vec<Conn> = Vec::new();
         for host in ["db2", "db3"].map(|name| cluster.host(name)) {
-            host.execute(&["SET GLOBAL max_connections=60"]).await;
+            // A rehearsal can take the slot that MySQL reserves for an administrator.
+            let mut admin = host.hold("SET GLOBAL max_connections=60").await;
             while let Ok(conn) = host.connect(true).await {
                 idle.push(conn);
             }
             // A rehearsal may have held a connection meanwhile.
-            host.execute(&["SET GLOBAL max_connections=59"]).await;
+            admin.query_drop("SET GLOBAL max_connections=59").await.unwrap();
+            idle.push(admin);
         }
         forecast_is(cluster, "login_refused", "Too many connections").await;
         cluster.host("db1").kill(Kind::Mysqld);
