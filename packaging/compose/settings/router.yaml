@@ -1,0 +1,7 @@
+cluster: demo
+zookeeper:
+  hosts: [zookeeper:2181]
+route:
+  writes: 0.0.0.0:6446
+  reads: 0.0.0.0:6447
+  state_dir: /tmp/router

@@ -1,0 +1,160 @@
+"""What the Compose and Kubernetes cases share. The oracles are the writer's log and MySQL's `super_read_only`."""
+
+import json
+import os
+import subprocess
+import threading
+import time
+from pathlib import Path
+
+import pymysql
+
+TOP = Path(__file__).parents[2]
+WORK = TOP / "target/containers"
+MYSQL_VERSION = os.environ["MYSQL_VERSION"]
+
+
+def run(*command, check=True, **options):
+    result = subprocess.run([str(word) for word in command], capture_output=True, text=True, **options)
+    assert not check or result.returncode == 0, f"{command}: {result.stdout}{result.stderr}"
+    return result.stdout if check else result.stdout + result.stderr
+
+
+def spawn(name, *command):
+    (WORK / "logs").mkdir(exist_ok=True)
+    subprocess.Popen([str(word) for word in command], stdout=open(WORK / f"logs/{name}.log", "w"), stderr=subprocess.STDOUT)
+
+
+def wait_for(what, condition, limit=300):
+    """Returns the first true result of `condition`. An assertion counts as false."""
+    deadline = time.monotonic() + limit
+    while True:
+        try:
+            if result := condition():
+                return result
+        except (AssertionError, pymysql.Error, json.JSONDecodeError) as error:
+            result = error
+        assert time.monotonic() < deadline, f"timed out waiting until {what}: {result}"
+        time.sleep(1)
+
+
+def connect(address, user, password):
+    host, port = address
+    timeouts = {"connect_timeout": 2, "read_timeout": 40}
+    return pymysql.connect(host=host, port=port, user=user, password=password, autocommit=True, **timeouts)
+
+
+def query(connection, sql):
+    with connection.cursor() as cursor:
+        cursor.execute(sql)
+        return cursor.fetchall()
+
+
+class Members:
+    """A cluster. A subclass has `members`, `writes`, `execute(member, *command)` and `addresses()`."""
+
+    def agent(self, *arguments, on=None):
+        return self.execute(on or self.members[1], "mysql-ha-agent", *arguments)
+
+    def status(self):
+        return json.loads(self.execute(self.members[1], "sh", "-c", "mysql-ha-agent status --json || [ $? = 1 ]"))
+
+    def primary(self):
+        return self.status()["primary"]
+
+    def causes(self):
+        return [record["cause"] for record in json.loads(self.agent("history", "--json", "--last", "500"))]
+
+    def root(self, address):
+        return connect(address, "root", self.execute(self.members[1], "cat", "/run/secrets/mysql-ha/root-password").strip())
+
+    def kill(self, member, pattern):
+        """Sends SIGKILL to the processes whose command line matches the shell pattern."""
+        script = 'for p in /proc/[0-9]*; do [[ $(tr "\\0" " " < $p/cmdline) != $0 ]] || kill -KILL ${p#/proc/}; done'
+        try:
+            self.execute(member, "bash", "-c", script, pattern)
+        except AssertionError:
+            pass  # The container has ended, and the shell with it. The cases check the effect.
+
+    def settle(self):
+        def is_complete():
+            status = self.status()
+            available = [member["name"] for member in status["members"] if member["state"] != "NA" and not member["non_sync"]]
+            assert status["healthy"] and available == self.members and status["failover"]["reason"] in ["ready", "cooldown"], status
+            return True
+
+        wait_for("the cluster is complete", is_complete)
+
+
+class Writer:
+    """Inserts rows through the router, and watches for two writable servers."""
+
+    def __init__(self, cluster):
+        self.cluster, self.acknowledged, self.two_writers, self.is_running = cluster, {}, [], True
+        with wait_for("the router works", lambda: cluster.root(cluster.writes)) as root:
+            for sql in [
+                "CREATE SCHEMA IF NOT EXISTS app",
+                "CREATE TABLE IF NOT EXISTS app.t (id BIGINT PRIMARY KEY)",
+                "CREATE USER IF NOT EXISTS app IDENTIFIED BY 'app'",
+                "GRANT ALL ON app.* TO app",
+            ]:
+                query(root, sql)
+        self.threads = [threading.Thread(target=target, daemon=True) for target in [self.write, self.probe]]
+        for thread in self.threads:
+            thread.start()
+        self.await_writes()
+
+    def await_writes(self):
+        count = len(self.acknowledged)
+        wait_for("writes succeed", lambda: len(self.acknowledged) > count + 10)
+
+    def write(self):
+        while self.is_running:
+            try:
+                with connect(self.cluster.writes, "app", "app") as connection:
+                    while self.is_running:
+                        row = time.time_ns()
+                        query(connection, f"INSERT INTO app.t VALUES ({row})")
+                        self.acknowledged[row] = time.monotonic()
+                        time.sleep(0.02)
+            except pymysql.Error:
+                time.sleep(0.05)
+
+    def probe(self):
+        connections, refreshed = {}, 0
+
+        def is_writable(address):
+            try:
+                return query(connections[address], "SELECT @@super_read_only") == ((0,),)
+            except (pymysql.Error, KeyError):
+                connections.pop(address, None)
+
+        while self.is_running:
+            if time.monotonic() > refreshed + 3:
+                for address in set(self.cluster.addresses().values()) - set(connections):
+                    try:
+                        connections[address] = connect(address, "app", "app")
+                    except pymysql.Error:
+                        pass
+                refreshed = time.monotonic()
+            writable = [address for address in list(connections) if is_writable(address)]
+            # The samples are not simultaneous, so the first must still be writable after the second.
+            if len(writable) > 1 and is_writable(writable[0]):
+                self.two_writers.append(writable)
+            time.sleep(0.05)
+
+    def verify(self):
+        self.await_writes()
+        assert all(thread.is_alive() for thread in self.threads)
+        self.is_running = False
+        for thread in self.threads:
+            thread.join()
+        assert not self.two_writers, f"two writable servers: {self.two_writers}"
+        addresses = self.cluster.addresses()
+        for member in self.cluster.members:
+            with connect(addresses[member], "app", "app") as connection:
+                has_all = lambda: set(self.acknowledged) <= {row for row, in query(connection, "SELECT id FROM app.t")}
+                wait_for(f"{member} has every acknowledged write", has_all, 30)
+        times = sorted(self.acknowledged.values())
+        gap = max(later - earlier for earlier, later in zip(times, times[1:]))
+        return f"{len(times)} writes, longest gap {gap:.1f} s"
