@@ -135,7 +135,10 @@ impl Host {
     pub async fn stop(&self, kind: Kind) -> ExitStatus {
         let process = self.processes()[kind as usize].take();
         let mut process = process.unwrap_or_else(|| panic!("{kind:?} on {} was never started", self.name));
-        process.terminate(&format!("{kind:?} on {}", self.name), Duration::from_secs(30)).await
+        // A shutdown can cut off a transaction that is being received. The applier then waits 60 s for the rest
+        // (`SLAVE_WAIT_GROUP_DONE` in MySQL's source).
+        let limit = Duration::from_secs(if matches!(kind, Kind::Mysqld) { 90 } else { 30 });
+        process.terminate(&format!("{kind:?} on {}", self.name), limit).await
     }
 
     /// Sends SIGSTOP. The process keeps its connections but does not respond.
