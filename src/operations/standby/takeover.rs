@@ -16,7 +16,6 @@ use crate::model::records::{Progress, SwitchoverRequest};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::admin::standby;
 use crate::mysql::connection::LazyConnection;
-use crate::mysql::connection::error::MysqlError;
 use crate::operations::Reporter;
 use crate::operations::promote::{self, DEFAULT_TIMEOUT};
 use crate::operations::session::{self, Tree};
@@ -230,13 +229,17 @@ async fn check_source_is_read_only(config: &Config, link: &Link) -> Result<Strin
                 return Err(refused(format!("the source is writable at {address}; hint: {hint}")));
             }
             Ok(Ok(_)) => "read-only".to_owned(),
-            Ok(Err(MysqlError::AccessDenied { message, .. } | MysqlError::TooManyConnections { message, .. })) => {
-                return Err(refused(format!(
-                    "the source is running at {address}, and may be writable: {message}; hint: fix the login, stop \
-                     that server, or block it in this host's firewall"
-                )));
+            Ok(Err(error)) => {
+                let is_unanswered = error.is_unanswered();
+                let why = source::without_hint(error).trim_start_matches(&format!("{address}: ")).to_owned();
+                if !is_unanswered {
+                    return Err(refused(format!(
+                        "the source may be writable at {address}: {why}; hint: fix that error, stop that server, or \
+                         block it in this host's firewall"
+                    )));
+                }
+                why
             }
-            Ok(Err(error)) => source::without_hint(error).trim_start_matches(&format!("{address}: ")).to_owned(),
             Err(_) => "no answer".to_owned(),
         };
         text.push_str(&format!("  {address}: {state}\n"));

@@ -249,6 +249,19 @@ fn a_wrong_password_and_purged_logs_are_reported_with_a_fix() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_source_that_answers_with_any_error_blocks_a_forced_promotion() {
+    run_alone("standby_no_tls", async |sandbox| {
+        let bed = Bed::start(&sandbox, options()).await;
+        let primary = head(&bed.sites.east).await;
+        // A failed reload turns TLS off for new connections.
+        primary.execute(&["SET GLOBAL ssl_cert = 'missing'", "ALTER INSTANCE RELOAD TLS NO ROLLBACK ON ERROR"]).await;
+        let promote = command(&bed.sites.west, "standby promote --dry-run").await.expect_code(5);
+        assert!(promote.stderr.contains("may be writable") && promote.stderr.contains("TLS"), "{promote:?}");
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_site_that_has_lost_its_zookeeper_data_is_no_second_writer() {
     run_alone("standby_amnesia", async |sandbox| {
         let bed = Bed::start(&sandbox, options()).await;
