@@ -73,6 +73,7 @@ def a_deleted_primary_switches_over_and_returns_with_a_new_address(cluster):
 
 def an_upgrade_of_the_chart_only_switches_over(cluster):
     before, old = cluster.causes(), {pod["metadata"]["uid"] for pod in cluster.pods().values()}
+    VALUES["agent"]["image"]["tag"] = "next"
     cluster.helm("--set=mysql.config.max_connections=321")
     kubectl("rollout", "status", "statefulset/orders", "--timeout=10m")
     assert not old & {pod["metadata"]["uid"] for pod in cluster.pods().values()}
