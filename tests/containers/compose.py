@@ -55,7 +55,8 @@ def a_stopped_primary_switches_over(cluster):
 def an_empty_first_volume_is_cloned(cluster):
     cluster.compose("rm", "--stop", "--force", "db1")
     run("podman", "volume", "rm", "mysql-ha_db1", "mysql-ha_db1-agent")
-    cluster.compose("up", "--detach")
+    # On podman 4.3, Compose would otherwise recreate every container.
+    cluster.compose("up", "--detach", "--no-recreate")
 
 
 def everything_stops_and_starts(cluster):
