@@ -3,7 +3,7 @@
 import json
 import os
 
-from harness import MYSQL_VERSION, TOP, Members, run, spawn, wait_for
+from harness import MYSQL_VERSION, TOP, Members, await_initialisation, run, spawn, wait_for
 
 
 class Cluster(Members):
@@ -57,6 +57,8 @@ def an_empty_first_volume_is_cloned(cluster):
     run("podman", "volume", "rm", "mysql-ha_db1", "mysql-ha_db1-agent")
     # On podman 4.3, Compose would otherwise recreate every container.
     cluster.compose("up", "--detach", "--no-recreate")
+    await_initialisation()
+    cluster.compose("restart", "--timeout=120", "db1")
 
 
 def everything_stops_and_starts(cluster):

@@ -38,6 +38,11 @@ def wait_for(what, condition, limit=300):
         time.sleep(1)
 
 
+def await_initialisation():
+    """Waits until some container is initialising an empty volume."""
+    wait_for("mysqld initialises", lambda: "--initialize" in run("sh", "-c", "cat /proc/[0-9]*/cmdline", check=False))
+
+
 def connect(address, user, password):
     host, port = address
     timeouts = {"connect_timeout": 2, "read_timeout": 40}

@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 
 import node
-from harness import MYSQL_VERSION, TOP, Members, run, wait_for
+from harness import MYSQL_VERSION, TOP, Members, await_initialisation, run, wait_for
 
 # One small node runs everything.
 VALUES = {
@@ -74,7 +74,7 @@ def a_deleted_primary_switches_over_and_returns_with_a_new_address(cluster):
 def an_upgrade_of_the_chart_only_switches_over(cluster):
     before, old = cluster.causes(), {pod["metadata"]["uid"] for pod in cluster.pods().values()}
     VALUES["agent"]["image"]["tag"] = "next"
-    cluster.helm("--set=mysql.config.max_connections=321")
+    cluster.helm("--set=mysql.config.max_connections=321,mysql.config.event_scheduler=false")
     kubectl("rollout", "status", "statefulset/orders", "--timeout=10m")
     assert not old & {pod["metadata"]["uid"] for pod in cluster.pods().values()}
     assert set(cluster.causes()[len(before):]) == {"switchover"}, cluster.causes()
@@ -131,6 +131,8 @@ def pod_0_returns_with_an_empty_volume(cluster):
     if cluster.primary() != "orders-0":
         cluster.agent("promote", "orders-0")
     kubectl("delete", "pvc/data-orders-0", "pod/orders-0")
+    await_initialisation()
+    kubectl("delete", "pod/orders-0")
 
 
 def stop_everything():

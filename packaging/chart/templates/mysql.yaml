@@ -117,7 +117,7 @@ spec:
           ports: [{name: mysql, containerPort: 3306}]
           resources: {{ toJson .Values.mysql.resources }}
           lifecycle:
-            preStop: {exec: {command: [/opt/mysql-ha/mysql-ha-agent, prestop]}}
+            preStop: {exec: {command: [/opt/mysql-ha/entrypoint, prestop]}}
           # There is no liveness probe, because the agent decides when mysqld has failed.
           readinessProbe: {httpGet: {path: /read-only, port: 8008}, periodSeconds: 2, timeoutSeconds: 2}
           volumeMounts:
