@@ -132,6 +132,7 @@ my.cnf: |
   ssl_key = /run/secrets/mysql-ha/tls.key
   {{- end }}
   {{- range $key, $value := .Values.mysql.config }}
-  {{ $key }} = {{ toJson $value }}
+  {{- /* YAML reads an unquoted ON or OFF as a boolean, and options such as event_scheduler accept none. */}}
+  {{ $key }} = {{ kindIs "bool" $value | ternary (eq (toJson $value) "true" | ternary "ON" "OFF") (toJson $value) }}
   {{- end }}
 {{- end }}
