@@ -160,6 +160,27 @@ fn routine_operations_log_no_warning_and_faults_do() {
     });
 }
 
+/// The old primary blocks reads of its variables for about a second, which is longer than the default probe timeout.
+#[test]
+#[ignore = "needs servers"]
+fn disabling_semi_sync_after_a_switchover_logs_no_warning() {
+    run("warnings_demoted", async |sandbox| {
+        // With this interval, a probe starts early in that second.
+        let options = lossless().standalone().default_timing().set("*", "heartbeat.interval", "100ms");
+        let (bed, mut logs) = (TestBed::start(&sandbox, options).await, Logs::default());
+        let cluster = &bed.cluster;
+        cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
+        renewed(cluster, 4).await;
+        logs.read(cluster);
+        for target in ["db2", "db3", "db1"] {
+            operate(cluster, "db3", &format!("promote {target}")).await;
+            logs.settled(cluster, "switchover", &[]).await;
+        }
+        assert!(logs.unexpected.is_empty(), "{}", logs.unexpected.join("\n"));
+        bed.end().await;
+    });
+}
+
 #[test]
 #[ignore = "needs servers"]
 fn a_replica_that_crashes_and_then_denies_the_login_is_reported_as_such() {

@@ -211,9 +211,14 @@ impl Watcher {
 
     fn log_health(&mut self, is_refusal: bool, is_expected: bool) {
         let health = self.ctx.shared.server.inspect(|server| server.health.clone());
+        let is_primary = self.ctx.shared.role() == Role::Primary;
         let (event, text) = match health {
             Health::Unknown => return,
             Health::Healthy => ("healthy", "the server is healthy"),
+            // A former primary stalls for up to a second while it disables semi-sync. Wait for a second slow probe.
+            Health::Slow { .. } if !is_primary && !matches!(self.logged, "slow_probe" | "slow") => {
+                ("slow_probe", "one probe was slow")
+            }
             Health::Slow { .. } => ("slow", "the server is slow"),
             Health::Blocked { .. } => ("blocked", "the server is up, but writes are blocked"),
             _ if is_refusal => ("unreachable", "the server rejects the agent's connections"),
@@ -227,12 +232,10 @@ impl Watcher {
         match health {
             Health::Unknown | Health::Healthy => info!(event, "{text}"),
             Health::Blocked { by } => warn!(event, %by, "{text}"),
-            Health::Failed { why, .. } | Health::Unreachable { why } if event == "unavailable" => {
-                info!(event, %why, "{text}");
-            }
-            Health::Failed { why, .. } | Health::Unreachable { why } | Health::Slow { why } => {
-                warn!(event, %why, "{text}")
-            }
+            Health::Failed { why, .. } | Health::Unreachable { why } | Health::Slow { why } => match event {
+                "unavailable" | "slow_probe" => info!(event, %why, "{text}"),
+                _ => warn!(event, %why, "{text}"),
+            },
         }
     }
 
@@ -307,6 +310,22 @@ mod tests {
             failsafe_window: None,
             acknowledged_until: None,
         }
+    }
+
+    #[test]
+    fn a_primary_is_slow_after_one_probe_and_any_other_server_after_two() {
+        let config = with_period("2s");
+        let node = run::node_config(&config, "instance", true).unwrap();
+        let mut watcher = Watcher::new(TaskContext::idle(config, node), watch::channel(GtidSet::new()).0);
+        let slow = || Outcome::Slow { why: "timeout".into() };
+        let events = [slow(), Outcome::Success, slow(), slow(), slow(), Outcome::Success].map(|outcome| {
+            watcher.observe(outcome);
+            watcher.logged
+        });
+        assert_eq!(events, ["slow_probe", "healthy", "slow_probe", "slow", "slow", "healthy"]);
+        watcher.ctx.shared.decision = watch::channel(Some(Arc::new(primary()))).1;
+        watcher.observe(slow());
+        assert_eq!(watcher.logged, "slow");
     }
 
     #[test]
