@@ -6,6 +6,7 @@
 //! | [`connect`] | Is it the expected member? The caller then asks more. | comparisons, clones, `remove` |
 //! | [`gtids`] | Which server is it, and what has it executed? | `check`, `prestart` |
 //! | [`outside_source`] | How far is a standby's source, and is it writable? | the agent, `standby` |
+//! | [`greets`] | Is a server running there? | `standby` |
 //! | [`greets_at`], [`unmanaged_writer`] | Has another server taken a member's place? | the agent |
 //!
 //! A [rehearsal](super::probe::rehearsal) is different: it logs in as the IO thread would, and parses no result.
@@ -40,6 +41,12 @@ pub(super) async fn reach(target: &Target, limit: Duration, greeting: bool) -> R
     let target = target.clone();
     tokio::spawn(async move { Connection::open(&target, STATEMENT_TIMEOUT).await.map(drop) });
     Ok(())
+}
+
+/// Returns whether `address` sends anything within `limit`. A running mysqld speaks first, with its greeting or an
+/// error ("Connection Phase" in MySQL's source documentation). A frozen one does not.
+pub(crate) async fn greets(address: &str, limit: Duration) -> bool {
+    matches!(timeout(limit, async { TcpStream::connect(address).await?.read_u8().await }).await, Ok(Ok(_)))
 }
 
 /// Connects to a member and verifies its `server_uuid`. `limit` applies to each of the two.

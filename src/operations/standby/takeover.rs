@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::timeout;
 
 use super::{source, update};
 use crate::config::Config;
@@ -15,7 +14,8 @@ use crate::model::link::{Link, Remote};
 use crate::model::records::{Progress, SwitchoverRequest};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::admin::standby;
-use crate::mysql::connection::LazyConnection;
+use crate::mysql::connection::{LazyConnection, within};
+use crate::mysql::peer;
 use crate::operations::Reporter;
 use crate::operations::promote::{self, DEFAULT_TIMEOUT};
 use crate::operations::session::{self, Tree};
@@ -215,24 +215,27 @@ async fn abandon_seed(config: &Config, reporter: &dyn Reporter) -> Result<(), Ex
     Ok(())
 }
 
-/// Fails if a server of the source accepts writes, or does not let us ask. Otherwise returns a line about each.
+/// Fails if a server of the source accepts writes, or runs but cannot be read. Otherwise returns a line about each.
 async fn check_source_is_read_only(config: &Config, link: &Link) -> Result<String, ExitMessage> {
-    let read = async |address| (address, timeout(PROBE_TIMEOUT, source::read(config, address)).await);
+    let read = async |address| {
+        let view = within(PROBE_TIMEOUT, address, source::read(config, address));
+        (address, tokio::join!(view, peer::greets(address, PROBE_TIMEOUT)))
+    };
     let mut text = String::new();
-    for (address, answer) in join_all(link.servers.iter().map(|address| read(address.as_str()))).await {
+    for (address, (answer, greets)) in join_all(link.servers.iter().map(|address| read(address.as_str()))).await {
         let state = match answer {
-            Ok(Ok(view)) if view.head.as_ref().is_some_and(|head| head.writable) => {
+            Ok(view) if view.head.as_ref().is_some_and(|head| head.writable) => {
                 let hint = match link.remote {
                     Remote::Cluster { .. } => "run 'mysql-ha-agent standby switchover', which loses nothing",
                     _ => "run SET PERSIST super_read_only=ON there, then 'standby switchover'",
                 };
                 return Err(refused(format!("the source is writable at {address}; hint: {hint}")));
             }
-            Ok(Ok(_)) => "read-only".to_owned(),
-            Ok(Err(error)) => {
-                let is_unanswered = error.is_unanswered();
+            Ok(_) => "read-only".to_owned(),
+            Err(error) => {
+                let is_running = greets || !error.is_unanswered();
                 let why = source::without_hint(error).trim_start_matches(&format!("{address}: ")).to_owned();
-                if !is_unanswered {
+                if is_running {
                     return Err(refused(format!(
                         "the source may be writable at {address}: {why}; hint: fix that error, stop that server, or \
                          block it in this host's firewall"
@@ -240,7 +243,6 @@ async fn check_source_is_read_only(config: &Config, link: &Link) -> Result<Strin
                 }
                 why
             }
-            Err(_) => "no answer".to_owned(),
         };
         text.push_str(&format!("  {address}: {state}\n"));
     }

@@ -249,10 +249,16 @@ fn a_wrong_password_and_purged_logs_are_reported_with_a_fix() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_source_that_answers_with_any_error_blocks_a_forced_promotion() {
+fn a_source_that_runs_but_cannot_be_read_blocks_a_forced_promotion() {
     run_alone("standby_no_tls", async |sandbox| {
         let bed = Bed::start(&sandbox, options()).await;
         let primary = head(&bed.sites.east).await;
+        // The first delays every new session of a replication account, and the second ends it.
+        for statement in ["DO SLEEP(60)", "KILL CONNECTION_ID()"] {
+            primary.execute(&[&format!("SET GLOBAL init_connect = '{statement}'")]).await;
+            let promote = command(&bed.sites.west, "standby promote --dry-run").await.expect_code(5);
+            assert!(promote.stderr.contains("may be writable"), "{promote:?}");
+        }
         // A failed reload turns TLS off for new connections.
         primary.execute(&["SET GLOBAL ssl_cert = 'missing'", "ALTER INSTANCE RELOAD TLS NO ROLLBACK ON ERROR"]).await;
         let promote = command(&bed.sites.west, "standby promote --dry-run").await.expect_code(5);
