@@ -11,6 +11,7 @@ use crate::core::admin::maintenance::{self, Needs};
 use crate::core::admin::promote::Options;
 use crate::core::eligibility::non_sync;
 use crate::core::readiness::{Forecast, Readiness};
+use crate::core::records::topology::is_attached;
 use crate::local_server::mysqld;
 use crate::model::action::Path;
 use crate::model::node_config::NodeConfig;
@@ -70,7 +71,7 @@ pub(crate) async fn on(config: &Config, args: &Request<'_>, reporter: &dyn Repor
         maintenance::check(&snapshot, name, needs).map_err(refused)?;
         done = switch_over(config, &node, &mut tree, args, reporter).await?;
     }
-    settle(&mut tree, check).await;
+    settle(&mut tree, |snapshot| check(snapshot).is_ok()).await;
     let entry = Maintenance {
         at: clock::wall(),
         until: args.length.and_then(clock::wall_after),
@@ -177,6 +178,13 @@ pub(crate) async fn before_shutdown(config: &Config) -> String {
 async fn leave_sync_set(config: &Config) -> Result<(), String> {
     let name = config.name.as_str();
     let mut tree = session::open_briefly(config).await?;
+    let check = |snapshot: &ClusterSnapshot| check_replica(snapshot, name, Needs::Durability);
+    settle(&mut tree, |snapshot| {
+        // In a pair, the commits of the new primary need this server, however long we wait.
+        let is_pair = snapshot.topology.record().is_some_and(|topology| topology.members.len() <= 2);
+        has_changed_source(snapshot, name) && (is_pair || check(snapshot).is_ok())
+    })
+    .await;
     if tree.now().maintenance_of(name).is_some() {
         return maintenance::why_not_out(&tree.now(), name).map_or(Ok(()), Err);
     }
@@ -189,14 +197,17 @@ async fn leave_sync_set(config: &Config) -> Result<(), String> {
         by: promote::asked_by(config, None),
         stopping: Some(process.map(|(mysqld, boot_id)| mysqld.incarnation(&boot_id)).unwrap_or_default()),
     };
-    let check = |snapshot: &ClusterSnapshot| check_replica(snapshot, name, Needs::Durability);
-    // In a pair, the commits of the new primary need this server, however long we wait.
-    if tree.now().topology.record().is_some_and(|topology| topology.members.len() > 2) {
-        settle(&mut tree, check).await;
-    }
     store(&tree, name, Some(&entry), check).await.map_err(|(_, why)| why)?;
     tree.until(SHUTDOWN_TIMEOUT, |snapshot| maintenance::why_not_out(snapshot, name).is_none()).await;
     maintenance::why_not_out(&tree.now(), name).map_or(Ok(()), Err)
+}
+
+/// Returns whether a member replicates from the current primary. Until then its agent may run `START REPLICA`, which
+/// can deadlock with a shutdown (`docs/internals/hazards.md#8-clean-shutdown`).
+fn has_changed_source(snapshot: &ClusterSnapshot, name: &str) -> bool {
+    let primary = snapshot.topology.record().and_then(|topology| topology.members.get(topology.primary.as_ref()?));
+    (primary.zip(snapshot.agents.get(name)))
+        .is_some_and(|(primary, agent)| is_attached(snapshot, &agent.record, &primary.server_uuid))
 }
 
 /// Like [`maintenance::check`], for a member that must not be the primary, or about to become it.
@@ -205,13 +216,13 @@ fn check_replica(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result
     if snapshot.last_writer() == Some(name) { Err(format!("{name} is the primary")) } else { Ok(()) }
 }
 
-/// Waits briefly for `check` to pass if a switchover has just happened, because the replicas report it with a delay.
-async fn settle(tree: &mut Tree, check: impl Fn(&ClusterSnapshot) -> Result<(), String>) {
+/// Waits briefly for `condition` if a switchover has just happened, because the replicas report it with a delay.
+async fn settle(tree: &mut Tree, condition: impl Fn(&ClusterSnapshot) -> bool) {
     let snapshot = tree.now();
     let switched = snapshot.topology.record().filter(|topology| topology.reason == Reason::Switchover);
     if switched.is_some_and(|topology| clock::between(&topology.since, &clock::wall()) < Some(promote::DEFAULT_TIMEOUT))
     {
-        tree.wait(SETTLE_TIMEOUT, |snapshot| check(snapshot).ok()).await;
+        tree.until(SETTLE_TIMEOUT, condition).await;
     }
 }
 

@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use mysql_ha_agent::zookeeper::archive::MAX_INCIDENTS;
 use support::test_bed::{
@@ -295,6 +296,38 @@ fn a_primary_that_is_stopped_hands_over_first() {
         bed.returns("db1", &primary).await;
         let history = bed.cluster.subcommand("db1", &["history", "--json"]).await.expect_code(0).stdout;
         assert!(history.contains("prestop by") && !history.contains("mysql_down"), "{history}");
+        bed.end().await;
+    });
+}
+
+/// A shutdown that meets `START REPLICA` can deadlock mysqld. See `docs/internals/hazards.md#8-clean-shutdown`.
+#[test]
+#[ignore = "needs servers"]
+fn prestop_waits_while_the_old_primary_changes_its_source() {
+    const CHANGING: &str = "SELECT COUNT(*) FROM performance_schema.processlist WHERE INFO LIKE 'CHANGE REPLICATION%'";
+    run("changes_source_before_stop", async |sandbox| {
+        let options = lossless().standalone().default_timing().set("*", "fencing.spare_users", ["root"]);
+        let bed = TestBed::start(&sandbox, options).await;
+        let db1 = bed.cluster.host("db1");
+        // Stands in for a slow disk.
+        let lock = db1.hold("LOCK TABLES mysql.slave_master_info READ").await;
+        let release = async {
+            wait_for("the agent changes the source", LIMIT, async || match db1.value::<u8>(CHANGING).await {
+                0 => Err("it has not begun".to_owned()),
+                _ => Ok(()),
+            })
+            .await;
+            tokio::time::sleep(Duration::from_millis(1500)).await;
+            assert_eq!(db1.value::<u8>(CHANGING).await, 1);
+            drop(lock);
+            Instant::now()
+        };
+        let prestop = async {
+            bed.cluster.subcommand("db1", &["prestop"]).await.expect_code(0);
+            Instant::now()
+        };
+        let (released, returned) = tokio::join!(release, prestop);
+        assert!(returned > released, "prestop returned {:?} too early", released - returned);
         bed.end().await;
     });
 }
