@@ -178,6 +178,10 @@ pub(crate) async fn before_shutdown(config: &Config) -> String {
 async fn leave_sync_set(config: &Config) -> Result<(), String> {
     let name = config.name.as_str();
     let mut tree = session::open_briefly(config).await?;
+    if tree.now().last_writer() == Some(name) {
+        // This server has given up its lease, but its successor may not have claimed the role yet.
+        promote::wait_for_running_switchover(&mut tree, SETTLE_TIMEOUT).await;
+    }
     let check = |snapshot: &ClusterSnapshot| check_replica(snapshot, name, Needs::Durability);
     settle(&mut tree, |snapshot| {
         // In a pair, the commits of the new primary need this server, however long we wait.

@@ -68,6 +68,10 @@ async fn leave_service(config: &Config) -> String {
     }
     match switch_over(config).await {
         Ok(to) => format!("{to} is the primary now\n{}", maintenance::before_shutdown(config).await),
+        // Another switchover has moved the role, or ours is still completing.
+        Err(why) if local_lease::may_write_for(config).is_none() => {
+            format!("{}\n{}", why.trim_end(), maintenance::before_shutdown(config).await)
+        }
         Err(why) => format!("stopping without a switchover: {}\n", why.trim_end()),
     }
 }
