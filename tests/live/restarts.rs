@@ -1,6 +1,5 @@
 //! Agents that stop and start again.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -102,20 +101,13 @@ fn agents_restarted_one_by_one_while_a_replica_is_down() {
     });
 }
 
-/// Returns `MYSQL_HA_AGENT_PREVIOUS`, or else the release that `tests/previous` builds. Returns `None` in CI if the
-/// clone is too shallow for that.
-fn previous_version() -> Option<PathBuf> {
+/// Returns `MYSQL_HA_AGENT_PREVIOUS`, or else the release that `tests/previous` builds.
+fn previous_version() -> PathBuf {
     let previous = match std::env::var_os("MYSQL_HA_AGENT_PREVIOUS") {
         Some(path) => PathBuf::from(path),
         None => {
             let built = Command::new(repository().join("tests/previous")).output().expect("the script runs");
-            let errors = String::from_utf8_lossy(&built.stderr);
-            if built.status.code() == Some(3) && std::env::var_os("CI").is_some() {
-                // The test harness would hide the output of `eprintln!`.
-                write!(std::io::stderr(), "SKIPPED the rolling upgrade: {errors}").expect("stderr is open");
-                return None;
-            }
-            assert!(built.status.success(), "{errors}");
+            assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
             PathBuf::from(String::from_utf8_lossy(&built.stdout).trim_end())
         }
     };
@@ -126,7 +118,7 @@ fn previous_version() -> Option<PathBuf> {
     });
     assert_ne!(old, new, "an upgrade to the same build proves nothing");
     println!("upgrading from {old} to {new}");
-    Some(previous)
+    previous
 }
 
 /// Starts a cluster in which every agent and guard runs `program`.
@@ -159,7 +151,7 @@ async fn upgrade(cluster: &Cluster, host: &str) {
 #[test]
 #[ignore = "needs servers"]
 fn rolling_upgrade_changes_no_role_and_fails_no_write() {
-    let Some(previous) = previous_version() else { return };
+    let previous = previous_version();
     run("rolling_upgrade", async |sandbox| {
         let bed = start_with(&sandbox, &previous).await;
         let before = epoch(&bed.cluster).await;
@@ -177,7 +169,7 @@ fn rolling_upgrade_changes_no_role_and_fails_no_write() {
 #[test]
 #[ignore = "needs servers"]
 fn rolling_upgrade_in_progress_allows_switchovers_and_a_failover() {
-    let Some(previous) = previous_version() else { return };
+    let previous = previous_version();
     run("mixed_versions", async |sandbox| {
         let bed = start_with(&sandbox, &previous).await;
         upgrade(&bed.cluster, "db2").await;
