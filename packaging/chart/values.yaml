@@ -16,7 +16,7 @@ agent:
     requests: {cpu: 50m, memory: 64Mi}
 
 mysql:
-  # The stock image, 8.0.26 or later.
+  # The stock image, 8.0.26 or later. Quote the tag: YAML reads 8.0 as 8, which is another series.
   image: {repository: mysql, tag: "8.4"}
   # Options for the section [mysqld], such as innodb_buffer_pool_size: 4G.
   config: {}
