@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 
 import node
-from harness import MYSQL_VERSION, TOP, Members, await_initialisation, run, wait_for
+from harness import MYSQL_VERSION, TOP, Members, await_initialisation, query, run, wait_for
 
 # One small node runs everything.
 VALUES = {
@@ -29,10 +29,10 @@ class Cluster(Members):
         self.helm()
         self.writes = (kubectl("get", "service/orders-writes", "-o=jsonpath={.spec.clusterIP}"), 3306)
 
-    def helm(self, *options, members=3):
+    def helm(self, members=3):
         self.members = [f"orders-{number}" for number in range(members)]
         values = ["--values", node.write("values.json", VALUES), f"--set=members={members}"]
-        run("helm", "upgrade", "--install", "--reuse-values", "--force-conflicts", "orders", TOP / "packaging/chart", *values, *options)
+        run("helm", "upgrade", "--install", "--reuse-values", "--force-conflicts", "orders", TOP / "packaging/chart", *values)
 
     def execute(self, member, *command):
         return kubectl("exec", member, "--", *command)
@@ -74,10 +74,14 @@ def a_deleted_primary_switches_over_and_returns_with_a_new_address(cluster):
 def an_upgrade_of_the_chart_only_switches_over(cluster):
     before, old = cluster.causes(), {pod["metadata"]["uid"] for pod in cluster.pods().values()}
     VALUES["agent"]["image"]["tag"] = "next"
-    cluster.helm("--set=mysql.config.max_connections=321,mysql.config.event_scheduler=false")
+    # The later cases initialise new volumes with these.
+    VALUES["mysql"]["config"] = {"event_scheduler": False, "init_connect": "DO 1<2", "clone_max_concurrency": 7}
+    cluster.helm()
     kubectl("rollout", "status", "statefulset/orders", "--timeout=10m")
     assert not old & {pod["metadata"]["uid"] for pod in cluster.pods().values()}
     assert set(cluster.causes()[len(before):]) == {"switchover"}, cluster.causes()
+    with cluster.root(cluster.writes) as root:
+        assert query(root, "SELECT @@event_scheduler, @@init_connect, @@clone_max_concurrency") == (("OFF", "DO 1<2", 7),)
 
 
 def a_killed_agent_changes_no_role(cluster):

@@ -133,6 +133,6 @@ my.cnf: |
   {{- end }}
   {{- range $key, $value := .Values.mysql.config }}
   {{- /* YAML reads an unquoted ON or OFF as a boolean, and options such as event_scheduler accept none. */}}
-  {{ $key }} = {{ kindIs "bool" $value | ternary (eq (toJson $value) "true" | ternary "ON" "OFF") (toJson $value) }}
+  {{ $key }} = {{ kindIs "bool" $value | ternary (eq (toJson $value) "true" | ternary "ON" "OFF") (toRawJson $value) }}
   {{- end }}
 {{- end }}
