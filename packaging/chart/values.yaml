@@ -32,6 +32,7 @@ existingSecret: ""
 tls:
   enabled: true
   # A Secret with ca.crt, tls.crt and tls.key, valid for *.NAME.NAMESPACE.svc.CLUSTER_DOMAIN. Generated if empty.
+  # Clients that verify host names also need the Services NAME-writes and NAME-reads in it.
   existingSecret: ""
 
 router:
