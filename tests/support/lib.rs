@@ -17,6 +17,7 @@ mod checks;
 mod cluster;
 pub mod dns;
 pub mod doc_blocks;
+pub mod ensemble;
 mod faults;
 mod host;
 mod http;

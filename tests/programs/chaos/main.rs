@@ -3,7 +3,6 @@
 //! Exits with 0 on success, 1 on a violation and 2 on a usage error. A failed run keeps all hosts' files and prints the
 //! command to repeat it. `MYSQL_HA_AGENT` overrides the agent binary (default: the one in the same Cargo profile).
 
-mod ensemble;
 mod injection;
 mod password;
 mod plan;

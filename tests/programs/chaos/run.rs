@@ -10,14 +10,15 @@ use futures_util::future::join_all;
 use serde_json::Value;
 use support::test_bed::{at_rest, in_sync_set, lossless};
 use support::{
-    Cluster, ClusterOptions, Follow, Host, Kind, Probed, ReadOnlyProbe, Sandbox, Writer, WriterOptions, ask, missing,
+    Cluster, ClusterOptions, Follow, Host, Kind, Probed, ReadOnlyProbe, Sandbox, Writer, WriterOptions, ask, ensemble,
+    missing,
 };
 
 use super::injection::{FaultState, Injection, Why, host_of, room, supervise};
+use super::password;
 use super::plan::{Fault, FaultKind, Plan, Round, may_change_a_role};
 use super::report::Counters;
 use super::workload::{self, Job, Sysbench};
-use super::{ensemble, password};
 
 /// Timeout for full recovery after the last fault. Covers several session timeouts, crash recovery and a rebuild on a
 /// busy machine.

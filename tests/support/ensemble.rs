@@ -1,4 +1,4 @@
-//! Detects two ZooKeeper bugs that only an operator can repair. The chaos run repairs and counts them.
+//! Detects two ZooKeeper bugs that only an operator can repair. Generated tests repair and report them.
 //!
 //! **Stalled ensemble.** A ZooKeeper 3.8 leader is partitioned too briefly to step down. When the followers reconnect,
 //! it mistakes the ack of an outstanding proposal for the ack of their joining (ZOOKEEPER-4685). Sessions and reads
@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use support::{Cluster, Host, ZOOKEEPER_PORT};
+use crate::{Cluster, Host, ZOOKEEPER_PORT};
 
 /// Several session timeouts.
 const STILL: Duration = Duration::from_secs(10);
@@ -20,7 +20,7 @@ const STILL: Duration = Duration::from_secs(10);
 const WRITE: Duration = Duration::from_secs(2);
 
 /// Returns the leader if the ensemble is stalled. Tries a write, so that idle agents are not mistaken for a stall.
-pub(crate) async fn is_stalled(cluster: &Cluster) -> Option<Arc<Host>> {
+pub async fn is_stalled(cluster: &Cluster) -> Option<Arc<Host>> {
     let (leader, before) = last_applied(cluster).await?;
     if tokio::time::timeout(STILL, commit(cluster)).await.is_ok() {
         return None;
@@ -43,7 +43,7 @@ async fn commit(cluster: &Cluster) {
 /// Returns the leader and its last zxid, if all servers are serving.
 async fn last_applied(cluster: &Cluster) -> Option<(Arc<Host>, String)> {
     let mut found = None;
-    for host in &cluster.hosts {
+    for host in &cluster.members {
         let answer = cluster.four_letters(&host.name, "srvr").await.ok()?;
         let of = |what: &str| answer.lines().find_map(|line| line.strip_prefix(what)).map(str::to_owned);
         if of("Mode: ")? == "leader" {
@@ -54,7 +54,7 @@ async fn last_applied(cluster: &Cluster) -> Option<(Arc<Host>, String)> {
 }
 
 /// Returns a server whose ephemeral nodes differ from all others' in two consecutive checks.
-pub(crate) async fn holds_other_data(cluster: &Cluster) -> Option<Arc<Host>> {
+pub async fn holds_other_data(cluster: &Cluster) -> Option<Arc<Host>> {
     let before = differs(cluster).await?;
     tokio::time::sleep(Duration::from_secs(2)).await;
     let after = differs(cluster).await?;
@@ -63,7 +63,7 @@ pub(crate) async fn holds_other_data(cluster: &Cluster) -> Option<Arc<Host>> {
 
 async fn differs(cluster: &Cluster) -> Option<Arc<Host>> {
     let mut all = Vec::new();
-    for host in &cluster.hosts {
+    for host in &cluster.members {
         let nodes = cluster.ephemerals(&host.name, ZOOKEEPER_PORT).await.ok()?;
         all.push((Arc::clone(host), nodes));
     }
