@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use mysql_async::prelude::Queryable;
 use support::test_bed::{TestBed, at_rest, epoch, lasting, lossless, nothing_happened, renewed};
 use support::{Cluster, ClusterOptions, Kind, Sandbox, WriterOptions, run};
 use tokio::time::sleep;
@@ -178,5 +179,33 @@ fn members_have_different_session_timeouts() {
         cluster.start_host("db1", true).await;
         bed.returns("db1", &primary).await;
         bed.end().await;
+    });
+}
+
+/// Monitoring tools alert on these counters.
+#[test]
+#[ignore = "needs servers"]
+fn an_idle_cluster_aborts_no_connections() {
+    run("no_aborts", async |sandbox| {
+        let cluster = Cluster::start(&sandbox, options().standalone()).await;
+        cluster.start_agents();
+        cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
+        at_rest(&cluster, "db1").await;
+        let mut sessions = Vec::new();
+        for host in &cluster.hosts {
+            sessions.push(host.hold("DO 1").await);
+        }
+        let mut counters = async || {
+            let mut all: Vec<(String, u64)> = Vec::new();
+            for session in &mut sessions {
+                all.extend(session.query::<(String, u64), _>("SHOW GLOBAL STATUS LIKE 'Aborted_c%'").await.unwrap());
+            }
+            all
+        };
+        renewed(&cluster, 3).await;
+        let before = counters().await;
+        // Several rounds of rehearsals.
+        renewed(&cluster, 20).await;
+        assert_eq!(counters().await, before);
     });
 }

@@ -369,6 +369,13 @@ pub struct Connection {
     id: u32,
 }
 
+impl Drop for Connection {
+    /// Sends `COM_QUIT`. `mysql_async` would only close the socket, which the server counts in `Aborted_clients`.
+    fn drop(&mut self) {
+        drop(InFlight(self.conn.take()));
+    }
+}
+
 impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Connection({}, id {}, usable: {})", self.at, self.id, self.usable())
