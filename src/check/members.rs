@@ -225,9 +225,7 @@ pub(super) async fn errant_transactions(
         Err(error) => {
             let message = format!("cannot read gtid_executed from {error}");
             let hint = match error {
-                MysqlError::Timeout { .. } | MysqlError::Refused { .. } | MysqlError::Lost { .. } => {
-                    "check that the source is running and reachable"
-                }
+                _ if error.is_unanswered() => "check that the source is running and reachable",
                 _ => "mysql.user needs the same password and privileges on every server (packaging/grants.sql)",
             };
             return report.warn(RULE, message, hint);

@@ -153,7 +153,7 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
             report.fail(RULE, message, HINT);
         }
         // A connection error says nothing about the account.
-        Err(error @ (MysqlError::Timeout { .. } | MysqlError::Refused { .. } | MysqlError::Lost { .. })) => {
+        Err(error) if error.is_unanswered() => {
             report.fail(RULE, format!("{}: {error}", replication.user), NO_ANSWER);
         }
         Err(error) => report.fail(RULE, format!("{}: {error}", replication.user), HINT),

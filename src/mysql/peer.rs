@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::{TcpStream, lookup_host};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::connection::error::{MysqlError, OrEmpty};
 use super::connection::outcome::{ControlError, WithOperation};
@@ -61,8 +61,8 @@ pub(crate) async fn connect(target: &Target, server_uuid: &str, limit: Duration)
 
 /// Connects to whichever server answers and reads its GTIDs, all within `limit`.
 pub(crate) async fn gtids(target: &Target, limit: Duration) -> Result<Gtids, MysqlError> {
-    let read = async { Connection::open(target, limit).await?.gtids(limit).await };
-    within(limit, &target.location().to_string(), read).await
+    let started = Instant::now();
+    Connection::open(target, limit).await?.gtids(limit.saturating_sub(started.elapsed())).await
 }
 
 /// Reads a source that has no agent. That needs no privileges. `now` is when the caller asks.

@@ -53,6 +53,9 @@ pub enum MysqlError {
     /// The server did not respond in time. The statement's outcome is unknown.
     #[error("{at}: no response within {} ms", after.as_millis())]
     Timeout { at: String, after: Duration },
+    /// The host's name has no address.
+    #[error("{at}: the name does not resolve ({why}); hint: check DNS on this host")]
+    Unresolved { at: String, why: String },
     /// Nothing is listening at the address.
     #[error("{at}: cannot connect ({why}); hint: check that mysqld is running and the address is correct")]
     Refused { at: String, why: String },
@@ -173,7 +176,7 @@ impl MysqlError {
 
     /// Whether the server did not answer. An error message is an answer too.
     pub(crate) fn is_unanswered(&self) -> bool {
-        matches!(self, Self::Lost { .. } | Self::Timeout { .. } | Self::Refused { .. })
+        matches!(self, Self::Lost { .. } | Self::Timeout { .. } | Self::Unresolved { .. } | Self::Refused { .. })
     }
 
     /// Whether the connection cannot be used any more.

@@ -10,6 +10,7 @@ pub mod queries;
 
 use std::fmt;
 use std::future::Future;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -19,9 +20,10 @@ use mysql_async::prelude::{FromValue, Queryable};
 use mysql_async::{ClientIdentity, Conn, Opts, OptsBuilder, SslOpts};
 use mysql_ha_client::driver;
 use mysql_ha_topology::tls::files::{BadFile, Files, Material};
+use tokio::net::lookup_host;
 use tokio::runtime::Builder;
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::model::gtid::GtidSet;
 use crate::os::mysqld::socket::TrustedSocket;
@@ -166,9 +168,21 @@ impl Target {
         verified.map_err(|error| self.classify(error.into()))
     }
 
-    async fn connect(&self) -> Result<Conn, MysqlError> {
+    /// Resolves the host's name within `limit`, so that a resolver that is down is not taken for a silent server.
+    async fn resolve(&self, limit: Duration) -> Result<Option<Vec<IpAddr>>, MysqlError> {
+        let Location::Tcp { host, port } = &self.location else { return Ok(None) };
+        let why = match timeout(limit, lookup_host((host.as_str(), *port))).await {
+            Ok(Ok(found)) => return Ok(Some(found.map(|address| address.ip()).collect())),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("DNS did not answer within {} ms", limit.as_millis()),
+        };
+        Err(MysqlError::Unresolved { at: self.location.to_string(), why })
+    }
+
+    async fn connect(&self, addresses: Option<Vec<IpAddr>>) -> Result<Conn, MysqlError> {
         let (target, _socket) = self.verified()?;
-        driver::connect(target.opts().await?).await.map_err(|error| self.classify(error))
+        let options = OptsBuilder::from_opts(target.opts().await?).resolved_ips(addresses);
+        driver::connect(options.into()).await.map_err(|error| self.classify(error))
     }
 
     /// Returns an option file (`--defaults-file`) for MySQL's client tools. It contains the password.
@@ -197,11 +211,13 @@ impl Target {
     /// does not interrupt that computation.
     pub(crate) async fn try_replica_login(self, tls: Option<SslOpts>, limit: Duration) -> Result<(), MysqlError> {
         let at = self.location.to_string();
+        let addresses = self.resolve(limit).await?;
         let login = async move {
             let exchange = async {
                 let own = self.opts().await?;
                 let tls = tls.or_else(|| own.ssl_opts().cloned());
                 let options = OptsBuilder::from_opts(own).ssl_opts(tls).max_allowed_packet(Some(1 << 16));
+                let options = options.resolved_ips(addresses);
                 let mut conn = driver::connect(options.into()).await.map_err(|error| self.classify(error))?;
                 let prepared = driver::contained(conn.prep("SHOW REPLICAS")).await.map(drop);
                 let _ = driver::contained(conn.disconnect()).await;
@@ -391,12 +407,15 @@ impl Connection {
     /// Like [`Connection::open`], for statements that may wait longer for metadata locks (in seconds).
     pub async fn open_waiting(target: &Target, limit: Duration, lock_wait: u64) -> Result<Self, MysqlError> {
         let at = target.location.to_string();
+        let deadline = Instant::now() + limit;
+        let addresses = target.resolve(limit).await?;
         let opening = async {
-            let mut conn = InFlight(Some(target.connect().await?));
+            let mut conn = InFlight(Some(target.connect(addresses).await?));
             conn.query(session(lock_wait).as_bytes(), drop).await.map_err(|error| target.classify(error))?;
             Ok(conn.finish())
         };
-        let conn = within(limit, &at, opening).await?;
+        let opened = timeout_at(deadline, opening).await;
+        let conn = opened.unwrap_or_else(|_| Err(MysqlError::Timeout { at: at.clone(), after: limit }))?;
         Ok(Self { id: conn.id(), conn: Some(conn), at })
     }
 
@@ -607,6 +626,17 @@ mod tests {
         let lines = ["[client]", r#"user="agent""#, r#"password="a\"b\\#c 'd""#, r#"socket="/run/s""#, ""];
         assert_eq!(target.option_file(), lines.join("\n"));
         assert!(target.at("[::1]:3306").unwrap().option_file().contains("host=\"::1\"\nport=3306\nprotocol=TCP\n"));
+    }
+
+    /// A resolver rejects an empty label without asking a server.
+    #[tokio::test]
+    async fn a_name_that_does_not_resolve_is_no_silent_server() {
+        let target = Target::new(Location::tcp("db1..invalid:3306").unwrap(), "agent", "secret");
+        let errors = [
+            Connection::open(&target, STATEMENT_TIMEOUT).await.unwrap_err(),
+            target.try_replica_login(None, STATEMENT_TIMEOUT).await.unwrap_err(),
+        ];
+        assert!(errors.iter().all(|error| error.to_string().contains("does not resolve")), "{errors:?}");
     }
 
     #[test]
