@@ -356,8 +356,7 @@ fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>, cooldown
             let names =
                 names.map(|(topology, primary)| automatic_candidates(ctx, topology, primary)).unwrap_or_default();
             let mut names: Vec<&str> = names.iter().map(|agent| agent.name.as_str()).collect();
-            let yields =
-                |name: &str| topology.and_then(|all| candidates::yields_for_backup(&ctx.view.snapshot, all, name));
+            let yields = |name: &str| topology.and_then(|all| candidates::yields(&ctx.view.snapshot, all, name));
             if names.iter().any(|name| yields(name).is_none()) {
                 names.retain(|name| yields(name).is_none());
             }
@@ -368,7 +367,10 @@ fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>, cooldown
                 Some(count) => format!("about {count} transactions would be lost, as of the last reports"),
                 None => "the possible data loss is unknown".to_owned(),
             };
-            let text = format!("{} would be promoted automatically; {lost}", names.join(" or "));
+            let mut text = format!("{} would be promoted automatically; {lost}", names.join(" or "));
+            if let Some(downgrade) = names.iter().find_map(|name| candidates::downgrade(&ctx.view.snapshot, name)) {
+                text = format!("{text}; {downgrade}");
+            }
             names.retain(|name| ctx.agent(name).is_some_and(|agent| agent.pre_promote.is_some()));
             if names.is_empty() {
                 return text;
@@ -414,14 +416,18 @@ fn has_filters(ctx: &Context<'_>) -> bool {
 
 /// Returns the eligible replicas, including those in manual mode.
 pub(super) fn candidates<'a>(ctx: &Context<'a>, topology: &'a Topology, primary: &str) -> Vec<&'a AgentRecord> {
-    // An election judges them without a primary, so the old primary's MySQL version does not count.
-    let vacant = Topology { primary: None, ..topology.clone() };
+    let vacant = as_in_election(topology);
     let eligible = |name: &&String| {
         *name != primary && candidates::why_not_chosen(&ctx.view.snapshot, &vacant, name, false).is_none()
     };
     // A deposed primary's last record remains until its session expires.
     let is_read_only = |agent: &&AgentRecord| agent.server.as_ref().is_some_and(|server| !server.writable);
     topology.members.keys().filter(eligible).filter_map(|name| ctx.agent(name)).filter(is_read_only).collect()
+}
+
+/// Returns `topology` as an election sees it: without a primary, whose MySQL version therefore holds no candidate back.
+pub(crate) fn as_in_election(topology: &Topology) -> Topology {
+    Topology { primary: None, ..topology.clone() }
 }
 
 /// Returns the candidates that could be promoted automatically.
@@ -518,6 +524,8 @@ pub fn best_candidate<'a>(ctx: &Context<'a>, topology: &Topology, allow_newer: b
     let agents = snapshot.agents.values().map(|seen| &seen.record);
     let promotable =
         agents.filter(|agent| candidates::why_not_chosen(snapshot, topology, &agent.name, allow_newer).is_none());
+    let promotable =
+        promotable.filter(|agent| candidates::yields_for_series(snapshot, topology, &agent.name).is_none());
     let all: Vec<Ranking<'a>> = promotable.filter_map(|agent| Ranking::of(agent, &no_ops)).collect();
     all.iter().find(|standing| quorum::rank(standing, &all) == 0).map(|standing| standing.name)
 }

@@ -288,6 +288,7 @@ mod tests {
             overdue_ms: 0,
             writes_enabled: true,
             watermark: Default::default(),
+            mysql_version: String::new(),
             released: false,
             paused: None,
             sent: Some(Sent { instance: instance.into(), at_us: at_ms * 1000 }),

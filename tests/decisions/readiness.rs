@@ -169,6 +169,34 @@ fn failover_is_ready_when_only_the_primary_runs_an_older_series() {
     }
 }
 
+/// db1 and db2 are upgraded. db3 already replicates from the newer series, so it holds db2 back no more.
+#[test]
+fn an_older_series_than_the_primary_is_a_last_resort() {
+    let upgrade = |w: &mut World| ["db1", "db2"].into_iter().for_each(|name| w.agent(name).version = "10.0.1".into());
+    let text = |world: &World| forecast(&Context { view: &world.view, now: NOW }, None).text;
+    let mut world = primary().with(upgrade);
+    assert!(text(&world).starts_with("db2 would be"), "{}", text(&world));
+    world.agent("db2").version = "9.7.0".into();
+    assert!(
+        text(&world).starts_with("db2 or db3 would be") && text(&world).contains("older series"),
+        "{}",
+        text(&world)
+    );
+
+    // The election agrees, even if the primary's record has gone with its host.
+    for (older, priority) in [("db3", 100), ("db2", 0)] {
+        let mut world = support::world::vacant();
+        world.view.snapshot.agents.remove("db1");
+        world.lease().mysql_version = "10.0.1".into();
+        for name in ["db2", "db3"].into_iter().filter(|name| *name != older) {
+            world.agent(name).version = "10.0.1".into();
+        }
+        world.step();
+        world.wait(std::time::Duration::from_secs(1));
+        assert_eq!(super::eligibility::vote(&world.step()).unwrap().priority, priority);
+    }
+}
+
 #[test]
 fn transactions_on_a_voter_that_cannot_lead_are_not_lost() {
     let mut world = primary().with(|w| w.topology().durability.mode = DurabilityMode::Async);

@@ -321,6 +321,7 @@ fn lease(name: &str) -> Lease {
         overdue_ms: 0,
         writes_enabled: true,
         watermark: gtids(9),
+        mysql_version: String::new(),
         released: false,
         paused: None,
         sent: None,

@@ -275,6 +275,7 @@ pub fn lease(name: &str, epoch: u64, sequence: u64) -> Lease {
         overdue_ms: 0,
         writes_enabled: false,
         watermark: GtidSet::new(),
+        mysql_version: String::new(),
         released: false,
         paused: None,
         sent: None,

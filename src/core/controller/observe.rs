@@ -137,6 +137,7 @@ fn just_renewed(name: &str, epoch: u64, view: &View) -> Lease {
         overdue_ms: 0,
         writes_enabled: true,
         watermark: GtidSet::new(),
+        mysql_version: String::new(),
         released: false,
         paused: None,
         sent: None,

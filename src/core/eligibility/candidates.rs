@@ -1,8 +1,8 @@
 //! Decides which members may be promoted, from the problems that they publish ([`super::problems`]). Elections,
 //! switchovers and the readiness report all use these functions.
 
-use super::non_sync;
 use super::problems::{self, Eligibility};
+use super::{non_sync, policy};
 use crate::core::context::Context;
 use crate::core::findings;
 use crate::core::message::{describe_errant, split_hints};
@@ -44,8 +44,43 @@ pub(crate) fn why_not_chosen(
     why_not_promotable(snapshot, topology, to, allow_newer).or_else(|| only_by_name(snapshot, to))
 }
 
-/// Returns why `name` would yield to another candidate: its applier is stopped for a backup.
-pub(crate) fn yields_for_backup(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) -> Option<String> {
+/// Returns why `name` would yield to another candidate in an election.
+pub(crate) fn yields(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) -> Option<String> {
+    yields_for_backup(snapshot, topology, name).or_else(|| yields_for_series(snapshot, topology, name))
+}
+
+/// Returns why `name` yields if it is older than the primary, whose data and applications may need the newer series.
+pub(crate) fn yields_for_series(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) -> Option<String> {
+    let why = downgrade(snapshot, name)?;
+    let is_preferred = |agent: &AgentRecord| {
+        snapshot.last_writer() != Some(&agent.name)
+            && agent.mode == Mode::Automatic
+            && agent.server.as_ref().is_some_and(|server| server.ineligible.is_empty() && catches_up(server))
+            && downgrade(snapshot, &agent.name).is_none()
+            && why_not_chosen(snapshot, topology, &agent.name, false).is_none()
+    };
+    let is_outranked = snapshot.agents.values().any(|agent| is_preferred(&agent.record));
+    is_outranked.then(|| format!("{name} is only a last resort: {why}"))
+}
+
+/// Describes the downgrade if `name` has an older MySQL release series than the last writer.
+pub(crate) fn downgrade(snapshot: &ClusterSnapshot, name: &str) -> Option<String> {
+    let (own, writer) = (version(snapshot, name)?, writer_version(snapshot)?);
+    (series(own)? < series(writer)?)
+        .then(|| format!("{name} runs MySQL {own}, an older series than the primary's {writer}"))
+}
+
+fn version<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Option<&'a str> {
+    Some(&snapshot.agents.get(name)?.record.server.as_ref()?.version)
+}
+
+fn writer_version(snapshot: &ClusterSnapshot) -> Option<&str> {
+    let writer = snapshot.last_writer()?;
+    version(snapshot, writer).or_else(|| Some(&snapshot.lease.record().filter(|it| it.name == writer)?.mysql_version))
+}
+
+/// Returns why `name` yields if its applier is stopped for a backup.
+fn yields_for_backup(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) -> Option<String> {
     let backup = |name: &str| {
         let server = snapshot.agents.get(name)?.record.server.as_ref()?;
         server.source.as_ref().filter(|source| !source.sql_running)?;
@@ -150,6 +185,16 @@ pub(crate) fn deprioritized(ctx: &Context<'_>, state: &Eligibility) -> Option<St
     if let Some(why) = too_new(&ctx.view.snapshot, topology, ctx.me(), ctx.last_writer()) {
         return Some(why);
     }
+    let is_newer = |agent: &AgentRecord| {
+        ctx.last_writer() != Some(&agent.name) && downgrade(&ctx.view.snapshot, &agent.name).is_none()
+    };
+    // An operator may choose it all the same.
+    if policy::promotion_for_us(ctx).is_none()
+        && ctx.others().any(|agent| is_newer(agent) && is_eligible(ctx, topology, agent))
+        && let Some(why) = yields_for_series(&ctx.view.snapshot, topology, ctx.me())
+    {
+        return Some(why);
+    }
     let problem = problems.first()?;
     let better = other_eligible(ctx, topology)?;
     Some(format!("{} is preferred over this server: {}", better.name, problem.why))
@@ -182,25 +227,26 @@ fn catches_up(server: &ServerRecord) -> bool {
 }
 
 /// Describes the members whose MySQL release series is older than that of `to`. MySQL does not support replicating from
-/// a newer series. A failover ignores `failed_primary` and non-sync replicas, so that they cannot block it.
+/// a newer series. A failover ignores `failed_primary` and non-sync replicas, so that they cannot block it. A series that
+/// the primary already has is not too new, because its promotion would change nothing for those members.
 pub(crate) fn too_new(
     snapshot: &ClusterSnapshot,
     topology: &Topology,
     to: &str,
     failed_primary: Option<&str>,
 ) -> Option<String> {
-    let version = |name: &str| {
-        let server = snapshot.agents.get(name)?.record.server.as_ref()?;
-        Some((series(&server.version)?, server.version.as_str()))
-    };
-    let (target_series, text) = version(to)?;
+    let series_of = |name: &str| version(snapshot, name).and_then(|text| Some((series(text)?, text)));
+    let (target_series, text) = series_of(to)?;
+    if writer_version(snapshot).and_then(series) >= Some(target_series) {
+        return None;
+    }
     let is_exempt = |name: &str| failed_primary == Some(name) || non_sync::is_configured(snapshot, name);
     let is_replica = |name: &&String| *name != to && !(topology.primary.is_none() && is_exempt(name));
     let older: Vec<String> = topology
         .members
         .keys()
         .filter(is_replica)
-        .filter_map(|name| Some((name, version(name)?)))
+        .filter_map(|name| Some((name, series_of(name)?)))
         .filter(|(_, (other, _))| *other < target_series)
         .map(|(name, (_, text))| format!("{name} ({text})"))
         .collect();

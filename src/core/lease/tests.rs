@@ -22,6 +22,7 @@ fn lease() -> Lease {
         overdue_ms: 0,
         writes_enabled: true,
         watermark: GtidSet::new(),
+        mysql_version: String::new(),
         released: false,
         paused: None,
         sent: None,

@@ -54,6 +54,7 @@ pub(crate) fn own_lease(ctx: &Context<'_>, epoch: u64, writes_enabled: bool) -> 
         overdue_ms: overdue_ms(&ctx.view.config),
         writes_enabled,
         watermark: ctx.facts()?.executed.clone(),
+        mysql_version: ctx.facts()?.version.clone(),
         released: false,
         paused: None,
         // The lease keeper sets this when it sends the record.

@@ -427,13 +427,14 @@ pub(crate) fn unmanaged_replicas(snapshot: &ClusterSnapshot) -> impl Iterator<It
     })
 }
 
-/// Returns the members that cannot be promoted now, with the reason for each.
+/// Returns the members that a failover would not promote, with the reason for each.
 fn not_promoted(topology: Option<&Topology>, snapshot: &ClusterSnapshot) -> BTreeMap<String, String> {
     let Some(topology) = topology else { return BTreeMap::new() };
     let others = topology.members.keys().filter(|name| topology.primary.as_ref() != Some(*name));
+    let vacant = readiness::as_in_election(topology);
     let why = |name: &str| {
-        let backup = || candidates::yields_for_backup(snapshot, topology, name);
-        candidates::why_not_chosen(snapshot, topology, name, false).or_else(backup)
+        candidates::why_not_chosen(snapshot, &vacant, name, false)
+            .or_else(|| candidates::yields(snapshot, topology, name))
     };
     others.filter_map(|name| Some((name.clone(), why(name)?))).collect()
 }
@@ -446,8 +447,9 @@ fn eligibility_warnings(topology: Option<&Topology>, snapshot: &ClusterSnapshot)
         all.extend(ineligible.map(|ineligible| format!("{name} has an eligibility problem: {}", ineligible.why)));
         let primary = topology.and_then(|topology| topology.primary.as_ref());
         let newer = topology.filter(|topology| topology.members.contains_key(name) && primary != Some(name));
+        let newer = newer.map(readiness::as_in_election);
         let newer =
-            newer.and_then(|topology| candidates::too_new(snapshot, topology, name, topology.last_writer.as_deref()));
+            newer.and_then(|vacant| candidates::too_new(snapshot, &vacant, name, vacant.last_writer.as_deref()));
         all.extend(newer.map(|why| format!("{name} has an eligibility problem: {why}")));
         if primary.is_some_and(|primary| primary != name) && !node.record.non_sync {
             let replicas = snapshot.agents.iter().filter(|(replica, _)| primary != Some(replica));

@@ -476,6 +476,9 @@ pub struct Lease {
     /// Transactions known to be executed *and* acknowledged. A candidate that lacks any has lost writes.
     #[serde(default)]
     pub watermark: GtidSet,
+    /// The holder's MySQL version when it took the role. It outlasts the holder's agent record.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub mysql_version: String,
     /// The holder had enabled writes, is now proven read-only or dead, and gave up the lease. A successor need not
     /// wait.
     #[serde(default)]
