@@ -11,7 +11,6 @@ use crate::core::admin::maintenance::{self, Needs};
 use crate::core::admin::promote::Options;
 use crate::core::eligibility::non_sync;
 use crate::core::readiness::{Forecast, Readiness};
-use crate::core::records::topology::is_attached;
 use crate::local_server::mysqld;
 use crate::model::action::Path;
 use crate::model::node_config::NodeConfig;
@@ -183,12 +182,10 @@ async fn leave_sync_set(config: &Config) -> Result<(), String> {
         promote::wait_for_running_switchover(&mut tree, SETTLE_TIMEOUT).await;
     }
     let check = |snapshot: &ClusterSnapshot| check_replica(snapshot, name, Needs::Durability);
-    settle(&mut tree, |snapshot| {
-        // In a pair, the commits of the new primary need this server, however long we wait.
-        let is_pair = snapshot.topology.record().is_some_and(|topology| topology.members.len() <= 2);
-        has_changed_source(snapshot, name) && (is_pair || check(snapshot).is_ok())
-    })
-    .await;
+    // In a pair, the commits of the new primary need this server, however long we wait.
+    if tree.now().topology.record().is_some_and(|topology| topology.members.len() > 2) {
+        settle(&mut tree, |snapshot| check(snapshot).is_ok()).await;
+    }
     if tree.now().maintenance_of(name).is_some() {
         return maintenance::why_not_out(&tree.now(), name).map_or(Ok(()), Err);
     }
@@ -204,14 +201,6 @@ async fn leave_sync_set(config: &Config) -> Result<(), String> {
     store(&tree, name, Some(&entry), check).await.map_err(|(_, why)| why)?;
     tree.until(SHUTDOWN_TIMEOUT, |snapshot| maintenance::why_not_out(snapshot, name).is_none()).await;
     maintenance::why_not_out(&tree.now(), name).map_or(Ok(()), Err)
-}
-
-/// Returns whether a member replicates from the current primary. Until then its agent may run `START REPLICA`, which
-/// can deadlock with a shutdown (`docs/internals/hazards.md#8-clean-shutdown`).
-fn has_changed_source(snapshot: &ClusterSnapshot, name: &str) -> bool {
-    let primary = snapshot.topology.record().and_then(|topology| topology.members.get(topology.primary.as_ref()?));
-    (primary.zip(snapshot.agents.get(name)))
-        .is_some_and(|(primary, agent)| is_attached(snapshot, &agent.record, &primary.server_uuid))
 }
 
 /// Like [`maintenance::check`], for a member that must not be the primary, or about to become it.

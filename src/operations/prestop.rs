@@ -11,13 +11,16 @@
 //! lease would clear `offline_mode` as the leftover of a fence. Clients could write again, and the clean shutdown would
 //! confirm commits that no replica has (observed in a live test).
 //!
+//! A second record, written last, keeps the agent from starting replication.
+//!
 //! The process is found only through the socket. `prestop` may kill it, and a pid file can be stale during a stop.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{Reporter, maintenance, promote};
 use crate::config::Config;
@@ -47,13 +50,32 @@ pub(crate) async fn prestop(config: &Config, reporter: &dyn Reporter) -> Result<
     }
     mysqld::check_process(config)?;
     // Record the stop before the switchover too. If a fence kills mysqld meanwhile, it must not be restarted.
-    if find_and_record_stop(config, reporter).is_err() {
+    let Ok(mysqld) = find_and_record_stop(config, reporter) else {
         return Ok("mysqld is not running\n".to_owned());
-    }
+    };
     let preparation = leave_service(config).await;
-    match prepare_stop(config, reporter).await {
+    let prepared = prepare_stop(config, reporter).await;
+    if let Some(mysqld) = &mysqld {
+        end_replication_changes(config, mysqld, reporter).await;
+    }
+    match prepared {
         Ok(text) => Ok(preparation + &text),
         Err(why) => Err((Exit::MysqlUnreachable, preparation + &why)),
+    }
+}
+
+/// Keeps the agent from starting replication, and waits for a start that is under way. A shutdown that meets one can
+/// deadlock (`docs/internals/hazards.md#8-clean-shutdown`).
+async fn end_replication_changes(config: &Config, mysqld: &Mysqld, reporter: &dyn Reporter) {
+    let path = presence::stopped_path(&config.run_dir, &config.cluster, &config.name);
+    record_stop(&path, mysqld, reporter);
+    let finished = async {
+        while matches!(presence::lock_stopped(&path), Ok(None)) {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    if timeout(BUDGET, finished).await.is_err() {
+        reporter.note("warning: the agent is still starting replication, continuing");
     }
 }
 
@@ -96,7 +118,7 @@ fn find_and_record_stop(config: &Config, reporter: &dyn Reporter) -> Result<Opti
     let Some(socket) = &config.mysql.socket else { return Ok(None) };
     match Mysqld::find(Some(socket), None) {
         Some(Ok(mysqld)) => {
-            record_stop(config, &mysqld, reporter);
+            record_stop(&presence::stop_path(&config.run_dir, &config.cluster, &config.name), &mysqld, reporter);
             Ok(Some(Arc::new(mysqld)))
         }
         Some(Err(error @ FindError::NoListener { .. })) => Err(error),
@@ -127,10 +149,9 @@ async fn prepare_stop(config: &Config, reporter: &dyn Reporter) -> Result<String
 
 /// Records that this incarnation is being stopped. A failure does not block the stop. If `run_dir` is missing, no agent
 /// has run since boot, so the record has no reader.
-fn record_stop(config: &Config, mysqld: &Mysqld, reporter: &dyn Reporter) {
-    let path = presence::stop_path(&config.run_dir, &config.cluster, &config.name);
+fn record_stop(path: &Path, mysqld: &Mysqld, reporter: &dyn Reporter) {
     let result = clock::boot_id()
-        .and_then(|boot_id| presence::write_stop_record(&path, &mysqld.incarnation(&boot_id), clock::now()));
+        .and_then(|boot_id| presence::write_stop_record(path, &mysqld.incarnation(&boot_id), clock::now()));
     if let Err(error) = result
         && error.kind() != std::io::ErrorKind::NotFound
     {

@@ -292,66 +292,66 @@ fn a_primary_that_is_stopped_hands_over_first() {
     });
 }
 
+/// A shutdown that meets `START REPLICA` can deadlock mysqld. See `docs/internals/hazards.md#8-clean-shutdown`.
 #[test]
 #[ignore = "needs servers"]
-fn prestop_waits_while_the_old_primary_changes_its_source() {
+fn prestop_waits_for_a_change_of_source_that_is_under_way() {
+    const CHANGING: &str = "SELECT COUNT(*) FROM performance_schema.processlist WHERE INFO LIKE 'CHANGE REPLICATION%'";
     run("changes_source_before_stop", async |sandbox| {
-        let options = lossless().standalone().default_timing().set("*", "fencing.spare_users", ["root"]);
+        let mut options = lossless().standalone().default_timing().set("*", "fencing.spare_users", ["root"]);
+        // Otherwise `prestop` would also wait to leave the sync set.
+        options = options.set("*", "failover.durability", "async");
         let bed = TestBed::start(&sandbox, options).await;
-        assert_outlasts_the_source_change(&bed.cluster, async {
-            bed.cluster.subcommand("db1", &["prestop"]).await.expect_code(0);
-        })
-        .await;
-        bed.end().await;
-    });
-}
-
-#[test]
-#[ignore = "needs servers"]
-fn prestop_waits_for_the_source_change_after_a_concurrent_switchover() {
-    run("stop_during_switchover", async |sandbox| {
-        let draining = sandbox.folder().join("draining");
-        let options = (lossless().standalone().default_timing().set("*", "fencing.spare_users", ["root"])).set(
-            "db1",
-            "hooks.pre_demote",
-            serde_json::json!(["sh", "-c", r#"touch "$0"; sleep 1"#, draining]),
-        );
-        let bed = TestBed::start(&sandbox, options).await;
-        let prestop = assert_outlasts_the_source_change(&bed.cluster, async {
-            wait_for("the switchover runs", LIMIT, async || std::fs::metadata(&draining).map_err(|it| it.to_string()))
-                .await;
-            bed.cluster.subcommand("db1", &["prestop"]).await.expect_code(0);
-        });
-        let (promoted, ()) = tokio::join!(bed.cluster.subcommand("db3", &["promote", "db2"]), prestop);
+        let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
+        // Stands in for a slow disk.
+        let lock = db1.hold("LOCK TABLES mysql.slave_master_info READ").await;
+        let stop = async {
+            wait_for("the agent changes the source", LIMIT, async || match db1.value::<u8>(CHANGING).await {
+                0 => Err("it has not begun".to_owned()),
+                _ => Ok(()),
+            })
+            .await;
+            let release = async {
+                tokio::time::sleep(Duration::from_millis(1500)).await;
+                assert_eq!(db1.value::<u8>(CHANGING).await, 1);
+                drop(lock);
+                Instant::now()
+            };
+            let prestop = async {
+                cluster.subcommand("db1", &["prestop"]).await.expect_code(0);
+                Instant::now()
+            };
+            let (released, returned) = tokio::join!(release, prestop);
+            assert!(returned > released, "prestop returned {:?} too early", released - returned);
+        };
+        let (promoted, ()) = tokio::join!(cluster.subcommand("db3", &["promote", "db2"]), stop);
         promoted.expect_code(0);
         bed.end().await;
     });
 }
 
-/// Delays db1's change of source, and asserts that `prestop` waits for it. A shutdown that meets `START REPLICA` can
-/// deadlock mysqld. See `docs/internals/hazards.md#8-clean-shutdown`.
-async fn assert_outlasts_the_source_change(cluster: &Cluster, prestop: impl Future<Output = ()>) {
-    const CHANGING: &str = "SELECT COUNT(*) FROM performance_schema.processlist WHERE INFO LIKE 'CHANGE REPLICATION%'";
-    let db1 = cluster.host("db1");
-    // Stands in for a slow disk.
-    let lock = db1.hold("LOCK TABLES mysql.slave_master_info READ").await;
-    let release = async {
-        wait_for("the agent changes the source", LIMIT, async || match db1.value::<u8>(CHANGING).await {
-            0 => Err("it has not begun".to_owned()),
-            _ => Ok(()),
+#[test]
+#[ignore = "needs servers"]
+fn replication_is_not_started_after_prestop() {
+    const THREADS: &str = "SELECT COUNT(*) FROM performance_schema.threads WHERE NAME LIKE 'thread/sql/replica%'";
+    run("no_start_after_prestop", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let (cluster, db3) = (&bed.cluster, bed.cluster.host("db3"));
+        db3.kill(Kind::Agent);
+        db3.kill(Kind::Mysqld);
+        cluster.start_mysqld("db3").await;
+        cluster.subcommand("db3", &["prestop"]).await.expect_code(0);
+        db3.start(Kind::Agent);
+        wait_for("the agent refuses to start replication", LIMIT, async || match db3.log_tail(Kind::Agent, 20) {
+            log if log.contains("mysqld is being stopped") => Ok(()),
+            log => Err(log),
         })
         .await;
-        tokio::time::sleep(Duration::from_millis(1500)).await;
-        assert_eq!(db1.value::<u8>(CHANGING).await, 1);
-        drop(lock);
-        Instant::now()
-    };
-    let prestop = async {
-        prestop.await;
-        Instant::now()
-    };
-    let (released, returned) = tokio::join!(release, prestop);
-    assert!(returned > released, "prestop returned {:?} too early", released - returned);
+        assert_eq!(db3.value::<u8>(THREADS).await, 0);
+        // No shutdown follows.
+        at_rest(cluster, "db1").await;
+        bed.end().await;
+    });
 }
 
 /// With `heartbeat.exit_grace`, `prestop` does not switch over. No unacknowledged commit gets an OK, failover is

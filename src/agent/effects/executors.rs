@@ -1,5 +1,6 @@
 //! Executors for ZooKeeper and MySQL. Each runs one action at a time and reads the result back before the next.
 
+use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -20,7 +21,7 @@ use crate::model::server::Server;
 use crate::model::time::in_ms;
 use crate::mysql::actions::control::{ActionResult, Control, ControlError, Settings};
 use crate::mysql::facts::Reading;
-use crate::os::files::presence::{self, StopFile};
+use crate::os::files::presence::{self, BeingStopped, StopFile};
 use crate::os::mysqld::datadir;
 use crate::store;
 use crate::zookeeper::lease_keeper::LeaseKeeper;
@@ -220,7 +221,10 @@ impl MysqlExecutor {
         let mut control = self.control.lock().await;
         control.no_ops = self.ctx.shared.server.inspect(no_ops::not_compared);
         let result = match self.prepare(&mut control, action, after).await {
-            Ok(true) => control.execute(action).await,
+            Ok(true) => match self.hold_off_shutdown(action.kind()).await {
+                Ok(_lock) => control.execute(action).await,
+                Err(error) => Err(error),
+            },
             // The clone has already started. Its result is polled from the server.
             Ok(false) => return drop(taken),
             Err(error) => Err(error),
@@ -270,7 +274,9 @@ impl MysqlExecutor {
             _ if self.ctx.shared.server.inspect(|server| fails_again(server, kind)) => {
                 debug!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed again")
             }
-            _ if is_available => warn!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed"),
+            _ if is_available && !matches!(error, ControlError::BeingStopped) => {
+                warn!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed")
+            }
             _ => info!(event = "failed", action = kind.name(), peer, ms, %error, "MySQL action failed"),
         }
     }
@@ -304,7 +310,25 @@ impl MysqlExecutor {
 
     /// Returns whether `prestop` has fenced this incarnation for a shutdown.
     async fn is_being_stopped(&self, incarnation: &str) -> bool {
-        self.stop_file.read().await.is_some_and(|stopped| stopped.keeps_read_only(incarnation, now()))
+        self.stop_file.read().await.is_some_and(|stopped| stopped.applies_to(incarnation, now()))
+    }
+
+    /// Returns the lock that `prestop` waits for, if the action may start replication. Fails once `prestop` has finished.
+    /// A broken `run_dir` must not keep a replica from replicating.
+    async fn hold_off_shutdown(&self, kind: MysqlKind) -> Result<Option<File>, ControlError> {
+        if !kind.restarts_replication() && !matches!(kind, MysqlKind::StartApplier | MysqlKind::LiftDelay) {
+            return Ok(None);
+        }
+        let config = &self.ctx.config;
+        let path = presence::stopped_path(&config.run_dir, &config.cluster, &config.name);
+        let check = move || (presence::lock_stopped(&path).ok().flatten(), BeingStopped::read(&path));
+        match tokio::time::timeout(MARKER_TIMEOUT, tokio::task::spawn_blocking(check)).await {
+            Ok(Ok((_, Some(stopped)))) if stopped.applies_to(&self.ctx.incarnation(), now()) => {
+                Err(ControlError::BeingStopped)
+            }
+            Ok(Ok((lock, _))) => Ok(lock),
+            _ => Ok(None),
+        }
     }
 
     /// Returns whether the fence marker exists now, or false if it cannot be read in time. The cached value can be

@@ -26,8 +26,8 @@ pub enum ControlError {
     /// The lease expired before writes were enabled. The server is still read-only.
     #[error("the lease expired before writes were enabled; the server stays read-only")]
     TooLate,
-    /// `prestop` has disabled writes.
-    #[error("cannot enable writes: mysqld is being stopped (mysql-ha-agent prestop)")]
+    /// `prestop` has prepared the server for a shutdown.
+    #[error("mysqld is being stopped (mysql-ha-agent prestop)")]
     BeingStopped,
     /// `fence` has disabled writes.
     #[error("cannot enable writes: the server is manually fenced; hint: mysql-ha-agent unfence")]

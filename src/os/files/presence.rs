@@ -13,7 +13,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::fs::{FlockOperation, fcntl_lock};
+use rustix::fs::{FlockOperation, fcntl_lock, flock};
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 use tokio::sync::Mutex;
 
@@ -35,8 +35,30 @@ pub fn stop_path(run_dir: &Path, cluster: &str, name: &str) -> PathBuf {
     run_dir.join(format!("{cluster}-{name}.stop"))
 }
 
-/// How long mysqld stays read-only after `prestop`. Normally SIGTERM follows at once. The limit lets the primary become
-/// writable again if an operator ran `prestop` on its own.
+/// `run_dir/<cluster>-<name>.stopped`, which names the last mysqld incarnation for which `prestop` has finished. The
+/// agent locks it while it may start replication (`docs/internals/hazards.md#8-clean-shutdown`).
+pub fn stopped_path(run_dir: &Path, cluster: &str, name: &str) -> PathBuf {
+    run_dir.join(format!("{cluster}-{name}.stopped"))
+}
+
+/// Locks the file at [`stopped_path`] until the result is dropped. `None` if another process holds the lock.
+///
+/// The agent locks before it reads the record, and `prestop` after it has written it, so one of them sees the other.
+/// This is a `flock`, because reading the record would release a POSIX lock.
+///
+/// # Errors
+/// The file cannot be opened or locked.
+pub fn lock_stopped(path: &Path) -> io::Result<Option<File>> {
+    let file = private::open(path)?;
+    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(Some(file)),
+        Err(rustix::io::Errno::WOULDBLOCK) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// How long the agent leaves mysqld alone after `prestop`. Normally SIGTERM follows at once. The limit returns the
+/// server to service if an operator ran `prestop` on its own.
 pub const STOPPING: Duration = Duration::from_secs(10);
 
 /// A mysqld process that an operator is stopping.
@@ -56,8 +78,8 @@ impl BeingStopped {
         Some(Self { incarnation: incarnation.to_owned(), since: Moment(since.parse().ok()?) })
     }
 
-    /// Returns whether `incarnation` must stay read-only at `now`.
-    pub fn keeps_read_only(&self, incarnation: &str, now: Moment) -> bool {
+    /// Returns whether `incarnation` is about to be stopped at `now`.
+    pub fn applies_to(&self, incarnation: &str, now: Moment) -> bool {
         self.incarnation == incarnation && now.since(self.since) < STOPPING
     }
 }
@@ -213,10 +235,8 @@ mod tests {
             write_stop_record(&path, incarnation, since).unwrap();
             let record = BeingStopped::read(&path).unwrap();
             assert_eq!(record, BeingStopped { incarnation: incarnation.to_owned(), since });
-            assert!(record.keeps_read_only(incarnation, since + STOPPING / 2));
-            assert!(
-                !record.keeps_read_only(incarnation, since + STOPPING) && !record.keeps_read_only("boot/9/11", since)
-            );
+            assert!(record.applies_to(incarnation, since + STOPPING / 2));
+            assert!(!record.applies_to(incarnation, since + STOPPING) && !record.applies_to("boot/9/11", since));
         }
     }
 
