@@ -105,12 +105,12 @@ fn advertise_verdict(
     (Verdict::Fail, message, hint)
 }
 
-/// Checks that the primary's heartbeat commits. If it blocks, so do client writes.
+/// Checks that the primary's heartbeat commits. If it waits, so do client writes.
 pub(super) fn writes_finish(report: &mut Report, snapshot: &ClusterSnapshot, server_uuid: &str) {
-    let hint = "restore a semi-sync replica (see degrade.*), or kill the session that holds the lock";
+    let hint = "restore a semi-sync replica (see degrade.*), kill the lock's holder, or remove the error's cause";
     match blocked(snapshot, server_uuid) {
         Some(None) => report.pass("writes-finish", "heartbeat writes on the primary succeed"),
-        Some(Some(by)) => report.fail("writes-finish", format!("writes on the primary are blocked: {by}"), hint),
+        Some(Some(by)) => report.fail("writes-finish", format!("the heartbeat on the primary is blocked: {by}"), hint),
         None => {}
     }
 }

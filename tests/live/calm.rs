@@ -182,6 +182,35 @@ fn members_have_different_session_timeouts() {
     });
 }
 
+/// The next primary would give the same answers.
+#[test]
+#[ignore = "needs servers"]
+fn errors_of_the_heartbeat_are_reported_and_change_no_role() {
+    run("heartbeat_errors", async |sandbox| {
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
+        let before = epoch(cluster).await;
+        // The commits of applications would count as progress.
+        let idle = bed.writer.pause_between_writes().await;
+        let trigger = "CREATE TRIGGER mysql_ha.no BEFORE INSERT ON mysql_ha.heartbeat FOR EACH ROW \
+             SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'forbidden'";
+        for (statement, undo, cause) in [
+            ("ALTER DATABASE mysql_ha READ ONLY = 1", "ALTER DATABASE mysql_ha READ ONLY = 0", "read only"),
+            (trigger, "DROP TRIGGER mysql_ha.no", "forbidden"),
+        ] {
+            db1.execute(&[statement]).await;
+            // `heartbeat.stall_timeout` is 5 s.
+            sleep(Duration::from_secs(8)).await;
+            let status = cluster.subcommand("db2", &["status"]).await;
+            assert!(status.stdout.split_whitespace().collect::<Vec<_>>().join(" ").contains(cause), "{status:?}");
+            assert_eq!(epoch(cluster).await, before, "{statement}");
+            db1.execute(&[undo]).await;
+        }
+        drop(idle);
+        nothing_happened(bed, before).await;
+    });
+}
+
 /// Monitoring tools alert on these counters.
 #[test]
 #[ignore = "needs servers"]

@@ -160,12 +160,14 @@ impl Watcher {
     /// Refines an outcome with what only the host can see: a full disk or a clean shutdown.
     async fn with_host_evidence(&self, outcome: Outcome) -> Outcome {
         match &outcome {
-            Outcome::Stalled { why } => match self.ctx.shared.server.inspect(|server| server.disk_space.clone()) {
-                Some(disk) if disk.total > 0 && disk.free < DISK_FULL_BYTES => {
-                    Outcome::Failure { why: format!("the disk under {} is full: {why}", disk.path) }
+            Outcome::Stalled { why } | Outcome::Rejected { why } => {
+                match self.ctx.shared.server.inspect(|server| server.disk_space.clone()) {
+                    Some(disk) if disk.total > 0 && disk.free < DISK_FULL_BYTES => {
+                        Outcome::Failure { why: format!("the disk under {} is full: {why}", disk.path) }
+                    }
+                    _ => outcome,
                 }
-                _ => outcome,
-            },
+            }
             Outcome::Failure { .. } => match self.shutdown_phase().await {
                 Some(Shutdown::Draining) => Outcome::ShuttingDown,
                 Some(Shutdown::Disconnected) => Outcome::Exited,
@@ -184,7 +186,11 @@ impl Watcher {
     fn observe(&mut self, outcome: Outcome) {
         match outcome {
             Outcome::Exited | Outcome::ShuttingDown => self.restarting_since = self.restarting_since.or(Some(now())),
-            Outcome::Success | Outcome::Slow { .. } | Outcome::Blocked { .. } | Outcome::Refused { .. } => {
+            Outcome::Success
+            | Outcome::Slow { .. }
+            | Outcome::Blocked { .. }
+            | Outcome::Rejected { .. }
+            | Outcome::Refused { .. } => {
                 self.restarting_since = None;
             }
             Outcome::Failure { .. } | Outcome::Stalled { .. } | Outcome::NewProcess => {}

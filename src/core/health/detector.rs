@@ -7,6 +7,7 @@
 //! | slow (the probe waits, the server makes progress) | only reported |
 //! | stalled (the probe waits, no progress), or closing connections for a shutdown | failed after `stall_timeout` |
 //! | blocked (the write waits for something external) | only reported |
+//! | rejected (the write fails, for a reason that need not affect applications) | only reported |
 //! | refused (wrong password, too many connections) | only reported |
 //! | mysqld has exited | failed, unless it restarts within `exit_grace` |
 //! | a new mysqld process | neither a success nor a failure |
@@ -58,6 +59,8 @@ pub enum Outcome {
         /// What the write waits for.
         by: String,
     },
+    /// The server answers the write with an error that is no evidence of a failure.
+    Rejected { why: String },
     /// The server is alive but refuses the connection.
     Refused {
         why: String,
@@ -123,7 +126,7 @@ impl FailureDetector {
                 self.stalled(Health::Unreachable { why: SHUTTING_DOWN.into() }, SHUTTING_DOWN, now);
             }
             Outcome::Failure { why } => self.failed(why, now),
-            Outcome::Blocked { by } => self.responded(Health::Blocked { by }),
+            Outcome::Blocked { by } | Outcome::Rejected { why: by } => self.responded(Health::Blocked { by }),
             Outcome::Refused { why, .. } => self.refused(why),
             Outcome::Exited => self.exited(now),
             // Finding the first process is not a restart.

@@ -286,7 +286,8 @@ impl Prober {
             Some((_, requested_at)) if !committed && clock::now().since(*requested_at) > READ_LIMIT => {
                 Outcome::Refused { why, login_denied: false }
             }
-            _ if committed => Outcome::Slow { why },
+            None if !error.is_unanswered() => Outcome::Refused { why, login_denied: false },
+            _ if committed || !error.is_unanswered() => Outcome::Slow { why },
             _ => Outcome::Stalled { why },
         }
     }
@@ -474,8 +475,8 @@ fn with_holders(by: &str, sessions: &[Session]) -> String {
 /// Whether the error reports full or broken storage. Other errors, such as a shortage of memory, can be caused by load.
 fn is_storage_error(error: &MysqlError) -> bool {
     // EE_WRITE, ER_DISK_FULL, ER_ERROR_ON_WRITE, ER_GET_ERRNO, ER_RECORD_FILE_FULL, ER_ERROR_DURING_COMMIT,
-    // ER_BINLOG_LOGGING_IMPOSSIBLE, ER_DISK_FULL_NOWAIT.
-    matches!(error.code(), Some(3 | 1021 | 1026 | 1030 | 1114 | 1180 | 1598 | 3675))
+    // ER_BINLOG_LOGGING_IMPOSSIBLE, ER_INNODB_READ_ONLY, ER_INNODB_FORCED_RECOVERY, ER_DISK_FULL_NOWAIT.
+    matches!(error.code(), Some(3 | 1021 | 1026 | 1030 | 1114 | 1180 | 1598 | 1874 | 1881 | 3675))
 }
 
 /// Whether the server has answered. An error message is an answer too.
@@ -507,7 +508,9 @@ fn write_error_outcome(error: &MysqlError) -> Outcome {
         _ if error.code() == Some(code::INTERRUPTED) || error.is_missing_table() => Outcome::Success,
         _ if error.is_lock_wait() => Outcome::Blocked { by: ROW_LOCK.to_owned() },
         _ if is_storage_error(error) => Outcome::Failure { why },
-        _ => refusal(error).unwrap_or(Outcome::Stalled { why }),
+        _ if error.is_unanswered() => Outcome::Stalled { why },
+        // A successor would usually give the same answer, as it does for a read-only schema or a trigger.
+        _ => refusal(error).unwrap_or(Outcome::Rejected { why }),
     }
 }
 
@@ -554,9 +557,9 @@ mod tests {
         assert!(
             is_storage_error(&server(1114)) && matches!(write_error_outcome(&server(1114)), Outcome::Failure { .. })
         );
-        // Out of memory, too many concurrent transactions.
-        for code in [1041, 1637] {
-            assert!(matches!(write_error_outcome(&server(code)), Outcome::Stalled { .. }));
+        // Out of memory, too many concurrent transactions, a read-only schema, a trigger's SIGNAL, a code of the future.
+        for code in [1041, 1637, 3989, 1644, 60_000] {
+            assert!(matches!(write_error_outcome(&server(code)), Outcome::Rejected { .. }));
         }
         for code in [1142, 1227] {
             assert!(
