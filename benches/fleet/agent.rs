@@ -139,7 +139,7 @@ impl Agent {
                         let execution = self.shared.server.update(|server| Execution::start(server, id, action, now()));
                         tokio::spawn(self.clone().execute(execution, mysql_busy.take()));
                     }
-                    Command::Fence(reason) => self.fence(reason),
+                    Command::Fence(reason, _) => self.fence(reason),
                     other => panic!("{other:?} is not simulated"),
                 }
             }

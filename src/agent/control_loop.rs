@@ -15,6 +15,7 @@ use crate::core::context::Context;
 use crate::core::controller::dispatcher::{Busy, Command, Dispatcher};
 use crate::core::decision::Decision;
 use crate::core::eligibility::filters;
+use crate::core::fencing::containment::IfBlocked;
 use crate::core::report::health_checks::LoopSnapshot;
 use crate::model::action::Write;
 use crate::model::reason::Reason;
@@ -47,7 +48,7 @@ pub(super) struct ControlLoop {
     pub archive: mpsc::Sender<Write>,
     /// Requests to start mysqld's unit.
     pub starts: mpsc::Sender<()>,
-    pub fence: mpsc::Sender<Reason>,
+    pub fence: mpsc::Sender<(Reason, IfBlocked)>,
     pub hooks: mpsc::Sender<hooks::HookRequest>,
     pub rejoined: mpsc::Sender<RejoinResult>,
     /// Asks for a renewal or publication now.
@@ -137,7 +138,7 @@ impl ControlLoop {
     fn execute(&self, command: Command) -> Result<(), String> {
         match command {
             Command::Exit(why) => return Err(why),
-            Command::Fence(reason) => drop(self.fence.try_send(reason)),
+            Command::Fence(reason, if_blocked) => drop(self.fence.try_send((reason, if_blocked))),
             Command::Mysql { id, action, after } => self.mysql.start(id, action, after),
             Command::Write(write) => self.zookeeper.start(write),
             Command::Archive(write) => {

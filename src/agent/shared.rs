@@ -51,11 +51,11 @@ impl ServerCell {
         self.sender.borrow().clone()
     }
 
-    /// Returns whether the server was writable at the last reading. Without a reading it counts as writable until
+    /// Returns whether the server was not read-only at the last reading. Without a reading it counts as writable until
     /// fenced, because a restarted agent that cannot log in still inherits the lease.
     pub fn may_be_writable(&self) -> bool {
         let server = self.sender.borrow();
-        server.facts.as_ref().map_or(!server.fence.is_complete(), |(facts, _)| facts.writable())
+        server.facts.as_ref().map_or(!server.fence.is_complete(), |(facts, _)| !facts.super_read_only)
     }
 
     /// Returns whether we fenced the server.

@@ -36,7 +36,7 @@ use crate::model::records::{DurabilitySettings, Mode};
 use crate::model::snapshot::{ClusterSnapshot, Session};
 use crate::mysql::admin::grants;
 use crate::mysql::connection::LazyConnection;
-use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::error::{MysqlError, code};
 use crate::operations::local_lease;
 use crate::operations::session::{self, Tree};
 use crate::os::files::presence;
@@ -151,6 +151,10 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
         Err(MysqlError::AccessDenied { message, .. }) => {
             let message = format!("{address} denied access to mysql.replication.user ({message})");
             report.fail(RULE, message, HINT);
+        }
+        Err(error) if error.code() == Some(code::OFFLINE_MODE) => {
+            let hint = "a fence sets offline_mode, and the agent clears it once the server has a role again";
+            report.fail(RULE, format!("{}: {error}", replication.user), hint);
         }
         // A connection error says nothing about the account.
         Err(error) if error.is_unanswered() => {

@@ -235,6 +235,18 @@ impl<'a> Context<'a> {
         })
     }
 
+    /// Returns whether ZooKeeper still records this server as the writer of the current epoch. Its lease may have expired.
+    pub fn is_lease_holder(&self) -> bool {
+        let Some((topology, lease)) = self.topology().zip(self.lease_node()) else { return false };
+        let lease = &lease.record;
+        self.member().is_some()
+            && lease.name == self.me()
+            && lease.epoch == topology.record.epoch
+            && lease.writes_enabled
+            && !lease.released
+            && self.last_writer() == Some(self.me())
+    }
+
     /// Returns `master` if our session owns it.
     pub fn own_master(&self) -> Option<&'a Versioned<Master>> {
         let master = self.view.snapshot.master.present()?;

@@ -19,8 +19,8 @@
 //!
 //! 1. **The agent restarts in time.** The lease in the file stays valid (`LeaseValid`), and the new process renews it.
 //! 2. **The agent dies, hangs or loses ZooKeeper.** The guard fences at `until − fencing.budget` (`LeaseNotRenewed`),
-//!    never earlier. By `until` the server is read-only or dead. A live agent fences at the same time. Both send the
-//!    same statements, and neither kills the other's.
+//!    never earlier. By `until` the server is read-only, contained or dead. A live agent fences at the same time.
+//!    Both send the same statements, and each keeps proving a containment (`Contained`).
 //! 3. **The host is paused or suspended.** The guard reads the file before the clock (`CLOCK_BOOTTIME`), so a pause in
 //!    between can only make the lease look older. A fence after expiry takes at most 0.9 s
 //!    (`escalation::time_for`).

@@ -9,6 +9,7 @@ use tracing::{debug, error, info, warn};
 use super::files::{Files, POLL_INTERVAL};
 use crate::config::Config;
 use crate::config::sections::{CommandLine, Mode};
+use crate::core::fencing::containment::{IfBlocked, PROOF_INTERVAL};
 use crate::core::fencing::guard::{Action, Answer, FenceResult, GuardInputs, GuardState, Marker, Verdict, step};
 use crate::core::fencing::tracking::{GuardReport, LeaseId};
 use crate::core::hooks::events::{Call, Event};
@@ -189,7 +190,7 @@ impl Guard {
             Action::Fence { within, lease } => {
                 self.run_fence(&verdict, within, lease, answer.as_ref()).await;
                 self.footprint = Footprint::Fenced;
-                RETRY_DELAY
+                if self.state.contained { PROOF_INTERVAL } else { RETRY_DELAY }
             }
             // Release memory only once fencing is over, because a retry may need it.
             _ if self.footprint == Footprint::Fenced => {
@@ -226,7 +227,7 @@ impl Guard {
             observe: self.observe,
             budget: self.files.budget,
         };
-        let verdict = step(&mut self.state.clone(), &inputs, clock::now());
+        let verdict = step(&mut self.state, &inputs, clock::now());
         if matches!(verdict.action, Action::Wait(_)) {
             return (verdict, None);
         }
@@ -323,14 +324,20 @@ impl Guard {
         self.state.fence_begins(reason, started + within);
         self.write_report();
         let files = &self.files;
-        let report = self.fence.escalate(within, || !files.is_lease_renewed(clock::now())).await;
+        // The guard cannot know of a successor, so only the agent kills a contained server.
+        let report = self.fence.escalate(within, IfBlocked::Contain, || !files.is_lease_renewed(clock::now())).await;
         let result = match &report.fenced {
             Fenced::ReadOnly | Fenced::Dead if report.fence_step.is_none() => FenceResult::NothingToDo,
             Fenced::ReadOnly | Fenced::Dead => FenceResult::Fenced,
+            Fenced::Contained => FenceResult::Contained,
             Fenced::Withdrawn => FenceResult::Withdrawn,
             Fenced::Failed(_) => FenceResult::Failed,
         };
+        let was_contained = self.state.contained;
         self.state.fence_ended(result, lease, clock::now());
+        if was_contained && self.state.contained {
+            return;
+        }
         if let Some(incarnation) = &report.killed {
             self.killed.write_in_background(clock::now());
             self.state.killed(incarnation.in_boot(&self.boot_id), clock::now());
@@ -341,7 +348,8 @@ impl Guard {
             self.fence.mark().await;
         }
         // At lease expiry, run the hook even if a remote fence came first. The local agent is usually down.
-        if result == FenceResult::Fenced || (result == FenceResult::NothingToDo && reason == Reason::LeaseLost) {
+        let has_acted = matches!(result, FenceResult::Fenced | FenceResult::Contained);
+        if !was_contained && (has_acted || (result == FenceResult::NothingToDo && reason == Reason::LeaseLost)) {
             self.start_hook(reason);
         }
         self.log_fence(verdict, reason, &report, clock::now().since(started), answer);
@@ -376,7 +384,11 @@ impl Guard {
         let previous = std::mem::replace(&mut self.rule, rule);
         let step = report.fence_step.map_or("none", |fence_step| fence_step.code());
         let details = report.problems.join("; ");
-        let server = if report.fenced == Fenced::Dead { "down" } else { "read-only" };
+        let server = match report.fenced {
+            Fenced::Dead => "down",
+            Fenced::Contained => "contained",
+            _ => "read-only",
+        };
         match &report.fenced {
             Fenced::Failed(why) => {
                 error!(event = "fence_failed", %reason, rule, step, ms, %why, details,
@@ -391,7 +403,7 @@ impl Guard {
                 return;
             }
             // The agent was faster, or there was nothing to do: not worth a warning.
-            _ if report.fence_step.is_none() => {
+            Fenced::ReadOnly | Fenced::Dead if report.fence_step.is_none() => {
                 info!(
                     event = "fenced", %reason, rule, step, ms, server,
                     "the server is already read-only or down: {}",

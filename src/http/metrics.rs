@@ -15,6 +15,8 @@ use crate::model::records::{HistoryRecord, Role};
 
 /// `fences_total{rung}` of a fence that found the server already read-only or dead.
 pub const NO_STEP: &str = "none";
+/// `fences_total{rung}` of a fence that contained the server.
+pub const CONTAINED: &str = "contained";
 
 /// Upper bucket bounds in seconds. They range from a statement on an idle server to a timed-out call.
 const BUCKETS: [f64; 12] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0];
@@ -56,7 +58,7 @@ impl Default for Metrics {
             FenceStep::Command,
             FenceStep::KillProcess,
         ];
-        let fence_steps = [fence_steps.map(FenceStep::code).as_slice(), &[NO_STEP]].concat();
+        let fence_steps = [fence_steps.map(FenceStep::code).as_slice(), &[CONTAINED, NO_STEP]].concat();
         Self {
             renewals: histogram("lease_renewal_seconds", "Latency of lease renewals."),
             probes: histogram("probe_seconds", "Duration of probes, including failed ones."),

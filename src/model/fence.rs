@@ -13,6 +13,8 @@ pub struct FenceStatus {
     completed: Option<Reason>,
     completed_at: Option<Moment>,
     lifted_at: Option<Moment>,
+    contained: Option<Reason>,
+    contained_at: Option<Moment>,
 }
 
 impl FenceStatus {
@@ -29,6 +31,21 @@ impl FenceStatus {
     /// Returns whether a fence has completed, and was not lifted.
     pub fn is_complete(&self) -> bool {
         self.completed.is_some()
+    }
+
+    /// Returns the reason of the fence that currently proves the server to be contained. That fence is not complete.
+    pub fn contained(&self) -> Option<Reason> {
+        self.contained
+    }
+
+    /// Records whether the server is contained. Only the fencing task, which keeps proving it, may call this.
+    pub fn set_contained(&mut self, reason: Option<Reason>, now: Moment) {
+        (self.contained, self.contained_at) = (reason, reason.map(|_| now).or(self.contained_at));
+    }
+
+    /// Returns when a fence last completed or contained the server, even if it was lifted.
+    pub fn took_effect_at(&self) -> Option<Moment> {
+        self.completed_at.max(self.contained_at)
     }
 
     /// Returns when a fence last completed, even if it was lifted. Earlier probes lack the commits that it waited for.

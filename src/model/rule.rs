@@ -66,7 +66,7 @@ rules! {
     FollowSource,
     /// Leader of a standby, with nothing to do.
     LeadStandby,
-    /// Primary in failsafe, ZooKeeper is back: recreate master.
+    /// Primary in failsafe or contained, ZooKeeper is back: recreate master.
     ResumeAfterFailsafe,
     /// Nodes of the previous session: take over the role.
     ResumeAfterRestart,
@@ -220,6 +220,8 @@ rules! {
     ChangeSource,
     /// Replica: enable semi-sync only while in the sync set.
     ReconcileAcks,
+    /// Replica: the connection has not survived a network outage: replace it.
+    Reconnect,
     /// Replication is broken: report the error.
     ReplicationBroken,
     /// Replica with an invalid `replica.source`: replicate from the primary.
@@ -324,6 +326,8 @@ rules! {
     Unmanaged,
     /// Another server uses the socket: do not fence it.
     UuidChanged,
+    /// The server is contained: prove that again, or fence.
+    Contained,
     /// The lease is about to expire: fence.
     LeaseNotRenewed,
     /// No valid lease: query the server.

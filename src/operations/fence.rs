@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use crate::config::Config;
 use crate::core::eligibility::candidates;
+use crate::core::fencing::containment::IfBlocked;
 use crate::core::fencing::escalation::FenceStep;
 use crate::local_server::mysqld;
 use crate::model::records::Mode;
@@ -84,13 +85,15 @@ async fn escalate(config: &Config) -> Result<(&'static str, Option<&'static str>
         );
         return Err((Exit::MysqlUnreachable, text));
     }
-    let report = fence.escalate(config.fencing.budget, || true).await;
+    let report = fence.escalate(config.fencing.budget, IfBlocked::Kill, || true).await;
     let why = if report.problems.is_empty() { String::new() } else { format!(" ({})", report.problems.join("; ")) };
     let (server, text) = match report.fenced {
         Fenced::ReadOnly => ("read_only", "the server is read-only"),
         Fenced::Dead => ("dead", "mysqld was killed or had already exited; it will restart read-only"),
-        // Not expected: a manual fence is never cancelled.
-        Fenced::Withdrawn => return Err((Exit::Unknown, "fencing was cancelled before it completed".to_owned())),
+        // Not expected: a manual fence neither is cancelled nor stops at containment.
+        Fenced::Withdrawn | Fenced::Contained => {
+            return Err((Exit::Unknown, "fencing was cancelled before it completed".to_owned()));
+        }
         Fenced::Failed(error) => {
             return Err((Exit::Unknown, format!("THE SERVER MAY STILL BE WRITABLE: {error}{why}")));
         }

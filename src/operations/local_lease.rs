@@ -4,9 +4,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::config::Config;
+use crate::core::fencing::tracking::{FenceProgress, GuardReport};
 use crate::model::duration::lasting;
 use crate::os::clock;
 use crate::os::files::lease_file::{self, LeaseFile, LeaseState};
+use crate::os::files::presence;
 
 /// Returns how much longer the local lease file allows writes, or `None` if it does not. Needs no ZooKeeper.
 pub(crate) fn may_write_for(config: &Config) -> Option<Duration> {
@@ -43,8 +45,20 @@ pub(crate) fn describe_lease(config: &Config) -> String {
         Err(error) if error.kind() != std::io::ErrorKind::InvalidData => {
             format!("cannot read the local lease file {}: {error}; hint: run this command as root", path.display())
         }
+        _ if is_being_fenced(config) => format!(
+            "{}; it is being fenced or is contained, and resumes unless another server is promoted; \
+             hint: restore ZooKeeper, and leave mysqld running",
+            describe(None)
+        ),
         _ => describe(may_write_for(config)),
     }
+}
+
+/// Returns whether the guard reports a fence in progress, as it does throughout a containment.
+fn is_being_fenced(config: &Config) -> bool {
+    let line = presence::line(&presence::guard_path(&config.run_dir, &config.cluster, &config.name));
+    let report = line.zip(clock::boot_id().ok()).and_then(|(line, boot)| GuardReport::parse(&line, &boot).fence_report);
+    report.is_some_and(|report| matches!(report.state, FenceProgress::UnderWay(until) if clock::now() < until))
 }
 
 /// Describes how much longer the server may be writable.

@@ -31,7 +31,7 @@ fn ops(decision: &Decision) -> Vec<Op> {
     decision.outcome.actions.iter().flat_map(written).collect()
 }
 
-fn vote(decision: &Decision) -> Option<Vote> {
+pub(crate) fn vote(decision: &Decision) -> Option<Vote> {
     ops(decision).into_iter().find_map(|op| match op {
         Op::Create(Path::NewLock, Record::Vote(vote)) => Some(vote),
         _ => None,

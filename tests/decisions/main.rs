@@ -5,6 +5,7 @@
 mod adoption;
 mod backlog;
 mod bootstrap;
+mod containment;
 mod details;
 mod detector;
 mod dispatcher;

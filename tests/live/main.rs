@@ -13,6 +13,7 @@ mod blocked_appliers;
 mod busy;
 mod calm;
 mod channels;
+mod containment;
 mod crashes;
 mod dashboard;
 mod datasource;

@@ -18,8 +18,8 @@ fn zookeeper_traffic_of_the_primary_dropped() {
     });
 }
 
-/// The primary's host is isolated. An unacknowledged heartbeat forces the fence to kill mysqld, and crash recovery
-/// commits that heartbeat. The server still rejoins automatically.
+/// The primary's host is isolated. An unacknowledged heartbeat gets mysqld killed once it returns, and crash
+/// recovery commits that heartbeat. The server still rejoins automatically.
 #[test]
 #[ignore = "needs root"]
 fn primary_host_cut_off() {
@@ -62,15 +62,11 @@ async fn db1_dies_with_a_heartbeat(bed: &TestBed) -> String {
     // would block all later ones.
     next_heartbeat(db1).await;
     cluster.cut_host("db1");
-    wait_for("the fence has killed mysqld", LIMIT, async || match db1.is_running(Kind::Mysqld) {
-        true => Err("the process is running".to_owned()),
-        false => Ok(()),
-    })
-    .await;
-    drop(paused);
     let another = |topology: &serde_json::Value| topology["primary"].is_string() && topology["primary"] != "db1";
     let topology = cluster.wait_for_topology("another server is writable", LIMIT, another).await;
     let primary = topology["primary"].as_str().unwrap_or_default().to_owned();
+    drop(paused);
+    db1.kill(Kind::Mysqld);
     cluster.start_mysqld("db1").await;
     let there: String = cluster.host(&primary).value("SELECT @@global.gtid_executed").await;
     let own: String = db1.value(&format!("SELECT GTID_SUBTRACT(@@global.gtid_executed, '{there}')")).await;

@@ -107,7 +107,7 @@ fn only_a_mysqld_killed_by_a_fence_is_restarted() {
     });
 }
 
-/// A fence kills an isolated primary with commits in flight. An immediate restart would commit them and require a
+/// An isolated primary crashes with commits in flight. An immediate restart would commit them and require a
 /// clone. The drop-in keeps mysqld down, without hitting systemd's start limit, until the cluster is reachable.
 /// `prestart` then rewinds it and it rejoins.
 #[test]
@@ -123,6 +123,8 @@ fn fenced_primary_stays_down_until_the_cluster_state_is_known() {
         commits_wait(&bed, "db1").await;
         cluster.cut_host("db1");
         let next = bed.failed_over_from("db1").await;
+        assert_eq!(systemd.property("NRestarts"), "0", "the fence should only have contained mysqld");
+        systemd.ctl(&["kill", "--kill-whom=main", "-s", "KILL", Systemd::UNIT]);
         wait_for("systemd has retried beyond its start limit", LIMIT, async || {
             let tried: u32 = systemd.property("NRestarts").parse().map_err(|error| format!("{error}"))?;
             assert_ne!(systemd.property("ActiveState"), "failed", "systemd has given up after {tried} tries");

@@ -8,6 +8,7 @@
 //! - `each_rule.rs`: searches with one rule disabled. `--nocapture` prints the counterexamples.
 //! - `unmanaged.rs`: a fourth, unmanaged semi-sync replica.
 //! - `failsafe.rs`: the failsafe and the conditions under which it is safe.
+//! - `containment.rs`: a primary whose commits block read-only, in a separate model without time.
 //! - `takeover.rs`: fast takeover, in a separate model without time.
 //!
 //! `EXHAUSTIVE=full` selects larger bounds, which need several more minutes and a few GB. `cargo test --test model --
@@ -47,6 +48,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod containment;
 mod each_rule;
 mod election;
 mod ensemble;

@@ -295,7 +295,7 @@ impl World {
             Command::FinishRejoin(result) => self.finish_rejoin(i, result),
             Command::RunHook(hook) => self.ask_hook(i, hook),
             Command::StartUnit => self.start_unit(i),
-            Command::Fence(reason) => self.start_fence(i, reason),
+            Command::Fence(reason, if_blocked) => self.start_fence(i, reason, if_blocked),
             Command::Mysql { id, action, after } => self.start_action(i, id, action, after),
             Command::Archive(write) => agent.archive_queue.push(write),
             Command::Write(write) => (agent.executor, agent.executor_sent) = (Some(write), false),

@@ -208,6 +208,9 @@ impl World {
                 if *acknowledgements > 0 {
                     server.acknowledgements = *acknowledgements;
                 }
+                if server.is_held {
+                    server.cancel_read_only();
+                }
                 server.offline = false;
                 if now > *not_after {
                     return Done::Failed("too late".into());
@@ -261,7 +264,7 @@ impl World {
                         server.disabling_writes = true;
                         return Done::NotYet;
                     }
-                    server.disabling_writes = false;
+                    server.disabling_writes = server.is_held;
                     // `offline_mode` and read-only take separate round trips. The local agent may enable writes in
                     // between.
                     let (t, action_in_progress) = (self.t, self.agents[i].action_in_progress.as_mut().unwrap());
@@ -277,7 +280,7 @@ impl World {
                 if late {
                     // Our blocked statement is killed or ends with its connection. On an unreachable server, the
                     // pending statement is the local agent's and continues.
-                    self.servers[old].disabling_writes &= !self.reaches(i, old);
+                    self.servers[old].disabling_writes &= self.servers[old].is_held || !self.reaches(i, old);
                     return Done::Failed("no answer in time".into());
                 }
                 Done::NotYet

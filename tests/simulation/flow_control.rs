@@ -108,7 +108,7 @@ fn the_capped_delay_disturbs_nothing_and_ends_with_the_role() {
         assert_eq!(samples.iter().map(|sample| sample.delay).max(), Some(CAP));
         assert_eq!(w.servers[DB1].commit_delay, CAP);
         w.isolate(DB1);
-        w.run_until("db1 is fenced", |w| w.servers[DB1].super_read_only);
+        w.run_until("db1 is fenced", |w| w.servers[DB1].super_read_only || w.servers[DB1].is_held);
         assert!(w.servers[DB1].commit_delay.is_zero());
         REPLICAS.into_iter().for_each(|i| w.servers[i].slow = false);
     });

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mysql_ha_agent::core::fencing::containment::IfBlocked;
 use mysql_ha_agent::core::fencing::guard::{
     Action, Answer, FenceResult, GuardInputs, GuardState, Marker, Verdict, step,
 };
@@ -84,7 +85,8 @@ impl World {
                 self.tell(i);
                 let server = &self.servers[i];
                 self.guards[i].nothing_to_do = !server.up || (server.super_read_only && !server.disabling_writes);
-                let escalation = self.begin_escalation(i, u64::try_from(within.as_millis()).unwrap());
+                let escalation =
+                    self.begin_escalation(i, u64::try_from(within.as_millis()).unwrap(), IfBlocked::Contain);
                 self.guards[i].escalation = Some((escalation, lease));
             }
             Action::Wait(start) => {
@@ -102,7 +104,7 @@ impl World {
         let budget = Duration::from_millis(BUDGET);
         if until.is_some_and(|until| now < until - budget) {
             self.log(i, "guard: a lease holds again: fences no more".into());
-            self.servers[i].disabling_writes = false;
+            self.servers[i].cancel_read_only();
             let lease = self.guards[i].escalation.take().and_then(|(_, lease)| lease);
             self.fence_ended(i, FenceResult::Withdrawn, lease);
             return;
@@ -110,6 +112,10 @@ impl World {
         let (mut escalation, lease) = self.guards[i].escalation.take().expect("one is under way");
         match self.escalate(i, &mut escalation) {
             EscalationResult::NotYet => self.guards[i].escalation = Some((escalation, lease)),
+            EscalationResult::Contained => {
+                self.fence_ended(i, FenceResult::Contained, lease);
+                self.guards[i].next = self.t + LOOK;
+            }
             EscalationResult::Done => {
                 let ended = if self.guards[i].nothing_to_do { FenceResult::NothingToDo } else { FenceResult::Fenced };
                 self.fence_ended(i, ended, lease);
@@ -142,7 +148,7 @@ impl World {
             observe: false,
             budget: Duration::from_millis(BUDGET),
         };
-        let first = step(&mut self.guards[i].state.clone(), &inputs, now);
+        let first = step(&mut self.guards[i].state, &inputs, now);
         if self.guards[i].asking.is_none() && matches!(first.action, Action::Wait(_)) {
             return Some(first);
         }

@@ -120,6 +120,8 @@ pub(crate) struct Mysqld {
     pub(crate) offline: bool,
     /// A `SET GLOBAL super_read_only=ON` waits for commits and keeps new ones waiting.
     pub(crate) disabling_writes: bool,
+    /// That statement belongs to a containment. It outlasts its fence, and takes effect when the commits have ended.
+    pub(crate) is_held: bool,
     /// Until when a client has an open transaction.
     pub(crate) transaction_until: u64,
     /// A long statement would block read-only.
@@ -186,6 +188,7 @@ impl Mysqld {
             super_read_only: is_replica,
             offline: false,
             disabling_writes: false,
+            is_held: false,
             transaction_until: 0,
             long_statement: false,
             log: vec![],
@@ -230,6 +233,10 @@ impl Mysqld {
     pub(crate) fn go_offline(&mut self) {
         self.offline = true;
         self.waiting.iter_mut().for_each(|waiting| waiting.client = false);
+    }
+
+    pub(crate) fn cancel_read_only(&mut self) {
+        (self.disabling_writes, self.is_held) = (false, false);
     }
 
     /// Starts a small commit, if writable. Returns the transaction and whether it completed immediately.
@@ -324,6 +331,10 @@ impl Mysqld {
             .partition(|waiting| waiting.at.is_some() && waiting.by.len() >= enough);
         self.waiting = waiting;
         done.iter().for_each(|done| self.execute(done.tx));
+        if self.is_held && self.waiting.is_empty() {
+            self.cancel_read_only();
+            self.super_read_only = true;
+        }
         done.into_iter().filter(|done| done.client).map(|done| done.tx).collect()
     }
 
@@ -430,7 +441,7 @@ impl Mysqld {
         self.incarnation += 1;
         self.super_read_only = true;
         self.offline = false;
-        self.disabling_writes = false;
+        self.cancel_read_only();
         self.acknowledgements = 0;
         // Never persisted: a returning replica must not acknowledge before it is recorded.
         self.replica_enabled = false;
@@ -481,9 +492,9 @@ impl Mysqld {
             server_id: u32::try_from(self.id + 1).unwrap(),
             version: "9.7.0".into(),
             losses: 0,
-            // The variable reads ON while the statement still waits for commits.
-            read_only: self.super_read_only || self.disabling_writes,
-            super_read_only: self.super_read_only || self.disabling_writes,
+            // The real reading is OFF while the statement waits for commits. Only containment relies on that.
+            read_only: self.super_read_only || (self.disabling_writes && !self.is_held),
+            super_read_only: self.super_read_only || (self.disabling_writes && !self.is_held),
             offline_mode: self.offline,
             uptime: None,
             persisted_read_only: true,

@@ -579,13 +579,14 @@ fn pre_demote_veto_refuses_a_switchover_without_downtime() {
     );
 }
 
-/// Isolates db1 with a commit that waits for an acknowledgement, so that its fence must kill mysqld. Crash recovery
-/// later makes that commit an errant transaction.
+/// Isolates db1 with a commit that waits for an acknowledgement, so that its agent kills mysqld once it learns of the
+/// successor. Crash recovery later makes that commit an errant transaction.
 fn fail_over_from_a_killed_primary(w: &mut World) -> Tx {
     w.isolate(DB1);
     let (tx, _) = w.servers[DB1].commit(w.t, true).expect("db1 is writable");
-    w.run_until("the fence has killed mysqld", |w| !w.servers[DB1].up);
     w.run_until("another server is the primary", |w| w.epoch() == 2 && w.primary().is_some());
+    w.reconnect(DB1);
+    w.run_until("the fence has killed mysqld", |w| !w.servers[DB1].up);
     tx
 }
 
@@ -593,9 +594,10 @@ fn fail_over_from_a_killed_primary(w: &mut World) -> Tx {
 fn agent_starts_the_unit_after_its_fence_killed_mysqld() {
     run(with_service_unit, |w| {
         fail_over_from_a_killed_primary(w);
+        w.assert_for(4_000, "systemd gets time to restart mysqld", |w| !w.servers[DB1].up);
+        w.isolate(DB1);
         w.assert_for(8_000, "mysqld stays down without ZooKeeper", |w| !w.servers[DB1].up);
         w.reconnect(DB1);
-        w.assert_for(4_000, "systemd gets time to restart mysqld", |w| !w.servers[DB1].up);
         w.run_until("mysqld runs", |w| w.servers[DB1].up);
         w.assert_for(1_000, "db1 is read-only", |w| w.servers[DB1].super_read_only);
     });
@@ -604,7 +606,6 @@ fn agent_starts_the_unit_after_its_fence_killed_mysqld() {
 /// Returns the errant transaction and the donor, once a clone of the diverged db1 is running.
 fn start_to_rebuild_db1(w: &mut World) -> (Tx, usize) {
     let errant = fail_over_from_a_killed_primary(w);
-    w.reconnect(DB1);
     w.run_until("db1 reports errant transactions", |w| w.is_diverged(DB1));
     assert!(w.servers[DB1].executed.all.contains(&errant));
     w.request_rejoin(DB1, true);
@@ -653,5 +654,34 @@ fn clone_from_a_lost_donor_is_cancelled_and_repeated() {
         w.assert_for(4_000, "the empty server does not replicate", |w| w.source(DB1).is_none());
         finish_rebuilding_db1(w, errant);
         assert_eq!(w.servers[DB1].clone_job.as_ref().map(|job| job.donor), w.primary());
+    });
+}
+
+fn is_contained(w: &World) -> bool {
+    w.servers[DB1].is_held
+}
+
+/// See `docs/internals/protocol.md#containment`.
+#[test]
+fn contained_primary_resumes_after_a_general_outage() {
+    run(lossless, |w| {
+        let (epoch, process) = (w.epoch(), w.servers[DB1].incarnation);
+        [DB1, DB2, DB3].into_iter().for_each(|i| w.isolate(i));
+        w.run_until("db1 is contained", is_contained);
+        w.assert_for(8_000, "db1 is contained", |w| w.servers[DB1].up && is_contained(w));
+        [DB1, DB2, DB3].into_iter().for_each(|i| w.reconnect(i));
+        w.run_until("db1 commits again", |w| w.servers[DB1].accepts() && w.servers[DB1].waiting.is_empty());
+        assert_eq!((w.epoch(), w.servers[DB1].incarnation), (epoch, process));
+    });
+}
+
+#[test]
+fn contained_primary_is_killed_when_it_learns_of_its_successor() {
+    run(lossless, |w| {
+        w.isolate(DB1);
+        w.run_until("another server is the primary", |w| w.primary().is_some_and(|i| i != DB1));
+        w.assert_for(3_000, "db1 is contained", |w| w.servers[DB1].up && is_contained(w));
+        w.reconnect(DB1);
+        w.run_until("db1 is killed", |w| !w.servers[DB1].up);
     });
 }

@@ -131,6 +131,11 @@ impl Cluster {
         self.namespace(host).set_cable(false);
     }
 
+    /// Drops the host's packets, like a switch that reboots. Unlike with a link that is down, no sender gets an error.
+    pub fn drop_packets(&self, host: &str) {
+        self.namespace(host).drop_everything();
+    }
+
     /// Limits the bandwidth towards the host, in Mbit/s. `None` removes the limit.
     pub fn throttle(&self, host: &str, megabits: Option<u32>) {
         self.namespace(host).throttle(megabits);

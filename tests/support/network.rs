@@ -151,6 +151,13 @@ impl Namespace {
         within(self.pid(), &args);
     }
 
+    /// Drops all traffic with other hosts, while the link stays up.
+    pub(crate) fn drop_everything(&self) {
+        for (chain, interface) in [("INPUT", "-i"), ("OUTPUT", "-o")] {
+            within(self.pid(), &["iptables", "-w", "-A", chain, "!", interface, "lo", "-j", "DROP"]);
+        }
+    }
+
     /// Drops what the host sends to `port` (of `peer`, or of everyone) and what comes back from there.
     pub(crate) fn drop_traffic_to(&self, peer: Option<Ipv4Addr>, port: u16) {
         for way in Direction::BOTH {

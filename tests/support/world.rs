@@ -483,6 +483,7 @@ fn agent(name: &str) -> AgentRecord {
             commit_delay_us: None,
             replicas: vec![],
             blocked: None,
+            unacknowledged: GtidSet::new(),
             acknowledges: replicates,
             acknowledging: replicates,
             errant: GtidSet::new(),

@@ -1,7 +1,8 @@
 //! Fences the server when the control loop requests it or the lease is about to expire.
 //!
 //! This task depends on no other. It has dedicated, open connections and reads the deadline from atomics, which lease
-//! renewals and failsafe heartbeats update. It also fences after a panic ([`on_panic`]).
+//! renewals and failsafe heartbeats update. It keeps proving a containment until the lease is valid again. It also
+//! fences after a panic ([`on_panic`]).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,13 +14,14 @@ use tracing::{debug, error, info, warn};
 
 use super::hooks::HookRequest;
 use crate::agent::shared::{Deadline, HTTP_THREAD, Shared, now};
+use crate::core::fencing::containment::{IfBlocked, PROOF_INTERVAL};
 use crate::core::fencing::escalation::{FenceStep, time_for};
-use crate::http::metrics::NO_STEP;
+use crate::http::metrics::{CONTAINED, NO_STEP};
 use crate::model::reason::Reason;
 use crate::model::records::Mode;
 use crate::model::time::{Moment, in_ms};
 use crate::model::unit::{Termination, Terminator};
-use crate::mysql::fencing::fence::{Fence, Fenced, KEEPALIVE, keepalive_timeout};
+use crate::mysql::fencing::fence::{Fence, Fenced, KEEPALIVE, Report, keepalive_timeout};
 use crate::os::files::background_io::IO_TIMEOUT;
 use crate::store::ExitRecord;
 
@@ -66,7 +68,7 @@ pub struct Fencer {
     /// The time until which the server may be writable.
     pub deadline: Deadline,
     /// Fence requests from the control loop.
-    pub requests: mpsc::Receiver<Reason>,
+    pub requests: mpsc::Receiver<(Reason, IfBlocked)>,
     /// Raised by a panic.
     pub panic: PanicFlag,
     /// Records that a fence killed mysqld.
@@ -82,15 +84,24 @@ impl Fencer {
     pub async fn run(mut self) {
         loop {
             let Self { shared, fence, deadline, last_fence, requests, panic, .. } = &mut self;
-            let reason = tokio::select! {
+            let contained = shared.server.inspect(|server| server.fence.contained());
+            let (reason, if_blocked) = tokio::select! {
                 // After a panic the server is unsupervised, even if the lease is valid.
-                () = panic.wake.notified() => Reason::Fenced,
-                Some(reason) = requests.recv() => reason,
-                () = lease_expiring(shared, deadline, *last_fence) => Reason::LeaseLost,
+                () = panic.wake.notified() => (Reason::Fenced, IfBlocked::Kill),
+                Some(request) = requests.recv() => request,
+                () = lease_expiring(shared, deadline, *last_fence) => (Reason::LeaseLost, IfBlocked::Contain),
+                Some(reason) = async { sleep(PROOF_INTERVAL).await; contained }, if contained.is_some() => {
+                    if has_lease(shared, deadline) {
+                        info!(event = "fence_withdrawn", %reason, "ending the containment: the lease is valid again");
+                        shared.server.update(|server| server.fence.set_contained(None, now()));
+                        continue;
+                    }
+                    (reason, IfBlocked::Contain)
+                }
                 // Any other branch cancels this one, so a hung server cannot delay a fence here.
                 () = keep_open(shared, fence, deadline) => continue,
             };
-            self.fence_now(reason).await;
+            self.fence_now(reason, if_blocked).await;
             if self.panic.raised.load(Ordering::Acquire) {
                 self.shared.server.settle().await;
                 error!(event = "panic", "exiting after a panic; fencing was attempted unless failover.mode is observe");
@@ -100,7 +111,7 @@ impl Fencer {
         }
     }
 
-    async fn fence_now(&mut self, reason: Reason) {
+    async fn fence_now(&mut self, reason: Reason, if_blocked: IfBlocked) {
         if self.shared.config.borrow().mode == Mode::Observe {
             warn!(event = "fencing", %reason, "would make the server read-only, but failover.mode is observe");
             return;
@@ -108,39 +119,27 @@ impl Fencer {
         let started = now();
         let until = self.deadline.get();
         let budget = time_for(self.shared.config.borrow().fencing_budget, until, started);
-        warn!(event = "fencing", %reason, "fencing: making the server read-only");
+        let was_contained = self.shared.server.inspect(|server| server.fence.contained().is_some());
+        if !was_contained {
+            warn!(event = "fencing", %reason, "fencing: making the server read-only");
+        }
         // Record the start: the first steps take effect even if the fence is cancelled.
         self.shared.server.update(|server| server.fence.begin(Some(reason), started));
         // A renewal cancels a fence for lease expiry, but no other fence.
-        let deadline = self.deadline.clone();
-        let needed = || reason != Reason::LeaseLost || deadline.get() <= until;
+        let (shared, deadline) = (&self.shared, &self.deadline);
+        let needed = || match if_blocked {
+            IfBlocked::Contain => !has_lease(shared, deadline),
+            IfBlocked::Kill => reason != Reason::LeaseLost || deadline.get() <= until,
+        };
         self.fence.set_kill_connections(self.shared.config.borrow().kill_connections);
-        let report = self.fence.escalate(budget, needed).await;
-        let fence_step = report.fence_step.map_or(NO_STEP, FenceStep::code);
-        if !report.problems.is_empty() {
-            warn!(
-                event = "fence_slow",
-                step = fence_step,
-                details = report.problems.join("; "),
-                "the server did not become read-only immediately"
-            );
-        }
+        let report = self.fence.escalate(budget, if_blocked, needed).await;
         self.last_fence = Some(now());
-        let ms = in_ms(now().since(started));
-        match &report.fenced {
-            Fenced::ReadOnly => info!(event = "fenced", %reason, ms, step = fence_step, "the server is read-only"),
-            Fenced::Dead if report.killed.is_none() => info!(event = "fenced", %reason, ms, "mysqld is down"),
-            Fenced::Dead => {
-                warn!(event = "fenced", %reason, ms, "mysqld did not become read-only in time and was killed")
-            }
-            Fenced::Failed(why) => {
-                error!(event = "fence_failed", %reason, ms, %why, "cannot make the server read-only")
-            }
-            Fenced::Withdrawn => info!(
-                event = "fence_withdrawn", %reason, ms,
-                "fencing cancelled: the lease was renewed"
-            ),
+        let is_contained = report.fenced == Fenced::Contained;
+        if is_contained && was_contained {
+            return;
         }
+        let fence_step = if is_contained { CONTAINED } else { report.fence_step.map_or(NO_STEP, FenceStep::code) };
+        log_fence(reason, &report, fence_step, now().since(started));
         if let Some(incarnation) = &report.killed {
             self.killed.write_in_background(now());
             let incarnation = incarnation.in_boot(&self.shared.config.borrow().boot_id);
@@ -148,22 +147,52 @@ impl Fencer {
                 .server
                 .update(|server| server.termination = Some(Termination { terminator: Terminator::Fence, incarnation }));
         }
-        if matches!(report.fenced, Fenced::ReadOnly | Fenced::Dead) {
-            // The `fence` subcommand may have disabled writes first, but leaves the hook to the agent. Run it once,
-            // even if the request repeats.
-            let by_subcommand = reason == Reason::ManualFence && !self.shared.server.is_fenced();
-            self.shared.metrics.fences.with_label_values(&[fence_step]).inc();
-            self.shared.server.update(|server| server.fence_returned(reason, now()));
-            // Without a record, a restarted agent would attribute read-only to an operator.
-            if report.unmarked && !self.shared.server.files().state.recoverable_within(IO_TIMEOUT).await {
-                self.fence.mark().await;
+        let is_complete = matches!(report.fenced, Fenced::ReadOnly | Fenced::Dead);
+        // The `fence` subcommand may have disabled writes first, but leaves the hook to the agent. Run it once, even if
+        // the request repeats.
+        let by_subcommand = reason == Reason::ManualFence && !self.shared.server.is_fenced();
+        self.shared.server.update(|server| {
+            server.fence.set_contained(is_contained.then_some(reason), now());
+            if is_complete {
+                server.fence_returned(reason, now());
             }
-            // Skip the hook if something else had disabled writes. The hook task logs the hooks that it drops.
-            if report.fence_step.is_some() || by_subcommand {
-                let _ = self.hooks.try_send(HookRequest::Fenced(reason));
-            }
+        });
+        if !is_complete && !is_contained {
+            return;
+        }
+        self.shared.metrics.fences.with_label_values(&[fence_step]).inc();
+        // Without a record, a restarted agent would attribute read-only to an operator.
+        if report.unmarked && !self.shared.server.files().state.recoverable_within(IO_TIMEOUT).await {
+            self.fence.mark().await;
+        }
+        // Skip the hook if something else had disabled writes. The hook task logs the hooks that it drops.
+        if (report.fence_step.is_some() && !was_contained) || by_subcommand {
+            let _ = self.hooks.try_send(HookRequest::Fenced(reason));
         }
     }
+}
+
+fn log_fence(reason: Reason, report: &Report, step: &str, took: Duration) {
+    if !report.problems.is_empty() {
+        let details = report.problems.join("; ");
+        warn!(event = "fence_slow", step, details, "the server did not become read-only immediately");
+    }
+    let ms = in_ms(took);
+    match &report.fenced {
+        Fenced::ReadOnly => info!(event = "fenced", %reason, ms, step, "the server is read-only"),
+        Fenced::Contained => {
+            warn!(event = "contained", %reason, ms, "the server is contained: it runs, but acknowledges no writes")
+        }
+        Fenced::Dead if report.killed.is_none() => info!(event = "fenced", %reason, ms, "mysqld is down"),
+        Fenced::Dead => warn!(event = "fenced", %reason, ms, "mysqld did not become read-only in time and was killed"),
+        Fenced::Failed(why) => error!(event = "fence_failed", %reason, ms, %why, "cannot make the server read-only"),
+        Fenced::Withdrawn => info!(event = "fence_withdrawn", %reason, ms, "fencing cancelled: the lease was renewed"),
+    }
+}
+
+/// Returns whether the lease or the failsafe allows writes now.
+fn has_lease(shared: &Shared, deadline: &Deadline) -> bool {
+    deadline.get().is_some() && !time_before_fence(shared, deadline).is_zero()
 }
 
 /// Sleeps, then pings the fencing connections. Reconnecting would take longer than the fence itself.

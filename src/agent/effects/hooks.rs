@@ -28,7 +28,7 @@ use crate::os::programs::hook::Hook;
 pub enum HookRequest {
     /// Run a hook and record its result.
     Ask(AwaitedHook, HookRun),
-    /// A fence made the server read-only or killed it.
+    /// A fence made the server read-only, contained it or killed it.
     Fenced(Reason),
 }
 

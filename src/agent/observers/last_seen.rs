@@ -155,6 +155,12 @@ fn last_seen(
     let member = |uuid: &String| {
         topology.is_some_and(|topology| topology.members.values().any(|member| member.server_uuid == *uuid))
     };
+    let mut unmanaged_replicas: Vec<String> = facts.replicas.iter().filter(|uuid| !member(uuid)).cloned().collect();
+    // Containment disconnects them, but they may have received the commits that still wait.
+    if let Some(before) = before.filter(|_| !facts.super_read_only && facts.offline_mode) {
+        unmanaged_replicas.retain(|uuid| !before.unmanaged_replicas.contains(uuid));
+        unmanaged_replicas.extend_from_slice(&before.unmanaged_replicas);
+    }
     Some(LastSeen {
         cluster: cluster.to_owned(),
         server_uuid: facts.server_uuid.clone(),
@@ -162,7 +168,7 @@ fn last_seen(
         incarnation: info.file,
         synced: facts.synced_commits,
         wrote,
-        unmanaged_replicas: facts.replicas.iter().filter(|uuid| !member(uuid)).cloned().collect(),
+        unmanaged_replicas,
         log: info.log,
         answers: info.answers,
         ending: info.ending || before.is_some_and(|before| before.ending),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::Controller;
 use crate::core::context::Context;
 use crate::core::decision::Decision;
+use crate::core::fencing::containment::{self, IfBlocked};
 use crate::core::fencing::replaced;
 use crate::core::local_state::DurableState;
 use crate::core::roles::election::takeover;
@@ -49,7 +50,7 @@ pub enum Prerequisite {
 #[derive(Debug, Clone, PartialEq)]
 #[allow(missing_docs)]
 pub enum Command {
-    Fence(Reason),
+    Fence(Reason, IfBlocked),
     /// Start an [`super::execution::Execution`]. The MySQL executor is idle.
     Mysql {
         id: ActionId,
@@ -130,7 +131,11 @@ impl Dispatcher {
         for action in decision.outcome.actions.iter().cloned() {
             let executor = action.executor();
             commands.push(match action {
-                Action::Fence(reason) => Command::Fence(reason),
+                Action::Fence(reason) => {
+                    let ctx = Context { view, now };
+                    let may_still_commit = self.controller.local.may_still_commit(&ctx);
+                    Command::Fence(reason, containment::if_blocked(&ctx, may_still_commit, reason))
+                }
                 Action::Mysql(_) if busy.mysql => continue,
                 Action::Mysql(action) => {
                     busy.mysql = true;

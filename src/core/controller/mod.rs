@@ -195,7 +195,7 @@ impl Controller {
             return Some(state.become_unadopted().step(ctx, local));
         }
         try_rule!(Rule::RecordLink, sides::record(ctx));
-        try_rule!(Rule::ResumeAfterFailsafe, resume::after_failsafe(ctx));
+        try_rule!(Rule::ResumeAfterFailsafe, resume::after_outage(ctx, local));
         try_rule!(Rule::ResumeAfterRestart, resume::after_restart(ctx));
         try_rule!(Rule::ResumeDuringPause, resume::during_pause(ctx));
         switchover::clear_if_finished(ctx, &mut local.switchover);
@@ -212,7 +212,7 @@ impl Controller {
         try_rule!(Rule::Seed, seed::step(ctx, &mut local.cloning));
         try_rule!(Rule::Detach, history::detach_self(ctx, &mut local.history));
         try_rule!(Rule::EndMaintenance, maintenance::end(ctx, Role::Replica));
-        if let Some(cause) = vacancy::cause(ctx, &local.receiver.growth) {
+        if let Some(cause) = vacancy::cause(ctx, &local.receiver) {
             return step_without_primary(ctx, state, local, cause);
         }
         let primary = ctx.other_primary()?;
@@ -303,7 +303,7 @@ fn step_without_primary(ctx: &Context<'_>, state: &mut State, local: &mut LocalS
         state.become_replica();
         return Some(outcome.by(Rule::Paused));
     }
-    try_rule!(Rule::AwaitRenewal, vacancy::await_renewal(ctx, &local.receiver.growth));
+    try_rule!(Rule::AwaitRenewal, vacancy::await_renewal(ctx, &local.receiver));
     if let Some(handover) = source::pending_handover(ctx, &local.switchover) {
         return Some(source::await_handover(ctx, state.become_replica(), local, handover).by(Rule::AwaitHandover));
     }

@@ -4,7 +4,7 @@ use crate::core::context::{Context, failsafe_deadline};
 use crate::core::decision::Outcome;
 use crate::core::durability::plugins;
 use crate::core::eligibility::problems;
-use crate::core::fencing::replaced;
+use crate::core::fencing::{containment, replaced};
 use crate::core::findings;
 use crate::core::lease::MASTER_VERSION;
 use crate::core::local_state::LocalState;
@@ -118,7 +118,7 @@ pub(super) fn writable_without_lease(
     let lifts = clone::may_clear_super_read_only(ctx, local.cloning.as_ref())
         || plugins::is_loading(ctx, local.loading.as_ref());
     let lifted = lifts && ctx.facts().is_some_and(|facts| facts.read_only);
-    if !managed || read_only || ctx.may_write() || lifted {
+    if !managed || read_only || ctx.may_write() || lifted || containment::is_waiting(ctx, local.may_still_commit(ctx)) {
         return None;
     }
     if started_current_epoch(ctx) || has_adopted(ctx, local, adopting) {
@@ -126,6 +126,10 @@ pub(super) fn writable_without_lease(
         return Some(Outcome::wait(Role::Primary, Reason::Adopted, text).urgent());
     }
     let (reason, why) = match (&ctx.view.lease, ctx.topology()) {
+        _ if ctx.view.server.fence.contained().is_some() => (
+            Reason::LeaseLost,
+            "the contained server has lost the primary role, and cannot become read-only".to_owned(),
+        ),
         _ if ctx.standby().is_some() => (Reason::Standby, "the server is writable in a standby cluster".to_owned()),
         _ if !ctx.is_active_side() => (Reason::Superseded, "the standby cluster has been promoted".to_owned()),
         (Some(lease), Some(topology)) if lease.epoch != topology.record.epoch => (
@@ -160,6 +164,9 @@ fn has_adopted(ctx: &Context<'_>, local: &LocalState, adopting: Option<Moment>) 
     recent && !local.had_lease && ctx.view.lease.is_none() && ctx.others_master().is_none()
 }
 
+const CONTAINED: &str = "waiting for ZooKeeper; the server is contained: it refuses clients and acknowledges no writes; \
+     it resumes as the primary unless another server has been promoted";
+
 /// Suspends all later rules while ZooKeeper is unavailable.
 pub(super) fn no_zookeeper(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
     if ctx.connected().is_some() {
@@ -170,6 +177,9 @@ pub(super) fn no_zookeeper(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
             (Role::Primary, Reason::NoZookeeper, describe_lease(ctx, local, lease))
         }
         _ if ctx.may_write() && ctx.writable() => (Role::Primary, Reason::Failsafe, describe_failsafe(ctx)),
+        _ if containment::is_waiting(ctx, local.may_still_commit(ctx)) => {
+            (Role::Unknown, Reason::NoZookeeper, CONTAINED.into())
+        }
         // Not urgent: we will see the registration when it appears, and it may never succeed.
         _ if ctx.view.snapshot.complete => {
             (Role::Unknown, Reason::Starting, "this agent is not registered in ZooKeeper".into())

@@ -4,12 +4,13 @@
 //!    time to be acknowledged.
 //! 2. `offline_mode=ON` (45%) disconnects waiting clients *without an OK* and refuses new ones, while the read-only
 //!    statement keeps waiting. It normally takes 2 ms, after which their locks are released.
-//! 3. `KILL` (70%) repeatedly ends the sessions that still block. Their rollbacks need some time.
+//! 3. `KILL` (70%) repeatedly ends the sessions that still block. Their rollbacks need some time. The fence
+//!    may end here, if it proves that the server is [contained](super::containment).
 //! 4. `fencing.command` (85%) runs if configured.
 //! 5. SIGKILL (100%) follows if mysqld still runs. The remaining time is for confirming its exit.
 //!
 //! Read-only comes first because `offline_mode` also disconnects the replicas. A commit in flight would then never be
-//! acknowledged, would block read-only, and would get a healthy mysqld killed. On a busy 9.7 primary nearly every fence
+//! acknowledged, would block read-only, and would have to be rewound after a failover. On a busy 9.7 primary nearly every fence
 //! ended that way. Read-only is safe as a first step, because it never releases an unacknowledged commit.
 //!
 //! The later steps must disconnect a waiting client before anything can release its commit

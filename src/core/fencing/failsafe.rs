@@ -31,7 +31,7 @@
 //!    would block a healthy primary. They wait (`AwaitRenewal` in `core::roles::election::vacancy`), for up to T while
 //!    they keep receiving transactions. Writes continue meanwhile.
 //! 8. **Only the primary loses ZooKeeper.** It cannot tell this from an outage, and would notice the election only by
-//!    missing acknowledgements. Its fence would block on those commits and end in SIGKILL, leaving errant transactions.
+//!    missing acknowledgements. Its fence would block on those commits, which the successor would then lack.
 //!    So a replica first fences it remotely, with a timeout, while still acknowledging (`FenceBeforeVoting`). Commits
 //!    in flight then finish normally. If that fence fails, P prevents a second writer.
 //! 9. **The primary's agent re-enables writes after a remote fence.** That needs a valid lease (`PrimaryReadOnly`,
@@ -88,6 +88,8 @@ pub struct Receiver {
     pub io_stop: IoStop,
     /// Reachability checks of a primary that has stopped renewing its lease.
     pub(crate) reachability: Option<ReachabilityChecks>,
+    /// When a primary that those checks had found unreachable last answered again.
+    pub(crate) primary_returned: Option<Moment>,
 }
 
 /// Tracks when the received set last grew, on the local clock. Growth shows that the primary is alive.

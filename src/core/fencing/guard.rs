@@ -93,6 +93,8 @@ pub struct GuardState {
     pub writable_since: Option<Moment>,
     /// Whether a fence report existed before the current fence started.
     pub had_report: bool,
+    /// Whether the last fence contained the server, and no lease has been valid since.
+    pub contained: bool,
     /// The state that is persisted for the agent and the next guard.
     pub report: GuardReport,
 }
@@ -104,6 +106,8 @@ pub enum FenceResult {
     NothingToDo,
     /// The server is now read-only or dead.
     Fenced,
+    /// The server is not read-only, but can acknowledge no write. The fence is repeated.
+    Contained,
     /// Cancelled because a lease is valid again. The agent re-enables writes if necessary.
     Withdrawn,
     /// The server may still be writable.
@@ -146,6 +150,7 @@ impl GuardState {
 
     /// Records the result of a fence. `lease` is the lease whose expiry caused it.
     pub fn fence_ended(&mut self, result: FenceResult, lease: Option<LeaseId>, now: Moment) {
+        self.contained = result == FenceResult::Contained;
         if matches!(result, FenceResult::NothingToDo | FenceResult::Fenced) {
             self.prove(lease);
             self.writable_since = None;
@@ -158,7 +163,7 @@ impl GuardState {
                     report.state = FenceProgress::Returned(now);
                 }
             }
-            FenceResult::Failed => {}
+            FenceResult::Contained | FenceResult::Failed => {}
         }
     }
 
@@ -221,6 +226,7 @@ pub fn step(state: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdic
         return verdict(GuardRule::ObserveOnly, "failover.mode is observe: fencing is disabled", Action::Wait(None));
     }
     if let Some(start) = until.map(|until| until - inputs.budget).filter(|start| now < *start) {
+        state.contained = false;
         return verdict(GuardRule::LeaseValid, "the lease is valid", Action::Wait(Some(start)));
     }
     match (&inputs.marker, &state.uuid) {
@@ -242,6 +248,7 @@ pub fn step(state: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdic
     let fence = |lease| Action::Fence { within: escalation::time_for(inputs.budget, until, now), lease };
     let within_grace = state.writable_since.is_some_and(|since| now < since + ADMIN_GRACE);
     match (&inputs.answer, unproven) {
+        (_, lease) if state.contained => verdict(GuardRule::Contained, "the server was contained", fence(lease)),
         // The fence queries the server first anyway, so skip the extra round trip.
         (None, Some(lease)) if state.down == Some(false) => {
             verdict(GuardRule::LeaseNotRenewed, "the lease was not renewed in time", fence(Some(lease)))

@@ -1,6 +1,7 @@
 //! Making a server unable to commit: the escalation, remote fences, the record of fences, and the guard's decisions.
 //! The [`failsafe`] postpones a fence while ZooKeeper is lost.
 
+pub mod containment;
 pub mod escalation;
 pub mod failsafe;
 pub mod guard;

@@ -158,7 +158,7 @@ impl HookTracker {
     fn role(&mut self, ctx: &Context<'_>) -> Option<Call> {
         let topology = &ctx.topology()?.record;
         if ctx.may_write() && ctx.writable() {
-            let fenced_at = ctx.view.server.fence.completed_at();
+            let fenced_at = ctx.view.server.fence.took_effect_at();
             let already_ran = self.term == Some(topology.epoch) && self.fenced_at == fenced_at;
             return (topology.primary.as_deref() == Some(ctx.me()) && !already_ran).then(|| {
                 (self.term, self.fenced_at) = (Some(topology.epoch), fenced_at);

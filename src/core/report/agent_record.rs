@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::core::decision::{Decision, Lag, Outcome};
 use crate::model::facts::{Channel, IoThread, ServerFacts};
+use crate::model::gtid::GtidSet;
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Freshness, RejoinProgress, RejoinRecord, Role, ServerRecord, SourceRecord};
@@ -128,6 +129,11 @@ fn server_record(
             Health::Blocked { by } => Some(by.clone()),
             Health::Unreachable { why } | Health::Failed { why, .. } => Some(why.clone()),
             Health::Healthy | Health::Unknown => None,
+        },
+        // No replica can connect in `offline_mode`.
+        unacknowledged: match server.unacknowledged.is_some() && facts.writable() {
+            true => facts.committing.clone(),
+            false => GtidSet::new(),
         },
         // Once `skip_replica_start` is persisted, mysqld restarts with replication stopped.
         acknowledges: !(exited && facts.persisted_read_only)

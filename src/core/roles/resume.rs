@@ -3,7 +3,8 @@
 use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::eligibility::policy;
-use crate::core::fencing::failsafe;
+use crate::core::fencing::{containment, failsafe};
+use crate::core::local_state::LocalState;
 use crate::core::records::ownership::{master_of, next_lease, own_master, write_lease};
 use crate::core::records::topology;
 use crate::model::action::{Op, Path, Purpose, Record};
@@ -13,29 +14,20 @@ use crate::model::server::Health;
 use crate::model::time::milliseconds;
 
 /// Recreates `master` if ZooKeeper returns without it, or with the one from our previous session. Only the current
-/// epoch's primary does so, and only while it may still write. Rewriting `topology` invalidates the votes and claims of
-/// any election in progress (`docs/internals/hazards.md#3-stale-votes`).
-pub(crate) fn after_failsafe(ctx: &Context<'_>) -> Option<Outcome> {
-    ctx.connected()?;
-    ctx.member()?;
-    let topology = ctx.topology()?;
-    let lease = ctx.lease_node()?;
-    let record = &lease.record;
-    let holds_lease = record.name == ctx.me()
-        && record.epoch == topology.record.epoch
-        && record.writes_enabled
-        && !record.released
-        && record.paused.is_none()
-        && record.failsafe_window_ms > 0
-        && ctx.last_writer() == Some(ctx.me());
-    let old_master = ctx.predecessors_master();
+/// epoch's primary does so, and only while it may still write or is contained. Rewriting `topology` invalidates the votes
+/// and claims of any election in progress (`docs/internals/hazards.md#3-stale-votes`).
+pub(crate) fn after_outage(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
+    let ((_, ttl), topology, lease) = (ctx.connected()?, ctx.topology()?, &ctx.lease_node()?.record);
+    let in_failsafe = lease.paused.is_none() && lease.failsafe_window_ms > 0 && ctx.may_write() && ctx.writable();
     // If `master` and the lease survived, only the session was lost. Rule `ResumeAfterRestart` handles that without
     // rewriting `topology`.
-    let lost = ctx.view.snapshot.master.present().is_none() || (old_master.is_some() && !ctx.leased());
-    if !holds_lease || !lost || !ctx.may_write() || !ctx.writable() {
+    let lost = ctx.view.snapshot.master.present().is_none() || (ctx.predecessors_master().is_some() && !ctx.leased());
+    if !ctx.is_lease_holder() || !lost || !(in_failsafe || containment::is_waiting(ctx, local.may_still_commit(ctx))) {
         return None;
     }
-    let next = Lease { failsafe_window_ms: milliseconds(failsafe::window(ctx)), ..next_lease(ctx)? };
+    // The next renewal records a pause again, if it has not expired.
+    let (ttl_ms, failsafe_window_ms) = (milliseconds(ttl), milliseconds(failsafe::window(ctx)));
+    let next = Lease { ttl_ms, failsafe_window_ms, paused: None, ..next_lease(ctx)? };
     let reclaim = Op::set_topology(topology::reclaimed(&topology.record, ctx), topology.version);
     let ops = retake_ops(ctx, reclaim, own_master(ctx, topology.record.epoch)?, next);
     let text = "ZooKeeper is available again; recreating the master node in the same epoch";

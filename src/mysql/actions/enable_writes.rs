@@ -18,9 +18,11 @@ use crate::os::clock;
 
 use super::control::Control;
 use super::{binlog, events, partial_transaction};
+use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::queries::Queries;
-use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, literal};
+use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, literal, within};
+use crate::mysql::fencing::containment;
 use crate::mysql::sessions::lock_waits;
 
 /// See `MysqlAction::EnableWrites`.
@@ -35,7 +37,10 @@ pub(crate) async fn enable_writes(
     if acknowledgements > 0 {
         crate::mysql::replication::semisync::await_acknowledgements(&mut control.conn, acknowledgements).await?;
     }
-    if let Err(error) = binlog::rotate(&mut control.conn, binlog::URGENT_ROTATE_BYTES).await {
+    if !control.state().await?.fenced {
+        // The server may be contained. Its commits would block a rotation until the replicas are let in again.
+        end_containment(&mut control.conn).await?;
+    } else if let Err(error) = binlog::rotate(&mut control.conn, binlog::URGENT_ROTATE_BYTES).await {
         tracing::debug!(%error, "cannot rotate the binlog; replicas must scan the current file from its start");
     }
     // Clients that connect now briefly see a read-only server.
@@ -51,6 +56,24 @@ pub(crate) async fn enable_writes(
     // Enabling events must not delay the promotion.
     drop(tokio::spawn(events::enable(control.conn.target().clone(), control.settings.schema.clone())));
     Ok(ActionResult::Done)
+}
+
+/// Cancels the fences' pending statements and waits until they are gone. One that returned later would change the
+/// variables again.
+async fn end_containment(conn: &mut LazyConnection) -> Result<(), ControlError> {
+    let at = conn.address();
+    let cancel = async {
+        while containment::cancel_read_only(conn, STATEMENT_TIMEOUT).await.or_empty_if(is_unlisted)? {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        Ok(())
+    };
+    within(STATEMENT_TIMEOUT, &at, cancel).await.doing("cancelling a pending fence")
+}
+
+/// A server whose sessions cannot be listed is never contained.
+fn is_unlisted(error: &MysqlError) -> bool {
+    error.is_denied() || matches!(error, MysqlError::NoProcessList { .. })
 }
 
 /// Stops the IO thread. Fails if transactions are unapplied, because they would be applied on top of new writes.

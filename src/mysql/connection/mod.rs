@@ -5,6 +5,7 @@
 
 pub(crate) mod dialect;
 pub mod error;
+pub(super) mod job;
 pub(super) mod outcome;
 pub mod queries;
 

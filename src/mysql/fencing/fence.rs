@@ -2,27 +2,29 @@
 //!
 //! The fence keeps two dedicated connections open ([`Fence::keep_open`]), because connecting takes 25 ms and logins can
 //! hang behind blocked commits (`docs/internals/hazards.md#16-stuck-commits`). One runs the read-only statement, which
-//! may block. The other inspects, kills and verifies.
+//! may block, and stays pending for as long as the server is contained. The other inspects, kills and verifies.
 //!
 //! Fencing never disables semi-sync, because unacknowledged commits would return OK
 //! (`docs/internals/hazards.md#10-released-commits`).
 
-use std::future::Future;
-use std::pin::Pin;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::containment::{self, READ_ONLY};
+use crate::core::fencing::containment::{IfBlocked, PROOF_INTERVAL};
 use crate::core::fencing::escalation::{FenceStep, ScheduledStep, escalation};
 use crate::os::mysqld::process::{Mysqld, ProcessId};
 use crate::os::mysqld::shutdown::{self, Shutdown};
 use crate::os::programs::command;
 
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
+use crate::mysql::connection::job::Job;
 use crate::mysql::connection::queries::{Queries, State};
-use crate::mysql::connection::{LazyConnection, Location, Target, literal};
+use crate::mysql::connection::{LazyConnection, Location, MAX_LOCK_WAIT, Target};
 use crate::mysql::sessions::blockers::{self, Session};
 use crate::mysql::sessions::spared::{DisconnectPolicy, is_exempt};
 use crate::mysql::sessions::xa;
@@ -35,9 +37,8 @@ const MIN_KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(50);
 const KILL_INTERVAL: Duration = Duration::from_millis(20);
 /// Statement timeout after a fence has finished or been cancelled.
 const CLEANUP_TIMEOUT: Duration = Duration::from_millis(200);
-/// Delay before retrying after a refused connection or a lock wait timeout.
+/// Delay before retrying after a refused connection or a killed statement.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
-const READ_ONLY: &str = "SET GLOBAL super_read_only = ON";
 const OFFLINE: &str = "SET GLOBAL offline_mode = ON";
 
 /// The server's state after a fence.
@@ -45,6 +46,9 @@ const OFFLINE: &str = "SET GLOBAL offline_mode = ON";
 pub enum Fenced {
     /// The server is alive and read-only.
     ReadOnly,
+    /// Read-only is blocked, but the server can acknowledge no write. The caller must repeat the fence every
+    /// [`PROOF_INTERVAL`], until that has another result or the lease is valid again.
+    Contained,
     /// The process has exited, has closed all sockets during a shutdown, or was sent SIGKILL. A killed process runs no
     /// more code, even if disk I/O delays its exit.
     Dead,
@@ -59,7 +63,7 @@ pub struct Report {
     pub fenced: Fenced,
     /// The last escalation step used. `None` if the server was already read-only or dead.
     pub fence_step: Option<FenceStep>,
-    /// Time until the server could no longer acknowledge writes (read-only or killed). `None` if unconfirmed.
+    /// Time until the server could no longer acknowledge writes. `None` if unconfirmed.
     pub fenced_after: Option<Duration>,
     /// Blockers and errors, for the log.
     pub problems: Vec<String>,
@@ -95,8 +99,8 @@ pub struct Fence {
     disconnect_policy: DisconnectPolicy,
     /// `fencing.command`.
     command: Option<Vec<String>>,
-    /// Runs the read-only statement.
-    read_only_conn: LazyConnection,
+    /// Runs the read-only statement, and returns whether it succeeded.
+    read_only: Job<LazyConnection, bool>,
     /// Inspects, kills and verifies.
     pub(super) control_conn: LazyConnection,
     /// The current mysqld process, if known.
@@ -107,13 +111,12 @@ impl Fence {
     /// Creates a fence without connecting. The KILL step ends sessions of `spare_users` only if they block read-only.
     /// `mysqld` is the process to kill as a last resort.
     pub fn new(target: &Target, spare_users: Vec<String>, mysqld: watch::Receiver<Option<Arc<Mysqld>>>) -> Self {
-        let connection = || LazyConnection::new(target.clone());
         Self {
             spare_users,
             disconnect_policy: DisconnectPolicy::All,
             command: None,
-            read_only_conn: connection(),
-            control_conn: connection(),
+            read_only: Job::new(LazyConnection::without_lock_timeout(target.clone())),
+            control_conn: LazyConnection::new(target.clone()),
             mysqld,
         }
     }
@@ -139,8 +142,18 @@ impl Fence {
     /// # Errors
     /// See [`MysqlError`]. A fence would then have to connect first.
     pub async fn keep_open(&mut self, limit: Duration) -> Result<(), MysqlError> {
-        self.read_only_conn.run("DO 1", limit).await?;
+        let _ = self.is_read_only_pending().await;
+        if let Some(mut conn) = self.read_only.idle() {
+            conn.retarget(self.control_conn.target().clone());
+            conn.run("DO 1", limit).await?;
+        }
         self.control_conn.run("DO 1", limit).await
+    }
+
+    /// Returns whether the statement of an earlier fence is still waiting. Discards its result otherwise.
+    async fn is_read_only_pending(&mut self) -> bool {
+        let _ = self.read_only.result(Duration::ZERO).await;
+        self.read_only.is_pending()
     }
 
     /// Runs the fencing code without side effects, so that it is paged in before it is needed
@@ -150,7 +163,7 @@ impl Fence {
     /// See [`MysqlError`]. The caller should retry.
     pub async fn rehearse(&mut self, limit: Duration) -> Result<(), MysqlError> {
         self.read_state(limit).await?;
-        self.read_only_conn.run("DO 0", limit).await?;
+        self.control_conn.run("SHOW PROCESSLIST", limit).await?;
         let sessions = blockers::sessions(&mut self.control_conn, limit).await?;
         let _ = blockers::describe(&sessions);
         self.control_conn.run("KILL 0", limit).await.or_empty_if(|error| error.code().is_some())?;
@@ -165,7 +178,6 @@ impl Fence {
     /// does not change: the process watcher still uses the old one, and would consider a moved server dead.
     pub fn retarget(&mut self, target: &Target) {
         let local = target.at_location(self.control_conn.target().location().clone());
-        self.read_only_conn.retarget(local.clone());
         self.control_conn.retarget(local);
     }
 
@@ -179,18 +191,29 @@ impl Fence {
         self.mysqld.borrow().as_ref().is_some_and(|mysqld| !mysqld.has_exited())
     }
 
-    /// Makes the server read-only or kills it, within `budget`.
+    /// Makes the server read-only within `budget`, or else contains or kills it. If this fence has already contained it,
+    /// proves that again, which can take another `budget` if it fails.
     ///
     /// Checks `needed` before killing sessions or the process. If the lease was renewed and writes were re-enabled
     /// meanwhile, a kill would hit legitimate commits.
-    pub async fn escalate(&mut self, budget: Duration, needed: impl Fn() -> bool) -> Report {
+    pub async fn escalate(&mut self, budget: Duration, if_blocked: IfBlocked, needed: impl Fn() -> bool) -> Report {
+        let mut report = Report::new();
+        if if_blocked == IfBlocked::Contain && self.is_read_only_pending().await {
+            if self.prove_containment(Instant::now() + budget, &mut report).await {
+                return Report { fenced: Fenced::Contained, fenced_after: Some(Duration::ZERO), ..report };
+            }
+            // The lease may have ended the containment.
+            if !needed() {
+                self.withdraw(&mut report).await;
+                return report;
+            }
+        }
         // Pin the process. A restarted mysqld has super_read_only persisted and must not be killed by this fence.
         let mysqld = self.mysqld.borrow().clone();
         let exited = mysqld.as_deref().is_some_and(Mysqld::has_exited);
         let mysqld = mysqld.as_deref().filter(|_| !exited);
         let start = Instant::now();
-        let mut report = Report::new();
-        let steps = escalation(budget, mysqld.is_some(), self.has_command());
+        let mut steps = escalation(budget, mysqld.is_some(), self.has_command());
         let probe_timeout = step_deadline(&steps, FenceStep::ReadOnly) / 2;
         let mut state = self.read_state(probe_timeout).await;
         if exited && matches!(state, Err(MysqlError::Lost { .. })) {
@@ -207,23 +230,33 @@ impl Fence {
             }
             _ => {}
         }
-        if self.disable_writes(start, &steps, mysqld, &needed, &mut report).await {
-            // Another client may have undone it. Only an explicit OFF counts, not a failed query.
-            let remaining = step_deadline(&steps, FenceStep::KillSessions).saturating_sub(start.elapsed());
-            if self.read_state(remaining).await.map_or(true, |state| state.fenced) {
-                report.fenced = Fenced::ReadOnly;
-                report.fenced_after = Some(start.elapsed());
-                return report;
-            }
+        let (mut attempt, mut stalled) = (start, Duration::ZERO);
+        let mut fenced = tokio::select! {
+            biased;
+            never = count_stalls(&mut stalled) => match never {},
+            fenced = self.disable_writes(attempt, &steps, mysqld, if_blocked, &needed, &mut report) => fenced,
+        };
+        // mysqld has probably stalled together with this process. It gets that time back before it is killed.
+        if fenced.is_none() && stalled >= budget / 8 {
+            (attempt, steps) =
+                (Instant::now(), escalation(budget.min(stalled * 2), mysqld.is_some(), self.has_command()));
+            fenced = self.disable_writes(attempt, &steps, mysqld, if_blocked, &needed, &mut report).await;
+        }
+        // Another client may have undone it. Only an explicit OFF counts, not a failed query.
+        let remaining = step_deadline(&steps, FenceStep::KillSessions).saturating_sub(attempt.elapsed());
+        if fenced == Some(Fenced::ReadOnly) && self.read_state(remaining).await.is_ok_and(|state| !state.fenced) {
             report.problems.push("another client turned super_read_only off again".into());
-            report.unmarked = false;
+            (fenced, report.unmarked) = (None, false);
+        }
+        if let Some(fenced) = fenced {
+            return Report { fenced, fenced_after: Some(start.elapsed()), ..report };
         }
         if !needed() {
-            self.cancel_read_only(&mut report).await;
+            self.withdraw(&mut report).await;
             return report;
         }
         report.fenced = match mysqld {
-            Some(mysqld) => self.kill_process(mysqld, start, &steps, &mut report).await,
+            Some(mysqld) => self.kill_process(mysqld, attempt, &steps, &mut report).await,
             None => {
                 // Even if the command succeeds, mysqld's exit cannot be verified, so report a failure.
                 self.run_command(budget.saturating_sub(start.elapsed()), &mut report).await;
@@ -308,70 +341,116 @@ impl Fence {
         result.is_ok()
     }
 
-    /// Cancels a pending read-only statement, which could otherwise take effect after writes were re-enabled.
-    async fn cancel_read_only(&mut self, report: &mut Report) {
+    /// Cancels the pending read-only statement, which could otherwise take effect after writes were re-enabled.
+    async fn withdraw(&mut self, report: &mut Report) {
         report.fenced = Fenced::Withdrawn;
-        let sql = format!(
-            "SELECT ID AS id FROM performance_schema.processlist WHERE USER = {} AND INFO = {}",
-            literal(self.control_conn.target().user()),
-            literal(READ_ONLY)
-        );
-        let waiting = match self.control_conn.rows(&sql, CLEANUP_TIMEOUT).await {
-            Ok(rows) => rows,
-            Err(error) => return record_problem(report, format!("cannot cancel SET GLOBAL super_read_only: {error}")),
-        };
-        for id in waiting.iter().filter_map(|row| row.number("id")) {
-            if let Err(error) = self.control_conn.run(&format!("KILL {id}"), CLEANUP_TIMEOUT).await {
-                record_problem(report, format!("KILL {id}: {error}"));
-            }
+        self.read_only.abort();
+        if let Err(error) = containment::cancel_read_only(&mut self.control_conn, CLEANUP_TIMEOUT).await {
+            record_problem(report, format!("cannot cancel SET GLOBAL super_read_only: {error}"));
         }
     }
 
-    /// Runs the first three steps within their deadlines, and returns whether read-only succeeded. The read-only
-    /// statement stays pending throughout, which blocks new writes.
-    pub(crate) async fn disable_writes(
+    /// Returns whether the server is proven to be contained by `end`.
+    async fn prove_containment(&mut self, end: Instant, report: &mut Report) -> bool {
+        let proof = containment::prove(&mut self.control_conn, end.saturating_duration_since(Instant::now()));
+        let (is_proven, text) = match timeout_at(end, proof).await {
+            Ok(Ok(Some(blockers))) => (true, blockers),
+            Ok(Ok(None)) => (false, "not contained: offline_mode is off, or read-only is not pending".to_owned()),
+            Ok(Err(error)) => (false, format!("cannot prove containment: {error}")),
+            Err(_) => (false, "cannot prove containment: no response in time".to_owned()),
+        };
+        record_problem(report, text);
+        is_proven
+    }
+
+    /// Runs the first three steps within their deadlines. Returns `None` unless the server is read-only or contained.
+    /// The read-only statement stays pending throughout, which blocks new writes.
+    pub(super) async fn disable_writes(
         &mut self,
         start: Instant,
         steps: &[ScheduledStep],
         mysqld: Option<&Mysqld>,
+        if_blocked: IfBlocked,
         needed: &impl Fn() -> bool,
         report: &mut Report,
-    ) -> bool {
+    ) -> Option<Fenced> {
         let [read_only_deadline, offline_deadline, end] =
             [FenceStep::ReadOnly, FenceStep::Offline, FenceStep::KillSessions]
                 .map(|step| start + step_deadline(steps, step));
         report.fence_step = Some(FenceStep::ReadOnly);
-        let Self { spare_users, disconnect_policy, read_only_conn, control_conn, .. } = self;
-        let mut statement = std::pin::pin!(retry_until(read_only_conn, READ_ONLY, end));
-        let read_only = wait(&mut statement, read_only_deadline, mysqld).await;
+        let _ = self.is_read_only_pending().await;
+        let mut read_only = self.await_read_only(read_only_deadline, end, mysqld).await;
         let (now, limit) = (Instant::now(), offline_deadline - read_only_deadline);
+        let Self { spare_users, disconnect_policy, control_conn, .. } = self;
         report.unmarked = read_only == Some(true)
             && disconnect_policy.without_offline(control_conn, spare_users, now + limit / 2).await;
         // Normally also after read-only succeeded, so that clients reconnect to the new primary.
         if read_only != Some(false) && !report.unmarked {
             set_offline_mode(control_conn, now + limit, report).await;
         }
-        if let Some(read_only) = read_only {
-            return read_only;
+        if read_only.is_none() {
+            report.fence_step = Some(FenceStep::Offline);
+            // A proof harms less than a kill, so it gets most of this step's time too.
+            let until =
+                if if_blocked == IfBlocked::Contain { Instant::now() + KILL_INTERVAL } else { offline_deadline };
+            read_only = self.await_read_only(until.min(offline_deadline), end, mysqld).await;
         }
-        report.fence_step = Some(FenceStep::Offline);
-        if let Some(read_only) = wait(&mut statement, offline_deadline, mysqld).await {
-            return read_only;
-        }
-        report.fence_step = Some(FenceStep::KillSessions);
-        loop {
+        while read_only.is_none() && Instant::now() < end {
+            report.fence_step = Some(FenceStep::KillSessions);
             if !needed() {
-                return false;
+                return None;
             }
-            let round = timeout_at(end, kill_blockers(control_conn, spare_users, end, report)).await;
-            let until = (Instant::now() + KILL_INTERVAL).min(end);
-            if let Some(read_only) = wait(&mut statement, until, mysqld).await {
-                return read_only;
+            if if_blocked == IfBlocked::Contain && self.prove_containment(end, report).await {
+                // Usually the killed sessions were the blockers.
+                return match self.await_read_only((Instant::now() + PROOF_INTERVAL).min(end), end, mysqld).await {
+                    Some(read_only) => read_only.then_some(Fenced::ReadOnly),
+                    None => Some(Fenced::Contained),
+                };
             }
-            if round.is_err() || Instant::now() >= end {
-                return false;
-            }
+            let _ = timeout_at(end, kill_blockers(&mut self.control_conn, &self.spare_users, end, report)).await;
+            read_only = self.await_read_only((Instant::now() + KILL_INTERVAL).min(end), end, mysqld).await;
         }
+        (read_only == Some(true)).then_some(Fenced::ReadOnly)
+    }
+
+    /// Starts the read-only statement unless it is pending, and repeats it after a failure until `end`. Returns whether
+    /// it succeeded, or `None` if it is still pending at `until`. An exit of mysqld counts as failure.
+    async fn await_read_only(&mut self, until: Instant, end: Instant, mysqld: Option<&Mysqld>) -> Option<bool> {
+        let exited = async {
+            match mysqld {
+                Some(mysqld) => mysqld.exited().await,
+                None => std::future::pending().await,
+            }
+        };
+        let statement = async {
+            loop {
+                let target = self.control_conn.target().clone();
+                self.read_only.start(move |mut conn| async move {
+                    conn.retarget(target);
+                    let Ok(conn) = conn.open(end.saturating_duration_since(Instant::now())).await else { return false };
+                    conn.run(READ_ONLY, Duration::from_secs(MAX_LOCK_WAIT)).await.is_ok()
+                });
+                match self.read_only.result(until.saturating_duration_since(Instant::now())).await {
+                    Some(false) if Instant::now() < end => sleep(RETRY_DELAY).await,
+                    result => return result,
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            read_only = statement => read_only,
+            () = exited => Some(false),
+        }
+    }
+}
+
+/// Adds up the time for which this process does not run, as on a paused VM.
+async fn count_stalls(total: &mut Duration) -> Infallible {
+    const TICK: Duration = Duration::from_millis(20);
+    loop {
+        let before = Instant::now();
+        sleep(TICK).await;
+        *total += before.elapsed().saturating_sub(TICK * 2);
     }
 }
 
@@ -391,40 +470,6 @@ async fn set_offline_mode(control_conn: &mut LazyConnection, end: Instant, repor
 /// Returns a step's deadline relative to the start, or zero if the step is not scheduled.
 pub(super) fn step_deadline(steps: &[ScheduledStep], fence_step: FenceStep) -> Duration {
     steps.iter().find(|step| step.fence_step == fence_step).map_or(Duration::ZERO, |step| step.ends)
-}
-
-/// Returns the statement's result, or `None` if it is still pending at `until`. An exit of mysqld counts as failure.
-async fn wait(
-    statement: &mut Pin<&mut impl Future<Output = bool>>,
-    until: Instant,
-    mysqld: Option<&Mysqld>,
-) -> Option<bool> {
-    let exited = async {
-        match mysqld {
-            Some(mysqld) => mysqld.exited().await,
-            None => std::future::pending().await,
-        }
-    };
-    tokio::select! {
-        biased;
-        read_only = statement.as_mut() => Some(read_only),
-        () = exited => Some(false),
-        () = tokio::time::sleep_until(until) => None,
-    }
-}
-
-/// Retries a statement until `end`. Returns whether it succeeded.
-async fn retry_until(conn: &mut LazyConnection, sql: &str, end: Instant) -> bool {
-    loop {
-        let remaining = end.saturating_duration_since(Instant::now());
-        if remaining.is_zero() {
-            return false;
-        }
-        if conn.run(sql, remaining).await.is_ok() {
-            return true;
-        }
-        sleep(RETRY_DELAY.min(remaining)).await;
-    }
 }
 
 /// Runs one round of the KILL step.
@@ -448,8 +493,7 @@ async fn kill_blockers(control_conn: &mut LazyConnection, spare_users: &[String]
     }
 }
 
-/// Returns whether to kill a session. Spared users and the agent are killed only if they block read-only, as a
-/// heartbeat does while it waits for an acknowledgement.
+/// Returns whether to kill a session. Spared users and the agent are killed only if they block read-only.
 fn should_kill(session: &Session, user: &str, spare_users: &[String]) -> bool {
     let is_read_only_statement = session.agent_statement.starts_with(READ_ONLY);
     !session.is_system && !is_read_only_statement && (session.holds_lock || !is_exempt(session, user, spare_users))

@@ -22,6 +22,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::fence::{Fence, Fenced, Report, step_deadline};
+use crate::core::fencing::containment::IfBlocked;
 use crate::core::fencing::escalation::{FenceStep, escalation};
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::replication::semisync::waiting_commits;
@@ -51,7 +52,7 @@ impl Fence {
         let mut report = Report::new();
         // Do not disconnect the clients of a server that is already read-only.
         if !self.read_state(step_deadline(&steps, FenceStep::ReadOnly)).await.is_ok_and(|state| state.fenced) {
-            self.disable_writes(start, &steps, mysqld, &|| true, &mut report).await;
+            self.disable_writes(start, &steps, mysqld, IfBlocked::Kill, &|| true, &mut report).await;
         }
         let exited = || mysqld.is_some_and(|mysqld| mysqld.has_exited());
         if exited() {

@@ -13,15 +13,16 @@
 //! Any commit counts, because those queued behind it only show `waiting for handler commit`.
 
 mod activity;
-mod job;
 pub(crate) mod rehearsal;
 
 use std::time::Duration;
 
 use super::actions::heartbeats;
 use super::connection::error::{MysqlError, code};
+use super::connection::job::Job;
 use super::connection::{LazyConnection, Target, identifier, literal, within};
 use super::facts::{self, Reading};
+use super::fencing::containment::READ_ONLY;
 use super::sessions::blockers::{self, Session, benign_explanation};
 use crate::core::health::detector::Outcome;
 use crate::core::health::write_progress::WriteProgress;
@@ -31,7 +32,6 @@ use crate::model::server::Heartbeat;
 use crate::model::time::Moment;
 use crate::os::clock;
 use activity::{Activity, Diagnosis};
-use job::Job;
 
 /// Timeout for probe writes. In practice they wait until they finish or are killed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
@@ -43,6 +43,8 @@ const LOGIN_PROBES: u32 = 3;
 const PING: &str = "DO 1";
 /// The explanation for a lock wait timeout or deadlock.
 const ROW_LOCK: &str = "a lock on the heartbeat row or table";
+/// The explanation while a fence's statement is pending.
+const FENCE: &str = "a fence is waiting to make the server read-only";
 
 /// The explanation while a lock hides the process list. A stored program can lock tables that its definer may not use.
 const MONITOR_LOCK: &str =
@@ -457,7 +459,9 @@ enum Cause {
 fn cause(sessions: &[Session], prefix: &str) -> Cause {
     let own_session = sessions.iter().find(|session| session.agent_statement.starts_with(prefix));
     let own_state = own_session.map_or("not in the process list", |session| session.state.as_str());
+    let is_fenced = sessions.iter().any(|session| session.agent_statement == READ_ONLY);
     match benign_explanation(own_state) {
+        Some(_) if is_fenced && own_session.is_some_and(Session::waits_for_read_lock) => Cause::Lock(FENCE),
         Some(lock) if !own_session.is_some_and(Session::waits_for_ack) => Cause::Lock(lock),
         _ if sessions.iter().any(Session::waits_for_ack) => Cause::Acknowledgement,
         _ => Cause::Server(own_state.to_owned()),

@@ -28,6 +28,8 @@ pub struct Session {
     /// Holds a `GLOBAL` or `COMMIT` metadata lock, which can block read-only. Write statements, `LOCK TABLES … WRITE`
     /// and `FLUSH TABLES WITH READ LOCK` take these.
     pub holds_lock: bool,
+    /// Holds or awaits a metadata lock that a write needs. A transaction keeps those on its tables until it ends.
+    pub may_write: bool,
     /// The beginning of its statement, if the session is the agent's. Empty otherwise.
     pub agent_statement: String,
     /// It appears to run an account statement. Only messages may depend on this.
@@ -41,7 +43,7 @@ pub const NO_ACKNOWLEDGEMENT: &str = "no replica acknowledges the commit (semi-s
 /// Appended if a blocked commit is an account statement. It holds the ACL lock, so bringing a replica back does not
 /// help (`docs/internals/hazards.md#16-stuck-commits`).
 const LOGINS_BLOCKED: &str = "a blocked account statement prevents all logins, including replicas; \
-     hint: set degrade.allow_times above 0 and reload the agent, or kill -9 mysqld";
+     hint: wait until the cluster degrades; if degrade.allow_times is 0, raise it and reload the agent";
 
 /// Session states in which the agent's write can block on a healthy server, with their explanations.
 const BENIGN_STATES: [(&str, &str); 7] = [
@@ -75,6 +77,11 @@ impl Session {
     /// Whether it waits for an acknowledgement, or is queued behind a commit that may.
     pub fn is_committing(&self) -> bool {
         self.waits_for_ack() || self.state == "waiting for handler commit"
+    }
+
+    /// Whether it waits for one of the two locks that make up a global read lock.
+    pub(crate) fn waits_for_read_lock(&self) -> bool {
+        matches!(self.state.as_str(), "Waiting for global read lock" | "Waiting for commit lock")
     }
 
     /// Whether it waits for any lock but a row lock ("General Thread States" in the manual).
@@ -129,6 +136,9 @@ pub async fn sessions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<
          t.NAME LIKE 'thread/sql/slave%' OR t.NAME LIKE 'thread/sql/replica%' AS replicates, \
          t.THREAD_ID IN (SELECT l.OWNER_THREAD_ID FROM performance_schema.metadata_locks l USE INDEX () \
          WHERE l.LOCK_STATUS = 'GRANTED' AND l.OBJECT_TYPE IN ('GLOBAL', 'COMMIT')) AS holds_lock, \
+         t.THREAD_ID IN (SELECT l.OWNER_THREAD_ID FROM performance_schema.metadata_locks l USE INDEX () \
+         WHERE l.OBJECT_TYPE IN ('GLOBAL', 'COMMIT') OR (l.OBJECT_TYPE = 'TABLE' \
+         AND l.LOCK_TYPE NOT IN ('SHARED', 'SHARED_HIGH_PRIO', 'SHARED_READ'))) AS may_write, \
          p.USER IN ('system user', 'event_scheduler', 'unauthenticated user') \
          OR (p.COMMAND = 'Daemon' AND t.CONNECTION_TYPE IS NULL) OR ",
         is_dump_thread!(),
@@ -171,6 +181,7 @@ fn session(row: &Row, agent_user: &str) -> Session {
         is_system: row.is_on("is_system"),
         state: row.text_or_empty("state"),
         holds_lock: row.is_on("holds_lock"),
+        may_write: row.is_on("may_write"),
         seconds: row.number("seconds").unwrap_or(0),
         changes_accounts: is_account_statement(&statement),
         agent_statement: if user == agent_user { statement } else { String::new() },

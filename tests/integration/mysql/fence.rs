@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mysql_ha_agent::core::fencing::containment::IfBlocked;
 use mysql_ha_agent::core::fencing::escalation::FenceStep;
 use mysql_ha_agent::mysql::connection::error::MysqlError;
 use mysql_ha_agent::mysql::connection::{Connection, Location, Target};
@@ -68,14 +69,14 @@ async fn idle_server_is_fenced_immediately_and_a_read_only_one_is_untouched() {
         if killed {
             server.kill_sessions_of("agent").await;
         }
-        let report = fence.escalate(LONG, || true).await;
+        let report = fence.escalate(LONG, IfBlocked::Kill, || true).await;
         assert_read_only(&server, &report, FenceStep::ReadOnly).await;
         assert!(client.run("SELECT 1", LONG).await.is_err(), "connections killed: {killed}");
         assert!(Connection::open(&server.app(), LONG).await.is_err(), "connections killed: {killed}");
         server.reopen().await;
     }
     server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
-    let report = fence_of(&server, true).await.escalate(LONG, || true).await;
+    let report = fence_of(&server, true).await.escalate(LONG, IfBlocked::Kill, || true).await;
     assert_eq!((report.fenced, report.fence_step), (Fenced::ReadOnly, None));
     assert_eq!(server.value("@@global.offline_mode").await, "0");
 }
@@ -93,7 +94,7 @@ async fn lock_holders_cannot_prevent_a_fence() {
         (&root, "FLUSH TABLES WITH READ LOCK", None),
     ] {
         let holder = session(target, &[lock]).await;
-        let report = fence_of(&server, true).await.escalate(BUDGET, || true).await;
+        let report = fence_of(&server, true).await.escalate(BUDGET, IfBlocked::Kill, || true).await;
         let case = format!("{lock} of {}: {report:?}", target.user());
         assert_eq!(report.fenced, Fenced::ReadOnly, "{case}");
         assert!(fence_step.is_none_or(|fence_step| report.fence_step == Some(fence_step)), "{case}");
@@ -104,7 +105,7 @@ async fn lock_holders_cannot_prevent_a_fence() {
     // DDL that waits for a metadata lock.
     let _reader = session(&root, &["BEGIN", "SELECT * FROM app.x"]).await;
     let alter = hanging(&server, &root, "ALTER TABLE app.x ADD c INT", "Waiting for table metadata lock").await;
-    let report = fence_of(&server, true).await.escalate(BUDGET, || true).await;
+    let report = fence_of(&server, true).await.escalate(BUDGET, IfBlocked::Kill, || true).await;
     assert_read_only(&server, &report, FenceStep::KillSessions).await;
     assert!(alter.await.unwrap().is_err());
 }
@@ -121,7 +122,7 @@ async fn prepared_transaction_cannot_commit_after_a_fence() {
         if fenced {
             let mut fence = fence_of(&server, true).await;
             fence.set_kill_connections(false);
-            let report = fence.escalate(LONG, || true).await;
+            let report = fence.escalate(LONG, IfBlocked::Kill, || true).await;
             assert_read_only(&server, &report, FenceStep::ReadOnly).await;
         } else {
             server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
@@ -144,7 +145,7 @@ async fn spared_user_stays_connected_unless_it_blocks() {
         let mut spared = session(&spared, &["SELECT 1"]).await;
         let mut fence = fence_of(&server, true).await;
         fence.set_kill_connections(kill_connections);
-        let report = fence.escalate(LONG, || true).await;
+        let report = fence.escalate(LONG, IfBlocked::Kill, || true).await;
         assert_read_only(&server, &report, FenceStep::ReadOnly).await;
         assert_eq!(client.run("SELECT 1", LONG).await.is_ok(), !kill_connections, "{report:?}");
         spared.run("SELECT 1", LONG).await.unwrap();
@@ -159,7 +160,7 @@ async fn spared_user_stays_connected_unless_it_blocks() {
     server.root_runs(&["GRANT ALL ON *.* TO spared@localhost"]).await;
     let mut idle = session(&spared, &["SELECT 1"]).await;
     let mut holder = session(&spared, &["LOCK TABLES app.x WRITE"]).await;
-    let report = fence_of(&server, true).await.escalate(BUDGET, || true).await;
+    let report = fence_of(&server, true).await.escalate(BUDGET, IfBlocked::Kill, || true).await;
     assert_read_only(&server, &report, FenceStep::KillSessions).await;
     assert!(holder.run("SELECT 1", LONG).await.is_err());
     idle.run("SELECT 1", LONG).await.unwrap();
@@ -174,7 +175,7 @@ async fn a_commit_that_waits_for_an_acknowledgement_never_returns_ok() {
     server.root_runs(&never).await;
     let commit = hanging(&server, &server.app(), "INSERT INTO app.x VALUES (1)", "Waiting for semi-sync ACK").await;
     let mysqld = Mysqld::from_socket(&server.socket()).unwrap();
-    let report = fence_of(&server, true).await.escalate(BUDGET, || true).await;
+    let report = fence_of(&server, true).await.escalate(BUDGET, IfBlocked::Kill, || true).await;
     assert!(commit.await.unwrap().is_err(), "an unacknowledged commit returned success");
     match report.fenced {
         Fenced::Dead => mysqld.exited().await,
@@ -208,7 +209,7 @@ async fn a_busy_primary_with_a_healthy_replica_is_not_killed() {
             }));
         }
         server.until("(SELECT COUNT(*) FROM app.x) > 0").await;
-        let report = fence.escalate(LONG, || true).await;
+        let report = fence.escalate(LONG, IfBlocked::Kill, || true).await;
         assert_eq!((&report.fenced, report.fence_step), (&Fenced::ReadOnly, Some(FenceStep::ReadOnly)), "{report:?}");
         for client in clients {
             client.await.unwrap();
@@ -245,7 +246,7 @@ async fn pending_read_only_does_not_count_as_fenced() {
             "{label}: a pending read-only was reported as effective"
         );
         // Half the budget suffices, because the earlier steps only time out.
-        let report = fence.escalate(BUDGET / 2, || true).await;
+        let report = fence.escalate(BUDGET / 2, IfBlocked::Kill, || true).await;
         assert_eq!(
             (&report.fenced, report.fence_step),
             (&Fenced::ReadOnly, Some(FenceStep::KillSessions)),
@@ -269,7 +270,7 @@ async fn read_only_blocked_by_semi_sync_does_not_count_as_fenced() {
     let _commit = hanging(&server, &server.app(), "INSERT INTO app.x VALUES (1)", "Waiting for semi-sync ACK").await;
     let _other = hanging(&server, &server.agent(), "SET @@global.super_read_only = ON", "").await;
     server.until("@@global.super_read_only").await;
-    let report = fence_of(&server, true).await.escalate(BUDGET, || true).await;
+    let report = fence_of(&server, true).await.escalate(BUDGET, IfBlocked::Kill, || true).await;
     assert_eq!((&report.fenced, report.fence_step), (&Fenced::Dead, Some(FenceStep::KillProcess)), "{report:?}");
 }
 
@@ -282,7 +283,7 @@ async fn withdrawn_fence_kills_nothing() {
     server.root_runs(&never).await;
     let _commit = hanging(&server, &server.root(), "INSERT INTO app.x VALUES (1)", "Waiting for semi-sync ACK").await;
     let mysqld = Mysqld::from_socket(&server.socket()).unwrap();
-    let report = fence_of(&server, true).await.escalate(BUDGET, || false).await;
+    let report = fence_of(&server, true).await.escalate(BUDGET, IfBlocked::Kill, || false).await;
     assert_eq!((&report.fenced, report.fence_step), (&Fenced::Withdrawn, Some(FenceStep::KillSessions)), "{report:?}");
     assert!(!mysqld.has_exited());
     let closers = "(SELECT COUNT(*) FROM performance_schema.processlist WHERE INFO LIKE 'SET GLOBAL super_read_only%')";
@@ -298,10 +299,10 @@ async fn a_frozen_server_is_killed_and_one_that_has_exited_is_dead() {
     let mysqld = Mysqld::from_socket(&server.socket()).unwrap();
     server.signal("STOP");
     // The report waits for the exit. Give a busy kernel time to free the process's memory.
-    let report = fence.escalate(Duration::from_secs(5), || true).await;
+    let report = fence.escalate(Duration::from_secs(5), IfBlocked::Kill, || true).await;
     assert_eq!((&report.fenced, report.fence_step), (&Fenced::Dead, Some(FenceStep::KillProcess)), "{report:?}");
     mysqld.exited().await;
-    let report = next.escalate(BUDGET, || true).await;
+    let report = next.escalate(BUDGET, IfBlocked::Kill, || true).await;
     assert_eq!((report.fenced, report.fence_step), (Fenced::Dead, None));
 }
 
@@ -314,7 +315,7 @@ async fn writable_server_is_fenced_even_if_the_known_process_exited() {
     server.kill();
     server.restart().await;
     assert!(!fence.process_is_alive());
-    let report = fence.escalate(LONG, || true).await;
+    let report = fence.escalate(LONG, IfBlocked::Kill, || true).await;
     assert_read_only(&server, &report, FenceStep::ReadOnly).await;
 }
 
@@ -346,7 +347,7 @@ async fn a_frozen_server_is_ended_by_the_command_or_killed_after_it() {
         let label = ["sh", "-c", script, &mysqld.pid().to_string()].map(str::to_owned);
         let mut fence = fence_of(&server, true).await.with_command(Some(label.to_vec()));
         server.signal("STOP");
-        let report = fence.escalate(BUDGET, || true).await;
+        let report = fence.escalate(BUDGET, IfBlocked::Kill, || true).await;
         assert_eq!((&report.fenced, report.fence_step), (&Fenced::Dead, Some(fence_step)), "{script}: {report:?}");
         let trouble = report.problems.iter().find(|text| text.contains(expected)).cloned().unwrap_or_default();
         assert!(trouble.contains(output) && trouble.is_empty() == output.is_empty(), "{script}: {report:?}");
@@ -363,7 +364,7 @@ async fn frozen_server_with_an_unknown_process_is_not_reported_as_fenced() {
     let without = fence_of(&server, false).await;
     server.signal("STOP");
     for (mut fence, command) in [(with, true), (without, false)] {
-        let report = fence.escalate(Duration::from_millis(500), || true).await;
+        let report = fence.escalate(Duration::from_millis(500), IfBlocked::Kill, || true).await;
         assert_eq!(report.fence_step == Some(FenceStep::Command), command, "{report:?}");
         assert!(matches!(&report.fenced, Fenced::Failed(why) if why.contains("mysqld_pid_file")), "{report:?}");
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use mysql_ha_agent::core::fencing::containment::IfBlocked;
 use mysql_ha_agent::mysql::connection::error::MysqlError;
 use mysql_ha_agent::mysql::connection::{Connection, Target};
 use mysql_ha_agent::mysql::fencing::fence::Fenced;
@@ -41,7 +42,7 @@ async fn measure_stalls<T>(work: impl Future<Output = T>) -> (T, Duration) {
 async fn fence_within_the_budget(server: &Server, what: &str) -> (Instant, Instant) {
     let mut fence = fence_of(server, true).await;
     let start = Instant::now();
-    let (report, stood) = measure_stalls(fence.escalate(BUDGET, || true)).await;
+    let (report, stood) = measure_stalls(fence.escalate(BUDGET, IfBlocked::Kill, || true)).await;
     let (took, budget) = (start.elapsed(), BUDGET + stood);
     println!(
         "{what}: {:.0} ms, last step {:?} {:?}",

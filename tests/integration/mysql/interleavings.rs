@@ -1,5 +1,6 @@
 //! Reproduces the MySQL behaviour behind `docs/internals/hazards.md` on real servers, and verifies the countermeasures.
 
+use mysql_ha_agent::core::fencing::containment::IfBlocked;
 use mysql_ha_agent::core::fencing::escalation::FenceStep;
 use mysql_ha_agent::core::health::detector::Outcome;
 use mysql_ha_agent::model::action::MysqlAction;
@@ -131,7 +132,7 @@ async fn shutdown_returns_ok_and_a_fence_does_not() {
         no_acknowledgement(&server).await;
         let commit = hanging(&server, &server.root(), "INSERT INTO app.x VALUES (1)", WAITS).await;
         if fenced {
-            let report = fence_of(&server, true).await.escalate(Duration::from_secs(5), || true).await;
+            let report = fence_of(&server, true).await.escalate(Duration::from_secs(5), IfBlocked::Kill, || true).await;
             assert_eq!(
                 (&report.fenced, report.fence_step),
                 (&Fenced::Dead, Some(FenceStep::KillProcess)),
@@ -253,7 +254,7 @@ async fn probe_while_an_account_statement_waits(server: &Server) -> Outcome {
     server.signal("CONT");
     let again = outcome(&mut prober, LIMIT).await;
     assert_eq!(std::mem::discriminant(&again), std::mem::discriminant(&shown), "{again:?} after {shown:?}");
-    let report = fence.escalate(Duration::from_secs(6), || true).await;
+    let report = fence.escalate(Duration::from_secs(6), IfBlocked::Kill, || true).await;
     assert_eq!((&report.fenced, report.fence_step), (&Fenced::Dead, Some(FenceStep::KillProcess)), "{report:?}");
     assert!(account.await.unwrap().is_err() && login.await.unwrap().is_err(), "no client may see success");
     shown

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use mysql_ha_agent::core::fencing::containment::IfBlocked;
 use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::mysql::connection::{Connection, LazyConnection};
 use mysql_ha_agent::mysql::facts::Reading;
@@ -44,7 +45,7 @@ async fn thousands_of_clients_are_disconnected_and_mysqld_survives() {
 
     let _clients = connect_3000(&server).await;
     let _blocker = session(&server.root(), &["LOCK TABLES app.x WRITE"]).await;
-    let report = fence_of(&server, true).await.escalate(Duration::from_secs(10), || true).await;
+    let report = fence_of(&server, true).await.escalate(Duration::from_secs(10), IfBlocked::Kill, || true).await;
     println!("{report:?}");
     assert_eq!(report.fenced, Fenced::ReadOnly);
     server.until(no_clients).await;

@@ -5,6 +5,7 @@
 
 mod channels;
 mod clone;
+mod containment;
 mod control;
 mod diverged;
 mod drain;

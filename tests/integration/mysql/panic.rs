@@ -10,6 +10,7 @@ use mysql_ha_agent::agent::effects::persistence::restore_server;
 use mysql_ha_agent::agent::run::node_config;
 use mysql_ha_agent::agent::shared::{Deadline, GuardFile, Shared};
 use mysql_ha_agent::config;
+use mysql_ha_agent::core::fencing::containment::IfBlocked;
 use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::store::{self, AgentState, ExitRecord, FenceState};
@@ -39,7 +40,7 @@ async fn fencing_task(
     folder: &Path,
     recorded: Option<FenceState>,
     panic: PanicFlag,
-) -> (Fencer, mpsc::Sender<Reason>, mpsc::Receiver<HookRequest>) {
+) -> (Fencer, mpsc::Sender<(Reason, IfBlocked)>, mpsc::Receiver<HookRequest>) {
     let config = configuration(server, folder);
     if recorded.is_some() {
         store::agent_state(&config).write(&AgentState { fence: recorded, ..AgentState::default() }).unwrap();
@@ -96,7 +97,7 @@ async fn manual_fence_runs_the_hook_once() {
         let (fencer, orders, mut reported) = fencing_task(&server, folder.path(), recorded, PanicFlag::default()).await;
         let mut observed = fencer.shared.server.changes();
         let running = tokio::spawn(fencer.run());
-        orders.send(Reason::ManualFence).await.unwrap();
+        orders.send((Reason::ManualFence, IfBlocked::Kill)).await.unwrap();
         // No race: the task shares this thread, and notifies the hooks before it yields.
         observed.wait_for(|server| server.fence.completed_at().is_some()).await.unwrap();
         let order = reported.try_recv().ok();
@@ -114,7 +115,7 @@ async fn unpersisted_fence_is_recognized_from_the_server() {
     let nowhere = folder.path().join("missing");
     let (fencer, orders, mut reported) = fencing_task(&server, &nowhere, None, PanicFlag::default()).await;
     let running = tokio::spawn(fencer.run());
-    orders.send(Reason::MysqlSilent).await.unwrap();
+    orders.send((Reason::MysqlSilent, IfBlocked::Kill)).await.unwrap();
     reported.recv().await.unwrap();
     // On a busy server the statement may finish after the fence returns.
     server.until("@@global.offline_mode").await;

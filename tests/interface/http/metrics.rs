@@ -198,7 +198,7 @@ fn text_format_is_stable() {
     ] {
         assert!(page.lines().any(|found| found == line), "{line} in {page}");
     }
-    assert_eq!(page.matches("\nmysql_ha_fences_total{").count(), 6);
+    assert_eq!(page.matches("\nmysql_ha_fences_total{").count(), 7);
     assert_eq!(page.matches("\nmysql_ha_probe_seconds_bucket{").count(), 13);
 }
 

@@ -698,6 +698,9 @@ pub struct ServerRecord {
     /// Why the server is slow, blocked, unreachable or failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked: Option<String>,
+    /// The commits in progress, once the heartbeat waits for an acknowledgement.
+    #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
+    pub unacknowledged: GtidSet,
     /// Whether it may acknowledge commits, or is about to. `false` only if it certainly cannot.
     pub acknowledges: bool,
     /// The IO thread is currently connected with semi-sync.

@@ -8,23 +8,23 @@ use crate::core::context::Context;
 use crate::core::decision::Outcome;
 use crate::core::durability::history;
 use crate::core::eligibility::{no_ops, non_sync, policy, problems};
-use crate::core::fencing::failsafe::Growth;
+use crate::core::fencing::failsafe::{Growth, Receiver};
 use crate::core::local_state::LocalState;
 use crate::core::message::{describe_errant, incident};
 use crate::core::quorum;
 use crate::core::records::ownership::master_of;
 use crate::core::records::topology;
 use crate::core::recovery::restart;
-use crate::model::action::{Op, Path, Purpose, Record};
+use crate::model::action::{MysqlKind, Op, Path, Purpose, Record};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::model::server::Health;
 
 /// Returns why there is no primary, or `None` if there is one.
-pub(crate) fn cause(ctx: &Context<'_>, growth: &Growth) -> Option<Reason> {
+pub(crate) fn cause(ctx: &Context<'_>, receiver: &Receiver) -> Option<Reason> {
     let topology = ctx.topology()?;
-    let (since, _) = ctx.connected()?;
+    ctx.connected()?;
     if ctx.own_master().is_some() {
         return None;
     }
@@ -43,8 +43,18 @@ pub(crate) fn cause(ctx: &Context<'_>, growth: &Growth) -> Option<Reason> {
     }
     // A ZooKeeper election resets session timeouts, so `master` can outlive the lease. The claim checks the lease
     // version, so a late renewal makes it fail.
-    let settled = ctx.now >= since + grace_period(ctx, growth, 2) || fell_silent_early(ctx, growth);
-    (ctx.now >= ctx.lease_over_at() && settled).then_some(cause)
+    (ctx.now >= ctx.lease_over_at() && had_time_to_renew(ctx, receiver, 2)).then_some(cause)
+}
+
+/// Returns whether the primary has had a grace period since ZooKeeper and its own host were both reachable again.
+fn had_time_to_renew(ctx: &Context<'_>, receiver: &Receiver, calls: u32) -> bool {
+    let Some((connected, _)) = ctx.connected() else { return false };
+    let since = receiver.primary_returned.map_or(connected, |returned| returned.max(connected));
+    // Silence alone may have come from our own network. Without the failsafe, nothing checks the primary's host.
+    let is_checked = ctx.lease_node().is_some_and(|lease| lease.record.failsafe_window_ms > 0);
+    let is_gone = !is_checked || ctx.attempts(MysqlKind::Reach).since(connected).failure().is_some();
+    ctx.now >= since + grace_period(ctx, &receiver.growth, calls)
+        || (is_gone && fell_silent_early(ctx, &receiver.growth))
 }
 
 /// Returns true if the lease has expired and the primary's writes stopped arriving in its first half.
@@ -73,14 +83,17 @@ fn grace_period(ctx: &Context<'_>, growth: &Growth, calls: u32) -> Duration {
 }
 
 /// After we reconnect, gives the primary time to recreate `master` before an election starts.
-pub(crate) fn await_renewal(ctx: &Context<'_>, growth: &Growth) -> Option<Outcome> {
-    let (since, _) = ctx.connected()?;
+pub(crate) fn await_renewal(ctx: &Context<'_>, receiver: &Receiver) -> Option<Outcome> {
+    ctx.connected()?;
     let released = ctx.lease_node().is_some_and(|lease| lease.record.released);
-    let settled = ctx.now >= since + grace_period(ctx, growth, 1) || fell_silent_early(ctx, growth);
+    let settled = had_time_to_renew(ctx, receiver, 1);
     if released || settled || takeover::is_deposed(ctx) || ctx.last_writer() == Some(ctx.me()) {
         return None;
     }
-    Some(wait(Reason::Settling, "just connected to ZooKeeper; giving the primary time to renew its lease"))
+    Some(wait(
+        Reason::Settling,
+        "ZooKeeper or the primary has just become reachable; giving the primary time to renew its lease",
+    ))
 }
 
 /// The first agent that notices the loss of the primary clears `topology.primary`

@@ -8,6 +8,7 @@ pub(crate) mod probe;
 mod rejoining;
 pub mod repair;
 pub(crate) mod source;
+mod stale_connection;
 pub(crate) mod state;
 mod steady;
 
@@ -78,6 +79,7 @@ fn replicate(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState, p
     try_rule!(Rule::RepairReplication, repair::repair_replication(ctx, replica, local, upstream));
     try_rule!(Rule::ChangeSource, source::change_if_needed(ctx, replica, local, upstream));
     try_rule!(Rule::ReconcileAcks, acks::reconcile(ctx));
+    try_rule!(Rule::Reconnect, stale_connection::reconnect(ctx, &mut replica.silence, &local.receiver.growth, primary));
     try_rule!(Rule::ReplicationBroken, errors::report(ctx, replica, upstream));
     let steady = match upstream.bypass {
         None => Rule::SteadyReplica,

@@ -19,10 +19,13 @@ use crate::model::snapshot::{Session, Versioned};
 use crate::model::time::Moment;
 
 /// Connection timeout for a reachability check. It allows a round trip on any network fit for replication.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Interval between reachability checks.
-const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Interval and timeout of the checks for a primary's return while its lease runs out. The vote waits for the last one.
+const RETURN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Like [`check_primary`], but without a ZooKeeper session. If the dead host also ran the ZooKeeper leader, electing a
 /// new one can take the whole lease TTL.
@@ -145,21 +148,27 @@ fn probe_state(ctx: &Context<'_>, receiver: &mut Receiver) -> Option<ProbeState>
 /// be the last to reconnect (simulation seed 21007386). Without a session, this applies only to a stop made without
 /// one. A candidate never gets here, because the leader may rely on its stop
 /// (`docs/internals/hazards.md#3-stale-votes`).
+///
+/// In either case, a host that answers again gets time to renew its lease before an election starts.
 fn while_stopped(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState, name: &str) -> Option<Outcome> {
     let early = local.receiver.reachability.as_mut()?;
     let stays_stopped = if has_no_session(ctx) { !early.without_session } else { would_have_seen_renewal(ctx) };
-    if stays_stopped {
-        return Some(stopped_early(name));
-    }
+    let (interval, limit) = match stays_stopped {
+        true => (RETURN_INTERVAL, RETURN_INTERVAL),
+        false => (PROBE_INTERVAL, CONNECT_TIMEOUT),
+    };
     match ctx.attempts(MysqlKind::Reach).since(early.asked).result() {
-        Some(Ok(_)) => resume(ctx, replica, local),
-        Some(Err(failure)) if ctx.now < failure.at + PROBE_INTERVAL => Some(stopped_early(name)),
-        Some(Err(_)) => {
-            early.asked = ctx.now;
-            reach(ctx, name, stopped_early(name))
+        Some(Ok(at)) => {
+            local.receiver.primary_returned = Some(at);
+            return if stays_stopped { Some(stopped_early(name)) } else { resume(ctx, replica, local) };
         }
-        None => reach(ctx, name, stopped_early(name)),
+        Some(Err(_)) if ctx.now < early.asked + interval => return Some(stopped_early(name)),
+        Some(Err(_)) => early.asked = ctx.now,
+        None => {}
     }
+    // A frozen host accepts connections too.
+    let address = ctx.topology()?.record.members.get(name)?.address.clone();
+    Some(stopped_early(name).mysql(MysqlAction::Reach { address, limit, greeting: true }))
 }
 
 /// Adds a reachability check of this member's host to `outcome`.

@@ -21,6 +21,25 @@ pub struct Replica {
     pub(crate) checks: Option<Checks>,
     /// Recent faults of `replica.source`.
     pub(super) cascade: Cascade,
+    /// Whether the connection to the primary has stopped delivering.
+    pub(super) silence: Option<Silence>,
+}
+
+/// A period in which the primary awaits an acknowledgement of transactions that do not arrive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Silence {
+    /// The IO thread's position throughout.
+    pub(super) position: u64,
+    pub(super) since: Moment,
+    pub(super) phase: Phase,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Checking that the primary is reachable. `was_down` means that a check has failed.
+    Checking { due: Moment, was_down: bool },
+    /// This happens once, because a new connection can be silent too while the source searches its binary log.
+    Reconnecting { since: Moment },
 }
 
 /// An attempt to change the replication source.

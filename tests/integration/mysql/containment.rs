@@ -1,0 +1,127 @@
+//! Tests that a contained server acknowledges no write, and resumes in the same process
+//! (`docs/internals/protocol.md#containment`).
+
+use std::time::Duration;
+
+use mysql_ha_agent::core::fencing::containment::IfBlocked;
+use mysql_ha_agent::model::action::MysqlAction;
+use mysql_ha_agent::mysql::connection::Connection;
+use mysql_ha_agent::mysql::fencing::fence::{Fence, Fenced};
+use mysql_ha_agent::os::clock;
+use support::mysqld::{LONG, Server};
+
+use super::fence::{fence_of, hanging, server, session};
+
+const BUDGET: Duration = Duration::from_secs(3);
+const BARRIERS: &str = "FROM performance_schema.processlist WHERE INFO LIKE 'SET GLOBAL super_read_only%'";
+
+/// Returns a server with an application's commit that waits for an acknowledgement. The task has its result.
+async fn blocked() -> (Server, tokio::task::JoinHandle<bool>) {
+    let server = server().await;
+    let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
+    server.root_runs(&never).await;
+    let commit = hanging(&server, &server.app(), "INSERT INTO app.x VALUES (1)", "Waiting for semi-sync ACK").await;
+    (server, tokio::spawn(async { commit.await.unwrap().is_ok() }))
+}
+
+async fn assert_contains(fence: &mut Fence) {
+    let report = fence.escalate(BUDGET, IfBlocked::Contain, || true).await;
+    assert_eq!(report.fenced, Fenced::Contained, "{report:?}");
+}
+
+/// See `docs/internals/hazards.md#35-privileged-writers`.
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn administrators_cannot_write() {
+    let lock_instrument_off = "UPDATE performance_schema.setup_instruments SET ENABLED = 'NO' WHERE NAME LIKE '%/mdl'";
+    let sessions_uninstrumented = "UPDATE performance_schema.setup_actors SET ENABLED = 'NO'";
+    for setup in ["DO 0", lock_instrument_off, sessions_uninstrumented] {
+        let (server, commit) = blocked().await;
+        server.root_runs(&[setup]).await;
+        let unlogged = "SET sql_log_bin = 0";
+        let mut open = session(&server.root(), &[unlogged, "BEGIN", "INSERT INTO app.x VALUES (2)"]).await;
+        let mut reader = session(&server.root(), &["BEGIN", "SELECT * FROM app.x"]).await;
+        let mut fence = fence_of(&server, true).await;
+        assert_contains(&mut fence).await;
+        assert!(!commit.await.unwrap(), "{setup}");
+        assert!(open.run("COMMIT", LONG).await.is_err(), "{setup}");
+        assert!(Connection::open(&server.app(), LONG).await.is_err(), "{setup}");
+        assert_eq!(reader.run("DO 1", LONG).await.is_ok(), setup != lock_instrument_off, "{setup}");
+
+        let mut late = session(&server.root(), &[unlogged]).await;
+        let late = tokio::spawn(async move { late.run("INSERT INTO app.x VALUES (3)", LONG).await });
+        server.until("EXISTS (SELECT 1 FROM performance_schema.processlist WHERE INFO LIKE 'INSERT%(3)')").await;
+        // The agent's usual lock_wait_timeout is a second.
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+        assert!(!late.is_finished(), "{setup}");
+        assert_contains(&mut fence).await;
+        assert!(late.await.unwrap().is_err(), "{setup}");
+        assert_eq!(server.value("(SELECT COUNT(*) FROM app.x)").await, "0", "{setup}");
+    }
+}
+
+/// See `docs/internals/hazards.md#36-lost-barrier`.
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn containment_is_restored_and_a_server_that_cannot_prove_it_is_killed() {
+    let (server, _commit) = blocked().await;
+    let mut fence = fence_of(&server, true).await;
+    assert_contains(&mut fence).await;
+    let barrier = server.value(&format!("(SELECT ID {BARRIERS})")).await;
+    server.root_runs(&[&format!("KILL {barrier}"), "SET GLOBAL offline_mode = OFF"]).await;
+    server.until(&format!("NOT EXISTS (SELECT 1 {BARRIERS})")).await;
+    assert_contains(&mut fence).await;
+    assert_eq!(server.value(&format!("(SELECT COUNT(*) {BARRIERS}) AND @@global.offline_mode")).await, "1");
+    server.signal("STOP");
+    assert_eq!(fence.escalate(BUDGET, IfBlocked::Contain, || true).await.fenced, Fenced::Dead);
+}
+
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn read_only_takes_effect_when_the_commits_end() {
+    let (server, commit) = blocked().await;
+    let mut fence = fence_of(&server, true).await;
+    assert_contains(&mut fence).await;
+    server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled = OFF"]).await;
+    server.until("@@global.read_only AND @@global.super_read_only").await;
+    assert_eq!(fence.escalate(BUDGET, IfBlocked::Contain, || true).await.fenced, Fenced::ReadOnly);
+    assert!(!commit.await.unwrap());
+}
+
+/// The barrier outlasts the process that placed it.
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn enabling_writes_ends_every_containment() {
+    let (server, commit) = blocked().await;
+    let (mut running, mut ended) = (fence_of(&server, true).await, fence_of(&server, true).await);
+    tokio::join!(assert_contains(&mut running), assert_contains(&mut ended));
+    drop(ended);
+    assert!(!commit.await.unwrap());
+    assert_eq!(server.value(&format!("(SELECT COUNT(*) {BARRIERS})")).await, "2");
+
+    let enable = MysqlAction::EnableWrites { not_after: clock::now() + LONG, acknowledgements: 1 };
+    super::control::act(&server, enable).await.unwrap();
+    assert_eq!(server.value("(SELECT COUNT(*) FROM app.x)").await, "0", "the commit was released");
+    let replica = Server::start().await;
+    replica.root_runs(&["SET GLOBAL rpl_semi_sync_replica_enabled=ON"]).await;
+    replica.replicate_from(&server).await;
+    session(&server.app(), &["INSERT INTO app.x VALUES (2)"]).await;
+    assert_eq!(server.value("(SELECT COUNT(*) FROM app.x)").await, "2");
+    assert_eq!(server.value("@@global.read_only OR @@global.super_read_only").await, "0");
+}
+
+/// The pause begins in the first step, and ends between the last chance of a proof and the end of the budget.
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn a_pause_of_the_host_during_the_fence_kills_nothing() {
+    let (server, _commit) = blocked().await;
+    let mut fence = fence_of(&server, true).await;
+    let pause = async {
+        tokio::time::sleep(BUDGET / 10).await;
+        server.signal("STOP");
+        // The fence runs on this thread.
+        std::thread::sleep(BUDGET * 7 / 10);
+        server.signal("CONT");
+    };
+    tokio::join!(assert_contains(&mut fence), pause);
+}
