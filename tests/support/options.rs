@@ -163,8 +163,9 @@ impl ClusterOptions {
         let servers: String =
             (1..).zip(ensemble).map(|(id, member)| format!("server.{id}={member}:12888:13888\n")).collect();
         let is_timing = |line: &&str| {
-            line.split_once('=')
-                .is_some_and(|(key, _)| ["Time", "Limit", "Timeout"].iter().any(|end| key.ends_with(end)))
+            line.split_once('=').is_some_and(|(key, _)| {
+                ["Time", "Limit", "Timeout", "NotificationInterval"].iter().any(|end| key.ends_with(end))
+            })
         };
         let timing = include_str!("../../packaging/zoo.cfg").lines().filter(is_timing);
         let settings: Vec<&str> = timing.chain(self.zookeeper.iter().map(String::as_str)).collect();

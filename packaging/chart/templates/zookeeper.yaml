@@ -19,6 +19,7 @@ data:
     initLimit=50
     maxSessionTimeout=60000
     cnxTimeout=500
+    fastleader.maxNotificationInterval=1000
     autopurge.purgeInterval=1
     admin.enableServer=false
 ---
