@@ -62,6 +62,7 @@ mod rotation;
 mod security;
 mod session_limits;
 mod sessions;
+mod stalls;
 mod standby;
 mod state_files;
 mod storage;

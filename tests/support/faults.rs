@@ -92,6 +92,11 @@ impl Cluster {
         self.namespace(host).freeze_disk(&self.host(host).state_directory())
     }
 
+    /// Blocks writes to mysqld's data directory until the returned value is dropped. Requires `ext4`.
+    pub fn freeze_data_disk(&self, host: &str) -> FrozenDisk {
+        self.namespace(host).freeze_disk(&self.host(host).data_directory())
+    }
+
     /// Remounts `state_dir` read-only, as after a file system error. No file there may be open for writing.
     pub fn protect_state_disk(&self, host: &str) {
         let host = self.host(host);
