@@ -79,6 +79,9 @@ impl<'a> Contender<'a> {
 
     async fn restart(&self, name: &str) {
         let (cluster, host) = (&self.cluster, self.cluster.host(name));
+        if self.system == System::Group && self.case.is_outage() {
+            return;
+        }
         if self.system == System::Group {
             cluster.heal(name);
             cluster.start_mysqld(name).await;
@@ -91,16 +94,21 @@ impl<'a> Contender<'a> {
         cluster.comes_back(name, &self.primary, LIMIT).await;
     }
 
-    /// Replaces the primary. Returns the client's write gap in ms, and a description of the run.
+    /// Runs the fault. Returns the client's write gap in ms, and a description of the run.
     ///
     /// # Panics
-    /// If the primary did not change, or the new one lacks an acknowledged write.
+    /// If the primary should have changed and did not, or lacks an acknowledged write.
     pub(super) async fn run(&mut self) -> (f64, String) {
         let (load, throughput) = match self.case {
             Case::Backlog => self.start_load().await,
             _ => (None, String::new()),
         };
-        let writer = Writer::start(&self.cluster, WriterOptions { follow: Follow::All, ..WriterOptions::default() });
+        let mut client = WriterOptions { follow: Follow::All, ..WriterOptions::default() };
+        if self.case.is_outage() {
+            // Otherwise the gap would be that of TCP's retransmissions on the client's connection.
+            client.timeout = Duration::from_millis(500);
+        }
+        let writer = Writer::start(&self.cluster, client);
         writer.wait_for_acknowledged(25).await;
         random_phase().await;
 
@@ -116,7 +124,12 @@ impl<'a> Contender<'a> {
         let before = &commits[..commits.partition_point(|commit| commit.acknowledged <= fault)];
         let gap = written.longest_gap_since(before.last().expect("writes preceded the fault").acknowledged);
         let next = commits.last().expect("writes followed the fault").host;
-        assert_ne!(next, self.primary, "the primary did not change");
+        assert!(next != self.primary || self.case.is_outage(), "the primary did not change");
+        if self.case.is_outage() {
+            let runs = self.cluster.host(&self.primary).is_running(Kind::Mysqld);
+            assert!(runs || next != self.primary, "the primary was killed");
+            self.crashed = (next != self.primary).then(|| self.primary.clone());
+        }
         let lost = missing(self.cluster.host(next), &written.acknowledged_ids()).await;
         assert_eq!(lost, Ok([].into()), "{next} must have every acknowledged write");
         if self.plan.setup.timeline {
@@ -149,8 +162,18 @@ impl<'a> Contender<'a> {
             }
             Case::Backlog | Case::DistantCrash => self.cluster.host(&self.primary).kill(Kind::Mysqld),
             Case::Host | Case::LeaderHost | Case::FastTakeover => self.cluster.kill_host(&self.primary),
+            Case::LinkDown => return self.cut(&[&self.primary], Duration::from_millis(3500)).await,
+            Case::NetworkDown => return self.cut(&["db1", "db2", "db3"], Duration::from_secs(8)).await,
         }
         self.crashed = Some(self.primary.clone());
+    }
+
+    async fn cut(&self, hosts: &[&str], length: Duration) {
+        hosts.iter().for_each(|host| self.cluster.cut_host(host));
+        tokio::time::sleep(length).await;
+        hosts.iter().for_each(|host| self.cluster.heal(host));
+        // A few writes can succeed before a reaction to the outage.
+        tokio::time::sleep(Duration::from_secs(4)).await;
     }
 
     async fn promote(&self, name: &str) {

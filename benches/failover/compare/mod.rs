@@ -82,9 +82,17 @@ enum Case {
     LeaderHost,
     /// The same with fast takeover.
     FastTakeover,
+    /// The primary's link is down for 3.5 s.
+    LinkDown,
+    /// No host reaches any other for 8 s.
+    NetworkDown,
 }
 
 impl Case {
+    fn is_outage(self) -> bool {
+        matches!(self, Self::LinkDown | Self::NetworkDown)
+    }
+
     fn kills_host(self) -> bool {
         matches!(self, Self::Host | Self::LeaderHost | Self::FastTakeover)
     }
@@ -197,6 +205,8 @@ impl Plan {
             Case::Host => "Host killed".into(),
             Case::LeaderHost => "Host killed with ZooKeeper's leader".into(),
             Case::FastTakeover => "Host killed with ZooKeeper's leader, fast takeover".into(),
+            Case::LinkDown => "The primary's link is down for 3.5 s".into(),
+            Case::NetworkDown => "No host reaches any other for 8 s".into(),
         }
     }
 
