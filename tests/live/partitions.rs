@@ -18,7 +18,7 @@ fn zookeeper_traffic_of_the_primary_dropped() {
     });
 }
 
-/// The primary's host is isolated. An unacknowledged heartbeat gets mysqld killed once it returns, and crash
+/// The primary's host is isolated. Its mysqld then crashes with an unacknowledged heartbeat, and crash
 /// recovery commits that heartbeat. The server still rejoins automatically.
 #[test]
 #[ignore = "needs root"]

@@ -131,7 +131,7 @@ enum Step {
     },
     SendChange(Settings),
     ChangeLands,
-    /// `resume::after_failsafe`.
+    /// `resume::after_outage`.
     RecreateMaster,
     CommitReturns,
     Acknowledge(usize),
