@@ -16,15 +16,11 @@ pub mod cli;
 #[doc(hidden)]
 pub mod config;
 #[doc(hidden)]
-pub mod core;
-#[doc(hidden)]
 pub mod guard;
 #[doc(hidden)]
 pub mod http;
 mod init;
 mod local_server;
-#[doc(hidden)]
-pub mod model;
 #[doc(hidden)]
 pub mod mysql;
 mod operations;

@@ -20,13 +20,13 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use mysql_ha_agent::config::{self, Config};
-use mysql_ha_agent::model::action::{Op, Path, Purpose, Record, Write};
-use mysql_ha_agent::model::reason::Reason;
-use mysql_ha_agent::model::records::{Incident, Topology};
-use mysql_ha_agent::model::time::Moment;
 use mysql_ha_agent::os::clock;
 use mysql_ha_agent::os::runtime::limits;
 use mysql_ha_agent::zookeeper::archive::MAX_INCIDENTS;
+use mysql_ha_core::model::action::{Op, Path, Purpose, Record, Write};
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::{Incident, Topology};
+use mysql_ha_core::model::time::Moment;
 use serde_json::json;
 use support::statistics::percentile;
 use tokio::runtime::{Builder, Handle, Runtime};

@@ -1,13 +1,13 @@
 //! A simulated replica set. Replication is instantaneous and statements never fail, so the benchmark measures only
-//! coordination. `tests/simulation` has the detailed model that checks safety.
+//! coordination. `crates/core/tests/simulation` has the detailed model that checks safety.
 
 use std::time::Duration;
 
-use mysql_ha_agent::model::action::{ActionResult, MysqlAction};
-use mysql_ha_agent::model::facts::{
+use mysql_ha_core::model::action::{ActionResult, MysqlAction};
+use mysql_ha_core::model::facts::{
     Channel, DumpThread, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts,
 };
-use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_core::model::gtid::GtidSet;
 
 pub(crate) const HOSTS: usize = 3;
 /// The replication account.

@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::watch;
 
-use crate::core::decision::Decision;
+use mysql_ha_core::decision::Decision;
 
 /// Sends a changed decision to the test's socket before it is executed, and waits until the test disconnects.
 pub(super) async fn report(name: &str, last: &watch::Sender<Option<Arc<Decision>>>, next: &Decision) {

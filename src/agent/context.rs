@@ -7,8 +7,8 @@ use tokio::sync::watch;
 use super::shared::Shared;
 use crate::config::Config;
 use crate::local_server::mysqld::{MysqldWatch, current_incarnation};
-use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::connection::Target;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 #[derive(Debug, Clone)]
 pub(crate) struct TaskContext {
@@ -32,13 +32,13 @@ impl TaskContext {
 #[cfg(test)]
 impl TaskContext {
     /// Returns a context that no other task updates.
-    pub(super) fn idle(config: Config, node: crate::model::node_config::NodeConfig) -> Self {
+    pub(super) fn idle(config: Config, node: mysql_ha_core::model::node_config::NodeConfig) -> Self {
         use super::shared::{GuardFile, ServerCell};
         let shared = Shared {
             config: watch::channel(Arc::new(node)).1,
             server: ServerCell::default(),
             decision: watch::channel(None).1,
-            watermark: watch::channel(crate::model::gtid::GtidSet::new()).1,
+            watermark: watch::channel(mysql_ha_core::model::gtid::GtidSet::new()).1,
             guard: GuardFile::new("/nowhere".into(), "boot"),
             metrics: Arc::default(),
             classify: tokio::sync::mpsc::channel(1).0,

@@ -11,21 +11,21 @@ use super::effects::hooks;
 use super::reporting::decision_log::DecisionLog;
 use super::reporting::role_changes::RoleChanges;
 use super::shared::{Deadline, Shared, now};
-use crate::core::context::Context;
-use crate::core::controller::dispatcher::{Busy, Command, Dispatcher};
-use crate::core::decision::Decision;
-use crate::core::eligibility::filters;
-use crate::core::fencing::containment::IfBlocked;
-use crate::core::report::health_checks::LoopSnapshot;
-use crate::model::action::Write;
-use crate::model::reason::Reason;
-use crate::model::rejoin::RejoinResult;
-use crate::model::snapshot::ClusterSnapshot;
-use crate::model::time::Moment;
-use crate::model::view::{LocalLease, View};
 use crate::os::clock;
 use crate::os::systemd::notify::Notifier;
 use crate::store::Member;
+use mysql_ha_core::context::Context;
+use mysql_ha_core::controller::dispatcher::{Busy, Command, Dispatcher};
+use mysql_ha_core::decision::Decision;
+use mysql_ha_core::eligibility::filters;
+use mysql_ha_core::fencing::containment::IfBlocked;
+use mysql_ha_core::model::action::Write;
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::rejoin::RejoinResult;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::model::time::Moment;
+use mysql_ha_core::model::view::{LocalLease, View};
+use mysql_ha_core::report::health_checks::LoopSnapshot;
 
 #[derive(Debug)]
 pub(super) struct ControlLoop {

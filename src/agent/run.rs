@@ -31,17 +31,11 @@ use super::reporting::http;
 use super::shared::{Deadline, GuardFile, Shared, now};
 use crate::config::Config;
 use crate::config::sections::Hooks;
-use crate::core::controller::dispatcher::Dispatcher;
 use crate::http::server::Endpoint;
 use crate::local_server::directories::trusted_directories;
 use crate::local_server::reload::reloads;
 use crate::local_server::target::own_target;
 use crate::local_server::{fingerprint, mysqld};
-use crate::model::duration::lasting;
-use crate::model::gtid::GtidSet;
-use crate::model::node_config::{NodeConfig, Policy};
-use crate::model::records::{Mode, Role, Stage};
-use crate::model::view::LocalLease;
 use crate::os::clock;
 use crate::os::files::directory;
 use crate::os::files::lease_file::{self, LeaseFile};
@@ -51,6 +45,12 @@ use crate::os::runtime::exit::{Exit, ExitMessage};
 use crate::os::systemd::notify;
 use crate::store::{self, ExitRecord, StateDir, StoreError};
 use crate::zookeeper::writer::Writer;
+use mysql_ha_core::controller::dispatcher::Dispatcher;
+use mysql_ha_core::model::duration::lasting;
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::node_config::{NodeConfig, Policy};
+use mysql_ha_core::model::records::{Mode, Role, Stage};
+use mysql_ha_core::model::view::LocalLease;
 
 /// How long a stop waits for ZooKeeper.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -424,7 +424,7 @@ impl Reloader {
 
 /// A moment long past, for tests of the inherited lease.
 #[cfg(test)]
-const NEVER: crate::model::time::Moment = crate::model::time::Moment(1);
+const NEVER: mysql_ha_core::model::time::Moment = mysql_ha_core::model::time::Moment(1);
 
 #[cfg(test)]
 mod tests {

@@ -8,21 +8,21 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
 use tracing::{info, warn};
 
-use crate::core::decision::Decision;
-use crate::core::eligibility::no_ops;
-use crate::core::fencing::tracking::{FenceReport, GuardReport};
 use crate::http::metrics::Metrics;
-use crate::model::facts::ServerFacts;
-use crate::model::filtered::FilteredData;
-use crate::model::gtid::GtidSet;
-use crate::model::node_config::NodeConfig;
-use crate::model::records::Role;
-use crate::model::server::Server;
-use crate::model::time::Moment;
 use crate::os::clock;
 use crate::os::files::background_io::BackgroundIo;
 use crate::os::files::presence;
 use crate::store::AgentFiles;
+use mysql_ha_core::decision::Decision;
+use mysql_ha_core::eligibility::no_ops;
+use mysql_ha_core::fencing::tracking::{FenceReport, GuardReport};
+use mysql_ha_core::model::facts::ServerFacts;
+use mysql_ha_core::model::filtered::FilteredData;
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::node_config::NodeConfig;
+use mysql_ha_core::model::records::Role;
+use mysql_ha_core::model::server::Server;
+use mysql_ha_core::model::time::Moment;
 
 /// The HTTP server's thread. A panic there does not trigger fencing.
 pub(super) const HTTP_THREAD: &str = "http";

@@ -9,7 +9,7 @@ use super::event::{BinlogError, kind};
 use super::heartbeat::Changes;
 use super::reader::Events;
 use super::{head, origin};
-use crate::model::gtid::GtidSet;
+use mysql_ha_core::model::gtid::GtidSet;
 
 /// Information from a file's first two events.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::io::Read;
 use super::event::{BinlogError, Event, HEADER, kind};
 use super::origin;
 use super::reader::Events;
-use crate::model::gtid::GtidSet;
+use mysql_ha_core::model::gtid::GtidSet;
 
 /// `LOG_EVENT_BINLOG_IN_USE_F`: set while the file is open, cleared on close or by crash recovery.
 pub const IN_USE: u16 = 1;

@@ -12,7 +12,7 @@
 //! | `payload` | the events inside a compressed transaction |
 //! | `statement` | classifies query events and recognizes atomic DDL |
 //!
-//! Writing, decisions ([`crate::core::recovery::rewind`]) and the MySQL protocol belong elsewhere. The parser works on
+//! Writing, decisions ([`mysql_ha_core::recovery::rewind`]) and the MySQL protocol belong elsewhere. The parser works on
 //! any reader. It is tested with truncation at every offset, with bit flips, and on real servers. Anything unrecognized
 //! is an [`event::BinlogError`]. Only a torn final event is skipped.
 //!

@@ -2,7 +2,7 @@
 //! `libs/mysql/serialization`.
 
 use super::event::{Event, kind};
-use crate::model::gtid::GtidSet;
+use mysql_ha_core::model::gtid::GtidSet;
 
 /// The longest tag that MySQL accepts. Unit: bytes.
 const MAX_TAG: usize = 32;

@@ -8,8 +8,8 @@ use super::head;
 use super::origin::{array, format_uuid};
 use super::reader::Events;
 use super::statement::Query;
-use crate::core::recovery::rewind::{Ending, Tail, Transaction};
-use crate::model::gtid::GtidSet;
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::recovery::rewind::{Ending, Tail, Transaction};
 
 /// Upper bound on in-flight transactions. Each needs its own session.
 const MAX_TRANSACTIONS: usize = 100_000;

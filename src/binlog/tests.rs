@@ -5,11 +5,11 @@ use proptest::prelude::*;
 
 use super::event::{BinlogError, kind, read_u32};
 use super::{head, tail};
-use crate::core::recovery::rewind::{Cut, Ending, FileId, LastSeen, NoRewind, Tail, cut};
-use crate::model::facts::ServerFiles;
-use crate::model::gtid::GtidSet;
-use crate::model::rule::RewindRule;
-use crate::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::model::facts::ServerFiles;
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::rule::RewindRule;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::recovery::rewind::{Cut, Ending, FileId, LastSeen, NoRewind, Tail, cut};
 
 const FILE: &[u8] = include_bytes!("in_flight.binlog");
 const UUID: &str = "061126ad-4e48-4e7a-8acd-d326c2209ca1";

@@ -2,12 +2,12 @@
 
 use super::report::{Report, Verdict};
 use crate::config::Config;
-use crate::model::finding::Finding;
-use crate::model::snapshot::ClusterSnapshot;
 use crate::os::clock;
 use crate::os::files::lease_file::LeaseFile;
 use crate::os::files::presence;
 use crate::store;
+use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 pub(super) fn agent(config: &Config, report: &mut Report, snapshot: Option<&ClusterSnapshot>) {
     match problem(config, snapshot) {

@@ -7,10 +7,10 @@ use futures_util::future::join_all;
 use super::report::{QUERY_TIMEOUT, Report};
 use crate::config::Config;
 use crate::local_server::target::own_target;
-use crate::model::facts::ServerFacts;
-use crate::model::records::ServerRecord;
-use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::connection::Connection;
+use mysql_ha_core::model::facts::ServerFacts;
+use mysql_ha_core::model::records::ServerRecord;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// Warning threshold. Synchronized hosts differ by a few milliseconds.
 const MAX_SKEW: Duration = Duration::from_secs(1);

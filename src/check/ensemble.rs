@@ -7,8 +7,8 @@ use futures_util::future::join_all;
 use super::report::Report;
 use crate::agent::cluster::coordination;
 use crate::config::Config;
-use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::operations::session;
+use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node};
 
 /// Delay between comparisons. Members do not all see a role change or an agent restart at the same time.
 const RECHECK_DELAY: Duration = Duration::from_millis(700);

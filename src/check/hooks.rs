@@ -7,7 +7,7 @@ use super::report::Report;
 use crate::agent::effects::hooks::command;
 use crate::config::Config;
 use crate::config::sections::CommandLine;
-use crate::core::hooks::events::Event;
+use mysql_ha_core::hooks::events::Event;
 
 /// Checks that each hook is executable. A missing `pre_promote` blocks every promotion of this server.
 pub(super) fn hooks(config: &Config, report: &mut Report) {

@@ -2,21 +2,21 @@
 
 use super::report::{QUERY_TIMEOUT, Report, Verdict};
 use crate::config::Config;
-use crate::core::eligibility::non_sync;
-use crate::core::findings::{self, UNIQUE_NAME};
-use crate::core::readiness::{self, Readiness};
-use crate::core::report::status;
 use crate::local_server::target::own_target;
-use crate::model::facts::{IoThread, ServerFacts};
-use crate::model::finding::Finding;
-use crate::model::node_config::NodeConfig;
-use crate::model::records::{AgentRecord, DurabilityMode, Mode};
-use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::actions::accounts;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::peer;
 use crate::operations::session::{self, Tree};
+use mysql_ha_core::eligibility::non_sync;
+use mysql_ha_core::findings::{self, UNIQUE_NAME};
+use mysql_ha_core::model::facts::{IoThread, ServerFacts};
+use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::node_config::NodeConfig;
+use mysql_ha_core::model::records::{AgentRecord, DurabilityMode, Mode};
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::readiness::{self, Readiness};
+use mysql_ha_core::report::status;
 
 /// Compares `state_dir` as well as the boot id, because containers on one host share the boot id.
 fn is_local_agent(node: &NodeConfig, agent: &AgentRecord) -> bool {
@@ -308,12 +308,12 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::model::facts::Channel;
-    use crate::model::gtid::GtidSet;
-    use crate::model::records::ServerRecord;
-    use crate::model::snapshot::{Node, Versioned};
-    use crate::model::time::Moment;
     use crate::operations::tests::seen;
+    use mysql_ha_core::model::facts::Channel;
+    use mysql_ha_core::model::gtid::GtidSet;
+    use mysql_ha_core::model::records::ServerRecord;
+    use mysql_ha_core::model::snapshot::{Node, Versioned};
+    use mysql_ha_core::model::time::Moment;
 
     const LOCAL_UUID: &str = "uuid-of-this-server";
 

@@ -1,7 +1,7 @@
 //! `check`: verifies the agent's prerequisites and gives a hint for each problem.
 //!
 //! [`run_rules`] has the order of the rules, and `server` reads the local server for all of them. A problem that another
-//! command reports too comes from [`crate::core::findings`], and gets only its rule name and verdict here.
+//! command reports too comes from [`mysql_ha_core::findings`], and gets only its rule name and verdict here.
 
 pub(crate) mod agent;
 mod clock;
@@ -27,13 +27,8 @@ use self::report::Verdict::{Fail, Warn};
 use self::report::{QUERY_TIMEOUT, Report};
 use self::server::Server;
 use crate::config::Config;
-use crate::core::findings;
-use crate::core::report::status::is_silenced;
 use crate::local_server::mysqld;
 use crate::local_server::target::own_target;
-use crate::model::facts::ServerFacts;
-use crate::model::records::{DurabilitySettings, Mode};
-use crate::model::snapshot::{ClusterSnapshot, Session};
 use crate::mysql::admin::grants;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::connection::error::{MysqlError, code};
@@ -41,6 +36,11 @@ use crate::operations::local_lease;
 use crate::operations::session::{self, Tree};
 use crate::os::files::presence;
 use crate::os::mysqld::process::FindError;
+use mysql_ha_core::findings;
+use mysql_ha_core::model::facts::ServerFacts;
+use mysql_ha_core::model::records::{DurabilitySettings, Mode};
+use mysql_ha_core::model::snapshot::{ClusterSnapshot, Session};
+use mysql_ha_core::report::status::is_silenced;
 
 /// Runs all rules. `path` is the configuration file.
 pub(crate) async fn check(config: &Config, path: &Path) -> Report {

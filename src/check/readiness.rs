@@ -1,10 +1,10 @@
 //! Settings that look harmless in normal operation but spoil a later failover. See `docs/reference/readiness.md`.
 
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
-use crate::core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_logged};
-use crate::model::facts::ServerFacts;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{LazyConnection, literal};
+use mysql_ha_core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_logged};
+use mysql_ha_core::model::facts::ServerFacts;
 
 /// Fails for filters that drop the heartbeat, and warns about all others.
 pub(super) fn filters(schema: &str, report: &mut Report, facts: &ServerFacts) {

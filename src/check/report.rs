@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::model::finding::Finding;
 use crate::os::runtime::exit::Exit;
+use mysql_ha_core::model::finding::Finding;
 
 /// Timeout for one statement.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,6 +1,6 @@
 //! Reports in advance what would keep `prestart` from rewinding this server after a crash.
 //!
-//! The conditions mirror [`crate::core::recovery::rewind`] and [`crate::binlog::tail`]. The rules `prestart` (the
+//! The conditions mirror [`mysql_ha_core::recovery::rewind`] and [`crate::binlog::tail`]. The rules `prestart` (the
 //! systemd drop-in) and `birth-time` are in [`super::unit`].
 
 use std::io::ErrorKind;
@@ -8,14 +8,14 @@ use std::io::ErrorKind;
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report};
 use super::server::{Server, Variables};
 use crate::config::Config;
-use crate::core::recovery::rewind::XA_SINCE;
 use crate::local_server::mysqld;
-use crate::model::facts::{ServerFacts, ServerFiles};
-use crate::model::finding::Finding;
-use crate::model::records::{DurabilityMode, Mode};
-use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::connection::dialect::Version;
 use crate::os::mysqld::datadir::{self, DatadirError};
+use mysql_ha_core::model::facts::{ServerFacts, ServerFiles};
+use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::records::{DurabilityMode, Mode};
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::recovery::rewind::XA_SINCE;
 
 const RULE: &str = "rewind";
 

@@ -7,13 +7,13 @@ use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
 use super::server::Server;
 use crate::config::sections::Auth;
 use crate::config::{Config, SecretOrigin};
-use crate::core::findings;
 use crate::local_server::directories::trusted_directories;
 use crate::local_server::target::files;
 use crate::mysql::admin::rotation::certificate_expiry;
 use crate::mysql::connection::LazyConnection;
 use crate::operations::session::Tree;
 use crate::os::files::private::foreign_parent;
+use mysql_ha_core::findings;
 
 /// `MysqlHaCertificateExpires` has the same threshold.
 const EXPIRY_WARNING_DAYS: i64 = 60;

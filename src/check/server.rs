@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use super::privileges;
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report};
 use crate::config::Config;
-use crate::core::eligibility::requirements::SERVER_RULE;
 use crate::local_server::target::own_target;
-use crate::model::facts::ServerFacts;
 use crate::mysql::admin::grants::{self, Grants};
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::facts::{self, Reading, setup};
 use crate::os::runtime::exit::Exit;
+use mysql_ha_core::eligibility::requirements::SERVER_RULE;
+use mysql_ha_core::model::facts::ServerFacts;
 
 /// The local server, as the agent's account sees it.
 pub(super) struct Server {

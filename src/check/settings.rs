@@ -3,13 +3,13 @@
 use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
 use super::server::{Server, Variables};
 use crate::config::Config;
-use crate::core::eligibility::problems;
-use crate::core::eligibility::requirements::{self, FLOW_CONTROL_RULE, Need, SERVER_RULE};
-use crate::core::findings;
-use crate::model::facts::ServerFacts;
-use crate::model::records::DurabilityMode;
 use crate::mysql::admin::grants;
 use crate::mysql::connection::LazyConnection;
+use mysql_ha_core::eligibility::problems;
+use mysql_ha_core::eligibility::requirements::{self, FLOW_CONTROL_RULE, Need, SERVER_RULE};
+use mysql_ha_core::findings;
+use mysql_ha_core::model::facts::ServerFacts;
+use mysql_ha_core::model::records::DurabilityMode;
 
 pub(super) async fn settings(config: &Config, report: &mut Report, server: &mut Server) {
     let Server { conn, facts, variables, grants } = server;

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use super::report::Report;
 use crate::config::{Config, DEFAULT_PATH};
-use crate::model::facts::ServerFacts;
-use crate::model::records::DurabilityMode;
 use crate::os::mysqld::datadir::{self, DatadirError};
 use crate::os::systemd::systemctl::{Settings, Systemctl};
+use mysql_ha_core::model::facts::ServerFacts;
+use mysql_ha_core::model::records::DurabilityMode;
 
 /// Checks that the agent can start the unit, and reports its restart policy.
 pub(super) async fn unit(config: &Config, path: &Path, report: &mut Report) {
@@ -81,7 +81,7 @@ pub(super) fn birth_times(config: &Config, facts: &ServerFacts, report: &mut Rep
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::facts::ServerFiles;
+    use mysql_ha_core::model::facts::ServerFiles;
 
     /// `/proc` never has birth times.
     #[test]

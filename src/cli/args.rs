@@ -10,13 +10,13 @@ use std::time::Duration;
 use clap::{Args, Command, Parser, Subcommand};
 
 use crate::config::{self, Program};
-use crate::core::admin::promote;
-use crate::core::standby::follow::Data;
-use crate::model::duration;
 use crate::operations::standby::follow;
 use crate::operations::{maintenance, rejoin};
 use crate::rotate::Rotated;
 use crate::{init, rotate};
+use mysql_ha_core::admin::promote;
+use mysql_ha_core::model::duration;
+use mysql_ha_core::standby::follow::Data;
 
 /// Automatic failover for MySQL GTID replication.
 #[derive(Debug, Clone, PartialEq, Eq, Parser)]

@@ -33,9 +33,9 @@ pub use secret::{Secret, SecretOrigin};
 pub use sections::Config;
 pub use validate::Program;
 
-use crate::model::records::DurabilityMode;
-use crate::model::timing::{self, Timing};
 use document::Node;
+use mysql_ha_core::model::records::DurabilityMode;
+use mysql_ha_core::model::timing::{self, Timing};
 use reader::Reader;
 use secret::Environment;
 

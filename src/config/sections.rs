@@ -18,9 +18,9 @@ use super::rule;
 use super::secret::Secret;
 use super::value::{self, Integer, LogLevel, Millis, OrOff};
 pub(crate) use super::value::{CommandLine, Listen, Readers};
-pub(crate) use crate::model::records::Mode;
-use crate::model::records::{DurabilityMode, Rotation, Stage};
-pub(crate) use crate::model::rejoin::Policy as RejoinPolicy;
+pub(crate) use mysql_ha_core::model::records::Mode;
+use mysql_ha_core::model::records::{DurabilityMode, Rotation, Stage};
+pub(crate) use mysql_ha_core::model::rejoin::Policy as RejoinPolicy;
 
 const MINUTE: u64 = 60_000;
 const FIVE_MINUTES: u64 = 5 * MINUTE;

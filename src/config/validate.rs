@@ -7,8 +7,8 @@ use super::reader::Reader;
 use super::rule;
 use super::secret::{FORMS, Secret};
 use super::sections::{Auth, Config, Mysql};
-use crate::model::records::DurabilityMode;
-use crate::model::time::milliseconds;
+use mysql_ha_core::model::records::DurabilityMode;
+use mysql_ha_core::model::time::milliseconds;
 
 /// Where distributions put mysqld's socket: Debian and Ubuntu, then Red Hat and MySQL's own packages.
 pub(super) const SOCKETS: [&str; 2] = ["/run/mysqld/mysqld.sock", "/var/lib/mysql/mysql.sock"];

@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_yaml::Value;
 
 use super::address::HostPort;
-use crate::model::duration;
+use mysql_ha_core::model::duration;
 
 pub(super) fn invalid<T>(what: impl fmt::Display, hint: &str) -> Result<T, String> {
     Err(format!("{what}; hint: {hint}"))

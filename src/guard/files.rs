@@ -6,12 +6,12 @@ use std::time::Duration;
 use tracing::warn;
 
 use crate::config::Config;
-use crate::core::fencing::guard::{Lease, Marker};
-use crate::model::time::Moment;
 use crate::os::clock;
 use crate::os::files::background_io::BackgroundIo;
 use crate::os::files::lease_file::{self, LeaseFile, LeaseReader};
 use crate::store::{self, StoreError};
+use mysql_ha_core::fencing::guard::{Lease, Marker};
+use mysql_ha_core::model::time::Moment;
 
 /// The polling interval for the lease file, and for probing a server that has no lease.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(250);

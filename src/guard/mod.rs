@@ -2,7 +2,7 @@
 //!
 //! | Module | Content |
 //! | --- | --- |
-//! | [`crate::core::fencing::guard`] | the pure decisions, one for each `GuardRule` |
+//! | [`mysql_ha_core::fencing::guard`] | the pure decisions, one for each `GuardRule` |
 //! | [`run`] | the control loop, signals, logging and `hooks.fenced` |
 //! | [`files`] | reading the lease file and the membership marker |
 //!
@@ -29,7 +29,7 @@
 //!    that the fence disconnected (observed: mysqld killed 0.3 s after a renewal). An agent that finds a read-only
 //!    server, a valid lease and the guard's fence report enables writes again (`PrimaryReadOnly`). Without the report
 //!    it would assume a manual change. The guard reports in its own file before and after the fence, and
-//!    [`crate::core::fencing::tracking`] explains why both are needed. It clears the report when it sees the server
+//!    [`mysql_ha_core::fencing::tracking`] explains why both are needed. It clears the report when it sees the server
 //!    writable.
 //! 5. **A stalled agent, an operator or a script enables writes after the deadline**
 //!    (`docs/internals/hazards.md#14-late-write-enable`). While there is no valid lease, the guard checks every
@@ -60,7 +60,7 @@
 //!     cannot log in at lease expiry kills mysqld.
 //! 14. **The server is not managed** (no marker, another `server_uuid`, `failover.mode: observe`, `leave`). It is never
 //!     fenced (`ObserveOnly`, `Unmanaged`, `UuidChanged`). The marker is reread before each fence.
-//! 15. **The cluster is paused.** The lease lasts as long as the pause (`crate::core::policy`), and its expiry is in
+//! 15. **The cluster is paused.** The lease lasts as long as the pause (`mysql_ha_core::policy`), and its expiry is in
 //!     the file as usual.
 //! 16. **The server is a replica.** It is already read-only (`ReadOnly`). The guard leaves its semi-sync enabled, or a
 //!     ZooKeeper outage would block every commit (`docs/internals/hazards.md#6-incomplete-eviction`). Its agent may

@@ -4,14 +4,14 @@ use prometheus::{Histogram, HistogramOpts, IntCounterVec, Opts};
 
 use super::response::Response;
 use super::scrape::{Scrape, VALID};
-use crate::core::eligibility::policy;
-use crate::core::fencing::escalation::FenceStep;
-use crate::core::readiness::{self, Readiness};
-use crate::core::report::health_checks::HealthCheck;
-use crate::core::report::status::{LinkStatus, is_silenced};
-use crate::model::duration::is_indefinite;
-use crate::model::reason::Reason;
-use crate::model::records::{HistoryRecord, Role};
+use mysql_ha_core::eligibility::policy;
+use mysql_ha_core::fencing::escalation::FenceStep;
+use mysql_ha_core::model::duration::is_indefinite;
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::{HistoryRecord, Role};
+use mysql_ha_core::readiness::{self, Readiness};
+use mysql_ha_core::report::health_checks::HealthCheck;
+use mysql_ha_core::report::status::{LinkStatus, is_silenced};
 
 /// `fences_total{rung}` of a fence that found the server already read-only or dead.
 pub const NO_STEP: &str = "none";

@@ -1,7 +1,7 @@
 //! Parses query strings.
 
-use crate::core::report::health_checks::ReplicaFilter;
-use crate::model::duration;
+use mysql_ha_core::model::duration;
+use mysql_ha_core::report::health_checks::ReplicaFilter;
 
 /// Parses a replica filter such as `lag=5s&tag_rack=a`.
 ///

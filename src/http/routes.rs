@@ -7,14 +7,14 @@ use super::metrics::Metrics;
 use super::query::replica_filter;
 use super::response::{Response, json, read_only, text};
 use super::ui;
-use crate::core::flow_control;
-use crate::core::readiness::Ages;
-use crate::core::report::dashboard::Dashboard;
-use crate::core::report::health_checks::{HealthCheck, LoopSnapshot, ReplicaFilter, Verdict};
-use crate::core::report::status::{self, Status};
-use crate::model::records::HistoryRecord;
-use crate::model::server::Server;
-use crate::model::time::Moment;
+use mysql_ha_core::flow_control;
+use mysql_ha_core::model::records::HistoryRecord;
+use mysql_ha_core::model::server::Server;
+use mysql_ha_core::model::time::Moment;
+use mysql_ha_core::readiness::Ages;
+use mysql_ha_core::report::dashboard::Dashboard;
+use mysql_ha_core::report::health_checks::{HealthCheck, LoopSnapshot, ReplicaFilter, Verdict};
+use mysql_ha_core::report::status::{self, Status};
 
 const STARTING: &str = "the agent is starting";
 const NOT_FOUND: &str = "no such path; valid paths: / /primary /read-write /replica /read-only /health /liveness \

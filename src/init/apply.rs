@@ -9,8 +9,6 @@ use std::time::Duration;
 use super::plan::{Action, CERT_FILE, KEY_FILE};
 use super::repair::Repairer;
 use crate::config::Config;
-use crate::model::snapshot::ClusterSnapshot;
-use crate::model::unit::Terminator;
 use crate::mysql::admin::rotation;
 use crate::mysql::connection::Connection;
 use crate::mysql::connection::error::MysqlError;
@@ -19,6 +17,8 @@ use crate::operations::{Reporter, bootstrap, rejoin};
 use crate::os::runtime::exit::ExitMessage;
 use crate::os::systemd::systemctl::Systemctl;
 use crate::store;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::model::unit::Terminator;
 
 /// Timeout for one statement, and for the agent's first report.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -28,12 +28,12 @@ use crate::check::report::Report;
 use crate::config::{self, Config, HostPort};
 use crate::local_server::directories::trusted_directories;
 use crate::local_server::mysqld;
-use crate::model::snapshot::Session;
 use crate::mysql::admin::provision::Server;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT, Target};
 use crate::operations::{Reporter, session};
 use crate::os::runtime::exit::{Exit, ExitMessage, refused, usage};
+use mysql_ha_core::model::snapshot::Session;
 
 /// The result; the JSON form of `init --json`.
 #[derive(Serialize)]

@@ -14,9 +14,7 @@ use super::layout;
 use super::plan::{Account, Systemd, is_same_host};
 use super::settings::{SIGNATURE, Settings, replication_user};
 use crate::config::{Config, Secret};
-use crate::core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_logged};
 use crate::local_server::target::{account, own_target};
-use crate::model::records::AgentRecord;
 use crate::mysql::admin::grants;
 use crate::mysql::admin::provision::{self, Server};
 use crate::mysql::connection::error::MysqlError;
@@ -25,6 +23,8 @@ use crate::mysql::facts::{self, Reading};
 use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::os::systemd::systemctl::Systemctl;
 use crate::store;
+use mysql_ha_core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_logged};
+use mysql_ha_core::model::records::AgentRecord;
 
 /// `lock_wait_timeout` in seconds. `super_read_only` waits for the applier's transactions.
 pub(super) const LOCK_WAIT: u64 = 10;

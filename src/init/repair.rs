@@ -10,13 +10,13 @@ use crate::check::privileges;
 use crate::config::Config;
 use crate::local_server::fingerprint::{self, TLS};
 use crate::local_server::target::own_target;
-use crate::model::records::AgentRecord;
-use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::admin::rotation::ALLOW_REUSE;
 use crate::mysql::admin::{grants, provision};
 use crate::mysql::connection::error::{MysqlError, code};
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, identifier, literal};
 use crate::operations::session::Tree;
+use mysql_ha_core::model::records::AgentRecord;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// A denied login hides missing privileges, and the agent's fence may interrupt a pass on a replica.
 const PASSES: usize = 4;

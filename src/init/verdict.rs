@@ -9,12 +9,12 @@ use super::plan::{Plan, Role};
 use crate::check::report::Report;
 use crate::check::{agent, check};
 use crate::config::Config;
-use crate::core::findings;
-use crate::model::reason::Reason;
-use crate::model::records::{Freshness, MemberState, Mode};
-use crate::model::snapshot::ClusterSnapshot;
 use crate::operations::session::Tree;
 use crate::os::runtime::exit::Exit;
+use mysql_ha_core::findings;
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::{Freshness, MemberState, Mode};
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// How long to wait for the accounts to replicate, and for a new agent to take over its server.
 pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -76,8 +76,8 @@ fn join_problem(cluster: &ClusterSnapshot, name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::snapshot::Node;
     use crate::operations::tests::switched;
+    use mysql_ha_core::model::snapshot::Node;
 
     #[test]
     fn a_replica_has_joined_once_the_primary_counts_it() {

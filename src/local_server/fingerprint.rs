@@ -10,7 +10,7 @@ use std::num::NonZeroU32;
 use aws_lc_rs::pbkdf2::{PBKDF2_HMAC_SHA256, derive};
 
 use crate::config::Config;
-use crate::model::records::AgentRecord;
+use mysql_ha_core::model::records::AgentRecord;
 
 /// Stands for `mysql.tls` together with `mysql.replication.tls`.
 pub(crate) const TLS: &str = "tls";

@@ -21,8 +21,8 @@ use super::connection::error::{MysqlError, OrEmpty};
 use super::connection::outcome::{ControlError, WithOperation};
 use super::connection::queries::{Gtids, Queries};
 use super::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT, Target, identifier, within};
-use crate::model::remote::{RemoteServer, RemoteView};
-use crate::model::time::Moment;
+use mysql_ha_core::model::remote::{RemoteServer, RemoteView};
+use mysql_ha_core::model::time::Moment;
 
 /// See `MysqlAction::Reach`. Does not wait for a login, because a hung login would be inconclusive.
 pub(super) async fn reach(target: &Target, limit: Duration, greeting: bool) -> Result<(), ControlError> {

@@ -8,15 +8,8 @@
 use std::time::Duration;
 
 use crate::config::Config;
-use crate::core::admin::bootstrap::first;
-use crate::core::eligibility::problems;
-use crate::core::standby::sides;
 use crate::local_server::directories::trusted_directories;
 use crate::local_server::target::own_target;
-use crate::model::action::{Op, Path, Purpose, Record, Write};
-use crate::model::facts::ServerFacts;
-use crate::model::records::Topology;
-use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::facts::{self, Reading};
 use crate::operations::session::{self, Tree};
@@ -24,6 +17,13 @@ use crate::os::clock;
 use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::store;
 use crate::zookeeper::writer::Outcome;
+use mysql_ha_core::admin::bootstrap::first;
+use mysql_ha_core::eligibility::problems;
+use mysql_ha_core::model::action::{Op, Path, Purpose, Record, Write};
+use mysql_ha_core::model::facts::ServerFacts;
+use mysql_ha_core::model::records::Topology;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::standby::sides;
 
 /// Timeout for one statement.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);

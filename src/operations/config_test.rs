@@ -6,10 +6,10 @@ use crate::agent::run::OBSERVED_PRIMARY;
 use crate::config::Config;
 use crate::local_server::directories::trusted_directories;
 use crate::local_server::mysqld;
-use crate::model::records::Mode;
 use crate::operations::local_lease;
 use crate::os::runtime::exit::{ExitMessage, refused};
 use crate::store;
+use mysql_ha_core::model::records::Mode;
 
 /// Returns success, or exit code 5 and the reason why a restart would fail.
 pub(crate) fn would_start(config: &Config) -> Result<String, ExitMessage> {

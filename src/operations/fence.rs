@@ -10,17 +10,17 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use crate::config::Config;
-use crate::core::eligibility::candidates;
-use crate::core::fencing::containment::IfBlocked;
-use crate::core::fencing::escalation::FenceStep;
 use crate::local_server::mysqld;
-use crate::model::records::Mode;
-use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::fencing::fence::Fenced;
 use crate::operations::local_lease::may_write_for;
 use crate::operations::session;
 use crate::os::runtime::exit::{Exit, ExitMessage};
 use crate::store;
+use mysql_ha_core::eligibility::candidates;
+use mysql_ha_core::fencing::containment::IfBlocked;
+use mysql_ha_core::fencing::escalation::FenceStep;
+use mysql_ha_core::model::records::Mode;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// Timeout for finding the mysqld process, which only the last fencing step needs.
 const FIND_TIMEOUT: Duration = Duration::from_millis(300);
@@ -164,9 +164,9 @@ pub(crate) fn unfence(config: &Config) -> Result<String, ExitMessage> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::records::AgentRecord;
-    use crate::model::snapshot::Node;
     use crate::operations::tests::seen;
+    use mysql_ha_core::model::records::AgentRecord;
+    use mysql_ha_core::model::snapshot::Node;
 
     /// db1 was fenced, and db2's agent is running.
     fn snapshot(primary: Option<&str>, mode: &str) -> ClusterSnapshot {

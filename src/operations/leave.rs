@@ -20,10 +20,7 @@ use tokio::time::timeout;
 
 use super::remove::secrets_left_on;
 use crate::config::Config;
-use crate::core::admin::membership::{self, commits_would_block};
 use crate::local_server::target::own_target;
-use crate::model::records::Member;
-use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::actions::{accounts, commit_delay, flushing};
 use crate::mysql::admin::leave;
 use crate::mysql::connection::LazyConnection;
@@ -31,6 +28,9 @@ use crate::operations::Reporter;
 use crate::operations::session::{self, Tree};
 use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::store::{self, StateDir, StoreError, cluster_mismatch};
+use mysql_ha_core::admin::membership::{self, commits_would_block};
+use mysql_ha_core::model::records::Member;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// Timeout for one query or wait.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -231,9 +231,9 @@ fn is_gone(snapshot: &ClusterSnapshot, name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::records::DurabilityMode;
-    use crate::model::snapshot::Node;
     use crate::operations::tests::switched;
+    use mysql_ha_core::model::records::DurabilityMode;
+    use mysql_ha_core::model::snapshot::Node;
 
     #[test]
     fn failed_leave_restores_semi_sync_only_in_the_sync_set() {

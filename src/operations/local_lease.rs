@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::config::Config;
-use crate::core::fencing::tracking::{FenceProgress, GuardReport};
-use crate::model::duration::lasting;
 use crate::os::clock;
 use crate::os::files::lease_file::{self, LeaseFile, LeaseState};
 use crate::os::files::presence;
+use mysql_ha_core::fencing::tracking::{FenceProgress, GuardReport};
+use mysql_ha_core::model::duration::lasting;
 
 /// Returns how much longer the local lease file allows writes, or `None` if it does not. Needs no ZooKeeper.
 pub(crate) fn may_write_for(config: &Config) -> Option<Duration> {
@@ -75,7 +75,7 @@ pub(crate) fn describe(remaining: Option<Duration>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::time::Moment;
+    use mysql_ha_core::model::time::Moment;
 
     #[test]
     fn unexpired_lease_from_this_boot_allows_writes() {

@@ -7,16 +7,7 @@ use tokio::time::Instant;
 
 use super::promote;
 use crate::config::Config;
-use crate::core::admin::maintenance::{self, Needs};
-use crate::core::admin::promote::Options;
-use crate::core::eligibility::non_sync;
-use crate::core::readiness::{Forecast, Readiness};
 use crate::local_server::mysqld;
-use crate::model::action::Path;
-use crate::model::node_config::NodeConfig;
-use crate::model::reason::Reason;
-use crate::model::records::{Maintenance, MemberState};
-use crate::model::snapshot::ClusterSnapshot;
 use crate::operations::Reporter;
 use crate::operations::session::{self, Tree};
 use crate::operations::side_effects;
@@ -24,6 +15,15 @@ use crate::os::clock;
 use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::store::lock_holder;
 use crate::zookeeper::writer::Outcome;
+use mysql_ha_core::admin::maintenance::{self, Needs};
+use mysql_ha_core::admin::promote::Options;
+use mysql_ha_core::eligibility::non_sync;
+use mysql_ha_core::model::action::Path;
+use mysql_ha_core::model::node_config::NodeConfig;
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::{Maintenance, MemberState};
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::readiness::{Forecast, Readiness};
 
 /// How long the replicas get to report their new source after a switchover.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);

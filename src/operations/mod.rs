@@ -21,7 +21,7 @@ pub(crate) mod standby;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use crate::model::records::RejoinRecord;
+use mysql_ha_core::model::records::RejoinRecord;
 
 /// Tells the operator what happens while a subcommand runs.
 pub(crate) trait Reporter {

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use crate::config::Config;
-use crate::model::action::{Op, Path, Record};
-use crate::model::records::{Mode, Pause};
-use crate::model::snapshot::ClusterSnapshot;
-use crate::model::time::milliseconds;
 use crate::operations::session::{self, Tree};
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, ExitMessage};
 use crate::zookeeper::writer::Outcome;
+use mysql_ha_core::model::action::{Op, Path, Record};
+use mysql_ha_core::model::records::{Mode, Pause};
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::model::time::milliseconds;
 
 /// Returns how long to wait for the primary's agent, which confirms immediately or with its next renewal.
 fn ack_timeout(config: &Config) -> Duration {

@@ -2,10 +2,10 @@
 //! for ZooKeeper or MySQL. The lease file shows whether the server may be writable.
 
 use crate::config::Config;
-use crate::model::duration::lasting;
 use crate::operations::local_lease;
 use crate::os::runtime::exit::{ExitMessage, refused};
 use crate::store;
+use mysql_ha_core::model::duration::lasting;
 
 /// Refuses if the local server is the primary. Otherwise describes what the removal leaves behind.
 pub(crate) fn preremove(config: &Config) -> Result<String, ExitMessage> {

@@ -25,8 +25,6 @@ use tokio::time::{sleep, timeout};
 use super::{Reporter, maintenance, promote};
 use crate::config::Config;
 use crate::local_server::mysqld;
-use crate::model::records::{DurabilityMode, Mode};
-use crate::model::timing;
 use crate::mysql::fencing::stop::Stop;
 use crate::operations::local_lease;
 use crate::operations::session;
@@ -34,6 +32,8 @@ use crate::os::clock;
 use crate::os::files::presence;
 use crate::os::mysqld::process::{FindError, Mysqld};
 use crate::os::runtime::exit::{Exit, ExitMessage};
+use mysql_ha_core::model::records::{DurabilityMode, Mode};
+use mysql_ha_core::model::timing;
 
 /// Time allowed for the switchover after the target has published a fresh observation.
 const SWITCHOVER_TIME: Duration = Duration::from_secs(1);

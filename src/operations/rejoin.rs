@@ -9,17 +9,17 @@ use tokio::time::Instant;
 
 use super::Reporter;
 use crate::config::Config;
-use crate::core::context::Context;
-use crate::core::findings;
-use crate::core::recovery::preconditions::{PendingClone, clone_blocker, donor, rejoin_blocker};
-use crate::model::node_config::NodeConfig;
-use crate::model::records::{Mode, RejoinProgress};
-use crate::model::rejoin::RejoinRequest;
-use crate::model::snapshot::ClusterSnapshot;
 use crate::operations::session::{self, Tree};
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::store::{self, StoreError};
+use mysql_ha_core::context::Context;
+use mysql_ha_core::findings;
+use mysql_ha_core::model::node_config::NodeConfig;
+use mysql_ha_core::model::records::{Mode, RejoinProgress};
+use mysql_ha_core::model::rejoin::RejoinRequest;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::recovery::preconditions::{PendingClone, clone_blocker, donor, rejoin_blocker};
 
 /// How long the agent may take to report that it has seen the request.
 const ACK_TIMEOUT: Duration = Duration::from_secs(15);

@@ -2,7 +2,7 @@
 //!
 //! A member can be removed only once it provably cannot acknowledge, for example after its agent confirmed leaving the
 //! sync set. Eviction is not enough, because it locks the account on only one server. The next primary needs the
-//! member's record to count and evict it again ([`crate::core::durability::eviction`]). Without that record, a host
+//! member's record to count and evict it again ([`mysql_ha_core::durability::eviction`]). Without that record, a host
 //! that resumes and replicates from the next primary would acknowledge without being counted.
 //!
 //! The operator must therefore run `DROP USER` for the account on the primary. That is acknowledged and replicated, so
@@ -14,15 +14,15 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::config::Config;
-use crate::core::admin::membership;
 use crate::local_server::target::own_target;
-use crate::model::records::Topology;
-use crate::model::snapshot::{ClusterSnapshot, Versioned};
 use crate::mysql::actions::accounts;
 use crate::operations::Reporter;
 use crate::operations::session::{self, unanswered};
 use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::zookeeper::writer::Outcome;
+use mysql_ha_core::admin::membership;
+use mysql_ha_core::model::records::Topology;
+use mysql_ha_core::model::snapshot::{ClusterSnapshot, Versioned};
 
 /// How long one server may take to answer.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);

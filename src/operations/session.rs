@@ -8,19 +8,19 @@ use tokio::time::timeout;
 
 use crate::agent::cluster::coordination;
 use crate::config::Config;
-use crate::core::context::Context;
-use crate::core::readiness::{self, Ages};
-use crate::core::report::status::Status;
-use crate::model::action::{Op, Path, Purpose, Write};
-use crate::model::node_config::NodeConfig;
-use crate::model::records::HistoryRecord;
-use crate::model::server::Server;
-use crate::model::snapshot::{ClusterSnapshot, Node};
-use crate::model::view::View;
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::{Outcome, Refusal, Writer};
+use mysql_ha_core::context::Context;
+use mysql_ha_core::model::action::{Op, Path, Purpose, Write};
+use mysql_ha_core::model::node_config::NodeConfig;
+use mysql_ha_core::model::records::HistoryRecord;
+use mysql_ha_core::model::server::Server;
+use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node};
+use mysql_ha_core::model::view::View;
+use mysql_ha_core::readiness::{self, Ages};
+use mysql_ha_core::report::status::Status;
 
 /// Returns how long a subcommand waits for ZooKeeper: long enough to try three servers.
 pub(crate) fn connect_timeout(config: &Config) -> Duration {

@@ -1,7 +1,7 @@
 //! ZooKeeper fixtures for the subcommands' tests.
 
-use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
-use crate::model::time::{Moment, Wall};
+use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node, Versioned};
+use mysql_ha_core::model::time::{Moment, Wall};
 
 pub(crate) fn seen<T>(record: T) -> Versioned<T> {
     Versioned { record, version: 0, owner: 0, created: 1, first_seen: Moment(0) }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::core::readiness::Ages;
-use crate::model::time::{Moment, Wall};
+use mysql_ha_core::model::time::{Moment, Wall};
+use mysql_ha_core::readiness::Ages;
 
 /// Returns the time on `CLOCK_BOOTTIME`. It includes suspend, so a resumed host sees that its lease has expired.
 pub fn now() -> Moment {

@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::core::recovery::rewind::Cut;
 use crate::os::files::private;
 use crate::os::mysqld::datadir::{copy_budget, excerpt};
+use mysql_ha_core::recovery::rewind::Cut;
 
 /// How many of the newest copies are kept.
 const MAX_ARCHIVES: usize = 20;
@@ -62,8 +62,8 @@ fn remove_oldest(dir: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::gtid::GtidSet;
     use crate::os::mysqld::datadir::FLAGS;
+    use mysql_ha_core::model::gtid::GtidSet;
 
     #[test]
     fn copy_contains_header_and_cut_events_and_old_copies_are_pruned() {

@@ -16,20 +16,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::config::Config;
-use crate::core::context::Context;
-use crate::core::readiness;
-use crate::core::recovery::rewind::{FileId, LastSeen, NoRewind, NoRewindKind, WriteConditions};
-use crate::core::recovery::successor::{
-    self, Down, DownServer, ExitCause, MayMove, NewPrimary, TakeoverProgress, TakeoverTimeouts, exit_time_applies,
-    remaining_delay, takeover_progress,
-};
 use crate::local_server::target::own_target;
-use crate::model::action::{self, Op, Record};
-use crate::model::gtid::GtidSet;
-use crate::model::reason::Reason;
-use crate::model::records::{Incident, Mode};
-use crate::model::rule::RewindRule;
-use crate::model::timing;
 use crate::mysql::peer;
 use crate::operations::session::{self, Tree};
 use crate::os::clock;
@@ -37,6 +24,19 @@ use crate::os::runtime::exit::Exit;
 use crate::rewind::stopped_binlog::{Done, OpenBinlog, SaveOptions, StoppedBinlog, Successor, find};
 use crate::store::ExitRecord;
 use crate::zookeeper::writer::Outcome;
+use mysql_ha_core::context::Context;
+use mysql_ha_core::model::action::{self, Op, Record};
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::{Incident, Mode};
+use mysql_ha_core::model::rule::RewindRule;
+use mysql_ha_core::model::timing;
+use mysql_ha_core::readiness;
+use mysql_ha_core::recovery::rewind::{FileId, LastSeen, NoRewind, NoRewindKind, WriteConditions};
+use mysql_ha_core::recovery::successor::{
+    self, Down, DownServer, ExitCause, MayMove, NewPrimary, TakeoverProgress, TakeoverTimeouts, exit_time_applies,
+    remaining_delay, takeover_progress,
+};
 
 /// Time limit for a step that only touches small files.
 const DISK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,7 +60,7 @@ pub(crate) struct Report {
     cut: bool,
     /// Whether `--dry-run` was given.
     dry_run: bool,
-    /// The rule that prevented a rewind, if any (`src/core/recovery/rewind.rs`).
+    /// The rule that prevented a rewind, if any (`crates/core/src/recovery/rewind.rs`).
     #[serde(rename = "row", skip_serializing_if = "Option::is_none")]
     rule: Option<&'static str>,
     /// The human-readable result.

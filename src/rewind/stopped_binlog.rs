@@ -1,5 +1,5 @@
 //! The file operations of `prestart`: inspects and truncates the binlog while mysqld is stopped. They use only the
-//! local disk. The safety argument is in [`crate::core::recovery::rewind`].
+//! local disk. The safety argument is in [`mysql_ha_core::recovery::rewind`].
 //!
 //! **Crash safety.** The copy is durable before the truncation, which is one system call. mysqld's start is recorded
 //! last. A crash before the truncation leaves only a spare copy. After it, a second run finds nothing to rewind.
@@ -16,15 +16,15 @@ use tracing::warn;
 use super::archive::save_rewound;
 use crate::binlog::head::{self, Head};
 use crate::binlog::tail;
-use crate::core::recovery::rewind::{
-    Cut, LastSeen, NoRewind, StartedOn, StoppedServer, WriteConditions, check_local_state, cut,
-};
-use crate::model::facts::ServerFiles;
-use crate::model::gtid::GtidSet;
-use crate::model::rule::RewindRule;
-use crate::model::snapshot::ClusterSnapshot;
 use crate::os::mysqld::datadir::{self, DatadirError, Stopped};
 use crate::store;
+use mysql_ha_core::model::facts::ServerFiles;
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::rule::RewindRule;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::recovery::rewind::{
+    Cut, LastSeen, NoRewind, StartedOn, StoppedServer, WriteConditions, check_local_state, cut,
+};
 
 /// Read buffer size in bytes.
 const BUFFER: usize = 1 << 18;

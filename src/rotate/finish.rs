@@ -11,11 +11,11 @@ use crate::init::apply::PASSWORD_POLICY;
 use crate::init::settings::secrets_path;
 use crate::init::{authority, observe};
 use crate::local_server::target::own_target;
-use crate::model::records::Stage;
 use crate::mysql::admin::rotation::{self, Accounts};
 use crate::mysql::connection::{LazyConnection, Location, Target};
 use crate::operations::session::Tree;
 use crate::os::runtime::exit::{ExitMessage, refused, usage};
+use mysql_ha_core::model::records::Stage;
 
 /// Returns what is left for the operator.
 pub(super) async fn finish(host: &mut Host<'_>, is_dry_run: bool) -> Result<String, ExitMessage> {

@@ -20,9 +20,6 @@ use crate::config::{self, Config, Secret, SecretOrigin};
 use crate::init::apply;
 use crate::local_server::fingerprint;
 use crate::local_server::target::own_target;
-use crate::model::link::Remote;
-use crate::model::records::{AgentRecord, Stage};
-use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::admin::leave;
 use crate::mysql::admin::rotation::{self, Accounts};
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
@@ -32,6 +29,9 @@ use crate::operations::session::{self, Tree};
 use crate::os::files::lease_file::LeaseFile;
 use crate::os::files::presence;
 use crate::os::runtime::exit::{Exit, ExitMessage, refused};
+use mysql_ha_core::model::link::Remote;
+use mysql_ha_core::model::records::{AgentRecord, Stage};
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// How long an agent may take to publish a stage.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(30);

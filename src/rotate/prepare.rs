@@ -6,11 +6,11 @@ use super::host::{Host, dry_run, failed, text, write};
 use super::options::Options;
 use super::pending::{self, AGENT, CA, Pending, REPLICATION, SECOND, ZOOKEEPER};
 use crate::init::{authority, layout, observe};
-use crate::model::records::Stage;
 use crate::mysql::admin::provision::{self, Server};
 use crate::mysql::admin::rotation::{self, Accounts};
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, literal};
 use crate::os::runtime::exit::{ExitMessage, refused, usage};
+use mysql_ha_core::model::records::Stage;
 
 const HEADER: &str = "# Written by `mysql-ha-agent rotate`. Protect it like MySQL's root password.\n";
 

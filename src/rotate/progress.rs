@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::records::{Mode, Rotation, Stage};
-use crate::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::model::records::{Mode, Rotation, Stage};
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// What each member's agent has published.
 pub(super) struct Progress(BTreeMap<String, Option<Rotation>>);
@@ -97,7 +97,7 @@ impl Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::records::Stage::{Finished, Prepared, Switching};
+    use mysql_ha_core::model::records::Stage::{Finished, Prepared, Switching};
 
     fn progress(hosts: [Option<(&str, Stage)>; 3]) -> Progress {
         let rotations = hosts.map(|own| own.map(|(id, stage)| Rotation { id: id.to_owned(), stage }));

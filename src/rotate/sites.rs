@@ -1,6 +1,6 @@
 //! A cluster and its standby have the same accounts, so a rotation treats them as one.
 
-use crate::model::snapshot::{ClusterSnapshot, Node};
+use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node};
 
 /// Returns `own` with the hosts of the `other` site, each named `cluster/name`. The primary is the active side's.
 pub(super) fn merged(own: &ClusterSnapshot, other: Option<&ClusterSnapshot>) -> ClusterSnapshot {

@@ -8,12 +8,12 @@ use super::formats::{AgentState, FenceState, Member};
 use super::persisted::Persisted;
 use super::{files, import};
 use crate::config::Config;
-use crate::core::local_state::DurableState;
-use crate::model::fence::FenceStatus;
-use crate::model::filtered::FilteredData;
-use crate::model::records::Mode;
-use crate::model::server::Server;
-use crate::model::time::Moment;
+use mysql_ha_core::local_state::DurableState;
+use mysql_ha_core::model::fence::FenceStatus;
+use mysql_ha_core::model::filtered::FilteredData;
+use mysql_ha_core::model::records::Mode;
+use mysql_ha_core::model::server::Server;
+use mysql_ha_core::model::time::Moment;
 
 /// How long an exiting agent waits for `state_dir`. Its successor needs the rest of the lease.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(200);

@@ -9,9 +9,9 @@ use super::file::StateFile;
 use super::files;
 use super::formats::Killed;
 use crate::config::Config;
-use crate::core::recovery::rewind::{FileId, LastSeen};
-use crate::core::recovery::successor::{Down, ExitCause};
-use crate::model::time::Moment;
+use mysql_ha_core::model::time::Moment;
+use mysql_ha_core::recovery::rewind::{FileId, LastSeen};
+use mysql_ha_core::recovery::successor::{Down, ExitCause};
 
 #[derive(Debug, Clone)]
 pub struct ExitRecord {

@@ -11,9 +11,9 @@ use super::file::{RawFile, StateFile};
 use super::formats::{AgentState, Killed, Member};
 use super::import;
 use crate::config::Config;
-use crate::core::recovery::rewind::{LastSeen, StartedOn};
-use crate::model::filtered::FilteredData;
-use crate::model::rejoin::{CloneRecord, RejoinRequest};
+use mysql_ha_core::model::filtered::FilteredData;
+use mysql_ha_core::model::rejoin::{CloneRecord, RejoinRequest};
+use mysql_ha_core::recovery::rewind::{LastSeen, StartedOn};
 
 /// The file that [`super::StateDir`] locks. It contains the holder's pid.
 pub(super) const LOCK: &str = "lock";
@@ -33,14 +33,14 @@ pub fn writable_incarnation(config: &Config) -> StateFile<String> {
     StateFile::text(RawFile::in_state_dir(&config.state_dir, "opened")).with_journal(config)
 }
 
-/// Exists if replication filters skipped received changes ([`crate::model::filtered`]).
+/// Exists if replication filters skipped received changes ([`mysql_ha_core::model::filtered`]).
 pub fn filtered(config: &Config) -> StateFile<FilteredData> {
     StateFile::new(RawFile::in_state_dir(&config.state_dir, "left_out"), FilteredData::text, FilteredData::parse)
         .with_journal(config)
         .if_unreadable(|| Some(FilteredData::unknown()), "treating this server's data as filtered")
 }
 
-/// The boot in which log flushing was relaxed ([`crate::core::flushing`]). A reboot would lose a journal.
+/// The boot in which log flushing was relaxed ([`mysql_ha_core::flushing`]). A reboot would lose a journal.
 pub fn relaxed(state_dir: &Path) -> StateFile<String> {
     StateFile::text(RawFile::in_state_dir(state_dir, "relaxed"))
         .if_unreadable(|| Some("unknown".to_owned()), "distrusting this server's data")

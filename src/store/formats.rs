@@ -2,13 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::core::local_state::DurableState;
-use crate::core::recovery::rewind::FileId;
-use crate::core::recovery::successor::ExitCause;
-use crate::model::high_water_mark::HighWaterMark;
-use crate::model::reason::Reason;
-use crate::model::time::Moment;
-use crate::model::unit::Termination;
+use mysql_ha_core::local_state::DurableState;
+use mysql_ha_core::model::high_water_mark::HighWaterMark;
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::time::Moment;
+use mysql_ha_core::model::unit::Termination;
+use mysql_ha_core::recovery::rewind::FileId;
+use mysql_ha_core::recovery::successor::ExitCause;
 
 /// The content of `agent.json`. A missing field has its default, and an unknown one is ignored.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ pub(super) struct Killed {
 #[serde(rename_all = "snake_case")]
 pub enum FenceState {
     /// The fence may not have returned. The next process may find the statement still waiting or already complete, and
-    /// must not mistake either for an operator's change (case 9 in [`crate::core::fencing::tracking`]).
+    /// must not mistake either for an operator's change (case 9 in [`mysql_ha_core::fencing::tracking`]).
     Begun,
     Fenced(Reason),
 }

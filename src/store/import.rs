@@ -6,12 +6,12 @@ use super::error::StoreError;
 use super::file::{RawFile, StateFile};
 use super::formats::{AgentState, FenceState};
 use crate::config::Config;
-use crate::core::eligibility::policy::WritableEpoch;
-use crate::core::local_state::DurableState;
-use crate::model::high_water_mark::HighWaterMark;
-use crate::model::reason::Reason;
-use crate::model::time::Moment;
-use crate::model::unit::{Termination, Terminator};
+use mysql_ha_core::eligibility::policy::WritableEpoch;
+use mysql_ha_core::local_state::DurableState;
+use mysql_ha_core::model::high_water_mark::HighWaterMark;
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::time::Moment;
+use mysql_ha_core::model::unit::{Termination, Terminator};
 
 const NAMES: [&str; 8] = ["fenced", "ended", "until", "holdings", "term", "epoch", "unmanaged_replicas", "demotion"];
 

@@ -24,7 +24,7 @@ use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Error, MultiWriteError, Pe
 
 use super::session::{Auth, CallError, LiveSession, Readers, SessionHandle};
 use super::tree::{AGENTS, HISTORY, Tree};
-use crate::model::action::Path;
+use mysql_ha_core::model::action::Path;
 
 /// Values of the server's `DigestAuthenticationProvider.digestAlg`, the default first.
 const ALGORITHMS: [&Algorithm; 4] = [&SHA1_FOR_LEGACY_USE_ONLY, &SHA256, &SHA3_256, &SHA512];

@@ -9,8 +9,8 @@ use super::removal::children;
 use super::session::{CallError, LiveSession};
 use super::tree::AGENTS;
 use super::writer::Writer;
-use crate::model::action::Path;
-use crate::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::model::action::Path;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// ACL reads in flight at once. Lease renewals queue behind them.
 const BATCH: usize = 50;

@@ -6,7 +6,7 @@ use zookeeper_client::Error;
 use super::session::{CallError, LiveSession};
 use super::tree::{HISTORY, INCIDENTS, Tree, decode};
 use super::writer::Writer;
-use crate::model::records::{HistoryRecord, Incident};
+use mysql_ha_core::model::records::{HistoryRecord, Incident};
 
 /// How many role changes are kept.
 pub const MAX_HISTORY: usize = 500;

@@ -7,11 +7,11 @@ use serde::de::DeserializeOwned;
 use tracing::warn;
 
 use super::tree::{Tree, decode};
-use crate::model::action::Path;
-use crate::model::records::Lease;
-use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
-use crate::model::time::Moment;
-use crate::model::timing::sent_by;
+use mysql_ha_core::model::action::Path;
+use mysql_ha_core::model::records::Lease;
+use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node, Versioned};
+use mysql_ha_core::model::time::Moment;
+use mysql_ha_core::model::timing::sent_by;
 
 pub(super) fn apply(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, answer: &Answer, now: Moment) {
     match path {

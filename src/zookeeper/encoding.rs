@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::model::action::Record;
-use crate::model::gtid::GtidSet;
+use mysql_ha_core::model::action::Record;
+use mysql_ha_core::model::gtid::GtidSet;
 
 /// Records above this size, in bytes, are shrunk. ZooKeeper closes the connection on a request above 1 MB
 /// (`jute.maxbuffer`), and one request carries several records.

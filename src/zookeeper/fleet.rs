@@ -9,9 +9,9 @@ use super::Clock;
 use super::contents;
 use super::session::{CallError, LiveSession, SessionHandle, State};
 use super::tree::{AGENTS, Tree, decode};
-use crate::model::action::Path;
-use crate::model::records::HistoryRecord;
-use crate::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::model::action::Path;
+use mysql_ha_core::model::records::HistoryRecord;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// How many clusters are read at once. A short queue keeps each call within `zookeeper.op_timeout`, and cannot delay
 /// the lease renewals on the same server.

@@ -1,4 +1,4 @@
-//! Runs the lease operations of [`crate::core::lease`] against ZooKeeper, and shares the local lease with other tasks.
+//! Runs the lease operations of [`mysql_ha_core::lease`] against ZooKeeper, and shares the local lease with other tasks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,13 +11,13 @@ use super::registration::Registration;
 use super::session::LiveSession;
 use super::tree::decode;
 use super::writer::{Outcome, Writer};
-use crate::core::lease::{
+use mysql_ha_core::lease::{
     Commit, Connection, Event, Keeper, LeaseNode, Operation, ReadResult, Renew, Renewal, Step, Wanted, writes_lease,
 };
-use crate::model::action::{Path, Write};
-use crate::model::gtid::GtidSet;
-use crate::model::records::AgentRecord;
-use crate::model::view::LocalLease;
+use mysql_ha_core::model::action::{Path, Write};
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::records::AgentRecord;
+use mysql_ha_core::model::view::LocalLease;
 
 /// Holds our lease. One per agent. Its calls may be cancelled at any point.
 #[derive(Debug)]

@@ -13,10 +13,10 @@ use super::Clock;
 use super::session::{CallError, LiveSession};
 use super::tree::decode;
 use super::writer::{Outcome, Refusal, Writer};
-use crate::model::action::{Op, Path, Record};
-use crate::model::records::AgentRecord;
-use crate::model::snapshot::ClusterSnapshot;
-use crate::model::time::Moment;
+use mysql_ha_core::model::action::{Op, Path, Record};
+use mysql_ha_core::model::records::AgentRecord;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::model::time::Moment;
 
 /// Matches any version. We are the node's only writer while we own the name.
 const ANY_VERSION: i32 = -1;

@@ -7,8 +7,8 @@ use super::acl::{Policy, Writers};
 use super::encoding::encode;
 use super::session::{Auth, CallError, LiveSession, SessionHandle};
 use super::tree::Tree;
-pub use crate::core::lease::{Outcome, Refusal};
-use crate::model::action::{Op, Path, Write};
+pub use mysql_ha_core::lease::{Outcome, Refusal};
+use mysql_ha_core::model::action::{Op, Path, Write};
 
 /// Writes to one cluster's tree; cheap to clone.
 #[derive(Debug, Clone)]

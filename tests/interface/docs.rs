@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use clap::CommandFactory;
 use mysql_ha_agent::cli::args::Cli;
-use mysql_ha_agent::core::readiness::Readiness;
-use mysql_ha_agent::model::reason::Reason;
-use mysql_ha_agent::model::records::Phases;
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::Phases;
+use mysql_ha_core::readiness::Readiness;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))

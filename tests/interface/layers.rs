@@ -1,4 +1,4 @@
-//! Enforces the allowed dependencies between modules, the absence of import cycles, and the purity of the core.
+//! Enforces the allowed dependencies between modules, the absence of import cycles, and the core's use of `std`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,68 +9,32 @@ use super::imports::{self, Edges};
 /// Each directory of `src` and of the topology crate, and the other directories that it may import.
 const MAY_USE: &[(&str, &[&str])] = &[
     ("model", &[]),
-    ("core", &["model"]),
     ("tls", &[]),
-    ("config", &["core", "model"]),
-    ("binlog", &["core", "model"]),
-    ("os", &["core", "model"]),
-    ("http", &["core", "model"]),
-    ("store", &["config", "core", "os", "model"]),
-    ("zookeeper", &["core", "model", "tls"]),
+    ("config", &[]),
+    ("binlog", &[]),
+    ("os", &[]),
+    ("http", &[]),
+    ("store", &["config", "os"]),
+    ("zookeeper", &["model", "tls"]),
     // Fencing needs `os` for the clock and for SIGKILL.
-    ("mysql", &["core", "os", "model", "store"]),
-    (
-        "rewind",
-        &["binlog", "config", "core", "local_server", "model", "mysql", "operations", "os", "store", "zookeeper"],
-    ),
+    ("mysql", &["os", "store"]),
+    ("rewind", &["binlog", "config", "local_server", "mysql", "operations", "os", "store", "zookeeper"]),
     // No ZooKeeper in these two: a failure that blocks the agent must not block the guard.
-    ("local_server", &["config", "os", "model", "mysql", "store"]),
-    ("guard", &["config", "core", "os", "local_server", "model", "mysql", "store"]),
+    ("local_server", &["config", "os", "mysql", "store"]),
+    ("guard", &["config", "os", "local_server", "mysql", "store"]),
     // `binlog` looks up errant transactions in the running server's files.
-    ("agent", &["binlog", "config", "core", "os", "http", "local_server", "model", "mysql", "store", "zookeeper"]),
+    ("agent", &["binlog", "config", "os", "http", "local_server", "mysql", "store", "zookeeper"]),
     // No MySQL: the router has no account of its own.
     ("route", &["config", "os", "http", "store"]),
-    ("operations", &["agent", "config", "core", "os", "local_server", "model", "mysql", "store", "zookeeper"]),
-    (
-        "check",
-        &[
-            "agent",
-            "config",
-            "core",
-            "os",
-            "http",
-            "local_server",
-            "model",
-            "mysql",
-            "operations",
-            "store",
-            "zookeeper",
-        ],
-    ),
-    ("init", &["check", "config", "core", "os", "local_server", "model", "mysql", "operations", "store"]),
-    ("rotate", &["config", "os", "init", "local_server", "model", "mysql", "operations", "zookeeper"]),
+    ("operations", &["agent", "config", "os", "local_server", "mysql", "store", "zookeeper"]),
+    ("check", &["agent", "config", "os", "http", "local_server", "mysql", "operations", "store", "zookeeper"]),
+    ("init", &["check", "config", "os", "local_server", "mysql", "operations", "store"]),
+    ("rotate", &["config", "os", "init", "local_server", "mysql", "operations", "zookeeper"]),
     (
         "cli",
-        &[
-            "agent",
-            "check",
-            "config",
-            "core",
-            "guard",
-            "init",
-            "model",
-            "operations",
-            "os",
-            "rewind",
-            "rotate",
-            "route",
-            "zookeeper",
-        ],
+        &["agent", "check", "config", "guard", "init", "operations", "os", "rewind", "rotate", "route", "zookeeper"],
     ),
 ];
-
-/// The directories that must be free of side effects.
-const PURE: &[&str] = &["model", "core"];
 
 /// Other crates or parts of them, and the only layers that may name them.
 const ONLY_IN: &[(&str, &[&str])] = &[
@@ -83,38 +47,13 @@ const ONLY_IN: &[(&str, &[&str])] = &[
     ("mysql_ha_router", &["route"]),
 ];
 
-/// Sources of side effects or nondeterminism.
-const NOT_IN_CORE: &[&str] = &[
-    "std::time::Instant",
-    "Instant::now",
-    "SystemTime",
-    "std::thread",
-    "std::fs",
-    "std::net",
-    "std::env",
-    "std::process",
-    "std::io",
-    "std::sync",
-    "tokio",
-    "tracing",
-    "async fn",
-    "async move",
-    "async {",
-    "async |",
-    ".await",
-    "println!",
-    "rand::",
-    "log::",
-    "serde_json",
-    "jiff",
-];
+/// The parts of `std` that the core may name. None has side effects or depends on the machine.
+const PURE_STD: &[&str] = &["cmp", "collections", "fmt", "iter", "mem", "ops", "time::Duration"];
 
-/// Crates that core may use; `proptest` in its unit tests.
-const CORE_CRATES: &[&str] =
-    &["std", "serde", "strum", "thiserror", "proptest", "mysql_ha_topology", "crate", "super", "self"];
-
-/// Each directory of `crates`, and its dependencies. Application hosts must not need the agent or its dependencies.
+/// Each directory of `crates`, and its dependencies. The core does no I/O, and application hosts must not need the
+/// agent or its dependencies.
 const CRATES: &[(&str, &[&str])] = &[
+    ("core", &["mysql-ha-topology", "serde", "strum", "thiserror"]),
     (
         "topology",
         &["rustls", "serde", "serde_json", "thiserror", "tokio", "tokio-rustls", "tracing", "zookeeper-client"],
@@ -151,7 +90,8 @@ const CRATES: &[(&str, &[&str])] = &[
 const LAYERED: [&str; 2] = ["src", "crates/topology/src"];
 
 /// The other source trees, each of which is one layer.
-const FLAT: [(&str, &str); 2] = [("client", "crates/client/src"), ("router", "crates/router/src")];
+const FLAT: [(&str, &str); 3] =
+    [("core", "crates/core/src"), ("client", "crates/client/src"), ("router", "crates/router/src")];
 
 /// The only module that may contain unsafe code.
 const UNSAFE_IN: &str = "os/runtime/memory.rs";
@@ -176,21 +116,9 @@ fn forbidden_code(layer: &str, name: &str, source: &str) -> Vec<String> {
         if code.contains(".cycle_completed(") && !WATCHDOG_LOOPS.contains(&name) {
             report(format!("only {WATCHDOG_LOOPS:?} may feed the watchdog"));
         }
-        if PURE.contains(&layer) {
-            // `log::` must not match `backlog::`.
-            let uses = |token: &str| {
-                let is_suffix = |at: usize| token.ends_with("::") && code[..at].ends_with(char::is_alphanumeric);
-                code.match_indices(token).any(|(at, _)| !is_suffix(at))
-            };
-            for token in NOT_IN_CORE.iter().filter(|token| uses(token)) {
-                report(format!("{layer} may not use {token}"));
-            }
-            let import = code.trim_start().trim_start_matches("pub ").strip_prefix("use ");
-            if let Some(root) = import.and_then(|path| path.split([':', ';', ' ']).next())
-                && !CORE_CRATES.contains(&root)
-                && root.starts_with(|c: char| c.is_lowercase())
-            {
-                report(format!("{layer} may not use the crate {root}"));
+        for (at, prefix) in code.match_indices("std::").filter(|_| layer == "core") {
+            if !PURE_STD.iter().any(|part| code[at + prefix.len()..].starts_with(part)) {
+                report(format!("the core may use only {PURE_STD:?} of std"));
             }
         }
     }
@@ -268,6 +196,13 @@ fn imports_follow_the_layers() {
 }
 
 #[test]
+fn the_data_of_the_core_imports_no_decision() {
+    let edges = imports::between_files(&sources("crates/core/src"));
+    let mut found = edges.keys().filter(|(from, to)| layer_of(from) == Some("model") && layer_of(to) != Some("model"));
+    assert_eq!(found.next(), None);
+}
+
+#[test]
 fn imports_form_no_cycle() {
     for root in LAYERED.into_iter().chain(FLAT.map(|(_, root)| root)) {
         let found = import_cycles(&imports::between_files(&sources(root)));
@@ -293,10 +228,9 @@ fn forbidden_code_is_detected() {
     for (layer, line) in [
         ("core", "let now = std::time::Instant::now();"),
         ("core", "use std::fs;"),
-        ("core", "use rustix::time;"),
-        ("core", "async fn step() {}"),
+        ("core", "use std::{fmt, fs};"),
         ("agent", "use zookeeper_client::Client;"),
-        ("core", "fn f() { mysql_async::Conn::new() }"),
+        ("guard", "fn f() { mysql_async::Conn::new() }"),
         ("core", "use mysql_ha_topology::tls::files::Files;"),
         ("guard", "use mysql_ha_topology::zookeeper::session;"),
         ("os", "#[allow(unsafe_code)]"),
@@ -324,8 +258,6 @@ fn imports_of(files: &[(&str, &str)]) -> Edges {
 #[test]
 fn forbidden_imports_are_detected() {
     for (from, to, is_allowed) in [
-        ("core", "agent", false),
-        ("core", "mysql", false),
         ("config", "agent", false),
         ("zookeeper", "mysql", false),
         ("os", "config", false),

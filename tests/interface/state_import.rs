@@ -4,14 +4,14 @@ use std::fs;
 use std::time::Duration;
 
 use mysql_ha_agent::config::Config;
-use mysql_ha_agent::core::eligibility::policy::WritableEpoch;
-use mysql_ha_agent::core::local_state::DurableState;
-use mysql_ha_agent::model::action::Demotion;
-use mysql_ha_agent::model::high_water_mark::HighWaterMark;
-use mysql_ha_agent::model::reason::Reason;
-use mysql_ha_agent::model::time::Moment;
-use mysql_ha_agent::model::unit::{Termination, Terminator};
 use mysql_ha_agent::store::{AgentFiles, AgentState, FenceState};
+use mysql_ha_core::eligibility::policy::WritableEpoch;
+use mysql_ha_core::local_state::DurableState;
+use mysql_ha_core::model::action::Demotion;
+use mysql_ha_core::model::high_water_mark::HighWaterMark;
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::time::Moment;
+use mysql_ha_core::model::unit::{Termination, Terminator};
 use proptest::option::of;
 use proptest::prelude::*;
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::model::time::Moment;
 use mysql_ha_agent::os::clock::now;
 use mysql_ha_agent::os::files::lease_file;
+use mysql_ha_core::model::time::Moment;
 use serde_json::Value;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed, steady_state_published, two_leases_pass};
 use support::{Cluster, ClusterOptions, Host, Kind, Sandbox, assert_nothing_lost, run, wait_for};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mysql_async::prelude::Queryable;
-use mysql_ha_agent::model::gtid::GtidSet;
+use mysql_ha_core::model::gtid::GtidSet;
 use support::stalled_client::{BINLOG_DUMP, stall};
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed, says};
 use support::{Cluster, ClusterOptions, Host, Kind, ask, run, wait_for};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::roles::replica::repair::MANUAL_STOP_DELAY;
+use mysql_ha_core::roles::replica::repair::MANUAL_STOP_DELAY;
 use serde_json::Value;
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless, renewed};
 use support::{Cluster, Kind, run, wait_for};

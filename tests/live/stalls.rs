@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use support::rng::Rng;
+use fixtures::rng::Rng;
 use support::test_bed::{LIMIT, at_rest, lossless, steady_state_published};
 use support::{
     Cluster, ClusterOptions, Direction, Follow, FrozenDisk, Kind, Outcome, ReadOnlyProbe, Sandbox, Span, Writer,

@@ -15,9 +15,9 @@ use std::time::Instant;
 
 use bench::Bench;
 use catalog::{PROCEDURES, Procedure};
+use fixtures::rng::Rng;
 use futures_util::FutureExt;
 use support::Kind;
-use support::rng::Rng;
 
 /// What CI runs.
 const SAMPLE: &str = "init:again:create-user:repl_db2:kill leave:again:stop-replica maintenance-primary:again:kill \

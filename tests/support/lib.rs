@@ -7,7 +7,7 @@
 //! loopback address and the network cannot be partitioned. The harness observes the agent only through files,
 //! subcommands, ZooKeeper and SQL. Its functions panic on failure.
 //!
-//! [`mysqld`], [`zookeeper`] and [`dns`] start standalone servers. [`world`] builds inputs for the decision core.
+//! [`mysqld`], [`zookeeper`] and [`dns`] start standalone servers.
 
 pub mod applications;
 mod balancer;
@@ -33,7 +33,6 @@ pub mod ports;
 pub mod probe;
 mod process;
 mod program;
-pub mod rng;
 mod router;
 mod sandbox;
 mod sites;
@@ -48,7 +47,6 @@ mod tree;
 mod unit;
 mod unread;
 mod version;
-pub mod world;
 mod writer;
 mod writer_connection;
 pub mod zookeeper;

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use mysql_ha_agent::model::records::Topology;
-use mysql_ha_agent::model::voting::VotingRules;
+use mysql_ha_core::model::records::Topology;
+use mysql_ha_core::model::voting::VotingRules;
 use serde_json::Value;
 
 use crate::{

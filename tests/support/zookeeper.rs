@@ -5,20 +5,20 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use mysql_ha_agent::model::action::{Op, Path, Purpose, Record, Write};
-use mysql_ha_agent::model::gtid::GtidSet;
-use mysql_ha_agent::model::reason::Reason;
-use mysql_ha_agent::model::records::{
-    AgentRecord, Durability, DurabilityMode, DurabilitySettings, Lease, Limits, Master, Role, Topology,
-};
-use mysql_ha_agent::model::snapshot::ClusterSnapshot;
-use mysql_ha_agent::model::time::{Moment, Wall};
 use mysql_ha_agent::zookeeper::lease_keeper::LeaseKeeper;
 use mysql_ha_agent::zookeeper::registration::Registration;
 use mysql_ha_agent::zookeeper::session::{Auth, Options, SessionHandle};
 use mysql_ha_agent::zookeeper::tree::Tree;
 use mysql_ha_agent::zookeeper::viewer::{Viewer, watch_cluster};
 use mysql_ha_agent::zookeeper::writer::Writer;
+use mysql_ha_core::model::action::{Op, Path, Purpose, Record, Write};
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::{
+    AgentRecord, Durability, DurabilityMode, DurabilitySettings, Lease, Limits, Master, Role, Topology,
+};
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::model::time::{Moment, Wall};
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::time::timeout;
 

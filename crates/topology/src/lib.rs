@@ -4,6 +4,8 @@
 //! [`model::records`] is stable. Nothing here decides a role or writes a node.
 
 pub mod model;
+#[cfg(feature = "session")]
 pub mod tls;
+#[cfg(feature = "session")]
 #[doc(hidden)]
 pub mod zookeeper;

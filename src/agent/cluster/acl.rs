@@ -7,8 +7,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use crate::model::snapshot::ClusterSnapshot;
 use crate::zookeeper::writer::Writer;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// The shortest interval between audits while there is nothing to repair.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(30);

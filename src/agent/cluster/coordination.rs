@@ -14,9 +14,6 @@ use crate::agent::shared::{BusyFlag, Shared};
 use crate::config::Config;
 use crate::config::sections::Readers;
 use crate::local_server::target::files;
-use crate::model::action::Write;
-use crate::model::records::{HistoryRecord, Mode};
-use crate::model::snapshot::ClusterSnapshot;
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, ExitMessage};
 use crate::zookeeper::lease_keeper::LeaseKeeper;
@@ -25,6 +22,9 @@ use crate::zookeeper::session::{self, Auth, SessionHandle};
 use crate::zookeeper::tree::Tree;
 use crate::zookeeper::viewer::{Viewer, watch_cluster};
 use crate::zookeeper::writer::Writer;
+use mysql_ha_core::model::action::Write;
+use mysql_ha_core::model::records::{HistoryRecord, Mode};
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// Number of role changes served, as in `history`.
 const HISTORY: usize = 20;

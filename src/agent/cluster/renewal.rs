@@ -10,14 +10,6 @@ use tokio::time::sleep;
 use tracing::{debug, info, warn};
 
 use crate::agent::shared::{ServerCell, Shared, now};
-use crate::core::decision::Decision;
-use crate::core::findings;
-use crate::core::lease::{Renewal, Schedule, Trigger, Wanted, writable_until};
-use crate::core::report::agent_record::agent_record;
-use crate::model::records::AgentRecord;
-use crate::model::snapshot::{ClusterSnapshot, Session};
-use crate::model::time::{Moment, in_ms};
-use crate::model::view::LocalLease;
 use crate::os::clock;
 use crate::os::files::lease_file::LeaseFile;
 use crate::os::files::presence;
@@ -25,6 +17,14 @@ use crate::os::runtime::exit::{Exit, ExitMessage};
 use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::registration::{Registration, RegistrationError};
 use crate::zookeeper::writer::Writer;
+use mysql_ha_core::decision::Decision;
+use mysql_ha_core::findings;
+use mysql_ha_core::lease::{Renewal, Schedule, Trigger, Wanted, writable_until};
+use mysql_ha_core::model::records::AgentRecord;
+use mysql_ha_core::model::snapshot::{ClusterSnapshot, Session};
+use mysql_ha_core::model::time::{Moment, in_ms};
+use mysql_ha_core::model::view::LocalLease;
+use mysql_ha_core::report::agent_record::agent_record;
 
 const GUARD_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 /// The delay before a failed write of the lease file is retried.

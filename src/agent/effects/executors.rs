@@ -12,13 +12,6 @@ use tracing::{debug, info, warn};
 use super::rejoin::{persist_clone_done, persist_clone_start};
 use crate::agent::context::TaskContext;
 use crate::agent::shared::{BusyFlag, BusyGuard, now};
-use crate::core::controller::dispatcher::Prerequisite;
-use crate::core::controller::execution::{Execution, ReadBack};
-use crate::core::eligibility::no_ops;
-use crate::model::action::{ActionId, MysqlAction, MysqlKind, Write};
-use crate::model::facts::ServerFacts;
-use crate::model::server::Server;
-use crate::model::time::in_ms;
 use crate::mysql::actions::control::{ActionResult, Control, ControlError, Settings};
 use crate::mysql::facts::Reading;
 use crate::os::files::presence::{self, BeingStopped, StopFile};
@@ -27,6 +20,13 @@ use crate::store;
 use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::{Outcome, Refusal, Writer};
+use mysql_ha_core::controller::dispatcher::Prerequisite;
+use mysql_ha_core::controller::execution::{Execution, ReadBack};
+use mysql_ha_core::eligibility::no_ops;
+use mysql_ha_core::model::action::{ActionId, MysqlAction, MysqlKind, Write};
+use mysql_ha_core::model::facts::ServerFacts;
+use mysql_ha_core::model::server::Server;
+use mysql_ha_core::model::time::in_ms;
 
 /// Maximum attempts to write an incident or history record.
 const ARCHIVE_ATTEMPTS: u32 = 5;

@@ -14,19 +14,19 @@ use tracing::{debug, error, info, warn};
 
 use super::hooks::HookRequest;
 use crate::agent::shared::{Deadline, HTTP_THREAD, Shared, now};
-use crate::core::fencing::containment::{IfBlocked, PROOF_INTERVAL};
-use crate::core::fencing::escalation::{FenceStep, time_for};
 use crate::http::metrics::{CONTAINED, NO_STEP};
-use crate::model::reason::Reason;
-use crate::model::records::Mode;
-use crate::model::time::{Moment, in_ms};
-use crate::model::unit::{Termination, Terminator};
 use crate::mysql::fencing::fence::{Fence, Fenced, KEEPALIVE, Report, keepalive_timeout};
 use crate::os::files::background_io::IO_TIMEOUT;
 use crate::store::ExitRecord;
+use mysql_ha_core::fencing::containment::{IfBlocked, PROOF_INTERVAL};
+use mysql_ha_core::fencing::escalation::{FenceStep, time_for};
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::Mode;
+use mysql_ha_core::model::time::{Moment, in_ms};
+use mysql_ha_core::model::unit::{Termination, Terminator};
 
 /// Maximum sleep between deadline checks. Renewals only postpone the deadline, so they need not wake this task. A new
-/// lease is noticed within this time, long before it expires (see [`crate::model::timing`]).
+/// lease is noticed within this time, long before it expires (see [`mysql_ha_core::model::timing`]).
 const MAX_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Polling interval while fencing is due, but the server is read-only or was just fenced.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(20);

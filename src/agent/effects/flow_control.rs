@@ -10,10 +10,10 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::agent::context::TaskContext;
-use crate::core::decision::Decision;
 use crate::mysql::actions::commit_delay;
 use crate::mysql::connection::LazyConnection;
 use crate::store;
+use mysql_ha_core::decision::Decision;
 
 /// How often an unchanged delay is verified, and a failure retried.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! Runs hooks (`hooks.*`) one at a time, in event order. [`crate::core::hooks::events`] decides which to run.
+//! Runs hooks (`hooks.*`) one at a time, in event order. [`mysql_ha_core::hooks::events`] decides which to run.
 //!
 //! One task watches the control loop, and another runs the programs. Only the controller's rules wait for a result
 //! ([`AwaitedHook`]).
@@ -13,15 +13,15 @@ use crate::agent::context::TaskContext;
 use crate::agent::shared::{ServerCell, Shared, now};
 use crate::config::Config;
 use crate::config::sections::{CommandLine, Hooks};
-use crate::core::context::Context;
-use crate::core::hooks::events::{Call, Event, HookTracker};
-use crate::core::report::health_checks::LoopSnapshot;
-use crate::model::action::{AwaitedHook, Op, Path, Purpose, Record, Write};
-use crate::model::reason::Reason;
-use crate::model::records::{Incident, Mode};
-use crate::model::results::HookRun;
 use crate::os::clock;
 use crate::os::programs::hook::Hook;
+use mysql_ha_core::context::Context;
+use mysql_ha_core::hooks::events::{Call, Event, HookTracker};
+use mysql_ha_core::model::action::{AwaitedHook, Op, Path, Purpose, Record, Write};
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::{Incident, Mode};
+use mysql_ha_core::model::results::HookRun;
+use mysql_ha_core::report::health_checks::LoopSnapshot;
 
 /// A request from another task.
 #[derive(Debug)]

@@ -9,8 +9,8 @@ use tracing::{info, warn};
 
 use crate::agent::shared::{ServerCell, now};
 use crate::config::Config;
-use crate::model::server::Server;
 use crate::store::{self, AgentFiles};
+use mysql_ha_core::model::server::Server;
 
 /// Restores the server state that the previous process persisted. Call before any task runs, so that a restarted agent
 /// cannot lift a manual fence.

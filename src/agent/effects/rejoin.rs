@@ -12,13 +12,13 @@ use tracing::{info, warn};
 
 use crate::agent::context::TaskContext;
 use crate::agent::shared::now;
-use crate::model::action::MysqlAction;
-use crate::model::filtered::FilteredData;
-use crate::model::rejoin::{CloneParams, CloneProgress, CloneRecord, RejoinRequest, RejoinResult};
-use crate::model::server::Server;
 use crate::mysql::actions::clone;
 use crate::mysql::connection::LazyConnection;
 use crate::store::{self, StoreError, with_timeout};
+use mysql_ha_core::model::action::MysqlAction;
+use mysql_ha_core::model::filtered::FilteredData;
+use mysql_ha_core::model::rejoin::{CloneParams, CloneProgress, CloneRecord, RejoinRequest, RejoinResult};
+use mysql_ha_core::model::server::Server;
 
 /// Polling interval for the clone's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -1,5 +1,5 @@
 //! Polls mysqld's systemd unit (`mysql.service_unit`) after a fence or clone has terminated mysqld, and starts it on
-//! request. The rules are in [`crate::core::recovery::restart`].
+//! request. The rules are in [`mysql_ha_core::recovery::restart`].
 //!
 //! Nothing waits for this task, because systemd can hang and a start can take minutes.
 
@@ -14,10 +14,10 @@ use super::executors::MysqlExecutor;
 use crate::agent::context::TaskContext;
 use crate::agent::shared::{Shared, now};
 use crate::local_server::mysqld::MysqldWatch;
-use crate::model::server::Server;
-use crate::model::unit::{Start, Termination, Terminator, UnitObservation};
 use crate::os::files::presence::StopFile;
 use crate::os::systemd::systemctl::Systemctl;
+use mysql_ha_core::model::server::Server;
+use mysql_ha_core::model::unit::{Start, Termination, Terminator, UnitObservation};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -72,7 +72,7 @@ impl UnitWatcher {
     }
 
     /// Returns the mysqld incarnation that we terminated, according to our fences, the guard's report and the `prestop`
-    /// state file (cases 2 and 4 in [`crate::core::recovery::restart`]).
+    /// state file (cases 2 and 4 in [`mysql_ha_core::recovery::restart`]).
     async fn termination(&self) -> Option<Termination> {
         let known = self.shared.server.inspect(|server| server.termination.clone());
         let report = if known.is_none() { self.shared.guard.report().await } else { None };

@@ -11,13 +11,13 @@ use tracing::warn;
 
 use crate::agent::context::TaskContext;
 use crate::agent::shared::now;
-use crate::core::context::Context;
-use crate::core::fencing::replaced;
-use crate::core::report::health_checks::LoopSnapshot;
-use crate::model::records::Mode;
 use crate::mysql::actions::control::ControlError;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::peer;
+use mysql_ha_core::context::Context;
+use mysql_ha_core::fencing::replaced;
+use mysql_ha_core::model::records::Mode;
+use mysql_ha_core::report::health_checks::LoopSnapshot;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(3);

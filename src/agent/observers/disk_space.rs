@@ -9,9 +9,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::agent::shared::ServerCell;
-use crate::model::facts::ServerFiles;
-use crate::model::server::{DiskSpace, Health};
 use crate::os::mysqld::datadir;
+use mysql_ha_core::model::facts::ServerFiles;
+use mysql_ha_core::model::server::{DiskSpace, Health};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The interval while the server is slow. The failure detector then needs to know whether the disk is full.

@@ -1,5 +1,5 @@
 //! Finds errant transactions in the binlog, determines whether they may have been acknowledged
-//! ([`crate::core::recovery::divergence`]), and saves a copy ([`crate::os::diverged`]).
+//! ([`mysql_ha_core::recovery::divergence`]), and saves a copy ([`crate::os::diverged`]).
 //!
 //! File I/O runs on a blocking thread, so a full or stalled disk delays neither decisions nor lease renewals. The
 //! result goes to [`Server::examined`], and the rule for diverged servers reports it.
@@ -17,17 +17,17 @@ use crate::agent::context::TaskContext;
 use crate::agent::shared::ServerCell;
 use crate::binlog::event::BinlogError;
 use crate::binlog::extract::{self, Preamble, ScanResult};
-use crate::core::recovery::divergence::{Trace, classify};
-use crate::core::recovery::rewind::FormerIncarnation;
-use crate::model::facts::ServerFiles;
-use crate::model::gtid::GtidSet;
-use crate::model::records::Topology;
-use crate::model::server::{Examined, Server, Verdict};
 use crate::os::clock;
 use crate::os::diverged::decrypted::{self, Client, Decrypted};
 use crate::os::diverged::{self, About, MAX_DECODE_BYTES, Part, TOOL};
 use crate::os::mysqld::datadir;
 use crate::store;
+use mysql_ha_core::model::facts::ServerFiles;
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::records::Topology;
+use mysql_ha_core::model::server::{Examined, Server, Verdict};
+use mysql_ha_core::recovery::divergence::{Trace, classify};
+use mysql_ha_core::recovery::rewind::FormerIncarnation;
 
 /// Maximum number of transactions in one copy.
 const MAX_TRANSACTIONS: usize = 100_000;

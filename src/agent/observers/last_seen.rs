@@ -16,13 +16,13 @@ use tracing::warn;
 use crate::agent::context::TaskContext;
 use crate::config::HostPort;
 use crate::config::sections::Endpoint;
-use crate::core::recovery::rewind::{FileId, LastSeen, WriteConditions};
-use crate::model::facts::{ServerFacts, ServerFiles};
-use crate::model::records::{DurabilityMode, Role, Topology};
-use crate::model::server::Server;
 use crate::os::mysqld::datadir::{self, DatadirError};
 use crate::os::mysqld::process::{FindError, Mysqld};
 use crate::store::{self, Persisted};
+use mysql_ha_core::model::facts::{ServerFacts, ServerFiles};
+use mysql_ha_core::model::records::{DurabilityMode, Role, Topology};
+use mysql_ha_core::model::server::Server;
+use mysql_ha_core::recovery::rewind::{FileId, LastSeen, WriteConditions};
 
 /// Maintains the state file until the program ends.
 pub(crate) async fn record_last_seen(ctx: TaskContext) {
@@ -182,8 +182,8 @@ fn last_seen(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::recovery::rewind::FormerIncarnation;
-    use crate::model::facts::{SemiSync, SemiSyncSource};
+    use mysql_ha_core::model::facts::{SemiSync, SemiSyncSource};
+    use mysql_ha_core::recovery::rewind::FormerIncarnation;
 
     fn facts(waits: bool) -> ServerFacts {
         let source = SemiSyncSource { on: waits, count: 1, strict: true };

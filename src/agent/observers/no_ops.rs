@@ -10,13 +10,13 @@ use tracing::{info, warn};
 use crate::agent::context::TaskContext;
 use crate::agent::shared::{ServerCell, Unclassified};
 use crate::binlog::statement::text_at;
-use crate::core::eligibility::no_ops::{candidates, proofs_survive, proven_by_peers};
-use crate::model::facts::{ServerFacts, ServerFiles};
-use crate::model::gtid::GtidSet;
-use crate::model::server::Server;
-use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::actions::no_ops::{Scanner, Truncated, is_maintenance};
 use crate::os::mysqld::datadir;
+use mysql_ha_core::eligibility::no_ops::{candidates, proofs_survive, proven_by_peers};
+use mysql_ha_core::model::facts::{ServerFacts, ServerFiles};
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::server::Server;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// Pause after a failed scan.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);

@@ -14,14 +14,14 @@ use tracing::{info, warn};
 use crate::agent::context::TaskContext;
 use crate::agent::shared::{ServerCell, now};
 use crate::config::Config;
-use crate::model::facts::{IoThread, ServerFacts};
-use crate::model::records::{Mode, Rehearsal, Rehearsals, SourceState, Topology};
-use crate::model::snapshot::{ClusterSnapshot, Versioned};
-use crate::model::timing;
 use crate::mysql::admin::rotation::certificate_expiry;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, LazyConnection, Target};
 use crate::mysql::probe::rehearsal::{Failure, LocalServer, Login};
+use mysql_ha_core::model::facts::{IoThread, ServerFacts};
+use mysql_ha_core::model::records::{Mode, Rehearsal, Rehearsals, SourceState, Topology};
+use mysql_ha_core::model::snapshot::{ClusterSnapshot, Versioned};
+use mysql_ha_core::model::timing;
 
 /// The pause between rounds. With two attempts and the next publication, a break shows within 10 s.
 const INTERVAL: Duration = Duration::from_secs(2);

@@ -10,15 +10,15 @@ use crate::agent::context::TaskContext;
 use crate::agent::shared::now;
 use crate::config::Config;
 use crate::local_server::target::own_target;
-use crate::model::link::Remote;
-use crate::model::records::Progress;
-use crate::model::remote::RemoteView;
-use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::peer;
 use crate::os::clock;
 use crate::zookeeper::tree::Tree;
 use crate::zookeeper::viewer::Viewer;
+use mysql_ha_core::model::link::Remote;
+use mysql_ha_core::model::records::Progress;
+use mysql_ha_core::model::remote::RemoteView;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// The time between two reads. Changes in another cluster arrive at once.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -9,19 +9,19 @@ use tracing::{info, warn};
 
 use crate::agent::context::TaskContext;
 use crate::agent::shared::now;
-use crate::core::health::detector::{self, FailureDetector, Next, Outcome, SHUTTING_DOWN};
-use crate::core::report::status::is_silenced;
-use crate::core::switchover::TARGET_PROBE_INTERVAL;
 use crate::local_server::mysqld::RESTART_TIME;
 use crate::local_server::target::tcp;
-use crate::model::gtid::GtidSet;
-use crate::model::node_config::NodeConfig;
-use crate::model::records::Role;
-use crate::model::server::Health;
-use crate::model::time::Moment;
 use crate::mysql::probe::{Beat, Prober};
 use crate::os::mysqld::process::Mysqld;
 use crate::os::mysqld::shutdown::{self, Shutdown};
+use mysql_ha_core::health::detector::{self, FailureDetector, Next, Outcome, SHUTTING_DOWN};
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::node_config::NodeConfig;
+use mysql_ha_core::model::records::Role;
+use mysql_ha_core::model::server::Health;
+use mysql_ha_core::model::time::Moment;
+use mysql_ha_core::report::status::is_silenced;
+use mysql_ha_core::switchover::TARGET_PROBE_INTERVAL;
 
 /// The shortest heartbeat interval that `degrade.check_period` can cause.
 const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
@@ -105,7 +105,7 @@ impl Watcher {
     }
 
     fn known_exited(&self) -> bool {
-        matches!(self.detector.process(), crate::model::server::Process::Exited { .. })
+        matches!(self.detector.process(), mysql_ha_core::model::server::Process::Exited { .. })
     }
 
     /// Runs one probe, and cancels it if mysqld exits.
@@ -279,10 +279,10 @@ mod tests {
     use super::*;
     use crate::agent::run;
     use crate::config::Config;
-    use crate::core::decision::{self, Decision};
-    use crate::model::reason::Reason;
-    use crate::model::records::Role;
-    use crate::model::rule::Rule;
+    use mysql_ha_core::decision::{self, Decision};
+    use mysql_ha_core::model::reason::Reason;
+    use mysql_ha_core::model::records::Role;
+    use mysql_ha_core::model::rule::Rule;
 
     fn with_period(period: &str) -> Config {
         crate::config::tests::config_with(&format!("degrade: {{check_period: {period}}}"))

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 
-use crate::core::decision::{Decision, Outcome, Reported};
-use crate::core::durability::unmanaged::HINT;
-use crate::core::message;
-use crate::model::reason::Reason;
-use crate::model::records::Report;
-use crate::model::rule::Rule;
-use crate::model::time::Moment;
 use crate::os::systemd::notify::Notifier;
+use mysql_ha_core::decision::{Decision, Outcome, Reported};
+use mysql_ha_core::durability::unmanaged::HINT;
+use mysql_ha_core::message;
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::Report;
+use mysql_ha_core::model::rule::Rule;
+use mysql_ha_core::model::time::Moment;
 
 /// How long a recurring decision is not logged again, such as probing a silent primary twice a second.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(10);

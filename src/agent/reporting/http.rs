@@ -10,11 +10,11 @@ use crate::agent::cluster::coordination::History;
 use crate::agent::context::TaskContext;
 use crate::agent::shared::{HTTP_THREAD, now};
 use crate::config::Config;
-use crate::core::report::health_checks::LoopSnapshot;
 use crate::http::routes::{AgentState, route};
 use crate::http::server::{Endpoint, Handler, Limits, serve};
 use crate::os::clock;
 use crate::os::runtime::limits::raise_open_files;
+use mysql_ha_core::report::health_checks::LoopSnapshot;
 
 /// Maximum concurrent connections, if the open files limit allows.
 const CONNECTIONS: u64 = 1100;

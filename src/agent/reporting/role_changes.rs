@@ -1,9 +1,9 @@
 //! Counts role changes for the metrics. Exactly one agent counts each change.
 
 use crate::http::metrics::Metrics;
-use crate::model::reason::Reason;
-use crate::model::records::Progress;
-use crate::model::view::View;
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::Progress;
+use mysql_ha_core::model::view::View;
 
 /// Tracks which role changes were counted. Changes that ended before the first observation are ignored.
 #[derive(Debug, Default)]

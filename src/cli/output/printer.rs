@@ -7,10 +7,10 @@ use std::process::ExitCode;
 use serde::Serialize;
 
 use super::screen::{Screen, print_stderr};
-use crate::model::records::RejoinRecord;
 use crate::operations::Reporter;
 use crate::os::runtime::exit::Exit;
 use crate::os::runtime::hint;
+use mysql_ha_core::model::records::RejoinRecord;
 
 /// Prints results to stdout, and steps too except with `--json`. All else goes to stderr.
 pub(crate) struct Printer {

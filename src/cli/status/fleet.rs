@@ -6,13 +6,13 @@ use tokio::time::{Instant, sleep};
 
 use super::{aligned, paint};
 use crate::config::Config;
-use crate::core::report::display::Level;
-use crate::core::report::fleet::{ClusterState, ClusterSummary, sort_worst_first};
 use crate::operations::session;
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, ExitMessage};
 use crate::os::runtime::hint;
 use crate::zookeeper::fleet::{self, ClusterRecords, FleetError};
+use mysql_ha_core::report::display::Level;
+use mysql_ha_core::report::fleet::{ClusterState, ClusterSummary, sort_worst_first};
 
 /// The most characters in a cell. `status` and `--json` have the whole message.
 const MAX_CELL: usize = 80;

@@ -1,4 +1,4 @@
-//! Text output and exit codes of `status` and `history`. [`crate::core::report`] computes the content.
+//! Text output and exit codes of `status` and `history`. [`mysql_ha_core::report`] computes the content.
 
 pub(crate) mod fleet;
 
@@ -7,10 +7,10 @@ use std::iter::once;
 use comfy_table::{Table, presets};
 
 use crate::cli::output::wrap::{INDENT, WIDTH, wrap};
-use crate::core::report::display::{self, COLUMNS, Level, Messages, RoleChange};
-use crate::core::report::status::{MemberStatus, Status};
-use crate::model::records::HistoryRecord;
 use crate::os::runtime::exit::Exit;
+use mysql_ha_core::model::records::HistoryRecord;
+use mysql_ha_core::report::display::{self, COLUMNS, Level, Messages, RoleChange};
+use mysql_ha_core::report::status::{MemberStatus, Status};
 
 /// Returns exit code 0 if the cluster is healthy, otherwise 1.
 pub(crate) fn exit(status: &Status) -> Exit {
@@ -155,13 +155,13 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::core::readiness::{Ages, Forecast};
-    use crate::core::report::status::status;
-    use crate::model::reason::Reason;
-    use crate::model::records::{MemberState, Role};
-    use crate::model::snapshot::{ClusterSnapshot, Node};
     use crate::operations::tests::{at, switched};
     use crate::os::clock;
+    use mysql_ha_core::model::reason::Reason;
+    use mysql_ha_core::model::records::{MemberState, Role};
+    use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node};
+    use mysql_ha_core::readiness::{Ages, Forecast};
+    use mysql_ha_core::report::status::status;
 
     fn status_with_max_age(snapshot: &ClusterSnapshot, second: u32, max_age: u64) -> Status {
         let max_age = Duration::from_secs(max_age);

@@ -2,7 +2,7 @@
 
 use super::super::{Config, ConfigErrors, Program, read};
 use super::MINIMAL;
-use crate::model::records::DurabilityMode;
+use mysql_ha_core::model::records::DurabilityMode;
 
 const TWO_KEYS: &str = "cluster: orders\nzookeeper: {hosts: ['zk1:2181']}\n";
 

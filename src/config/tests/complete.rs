@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::super::sections::{CommandLine, Endpoint, Mode, Readers, RejoinPolicy};
 use super::super::{Differences, HostPort};
 use super::{config_with, minimal_with, read};
-use crate::model::records::DurabilityMode;
+use mysql_ha_core::model::records::DurabilityMode;
 
 #[test]
 fn minimal_file_has_the_documented_defaults() {

@@ -1,4 +1,4 @@
-// Lays out /ui/state (src/core/report/dashboard.rs). The agent computes all facts about the cluster.
+// Lays out /ui/state (crates/core/src/report/dashboard.rs). The agent computes all facts about the cluster.
 // Every string is untrusted, and reaches the page only as a text node.
 'use strict';
 

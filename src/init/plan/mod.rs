@@ -14,14 +14,14 @@ use super::layout::{self, Read, config_option};
 use super::options::Options;
 use super::settings::{replication_user, secrets_path};
 use crate::config::{Config, Secret};
-use crate::core::eligibility::requirements::{self, Init};
-use crate::core::findings;
-use crate::model::finding::Finding;
-use crate::model::records::{AgentRecord, DurabilityMode, Mode};
-use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::mysql::admin::provision::{self, Server};
 use crate::mysql::admin::rotation::CA_FILE;
 use crate::mysql::connection::literal;
+use mysql_ha_core::eligibility::requirements::{self, Init};
+use mysql_ha_core::findings;
+use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::records::{AgentRecord, DurabilityMode, Mode};
+use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node};
 
 /// The name and library of each plugin that the agent needs.
 const PLUGINS: [(&str, &str); 3] = [

@@ -1,4 +1,4 @@
-//! Replaces the local data with the CLONE plugin. [`crate::core::recovery::preconditions`] describes the plugin's
+//! Replaces the local data with the CLONE plugin. [`mysql_ha_core::recovery::preconditions`] describes the plugin's
 //! behaviour on 9.7.
 
 use std::time::Duration;
@@ -10,11 +10,11 @@ use tokio::time::{Instant, sleep};
 
 use super::control::Control;
 use super::replicate;
-use crate::model::rejoin::{CloneState, CloneStatus};
 use crate::mysql::connection::error::{MysqlError, OrEmpty, code};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::{Connection, LazyConnection, Location, MAX_LOCK_WAIT, STATEMENT_TIMEOUT, literal};
 use crate::mysql::replication::semisync;
+use mysql_ha_core::model::rejoin::{CloneState, CloneStatus};
 
 /// Timeout for CLONE to report its start. It first connects to the donor and validates it.
 const START_TIMEOUT: Duration = Duration::from_secs(20);

@@ -1,4 +1,4 @@
-//! Sets `binlog_group_commit_sync_delay` for [`crate::core::flow_control`], and restores the operator's value.
+//! Sets `binlog_group_commit_sync_delay` for [`mysql_ha_core::flow_control`], and restores the operator's value.
 //!
 //! A value is ours if it ends in [`SIGNATURE`] and our account has set it. That evidence is in mysqld and changes
 //! together with the value, so no crash can separate them. Any other value is the operator's, and becomes the floor.

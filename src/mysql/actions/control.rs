@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::model::facts::{Channel, IoThread};
-use crate::model::gtid::GtidSet;
-use crate::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::model::facts::{Channel, IoThread};
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::WithOperation;
@@ -61,7 +61,7 @@ pub struct Control {
     pub(crate) has_old_password: bool,
     pub(crate) reader: facts::Reader,
     pub(super) option_store: OptionStore,
-    /// The GTIDs that comparisons with the primary ignore ([`crate::core::eligibility::no_ops::not_compared`]).
+    /// The GTIDs that comparisons with the primary ignore ([`mysql_ha_core::eligibility::no_ops::not_compared`]).
     pub(crate) no_ops: GtidSet,
     /// Counts clones after which mysqld could not restart itself ([`Control::copied`]).
     pub(crate) copied: watch::Sender<u32>,

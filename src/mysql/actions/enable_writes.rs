@@ -13,8 +13,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::model::time::Moment;
 use crate::os::clock;
+use mysql_ha_core::model::time::Moment;
 
 use super::control::Control;
 use super::{binlog, events, partial_transaction};

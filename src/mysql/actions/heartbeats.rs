@@ -1,9 +1,9 @@
-//! Commits our server's errant heartbeats on the primary; see [`crate::core::roles::replica::heartbeats`] for the
+//! Commits our server's errant heartbeats on the primary; see [`mysql_ha_core::roles::replica::heartbeats`] for the
 //! hazards. Also sets up heartbeat connections so that their transactions can be recognized.
 
 use std::time::Duration;
 
-use crate::model::gtid::GtidSet;
+use mysql_ha_core::model::gtid::GtidSet;
 
 use super::control::{Control, READING_GTIDS};
 use crate::mysql::connection::error::MysqlError;

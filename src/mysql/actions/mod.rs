@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::model::action::MysqlAction;
+use mysql_ha_core::model::action::MysqlAction;
 
 use super::connection::error::MysqlError;
 use super::connection::outcome::{ActionResult, ControlError, WithOperation};

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 use mysql_ha_client::lexer::{Lexer, Token};
 
 use super::control::{Control, READING_GTIDS};
-use crate::core::eligibility::no_ops::Scan;
-use crate::model::gtid::GtidSet;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal, within};
 use crate::mysql::peer;
+use mysql_ha_core::eligibility::no_ops::Scan;
+use mysql_ha_core::model::gtid::GtidSet;
 
 /// Events per query.
 const PAGE: usize = 500;

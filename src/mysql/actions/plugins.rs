@@ -24,7 +24,7 @@ async fn missing(conn: &mut LazyConnection) -> Result<Vec<Missing>, ControlError
     Ok(missing)
 }
 
-/// See `MysqlAction::LoadSemiSync`, and [`crate::core::durability::plugins`] for the hazards.
+/// See `MysqlAction::LoadSemiSync`, and [`mysql_ha_core::durability::plugins`] for the hazards.
 pub(crate) async fn load(control: &mut Control, lift: bool) -> Result<ActionResult, ControlError> {
     let missing = missing(&mut control.conn).await?;
     if missing.is_empty() {

@@ -1,12 +1,12 @@
 //! Recovers a channel whose relay logs are missing, truncated or corrupt.
 
 use super::control::{Control, READING_GTIDS};
-use crate::model::facts::Channel;
-use crate::model::gtid::GtidSet;
 use crate::mysql::connection::STATEMENT_TIMEOUT;
 use crate::mysql::connection::outcome::{ControlError, WithOperation};
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::facts::{FATAL_ERROR, RELAY_LOG_ERRORS};
+use mysql_ha_core::model::facts::Channel;
+use mysql_ha_core::model::gtid::GtidSet;
 
 /// Returns whether the applier stopped because it cannot open or read the relay log.
 fn is_damaged(channel: &Channel) -> bool {

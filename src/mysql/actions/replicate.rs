@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::model::backlog::FAR;
-use crate::model::facts::{Channel, IoThread};
-use crate::model::gtid::GtidSet;
+use mysql_ha_core::model::backlog::FAR;
+use mysql_ha_core::model::facts::{Channel, IoThread};
+use mysql_ha_core::model::gtid::GtidSet;
 
 use super::control::{Control, MAX_INTERVALS_IN_SQL, READING_GTIDS, applier_error};
 use crate::mysql::connection::error::{MysqlError, code};

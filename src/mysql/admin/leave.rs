@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::model::gtid::GtidSet;
 use crate::mysql::connection::dialect::SemiSync;
 use crate::mysql::connection::outcome::{ControlError, WithOperation};
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, identifier, literal};
 use crate::mysql::replication::semisync;
+use mysql_ha_core::model::gtid::GtidSet;
 
 /// Interval between reads of the primary's heartbeat.
 const POLL: Duration = Duration::from_millis(100);

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::model::gtid::GtidSet;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT};
+use mysql_ha_core::model::gtid::GtidSet;
 
 /// Returns whether the server has no schema besides MySQL's own and the `heartbeat` schema. Any global privilege shows
 /// all of them ("SHOW DATABASES Statement" in the manual).

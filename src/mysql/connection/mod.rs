@@ -26,9 +26,9 @@ use tokio::runtime::Builder;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::model::gtid::GtidSet;
 use crate::os::mysqld::socket::TrustedSocket;
 use error::{MysqlError, code};
+use mysql_ha_core::model::gtid::GtidSet;
 
 /// Default statement timeout. The slowest statements, which start and stop replication, take about 10 ms on an idle
 /// server.

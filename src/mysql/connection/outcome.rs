@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::model::action::ActionError;
-pub use crate::model::action::ActionResult;
-use crate::model::gtid::GtidSet;
+use mysql_ha_core::model::action::ActionError;
+pub use mysql_ha_core::model::action::ActionResult;
+use mysql_ha_core::model::gtid::GtidSet;
 
 use super::BadAddress;
 use super::error::MysqlError;

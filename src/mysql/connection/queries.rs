@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::dialect::Version;
 use super::error::{MysqlError, OrEmpty};
 use super::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, first_row, gtid_set};
-use crate::model::gtid::GtidSet;
+use mysql_ha_core::model::gtid::GtidSet;
 
 const STATE: &str =
     "SELECT @@server_uuid AS uuid, @@global.super_read_only AS super_read_only, @@global.read_only AS read_only";

@@ -10,8 +10,10 @@ pub mod setup;
 
 use std::time::{Duration, Instant};
 
-use crate::core::eligibility::filters;
-use crate::model::facts::{Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts, ServerFiles};
+use mysql_ha_core::eligibility::filters;
+use mysql_ha_core::model::facts::{
+    Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts, ServerFiles,
+};
 
 use super::connection::dialect::{Flavor, SemiSync as Generation};
 use super::connection::error::{MysqlError, OrEmpty, code};

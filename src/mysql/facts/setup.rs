@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::model::facts::DumpThread;
-use crate::model::gtid::GtidSet;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, Row, Target, within};
 use crate::mysql::replication::channel;
 use crate::mysql::replication::channel_options::{ChannelOptions, offers_tls, parse_account};
+use mysql_ha_core::model::facts::DumpThread;
+use mysql_ha_core::model::gtid::GtidSet;
 
 const PLUGINS: &str = "SELECT LOWER(PLUGIN_NAME) AS name, PLUGIN_TYPE AS kind FROM information_schema.PLUGINS WHERE PLUGIN_STATUS = 'ACTIVE'";
 

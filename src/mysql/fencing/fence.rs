@@ -1,4 +1,4 @@
-//! Fences the local server within a time budget. [`crate::core::fencing::escalation`] defines the escalation steps.
+//! Fences the local server within a time budget. [`mysql_ha_core::fencing::escalation`] defines the escalation steps.
 //!
 //! The fence keeps two dedicated connections open ([`Fence::keep_open`]), because connecting takes 25 ms and logins can
 //! hang behind blocked commits (`docs/internals/hazards.md#16-stuck-commits`). One runs the read-only statement, which
@@ -15,11 +15,11 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::containment::{self, READ_ONLY};
-use crate::core::fencing::containment::{IfBlocked, PROOF_INTERVAL};
-use crate::core::fencing::escalation::{FenceStep, ScheduledStep, escalation};
 use crate::os::mysqld::process::{Mysqld, ProcessId};
 use crate::os::mysqld::shutdown::{self, Shutdown};
 use crate::os::programs::command;
+use mysql_ha_core::fencing::containment::{IfBlocked, PROOF_INTERVAL};
+use mysql_ha_core::fencing::escalation::{FenceStep, ScheduledStep, escalation};
 
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::job::Job;

@@ -22,10 +22,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::fence::{Fence, Fenced, Report, step_deadline};
-use crate::core::fencing::containment::IfBlocked;
-use crate::core::fencing::escalation::{FenceStep, escalation};
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::replication::semisync::waiting_commits;
+use mysql_ha_core::fencing::containment::IfBlocked;
+use mysql_ha_core::fencing::escalation::{FenceStep, escalation};
 
 const LIST_TIMEOUT: Duration = Duration::from_millis(500);
 

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use crate::core::health::write_progress::LogBytes;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::sessions::blockers::{self, Session};
+use mysql_ha_core::health::write_progress::LogBytes;
 
 const LOG_BYTES: &str = "SELECT \
     (SELECT SUM_NUMBER_OF_BYTES_WRITE FROM performance_schema.file_summary_by_event_name \

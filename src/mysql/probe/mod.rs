@@ -24,14 +24,14 @@ use super::connection::{LazyConnection, Target, identifier, literal, within};
 use super::facts::{self, Reading};
 use super::fencing::containment::READ_ONLY;
 use super::sessions::blockers::{self, Session, benign_explanation};
-use crate::core::health::detector::Outcome;
-use crate::core::health::write_progress::WriteProgress;
-use crate::model::facts::{DumpThread, ServerFacts, ack_senders};
-use crate::model::gtid::GtidSet;
-use crate::model::server::Heartbeat;
-use crate::model::time::Moment;
 use crate::os::clock;
 use activity::{Activity, Diagnosis};
+use mysql_ha_core::health::detector::Outcome;
+use mysql_ha_core::health::write_progress::WriteProgress;
+use mysql_ha_core::model::facts::{DumpThread, ServerFacts, ack_senders};
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::server::Heartbeat;
+use mysql_ha_core::model::time::Moment;
 
 /// Timeout for probe writes. In practice they wait until they finish or are killed.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);

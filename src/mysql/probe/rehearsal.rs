@@ -9,13 +9,13 @@ use mysql_async::SslOpts;
 use mysql_ha_topology::tls::files::Material;
 use rustix::fs::OFlags;
 
-use crate::model::records::SourceState;
 use crate::mysql::admin::grants;
 use crate::mysql::connection::error::{MysqlError, code};
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, Target, ssl_options};
 use crate::mysql::replication::channel;
 use crate::mysql::replication::channel_options::ChannelOptions;
+use mysql_ha_core::model::records::SourceState;
 
 /// The statements after which a refused login may succeed. The applier counts them too.
 const ACCOUNT_CHANGES: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_alter_user', 'Com_create_user', \

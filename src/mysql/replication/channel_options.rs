@@ -13,12 +13,12 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::channel;
-use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::{ControlError, WithOperation};
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
 use crate::store::{self, StateFile, StoreError};
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// How long to wait for another member or for the disk. Either may hang.
 const OPTIONAL_STEP_TIMEOUT: Duration = Duration::from_secs(1);

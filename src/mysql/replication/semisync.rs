@@ -8,13 +8,13 @@
 
 use std::time::Duration;
 
-use crate::core::findings;
 use crate::mysql::connection::dialect::SemiSync;
 use crate::mysql::connection::error::{MysqlError, code};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT};
 use crate::mysql::sessions::blockers;
+use mysql_ha_core::findings;
 
 /// The maximum semi-sync timeout, which is infinite in practice. The default falls back to asynchronous replication
 /// after 10 s (`docs/internals/hazards.md#9-semi-sync-fallback`).

@@ -1,5 +1,5 @@
 //! Waits for open transactions before a switchover disables writes.
-//! [`crate::core::switchover::drain`] decides which.
+//! [`mysql_ha_core::switchover::drain`] decides which.
 //!
 //! The source is `performance_schema.events_transactions_current`, which is enabled by default since 8.0.
 //! `information_schema.INNODB_TRX` is cached for 100 ms, and lacks a transaction that has only run `BEGIN`.
@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::core::switchover::drain::{Drain, NOTICE, Transaction};
-use crate::model::records::{ROUTER_PREFIX, SESSION_ATTRIBUTE};
-use crate::model::time::Moment;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::ActionResult;
 use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT, literal};
+use mysql_ha_core::model::records::{ROUTER_PREFIX, SESSION_ATTRIBUTE};
+use mysql_ha_core::model::time::Moment;
+use mysql_ha_core::switchover::drain::{Drain, NOTICE, Transaction};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 

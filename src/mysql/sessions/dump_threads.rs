@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::blockers::is_dump_thread;
-use crate::model::facts::DumpThread;
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT};
+use mysql_ha_core::model::facts::DumpThread;
 
 /// A replica identifies itself and requests semi-sync through user variables. Servers before 8.0.26 and the old plugin
 /// use the `slave` names. The join is by thread id, so the variables of client sessions are not read.

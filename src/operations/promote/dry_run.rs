@@ -6,12 +6,12 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::config::Config;
-use crate::core::readiness::Forecast;
 use crate::local_server::target::own_target;
-use crate::model::reason::Reason;
-use crate::model::records::HistoryRecord;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::sessions::{blockers, drain};
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::HistoryRecord;
+use mysql_ha_core::readiness::Forecast;
 
 /// Timeout for each query on the primary.
 const LIMIT: Duration = Duration::from_secs(3);
@@ -151,9 +151,9 @@ impl DryRunReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::gtid::GtidSet;
-    use crate::model::records::Phases;
-    use crate::model::time::Wall;
+    use mysql_ha_core::model::gtid::GtidSet;
+    use mysql_ha_core::model::records::Phases;
+    use mysql_ha_core::model::time::Wall;
 
     fn took(cause: Reason, ms: f64) -> HistoryRecord {
         HistoryRecord {

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use super::plan::{Candidate, Plan};
-use crate::core::context::Context;
-use crate::core::eligibility::candidates::{why_not_chosen, why_not_promotable};
-use crate::core::eligibility::non_sync;
-use crate::core::quorum::Lock;
-use crate::core::readiness::{Ages, ExpectedVotes};
-use crate::core::records::topology;
-use crate::model::finding::Finding;
-use crate::model::records::{DurabilityMode, Topology};
-use crate::model::snapshot::ClusterSnapshot;
-use crate::model::time::Wall;
+use mysql_ha_core::context::Context;
+use mysql_ha_core::eligibility::candidates::{why_not_chosen, why_not_promotable};
+use mysql_ha_core::eligibility::non_sync;
+use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::records::{DurabilityMode, Topology};
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::model::time::Wall;
+use mysql_ha_core::quorum::Lock;
+use mysql_ha_core::readiness::{Ages, ExpectedVotes};
+use mysql_ha_core::records::topology;
 
 /// Returns the maximum time until an unresponsive agent's lease expires, or `None` while that agent responds.
 ///
@@ -100,9 +100,9 @@ fn second_writer(ctx: &Context<'_>, old_primary: Option<&str>) -> Option<String>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::snapshot::Node;
     use crate::operations::tests::{at, seen};
     use crate::os::clock;
+    use mysql_ha_core::model::snapshot::Node;
 
     /// db1 is the primary with a 10 s lease. Its agent last published at second 10.
     fn silent_since_10() -> ClusterSnapshot {

@@ -3,9 +3,9 @@
 
 use super::plan::Plan;
 use crate::config::Config;
-use crate::model::records::Mode;
-use crate::model::snapshot::ClusterSnapshot;
 use crate::os::runtime::exit::Exit;
+use mysql_ha_core::model::records::Mode;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// Returns the exit code and the reason for not switching over, or `None` if `plan` decides.
 ///
@@ -37,9 +37,9 @@ pub(crate) fn reason_to_stay(config: &Config, snapshot: &ClusterSnapshot, plan: 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::snapshot::Node;
     use crate::operations::promote::plan;
     use crate::operations::tests::{seen, switched};
+    use mysql_ha_core::model::snapshot::Node;
 
     /// Evaluates `reason_to_stay` on `host` with the given `failover.mode`.
     fn skip_reason(host: &str, mode: &str, snapshot: &ClusterSnapshot) -> Option<(Exit, String)> {

@@ -11,28 +11,28 @@ use serde::Serialize;
 use tokio::signal::ctrl_c;
 
 use crate::config::Config;
-use crate::core::admin::promote::{Options, can_switch_over, failover_target, switchover_target};
-use crate::core::context::Context;
-use crate::core::eligibility::candidates::only_by_name;
-use crate::core::findings;
-use crate::core::hooks::pre_promote::held_until;
-use crate::core::readiness;
-use crate::core::records::topology;
-use crate::core::switchover::{Obstacle, obstacle};
-use crate::model::action::{Op, Path, Record};
-use crate::model::finding::Finding;
-use crate::model::node_config::NodeConfig;
-use crate::model::reason::Reason;
-use crate::model::records::{Progress, SwitchoverRequest, Topology};
-use crate::model::snapshot::ClusterSnapshot;
-use crate::model::time::{Moment, milliseconds};
-use crate::model::timing;
 use crate::operations::Reporter;
 use crate::operations::session::{self, Tree};
 use crate::operations::side_effects;
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use dry_run::{Downtime, DryRunReport};
+use mysql_ha_core::admin::promote::{Options, can_switch_over, failover_target, switchover_target};
+use mysql_ha_core::context::Context;
+use mysql_ha_core::eligibility::candidates::only_by_name;
+use mysql_ha_core::findings;
+use mysql_ha_core::hooks::pre_promote::held_until;
+use mysql_ha_core::model::action::{Op, Path, Record};
+use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::node_config::NodeConfig;
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::{Progress, SwitchoverRequest, Topology};
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::model::time::{Moment, milliseconds};
+use mysql_ha_core::model::timing;
+use mysql_ha_core::readiness;
+use mysql_ha_core::records::topology;
+use mysql_ha_core::switchover::{Obstacle, obstacle};
 use plan::{Candidate, Plan};
 
 /// How long a switchover waits for its target, unless the operator says otherwise.
@@ -480,10 +480,10 @@ fn in_progress(request: &SwitchoverRequest, snapshot: &ClusterSnapshot) -> bool 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::gtid::GtidSet;
-    use crate::model::records::{Handover, SourceRecord};
-    use crate::model::snapshot::Node;
     use crate::operations::tests::{at, seen, switched};
+    use mysql_ha_core::model::gtid::GtidSet;
+    use mysql_ha_core::model::records::{Handover, SourceRecord};
+    use mysql_ha_core::model::snapshot::Node;
 
     /// If the primary fails after the release and no election can succeed, a manual promotion must still work.
     #[test]

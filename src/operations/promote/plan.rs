@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::dry_run::DryRunReport;
-use crate::model::finding::Finding;
+use mysql_ha_core::model::finding::Finding;
 
 /// What `promote` would do; the JSON form of `promote --dry-run --json`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]

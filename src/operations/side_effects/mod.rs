@@ -9,12 +9,12 @@ use futures_util::future::join_all;
 
 use crate::config::Config;
 use crate::local_server::target::own_target;
-use crate::model::facts::DumpThread;
-use crate::model::finding::Finding;
-use crate::model::gtid::GtidSet;
-use crate::model::records::Topology;
-use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::facts::setup::{self, Setup};
+use mysql_ha_core::model::facts::DumpThread;
+use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::records::Topology;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// The longest that an unresponsive member delays the command.
 const LIMIT: Duration = Duration::from_secs(2);

@@ -6,22 +6,22 @@ use tokio::time::Instant;
 
 use super::{has_writer, source, update};
 use crate::config::{Config, HostPort};
-use crate::core::eligibility::candidates::allows_promotion;
-use crate::core::findings;
-use crate::core::report::status::LinkStatus;
-use crate::core::standby::follow::{self, Data, Sides};
 use crate::local_server::target::own_target;
-use crate::model::link::{Link, Remote};
-use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, Mode, RejoinProgress, Topology};
-use crate::model::remote::RemoteView;
-use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::admin::standby;
 use crate::mysql::connection::LazyConnection;
 use crate::operations::Reporter;
 use crate::operations::session::{self, Tree};
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, ExitMessage, refused, usage};
+use mysql_ha_core::eligibility::candidates::allows_promotion;
+use mysql_ha_core::findings;
+use mysql_ha_core::model::link::{Link, Remote};
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::{AgentRecord, Mode, RejoinProgress, Topology};
+use mysql_ha_core::model::remote::RemoteView;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::report::status::LinkStatus;
+use mysql_ha_core::standby::follow::{self, Data, Sides};
 
 /// How long the agents may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(45);

@@ -5,14 +5,14 @@ mod source;
 pub(crate) mod takeover;
 
 use crate::config::Config;
-use crate::core::findings;
-use crate::model::action::Op;
-use crate::model::link::{Link, Remote};
-use crate::model::records::Topology;
-use crate::model::snapshot::ClusterSnapshot;
 use crate::operations::session::{self, Tree};
 use crate::os::runtime::exit::{ExitMessage, refused};
 use crate::zookeeper::writer::Outcome;
+use mysql_ha_core::findings;
+use mysql_ha_core::model::action::Op;
+use mysql_ha_core::model::link::{Link, Remote};
+use mysql_ha_core::model::records::Topology;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// How often a change of `topology` is tried. The agents write it too.
 const ATTEMPTS: usize = 5;

@@ -1,16 +1,16 @@
 //! Logs in to the source as the members will.
 
 use crate::config::Config;
-use crate::core::eligibility::candidates::series;
 use crate::local_server::target::own_target;
-use crate::model::link::Remote;
-use crate::model::records::AgentRecord;
-use crate::model::remote::RemoteView;
 use crate::mysql::admin::{provision, standby};
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, Target};
 use crate::mysql::peer;
 use crate::os::clock;
+use mysql_ha_core::eligibility::candidates::series;
+use mysql_ha_core::model::link::Remote;
+use mysql_ha_core::model::records::AgentRecord;
+use mysql_ha_core::model::remote::RemoteView;
 
 fn replica_at(config: &Config, address: &str, user: &str) -> Result<Target, MysqlError> {
     let target = own_target(config).account_at(address, user, config.mysql.replication.password.reveal());
@@ -25,7 +25,7 @@ pub(super) async fn read(config: &Config, address: &str) -> Result<RemoteView, M
 
 /// The hints of these errors are about the local server.
 pub(super) fn without_hint(error: MysqlError) -> String {
-    crate::core::message::split_hints(&error.to_string()).0.to_owned()
+    mysql_ha_core::message::split_hints(&error.to_string()).0.to_owned()
 }
 
 /// Proves that each of the `members` can replicate from `address` with TLS.

@@ -6,13 +6,7 @@ use futures_util::future::join_all;
 
 use super::{source, update};
 use crate::config::Config;
-use crate::core::findings;
-use crate::core::report::status::LinkStatus;
-use crate::core::standby::follow;
 use crate::local_server::target::own_target;
-use crate::model::link::{Link, Remote};
-use crate::model::records::{Progress, SwitchoverRequest};
-use crate::model::snapshot::ClusterSnapshot;
 use crate::mysql::admin::standby;
 use crate::mysql::connection::{LazyConnection, within};
 use crate::mysql::peer;
@@ -21,6 +15,12 @@ use crate::operations::promote::{self, DEFAULT_TIMEOUT};
 use crate::operations::session::{self, Tree};
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, ExitMessage, refused};
+use mysql_ha_core::findings;
+use mysql_ha_core::model::link::{Link, Remote};
+use mysql_ha_core::model::records::{Progress, SwitchoverRequest};
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::report::status::LinkStatus;
+use mysql_ha_core::standby::follow;
 
 /// How long a server of a lost site gets to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::files::errors::if_exists;
 use super::mysqld::datadir::{copy_budget, excerpt};
-use crate::model::gtid::GtidSet;
+use mysql_ha_core::model::gtid::GtidSet;
 
 /// How many of the newest copies are kept.
 const MAX_ARCHIVES: usize = 20;

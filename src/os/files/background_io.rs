@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 
-use crate::model::time::Moment;
 use crate::os::clock;
+use mysql_ha_core::model::time::Moment;
 
 /// How long a caller waits for disk I/O.
 pub(crate) const IO_TIMEOUT: Duration = Duration::from_millis(50);

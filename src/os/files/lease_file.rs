@@ -32,7 +32,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use super::checksum::checksum;
 use super::errors::if_exists;
 use super::{presence, private};
-use crate::model::time::Moment;
+use mysql_ha_core::model::time::Moment;
 
 /// Bytes in the file.
 pub const SIZE: usize = 112;

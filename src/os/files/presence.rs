@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 use super::background_io::BackgroundIo;
 use super::checksum::checksum;
 use super::private;
-use crate::model::time::Moment;
+use mysql_ha_core::model::time::Moment;
 
 /// Size of the record in each file, in bytes.
 const RECORD_BYTES: usize = 512;

@@ -10,10 +10,10 @@ use std::time::UNIX_EPOCH;
 use rustix::fs::{AtFlags, CWD, OFlags, unlinkat};
 
 use super::untrusted::{self, RegularFile};
-use crate::core::recovery::rewind::FileId;
-use crate::model::facts::ServerFiles;
-use crate::model::server::DiskSpace;
 use crate::os::files::presence;
+use mysql_ha_core::model::facts::ServerFiles;
+use mysql_ha_core::model::server::DiskSpace;
+use mysql_ha_core::recovery::rewind::FileId;
 
 /// Size limit of `auto.cnf`. Unit: bytes.
 const MAX_AUTO_CNF: u64 = 64 << 10;

@@ -1,7 +1,7 @@
 //! Formats messages of the form `problem; hint: fix` for terminals and logs.
 
-use crate::core::message::HINT;
-pub(crate) use crate::core::message::split_hints as split;
+use mysql_ha_core::message::HINT;
+pub(crate) use mysql_ha_core::message::split_hints as split;
 
 /// Moves each hint to its own line, indented like the line that it came from.
 pub(crate) fn on_own_line(text: &str) -> String {

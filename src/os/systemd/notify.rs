@@ -8,9 +8,9 @@ use std::time::Duration;
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::model::time::Moment;
 use crate::os::files::background_io::IO_TIMEOUT;
 use crate::os::runtime::queue::Queue;
+use mysql_ha_core::model::time::Moment;
 
 const QUEUE_CAPACITY: usize = 16;
 

@@ -5,8 +5,8 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use crate::model::unit::{Unit, property};
 use crate::os::programs::command::run_with_output;
+use mysql_ha_core::model::unit::{Unit, property};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a start, including `prestart` and crash recovery. A slower start continues in the background.
@@ -106,7 +106,7 @@ fn commands<'a>(text: &'a str, key: &str) -> impl Iterator<Item = &'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::unit::Terminator;
+    use mysql_ha_core::model::unit::Terminator;
 
     /// Creates a `systemctl` stub that logs its calls, prints `state` for `show`, and runs `on_start` for `start`.
     fn systemctl(dir: &std::path::Path, state: &str, on_start: &str) -> Systemctl {

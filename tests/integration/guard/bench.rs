@@ -6,13 +6,13 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use mysql_ha_agent::core::fencing::tracking::{FenceReport, GuardReport};
-use mysql_ha_agent::model::rule::GuardRule;
-use mysql_ha_agent::model::time::Moment;
 use mysql_ha_agent::os::clock;
 use mysql_ha_agent::os::files::lease_file::LeaseFile;
 use mysql_ha_agent::os::files::presence;
 use mysql_ha_agent::store::{self, Member, StateDir};
+use mysql_ha_core::fencing::tracking::{FenceReport, GuardReport};
+use mysql_ha_core::model::rule::GuardRule;
+use mysql_ha_core::model::time::Moment;
 use support::mysqld::{LONG, Server};
 use support::{Unread, binary};
 

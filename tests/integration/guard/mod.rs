@@ -6,14 +6,14 @@ mod bench;
 use std::time::Duration;
 
 use bench::{BUDGET, Bench, boot_id, is_release};
-use mysql_ha_agent::core::fencing::tracking::FenceProgress;
-use mysql_ha_agent::model::reason::Reason;
-use mysql_ha_agent::model::rule::GuardRule;
-use mysql_ha_agent::model::time::Moment;
 use mysql_ha_agent::mysql::connection::Connection;
 use mysql_ha_agent::os::clock::now;
 use mysql_ha_agent::os::files::lease_file::LeaseFile;
 use mysql_ha_agent::os::mysqld::process::Mysqld;
+use mysql_ha_core::fencing::tracking::FenceProgress;
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::rule::GuardRule;
+use mysql_ha_core::model::time::Moment;
 use support::mysqld::LONG;
 
 /// A lease long enough to do something in, short enough to wait for.

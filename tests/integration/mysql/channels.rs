@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::mysql::actions::control::{ActionResult, Control, Settings};
 use mysql_ha_agent::mysql::facts::setup;
+use mysql_ha_core::model::action::MysqlAction;
 use support::mysqld::{LONG, Server};
 
 use super::control::{executed, follow, settings, status};

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::model::action::MysqlAction;
-use mysql_ha_agent::model::rejoin::CloneParams;
 use mysql_ha_agent::mysql::actions::clone::status;
 use mysql_ha_agent::mysql::actions::control::{ActionResult, Control, ControlError};
 use mysql_ha_agent::mysql::connection::{LazyConnection, Target};
+use mysql_ha_core::model::action::MysqlAction;
+use mysql_ha_core::model::rejoin::CloneParams;
 use support::mysqld::{LONG, Server};
 
 use super::control::settings;

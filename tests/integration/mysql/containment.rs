@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::fencing::containment::IfBlocked;
-use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::mysql::connection::Connection;
 use mysql_ha_agent::mysql::fencing::fence::{Fence, Fenced};
 use mysql_ha_agent::os::clock;
+use mysql_ha_core::fencing::containment::IfBlocked;
+use mysql_ha_core::model::action::MysqlAction;
 use support::mysqld::{LONG, Server};
 
 use super::fence::{fence_of, hanging, server, session};

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::model::action::{ActionError, MysqlAction};
-use mysql_ha_agent::model::gtid::GtidSet;
-use mysql_ha_agent::model::time::Moment;
 use mysql_ha_agent::mysql::actions::control::{ActionResult, Control, ControlError, Settings};
 use mysql_ha_agent::mysql::actions::enable_writes;
 use mysql_ha_agent::mysql::actions::events::record_disabled;
 use mysql_ha_agent::mysql::admin::grants;
 use mysql_ha_agent::mysql::connection::{Connection, LazyConnection, Target};
 use mysql_ha_agent::os::clock;
+use mysql_ha_core::model::action::{ActionError, MysqlAction};
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::time::Moment;
 use support::mysqld::{LONG, Server, until};
 
 use super::fence::{server, session};

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::mysql::actions::control::{ActionResult, ControlError};
 use mysql_ha_agent::mysql::connection::{Connection, Location, Target};
+use mysql_ha_core::model::action::MysqlAction;
 use support::mysqld::{LONG, Server};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mysql_ha_agent::core::fencing::containment::IfBlocked;
-use mysql_ha_agent::core::fencing::escalation::FenceStep;
 use mysql_ha_agent::mysql::connection::error::MysqlError;
 use mysql_ha_agent::mysql::connection::{Connection, Location, Target};
 use mysql_ha_agent::mysql::fencing::fence::{Fence, Fenced, Report};
 use mysql_ha_agent::os::mysqld::process::Mysqld;
+use mysql_ha_core::fencing::containment::IfBlocked;
+use mysql_ha_core::fencing::escalation::FenceStep;
 use support::mysqld::{LONG, Server};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;

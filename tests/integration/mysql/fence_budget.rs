@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use mysql_ha_agent::core::fencing::containment::IfBlocked;
 use mysql_ha_agent::mysql::connection::error::MysqlError;
 use mysql_ha_agent::mysql::connection::{Connection, Target};
 use mysql_ha_agent::mysql::fencing::fence::Fenced;
+use mysql_ha_core::fencing::containment::IfBlocked;
 use support::mysqld::{LONG, Server};
 
 use super::fence::{fence_of, hanging, server, session};

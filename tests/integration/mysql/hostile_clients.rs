@@ -1,10 +1,10 @@
 //! Accounts without administrative privileges cannot mislead the agent. See
 //! `docs/reference/security.md#database-accounts`.
 
-use mysql_ha_agent::core::health::detector::Outcome;
 use mysql_ha_agent::mysql::actions::events;
 use mysql_ha_agent::mysql::connection::{Connection, LazyConnection};
 use mysql_ha_agent::mysql::sessions::blockers;
+use mysql_ha_core::health::detector::Outcome;
 use support::mysqld::{LONG, Server};
 use support::stalled_client::{BINLOG_DUMP, DAEMON, query, stall};
 

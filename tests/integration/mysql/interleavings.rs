@@ -1,14 +1,14 @@
 //! Reproduces the MySQL behaviour behind `docs/internals/hazards.md` on real servers, and verifies the countermeasures.
 
-use mysql_ha_agent::core::fencing::containment::IfBlocked;
-use mysql_ha_agent::core::fencing::escalation::FenceStep;
-use mysql_ha_agent::core::health::detector::Outcome;
-use mysql_ha_agent::model::action::MysqlAction;
-use mysql_ha_agent::model::facts::ServerFacts;
-use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::mysql::connection::Connection;
 use mysql_ha_agent::mysql::facts::Reading;
 use mysql_ha_agent::mysql::fencing::fence::Fenced;
+use mysql_ha_core::fencing::containment::IfBlocked;
+use mysql_ha_core::fencing::escalation::FenceStep;
+use mysql_ha_core::health::detector::Outcome;
+use mysql_ha_core::model::action::MysqlAction;
+use mysql_ha_core::model::facts::ServerFacts;
+use mysql_ha_core::model::gtid::GtidSet;
 use std::time::Duration;
 use support::mysqld::{LONG, Server};
 

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use mysql_ha_agent::core::fencing::containment::IfBlocked;
-use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::mysql::connection::{Connection, LazyConnection};
 use mysql_ha_agent::mysql::facts::Reading;
 use mysql_ha_agent::mysql::fencing::fence::Fenced;
 use mysql_ha_agent::mysql::sessions::blockers;
 use mysql_ha_agent::os::clock;
+use mysql_ha_core::fencing::containment::IfBlocked;
+use mysql_ha_core::model::action::MysqlAction;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use support::mysqld::{LONG, Server};
 use tokio::io::{AsyncReadExt, copy};

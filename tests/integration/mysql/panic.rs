@@ -10,10 +10,10 @@ use mysql_ha_agent::agent::effects::persistence::restore_server;
 use mysql_ha_agent::agent::run::node_config;
 use mysql_ha_agent::agent::shared::{Deadline, GuardFile, Shared};
 use mysql_ha_agent::config;
-use mysql_ha_agent::core::fencing::containment::IfBlocked;
-use mysql_ha_agent::model::gtid::GtidSet;
-use mysql_ha_agent::model::reason::Reason;
 use mysql_ha_agent::store::{self, AgentState, ExitRecord, FenceState};
+use mysql_ha_core::fencing::containment::IfBlocked;
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::reason::Reason;
 use support::mysqld::Server;
 use tokio::sync::{mpsc, watch};
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use mysql_ha_agent::model::action::MysqlAction;
+use mysql_ha_core::model::action::MysqlAction;
 use support::mysqld::Server;
 
 use super::control::{act, status};

@@ -11,14 +11,14 @@ use std::time::Duration;
 
 use mysql_ha_agent::binlog::event::BinlogError;
 use mysql_ha_agent::binlog::tail;
-use mysql_ha_agent::core::recovery::rewind::{LastSeen, NoRewind, Tail, WriteConditions};
-use mysql_ha_agent::model::gtid::GtidSet;
-use mysql_ha_agent::model::rule::RewindRule;
 use mysql_ha_agent::mysql::connection::Connection;
 use mysql_ha_agent::mysql::facts::{Reader, Reading};
 use mysql_ha_agent::os::mysqld::datadir;
 use mysql_ha_agent::rewind::stopped_binlog::{Done, SaveOptions, StoppedBinlog, Successor, find};
 use mysql_ha_agent::store;
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::rule::RewindRule;
+use mysql_ha_core::recovery::rewind::{LastSeen, NoRewind, Tail, WriteConditions};
 use support::mysqld::{LONG, Server, encrypted};
 
 use super::control::executed;

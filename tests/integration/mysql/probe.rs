@@ -3,11 +3,6 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::core::eligibility::problems;
-use mysql_ha_agent::core::health::detector::Outcome;
-use mysql_ha_agent::model::action::MysqlAction;
-use mysql_ha_agent::model::facts::ServerFacts;
-use mysql_ha_agent::model::records::DurabilityMode;
 use mysql_ha_agent::mysql::actions::control::{Control, Settings};
 use mysql_ha_agent::mysql::connection::error::MysqlError;
 use mysql_ha_agent::mysql::connection::{Connection, LazyConnection, Location, Target};
@@ -15,6 +10,11 @@ use mysql_ha_agent::mysql::facts::{self, Reading};
 use mysql_ha_agent::mysql::probe::{Beat, ProbeResult, Prober};
 use mysql_ha_agent::mysql::sessions::blockers;
 use mysql_ha_agent::os::mysqld::process::Mysqld;
+use mysql_ha_core::eligibility::problems;
+use mysql_ha_core::health::detector::Outcome;
+use mysql_ha_core::model::action::MysqlAction;
+use mysql_ha_core::model::facts::ServerFacts;
+use mysql_ha_core::model::records::DurabilityMode;
 use support::mysqld::{LONG, Server};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};

@@ -1,10 +1,10 @@
 //! Tests scheduled events, tagged GTIDs and heartbeats across role changes.
 
-use mysql_ha_agent::model::gtid::GtidSet;
-use mysql_ha_agent::model::server::Heartbeat;
 use mysql_ha_agent::mysql::actions::control::ActionResult;
 use mysql_ha_agent::mysql::connection::Connection;
 use mysql_ha_agent::os::clock;
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::server::Heartbeat;
 use support::mysqld::{LONG, Server};
 
 use super::control::{executed, follow, open_until, pair, status};

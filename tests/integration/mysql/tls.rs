@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use mysql_ha_agent::model::action::MysqlAction;
 use mysql_ha_agent::mysql::actions::control::{ActionResult, Control, ControlError};
 use mysql_ha_agent::mysql::connection::error::MysqlError;
 use mysql_ha_agent::mysql::connection::{Connection, Location, Target};
+use mysql_ha_core::model::action::MysqlAction;
 use mysql_ha_topology::tls::files::Files;
 use support::certificates::{Authority, Signed, write};
 use support::mysqld::{LONG, Server};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::model::action::{ActionError, MysqlAction};
 use mysql_ha_agent::mysql::actions::control::{ActionResult, ControlError};
 use mysql_ha_agent::mysql::connection::Connection;
+use mysql_ha_core::model::action::{ActionError, MysqlAction};
 use support::mysqld::{LONG, Server};
 
 use super::control::{act, executed};

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use fixtures::world;
 use mysql_ha_agent::zookeeper::session::{Auth, Options, Readers, SessionHandle};
 use mysql_ha_client::{StateDataSource, WatchOptions, ZkStateDataSource, ZkWatcher};
 use serde_json::{Value, json};
+use support::wait_for;
 use support::zookeeper::*;
-use support::{wait_for, world};
 use zookeeper_client::{Acl, Acls, AuthId, Client, CreateMode, Error, Permission};
 
 use super::assert_done;

@@ -2,13 +2,13 @@
 
 use std::time::Instant;
 
+use fixtures::world::{World, primary};
 use futures_util::future::join_all;
-use mysql_ha_agent::model::records::MemberState;
-use mysql_ha_agent::model::snapshot::ClusterSnapshot;
 use mysql_ha_agent::zookeeper::session::SessionHandle;
+use mysql_ha_core::model::records::MemberState;
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use serde_json::{Value, json};
 use support::CommandOutput;
-use support::world::{World, primary};
 use support::zookeeper::{PATIENCE, Server, clock};
 use zookeeper_client::{Acls, Client, CreateMode};
 

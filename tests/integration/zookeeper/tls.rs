@@ -3,9 +3,9 @@
 use std::path::Path as FilePath;
 use std::time::Duration;
 
-use mysql_ha_agent::core::lease::Renewal;
-use mysql_ha_agent::model::gtid::GtidSet;
 use mysql_ha_agent::zookeeper::session::{Options, SessionHandle, State};
+use mysql_ha_core::lease::Renewal;
+use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_topology::tls::files::Files;
 use support::certificates::{Authority, Signed, write};
 use support::ports;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use mysql_ha_agent::model::facts::IoThread;
-use mysql_ha_agent::model::gtid::GtidSet;
-use mysql_ha_agent::model::reason::Reason;
-use mysql_ha_agent::model::records::{Lease, Mode, Role};
-use mysql_ha_agent::model::server::{Health, Process};
-use mysql_ha_agent::model::snapshot::Node;
-use support::world::{NOW, World, beat_at, gtids, primary, promoted, replica, switching, unadopted, vacant, voted};
+use fixtures::world::{NOW, World, beat_at, gtids, primary, promoted, replica, switching, unadopted, vacant, voted};
+use mysql_ha_core::model::facts::IoThread;
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::{Lease, Mode, Role};
+use mysql_ha_core::model::server::{Health, Process};
+use mysql_ha_core::model::snapshot::Node;
 
 use super::AgentFixture;
 use super::schema::assert_is_status;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use fixtures::world::{World, address, primary, replica, uuid, vacant};
 use serde_json::{Value, json};
-use support::world::{World, address, primary, replica, uuid, vacant};
 
 use super::AgentFixture;
 

@@ -5,16 +5,16 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use fixtures::world::{NOW, World, gtids, primary, replica, request, seen, unadopted, vacant};
 use mysql_ha_agent::agent::reporting::role_changes::RoleChanges;
-use mysql_ha_agent::core::readiness::Readiness;
-use mysql_ha_agent::model::gtid::GtidSet;
-use mysql_ha_agent::model::link::{Link, LinkReport, Remote};
-use mysql_ha_agent::model::reason::Reason;
-use mysql_ha_agent::model::records::{DurabilityMode, HistoryRecord, Mode, Phases, Progress};
-use mysql_ha_agent::model::server::DiskSpace;
-use mysql_ha_agent::model::snapshot::{Node, Session};
-use mysql_ha_agent::model::time::Wall;
-use support::world::{NOW, World, gtids, primary, replica, request, seen, unadopted, vacant};
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::link::{Link, LinkReport, Remote};
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::{DurabilityMode, HistoryRecord, Mode, Phases, Progress};
+use mysql_ha_core::model::server::DiskSpace;
+use mysql_ha_core::model::snapshot::{Node, Session};
+use mysql_ha_core::model::time::Wall;
+use mysql_ha_core::readiness::Readiness;
 
 use super::{AgentFixture, tool};
 

@@ -13,15 +13,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use mysql_ha_agent::core::readiness::Ages;
-use mysql_ha_agent::core::report::health_checks::LoopSnapshot;
+use fixtures::world;
 use mysql_ha_agent::http::metrics::Metrics;
 use mysql_ha_agent::http::response::Response;
 use mysql_ha_agent::http::routes::{AgentState, route};
-use mysql_ha_agent::model::records::HistoryRecord;
-use mysql_ha_agent::model::server::Server;
-use mysql_ha_agent::model::time::{Moment, Wall};
-use support::world;
+use mysql_ha_core::model::records::HistoryRecord;
+use mysql_ha_core::model::server::Server;
+use mysql_ha_core::model::time::{Moment, Wall};
+use mysql_ha_core::readiness::Ages;
+use mysql_ha_core::report::health_checks::LoopSnapshot;
 
 /// The state behind an agent's HTTP responses: the last control loop snapshot and later observations.
 struct AgentFixture {

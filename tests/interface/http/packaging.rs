@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use mysql_ha_agent::core::readiness::Readiness;
-use mysql_ha_agent::model::reason::Reason;
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::readiness::Readiness;
 use serde_json::Value;
 use support::doc_blocks::block_in;
 

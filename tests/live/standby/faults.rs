@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use support::rng::Rng;
+use fixtures::rng::Rng;
 use support::test_bed::{LIMIT, lasting};
 use support::{Cluster, ClusterOptions, Host, Kind, run_alone, wait_for};
 use tokio::io::{AsyncBufReadExt, BufReader};

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use support::rng::Rng;
+use fixtures::rng::Rng;
 use support::{Direction, Kind};
 
 use super::workload::Job;

@@ -4,9 +4,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use fixtures::rng::Rng;
 use futures_util::future::join_all;
 use mysql_async::prelude::Queryable;
-use support::rng::Rng;
 use support::{Cluster, Host, Program, sysbench, wait_for};
 
 use super::injection::host_of;

@@ -9,10 +9,10 @@ mod records;
 use std::io::Cursor;
 use std::sync::LazyLock;
 
-use mysql_ha_agent::core::report::health_checks::LoopSnapshot;
-use mysql_ha_agent::model::gtid::GtidSet;
+use fixtures::world;
 use mysql_ha_agent::{binlog, config};
-use support::world;
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::report::health_checks::LoopSnapshot;
 
 static TARGET: LazyLock<fn(&[u8])> = LazyLock::new(|| match std::env::var("FUZZ_TARGET").as_deref() {
     Ok("binlog") => binlog_file,

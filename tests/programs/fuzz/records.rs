@@ -4,19 +4,19 @@
 
 use std::time::Duration;
 
+use fixtures::world::{self, World};
 use hyper::{Method, StatusCode, Uri};
-use mysql_ha_agent::core::readiness::Ages;
-use mysql_ha_agent::core::report::health_checks::LoopSnapshot;
 use mysql_ha_agent::http::metrics::Metrics;
 use mysql_ha_agent::http::routes::{AgentState, route};
-use mysql_ha_agent::model::records::{HistoryRecord, Incident};
-use mysql_ha_agent::model::snapshot::{Node, Versioned};
-use mysql_ha_agent::model::time::Wall;
 use mysql_ha_agent::zookeeper::tree::{Tree, decode};
+use mysql_ha_core::model::records::{HistoryRecord, Incident};
+use mysql_ha_core::model::snapshot::{Node, Versioned};
+use mysql_ha_core::model::time::Wall;
+use mysql_ha_core::readiness::Ages;
+use mysql_ha_core::report::health_checks::LoopSnapshot;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use support::world::{self, World};
 
 const WORLDS: [fn() -> World; 7] =
     [world::primary, world::replica, world::promoted, world::vacant, world::voted, world::asked, || {

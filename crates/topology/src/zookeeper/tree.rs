@@ -1,40 +1,11 @@
 //! Node paths and the parsing of records.
 
-use std::fmt;
-
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::model::path::Path;
+pub use crate::model::path::{AGENTS, ELECTION, HISTORY, INCIDENTS};
+use crate::model::path::{CONTROL, LOCK_PREFIX, Path};
 use crate::model::records::Topology;
-
-pub const AGENTS: &str = "agents";
-pub const ELECTION: &str = "election";
-pub const INCIDENTS: &str = "incidents";
-pub const HISTORY: &str = "history";
-const CONTROL: &str = "control";
-
-const LOCK_PREFIX: &str = "election/lock-";
-const INCIDENT_PREFIX: &str = "incidents/incident-";
-
-/// Formats the path relative to `<root>/<cluster>`.
-impl fmt::Display for Path {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Path::Topology => write!(f, "topology"),
-            Path::Master => write!(f, "master"),
-            Path::Lease => write!(f, "lease"),
-            Path::Agent(name) => write!(f, "{AGENTS}/{name}"),
-            Path::Lock(sequence) => write!(f, "{LOCK_PREFIX}{sequence:010}"),
-            Path::NewLock => write!(f, "{LOCK_PREFIX}"),
-            Path::NewIncident => write!(f, "{INCIDENT_PREFIX}"),
-            Path::History(epoch) => write!(f, "{HISTORY}/{epoch}"),
-            Path::Switchover => write!(f, "{CONTROL}/switchover"),
-            Path::Pause => write!(f, "{CONTROL}/pause"),
-            Path::Maintenance => write!(f, "{CONTROL}/maintenance"),
-        }
-    }
-}
 
 /// The tree of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,0 +1,138 @@
+//! Decides whether a member may leave or be removed, and builds the transaction that drops it.
+
+use std::collections::BTreeSet;
+
+use crate::durability::eviction::dedicated_accounts;
+use crate::eligibility::non_sync;
+use crate::findings;
+use crate::model::action::{Op, Path, Purpose, Write};
+use crate::model::gtid::GtidSet;
+use crate::model::records::{DurabilityMode, Member, Topology};
+use crate::model::snapshot::{ClusterSnapshot, Versioned};
+use crate::recovery::preconditions::count_other_acknowledgers;
+
+/// Checks that the member can be removed. For an evicted member, returns the users that must be dropped first.
+pub fn check_removable<'a>(
+    topology: &'a Topology,
+    snapshot: &ClusterSnapshot,
+    name: &str,
+) -> Result<Option<&'a BTreeSet<String>>, String> {
+    if !topology.members.contains_key(name) {
+        let members: Vec<&str> = topology.members.keys().map(String::as_str).collect();
+        return Err(format!("{name} is not a member (members: {})", members.join(", ")));
+    }
+    if snapshot.agents.contains_key(name) {
+        return Err(format!(
+            "the agent on {name} is running; hint: stop the agent and run 'mysql-ha-agent leave' on that host"
+        ));
+    }
+    let has_primary = topology.primary.is_some() && topology.handover.is_none() && snapshot.master.present().is_some();
+    if !has_primary {
+        return Err("the cluster has no primary, and the election may need this member's vote; \
+             hint: mysql-ha-agent status"
+            .to_owned());
+    }
+    if topology.primary.as_deref() == Some(name) || topology.last_writer.as_deref() == Some(name) {
+        return Err(format!("{name} is the primary"));
+    }
+    let durability = &topology.durability;
+    let in_sync_set = durability.sync.iter().any(|member| member == name);
+    if !topology.is_lossless() || (!in_sync_set && !durability.evicted.contains_key(name)) {
+        return Ok(None);
+    }
+    Err(match dedicated_accounts(topology, &snapshot.agents, name) {
+        Ok(users) if !in_sync_set => return Ok(Some(users)),
+        Ok(_) => format!(
+            "{name} is still in the sync set; \
+             hint: eviction needs enough other replicas that acknowledge writes, so add one if none is left; \
+             then try again"
+        ),
+        Err(why) => format!(
+            "{name} is in the sync set and cannot be evicted: {why}; \
+             hint: bring {name} back and run 'mysql-ha-agent leave' there, or use a separate \
+             mysql.replication.user on each host"
+        ),
+    })
+}
+
+/// Returns whether `name` is absent and in the sync set, and has an account that the primary can lock.
+pub fn awaits_eviction(snapshot: &ClusterSnapshot, name: &str) -> bool {
+    snapshot.topology.record().is_some_and(|topology| {
+        topology.writer().is_some()
+            && non_sync::is_listed(snapshot, name)
+            && !snapshot.agents.contains_key(name)
+            && dedicated_accounts(topology, &snapshot.agents, name).is_ok()
+    })
+}
+
+/// Returns the transaction that drops members that are permanently down.
+pub fn remove(topology: &Versioned<Topology>, snapshot: &ClusterSnapshot, names: &[String]) -> Write {
+    let mut next = topology.record.clone();
+    // Their accounts must never be unlocked, even if the cluster returns to `lossless`.
+    next.durability.evicted.retain(|name, _| !names.contains(name));
+    drop_members(next, topology.version, snapshot, names)
+}
+
+/// Checks that this member can leave, and returns the primary.
+pub fn may_leave<'a>(me: &str, snapshot: &'a ClusterSnapshot) -> Result<&'a Member, String> {
+    let topology = findings::topology(snapshot)?;
+    let name = topology.primary.as_ref().ok_or("the cluster has no primary; hint: mysql-ha-agent status")?;
+    if name == me || topology.last_writer.as_deref() == Some(me) {
+        return Err(
+            "this server is the primary; hint: start the agent and run 'mysql-ha-agent promote' first".to_owned()
+        );
+    }
+    if topology.standby().is_some() {
+        return Err(format!("this cluster is a standby; hint: stop mysqld, and run 'mysql-ha-agent remove {me}'"));
+    }
+    if topology.handover.is_some() || snapshot.master.record().is_none_or(|master| master.name != *name) {
+        return Err("a role change is in progress; hint: try again when it has finished".to_owned());
+    }
+    if let Some(why) = commits_would_block(me, snapshot) {
+        return Err(why);
+    }
+    topology.members.get(name).ok_or_else(|| "the primary is missing from the member list".to_owned())
+}
+
+/// Returns why commits would block without this member. Only members that currently acknowledge count, or writes would
+/// stall until the rollback.
+pub fn commits_would_block(me: &str, snapshot: &ClusterSnapshot) -> Option<String> {
+    let topology = snapshot.topology.record()?;
+    let durability = &topology.durability;
+    let others = count_other_acknowledgers(snapshot, topology, me);
+    let waits = durability.mode == DurabilityMode::Lossless && !durability.degraded;
+    (waits && !durability.is_enough(others)).then(|| {
+        format!(
+            "commits would block: {others} semi-sync replicas would remain, {} required \
+             (failover.sync_replicas); \
+             hint: restore or add a replica; to dissolve the cluster, set failover.durability: async on every \
+             host and reload",
+            durability.ack_count()
+        )
+    })
+}
+
+/// Returns the transaction that drops a leaving member. The others must have acknowledged everything in `floor`.
+pub fn leave(topology: &Versioned<Topology>, snapshot: &ClusterSnapshot, name: &str, floor: &GtidSet) -> Write {
+    let mut next = topology.record.clone();
+    // Account locks on that server no longer concern the cluster.
+    next.durability.evicted.retain(|_, locked_on| {
+        locked_on.remove(name);
+        !locked_on.is_empty()
+    });
+    next.durability.floor = next.durability.floor.union(floor);
+    drop_members(next, topology.version, snapshot, &[name.to_owned()])
+}
+
+fn drop_members(mut next: Topology, version: i32, snapshot: &ClusterSnapshot, names: &[String]) -> Write {
+    for name in names {
+        next.members.remove(name);
+        next.durability.forget(name);
+    }
+    let mut ops = vec![Op::set_topology(next, version)];
+    // Delete a stopped agent's node, or the primary would add its host again.
+    let agents = snapshot.agents.iter().filter(|(name, _)| names.contains(name));
+    ops.extend(agents.map(|(name, agent)| Op::Delete(Path::Agent(name.clone()), agent.version)));
+    ops.extend(snapshot.master.present().map(|master| Op::Check(Path::Master, master.version)));
+    Write { purpose: Purpose::Members, ops }
+}

@@ -1,0 +1,6 @@
+//! What operators request: the decisions behind `bootstrap`, `promote`, `maintenance`, `leave` and `remove`.
+
+pub mod bootstrap;
+pub mod maintenance;
+pub mod membership;
+pub mod promote;

@@ -1,0 +1,425 @@
+//! The context of a decision: named queries over a view, shared by all rules.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::attempts::Attempts;
+use crate::model::action::{Action, MysqlKind};
+use crate::model::facts::{Channel, ServerFacts};
+use crate::model::gtid::GtidSet;
+use crate::model::link::Link;
+use crate::model::records::{
+    AgentRecord, Durability, DurabilityMode, Intervals, Lease, Master, Member, ServerRecord, Topology, Vote,
+};
+use crate::model::results::ActionResults;
+use crate::model::server::{Heartbeat, Process};
+use crate::model::snapshot::{Session, Versioned};
+use crate::model::time::Moment;
+use crate::model::timing::lease_length;
+use crate::model::view::{LocalLease, View};
+use crate::model::voting::VotingRules;
+
+/// A view and the time at which the rules evaluate it.
+#[derive(Debug, Clone, Copy)]
+pub struct Context<'a> {
+    pub view: &'a View,
+    pub now: Moment,
+}
+
+/// Proof that this agent holds both `master` and the lease for the current epoch.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Term<'a> {
+    /// The `topology` of this epoch.
+    pub(crate) topology: &'a Versioned<Topology>,
+    /// The local lease, which may have expired.
+    pub(crate) lease: &'a LocalLease,
+    /// The session timeout that ZooKeeper granted.
+    pub(crate) ttl: Duration,
+}
+
+impl<'a> Context<'a> {
+    pub fn me(&self) -> &'a str {
+        &self.view.config.name
+    }
+
+    /// Returns when ZooKeeper connected, and the granted session timeout. `None` until all nodes are read and this
+    /// session has registered our name, because another agent may be using the name until then.
+    pub(crate) fn connected(&self) -> Option<(Moment, Duration)> {
+        let snapshot = &self.view.snapshot;
+        match snapshot.session {
+            Session::Connected { since, granted: session_timeout, id } if snapshot.complete => {
+                snapshot.agent_in(self.me(), id).map(|_| (since, session_timeout))
+            }
+            _ => None,
+        }
+    }
+
+    fn session_id(&self) -> Option<i64> {
+        match self.view.snapshot.session {
+            Session::Connected { id, .. } => Some(id),
+            Session::Lost { .. } => None,
+        }
+    }
+
+    pub fn topology(&self) -> Option<&'a Versioned<Topology>> {
+        self.view.snapshot.topology.present()
+    }
+
+    /// Returns our side of the link to a source or standby. It is the last known one while ZooKeeper is unavailable.
+    pub(crate) fn link(&self) -> Option<&'a Link> {
+        self.view.snapshot.last_topology()?.link.as_ref()
+    }
+
+    /// Returns the link if this cluster is a standby.
+    pub(crate) fn standby(&self) -> Option<&'a Link> {
+        self.link().filter(|link| link.standby)
+    }
+
+    /// Returns false if this cluster is a standby, or has seen that its standby was promoted.
+    pub(crate) fn is_active_side(&self) -> bool {
+        self.link().is_none_or(|link| {
+            !link.standby && self.view.server.remote.counterpart(link).is_none_or(|other| !link.is_superseded_by(other))
+        })
+    }
+
+    /// Returns whether the local server is as the holder of the lease should have it: open to applications' writes, or
+    /// on a standby read-only.
+    pub(crate) fn serves(&self) -> bool {
+        if self.standby().is_some() { !self.writable() } else { self.accepts_writes() }
+    }
+
+    /// Returns the GTIDs of `set`, read on the server `uuid`, that cannot have come from the `writer` ahead of what it
+    /// has published. The leader of a standby passes on the GTIDs of any other server.
+    pub(crate) fn not_from_writer(&self, set: &GtidSet, uuid: &str, writer: &str) -> GtidSet {
+        let others = set.of_others(writer);
+        if self.standby().is_some() { others.of_server(uuid) } else { others }
+    }
+
+    /// Returns our entry in `topology`, unless its UUID differs from the local server's.
+    pub(crate) fn member(&self) -> Option<&'a Member> {
+        let member = self.topology()?.record.members.get(self.me())?;
+        match self.facts() {
+            Some(facts) if facts.server_uuid != member.server_uuid => None,
+            _ => Some(member),
+        }
+    }
+
+    /// Returns the local `server_uuid` if `topology`, or else `member.json`, expects another server at our address.
+    pub fn unexpected_uuid(&self) -> Option<&'a String> {
+        let (uuid, View { config, snapshot, server, .. }) = (&self.facts()?.server_uuid, self.view);
+        let entry = snapshot.last_topology().and_then(|topology| topology.members.get(self.me()));
+        let entry = entry.filter(|member| member.address == config.address || member.server_uuid == *uuid);
+        let marked = server.managed_uuid.as_ref().filter(|_| config.managed);
+        (entry.map(|member| &member.server_uuid).or(marked)? != uuid).then_some(uuid)
+    }
+
+    /// Returns whether the local server is in `topology.detached`.
+    pub(crate) fn is_detached(&self) -> bool {
+        self.member()
+            .zip(self.topology())
+            .is_some_and(|(member, seen)| seen.record.detached.contains(&member.server_uuid))
+    }
+
+    /// Returns the latest reading of the local server.
+    pub fn facts(&self) -> Option<&'a ServerFacts> {
+        self.view.server.facts.as_ref().map(|(facts, _)| facts)
+    }
+    /// Returns the local server's replication channel, as of the latest reading.
+    pub(crate) fn channel(&self) -> Option<&'a Channel> {
+        self.facts()?.channel.as_ref()
+    }
+
+    /// Returns the results of our actions.
+    pub(crate) fn actions(&self) -> &'a ActionResults {
+        &self.view.server.actions
+    }
+
+    /// Returns our attempts at this kind of action.
+    pub fn attempts(&self, kind: MysqlKind) -> Attempts<'a> {
+        Attempts { last: self.actions().last(kind), now: self.now }
+    }
+
+    /// Returns false while `action` backs off after a failure.
+    pub(crate) fn is_due(&self, action: &Action) -> bool {
+        !matches!(action, Action::Mysql(action) if !self.attempts(action.kind()).is_due())
+    }
+
+    /// Updates `since`, which holds when a condition began for each member. It now holds for exactly `names`.
+    pub(crate) fn track<'n>(&self, since: &mut BTreeMap<String, Moment>, names: impl Iterator<Item = &'n String>) {
+        *since = names.map(|name| (name.clone(), since.get(name).copied().unwrap_or(self.now))).collect();
+    }
+
+    /// Returns when the latest reading started.
+    pub(crate) fn facts_at(&self) -> Option<Moment> {
+        self.view.server.facts.as_ref().map(|(_, at)| *at)
+    }
+
+    /// Returns whether the uptime shows a restart since `at`. If the process is unknown, nothing else does.
+    pub(crate) fn started_after(&self, at: Moment) -> bool {
+        self.view.server.facts.as_ref().is_some_and(|(facts, read)| facts.uptime.is_some_and(|up| *read >= at + up))
+    }
+
+    /// Returns whether the latest reading started after the last fence completed. Only such a reading includes the
+    /// commits that the fence waited for, so votes and handovers require one.
+    pub(crate) fn read_since_fence(&self) -> bool {
+        self.facts_at() >= self.view.server.fence.completed_at()
+    }
+
+    /// Returns true if our server had writes enabled, is fenced and will stay read-only, so that its lease can be
+    /// released (`docs/internals/hazards.md#2-early-release`). Our statement that enables writes may still be in flight
+    /// (case 12 in [`crate::fencing::tracking`]).
+    pub(crate) fn stays_fenced(&self, lease: &LocalLease) -> bool {
+        lease.writes_enabled && self.actions().enabling_writes_until.is_none_or(|until| self.facts_at() > Some(until))
+    }
+
+    /// Returns the `master` record if another agent holds it for the current epoch.
+    pub(crate) fn other_primary(&self) -> Option<&'a Master> {
+        let master = &self.others_master()?.record;
+        (master.epoch == self.topology()?.record.epoch).then_some(master)
+    }
+
+    /// Returns our term if we hold both `master` and the lease for the current epoch.
+    pub(crate) fn term(&self) -> Option<Term<'a>> {
+        let (topology, lease, (_, ttl)) = (self.topology()?, self.view.lease.as_ref()?, self.connected()?);
+        let is_current =
+            self.own_master()?.record.epoch == topology.record.epoch && lease.epoch == topology.record.epoch;
+        is_current.then_some(Term { topology, lease, ttl })
+    }
+
+    /// Returns whether mysqld is known to have exited.
+    pub(crate) fn exited(&self) -> bool {
+        matches!(self.view.server.process, Process::Exited { .. })
+    }
+
+    /// Returns whether the latest reading is obsolete: mysqld has exited, or has restarted and not answered yet.
+    pub(crate) fn reading_is_stale(&self) -> bool {
+        matches!(self.view.server.process, Process::Exited { .. } | Process::Started)
+    }
+
+    /// Returns whether any client can write to the local server, as of the latest reading.
+    pub(crate) fn writable(&self) -> bool {
+        !self.reading_is_stale() && self.facts().is_some_and(ServerFacts::writable)
+    }
+
+    /// Returns whether unprivileged clients can write. `read_only` is enough to stop them.
+    pub(crate) fn accepts_writes(&self) -> bool {
+        !self.reading_is_stale() && self.facts().is_some_and(ServerFacts::accepts_writes)
+    }
+
+    /// Returns whether the local server is up and has a valid reading.
+    pub(crate) fn healthy(&self) -> bool {
+        self.view.server.health.is_up() && self.facts().is_some() && !self.reading_is_stale()
+    }
+
+    /// Returns our lease while it is usable. Fencing starts `fencing.budget` before it expires.
+    pub(crate) fn lease(&self) -> Option<&'a LocalLease> {
+        self.view.lease.as_ref().filter(|lease| self.now + self.view.config.fencing_budget < lease.until)
+    }
+
+    /// Returns true if our server may be writable now, under its lease or the failsafe
+    /// (`docs/internals/protocol.md#failsafe`).
+    pub(crate) fn may_write(&self) -> bool {
+        let in_failsafe =
+            || failsafe_deadline(self).is_some_and(|until| self.now + self.view.config.fencing_budget < until);
+        (self.leased() || in_failsafe()) && self.unexpected_uuid().is_none() && self.is_active_side()
+    }
+
+    /// Returns whether the lease allows writes, without relying on the failsafe.
+    pub(crate) fn leased(&self) -> bool {
+        self.lease().is_some_and(|lease| {
+            // An inherited lease has no epoch, so check instead that no other agent holds `master`.
+            let is_our_epoch = |epoch: u64| {
+                if lease.inherited { self.others_master().is_none() } else { epoch == lease.epoch }
+            };
+            lease.writes_enabled && self.topology().is_none_or(|topology| is_our_epoch(topology.record.epoch))
+        })
+    }
+
+    /// Returns whether ZooKeeper still records this server as the writer of the current epoch. Its lease may have expired.
+    pub(crate) fn is_lease_holder(&self) -> bool {
+        let Some((topology, lease)) = self.topology().zip(self.lease_node()) else { return false };
+        let lease = &lease.record;
+        self.member().is_some()
+            && lease.name == self.me()
+            && lease.epoch == topology.record.epoch
+            && lease.writes_enabled
+            && !lease.released
+            && self.last_writer() == Some(self.me())
+    }
+
+    /// Returns `master` if our session owns it.
+    pub(crate) fn own_master(&self) -> Option<&'a Versioned<Master>> {
+        let master = self.view.snapshot.master.present()?;
+        (master.record.name == self.me() && Some(master.owner) == self.session_id()).then_some(master)
+    }
+
+    /// Returns `master` if an earlier session of this agent left it during the current boot.
+    pub(crate) fn predecessors_master(&self) -> Option<&'a Versioned<Master>> {
+        let config = &self.view.config;
+        let master = self.view.snapshot.master.present()?;
+        let record = &master.record;
+        let is_predecessor =
+            record.name == config.name && record.boot_id == config.boot_id && Some(master.owner) != self.session_id();
+        is_predecessor.then_some(master)
+    }
+
+    /// Returns `master` if another agent holds it.
+    pub(crate) fn others_master(&self) -> Option<&'a Versioned<Master>> {
+        self.view.snapshot.master.present().filter(|master| master.record.name != self.me())
+    }
+
+    pub fn lease_node(&self) -> Option<&'a Versioned<Lease>> {
+        self.view.snapshot.lease.present()
+    }
+
+    /// See `ClusterSnapshot::last_writer`.
+    pub fn last_writer(&self) -> Option<&'a str> {
+        self.view.snapshot.last_writer()
+    }
+
+    /// Returns the pace of the primary's renewals and heartbeats. Once its agent's record is gone, we assume ours.
+    pub(crate) fn primary_intervals(&self) -> Intervals {
+        let agent = self.last_writer().and_then(|name| self.agent(name));
+        agent.map_or(self.view.config.intervals(), |agent| agent.intervals)
+    }
+
+    /// Returns whether the current epoch was claimed but never enabled writes. If so, every acknowledged write is in
+    /// its floor, or was explicitly abandoned.
+    fn never_enabled_writes(&self) -> bool {
+        let Some(topology) = self.topology().map(|topology| &topology.record) else { return false };
+        let lease = self.lease_node().map(|lease| &lease.record);
+        lease.is_some_and(|lease| lease.epoch == topology.epoch && !lease.writes_enabled) && topology.primary.is_none()
+    }
+
+    /// Returns the `topology.durability` by which votes are counted. If writes were never enabled in this epoch, the
+    /// members' incarnations do not matter (`docs/internals/hazards.md#7-relay-log-loss`). Otherwise the election could
+    /// wait forever for a last writer that has diverged from the claimer's set.
+    ///
+    /// A winner that died between enabling writes and publishing itself is still listed in the sync set. It is excluded
+    /// here so that it cannot block the quorum. That is safe, because the others acknowledged its commits and the floor
+    /// covers all earlier ones.
+    pub(crate) fn counted_by(&self) -> Option<Durability> {
+        let topology = &self.topology()?.record;
+        let mut durability = topology.durability.clone();
+        // No client has relied on a standby's acknowledgements, and the source has what the next leader lacks.
+        if !topology.is_lossless() {
+            durability.mode = DurabilityMode::Async;
+        }
+        if self.never_enabled_writes() {
+            durability.accept_any_boot();
+        }
+        if let Some(unpublished) = self.last_writer().filter(|name| topology.last_writer.as_deref() != Some(*name)) {
+            durability.sync.retain(|name| name != unpublished);
+        }
+        Some(durability)
+    }
+
+    /// Returns the errant GTIDs that disqualify this node from the election. Two kinds are exempt:
+    ///
+    /// - The last writer's GTIDs, if this epoch never enabled writes. A claim with `--allow-data-loss` abandoned them,
+    ///   but nothing conflicts with them yet. Excluding their holders would block the election until an operator forces
+    ///   it again (simulation seed 304978).
+    /// - GTIDs in the floor. The last claimer had them, even if an earlier claimer did not (seed 21001246).
+    pub(crate) fn disqualifying_errant(&self, errant: &GtidSet) -> GtidSet {
+        let floor = self.topology().map(|topology| &topology.record.durability.floor);
+        let errant = &floor.map_or_else(|| errant.clone(), |floor| errant.subtract(floor));
+        let writer = self.last_writer().and_then(|name| self.topology()?.record.members.get(name));
+        match writer.filter(|_| self.never_enabled_writes()) {
+            Some(writer) => errant.of_others(&writer.server_uuid),
+            None => errant.clone(),
+        }
+    }
+
+    /// Returns when the lease in ZooKeeper is certainly over: one TTL after we first saw this version, or immediately
+    /// if it was released. An unreadable lease never is. A deleted one may have been renewed just now
+    /// (`docs/internals/hazards.md#30-deleted-lease`).
+    pub(crate) fn lease_over_at(&self) -> Moment {
+        let forever = Duration::from_millis(Lease::FOREVER_MS);
+        match self.lease_node() {
+            Some(lease) if lease.record.released => lease.first_seen,
+            Some(lease) => lease.first_seen + Duration::from_millis(lease.record.ttl_ms),
+            None if self.view.snapshot.lease.is_unreadable() => self.now + forever,
+            None if self.lease_was_deleted() => self.now + self.connected().map_or(forever, |(_, ttl)| ttl),
+            None => Moment(0),
+        }
+    }
+
+    /// Returns whether `lease` is missing although an epoch has begun. Agents never delete it.
+    pub(crate) fn lease_was_deleted(&self) -> bool {
+        self.view.snapshot.lease.version().is_none() && self.topology().is_some_and(|node| node.record.epoch > 0)
+    }
+
+    /// Returns the records of the other registered agents.
+    pub fn others(&self) -> impl Iterator<Item = &'a AgentRecord> {
+        let me = self.me();
+        self.view.snapshot.agents.values().map(|node| &node.record).filter(move |agent| agent.name != me)
+    }
+
+    pub fn agent(&self, name: &str) -> Option<&'a AgentRecord> {
+        self.view.snapshot.agents.get(name).map(|node| &node.record)
+    }
+    /// Returns what an agent has published about its server.
+    pub(crate) fn server_of(&self, name: &str) -> Option<&'a ServerRecord> {
+        self.agent(name)?.server.as_ref()
+    }
+
+    /// Returns whether a member is known to be in our zone.
+    pub(crate) fn in_our_zone(&self, name: &str) -> bool {
+        let our_zone = self.view.config.zone.as_ref();
+        our_zone.is_some() && self.agent(name).is_some_and(|agent| agent.zone.as_ref() == our_zone)
+    }
+
+    /// Returns whether a member is known to be in another zone.
+    pub(crate) fn in_another_zone(&self, name: &str) -> bool {
+        let our_zone = self.view.config.zone.as_ref();
+        let their_zone = self.agent(name).and_then(|agent| agent.zone.as_ref());
+        our_zone.is_some() && their_zone.is_some() && their_zone != our_zone
+    }
+
+    /// Returns our election locks with their sequence numbers, lowest first.
+    pub(crate) fn own_locks(&self) -> impl Iterator<Item = (i64, &'a Versioned<Vote>)> {
+        let me = self.me();
+        let locks = self.view.snapshot.locks.iter().map(|(sequence, lock)| (*sequence, lock));
+        locks.filter(move |(_, lock)| lock.record.name == me)
+    }
+}
+
+/// Returns until when acknowledged heartbeats allow writes regardless of the lease, or `None` if they do not.
+pub fn failsafe_deadline(ctx: &Context<'_>) -> Option<Moment> {
+    let lease = ctx.view.lease.as_ref().filter(|lease| lease.writes_enabled && !lease.inherited)?;
+    let topology = ctx.view.snapshot.last_topology()?;
+    let server = &ctx.view.server;
+    let heartbeats = server.heartbeat.iter().chain(&server.earlier_heartbeats);
+    let heartbeat = heartbeats
+        .take_while(|heartbeat| heartbeat.acknowledged_by.is_some())
+        .find(|heartbeat| is_acknowledged(topology, heartbeat))?;
+    // An unlogged heartbeat returns without an acknowledgement.
+    let logged = ctx.facts().is_none_or(|facts| facts.heartbeat_not_logged.is_none());
+    let applies = logged && ctx.view.config.failsafe && topology.epoch == lease.epoch && ctx.others_master().is_none();
+    (applies && !lease.failsafe_window.is_zero()).then(|| heartbeat.sent + lease_length(lease.failsafe_window))
+}
+
+/// Returns whether enough sync set members acknowledged the heartbeat in the current epoch.
+fn is_acknowledged(topology: &Topology, heartbeat: &Heartbeat) -> bool {
+    let durability = &topology.durability;
+    durability.mode == DurabilityMode::Lossless
+        && !durability.degraded
+        && !durability.sync.is_empty()
+        && heartbeat.epoch == topology.epoch
+        && member_acks(topology, heartbeat) >= durability.ack_count()
+}
+
+/// How many members of the sync set have certainly acknowledged the heartbeat.
+pub(super) fn member_acks(topology: &Topology, heartbeat: &Heartbeat) -> u32 {
+    let unmanaged = heartbeat.ack_senders.iter().filter(|id| !in_sync_set(topology, id)).count();
+    heartbeat.acknowledged_by.unwrap_or(0).saturating_sub(saturate(unmanaged))
+}
+
+pub(super) fn in_sync_set(topology: &Topology, uuid: &str) -> bool {
+    let mut members = topology.durability.sync.iter().filter_map(|name| topology.members.get(name));
+    members.any(|member| member.server_uuid.eq_ignore_ascii_case(uuid))
+}
+
+pub(super) fn saturate(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,166 @@
+//! Records the progress of a MySQL action in [`Server`]. The agent and the simulation supply only the statements.
+
+use crate::fencing::tracking::FenceReport;
+use crate::model::action::{ActionError, ActionId, ActionResult, MysqlAction, MysqlKind};
+use crate::model::facts::ServerFacts;
+use crate::model::gtid::GtidSet;
+use crate::model::records::Stage;
+use crate::model::results::{AccountChange, Enabling, Failure, LockedFor, Returned};
+use crate::model::server::Server;
+use crate::model::time::Moment;
+
+/// A running action. Call [`Self::start`], [`Self::confirm`] if the statements succeed, and then [`Self::finish`].
+#[derive(Debug)]
+pub struct Execution {
+    id: ActionId,
+    action: MysqlAction,
+    started: Moment,
+    /// The previous `ActionResults::enabling_writes_until`. An earlier action may still enable writes, even if this one
+    /// fails.
+    earlier_enabling_writes: Option<Moment>,
+    /// The executor had a rotation's new secrets before this action started.
+    has_new_secrets: bool,
+}
+
+/// The reading of the server that follows an action.
+#[derive(Debug)]
+pub struct ReadBack {
+    /// When the query was sent. The action had returned by then.
+    pub sent: Moment,
+    /// `None` if the server did not answer, or was not asked.
+    pub facts: Option<ServerFacts>,
+    /// The guard's report, if the server is read-only and the agent did not fence it.
+    pub fence_report: Option<FenceReport>,
+}
+
+impl Execution {
+    /// Records that the action may take effect from now on. Call before the next step, so that no decision relies on
+    /// state that the action is about to undo.
+    pub fn start(server: &mut Server, id: ActionId, action: MysqlAction, now: Moment) -> Self {
+        let earlier_enabling_writes = server.actions.enabling_writes_until;
+        server.actions.running = Some(action.kind());
+        match action {
+            // A member that is being readmitted must never count as evicted.
+            MysqlAction::Evict { .. } | MysqlAction::Readmit { .. } => server.actions.accounts = None,
+            MysqlAction::EnableWrites { not_after, .. } => server.actions.enabling_writes_until = Some(not_after),
+            // The statement can take effect after a timeout or an agent crash.
+            MysqlAction::DisableWrites { .. } => server.fence.begin(None, now),
+            MysqlAction::RelaxFlushing { ref boot_id } => server.relaxed_in = Some(boot_id.clone()),
+            _ if action.enables() => server.actions.enabling = Enabling::UnderWay,
+            _ => {}
+        }
+        let has_new_secrets = server.is_switching_secrets();
+        Self { id, action, started: now, earlier_enabling_writes, has_new_secrets }
+    }
+
+    /// Returns the action.
+    pub fn action(&self) -> &MysqlAction {
+        &self.action
+    }
+
+    /// Applies what the action has verified, ahead of the full reading. Clients are waiting for the next step (claim or
+    /// publication), which runs on the ZooKeeper executor.
+    ///
+    /// Never report a stopped IO thread here without the final received set: the vote would be incomplete.
+    pub fn confirm(&self, server: &mut Server, result: &ActionResult, now: Moment) {
+        // Advancing a reading's time keeps an earlier probe from overwriting it.
+        match (&self.action, result) {
+            (MysqlAction::DisableWrites { .. }, ActionResult::WritesDisabled { executed }) => {
+                if let Some((facts, at)) = &mut server.facts {
+                    (facts.read_only, facts.super_read_only, facts.executed, *at) = (true, true, executed.clone(), now);
+                }
+                server.fence.complete_for_switchover();
+            }
+            (MysqlAction::EnableWrites { .. }, ActionResult::Done) => {
+                if let Some((facts, at)) = &mut server.facts {
+                    (facts.read_only, facts.super_read_only, facts.offline_mode, *at) = (false, false, false, now);
+                }
+                server.fence.lift(self.started);
+            }
+            (MysqlAction::WaitApplied { set, .. }, ActionResult::Done) => {
+                if let Some((facts, _)) = &mut server.facts {
+                    facts.executed = facts.executed.union(set);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Records the result together with the reading that shows its effect.
+    pub fn finish(self, server: &mut Server, result: Result<ActionResult, ActionError>, read: ReadBack, now: Moment) {
+        let kind = self.action.kind();
+        server.actions.running = None;
+        if server.actions.enabling == Enabling::UnderWay {
+            server.actions.enabling = Enabling::Returned(read.sent);
+        }
+        let replicates =
+            matches!(kind, MysqlKind::Replicate | MysqlKind::FollowSource) && result == Ok(ActionResult::Done);
+        match result {
+            Ok(result) => self.record_success(server, result, now),
+            Err(error) => self.record_failure(server, error, now),
+        }
+        let Some(facts) = read.facts else { return };
+        // Lift the fence together with the reading that shows the new source. A step in between would see an unfenced
+        // former primary without a source, and fence it. Keep the fence after `ReplicateFromTarget`: an undone
+        // switchover or an election needs what `DisableWrites` recorded.
+        if replicates {
+            server.fence.lift(self.started);
+        }
+        server.take_reading(facts, read.sent, read.fence_report.as_ref(), now);
+    }
+
+    fn record_failure(&self, server: &mut Server, error: ActionError, now: Moment) {
+        let kind = self.action.kind();
+        if kind == MysqlKind::EnableWrites && !error.may_still_act {
+            server.actions.enabling_writes_until = self.earlier_enabling_writes;
+        }
+        let failure = Failure { kind, why: error.why, at: now, touched: error.touched };
+        server.actions.record(kind, Returned { id: self.id, result: Err(failure) });
+    }
+
+    fn record_success(&self, server: &mut Server, result: ActionResult, now: Moment) {
+        let Self { id, action, started, .. } = self;
+        let actions = &mut server.actions;
+        actions.record(action.kind(), Returned { id: *id, result: Ok(now) });
+        let account_change = || Some(AccountChange { action: action.clone(), begun: *started, ended: now });
+        match (action, result) {
+            (_, ActionResult::Diverged { extra }) => server.errant = extra.subtract(&server.no_ops),
+            (_, ActionResult::Locked { members }) => actions.locked = Some(LockedFor { members, begun: *started }),
+            // A writable server's data is authoritative. GTIDs found errant against an earlier, unfinished promotion
+            // would otherwise exclude it from the next election.
+            (MysqlAction::EnableWrites { .. }, _) => {
+                (actions.writes_enabled_at, actions.enabling_writes_until, server.errant) =
+                    (Some(now), None, GtidSet::new());
+            }
+            (
+                MysqlAction::Replicate { .. }
+                | MysqlAction::ReplicateFromTarget { .. }
+                | MysqlAction::FollowSource { .. },
+                _,
+            ) => {
+                server.errant = GtidSet::new();
+                let has_reconnected = self.has_new_secrets && server.is_switching_secrets();
+                if let Some(rotation) = server.rotation.as_mut().filter(|_| has_reconnected) {
+                    rotation.stage = Stage::Reconnected;
+                }
+            }
+            (MysqlAction::Drain { announced, .. }, ActionResult::Done) => actions.drained = Some(*announced),
+            (MysqlAction::RestoreFlushing, _) => server.relaxed_in = None,
+            (MysqlAction::Evict { .. }, _) => actions.accounts = account_change(),
+            (MysqlAction::Readmit { member }, _) => {
+                actions.accounts = account_change();
+                if let Some(locked) = &mut actions.locked {
+                    locked.members.remove(member);
+                }
+            }
+            (MysqlAction::FenceRemote { server_uuid, .. }, _) => {
+                actions.fenced_remote = Some((server_uuid.clone(), *started));
+            }
+            (MysqlAction::ReconcileHeartbeats { set, .. }, _) => {
+                server.errant = server.errant.subtract(set);
+                server.given = server.given.union(set);
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,15 @@
+//! Keeps every acknowledged write on enough replicas in `lossless` mode.
+
+mod ack_count;
+pub(super) mod acks;
+pub mod counters;
+pub(crate) mod eviction;
+pub(crate) mod history;
+pub(super) mod members;
+pub(super) mod plugins;
+pub(super) mod semi_sync;
+pub(super) mod settings;
+pub(crate) mod state;
+pub(super) mod sync_set;
+pub mod unmanaged;
+pub(super) mod zones;

@@ -1,0 +1,75 @@
+//! The primary's state for maintaining the sync set.
+
+use std::collections::BTreeMap;
+
+use super::counters::Counters;
+use crate::model::gtid::GtidSet;
+use crate::model::time::Moment;
+
+/// The primary's progress in maintaining the sync set. It lasts for one term. Losing it only restarts the waits.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct SyncState {
+    /// Counts of successful and missing acknowledgements.
+    pub(crate) degrade: Counters,
+    /// When this server's promotion was published. Cleared once a heartbeat has returned.
+    pub(super) promoted_at: Option<Moment>,
+    /// The state of the marker commit for each acknowledging sync set member.
+    pub(super) marked: BTreeMap<String, Marker>,
+    /// When each unreliable sync set member was first seen as such.
+    pub(super) missed: BTreeMap<String, Moment>,
+    /// Since when enough sync set members in other zones have been acknowledging.
+    pub(super) remote_since: Option<Moment>,
+    /// The member that confirmed that it stopped acknowledging, and when we learned of it.
+    pub(super) confirmed: Option<(String, Moment)>,
+    /// Sync set members with a new incarnation, until their votes count again.
+    pub(super) new_incarnations: BTreeMap<String, NewIncarnation>,
+    /// A change of the ack count that is not recorded in `topology` yet.
+    pub(super) setting: Option<AckCountChange>,
+    /// The `topology` version that we last replaced to record `degraded`. None of our earlier writes can succeed after
+    /// that.
+    pub(crate) degraded_over: Option<i32>,
+    /// The `topology` version targeted by the last write that clears `degraded`. That write may take effect late.
+    pub(super) restored_over: Option<i32>,
+}
+
+impl SyncState {
+    pub(crate) fn new_term(promoted_at: Option<Moment>) -> Self {
+        Self { degrade: Counters::never_failed(), promoted_at, ..Self::default() }
+    }
+}
+
+/// A commit that makes a sync set member acknowledge what it received before it enabled semi-sync
+/// (`docs/internals/hazards.md#16-stuck-commits`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Marker {
+    /// When the marker was first requested, or when it was sent.
+    pub(super) at: Moment,
+    /// Whether it was sent, or is unnecessary because no commit was waiting.
+    pub(super) sent: bool,
+    /// The number of ineffective markers since commits began to wait.
+    pub(super) retries: u32,
+    /// When the member was first seen to acknowledge, if it has had no marker since.
+    pub(super) joined: Option<Moment>,
+}
+
+/// A sync set member whose incarnation differs from the recorded one (`docs/internals/hazards.md#7-relay-log-loss`).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct NewIncarnation {
+    /// The new incarnation.
+    pub(super) incarnation: String,
+    /// When this agent first saw it.
+    pub(super) since: Moment,
+    /// The GTIDs executed before the first acknowledged heartbeat that was sent after `since`.
+    pub(super) watermark: Option<GtidSet>,
+}
+
+/// A change of the ack count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct AckCountChange {
+    /// The new ack count. 0 disables semi-sync.
+    pub(crate) count: u32,
+    /// When the change was first requested.
+    pub(crate) asked: Moment,
+    /// The start time of the reading that confirmed the change.
+    pub(crate) since: Option<Moment>,
+}

@@ -1,0 +1,275 @@
+//! Promotion policy: whether `failover.mode`, `failover.cooldown`, `fence`, `pause` and `promote` allow this agent to
+//! promote its server now.
+//!
+//! **An ineligible member still votes, with priority 0,** because the leader may need the vote of every sync set member
+//! (`docs/internals/hazards.md#4-ack-after-vote`). The failover mode and the cooldown do not stop the last writer from
+//! resuming its role, since that is no role change. A manually set read-only does stop it, even if the promotion of
+//! another server has failed. Only an operator can undo that.
+//!
+//! **IO threads keep running until a member may lead.** If the mode or the cooldown rules out every candidate, no
+//! member stops its IO thread or votes (rule `AwaitPermission`). Whatever a replica acknowledges meanwhile is part of
+//! its later vote. Only acknowledgements *after* a vote are unsafe (`docs/internals/hazards.md#3-stale-votes`). A
+//! stopped thread stays stopped (`docs/internals/hazards.md#4-ack-after-vote`). A voter that finds no leader removes
+//! its lock, and restarts its IO thread only to replicate from a primary.
+//!
+//! **The cooldown** starts when this agent first sees the epoch become writable. It uses the monotonic clock, because
+//! wall times such as `topology.since` can jump. The start is persisted in `state_dir` for the current boot. If it is
+//! lost, the agent starts counting again, so it may wait up to one cooldown too long but never too short.
+//!
+//! **A pause** takes effect once the primary's *lease* records it. That lease lasts as long as the pause (`ttl_ms`), so
+//! missed renewals and expired sessions cause neither a fence nor an election. Edge cases:
+//!
+//! - The primary has lost ZooKeeper when the pause is requested. Its lease expires normally, it fences itself, and the
+//!   others hold an election. `pause` reports that it did not take effect.
+//! - The reply to the renewal that records the pause is lost. The holder assumes the old expiry, the others the new
+//!   one.
+//! - The pause ends while the primary has lost ZooKeeper. The others wait for a release, the end of `ttl_ms`, or one
+//!   TTL after a renewal without the pause. A manual promotion can instead fence the primary remotely before its claim.
+//! - The reply to the first renewal after `resume` is lost. The holder assumes the shorter lease from the moment it
+//!   sends the renewal ([`crate::lease::Keeper::lease`]).
+//! - The agent restarts or its session expires. The holder of the unexpired paused lease recreates `master` in the same
+//!   epoch (rule `ResumeDuringPause`). The `topology` version proves that no other epoch has started.
+//! - The host reboots. Rule `ResumeDuringPause` applies again, and the agent re-enables writes on the restarted server.
+//! - A second pause is requested. It has a new operation id and needs a new renewal. A shorter one shortens the lease
+//!   as `resume` does.
+//! - The primary's mysqld restarts. It keeps its role (rules `PrimaryExited`, `PrimaryUnresponsive`) and becomes
+//!   writable again.
+//! - `fence` runs on the primary. The lease is released, but elections wait for `resume`, `promote` or the pause's end.
+//! - A manual promotion overrides the pause while commits wait for acknowledgements. No member stops its IO thread
+//!   until the target has proven the old primary read-only (rules `AwaitPermission`, `FencePausedPrimary`).
+//! - The old primary's agent reconnects between that proof and the claim. It renews or recreates `master`, so the claim
+//!   fails its version check on `lease`.
+//! - A statement that enables writes is in flight during that proof. It expires after [`ENABLE_WRITES_WITHIN`], and
+//!   rule `FencePausedPrimary` checks again after that.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::context::Context;
+use crate::lease::PauseTerm;
+use crate::model::reason::Reason;
+use crate::model::records::{Lease, Mode, Pause, Progress, SwitchoverRequest};
+use crate::model::snapshot::Versioned;
+use crate::model::time::Moment;
+
+/// The maximum validity of a statement that enables writes, however long the lease is.
+pub const ENABLE_WRITES_WITHIN: Duration = Duration::from_secs(5);
+
+/// Why this agent must not promote its server now.
+pub(crate) type Blocker = (Reason, String);
+
+/// What this agent has seen of recent epochs.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Epochs {
+    /// The newest epoch seen to be writable. `failover.cooldown` counts from it.
+    pub(crate) writable: Option<WritableEpoch>,
+    /// The last epoch in which the local server was read while it was the primary.
+    pub(crate) last_primary_epoch: Option<u64>,
+}
+
+/// A [`Moment`] in a state file. It is not serializable itself, because it means nothing on another host.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Moment")]
+struct Nanoseconds(u64);
+
+/// An epoch in which a primary enabled writes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WritableEpoch {
+    pub epoch: u64,
+    pub primary: String,
+    /// When this agent first saw it, on its own clock.
+    #[serde(with = "Nanoseconds")]
+    pub at: Moment,
+    /// Whether the epoch began with an automatic failover to a different server.
+    pub failover: bool,
+}
+
+/// Returns the pending manual promotion that needs an election, because no primary can hand over.
+pub(crate) fn manual_promotion<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<SwitchoverRequest>> {
+    let request = ctx.view.snapshot.switchover.present()?;
+    let pending = request.record.after_loss
+        && request.record.progress == Progress::Requested
+        && request.record.epoch == ctx.topology()?.record.epoch
+        && ctx.now < request.first_seen + Duration::from_millis(request.record.timeout_ms);
+    pending.then_some(request)
+}
+
+/// Returns the pending manual promotion if it targets this server.
+pub(crate) fn promotion_for_us<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<SwitchoverRequest>> {
+    manual_promotion(ctx).filter(|request| request.record.to == ctx.me())
+}
+
+/// Returns whether the lease records a pause and its holder may still rely on it.
+pub fn paused_lease(ctx: &Context<'_>) -> bool {
+    ctx.lease_node()
+        .is_some_and(|lease| lease.record.paused.is_some() && !lease.record.released && ctx.now < ctx.lease_over_at())
+}
+
+/// Returns when a pause expires. Counts from when we first saw it, so the result is never too early.
+fn end_of(pause: &Versioned<Pause>) -> Moment {
+    let ms = pause.record.for_ms.map_or(Lease::FOREVER_MS, |ms| ms.min(Lease::FOREVER_MS));
+    pause.first_seen + Duration::from_millis(ms)
+}
+
+/// Returns whether the requested duration of a pause has elapsed.
+pub(crate) fn is_over(ctx: &Context<'_>, pause: &Versioned<Pause>) -> bool {
+    ctx.now >= end_of(pause)
+}
+
+/// Returns whether an unexpired pause request exists, even if it has not taken effect.
+pub(crate) fn pause_requested(ctx: &Context<'_>) -> bool {
+    ctx.view.snapshot.pause.present().is_some_and(|pause| !is_over(ctx, pause))
+}
+
+/// Returns a description of the pause that is in effect, if any.
+pub(crate) fn paused(ctx: &Context<'_>) -> Option<String> {
+    let lease = &ctx.lease_node()?.record;
+    let operation = lease.paused.as_ref()?;
+    let request = ctx.view.snapshot.pause.present().filter(|pause| pause.record.operation == *operation);
+    match request {
+        // A lease released during a pause has no expiry. Use the pause's, or elections would be blocked forever.
+        Some(pause) if paused_lease(ctx) || (lease.released && !is_over(ctx, pause)) => {
+            Some(describe(lease, Some(&pause.record)))
+        }
+        None if paused_lease(ctx) => Some(describe(lease, None)),
+        _ => None,
+    }
+}
+
+/// Describes a paused lease. `pause` is the request, or `None` if it has been withdrawn.
+pub(crate) fn describe(lease: &Lease, pause: Option<&Pause>) -> String {
+    let Some(pause) = pause else {
+        return format!(
+            "failover was resumed, but {} has not renewed its lease since and may still be writable; \
+             hint: wait for the renewal, or run 'promote NAME' (add --allow-data-loss only if {0} is certainly \
+             powered off)",
+            lease.name
+        );
+    };
+    let why = if pause.reason.is_empty() { String::new() } else { format!(" ({})", pause.reason) };
+    let end = pause.for_ms.map_or_else(String::new, |ms| format!(", for at most {} s", ms / 1000));
+    format!("failover paused since {}{why}{end}; hint: mysql-ha-agent resume", pause.at.0)
+}
+
+/// Returns what prevents an automatic promotion of this server, if anything. Manual promotions ignore it.
+pub(crate) fn promotion_blocker(ctx: &Context<'_>, epochs: &Epochs) -> Option<Blocker> {
+    let config = &ctx.view.config;
+    if let Some(why) = paused(ctx) {
+        return Some((Reason::Paused, why));
+    }
+    if ctx.view.server.manually_fenced {
+        return Some((Reason::ManualFence, "the server is manually fenced; hint: mysql-ha-agent unfence".to_owned()));
+    }
+    if ctx.last_writer() == Some(ctx.me()) {
+        // This applies only until another member takes over and becomes the last writer.
+        return (ctx.view.server.fence.completed() == Some(Reason::ManualReadOnly)).then(|| {
+            let text = format!(
+                "the server was manually set read-only and no other member took over; \
+                 hint: SET GLOBAL super_read_only=OFF, read_only=OFF, or run 'promote {}'",
+                ctx.me()
+            );
+            (Reason::ManualReadOnly, text)
+        });
+    }
+    if config.mode == Mode::Manual {
+        let text = "failover.mode is manual; hint: mysql-ha-agent promote NAME".to_owned();
+        return Some((Reason::NotAutomatic, text));
+    }
+    let cooldown = describe_cooldown(cooldown_left(ctx, epochs)?);
+    Some((Reason::NotAutomatic, format!("{cooldown}; hint: run 'promote NAME' to skip the wait")))
+}
+
+pub(crate) fn describe_cooldown(left: Duration) -> String {
+    format!("failover.cooldown allows the next failover in {} s", left.as_secs_f64().ceil())
+}
+
+/// Returns the remaining `failover.cooldown`, if any.
+pub(crate) fn cooldown_left(ctx: &Context<'_>, epochs: &Epochs) -> Option<Duration> {
+    let topology = &ctx.topology()?.record;
+    let writable = epochs.writable.as_ref()?;
+    // The cooldown guards against faults that move with the primary role. Skip it after a manual fence, and if the
+    // primary served few or no writes: it could not enable them, or failed before it was published.
+    let unpublished = ctx.last_writer() != topology.last_writer.as_deref();
+    let given_up = matches!(topology.reason, Reason::ManualFence | Reason::CannotEnableWrites);
+    let exempt = topology.primary.is_none() && (unpublished || given_up);
+    let left = (writable.at + ctx.view.config.cooldown).until(ctx.now);
+    (writable.failover && !exempt && !left.is_zero()).then_some(left)
+}
+
+/// Records when this agent first sees that an epoch has enabled writes.
+pub(crate) fn record_writable_epoch(ctx: &Context<'_>, epochs: &mut Epochs) {
+    let Some(topology) = ctx.connected().and_then(|_| ctx.topology()) else { return };
+    let topology = &topology.record;
+    let previous = epochs.writable.as_ref();
+    // A winner that died before it was published still recorded `writes_enabled` in its lease.
+    let lease = ctx.lease_node().map(|lease| &lease.record);
+    let unpublished =
+        lease.filter(|lease| lease.writes_enabled && lease.epoch == topology.epoch).map(|lease| &lease.name);
+    let primary = topology.primary.as_ref().or(unpublished);
+    if previous.is_some_and(|previous| previous.epoch >= topology.epoch || primary.is_none()) {
+        return;
+    }
+    // If the primary is already lost, `reason` describes that loss. The epoch may then have begun with a failover.
+    let failover = topology.reason.is_failover();
+    let same_primary = primary.is_some() && previous.is_some_and(|previous| primary == Some(&previous.primary));
+    epochs.writable = Some(WritableEpoch {
+        epoch: topology.epoch,
+        primary: primary.cloned().unwrap_or_default(),
+        at: ctx.now,
+        failover: failover && !same_primary,
+    });
+}
+
+/// Returns the newest writable epoch, if this agent saw it before the latest reading of its server.
+pub(crate) fn last_seen_epoch(ctx: &Context<'_>, epochs: &Epochs) -> Option<u64> {
+    epochs.writable.as_ref().filter(|writable| ctx.facts_at() >= Some(writable.at)).map(|writable| writable.epoch)
+}
+
+/// Records that the local server was read while it was the primary of the newest epoch.
+pub(crate) fn record_primary_epoch(ctx: &Context<'_>, epochs: &mut Epochs) {
+    let led = epochs.writable.as_ref().is_some_and(|writable| writable.primary == *ctx.me());
+    if let Some(epoch) = last_seen_epoch(ctx, epochs).filter(|_| led) {
+        epochs.last_primary_epoch = Some(epoch);
+    }
+}
+
+/// Returns why a failed primary keeps its role: a pause or manual mode rules out an automatic replacement.
+pub(crate) fn failover_blocker(ctx: &Context<'_>) -> Option<Blocker> {
+    if manual_promotion(ctx).is_some() || ctx.view.server.manually_fenced {
+        return None;
+    }
+    if let Some(why) = paused(ctx) {
+        return Some((Reason::Paused, why));
+    }
+    let manual = ctx.view.config.mode == Mode::Manual;
+    let text = "failover.mode is manual, so this server remains the primary; \
+         hint: wait for the server to recover, or run 'promote NAME'";
+    manual.then(|| (Reason::NotAutomatic, text.to_owned()))
+}
+
+/// Returns the unexpired pause from `control/pause` that our lease should record. Only a complete view changes the
+/// result, so that a ZooKeeper disconnect does not cancel a pause.
+pub(crate) fn acknowledge(ctx: &Context<'_>, recorded: Option<&PauseTerm>) -> Option<PauseTerm> {
+    if ctx.connected().is_none() || ctx.view.snapshot.lease.is_unreadable() {
+        return recorded.cloned();
+    }
+    let lease = ctx.lease_node().filter(|lease| lease.record.name == ctx.me() && !lease.record.released);
+    lease.and_then(|lease| {
+        // Only `resume` or its expiry ends a pause whose request has become unreadable.
+        if ctx.view.snapshot.pause.is_unreadable() {
+            let is_inherited = lease.record.sent.as_ref().is_none_or(|sent| sent.instance != ctx.view.config.instance);
+            let operation = lease.record.paused.clone().filter(|_| is_inherited);
+            let inherited = operation.map(|operation| PauseTerm { operation, until: ctx.lease_over_at() });
+            return recorded.cloned().or(inherited).filter(|pause| ctx.now < pause.until);
+        }
+        let pause = ctx.view.snapshot.pause.present()?;
+        let requested_end = end_of(pause);
+        // If the previous agent process recorded this pause, continue with the remaining time.
+        let in_lease = lease.record.paused.as_ref() == Some(&pause.record.operation);
+        let until = if in_lease { requested_end.min(ctx.lease_over_at()) } else { requested_end };
+        let current = recorded.filter(|current| current.operation == pause.record.operation);
+        let until = current.map_or(until, |current| current.until);
+        (ctx.now < until).then(|| PauseTerm { operation: pause.record.operation.clone(), until })
+    })
+}

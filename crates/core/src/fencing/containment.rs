@@ -1,0 +1,43 @@
+//! Decides whether a server that does not become read-only is contained or killed
+//! (`docs/internals/protocol.md#containment`).
+//!
+//! A commit that waits for an acknowledgement or for the disk blocks `super_read_only`, but harms nobody once its client
+//! is disconnected. Such a server is not read-only: it cannot vote or release its lease, because those commits may still
+//! complete. It can only take the role back in the same epoch, so it is killed once that is impossible.
+
+use std::time::Duration;
+
+use crate::context::Context;
+use crate::model::reason::Reason;
+
+/// The pause between two proofs that a server is still contained.
+pub const PROOF_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What a fence does if the server does not become read-only.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IfBlocked {
+    /// Leave it running, provided that it can acknowledge no write.
+    Contain,
+    Kill,
+}
+
+/// Returns how far a fence for `reason` goes. `may_still_commit` says that this agent enabled writes in the running
+/// mysqld, and that no fence has completed since.
+pub(crate) fn if_blocked(ctx: &Context<'_>, may_still_commit: bool, reason: Reason) -> IfBlocked {
+    // These fences make way for another server, and the release needs this one to be read-only or dead.
+    let gives_up_role = matches!(reason, Reason::MysqlSilent | Reason::ManualFence | Reason::ManualReadOnly);
+    if gives_up_role || !may_resume(ctx, may_still_commit) { IfBlocked::Kill } else { IfBlocked::Contain }
+}
+
+/// Returns whether the server is contained, and may yet take the role back.
+pub(crate) fn is_waiting(ctx: &Context<'_>, may_still_commit: bool) -> bool {
+    ctx.view.server.fence.contained().is_some() && may_resume(ctx, may_still_commit)
+}
+
+/// Returns false if the server is known to have lost the role.
+fn may_resume(ctx: &Context<'_>, may_still_commit: bool) -> bool {
+    let snapshot = &ctx.view.snapshot;
+    let is_unknown = ctx.connected().is_none() || snapshot.topology.is_unreadable() || snapshot.lease.is_unreadable();
+    let is_same_process = ctx.facts().is_none() || may_still_commit;
+    ctx.is_active_side() && (is_unknown || (ctx.is_lease_holder() && is_same_process))
+}

@@ -1,0 +1,151 @@
+//! Detects and describes the problems that the agent, `status`, `check`, `init` and dry runs have in common. They only
+//! select among these, and lay them out.
+//!
+//! Problems of a server's own settings are in [`super::eligibility`], and failover readiness is in
+//! [`super::readiness`].
+
+use super::message::describe_errant;
+use crate::model::finding::Finding;
+use crate::model::gtid::GtidSet;
+use crate::model::records::{AgentRecord, Durability, DurabilityMode, DurabilitySettings, Rotation, Stage, Topology};
+use crate::model::snapshot::{ClusterSnapshot, Node};
+
+/// Returns the `topology` record, or why there is none.
+pub fn topology(snapshot: &ClusterSnapshot) -> Result<&Topology, Finding> {
+    match &snapshot.topology {
+        Node::Present(topology) => Ok(&topology.record),
+        Node::Absent => {
+            let hint = match snapshot.agents.is_empty() {
+                true => "start the agent on each host",
+                false => "each agent's log says what it is waiting for",
+            };
+            Err(Finding::new("no topology yet: the replica set has not been adopted", hint))
+        }
+        Node::Unreadable { why, .. } => Err(Finding::new(
+            format!("role changes are blocked: cannot read the topology znode: {why}"),
+            "restore the znode, or delete it while the primary is writable to adopt the cluster again",
+        )),
+    }
+}
+
+/// Returns the primary's name, or since what there is none. The fix is in the agents' messages.
+pub fn primary(topology: &Topology) -> Result<&str, Finding> {
+    topology.primary.as_deref().ok_or_else(|| {
+        let last = topology.last_writer.as_ref().map(|name| format!("; the last {} was {name}", topology.title()));
+        let problem = if topology.standby().is_some() { "the standby has no leader" } else { "no server is writable" };
+        Finding::new(format!("{problem} ({}){}", topology.reason, last.unwrap_or_default()), "")
+    })
+}
+
+/// Returns the record of the agent on `name`, or why there is none.
+pub fn agent<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Result<&'a AgentRecord, Finding> {
+    snapshot.agents.get(name).map(|node| &node.record).ok_or_else(|| match snapshot.unreadable_agents.get(name) {
+        Some(why) => Finding::new(
+            format!("cannot read the agent's record: {why}"),
+            format!("check the agent's version on {name}, and what else writes the znode agents/{name}"),
+        ),
+        None => Finding::new(
+            "the agent is not running or cannot reach ZooKeeper",
+            format!("run 'systemctl start mysql-ha-agent' on {name}"),
+        ),
+    })
+}
+
+/// Returns a finding for each node in [`ClusterSnapshot::damaged`].
+pub fn damaged_records(snapshot: &ClusterSnapshot) -> impl Iterator<Item = Finding> {
+    snapshot.damaged.iter().map(|(path, why)| {
+        let hint = match path.as_str() {
+            "lease" | "master" => {
+                "the primary's agent rewrites it; if that agent is down and no failover follows, make sure that its \
+                 server is read-only or stopped, then delete the znode"
+            }
+            "control/pause" => "run 'mysql-ha-agent pause' or 'mysql-ha-agent resume'",
+            _ => "delete the znode",
+        };
+        Finding::new(format!("cannot read the {path} znode: {why}"), hint)
+    })
+}
+
+/// Describes a missing guard on `host`.
+pub fn guard_missing(host: &str) -> Finding {
+    Finding::new(
+        "the guard is not running, so the server would not be fenced if its agent failed",
+        format!("run 'systemctl enable --now mysql-ha-guard' on {host}"),
+    )
+}
+
+/// Describes a `lossless` server that lacks a semi-sync plugin.
+pub fn semi_sync_missing() -> Finding {
+    Finding::new(
+        "a semi-sync plugin is not loaded, but failover.durability is lossless",
+        "if the agent fails to load it (see its log), include packaging/mysql-ha.cnf in my.cnf and restart mysqld",
+    )
+}
+
+/// Describes the transactions that `member` has and `source` lacks.
+pub fn errant(errant: &GtidSet, member: &str, source: &str) -> Finding {
+    Finding::new(
+        format!("{} not on {source}", describe_errant(errant)),
+        format!("run 'mysql-ha-agent rejoin --clone' on {member}, which deletes all data on {member}"),
+    )
+}
+
+/// Reports the `hosts` whose settings are not in effect. That would otherwise go unnoticed until one became primary.
+pub fn durability_differs<'a>(
+    durability: &Durability,
+    hosts: impl IntoIterator<Item = (&'a String, DurabilitySettings)>,
+) -> Option<Finding> {
+    let list: Vec<String> = hosts
+        .into_iter()
+        .filter(|(_, settings)| !durability.matches(settings))
+        .map(|(name, settings)| format!("{name} {} with sync_replicas {}", settings.durability, settings.sync_replicas))
+        .collect();
+    let in_effect = match durability.mode {
+        DurabilityMode::Lossless => format!("lossless with failover.sync_replicas {}", durability.ack_count()),
+        DurabilityMode::Async => "async".to_owned(),
+    };
+    let problem = "failover.durability is configured differently on some hosts";
+    let hint = "use the same settings on every host and reload; the primary's settings apply";
+    (!list.is_empty()).then(|| Finding::new(format!("{problem}: {}; in effect: {in_effect}", list.join(", ")), hint))
+}
+
+/// Reports a rotation between its two rounds.
+pub fn unfinished_rotation<'a>(rotations: impl IntoIterator<Item = &'a Rotation>) -> Option<Finding> {
+    let id = &rotations.into_iter().find(|rotation| rotation.stage != Stage::Finished)?.id;
+    Some(Finding::new(
+        format!("rotation {id} is not finished, so the old secrets still work"),
+        "run 'mysql-ha-agent rotate --finish' on each host",
+    ))
+}
+
+/// The fix for a name that two hosts use.
+pub const UNIQUE_NAME: &str =
+    "set a unique `name` in this host's configuration (default: the host name), or run init with --set name=NAME";
+
+/// Reports that the agent called `name` manages another server than `uuid`.
+pub fn duplicate_name(snapshot: &ClusterSnapshot, name: &str, uuid: &str) -> Option<Finding> {
+    let agent = &snapshot.agents.get(name)?.record;
+    let other = &agent.server.as_ref().filter(|server| server.server_uuid != uuid)?.server_uuid;
+    let problem = format!("the name {name} is in use by another server ({}, server_uuid {other})", agent.address);
+    Some(Finding::new(problem, UNIQUE_NAME))
+}
+
+/// The fix for a `server_uuid` that came with a copy of the data.
+pub(crate) const NEW_UUID: &str =
+    "stop mysqld, delete auto.cnf from the copied data directory, then start mysqld and the agent";
+
+/// Reports that one of `others` has the `server_uuid` too. Their GTIDs would collide.
+pub fn duplicate_uuid<'a>(mut others: impl Iterator<Item = &'a AgentRecord>, uuid: &str) -> Option<Finding> {
+    let name = &others.find(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == uuid))?.name;
+    // The other server may be fine, and this configuration may be a copy that points at it.
+    Some(Finding::new(
+        format!("server_uuid {uuid} is already used by {name}"),
+        format!("if {name} runs on this host, correct mysql.socket or stop one of the agents; otherwise {NEW_UUID}"),
+    ))
+}
+
+/// Reports that one of `others` has the `server_id` too.
+pub fn duplicate_server_id<'a>(mut others: impl Iterator<Item = &'a AgentRecord>, id: u32) -> Option<Finding> {
+    let name = &others.find(|agent| agent.server.as_ref().is_some_and(|server| server.server_id == id))?.name;
+    Some(Finding::new(format!("{id} is also used by {name}"), "give each server its own server_id in my.cnf"))
+}

@@ -1,0 +1,123 @@
+//! Decides when `hooks.pre_promote` runs, and interprets its result. A veto lets another candidate proceed.
+//!
+//! - In a switchover, the hook runs as soon as the request appears. The primary stays writable until the result is
+//!   published, so the hook adds no downtime and a veto changes nothing.
+//! - In an election, it runs once this agent leads with a quorum, in parallel with the catch-up.
+//! - It does not run when the last writer resumes its role, which is no role change (see
+//!   [`crate::eligibility::policy`]).
+//!
+//! A result applies to one promotion attempt only. A restarted agent runs the hook again.
+
+use std::time::Duration;
+
+use crate::context::Context;
+use crate::model::records::{PrePromoteRecord, Progress, Topology};
+use crate::model::snapshot::Versioned;
+use crate::model::time::Moment;
+
+/// How long after a veto the hook is retried in an unfinished election, in case the cause has been fixed.
+pub const HOOK_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Whether this server may be promoted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PrePromoteState<'a> {
+    /// The promotion is allowed.
+    Approved,
+    /// The hook has not finished yet.
+    Pending,
+    /// The hook vetoed the promotion for this reason.
+    Refused(&'a str),
+}
+
+/// Returns the id of the promotion attempt for which the hook should run now, if any. `leading` is when the
+/// election began, if this agent leads it with a quorum.
+pub(crate) fn due(ctx: &Context<'_>, leading: Option<Moment>) -> Option<String> {
+    if !ctx.view.config.pre_promote {
+        return None;
+    }
+    let asked = ctx.actions().pre_promote.as_ref();
+    if let Some(operation) = active_switchover(ctx) {
+        let known = asked.is_some_and(|asked| asked.occasion == operation);
+        return (!known).then(|| operation.to_owned());
+    }
+    let election_start = leading?;
+    let occasion = election_attempt(ctx).filter(|_| is_promotion(ctx))?;
+    let asked = asked.filter(|asked| asked.occasion == occasion && asked.at >= election_start);
+    let due = asked.is_none_or(|asked| {
+        asked.answer.as_ref().is_some_and(|(answer, at)| answer.is_err() && ctx.now >= *at + HOOK_RETRY_INTERVAL)
+    });
+    due.then_some(occasion)
+}
+
+/// Returns until when only the target or the old primary may claim the role after a switchover's handover. After that,
+/// any member can be elected, and the request stays `Released` until one is. `None` before the handover or after a
+/// claim.
+pub fn held_until(topology: &Versioned<Topology>, operation: &str) -> Option<Moment> {
+    let handover = topology.record.handover.as_ref().filter(|handover| handover.operation == operation)?;
+    Some(topology.first_seen + Duration::from_millis(handover.hold_ms))
+}
+
+/// Returns the operation id of an active switchover to this server.
+fn active_switchover<'a>(ctx: &Context<'a>) -> Option<&'a str> {
+    let request = &ctx.view.snapshot.switchover.present()?.record;
+    let node = ctx.topology()?;
+    let topology = &node.record;
+    let is_active = match request.progress {
+        Progress::Requested => request.epoch == topology.epoch && topology.primary.as_ref() == Some(&request.from),
+        // After the deadline, the target joins a normal election. That would wait forever for the hook if the
+        // switchover still counted as active.
+        Progress::Released => held_until(node, &request.operation).is_some_and(|until| ctx.now < until),
+        Progress::Done | Progress::Refused | Progress::Undone => false,
+    };
+    (is_active && request.to == ctx.me() && !request.after_loss).then_some(&request.operation)
+}
+
+fn election_attempt(ctx: &Context<'_>) -> Option<String> {
+    Some(format!("epoch {}", ctx.topology()?.record.epoch + 1))
+}
+
+/// Returns whether this server neither holds `master` nor is the last writer.
+fn is_promotion(ctx: &Context<'_>) -> bool {
+    ctx.own_master().is_none() && ctx.last_writer() != Some(ctx.me())
+}
+
+/// Returns the hook's result for this election.
+pub(crate) fn for_election<'a>(ctx: &Context<'a>, election_start: Moment) -> PrePromoteState<'a> {
+    match election_attempt(ctx).filter(|_| is_promotion(ctx)) {
+        Some(occasion) => hook_state(ctx, &occasion, election_start),
+        None => PrePromoteState::Approved,
+    }
+}
+
+/// Returns the hook's result for this switchover.
+pub(crate) fn for_switchover<'a>(ctx: &Context<'a>, operation: &str) -> PrePromoteState<'a> {
+    hook_state(ctx, operation, Moment(0))
+}
+
+fn hook_state<'a>(ctx: &Context<'a>, occasion: &str, since: Moment) -> PrePromoteState<'a> {
+    if !ctx.view.config.pre_promote {
+        return PrePromoteState::Approved;
+    }
+    let asked = ctx.actions().pre_promote.as_ref().filter(|asked| asked.occasion == occasion && asked.at >= since);
+    match asked.and_then(|asked| asked.answer.as_ref()) {
+        None => PrePromoteState::Pending,
+        Some((Ok(()), _)) => PrePromoteState::Approved,
+        Some((Err(why), _)) => PrePromoteState::Refused(why),
+    }
+}
+
+/// Returns the record to publish, or `None` if the hook is not configured.
+pub(crate) fn record(ctx: &Context<'_>) -> Option<PrePromoteRecord> {
+    if !ctx.view.config.pre_promote {
+        return None;
+    }
+    let answered = active_switchover(ctx).and_then(|operation| {
+        let refused = match for_switchover(ctx, operation) {
+            PrePromoteState::Pending => return None,
+            PrePromoteState::Approved => None,
+            PrePromoteState::Refused(why) => Some(why.to_owned()),
+        };
+        Some(PrePromoteRecord { operation: operation.to_owned(), refused })
+    });
+    Some(answered.unwrap_or_default())
+}

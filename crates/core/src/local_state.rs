@@ -1,0 +1,158 @@
+//! The controller state that outlasts a role. Each part belongs to the feature that defines its type.
+//!
+//! Safety decisions use fresh data from ZooKeeper and the server, so a restarted agent needs only [`DurableState`].
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::context::Context;
+use super::durability::history::History;
+use super::durability::plugins::Loading;
+use super::durability::unmanaged::Tracker;
+use super::eligibility::policy::{self, Epochs, WritableEpoch};
+use super::eligibility::problems::Eligibility;
+use super::fencing::failsafe::{self, FailsafeState, Receiver};
+use super::health::freshness;
+use super::hooks::pre_demote::DemotionHooks;
+use super::lease::PauseTerm;
+use super::recovery::clone::{self, Attempt};
+use super::recovery::errant::Diverged;
+use super::recovery::restart::{self, Restart};
+use super::standby::lag::SourceSamples;
+use super::standby::witness::Witness;
+use super::switchover::Switchover;
+use crate::model::action::Demotion;
+use crate::model::facts::ServerFacts;
+use crate::model::link::Link;
+use crate::model::time::Moment;
+
+/// What the controller knows about its own node, in any role.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct LocalState {
+    /// The incarnation that this agent made or found writable. None for a replica. If the primary is read-only without
+    /// our fence, the same incarnation means that an operator set it, and a different one means a restart
+    /// (`docs/internals/hazards.md#13-last-writer-lockout`).
+    pub(crate) writable_incarnation: Option<String>,
+    /// Whether this process has held a lease that allowed writes. A lost lease has no deadline, so without this a
+    /// second disconnect would leave MySQL unfenced.
+    pub(crate) had_lease: bool,
+    /// Recent epochs.
+    pub(crate) epochs: Epochs,
+    /// The pause to record in our lease.
+    pub(crate) pause: Option<PauseTerm>,
+    /// Use of the failsafe.
+    pub(crate) failsafe: FailsafeState,
+    /// The IO thread.
+    pub(crate) receiver: Receiver,
+    /// Problems that one reading does not show.
+    pub(crate) eligibility: Eligibility,
+    /// Whether replication keeps up.
+    pub(crate) freshness: freshness::Tracker,
+    /// The server's GTID history.
+    pub(crate) history: History,
+    /// Semi-sync replicas outside the sync set.
+    pub(crate) unmanaged: Tracker,
+    /// While this agent holds the lease: the members without a server report, and since when.
+    pub(crate) unreported_since: BTreeMap<String, Moment>,
+    /// A switchover away from this server.
+    pub(crate) switchover: Switchover,
+    /// Its hooks.
+    pub(crate) demotion_hooks: DemotionHooks,
+    /// An old primary that lost its agent and is not proven read-only yet.
+    pub(crate) unfenced: Option<String>,
+    /// The pending installation of missing semi-sync plugins.
+    pub(crate) loading: Option<Loading>,
+    /// A pending start of `mysql.service_unit`.
+    pub(crate) restart: Option<Restart>,
+    /// The last requested clone attempt.
+    pub(crate) cloning: Option<Attempt>,
+    /// Our side of the link. `bootstrap` restores it if ZooKeeper has lost its data.
+    pub(crate) link: Option<Link>,
+    /// Whether the standby can have been promoted unnoticed.
+    pub(crate) witness: Witness,
+    /// The progress of an outside source.
+    pub(crate) source_samples: SourceSamples,
+    /// The last known errant transactions.
+    pub(crate) diverged: Option<Diverged>,
+}
+
+/// The part of [`LocalState`] that must survive an agent restart. Its field names are stored in `agent.json`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DurableState {
+    /// See [`LocalState::writable_incarnation`]. It has its own file, which the guard reads too.
+    #[serde(skip)]
+    pub writable_incarnation: Option<String>,
+    /// See `Epochs::writable`.
+    pub writable_epoch: Option<WritableEpoch>,
+    /// See `Tracker::persisted`.
+    pub unmanaged: Vec<String>,
+    /// See [`DemotionHooks::pending`].
+    pub demotion: Option<Demotion>,
+    /// See [`LocalState::link`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub link: Option<Link>,
+}
+
+impl LocalState {
+    /// Restores the result of [`Self::persisted`].
+    pub(crate) fn restore(persisted: DurableState) -> Self {
+        Self {
+            writable_incarnation: persisted.writable_incarnation,
+            epochs: Epochs { writable: persisted.writable_epoch, last_primary_epoch: None },
+            unmanaged: Tracker::restore(persisted.unmanaged),
+            demotion_hooks: DemotionHooks::restore(persisted.demotion),
+            link: persisted.link,
+            ..Self::default()
+        }
+    }
+
+    /// Returns what must survive an agent restart.
+    pub(crate) fn persisted(&self) -> DurableState {
+        DurableState {
+            writable_incarnation: self.writable_incarnation.clone(),
+            writable_epoch: self.epochs.writable.clone(),
+            unmanaged: self.unmanaged.persisted(),
+            demotion: self.demotion_hooks.pending.clone(),
+            link: self.link.clone(),
+        }
+    }
+
+    /// Updates the state from the latest observations. Runs before every decision.
+    pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
+        self.had_lease |= ctx.view.lease.as_ref().is_some_and(|lease| lease.writes_enabled && !lease.inherited);
+        policy::record_writable_epoch(ctx, &mut self.epochs);
+        policy::record_primary_epoch(ctx, &mut self.epochs);
+        self.pause = policy::acknowledge(ctx, self.pause.as_ref());
+        failsafe::observe(ctx, &mut self.failsafe);
+        failsafe::observe_receiver(ctx, &mut self.receiver);
+        self.eligibility.observe(ctx);
+        self.freshness.observe(ctx);
+        self.history.observe(ctx);
+        self.unmanaged.observe(ctx);
+        self.switchover.observe(ctx);
+        if let Some(topology) = ctx.topology() {
+            self.link.clone_from(&topology.record.link);
+        }
+        self.witness.observe(ctx);
+        self.source_samples.observe(ctx);
+        self.unreported_since.retain(|_, _| ctx.view.lease.is_some());
+        clone::clear_if_finished(ctx, &mut self.cloning);
+        restart::reset_backoff(ctx, &mut self.restart);
+    }
+
+    /// Returns whether mysqld has restarted since it was last writable.
+    pub(crate) fn has_restarted(&self, ctx: &Context<'_>) -> bool {
+        let is_another = |(facts, writable): (&ServerFacts, &String)| facts.incarnation != *writable;
+        ctx.view.server.fence.lifted_at().is_some_and(|at| ctx.started_after(at))
+            || ctx.facts().zip(self.writable_incarnation.as_ref()).is_some_and(is_another)
+    }
+
+    /// Returns whether we enabled writes in this mysqld process and no fence has completed since. Commits may then
+    /// still succeed, even if `super_read_only` reads ON.
+    pub(crate) fn may_still_commit(&self, ctx: &Context<'_>) -> bool {
+        let is_same_incarnation = |facts: &ServerFacts| self.writable_incarnation.as_ref() == Some(&facts.incarnation);
+        ctx.facts().is_some_and(is_same_incarnation) && !ctx.view.server.fence.is_complete()
+    }
+}

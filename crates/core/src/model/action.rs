@@ -1,0 +1,596 @@
+//! The actions that a decision asks the runtime to perform. They are plain data, so the simulation executes them too.
+//!
+//! Each action belongs to one executor, which runs one action at a time. An executor stays busy until the result has
+//! been read back into the view. Actions for a busy executor are dropped, and the next step repeats them if they
+//! are still needed. [`Action::Fence`] has its own executor so that it never waits. [`Action::StartUnit`] has one so
+//! that nothing waits for systemd.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+pub use mysql_ha_topology::model::path::Path;
+
+use super::gtid::GtidSet;
+use super::reason::Reason;
+use super::records::{
+    AgentRecord, HistoryRecord, Incident, Lease, Maintenance, Master, Pause, SwitchoverRequest, Topology, Vote,
+};
+use super::rejoin::{CloneParams, RejoinResult};
+use super::time::Moment;
+
+/// A side effect requested by a decision.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Action {
+    /// Fence the local server now, escalating as far as necessary.
+    Fence(Reason),
+    /// Run SQL statements.
+    Mysql(MysqlAction),
+    /// Run a ZooKeeper transaction.
+    Write(Write),
+    /// Finish a `rejoin` request and remove it from `state_dir`.
+    Rejoined(RejoinResult),
+    /// Start mysqld's systemd unit ([`crate::recovery::restart`]), ignoring its start rate limit. The unit is
+    /// rechecked first, and an operator's job is never replaced. Dropped if another start is in progress.
+    StartUnit,
+    /// Run a hook and record its result.
+    RunHook(AwaitedHook),
+    /// Exit with code 5 without changing anything.
+    Refuse(String),
+}
+
+/// An executor that runs one action at a time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub(crate) enum Executor {
+    Mysql,
+    Zookeeper,
+}
+
+impl Action {
+    /// Returns the executor that this action occupies. Nothing waits for an incident or a history record.
+    #[must_use]
+    pub(crate) fn executor(&self) -> Option<Executor> {
+        match self {
+            Self::Mysql(_) => Some(Executor::Mysql),
+            Self::Write(Write { purpose: Purpose::Incident | Purpose::History, .. }) => None,
+            Self::Write(_) => Some(Executor::Zookeeper),
+            _ => None,
+        }
+    }
+}
+
+/// A hook whose result the controller waits for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AwaitedHook {
+    /// `pre_promote`, with the id of the promotion attempt ([`crate::hooks::pre_promote`]).
+    PrePromote(String),
+    /// `pre_demote` ([`crate::hooks::pre_demote`]). Fails unless its argument has been persisted.
+    PreDemote(Demotion),
+    /// `switchover_aborted`, with the argument of the `pre_demote` that it undoes.
+    SwitchoverAborted(Demotion),
+}
+
+impl AwaitedHook {
+    /// Returns the id under which the run is recorded.
+    #[must_use]
+    pub fn occasion(&self) -> String {
+        match self {
+            Self::PrePromote(attempt) => attempt.clone(),
+            Self::PreDemote(demotion) | Self::SwitchoverAborted(demotion) => demotion.attempt.clone(),
+        }
+    }
+}
+
+/// One attempt of a switchover to demote this server. Persisted in `state_dir`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Demotion {
+    /// The request's operation id, a space, and a number that differs between attempts.
+    pub attempt: String,
+    /// The epoch that would end.
+    pub epoch: u64,
+    /// The target's name.
+    pub to: String,
+    /// The target's `host:port`.
+    pub to_address: String,
+}
+
+/// An action on a MySQL server. Only one runs at a time.
+#[derive(Debug, Clone, PartialEq, strum::EnumDiscriminants)]
+#[strum_discriminants(
+    name(MysqlKind),
+    derive(Hash, PartialOrd, Ord),
+    doc = "The variant of a MySQL action, without its arguments."
+)]
+pub enum MysqlAction {
+    /// Stop the IO thread and disable replica-side semi-sync, then read both back. The replica then acknowledges
+    /// nothing, even if someone restarts the thread (`docs/internals/hazards.md#4-ack-after-vote`).
+    StopIo,
+    /// Start only the applier, and kill any session that holds a lock it needs. Used only while there is no primary,
+    /// when writes are down until the relay log is applied.
+    StartApplier,
+    /// Wait up to `limit` for `set` to be executed. The next step repeats the action if necessary.
+    WaitApplied {
+        /// The GTIDs to wait for.
+        set: GtidSet,
+        /// The timeout for one attempt.
+        limit: Duration,
+    },
+    /// Stop syncing the binary log and the redo log at each commit ([`crate::flushing`]). Changes only a variable
+    /// whose value is 1.
+    RelaxFlushing {
+        /// The host's boot id, which is recorded in `state_dir` first.
+        boot_id: String,
+    },
+    /// Undo [`MysqlAction::RelaxFlushing`], except for a variable that an operator has set since. Then sync both logs.
+    RestoreFlushing,
+    /// Clear `SOURCE_DELAY` so that the relay log is applied at once. The relay log is preserved, and the IO thread is
+    /// stopped.
+    LiftDelay,
+    /// Fetch `set` from a server other than the primary: change the source with the applier running
+    /// (`docs/internals/hazards.md#15-relay-log-purge`), wait until `set` is received, and stop the IO thread. If
+    /// `limit` expires first, the transfer continues until another `Fetch` completes it or `StopIo` cancels it.
+    Fetch {
+        /// `host:port` of the candidate that has the transactions.
+        from: String,
+        /// The GTIDs to fetch.
+        set: GtidSet,
+        /// The timeout for one attempt.
+        limit: Duration,
+    },
+    /// Check for errant transactions as `Compare` does, change the source, and start replication.
+    Replicate {
+        /// `host:port` of the primary, with which the GTIDs are compared.
+        address: String,
+        /// The primary's UUID. The comparison refuses any other server at that address.
+        server_uuid: String,
+        /// `host:port` of a replica that becomes the source instead of the primary. The current source is left only if
+        /// that replica accepts connections.
+        via: Option<String>,
+        /// GTIDs that the primary is known to have. If there are any, and this server has no others, the comparison and
+        /// its login are skipped.
+        known: GtidSet,
+        /// Whether to enable or disable replica-side semi-sync.
+        acknowledge: bool,
+    },
+    /// Check for errant transactions, reading the local GTID set before the primary's. Changes nothing.
+    Compare {
+        /// `host:port` of the primary.
+        address: String,
+        /// The primary's UUID. Any other server at that address is refused.
+        server_uuid: String,
+    },
+    /// Like `Replicate`, but for a switchover target that has not claimed the role yet. GTIDs in `final_set` are not
+    /// errant, because the target applies them before it enables writes.
+    ReplicateFromTarget {
+        /// `host:port` of the target.
+        address: String,
+        /// The target's UUID. Any other server at that address is refused.
+        server_uuid: String,
+        /// The GTIDs that the target applies before its claim.
+        final_set: GtidSet,
+        /// As for `Replicate`.
+        acknowledge: bool,
+    },
+    /// Like `Replicate`, for the leader of a standby. The channel uses TLS and never acknowledges.
+    FollowSource {
+        /// `host:port` of the source's primary, with which the GTIDs are compared.
+        address: String,
+        /// Its UUID. Any other server at that address is refused.
+        server_uuid: String,
+        /// As for `Replicate`.
+        via: Option<String>,
+        /// GTIDs that are not errant although the source lacks them.
+        known: GtidSet,
+    },
+    /// Commit this server's errant heartbeats on the primary under the same GTIDs, so that they are no longer errant.
+    ReconcileHeartbeats {
+        /// `host:port` of the primary.
+        address: String,
+        /// The primary's UUID. Any other server at that address is refused.
+        server_uuid: String,
+        /// The heartbeats' GTIDs, all untagged.
+        set: GtidSet,
+    },
+    /// Commit an empty transaction on the primary for each GTID of `set` that it lacks
+    /// ([`crate::eligibility::no_ops`]).
+    ReconcileNoOps {
+        /// `host:port` of the primary.
+        address: String,
+        /// The primary's UUID. Any other server at that address is refused.
+        server_uuid: String,
+        /// Errant transactions that change no data.
+        set: GtidSet,
+    },
+    /// Enable or disable replica-side semi-sync. Restarts a running IO thread, which the change needs to take effect.
+    Acknowledge {
+        /// The new setting.
+        on: bool,
+    },
+    /// Configure source-side semi-sync to wait before every commit, without a timeout.
+    AwaitAcknowledgements {
+        /// The ack count. 0 disables semi-sync.
+        count: u32,
+    },
+    /// Install the missing semi-sync plugins, without enabling them. mysqld then loads them at every start.
+    LoadSemiSync {
+        /// Briefly clear a replica's `super_read_only`, which forbids the installation. `read_only` stays on.
+        lift: bool,
+    },
+    /// Commit a marker on a separate connection, without waiting for the result. This releases blocked commits that a
+    /// replica received before it enabled semi-sync (`docs/internals/hazards.md#16-stuck-commits`).
+    CommitMarker,
+    /// Remove the replication source of a writable server. Refused while the IO thread runs or the relay log has
+    /// unapplied transactions.
+    RemoveSource,
+    /// Enable writes: stop replication, then clear read-only with a statement that includes the lease deadline
+    /// (`docs/internals/hazards.md#14-late-write-enable`).
+    EnableWrites {
+        /// The lease expiry minus the fencing budget. After this time, the statement leaves the server read-only.
+        not_after: Moment,
+        /// The ack count for `lossless` mode. Semi-sync is enabled before writes are. 0 leaves semi-sync unchanged.
+        acknowledgements: u32,
+    },
+    /// Check whether a session would block [`MysqlAction::DisableWrites`], and record the disabled scheduled events.
+    /// Clients are not affected.
+    CheckBlockers,
+    /// Wait up to `limit` for the transactions that began before a switchover was announced
+    /// ([`crate::switchover::drain`]).
+    /// Changes nothing. The next step repeats the action if necessary.
+    Drain {
+        /// When the announcement was first seen. Actions with the same value continue the same drain.
+        announced: Moment,
+        /// The timeout for one attempt.
+        limit: Duration,
+    },
+    /// Disable writes for a switchover within `limit`, or leave the server unchanged.
+    DisableWrites {
+        /// How long to wait for read-only to take effect.
+        limit: Duration,
+    },
+    /// Try to make the old primary read-only over the network. Failure is tolerated.
+    FenceRemote {
+        /// `host:port`.
+        address: String,
+        /// The old primary's UUID. Any other server at that address is left untouched.
+        server_uuid: String,
+        /// The timeout.
+        limit: Duration,
+        /// Whether its replicas still acknowledge. If so, commits in flight get half of `limit` to finish.
+        acknowledged: bool,
+    },
+    /// Check that `address` accepts connections, and fail if it does not. This is not a health check: logins can hang
+    /// behind blocked commits on a live host (`docs/internals/hazards.md#16-stuck-commits`). A name that does not
+    /// resolve in time is no failure either.
+    Reach {
+        /// `host:port`.
+        address: String,
+        /// The timeout.
+        limit: Duration,
+        /// Whether mysqld must also send its greeting. The kernel accepts connections for a frozen process.
+        greeting: bool,
+    },
+    /// Rotate the binary log if the current file is large, because each connecting replica scans it from the start.
+    FlushBinaryLog,
+    /// Persist the settings that make mysqld restart read-only and with replication stopped.
+    PersistReadOnly,
+    /// Set `super_read_only` on a replica that has only `read_only`. Its clients stay connected.
+    SetSuperReadOnly,
+    /// Create the heartbeat table on the primary if it is missing.
+    CreateHeartbeatTable,
+    /// Disconnect the clients of a server that has become read-only (`fencing.kill_connections`).
+    DisconnectClients,
+    /// Evict a member (`docs/internals/hazards.md#6-incomplete-eviction`): lock its accounts on this server, mark them
+    /// as locked for it, and kill all their connections. Nothing is written to the binary log, so nothing waits for an
+    /// acknowledgement (`docs/internals/hazards.md#16-stuck-commits`).
+    Evict {
+        /// The member.
+        member: String,
+        /// Exactly the users that the member can connect as.
+        users: BTreeSet<String>,
+    },
+    /// Readmit a member. Unlocks only the accounts that [`MysqlAction::Evict`] locked for it on this server.
+    Readmit {
+        /// The member.
+        member: String,
+    },
+    /// Kill the semi-sync dump threads of these replicas.
+    DisconnectReplicas {
+        /// See `DumpThread::replica`.
+        replicas: BTreeSet<String>,
+    },
+    /// Find the members whose accounts [`MysqlAction::Evict`] locked here, in any epoch. Changes nothing.
+    FindLocked,
+    /// End the logins that `connection_control` is delaying, and reset its counters.
+    EndLoginDelays,
+    /// Replace this server's data with `CLONE INSTANCE`. The attempt is recorded in `state_dir` first, and is never
+    /// started twice. Returns once the clone is running in the background. Refused while this server receives,
+    /// acknowledges or accepts writes.
+    Clone(Box<CloneParams>),
+    /// Cancel a running clone. The server then reports it as failed.
+    CancelClone,
+    /// After a clone, remove the cloned replication channels and the in-progress record, so that the server can
+    /// replicate from the primary.
+    FinishClone {
+        /// The id of the `rejoin` request.
+        operation: String,
+    },
+}
+
+/// Identifies one execution of a MySQL action by the time of the step that started it. A step starts at most one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ActionId(pub Moment);
+
+/// The result of a MySQL action.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ActionResult {
+    /// The action succeeded.
+    Done,
+    /// The server is read-only.
+    WritesDisabled {
+        /// Its final GTID set as the primary.
+        executed: GtidSet,
+    },
+    /// The action is incomplete and should be repeated.
+    NotYet {
+        /// The transactions that are still missing.
+        missing: GtidSet,
+    },
+    /// `Drain` is incomplete and should be repeated.
+    Draining,
+    /// The clone has started or ended. The server reports its outcome.
+    Cloning {
+        /// Whether it has begun to drop the local data.
+        dropped: bool,
+    },
+    /// The result of `FindLocked`.
+    Locked {
+        /// The members for which accounts are locked here.
+        members: BTreeSet<String>,
+    },
+    /// `Replicate` or `Compare` found errant transactions and left replication unchanged.
+    Diverged {
+        /// The transactions that the primary lacks.
+        extra: GtidSet,
+    },
+}
+
+/// Why a MySQL action failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ActionError {
+    /// The error message.
+    pub why: String,
+    /// Whether the action may have changed or blocked anything before it failed.
+    pub touched: bool,
+    /// Whether a statement went unanswered, and may still take effect.
+    pub may_still_act: bool,
+}
+
+impl MysqlKind {
+    /// Returns whether the action stops and starts replication threads, so that a reading may show it half done.
+    #[must_use]
+    pub fn restarts_replication(self) -> bool {
+        matches!(
+            self,
+            Self::Replicate
+                | Self::ReplicateFromTarget
+                | Self::FollowSource
+                | Self::Acknowledge
+                | Self::Fetch
+                | Self::LoadSemiSync
+        )
+    }
+
+    /// Returns the name for logs and for `observe` mode.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::StopIo => "stop IO thread",
+            Self::StartApplier => "start applier",
+            Self::WaitApplied => "wait for applier",
+            Self::RelaxFlushing => "relax log flushing",
+            Self::RestoreFlushing => "restore log flushing",
+            Self::LiftDelay => "clear SOURCE_DELAY",
+            Self::Fetch => "fetch transactions",
+            Self::Replicate => "replicate from primary",
+            Self::Compare => "check for errant transactions",
+            Self::ReplicateFromTarget => "replicate from switchover target",
+            Self::FollowSource => "replicate from source",
+            Self::ReconcileHeartbeats => "reconcile errant heartbeats",
+            Self::ReconcileNoOps => "inject empty transactions",
+            Self::Acknowledge => "configure replica semi-sync",
+            Self::AwaitAcknowledgements => "configure source semi-sync",
+            Self::LoadSemiSync => "install semi-sync plugins",
+            Self::CommitMarker => "commit marker",
+            Self::RemoveSource => "remove replication source",
+            Self::EnableWrites => "enable writes",
+            Self::CheckBlockers => "check for blocking sessions",
+            Self::Drain => "wait for open transactions",
+            Self::DisableWrites => "disable writes",
+            Self::FenceRemote => "fence old primary",
+            Self::Reach => "test connection",
+            Self::FlushBinaryLog => "rotate binary log",
+            Self::SetSuperReadOnly => "set super_read_only",
+            Self::PersistReadOnly => "persist read-only",
+            Self::CreateHeartbeatTable => "create heartbeat table",
+            Self::DisconnectClients => "disconnect clients",
+            Self::Evict => "evict member",
+            Self::Readmit => "readmit member",
+            Self::DisconnectReplicas => "disconnect replicas",
+            Self::EndLoginDelays => "end login delays",
+            Self::FindLocked => "find locked accounts",
+            Self::Clone => "start clone",
+            Self::CancelClone => "cancel clone",
+            Self::FinishClone => "clean up after clone",
+        }
+    }
+}
+
+impl MysqlAction {
+    /// Returns whether the action enables replica-side semi-sync.
+    #[must_use]
+    pub(crate) fn enables(&self) -> bool {
+        matches!(
+            self,
+            Self::Replicate { acknowledge: true, .. }
+                | Self::ReplicateFromTarget { acknowledge: true, .. }
+                | Self::Acknowledge { on: true }
+        )
+    }
+
+    /// Returns `host:port` of the peer that the action contacts, if any.
+    #[must_use]
+    pub fn peer(&self) -> Option<&str> {
+        match self {
+            Self::Fetch { from, .. } | Self::FollowSource { via: Some(from), .. } => Some(from),
+            Self::Replicate { address, .. }
+            | Self::Compare { address, .. }
+            | Self::FollowSource { address, .. }
+            | Self::ReplicateFromTarget { address, .. }
+            | Self::ReconcileHeartbeats { address, .. }
+            | Self::ReconcileNoOps { address, .. }
+            | Self::FenceRemote { address, .. }
+            | Self::Reach { address, .. } => Some(address),
+            _ => None,
+        }
+    }
+
+    /// Returns the variant without its arguments.
+    #[must_use]
+    pub fn kind(&self) -> MysqlKind {
+        MysqlKind::from(self)
+    }
+}
+
+/// A transaction on ZooKeeper.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Write {
+    /// The purpose, which identifies the write in logs.
+    pub purpose: Purpose,
+    /// The operations, applied atomically.
+    pub ops: Vec<Op>,
+}
+
+/// The purpose of a ZooKeeper write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Purpose {
+    /// Create the first `topology` of a running replica set.
+    Adopt,
+    /// Take over the znodes and lease of this agent's previous process.
+    TakeOver,
+    /// Recreate `master` in the same epoch, after staying writable without ZooKeeper.
+    RecreateMaster,
+    /// Delete the `master` node of an unreachable primary, for a fast takeover.
+    Depose,
+    /// Vote in the election.
+    Vote,
+    /// Delete this node's vote.
+    Withdraw,
+    /// Claim `master`.
+    Claim,
+    /// Name the now writable server as the primary in `topology`.
+    Publish,
+    /// Release the lease once the server is proven read-only or dead.
+    Release,
+    /// Delete a `master` node that this agent owns but cannot use.
+    DropStrayMaster,
+    /// Update the members or their states.
+    Members,
+    /// Report the progress of a switchover.
+    Progress,
+    /// End a member's maintenance.
+    Maintenance,
+    /// Record an incident.
+    Incident,
+    /// Record a completed role change.
+    History,
+}
+
+impl Purpose {
+    /// Returns the name for logs and for `observe` mode.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Adopt => "adopt cluster",
+            Self::TakeOver => "take over lease",
+            Self::RecreateMaster => "recreate master znode",
+            Self::Depose => "depose primary",
+            Self::Vote => "vote",
+            Self::Withdraw => "withdraw vote",
+            Self::Claim => "claim primary role",
+            Self::Publish => "publish primary",
+            Self::Release => "release lease",
+            Self::DropStrayMaster => "delete unused master znode",
+            Self::Members => "update topology",
+            Self::Progress => "update switchover request",
+            Self::Maintenance => "end maintenance",
+            Self::Incident => "record incident",
+            Self::History => "record role change",
+        }
+    }
+}
+
+/// One operation of a transaction.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Op {
+    /// The node must exist with this version.
+    Check(Path, i32),
+    /// Create a node.
+    Create(Path, Record),
+    /// Replace a node's content; it must have this version.
+    Set(Path, Record, i32),
+    /// Delete a node; it must have this version.
+    Delete(Path, i32),
+}
+
+impl Op {
+    /// Replaces the observed `version` of a node, or creates the node if there was none.
+    #[must_use]
+    pub fn put(path: Path, record: Record, version: Option<i32>) -> Self {
+        match version {
+            Some(version) => Op::Set(path, record, version),
+            None => Op::Create(path, record),
+        }
+    }
+
+    /// Returns the node that the operation refers to.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        match self {
+            Op::Check(path, _) | Op::Create(path, _) | Op::Set(path, ..) | Op::Delete(path, _) => path,
+        }
+    }
+
+    /// Replaces this version of `topology`.
+    #[must_use]
+    pub fn set_topology(next: Topology, version: i32) -> Op {
+        Op::Set(Path::Topology, Record::Topology(Box::new(next)), version)
+    }
+}
+
+/// The content of a znode.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+#[serde(untagged)]
+pub enum Record {
+    /// `topology`
+    Topology(Box<Topology>),
+    /// `master`
+    Master(Master),
+    /// `lease`
+    Lease(Lease),
+    /// `agents/<name>`
+    Agent(Box<AgentRecord>),
+    /// `election/lock-…`
+    Vote(Vote),
+    /// `incidents/…`
+    Incident(Incident),
+    /// `history/<epoch>`
+    History(Box<HistoryRecord>),
+    /// `control/switchover`
+    Switchover(SwitchoverRequest),
+    /// `control/pause`
+    Pause(Pause),
+    /// `control/maintenance`
+    Maintenance(BTreeMap<String, Maintenance>),
+}

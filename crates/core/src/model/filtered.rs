@@ -1,0 +1,79 @@
+//! Remembers that a replication filter may have dropped data, because no later reading can show it.
+//!
+//! A filtered transaction still enters `gtid_executed`, so it is never resent and no GTID comparison finds the gap. The
+//! filter itself can vanish: `CHANGE REPLICATION FILTER` clears it, and one set that way does not survive a restart. On
+//! real servers, a replica that had a filter for one minute was later promoted without an acknowledged write.
+//!
+//! A server whose applier runs with a filter is therefore marked ([`FilteredData`]) in `state_dir` and in
+//! `agents/<name>`. If `state_dir` is lost, the agent recovers the mark from its predecessor's znode while that exists
+//! (`filters::inherited`). `rejoin --clone`, `rejoin --data-complete` or a new `server_uuid` clears the mark. Losing
+//! transactions ([`crate::model::high_water_mark`]) does not: the gap survives `RESET BINARY LOGS AND GTIDS`, and may
+//! be in an older backup.
+//!
+//! These do not set the mark:
+//!
+//! - Binary log filters (`binlog_ignore_db`). The data is complete, and a rolling change must not mark every member.
+//!   [`crate::eligibility::problems`] handles them while they differ.
+//! - Temporarily disabling `log_replica_updates` or `log_bin`. The data is complete, and the unlogged GTIDs are in
+//!   `gtid_purged`, so a replica that needs them gets error 1236.
+//! - `sql_replica_skip_counter`. MySQL refuses it with `gtid_mode=ON`, which the agent requires.
+//! - An empty transaction that an operator commits to skip a GTID. It cannot be told from a real one.
+//!
+//! A filter is missed if it exists only between two readings, or only while no agent runs.
+
+use super::facts::ServerFacts;
+use super::gtid;
+
+/// Marks a server whose replication filters may have dropped data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FilteredData {
+    /// The `server_uuid` of the affected data. Empty until the first reading, if the state file was unreadable.
+    pub uuid: String,
+    /// Every set of filters that it has applied with, separated by ` | `.
+    pub filters: String,
+}
+
+impl FilteredData {
+    /// Returns the updated mark after a reading.
+    #[must_use]
+    pub fn after(known: Option<Self>, facts: &ServerFacts) -> Option<Self> {
+        // A filter drops nothing while the applier is stopped.
+        let applies = facts.channel.as_ref().filter(|channel| channel.sql_running && !channel.filters.is_empty());
+        let known = known.filter(|known| known.uuid.is_empty() || known.uuid == facts.server_uuid);
+        let known = known.map(|known| Self { uuid: facts.server_uuid.clone(), ..known });
+        let Some(current) = applies.map(|channel| channel.filters.join(", ")) else { return known };
+        // Keep earlier filters: changing to the cluster's shared filters does not restore what they dropped.
+        let filters = match known {
+            Some(known) if format!(" | {} | ", known.filters).contains(&format!(" | {current} | ")) => known.filters,
+            Some(known) => format!("{} | {current}", known.filters),
+            None => current,
+        };
+        Some(Self { uuid: facts.server_uuid.clone(), filters })
+    }
+
+    /// Returns the state after `rejoin --data-complete`: only the filters still in effect are remembered.
+    #[must_use]
+    pub fn after_data_complete(facts: &ServerFacts) -> Option<Self> {
+        let channel = facts.channel.as_ref().filter(|channel| !channel.filters.is_empty())?;
+        Some(Self { uuid: facts.server_uuid.clone(), filters: channel.filters.join(", ") })
+    }
+
+    /// Serializes the mark for the state file.
+    #[must_use]
+    pub fn text(&self) -> String {
+        format!("{} {}", self.uuid, self.filters)
+    }
+
+    /// Parses the state file. A file that a full disk truncated after the UUID still marks the server.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let (uuid, filters) = text.split_once(' ').unwrap_or((text, "unknown"));
+        gtid::is_uuid(uuid).then(|| Self { uuid: uuid.to_owned(), filters: filters.to_owned() })
+    }
+
+    /// Replaces an unreadable mark. The file exists only for a marked server.
+    #[must_use]
+    pub fn unknown() -> Self {
+        Self { uuid: String::new(), filters: "unknown".to_owned() }
+    }
+}

@@ -1,0 +1,24 @@
+//! The data that all layers share: GTID sets, time, ZooKeeper records, observations and actions.
+//!
+//! What clients need too is in `crates/topology`.
+
+pub mod action;
+pub mod backlog;
+pub mod duration;
+pub mod facts;
+pub mod fence;
+pub mod filtered;
+pub mod finding;
+pub mod high_water_mark;
+pub mod node_config;
+pub mod rejoin;
+pub mod remote;
+pub mod results;
+pub mod rule;
+pub mod server;
+pub mod timing;
+pub mod unit;
+pub mod view;
+pub mod voting;
+
+pub use mysql_ha_topology::model::{gtid, link, reason, records, snapshot, time};

@@ -1,0 +1,297 @@
+//! What the agent knows about its own server.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::backlog::ApplyRate;
+use super::facts::ServerFacts;
+use super::fence::FenceStatus;
+use super::filtered::FilteredData;
+use super::gtid::GtidSet;
+use super::high_water_mark::HighWaterMark;
+use super::records::{DivergenceRecord, Rehearsals, Rotation, Stage};
+use super::rejoin::{CloneProgress, CloneRecord, RejoinRequest, RejoinResult};
+use super::remote::RemoteView;
+use super::results::ActionResults;
+use super::time::Moment;
+use super::unit::{Start, Termination, UnitObservation};
+
+/// Our own server as last seen. Apart from `fence` and `actions`, the fields are observations that probes and
+/// background tasks fill in.
+#[derive(Debug, Clone, PartialEq, Default)]
+pub struct Server {
+    /// Whether the agent or the guard has fenced the server.
+    pub fence: FenceStatus,
+    /// The results of the controller's actions.
+    pub actions: ActionResults,
+    /// The failure detector's verdict.
+    pub health: Health,
+    /// The server denied the login of the last probe.
+    pub login_denied: bool,
+    /// The process behind the socket.
+    pub process: Process,
+    /// mysqld counts as exited because it has closed all sockets, but its process still runs.
+    pub lingering: bool,
+    /// The last complete probe result, and when that probe started.
+    pub facts: Option<(ServerFacts, Moment)>,
+    /// When that result arrived.
+    pub answered_at: Option<Moment>,
+    /// The `server_uuid` that `member.json` names.
+    pub managed_uuid: Option<String>,
+    /// An unexpected `server_uuid` of the local server, and whether that server also answers at `mysql.advertise`.
+    pub advertised: Option<(String, bool)>,
+    /// The server's GTID high-water mark.
+    pub high_water: HighWaterMark,
+    /// The speed of its applier.
+    pub apply_rate: ApplyRate,
+    /// The delay that flow control has put into effect ([`crate::flow_control`]).
+    pub commit_delay: Duration,
+    /// Evidence that the server applied less than it received. `None` if never observed for this data.
+    pub filtered: Option<FilteredData>,
+    /// The `server_uuid` whose applier has an `UNTIL` condition. mysqld forgets the condition when it restarts.
+    pub until_on: Option<String>,
+    /// The boot in which log flushing was relaxed, until it is restored ([`crate::flushing`]).
+    pub relaxed_in: Option<String>,
+    /// The errant GTIDs found by the last `Replicate` or `Compare`.
+    pub errant: GtidSet,
+    /// Details of the errant transactions. `None` until the binary log has been searched.
+    pub examined: Option<Examined>,
+    /// Errant heartbeats that have been copied to a primary.
+    pub given: GtidSet,
+    /// Transactions that change no data and that the primary is not yet known to have. Never part of `errant`.
+    pub no_ops: GtidSet,
+    /// A binary log scan is running, which may move transactions from `errant` to `no_ops`.
+    pub scanning_no_ops: bool,
+    /// Space on the disk that the server writes to, if known.
+    pub disk_space: Option<DiskSpace>,
+    /// This primary has tried in vain to enable the old primary's scheduled events.
+    pub events_pending: bool,
+    /// Why the server refuses new logins from the agent. Existing connections may still work.
+    pub login_refused: Option<String>,
+    /// The results of logging in to the other members. `None` if this agent does not rehearse.
+    pub rehearsals: Option<Rehearsals>,
+    /// The other side of the cluster's link, if it has one.
+    pub remote: RemoteView,
+    /// The progress of the last rotation of secrets.
+    pub rotation: Option<Rotation>,
+    /// The fingerprints of the secrets that the agent has loaded.
+    pub fingerprints: BTreeSet<String>,
+    /// The same for the guard.
+    pub guard_fingerprints: BTreeSet<String>,
+    /// The Unix time at which mysqld's TLS certificate expires, if known.
+    pub certificate_expiry: Option<u64>,
+    /// The mysqld process whose last heartbeat gained no GTID.
+    pub unlogged_in: Option<String>,
+    /// The last probe attempt failed while mysqld was alive. `health` has the verdict.
+    pub probe_retrying: bool,
+    /// `health` is still failed, but the server has started to pass its probes again.
+    pub recovering: bool,
+    /// Why this agent cannot manage the server (MariaDB, Group Replication, `gtid_mode` not ON).
+    pub unsupported: Option<String>,
+    /// The last heartbeat that returned, acknowledged or not.
+    pub heartbeat: Option<Heartbeat>,
+    /// The heartbeats before it, newest first and without GTID sets. The failsafe relies on them while the ack count
+    /// is being raised for an unmanaged replica.
+    pub earlier_heartbeats: Vec<Heartbeat>,
+    /// The send time of the heartbeat that still awaits its acknowledgement, if any.
+    pub unacknowledged: Option<Moment>,
+    /// The `fence` subcommand has left its marker in `state_dir`.
+    pub manually_fenced: bool,
+    /// The pending `rejoin` request on this host.
+    pub rejoin: Option<RejoinRequest>,
+    /// A clone that has started. While it is set, the local data must not be relied on.
+    pub clone_record: Option<CloneRecord>,
+    /// The server's clone status. Read only while `clone_record` is set.
+    pub cloning: Option<CloneProgress>,
+    /// The result of the last `rejoin` request.
+    pub rejoined: Option<RejoinResult>,
+    /// The mysqld that we last terminated. Cleared when another one is seen.
+    pub termination: Option<Termination>,
+    /// The state of `mysql.service_unit`. Queried only while the mysqld in `termination` is down.
+    pub unit: Option<UnitObservation>,
+    /// The result of the last attempt to start the unit.
+    pub start: Start,
+}
+
+impl Server {
+    /// Returns whether the replication channel has yet to get the secrets of a rotation.
+    pub(crate) fn is_switching_secrets(&self) -> bool {
+        self.rotation.as_ref().is_some_and(|rotation| rotation.stage == Stage::Switching)
+    }
+
+    /// Records a heartbeat that has returned.
+    pub fn record_heartbeat(&mut self, beat: Heartbeat) {
+        const EARLIER: usize = 4;
+        if let Some(previous) = self.heartbeat.replace(beat) {
+            self.earlier_heartbeats.insert(0, Heartbeat { executed: GtidSet::new(), ..previous });
+            self.earlier_heartbeats.truncate(EARLIER);
+        }
+    }
+
+    /// Records that `incarnation` is running, and forgets the termination of any other.
+    pub fn found_incarnation(&mut self, incarnation: &str) {
+        if self.termination.as_ref().is_some_and(|end| end.incarnation != incarnation) {
+            (self.termination, self.unit, self.start) = (None, None, Start::None);
+        }
+    }
+
+    /// Whether mysqld appears to be down: it was seen to exit, or has not answered since this agent started.
+    #[must_use]
+    pub fn is_down(&self) -> bool {
+        match self.process {
+            Process::Exited { .. } => true,
+            Process::Unknown => self.facts.is_none(),
+            Process::Alive | Process::Started => false,
+        }
+    }
+}
+
+/// The local server's health, as determined by [`crate::health::detector`].
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub enum Health {
+    /// No probe has finished yet.
+    #[default]
+    Unknown,
+    /// The server passes its probes.
+    Healthy,
+    /// Answers, but the probe does not finish in time. The server keeps its role.
+    Slow {
+        /// What does not finish.
+        why: String,
+    },
+    /// The server is alive, but an external cause blocks writes.
+    Blocked {
+        /// What blocks them.
+        by: String,
+    },
+    /// The server refuses the agent (wrong password, too many connections). This is reported but causes no failover.
+    Unreachable {
+        /// The error message.
+        why: String,
+    },
+    /// The retries are exhausted, and the server has not yet passed `recover_after` probes in a row.
+    Failed {
+        /// When it failed.
+        since: Moment,
+        /// The error message.
+        why: String,
+    },
+}
+
+impl Health {
+    /// Whether the server answers the agent and has not failed.
+    #[must_use]
+    pub fn is_up(&self) -> bool {
+        matches!(self, Self::Healthy | Self::Slow { .. } | Self::Blocked { .. })
+    }
+}
+
+/// The mysqld process behind the socket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Process {
+    /// Not known (TCP to another host, or never connected).
+    #[default]
+    Unknown,
+    /// Alive as far as is known.
+    Alive,
+    /// A new process that has not answered yet. The last probe result describes its predecessor.
+    Started,
+    /// Certainly gone: the process has exited or closed all its sockets, and no other has answered since.
+    Exited {
+        /// When the exit was detected.
+        at: Moment,
+    },
+}
+
+/// A heartbeat whose commit has returned.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Heartbeat {
+    /// The time just before the commit was sent. The acknowledgement is evidence about this moment.
+    pub sent: Moment,
+    /// The set executed before the heartbeat, which its acknowledgement also covers
+    /// (`docs/internals/hazards.md#17-inflated-watermark`).
+    pub executed: GtidSet,
+    /// The epoch it was written for.
+    pub epoch: u64,
+    /// The ack count that semi-sync strictly enforced both before the heartbeat was sent and after it returned
+    /// (`docs/internals/hazards.md#9-semi-sync-fallback`). None if unknown.
+    pub acknowledged_by: Option<u32>,
+    /// The semi-sync replicas that were connected before it was sent or after it returned.
+    pub ack_senders: BTreeSet<String>,
+}
+
+/// Disk space.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// The server's path on that disk.
+    pub path: String,
+    /// Free space in bytes.
+    pub free: u64,
+    /// Total space in bytes.
+    pub total: u64,
+}
+
+/// The result of examining and saving errant transactions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Examined {
+    /// The errant GTIDs.
+    pub extra: GtidSet,
+    /// Whether clients may have seen them commit.
+    pub verdict: Verdict,
+    /// The directory of the saved copy.
+    pub copy: Option<String>,
+    /// Whether the copy contains all of the transactions.
+    pub whole: bool,
+    /// Why the copy is incomplete or missing, with a hint.
+    pub error: Option<String>,
+    /// Whether all are agent heartbeats, which contain no client writes and need no copy
+    /// (`core::roles::replica::heartbeats`).
+    pub heartbeats: bool,
+}
+
+impl Examined {
+    /// Returns whether this server's data can be dropped without destroying an acknowledged write.
+    #[must_use]
+    pub(crate) fn can_be_discarded(&self) -> bool {
+        self.whole || self.verdict.unacknowledged == self.extra
+    }
+
+    /// Returns the record for `agents/<name>`.
+    #[must_use]
+    pub(crate) fn record(&self) -> DivergenceRecord {
+        let Self { verdict, copy, whole, error, .. } = self.clone();
+        DivergenceRecord { unacknowledged: verdict.unacknowledged, why: verdict.why, copy, whole, error }
+    }
+
+    /// Returns a summary for the operator.
+    #[must_use]
+    pub fn text(&self) -> String {
+        if self.heartbeats {
+            return "the transactions are agent heartbeats and contain no client writes".to_owned();
+        }
+        let Verdict { unacknowledged, why } = &self.verdict;
+        let class = if unacknowledged == &self.extra {
+            "the transactions were never acknowledged to a client".to_owned()
+        } else if unacknowledged.is_empty() {
+            format!("the transactions may have been acknowledged to clients ({why})")
+        } else {
+            format!("{unacknowledged} was never acknowledged to a client, but the rest may have been ({why})")
+        };
+        let copy = match &self.copy {
+            Some(path) => format!("a copy is saved in {path}"),
+            None => "no copy was saved".to_owned(),
+        };
+        let separator = if self.copy.is_some() { " but" } else { ":" };
+        let error = self.error.as_ref().map(|error| format!("{separator} {error}")).unwrap_or_default();
+        format!("{class}; {copy}{error}")
+    }
+}
+
+/// The classification of a set of errant transactions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Verdict {
+    /// The GTIDs that cannot have been acknowledged to a client.
+    pub unacknowledged: GtidSet,
+    /// Why the others may have been acknowledged. Empty if there are no others.
+    pub why: String,
+}

@@ -1,0 +1,4 @@
+//! Builds the next `topology`, `master` and `lease` records.
+
+pub(super) mod ownership;
+pub mod topology;

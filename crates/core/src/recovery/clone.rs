@@ -1,0 +1,96 @@
+//! Starts clone attempts and tracks them. [`super::preconditions`] lists the hazards.
+
+use std::time::Duration;
+
+use super::preconditions::{self, Donor};
+use crate::context::Context;
+use crate::decision::Outcome;
+use crate::message::{describe_errant, record_incident};
+use crate::model::action::{Action, MysqlKind};
+use crate::model::reason::Reason;
+use crate::model::records::Role;
+use crate::model::rejoin::RejoinResult;
+use crate::model::time::Moment;
+
+/// A clone attempt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Attempt {
+    /// The id of the `rejoin` request.
+    pub(crate) operation: String,
+    /// The attempt number, starting at 1.
+    pub(crate) number: u32,
+    /// When the attempt was first requested.
+    pub(crate) asked: Moment,
+}
+
+/// Delay between clone attempts. It also gives mysqld time to exit after a completed clone.
+pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// The sum of all timeouts in the action that starts a clone.
+pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(700);
+
+/// Returns true if `super_read_only` may be off for a clone, which ends when CLONE does. CLONE keeps dropping tables
+/// across an agent restart, and a fence by the new process would kill mysqld midway.
+pub(crate) fn may_clear_super_read_only(ctx: &Context<'_>, last: Option<&Attempt>) -> bool {
+    let server = &ctx.view.server;
+    let still_running = || server.cloning.as_ref().is_none_or(|progress| progress.status.running);
+    let from_previous_agent = server.clone_record.is_some() && last.is_none();
+    is_starting(ctx, last) || (from_previous_agent && still_running())
+}
+
+/// Returns true if the action that starts a clone may be running.
+pub(crate) fn is_starting(ctx: &Context<'_>, last: Option<&Attempt>) -> bool {
+    let Some(asked) = last.filter(|_| ctx.view.server.clone_record.is_some()) else { return false };
+    let result = ctx.attempts(MysqlKind::Clone).since(asked.asked).result();
+    result.is_none() && ctx.now.since(asked.asked) < START_TIMEOUT
+}
+
+pub(crate) fn start(
+    ctx: &Context<'_>,
+    last: &mut Option<Attempt>,
+    donor: &Donor,
+    operation: &str,
+    from: Option<&str>,
+) -> Outcome {
+    let attempts = ctx.attempts(MysqlKind::Clone);
+    // The action failed before writing its state file (a `state_dir` disk error).
+    if let Some(failure) = last.as_ref().and_then(|known| attempts.since(known.asked).failure()) {
+        if !attempts.is_due() {
+            return waiting(format!("cannot clone yet: {}", failure.why));
+        }
+        *last = None;
+    }
+    let is_first = last.is_none();
+    record_attempt(ctx, last, operation, 1);
+    let errant = &ctx.view.server.errant;
+    let lost = if errant.is_empty() { String::new() } else { format!(", including {},", describe_errant(errant)) };
+    let text = format!("dropping this server's data{lost} and cloning from {}", donor.name);
+    let outcome = waiting(text.clone()).mysql(preconditions::clone_action(donor, operation, from, 1, false)).urgent();
+    if is_first { record_incident(ctx, outcome, Reason::Rebuilding, text) } else { outcome }
+}
+
+/// Records when an attempt was first requested.
+pub(crate) fn record_attempt(ctx: &Context<'_>, last: &mut Option<Attempt>, operation: &str, number: u32) {
+    let known = last.as_ref().filter(|attempt| attempt.number == number && attempt.operation == operation);
+    let asked = known.map_or(ctx.now, |known| known.asked);
+    *last = Some(Attempt { operation: operation.to_owned(), number, asked });
+}
+
+pub(crate) fn waiting(text: impl Into<String>) -> Outcome {
+    Outcome::wait(Role::Replica, Reason::Rebuilding, text)
+}
+
+/// Finishes a `rejoin` request. It has succeeded only if `reason` is [`Reason::Replicating`].
+pub(crate) fn finish(operation: &str, reason: Reason, detail: &str) -> Outcome {
+    let done = reason == Reason::Replicating;
+    let result = RejoinResult { operation: operation.to_owned(), done, detail: detail.to_owned() };
+    Outcome::wait(Role::Replica, reason, detail).act(Action::Rejoined(result))
+}
+
+/// Clears the state of a finished clone.
+pub(crate) fn clear_if_finished(ctx: &Context<'_>, last: &mut Option<Attempt>) {
+    let is_seeding = ctx.standby().is_some_and(|link| link.seed.is_some());
+    if !is_seeding && ctx.view.server.clone_record.is_none() && preconditions::pending_clone(ctx).is_none() {
+        *last = None;
+    }
+}

@@ -1,0 +1,9 @@
+//! Recovering a failed or diverged server: restart, rewind and clone.
+
+pub(super) mod clone;
+pub mod divergence;
+pub(super) mod errant;
+pub mod preconditions;
+pub mod restart;
+pub mod rewind;
+pub mod successor;

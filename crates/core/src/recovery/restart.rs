@@ -1,0 +1,245 @@
+//! Starts `mysql.service_unit` if we caused mysqld to exit and nothing else restarts it. Attempts back off and are
+//! recorded as incidents. The rules are `StartAfterClone` (after a clone), `StartWithoutPrimary` (no primary),
+//! `StartAsReplica` (replica) and `PrimaryExited` (role kept).
+//!
+//! **Scope.** The agent starts mysqld only after its own or the guard's fence killed it (`fencing.command` or SIGKILL),
+//! or after a completed clone (error 3707). Manual stops and crashes are left to the operator and the service manager.
+//!
+//! **Safety.** The unit starts normally, including `prestart` if installed. The server comes up read-only and gains no
+//! role.
+//!
+//! # Race conditions, case by case
+//!
+//! 1. **systemd restarts mysqld** (`Restart=`). → It gets [`INITIAL_DELAY`] to do so. After that, we check the unit and
+//!    wait while it is busy. We stop once mysqld has been seen again.
+//! 2. **An operator stops the unit at the same time.** → A stop is not a fence, even if `prestop` kills mysqld. If our
+//!    fence overlaps it, `prestop` has recorded the incarnation, which we leave down. Without `prestop`, a stop in
+//!    progress shows as a job or `deactivating`. A later stop, even during the restart delay, leaves the unit inactive
+//!    rather than failed. We start it in neither case. Only a kill during a stop without `prestop` is indistinguishable
+//!    from a plain kill.
+//! 3. **A stop or host shutdown comes between the check and the start.** → `--job-mode=fail` makes the start fail
+//!    rather than replace that job.
+//! 4. **The agent restarts between the kill and the start.** → The agent records the kill in `state_dir` for this boot,
+//!    and the guard in its own file. If the record was not written, mysqld is left down. Silence from mysqld is not
+//!    enough: systemd must also report the unit as failed.
+//! 5. **A fence begins during the start.** → The fence is independent, and uses its own connection and the process. If
+//!    it kills the new incarnation, the same backoff continues.
+//! 6. **`prestart` would wait in vain for a new primary.** → Without a primary, the start is delayed by
+//!    [`DELAY_WITHOUT_PRIMARY`]. It then proceeds, because the election may need this server.
+//! 7. **The unit's start limit was reached.** → We run `reset-failed` first. Our backoff ([`crate::backoff`])
+//!    replaces that limit.
+//! 8. **The server must stay down**: manual fence, not a member, masked or unknown unit, maintenance, a pause, or no
+//!    ZooKeeper to check for one. → It is left alone, and `status` says why.
+//! 9. **systemctl hangs.** → It blocks nothing else and is killed after a timeout. The next check shows its effect.
+
+use std::time::Duration;
+
+use crate::backoff::{Backoff, TRIES};
+use crate::context::Context;
+use crate::decision::Outcome;
+use crate::eligibility::policy;
+use crate::health::detector::SHUTTING_DOWN;
+use crate::message::{join, record_incident};
+use crate::model::action::Action;
+use crate::model::reason::Reason;
+use crate::model::records::Role;
+use crate::model::time::Moment;
+use crate::model::unit::{Start, Termination, Terminator, Unit};
+
+/// How long systemd gets to restart mysqld first. Also the initial retry delay, which then doubles.
+pub const INITIAL_DELAY: Duration = Duration::from_secs(5);
+
+/// Delay before the first start while there is no primary.
+pub const DELAY_WITHOUT_PRIMARY: Duration = Duration::from_secs(30);
+
+/// Maximum age of a usable unit state.
+const MAX_UNIT_STATE_AGE: Duration = Duration::from_secs(10);
+
+/// A mysqld that we stopped and that has not been restarted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Restart {
+    /// When this agent noticed it.
+    since: Moment,
+    backoff: Backoff,
+}
+
+/// A mysqld that is down because of a fence or a clone.
+struct Down<'a> {
+    unit: &'a str,
+    termination: &'a Termination,
+}
+
+fn down<'a>(ctx: &Context<'a>) -> Option<Down<'a>> {
+    ctx.connected()?;
+    let server = &ctx.view.server;
+    let (unit, termination) = (ctx.view.config.service_unit.as_deref()?, server.termination.as_ref()?);
+    // Let other rules withdraw our vote first.
+    let may_start = ctx.member().is_some() && ctx.own_locks().next().is_none();
+    (may_start && server.is_down()).then_some(Down { unit, termination })
+}
+
+/// Starts mysqld after it exited at the end of a clone.
+pub(crate) fn after_clone(ctx: &Context<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
+    let record = ctx.view.server.clone_record.as_ref()?;
+    let down = down(ctx).filter(|down| down.termination.terminator == Terminator::Clone)?;
+    let cause = format!("the clone from {} is complete and mysqld has exited", record.donor);
+    Some(start(ctx, state, &down, INITIAL_DELAY, Reason::Rebuilding, &cause))
+}
+
+/// Starts a mysqld that a fence killed, while there is no primary.
+pub(crate) fn without_primary(ctx: &Context<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
+    let down = down_by_fence(ctx)?;
+    Some(start(ctx, state, &down, DELAY_WITHOUT_PRIMARY, Reason::Unhealthy, FENCED))
+}
+
+/// Starts a mysqld that a fence killed, while another member is primary.
+pub(crate) fn as_replica(ctx: &Context<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
+    let down = down_by_fence(ctx)?;
+    Some(start(ctx, state, &down, INITIAL_DELAY, Reason::Unhealthy, FENCED))
+}
+
+/// Starts a mysqld that a fence killed, on a primary that keeps its role (`outcome`). There is no election to wait for.
+pub(crate) fn as_primary(ctx: &Context<'_>, state: &mut Option<Restart>, outcome: Outcome) -> Outcome {
+    // Let `outcome` publish first that no server is writable.
+    let Some(down) = down_by_fence(ctx).filter(|_| outcome.actions.is_empty()) else { return outcome };
+    let started = start(ctx, state, &down, INITIAL_DELAY, outcome.reason, FENCED);
+    Outcome { role: outcome.role, detail: join(&outcome.detail, &started.detail), ..started }
+}
+
+const FENCED: &str = "mysqld was stopped by a fence";
+
+const EXITED: &str = "mysqld is not running";
+
+/// Returns a message that mysqld is down, with a hint on how to start it.
+pub(crate) fn describe_exit(ctx: &Context<'_>) -> String {
+    if ctx.view.server.lingering {
+        return SHUTTING_DOWN.to_owned();
+    }
+    // The agent will start it, and reports that separately.
+    if down_by_fence(ctx).is_some() {
+        return EXITED.to_owned();
+    }
+    let by_fence =
+        ctx.view.server.termination.as_ref().is_some_and(|termination| termination.terminator == Terminator::Fence);
+    let cause = if by_fence { FENCED } else { EXITED };
+    if let Some(unit) = &ctx.view.config.service_unit {
+        return format!("{cause}; hint: run 'systemctl start {unit}' unless systemd restarts it");
+    }
+    // `mysql.service_unit` would only help after a fence.
+    let why = if by_fence { "; set mysql.service_unit to let the agent start it" } else { "" };
+    format!("{cause}; hint: start mysqld unless its service manager does{why}")
+}
+
+fn down_by_fence<'a>(ctx: &Context<'a>) -> Option<Down<'a>> {
+    down(ctx).filter(|down| down.termination.terminator == Terminator::Fence)
+}
+
+/// Starts the unit when an attempt is due, or reports why not.
+fn start(
+    ctx: &Context<'_>,
+    state: &mut Option<Restart>,
+    down: &Down<'_>,
+    delay: Duration,
+    reason: Reason,
+    cause: &str,
+) -> Outcome {
+    let wait = |text: String| Outcome::wait(Role::Replica, reason, format!("{cause}; {text}"));
+    let initial = Restart { since: ctx.now, backoff: Backoff::new(ctx.now, INITIAL_DELAY) };
+    let restart = state.get_or_insert(initial);
+    restart.backoff.record_failure(ctx.now);
+    if let Some(why) = why_not_start(ctx, down) {
+        return wait(why);
+    }
+    let earliest = restart.since + delay;
+    let left = restart.backoff.left(ctx.now).max((ctx.now < earliest).then(|| earliest.since(ctx.now)));
+    if let Some(left) = left {
+        return wait(match restart.backoff.is_exhausted() {
+            true => describe_failure(ctx, down.unit),
+            false => describe_wait(ctx, down.unit, left, restart.backoff.tries + 1),
+        });
+    }
+    let tries = restart.backoff.count(ctx.now, INITIAL_DELAY);
+    let (starting, given_up) = (format!("starting {}", down.unit), describe_failure(ctx, down.unit));
+    let outcome = wait(if tries > TRIES { given_up.clone() } else { starting.clone() }).act(Action::StartUnit);
+    let detail = match tries {
+        1..=TRIES => format!("{cause}; {starting}, attempt {tries} of {TRIES}{}", last_error(ctx)),
+        _ if tries == TRIES + 1 => format!("{cause}; {given_up}"),
+        _ => return outcome,
+    };
+    record_incident(ctx, outcome, Reason::Repaired, detail)
+}
+
+/// Returns why the unit must not be started now.
+fn why_not_start(ctx: &Context<'_>, down: &Down<'_>) -> Option<String> {
+    let server = &ctx.view.server;
+    let unit = down.unit;
+    if policy::pause_requested(ctx) || policy::paused_lease(ctx) {
+        return Some(format!(
+            "not restarting during the pause; hint: run 'mysql-ha-agent resume' or 'systemctl start {unit}'"
+        ));
+    }
+    if down.termination.terminator == Terminator::Fence && ctx.view.snapshot.planned_maintenance(ctx.me()).is_some() {
+        return Some(format!("not restarting during maintenance; hint: run 'systemctl start {unit}'"));
+    }
+    if server.manually_fenced {
+        return Some(format!(
+            "not restarting a manually fenced server; hint: run 'mysql-ha-agent unfence' or 'systemctl start {unit}'"
+        ));
+    }
+    let answered = match &server.start {
+        Start::UnderWay => return Some(format!("systemd is starting {unit}")),
+        Start::Answered { at, .. } => Some(*at),
+        Start::None => None,
+    };
+    // A state read before the last start completed is stale.
+    let status = server
+        .unit
+        .as_ref()
+        .filter(|status| Some(status.at) >= answered && ctx.now.since(status.at) < MAX_UNIT_STATE_AGE);
+    let Some(status) = status else { return Some(format!("querying systemd for the state of {unit}")) };
+    if status.unit.may_start(down.termination.terminator) {
+        return None;
+    }
+    Some(match &status.unit {
+        Unit::Unresponsive(why) => {
+            format!("cannot get the state of {unit} from systemd ({why}); hint: start mysqld manually")
+        }
+        Unit::Unusable(load) => format!(
+            "systemd cannot start {unit} ({load}); \
+             hint: fix the unit, or fix mysql.service_unit and restart the agent; then start mysqld"
+        ),
+        Unit::Busy(state) => format!("waiting for systemd ({unit} is {state})"),
+        Unit::Active => format!("{unit} is active, but mysqld is not responding; hint: systemctl status {unit}"),
+        Unit::Failed | Unit::Inactive => {
+            format!("not restarting {unit}, which has since been stopped; hint: systemctl start {unit}")
+        }
+    })
+}
+
+fn last_error(ctx: &Context<'_>) -> String {
+    match &ctx.view.server.start {
+        Start::Answered { answer: Err(why), .. } => format!(" (last error: {why})"),
+        _ => String::new(),
+    }
+}
+
+fn describe_wait(ctx: &Context<'_>, unit: &str, left: Duration, next: u32) -> String {
+    let left = left.as_secs_f64().ceil();
+    let last = last_error(ctx);
+    format!("starting {unit} in {left} s unless systemd restarts it (attempt {next} of {TRIES}){last}")
+}
+
+fn describe_failure(ctx: &Context<'_>, unit: &str) -> String {
+    let last = last_error(ctx);
+    format!(
+        "repeated starts of {unit} failed{last}, retrying every 10 minutes; \
+         hint: check 'journalctl -u {unit}', fix the cause, then run 'systemctl start {unit}'"
+    )
+}
+
+/// Resets the backoff once mysqld has been healthy for a while.
+pub(crate) fn reset_backoff(ctx: &Context<'_>, state: &mut Option<Restart>) {
+    if ctx.healthy() {
+        *state = state.take().filter(|restart| !restart.backoff.is_over(ctx.now));
+    }
+}

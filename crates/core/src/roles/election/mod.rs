@@ -1,0 +1,357 @@
+//! The candidate role: from the loss of the primary to the claim of a new epoch
+//! (`docs/internals/protocol.md#election`).
+//!
+//! [`step`] says what a member does in each phase. Each action leaves a state from which any other agent can continue.
+
+mod claim;
+mod phase;
+pub(crate) mod state;
+pub(crate) mod takeover;
+pub(crate) mod vacancy;
+mod yielding;
+
+use std::time::Duration;
+
+use self::phase::{FENCE_TIMEOUT, IoStopped, Phase, RelayLogApplied, Won};
+use self::state::{Candidate, Election, Requeue, WAIT_SLICE, wait};
+use self::yielding::Setback;
+use crate::context::Context;
+use crate::decision::{Outcome, Ruling, require, try_rule};
+use crate::eligibility::{candidates, no_ops, policy};
+use crate::fencing::failsafe;
+use crate::fencing::remote::RemoteFence;
+use crate::flushing;
+use crate::hooks::pre_promote::HOOK_RETRY_INTERVAL;
+use crate::local_state::LocalState;
+use crate::message::{plural, with_hint};
+use crate::model::action::{Action, MysqlAction, Op, Path, Purpose, Record};
+use crate::model::backlog::Backlog;
+use crate::model::facts::{Channel, ServerFacts};
+use crate::model::gtid::GtidSet;
+use crate::model::reason::Reason;
+use crate::model::records::{Member, ServerRecord, Vote};
+use crate::model::rule::Rule;
+use crate::model::time::milliseconds;
+use crate::quorum::{self, Ranking, Shortfall};
+use crate::records::topology;
+use crate::recovery::restart;
+
+/// Timeout for one attempt to fence the old primary before a claim.
+const PAUSED_FENCE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Voting delay per position in the ranking.
+const RANK_DELAY: Duration = Duration::from_millis(25);
+
+/// How long a replica keeps its delay or `UNTIL`, in case another voter has the same transactions.
+const KEEP_DELAY_FOR: Duration = Duration::from_secs(2);
+
+/// A member that can vote has done so within this time.
+const VOTE_OVERDUE: Duration = Duration::from_secs(5);
+
+/// Only for an election that will not end without an operator.
+const BLOCKED: &str = "; hint: restore a missing member, or see 'mysql-ha-agent promote --dry-run --allow-data-loss'";
+
+/// Handles the vacancies in which this member does not vote: a switchover, or a server that is unfit to.
+pub(crate) fn step_without_vote(
+    ctx: &Context<'_>,
+    election: &mut Election,
+    local: &mut LocalState,
+    cause: Reason,
+) -> Option<Ruling> {
+    try_rule!(Rule::ClearPrimary, vacancy::clear_primary(ctx, cause));
+    if let Some(offer) = claim::offered_handover(ctx) {
+        let applied = require!(Rule::AcceptHandover, claim::accept_handover(ctx, election, offer));
+        return Some(claim::after_handover(ctx, election, cause, applied).by(Rule::AcceptHandover));
+    }
+    if let Some(applied) = claim::reclaimable_handover(ctx, local) {
+        election.cause = Reason::SwitchoverUndone;
+        return Some(claim::after_handover(ctx, election, Reason::SwitchoverUndone, applied).by(Rule::ReclaimHandover));
+    }
+    try_rule!(Rule::StartWithoutPrimary, restart::without_primary(ctx, &mut local.restart));
+    try_rule!(Rule::Abstain, vacancy::abstain(ctx, local));
+    None
+}
+
+/// Votes, and claims the primary role if this member leads. `None`, which makes the controller wait, if `topology` or
+/// the local server has not been read.
+pub(crate) fn step(ctx: &Context<'_>, election: &mut Election, local: &LocalState, cause: Reason) -> Option<Ruling> {
+    let (votes, topology) = quorum::current_votes(ctx)?;
+    let candidate = Candidate { ctx, local, facts: ctx.facts()?, topology, votes: &votes };
+
+    Some(match check(candidate, election).map_or_else(|held_in| held_in, Phase::Claiming) {
+        // Every member makes sure that it can acknowledge no more commits, and votes with what it has received.
+        Phase::FencingPausedPrimary(fence) => fence_paused_primary(ctx, election, fence).by(Rule::FencePausedPrimary),
+        Phase::FencingOldPrimary { name, member } => {
+            let text = format!("no primary, but {name} may still be writable; fencing it remotely");
+            wait(cause, text).mysql(RemoteFence::action(member, FENCE_TIMEOUT, true)).by(Rule::FenceBeforeVoting)
+        }
+        Phase::FencingLocalServer => {
+            let text = "no primary; fencing this server before voting, because it may still commit";
+            wait(cause, text).act(Action::Fence(cause)).by(Rule::StopIoThread)
+        }
+        Phase::StoppingIoThread => {
+            let text = "no primary; stopping the IO thread";
+            wait(Reason::Electing, text).mysql(MysqlAction::StopIo).by(Rule::StopIoThread)
+        }
+        Phase::Withdrawing((sequence, lock)) => {
+            let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
+            wait(Reason::Electing, "withdrawing an outdated vote").write(Purpose::Withdraw, ops).by(Rule::Vote)
+        }
+        Phase::Voting(stopped) => vote(candidate, election, stopped).by(Rule::Vote),
+        Phase::AwaitingLeader(leader) => await_leader(candidate, election, leader).by(Rule::AwaitLeader),
+
+        // The first eligible voter leads. It needs votes that contain every acknowledged transaction.
+        Phase::AwaitingQuorum(shortfall) => await_quorum(candidate, election, &shortfall).by(Rule::AwaitQuorum),
+        Phase::AwaitingVoter(name) => {
+            let text = format!("leading the election, waiting briefly for the vote of {name}");
+            wait(Reason::Electing, text).by(Rule::AwaitQuorum)
+        }
+        Phase::BehindWatermark(missing) => {
+            let text =
+                format!("failover is blocked: no candidate has received the acknowledged transactions {missing}");
+            wait(Reason::BehindWatermark, text + BLOCKED).by(Rule::AwaitQuorum)
+        }
+        Phase::TooFarBehind(lag) => report_lag(ctx, lag).by(Rule::AwaitQuorum),
+
+        // It catches up with those votes, unless another candidate can do that better, and claims the next epoch.
+        Phase::SetBack(setback) => handle_setback(candidate, election, setback).by(Rule::Yield),
+        Phase::ApplyingRelayLog => apply_relay_log(candidate).by(Rule::ApplyRelayLog),
+        Phase::Fetching(applied, missing) => fetch(candidate, election, applied, &missing).by(Rule::Fetch),
+        Phase::AwaitingHook => {
+            wait(Reason::Electing, "leading the election, waiting for hooks.pre_promote").by(Rule::AwaitHook)
+        }
+        Phase::Vetoed(why) => handle_veto(candidate, election, why).by(Rule::AwaitHook),
+        Phase::Claiming(won) => claim::as_leader(ctx, election, won).by(Rule::Claim),
+    })
+}
+
+/// Makes every check anew. Returns the evidence for a claim, or the phase of the first check that does not pass.
+fn check<'a>(candidate: Candidate<'a>, election: &mut Election) -> Result<Won<'a>, Phase<'a>> {
+    let pause = phase::pause_checked(candidate, election)?;
+    if let Some(fencing) = phase::unfenced_primary(candidate, election) {
+        return Err(fencing);
+    }
+    let stopped = phase::io_stopped(candidate, election)?;
+    let voted = phase::voted(candidate, stopped)?;
+    let leads = phase::leads(candidate, voted)?;
+    let mandate = phase::mandate(candidate, election, leads)?;
+    if let Some(setback) = yielding::setback(candidate, election) {
+        return Err(Phase::SetBack(setback));
+    }
+    Ok(Won {
+        pause,
+        mandate,
+        _caught_up: phase::caught_up(candidate)?,
+        _approved: phase::approved(candidate, election)?,
+    })
+}
+
+/// Fences the holder of a paused lease, again and again until that proves it read-only.
+fn fence_paused_primary(ctx: &Context<'_>, election: &Election, fence: Option<(&Member, RemoteFence)>) -> Outcome {
+    let old = election.from.as_deref().unwrap_or("the old primary");
+    let blocked = |why: &str| {
+        let text = format!(
+            "promotion is blocked: {old} may be writable under a paused lease and cannot be fenced remotely: {why}"
+        );
+        with_hint(&text, "bring that host back, or use 'promote --allow-data-loss' if it is certainly powered off")
+    };
+    let Some((member, fence)) = fence else { return wait(Reason::Paused, blocked("it is not a cluster member")) };
+    let text = match fence.result(ctx).and_then(Result::err) {
+        Some(failure) => blocked(&failure.why),
+        None => format!("{old} may be writable under a paused lease; fencing it before the election"),
+    };
+    let action = RemoteFence::is_due(ctx).then(|| RemoteFence::action(member, PAUSED_FENCE_TIMEOUT, true));
+    wait(Reason::Paused, text).maybe_mysql(action)
+}
+
+/// Casts our vote, after a delay that lets the best replica vote first.
+fn vote(candidate: Candidate<'_>, election: &Election, _: IoStopped) -> Outcome {
+    let Candidate { ctx, facts, votes, .. } = candidate;
+    let rank = rank(ctx, facts);
+    // The delay only orders the votes, so it ends once the higher-ranked members have voted.
+    let all_ahead_voted = u32::try_from(votes.len()).is_ok_and(|voted| voted >= rank);
+    if !all_ahead_voted && ctx.now < election.noticed + RANK_DELAY * rank {
+        return wait(Reason::Electing, "waiting briefly for a higher-ranked replica to vote first");
+    }
+    wait(Reason::Electing, "voting in the election").write(Purpose::Vote, vote_ops(candidate, election))
+}
+
+fn rank(ctx: &Context<'_>, facts: &ServerFacts) -> u32 {
+    let no_ops = no_ops::known(ctx);
+    let others: Vec<Ranking<'_>> = ctx
+        .others()
+        .filter(|agent| candidates::is_likely_voter(ctx, agent))
+        .filter_map(|agent| Ranking::of(agent, &no_ops))
+        .collect();
+    let published = ctx.server_of(ctx.me());
+    // Compare published sets. Using a fresher local one would make every agent rank itself first.
+    let received = published.map_or_else(|| facts.received(), ServerRecord::received).subtract(&no_ops);
+    let backlog = published.map(|server| Backlog::of(server, &server.retrieved)).unwrap_or_default();
+    quorum::rank(&Ranking { name: ctx.me(), priority: ctx.view.config.priority, received, backlog }, &others)
+}
+
+/// Creates our lock, conditional on the records that the decision was based on. Otherwise a delayed vote could arrive
+/// after the primary has renewed its lease and re-enabled writes. That does not rewrite `topology`, so the vote would
+/// count although this member has resumed acknowledging (`docs/internals/hazards.md#3-stale-votes`).
+fn vote_ops(candidate: Candidate<'_>, election: &Election) -> Vec<Op> {
+    let Candidate { ctx, local, facts, topology, .. } = candidate;
+    let vote = Vote {
+        name: ctx.me().to_owned(),
+        received: no_ops::offered(&ctx.view.server, facts, &topology::acknowledged(&topology.record, ctx)),
+        priority: candidate.priority(),
+        topology_version: topology.version,
+        incarnation: facts.data_incarnation(),
+        io_thread_stopped: true,
+        io_thread_stopped_ms: milliseconds(failsafe::io_stopped_for(ctx, &local.receiver)),
+        yielded: election.requeued.is_some(),
+    };
+    let mut ops = vec![Op::Check(Path::Topology, topology.version)];
+    ops.extend(ctx.lease_node().map(|lease| Op::Check(Path::Lease, lease.version)));
+    ops.push(Op::Create(Path::NewLock, Record::Vote(vote)));
+    ops
+}
+
+/// Waits while another candidate leads, and applies the relay log so that the leader can fetch from our binlog.
+///
+/// The applier may be stopped after a restart or by an operator. The leader would then wait forever for transactions
+/// that are only in our relay log. Applying receives nothing new, so the vote stays valid.
+fn await_leader(candidate: Candidate<'_>, election: &Election, leader: Option<&Vote>) -> Outcome {
+    let Candidate { ctx, local, facts, votes, .. } = candidate;
+    let outcome = match leader {
+        Some(leader) => wait(Reason::AnotherLeads, format!("{} leads the election", leader.name)),
+        None => match candidates::deprioritized(ctx, &local.eligibility) {
+            Some(why) => {
+                wait(Reason::NotTrusted, format!("no eligible candidate; this server cannot be promoted: {why}"))
+            }
+            None => wait(Reason::NeverPromoted, "no eligible candidate (failover.priority 0)"),
+        },
+    };
+    // Kill blocking sessions, such as a backup, only if that can lead to a promotion.
+    let may_kill_blockers = || {
+        let forced = policy::manual_promotion(ctx).is_some_and(|request| request.record.force);
+        forced || quorum::check_current(ctx, votes).is_ok()
+    };
+    // An operator's delay, `UNTIL` or backup is overridden only for transactions that no other voter has.
+    let is_needed =
+        || leader.is_some() && ctx.now >= election.noticed + KEEP_DELAY_FOR && candidate.has_unique_unapplied();
+    let should_start = |channel: &Channel| {
+        !channel.sql_running && (channel.sql_error.is_empty() || candidate.should_restart_applier(channel, None))
+    };
+    let channel = facts.channel.as_ref();
+    if channel.is_some_and(|channel| !channel.delay.is_zero()) && is_needed() {
+        outcome.mysql(MysqlAction::LiftDelay)
+    } else if channel.is_some_and(|channel| channel.until || channel.backup.is_some()) && !is_needed() {
+        outcome
+    } else if candidate.has_unapplied()
+        && (channel.is_some_and(should_start) || (candidate.applier_is_stalled() && may_kill_blockers()))
+    {
+        outcome.mysql(MysqlAction::StartApplier)
+    } else {
+        outcome
+    }
+}
+
+/// Reports the missing votes. The hints follow once no member is about to vote, which each does anew after every change
+/// of `topology`.
+fn await_quorum(candidate: Candidate<'_>, election: &Election, shortfall: &Shortfall) -> Outcome {
+    let Candidate { ctx, topology, .. } = candidate;
+    let mut voters =
+        ctx.others().filter(|agent| candidates::takes_part(ctx, agent) && candidates::can_vote(ctx, agent));
+    let expects_votes = ctx.now < election.noticed.max(topology.first_seen) + VOTE_OVERDUE
+        && voters.any(|agent| !candidate.has_vote_of(&agent.name));
+    let why = if expects_votes { shortfall.problem() } else { format!("{shortfall}{BLOCKED}") };
+    wait(Reason::NoQuorum, format!("leading the election, waiting for votes: {why}"))
+}
+
+fn report_lag(ctx: &Context<'_>, lag: Option<Duration>) -> Outcome {
+    let lag =
+        lag.map_or("is unknown and may exceed".to_owned(), |lag| format!("of {:.0} s exceeds", lag.as_secs_f64()));
+    let limit = ctx.view.config.max_lag.as_secs_f64();
+    let text = format!("this server cannot be promoted: replication lag {lag} failover.max_lag ({limit:.0} s)");
+    wait(Reason::TooFarBehind, text)
+}
+
+fn handle_setback(candidate: Candidate<'_>, election: &mut Election, setback: Setback<'_>) -> Outcome {
+    match setback {
+        Setback::Outranked(reason, why) => requeue(candidate, election, reason, &why),
+        Setback::TurnOver(reason, why) => end_turn(candidate, election, reason, &why),
+        Setback::ApplierStopped(error) => wait(Reason::CatchingUp, format!("restarting the stopped applier: {error}"))
+            .mysql(MysqlAction::StartApplier),
+        Setback::Stuck(error) => {
+            wait(Reason::ApplierBroken, format!("the applier has stopped: {error}; no other candidate can take over"))
+        }
+    }
+}
+
+/// Moves our vote to the back of the queue, and records that for [`yielding::can_yield`].
+fn end_turn(candidate: Candidate<'_>, election: &mut Election, reason: Reason, why: &str) -> Outcome {
+    let (at, rivals) = (candidate.ctx.now, candidate.rivals().count());
+    election.requeued = candidate.own_lock().map(|lock| Requeue { lock, at, rivals });
+    requeue(candidate, election, reason, why)
+}
+
+/// Moves our vote to the back of the queue atomically. In `async` mode, a gap would let the next leader claim without
+/// the transactions that only we have.
+fn requeue(candidate: Candidate<'_>, election: &mut Election, reason: Reason, why: &str) -> Outcome {
+    let mut ops = vote_ops(candidate, election);
+    ops.extend(candidate.ctx.own_locks().map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)));
+    election.lead = None;
+    wait(reason, format!("yielding to the next candidate: {why}")).write(Purpose::Withdraw, ops)
+}
+
+fn apply_relay_log(candidate: Candidate<'_>) -> Outcome {
+    let Candidate { ctx, facts, votes, .. } = candidate;
+    let received = facts.received();
+    let backlog = candidate.backlog(&received);
+    let left = plural(backlog.transactions, "transaction");
+    let relax = flushing::relax(ctx, backlog, votes);
+    let slow = relax.as_ref().err().map(|why| format!(" with strict flushing, because {why}")).unwrap_or_default();
+    let text = format!("applying the relay log ({left} left){slow}");
+    let outcome = wait(Reason::CatchingUp, text);
+    if facts.channel.as_ref().is_some_and(|channel| !channel.delay.is_zero()) {
+        // An operator chose this replica despite its delay.
+        outcome.mysql(MysqlAction::LiftDelay)
+    } else if candidate.applier_is_stalled() || facts.channel.as_ref().is_some_and(|channel| !channel.sql_running) {
+        outcome.mysql(MysqlAction::StartApplier)
+    } else if let Ok(Some(relax)) = relax {
+        outcome.mysql(relax)
+    } else {
+        outcome.mysql(MysqlAction::WaitApplied { set: received, limit: WAIT_SLICE })
+    }
+}
+
+/// Fetches the transactions that other voters have and the leader lacks. Changing the source can discard relay logs,
+/// so they must have been applied.
+fn fetch(candidate: Candidate<'_>, election: &mut Election, _: RelayLogApplied, missing: &GtidSet) -> Outcome {
+    let ctx = candidate.ctx;
+    let count = plural(missing.count(), "transaction");
+    // Transactions fetched during a pending claim would be outside the floor and later look errant. After `op_timeout`,
+    // either the claim's result is known or the snapshot is incomplete.
+    if election.claim.as_ref().is_some_and(|claim| ctx.now < claim.at + ctx.view.config.op_timeout) {
+        let text = format!("waiting for the result of a pending claim before fetching {count}");
+        return wait(Reason::Fetching, text);
+    }
+    let Some((vote, address)) = candidate.source() else {
+        let text = format!("failover is blocked: no other voter can supply the missing transactions {missing}");
+        return wait(Reason::Fetching, text);
+    };
+    election.fetching = Some(ctx.now);
+    let stopped = ctx.server_of(&vote.name).and_then(|server| server.source.as_ref());
+    let text = match stopped.filter(|source| !source.sql_running).and_then(|source| source.error.as_ref()) {
+        // Only applied transactions can be fetched, so an operator must fix that applier.
+        Some(error) => format!("waiting for {count} that only {} has: {error}", vote.name),
+        None => format!("fetching {count} from {}", vote.name),
+    };
+    let fetch = MysqlAction::Fetch { from: address.to_owned(), set: vote.received.clone(), limit: WAIT_SLICE * 4 };
+    wait(Reason::Fetching, text).mysql(fetch)
+}
+
+/// Yields once after `hooks.pre_promote` has refused. If all candidates refuse, the hooks are retried.
+fn handle_veto(candidate: Candidate<'_>, election: &mut Election, why: &str) -> Outcome {
+    let why = format!("hooks.pre_promote refused the promotion: {why}");
+    if yielding::can_yield(candidate, election) {
+        return end_turn(candidate, election, Reason::HookFailed, &why);
+    }
+    let text = format!("no other candidate can take over, retrying every {} s: {why}", HOOK_RETRY_INTERVAL.as_secs());
+    wait(Reason::HookFailed, text)
+}

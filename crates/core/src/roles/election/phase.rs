@@ -1,0 +1,304 @@
+//! The phases of an election, and the checks that lead from each to the next
+//! (`docs/internals/protocol.md#election`).
+//!
+//! The election's safety rests on these checks and on the claim. Each returns evidence, or else the phase in which the
+//! member is held. Only a check can build its evidence, and a later one takes it, so none can be skipped.
+
+use std::time::Duration;
+
+use super::state::{self, Candidate, Election};
+use super::takeover;
+use super::yielding::Setback;
+use crate::eligibility::candidates;
+use crate::eligibility::policy::{self, ENABLE_WRITES_WITHIN};
+use crate::fencing::remote::RemoteFence;
+use crate::hooks::pre_promote::{self, PrePromoteState};
+use crate::model::facts::IoThread;
+use crate::model::gtid::GtidSet;
+use crate::model::records::{DurabilityMode, Member, Vote};
+use crate::model::results::Enabling;
+use crate::model::snapshot::{Session, Versioned};
+use crate::quorum::{self, Lock, Shortfall};
+use crate::records::topology;
+
+/// Timeout for fencing the old primary before the IO thread stops. It usually takes about 30 ms.
+pub(super) const FENCE_TIMEOUT: Duration = Duration::from_millis(600);
+
+/// How long the leader waits for votes beyond the quorum, to find the most advanced candidate.
+const VOTE_WAIT: Duration = Duration::from_millis(500);
+
+/// The same after an operator's request. Members then vote anew, and non-sync replicas must first stop replicating.
+const REQUESTED_VOTE_WAIT: Duration = Duration::from_secs(3);
+
+/// Where a member stands in the election, in order. Votes come and go, so every step determines the phase anew, and it
+/// may be an earlier one than before.
+pub(super) enum Phase<'a> {
+    /// We are to override a paused lease, whose holder is not proven read-only. `None` if it is not a member.
+    FencingPausedPrimary(Option<(&'a Member, RemoteFence)>),
+    /// The failsafe may keep the old primary writable.
+    FencingOldPrimary { name: &'a str, member: &'a Member },
+    /// The local server may still commit.
+    FencingLocalServer,
+    /// The local server may still receive and acknowledge.
+    StoppingIoThread,
+    /// We hold a vote that is no longer valid.
+    Withdrawing(Lock<'a>),
+    /// We hold no vote.
+    Voting(IoStopped),
+    /// This other vote leads, or none is eligible.
+    AwaitingLeader(Option<&'a Vote>),
+    /// We lead, but the votes are not a quorum.
+    AwaitingQuorum(Shortfall),
+    /// This member is about to vote, and may have more transactions.
+    AwaitingVoter(&'a str),
+    /// No vote has these acknowledged transactions.
+    BehindWatermark(GtidSet),
+    /// In `async` mode, our lag exceeds `failover.max_lag`, or is unknown.
+    TooFarBehind(Option<Duration>),
+    /// Another candidate should lead, or our applier has failed.
+    SetBack(Setback<'a>),
+    /// The relay log has unapplied transactions.
+    ApplyingRelayLog,
+    /// Other votes have these transactions, which we lack.
+    Fetching(RelayLogApplied, GtidSet),
+    /// `hooks.pre_promote` has not finished.
+    AwaitingHook,
+    /// `hooks.pre_promote` has refused, for this reason.
+    Vetoed(&'a str),
+    /// Every check has passed.
+    Claiming(Won<'a>),
+}
+
+/// The evidence that the leader's claim takes.
+pub(super) struct Won<'a> {
+    pub(crate) pause: PauseChecked,
+    pub(crate) mandate: Mandate<'a>,
+    pub(crate) _caught_up: CaughtUp,
+    pub(crate) _approved: Approved,
+}
+
+/// Evidence that no paused lease keeps this member from voting, and whether its claim may override one.
+pub(super) struct PauseChecked {
+    overrides_lease: bool,
+}
+
+impl PauseChecked {
+    /// Returns true if the holder of a paused lease is proven read-only, or if an operator has waived that proof.
+    pub(super) fn overrides_lease(&self) -> bool {
+        self.overrides_lease
+    }
+}
+
+/// Evidence that the local server neither commits nor acknowledges, so that its received set is valid as a vote.
+pub(super) struct IoStopped(());
+
+/// Evidence that this member has exactly one vote, and that it is up to date.
+pub(super) struct Voted(());
+
+/// Evidence that this member's vote is the first eligible one.
+pub(super) struct Leads(());
+
+/// What entitles the leader to claim the role.
+pub(super) enum Mandate<'a> {
+    /// The votes are a quorum, and cover every transaction that is known to be acknowledged.
+    Quorum(Quorum<'a>),
+    /// An operator has waived the quorum with `promote --allow-data-loss`.
+    Forced(Forced<'a>),
+}
+
+/// Evidence for [`Mandate::Quorum`].
+pub(super) struct Quorum<'a>(&'a [Lock<'a>]);
+
+/// Evidence for [`Mandate::Forced`].
+pub(super) struct Forced<'a>(&'a [Lock<'a>]);
+
+impl<'a> Mandate<'a> {
+    /// Returns the votes that were counted. The claim must fail if one of them has changed.
+    pub(super) fn votes(&self) -> &'a [Lock<'a>] {
+        let (Self::Quorum(Quorum(votes)) | Self::Forced(Forced(votes))) = *self;
+        votes
+    }
+}
+
+/// Evidence that the local server has executed everything that it has received.
+pub(super) struct RelayLogApplied(());
+
+/// Evidence that the local server has executed every transaction of every vote.
+pub(super) struct CaughtUp(());
+
+/// Evidence that `hooks.pre_promote` has approved, or does not apply.
+pub(super) struct Approved(());
+
+/// Checks that the old primary is fenced before a manual promotion overrides its paused lease. Only the target does.
+///
+/// This precedes stopping the IO threads, because commits that wait for semi-sync would block the fence. The fence is
+/// repeated until a pending write-enable from the old primary's agent can no longer take effect.
+pub(super) fn pause_checked<'a>(candidate: Candidate<'a>, election: &mut Election) -> Result<PauseChecked, Phase<'a>> {
+    let Candidate { ctx, topology, .. } = candidate;
+    let Some(request) = policy::promotion_for_us(ctx).filter(|_| policy::paused_lease(ctx)) else {
+        return Ok(PauseChecked { overrides_lease: false });
+    };
+    let overridden = PauseChecked { overrides_lease: true };
+    if election.proven {
+        return Ok(overridden);
+    }
+    let Some(member) = election.from.as_ref().and_then(|name| topology.record.members.get(name)) else {
+        // Treat this like a failed fence. The lease may never end, so an operator must be able to override it.
+        return if request.record.force { Ok(overridden) } else { Err(Phase::FencingPausedPrimary(None)) };
+    };
+    let fence = *election.proving.get_or_insert(RemoteFence { since: ctx.now });
+    election.proven = match fence.result(ctx) {
+        Some(Ok(at)) => at >= fence.since + ENABLE_WRITES_WITHIN,
+        Some(Err(_)) => request.record.force,
+        None => false,
+    };
+    if election.proven { Ok(overridden) } else { Err(Phase::FencingPausedPrimary(Some((member, fence)))) }
+}
+
+/// Returns the phase that fences an old primary which the failsafe may keep writable. That happens while we still
+/// acknowledge, so that in-flight commits can finish. It is tried once per election, and nothing relies on its success.
+pub(super) fn unfenced_primary<'a>(candidate: Candidate<'a>, election: &mut Election) -> Option<Phase<'a>> {
+    let Candidate { ctx, facts, topology, .. } = candidate;
+    if takeover::is_deposed(ctx) {
+        return None;
+    }
+    let lease = ctx.lease_node().filter(|lease| !lease.record.released && lease.record.failsafe_window_ms > 0)?;
+    let receives = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
+    let name = ctx.last_writer().filter(|old| *old != ctx.me() && *old == lease.record.name)?;
+    let member = topology.record.members.get(name)?;
+    let fence = *election.remote_fence.get_or_insert(RemoteFence { since: ctx.now });
+    (receives && !fence.has_ended(ctx, FENCE_TIMEOUT * 3 / 2)).then_some(Phase::FencingOldPrimary { name, member })
+}
+
+/// Checks that the local server neither commits nor acknowledges (`docs/internals/hazards.md#4-ack-after-vote`).
+pub(super) fn io_stopped<'a>(candidate: Candidate<'a>, election: &Election) -> Result<IoStopped, Phase<'a>> {
+    let Candidate { ctx, local, facts, .. } = candidate;
+    // A writable server must not vote, because its later commits would be in no vote. That can happen if `master` was
+    // deleted externally. If this incarnation was writable, commits may finish until our fence completes.
+    if !facts.super_read_only || local.may_still_commit(ctx) {
+        return Err(Phase::FencingLocalServer);
+    }
+    let channel = facts.channel.as_ref();
+    let stopped = channel.is_none_or(|channel| channel.io == IoThread::No);
+    // The probe result must be recent. The IO thread may have started since a probe from before the election. A probe
+    // from before the fence completed lacks the commits that the fence waited for, but the last writer's vote must
+    // include them (`docs/internals/hazards.md#13-last-writer-lockout`). A pending action that enables semi-sync starts
+    // the IO thread last, so a stopped thread proves nothing until that action returns
+    // (`docs/internals/hazards.md#4-ack-after-vote`).
+    let settled = ctx.actions().enabling == Enabling::No;
+    let fetching = state::is_fetching(candidate, election);
+    if (stopped || fetching) && settled && ctx.facts_at() >= Some(election.noticed) && ctx.read_since_fence() {
+        return Ok(IoStopped(()));
+    }
+    Err(Phase::StoppingIoThread)
+}
+
+/// Checks that we hold exactly one vote, and that it is valid under the current `topology` version.
+pub(super) fn voted(candidate: Candidate<'_>, stopped: IoStopped) -> Result<Voted, Phase<'_>> {
+    let Candidate { ctx, facts, topology, .. } = candidate;
+    let is_valid = |lock: &Versioned<Vote>| {
+        let vote = &lock.record;
+        // The vote must reflect our current eligibility and incarnation. A new incarnation may have less data
+        // (`docs/internals/hazards.md#7-relay-log-loss`).
+        let current = vote.topology_version == topology.version && vote.priority == candidate.priority();
+        let same_incarnation = facts.data_incarnation() == vote.incarnation;
+        // A no-op that the vote omits may have entered the watermark since.
+        let own = facts.executed.of_server(&facts.server_uuid);
+        let complete = vote.received.contains(&own.intersection(&topology::acknowledged(&topology.record, ctx)));
+        // A previous session's lock will disappear.
+        let is_ours = matches!(ctx.view.snapshot.session, Session::Connected { id, .. } if id == lock.owner);
+        current && same_incarnation && complete && is_ours
+    };
+    let own_locks: Vec<Lock<'_>> = ctx.own_locks().collect();
+    match own_locks[..] {
+        [(_, lock)] if is_valid(lock) => Ok(Voted(())),
+        [outdated, ..] => Err(Phase::Withdrawing(outdated)),
+        [] => Err(Phase::Voting(stopped)),
+    }
+}
+
+/// Checks that our vote is the first eligible one.
+pub(super) fn leads(candidate: Candidate<'_>, _: Voted) -> Result<Leads, Phase<'_>> {
+    match quorum::leader(candidate.votes).map(|(_, lock)| &lock.record) {
+        Some(leader) if leader.name == candidate.ctx.me() => Ok(Leads(())),
+        leader => Err(Phase::AwaitingLeader(leader)),
+    }
+}
+
+/// Checks that the votes are a quorum and cover all acknowledged transactions, unless an operator has waived that.
+pub(super) fn mandate<'a>(
+    candidate: Candidate<'a>,
+    election: &mut Election,
+    _: Leads,
+) -> Result<Mandate<'a>, Phase<'a>> {
+    let Candidate { ctx, facts, topology, votes, .. } = candidate;
+    let request = policy::promotion_for_us(ctx);
+    if request.is_some_and(|request| request.record.force) {
+        await_likely_voters(candidate, election)?;
+        election.take_lead(ctx.now);
+        return Ok(Mandate::Forced(Forced(votes)));
+    }
+    quorum::check_current(ctx, votes).map_err(Phase::AwaitingQuorum)?;
+    await_likely_voters(candidate, election)?;
+    let mode = topology.record.durability.mode;
+    let missing = topology::not_received(&topology.record, ctx, votes).subtract(&facts.received());
+    if mode == DurabilityMode::Lossless && !missing.is_empty() {
+        return Err(Phase::BehindWatermark(missing));
+    }
+    election.take_lead(ctx.now);
+    if mode == DurabilityMode::Async && request.is_none() && ctx.standby().is_none() {
+        check_lag(candidate, election)?;
+    }
+    Ok(Mandate::Quorum(Quorum(votes)))
+}
+
+/// Gives the other live candidates a moment to vote, since they may have more.
+fn await_likely_voters<'a>(candidate: Candidate<'a>, election: &Election) -> Result<(), Phase<'a>> {
+    let ctx = candidate.ctx;
+    let after_request = policy::promotion_for_us(ctx).map(|request| {
+        request.first_seen + REQUESTED_VOTE_WAIT.min(Duration::from_millis(request.record.timeout_ms) / 2)
+    });
+    let has_time = ctx.now < election.noticed + VOTE_WAIT || after_request.is_some_and(|until| ctx.now < until);
+    let awaited =
+        ctx.others().find(|agent| !candidate.has_vote_of(&agent.name) && candidates::is_likely_voter(ctx, agent));
+    awaited.filter(|_| has_time).map_or(Ok(()), |agent| Err(Phase::AwaitingVoter(&agent.name)))
+}
+
+/// In `async` mode, blocks automatic promotion if the lag is unknown or exceeds `failover.max_lag`.
+///
+/// This applies once the leader has caught up, which the claim requires. Otherwise it would permanently block a
+/// returning last writer that has everything but voted later.
+fn check_lag<'a>(candidate: Candidate<'a>, election: &Election) -> Result<(), Phase<'a>> {
+    let Candidate { ctx, facts, .. } = candidate;
+    let (received, max_lag) = (facts.received(), ctx.view.config.max_lag);
+    let is_catching_up = !candidate.missing().is_empty() || candidate.has_unapplied();
+    // The watermark is at most one renewal old. Having it outweighs the heartbeat's age.
+    let watermark = ctx.lease_node().map(|lease| &lease.record.watermark);
+    let has_watermark = watermark.is_some_and(|watermark| !watermark.is_empty() && received.contains(watermark));
+    if is_catching_up || has_watermark || ctx.last_writer().is_some_and(|name| candidate.has_vote_of(name)) {
+        return Ok(());
+    }
+    let since_vacancy = ctx.facts_at().unwrap_or(ctx.now).since(election.noticed);
+    match facts.heartbeat_age.map(|age| age.saturating_sub(since_vacancy)) {
+        Some(lag) if lag <= max_lag => Ok(()),
+        lag => Err(Phase::TooFarBehind(lag)),
+    }
+}
+
+/// Checks that the local server has executed its relay log, and then every transaction of every vote.
+pub(super) fn caught_up(candidate: Candidate<'_>) -> Result<CaughtUp, Phase<'_>> {
+    if candidate.has_unapplied() {
+        return Err(Phase::ApplyingRelayLog);
+    }
+    let missing = candidate.missing();
+    if missing.is_empty() { Ok(CaughtUp(())) } else { Err(Phase::Fetching(RelayLogApplied(()), missing)) }
+}
+
+/// Checks the result of `hooks.pre_promote`.
+pub(super) fn approved<'a>(candidate: Candidate<'a>, election: &Election) -> Result<Approved, Phase<'a>> {
+    match pre_promote::for_election(candidate.ctx, election.noticed) {
+        PrePromoteState::Approved => Ok(Approved(())),
+        PrePromoteState::Pending => Err(Phase::AwaitingHook),
+        PrePromoteState::Refused(why) => Err(Phase::Vetoed(why)),
+    }
+}

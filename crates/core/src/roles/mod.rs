@@ -1,0 +1,8 @@
+//! The roles that the controller dispatches to. Each `step` function lists its rules in order.
+
+pub(crate) mod adoption;
+pub(crate) mod election;
+pub(crate) mod primary;
+pub(super) mod rebuilding;
+pub mod replica;
+pub(super) mod resume;

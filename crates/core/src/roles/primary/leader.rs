@@ -1,0 +1,90 @@
+//! The role of a standby's leader: a primary that replicates from the source instead of accepting writes.
+
+use super::{steady, step_down};
+use crate::context::{Context, Term};
+use crate::decision::{Outcome, Ruling, try_rule};
+use crate::durability::state::SyncState;
+use crate::durability::{eviction, history, plugins, sync_set};
+use crate::local_state::LocalState;
+use crate::model::action::{MysqlAction, MysqlKind};
+use crate::model::link::Link;
+use crate::model::reason::Reason;
+use crate::model::records::Role;
+use crate::model::rule::Rule;
+use crate::plan::Plan;
+use crate::recovery::errant;
+use crate::standby::{activation, report, upstream};
+use crate::switchover;
+
+/// Replicates from the source and keeps the members ready to take over, or gives up the role.
+pub(super) fn step(
+    ctx: &Context<'_>,
+    sync: &mut SyncState,
+    local: &mut LocalState,
+    term: Term<'_>,
+    link: &Link,
+) -> Ruling {
+    let procedure = procedure(ctx, local, term, link);
+    let is_steady = procedure.is_none();
+    let lead = procedure.unwrap_or_else(|| status(ctx, local, link).by(Rule::LeadStandby));
+    if lead.outcome.exclusive {
+        return lead;
+    }
+    // A fence has ended any commit, and no old primary needs one.
+    (local.writable_incarnation, local.unfenced) = (None, None);
+    let mut plan = Plan::new(ctx, lead);
+    plan.add(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
+    plan.add(Rule::FollowSource, upstream::follow(ctx, link));
+    plan.add(Rule::RetireMember, sync_set::retire(ctx, sync));
+    plan.add(Rule::RemoveRetiredMember, sync_set::remove(ctx, sync));
+    plan.add(Rule::RecordAccounts, eviction::record_accounts(ctx));
+    steady::maintain_records(ctx, local, term, Some(sync), &mut plan);
+    if let Some(facts) = ctx.facts().filter(|_| ctx.healthy()) {
+        plan.mysql(disconnect_clients(ctx, local, link));
+        plan.mysql((!facts.persisted_read_only).then_some(MysqlAction::PersistReadOnly));
+        plan.mysql(plugins::load(ctx, &mut local.loading, &local.eligibility.progress, true));
+        plan.mysql(upstream::reconcile(ctx, link));
+    }
+    // A retry must not hide the problem that it is for.
+    if is_steady && report::problem(ctx, link).is_none() { plan.in_steady_state() } else { plan.beside_procedure() }
+}
+
+fn procedure(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>, link: &Link) -> Option<Ruling> {
+    if let Some(ruling) = step_down::step(ctx, local, term) {
+        return Some(ruling);
+    }
+    if local.may_still_commit(ctx) {
+        let text = "this cluster is a standby now; fencing its former primary";
+        return Some(step_down::fence(Reason::Standby, text).by(Rule::WritableWithoutLease));
+    }
+    try_rule!(Rule::Detach, history::detach_self(ctx, &mut local.history));
+    let text = "the GTID history was reset or edited; giving up the lead";
+    try_rule!(Rule::Detach, step_down::release(ctx, term, Reason::Diverged, text).filter(|_| ctx.is_detached()));
+    if !local.switchover.is_disabling_writes() {
+        try_rule!(Rule::Activate, activation::step(ctx, term, link));
+    }
+    let mut ruling = switchover::step(ctx, &mut local.switchover)?;
+    ruling.outcome.exclusive = local.switchover.is_disabling_writes();
+    Some(ruling)
+}
+
+fn status(ctx: &Context<'_>, local: &mut LocalState, link: &Link) -> Outcome {
+    let Some(problem) = report::problem(ctx, link) else {
+        return Outcome::wait(Role::Replica, Reason::Standby, format!("leader of the standby of {}", link.remote));
+    };
+    if ctx.view.server.errant.is_empty() {
+        return Outcome::wait(Role::Replica, Reason::ReplicationBroken, problem);
+    }
+    let outcome = Outcome::wait(Role::Replica, Reason::Diverged, problem.clone());
+    errant::report_once(ctx, &mut local.diverged, errant::examined(ctx).is_some(), outcome, problem)
+}
+
+/// Disconnects the clients after a site switchover, once they can find the new primary.
+fn disconnect_clients(ctx: &Context<'_>, local: &mut LocalState, link: &Link) -> Option<MysqlAction> {
+    let asked = local.switchover.demoted_at?;
+    if ctx.attempts(MysqlKind::DisconnectClients).since(asked).has_returned() {
+        local.switchover.demoted_at = None;
+        return None;
+    }
+    upstream::source(ctx, link).map(|_| MysqlAction::DisconnectClients)
+}

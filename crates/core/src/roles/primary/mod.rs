@@ -1,0 +1,119 @@
+//! The roles of the agent that holds `master` and the lease.
+
+mod leader;
+mod old_primary;
+pub(crate) mod promotion;
+mod read_only;
+mod steady;
+mod step_down;
+mod writes;
+
+use crate::context::{Context, Term};
+use crate::decision::Ruling;
+use crate::durability::eviction::{self, Evictions};
+use crate::durability::state::SyncState;
+use crate::durability::unmanaged::{self, Tracker};
+use crate::durability::{history, semi_sync, settings, sync_set};
+use crate::flow_control::FlowControl;
+use crate::local_state::LocalState;
+use crate::model::rule::Rule;
+use crate::model::time::Moment;
+use crate::plan::Plan;
+use crate::switchover;
+
+/// The role of the published primary. Its state lasts for one term.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Primary {
+    sync: SyncState,
+    evictions: Evictions,
+    /// Steps after every decision, whichever rule made it.
+    pub(crate) flow_control: FlowControl,
+}
+
+impl Primary {
+    /// Returns the state of a primary that has just been adopted or promoted. No acknowledgement has been missed yet.
+    pub(crate) fn new_term(promoted_at: Option<Moment>) -> Self {
+        Self { sync: SyncState::new_term(promoted_at), ..Self::default() }
+    }
+
+    /// Keeps the primary writable and its commits protected, or gives up the role.
+    ///
+    /// The upkeep runs beside the procedure. It pauses only during a fence, a release, the write that records a broken
+    /// GTID history, and the end of a switchover ([`switchover::is_exclusive`]).
+    pub(crate) fn step(&mut self, ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Ruling {
+        if let Some(link) = ctx.standby() {
+            return leader::step(ctx, &mut self.sync, local, term, link);
+        }
+        let detach = |local: &mut LocalState, sync| history::on_primary(ctx, &mut local.history, sync);
+        let procedure = step_down::step(ctx, local, term)
+            .or_else(|| Some(detach(local, &mut self.sync)?.by(Rule::Detach)))
+            .or_else(|| {
+                let mut ruling = switchover::step(ctx, &mut local.switchover)?;
+                ruling.outcome.exclusive = switchover::is_exclusive(ctx, &local.switchover);
+                Some(ruling)
+            })
+            .or_else(|| Some(read_only::republish(ctx, term.topology)?.by(Rule::Republish)))
+            .or_else(|| Some(read_only::handle(ctx, local, term)?.by(Rule::PrimaryReadOnly)));
+        match procedure {
+            Some(ruling) if ruling.outcome.exclusive => ruling,
+            Some(ruling) => self.upkeep(ctx, local, term, ruling).beside_procedure(),
+            None => {
+                let steady = steady::status(ctx, local, term.topology).by(Rule::SteadyPrimary);
+                self.upkeep(ctx, local, term, steady).in_steady_state()
+            }
+        }
+    }
+
+    /// Runs every rule of the upkeep. Each checks for itself what it needs, such as a writable server.
+    fn upkeep<'a>(&mut self, ctx: &'a Context<'a>, local: &mut LocalState, term: Term<'_>, lead: Ruling) -> Plan<'a> {
+        let mut plan = Plan::new(ctx, lead);
+        plan.add(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
+        self.keep_commits_durable(ctx, &mut local.unmanaged, &mut plan);
+        self.maintain_sync_set(ctx, &mut plan);
+        steady::maintain_records(ctx, local, term, Some(&self.sync), &mut plan);
+        steady::maintain_server(ctx, local, term.topology, &mut plan);
+        old_primary::retry_fence(ctx, local, &mut plan);
+        plan.mysql(eviction::end_login_delays(ctx));
+        plan
+    }
+
+    /// Keeps semi-sync as `topology` records it, and releases commits that are blocked.
+    fn keep_commits_durable(&mut self, ctx: &Context<'_>, tracker: &mut Tracker, plan: &mut Plan<'_>) {
+        let sync = &mut self.sync;
+        plan.add(Rule::Readmit, eviction::readmit(ctx));
+        semi_sync::count_acks(ctx, sync);
+        plan.add(Rule::ChangeDurability, settings::change_mode(ctx, sync, tracker));
+        plan.add(Rule::ChangeAckCount, settings::change_ack_count(ctx, sync, tracker));
+        plan.add(Rule::Degrade, semi_sync::degrade(ctx, sync));
+        plan.add(Rule::DisconnectUnmanaged, unmanaged::disconnect_stalled(ctx, tracker));
+        plan.add(Rule::WriteMarker, semi_sync::write_marker(ctx, sync));
+        plan.add(Rule::EnforceSemiSync, semi_sync::enforce(ctx, tracker));
+        plan.add(Rule::RestoreSemiSync, semi_sync::restore(ctx, sync, tracker));
+        plan.report(semi_sync::describe(ctx));
+        plan.report(settings::describe(ctx));
+    }
+
+    /// Removes the members that no longer acknowledge from the sync set, and records what elections need about the rest.
+    fn maintain_sync_set(&mut self, ctx: &Context<'_>, plan: &mut Plan<'_>) {
+        let Self { sync, evictions, .. } = self;
+        plan.add(Rule::RetireMember, sync_set::retire(ctx, sync));
+        plan.add(Rule::RemoveRetiredMember, sync_set::remove(ctx, sync));
+        plan.add(Rule::RecordIncarnation, sync_set::record_incarnation(ctx, sync));
+        plan.add(Rule::RecordAccounts, eviction::record_accounts(ctx));
+        plan.add(Rule::Evict, eviction::evict(ctx, evictions));
+        plan.add(Rule::RecoverEvictions, eviction::recover_locks(ctx, evictions));
+        plan.report(eviction::describe(ctx));
+    }
+}
+
+/// Runs the upkeep of `topology` beside a promotion that is not under way, as when mysqld is down during a pause.
+pub(crate) fn beside_promotion(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>, ruling: Ruling) -> Ruling {
+    if ruling.outcome.urgent {
+        return ruling;
+    }
+    let mut plan = Plan::new(ctx, ruling);
+    plan.add(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
+    steady::maintain_records(ctx, local, term, None, &mut plan);
+    old_primary::retry_fence(ctx, local, &mut plan);
+    plan.beside_procedure()
+}

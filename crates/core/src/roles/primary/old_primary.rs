@@ -1,0 +1,41 @@
+//! Fences the previous primary over the network until it is known to be read-only.
+
+use std::time::Duration;
+
+use crate::context::Context;
+use crate::fencing::remote::{RETRY_DELAY, RemoteFence};
+use crate::local_state::LocalState;
+use crate::model::action::MysqlKind;
+use crate::model::records::Member;
+use crate::model::time::Moment;
+use crate::plan::Plan;
+
+/// Timeout for remote fences after the promotion. Each attempt occupies the executor, but must allow a dozen cross-zone
+/// round trips to a server that just resumed. Retries matter because a suspended VM's clock may have stopped too, so
+/// its agent would allow writes for the rest of its lease.
+const RETRY_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Returns the old primary, until its agent or a fence confirms it read-only.
+pub(super) fn unfenced<'a>(ctx: &Context<'a>, local: &LocalState) -> Option<(&'a String, &'a Member)> {
+    let name = local.unfenced.as_ref().filter(|name| *name != ctx.me())?;
+    let confirmed_by_agent = ctx.server_of(name).is_some_and(|server| !server.writable);
+    let member = ctx.topology()?.record.members.get_key_value(name)?;
+    // Its agent could undo a fence from before our promotion ended.
+    let promoted_at = ctx.actions().writes_enabled_at.unwrap_or(Moment(0));
+    let is_fenced = ctx.attempts(MysqlKind::FenceRemote).since(promoted_at).succeeded_at().is_some();
+    (!confirmed_by_agent && !is_fenced).then_some(member)
+}
+
+/// Repeats the remote fence of an old primary that may still be writable, and reports that.
+pub(super) fn retry_fence(ctx: &Context<'_>, local: &mut LocalState, plan: &mut Plan<'_>) {
+    let Some((name, member)) = unfenced(ctx, local) else {
+        local.unfenced = None;
+        return;
+    };
+    plan.report(Some(format!(
+        "the old primary {name} may still be writable, retrying the fence every {} s; \
+         hint: no action is needed if that host is powered off",
+        RETRY_DELAY.as_secs()
+    )));
+    plan.mysql(RemoteFence::is_due(ctx).then(|| RemoteFence::action(member, RETRY_TIMEOUT, false)));
+}

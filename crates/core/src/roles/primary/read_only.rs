@@ -1,0 +1,104 @@
+//! Handles a primary that has become read-only while it holds the lease.
+
+use std::time::Duration;
+
+use super::step_down;
+use super::writes::{self, OldPrimaryFenced};
+use crate::context::{Context, Term};
+use crate::decision::Outcome;
+use crate::eligibility::policy;
+use crate::local_state::LocalState;
+use crate::model::action::{MysqlKind, Op, Purpose};
+use crate::model::reason::Reason;
+use crate::model::records::{MemberState, Role, Topology};
+use crate::model::snapshot::Versioned;
+use crate::model::time::Moment;
+use crate::records::topology;
+
+/// How long after writes are enabled a remote fence may still arrive. It times out in 1 s, but its host may be slow.
+const LATE_FENCE: Duration = Duration::from_secs(5);
+
+/// Handles a read-only primary. Re-enables writes after a fence or restart, but respects an operator's setting.
+pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Option<Outcome> {
+    let topology = term.topology;
+    let facts = ctx.facts()?;
+    if ctx.accepts_writes() || !ctx.healthy() {
+        return None;
+    }
+    // A switchover has disabled writes, or is about to.
+    if local.switchover.is_disabling_writes() {
+        return None;
+    }
+    if writes::is_manually_read_only(&topology.record)
+        && let Some(request) = policy::manual_promotion(ctx).filter(|request| request.record.to != ctx.me())
+    {
+        return release_for_promotion(ctx, term, &request.record.to);
+    }
+    let server = &ctx.view.server;
+    let restarted = local.has_restarted(ctx);
+    // Only fences set `offline_mode`. Neither an obsolete local fence nor a late remote one from a resumed host may
+    // leave the primary read-only for good.
+    //
+    // While replicas acknowledge, a remote fence starts with read-only alone. If it stops there, it looks like an
+    // operator's change. So assume a fence just after enabling writes, and during or just after the failsafe.
+    let recent = |at: Option<Moment>| at.is_some_and(|at| ctx.now.since(at) < LATE_FENCE);
+    // A write-enable overtaken by a remote fence counts as failed, but has already cleared `offline_mode`.
+    let tried = ctx.attempts(MysqlKind::EnableWrites).returned_within(LATE_FENCE);
+    let late = tried
+        || recent(ctx.actions().writes_enabled_at)
+        || recent(local.failsafe.resumed)
+        || local.failsafe.entered_at.is_some();
+    // The fence from [`release_for_promotion`] must not undo the operator's setting. The promotion request may expire
+    // before the lease is released.
+    let fenced_for_promotion = server.fence.completed().or(server.fence.begun_for()) == Some(Reason::ManualReadOnly);
+    // `draining` is recorded before a switchover disables writes. It may be the only trace if the agent then died.
+    let for_switchover = topology.record.draining;
+    let fenced_by_agent = server.fence.is_active() || facts.offline_mode || late || for_switchover;
+    if !restarted && (fenced_for_promotion || !fenced_by_agent) {
+        let text = "the primary was manually set read-only, so no server is writable; \
+             hint: SET GLOBAL super_read_only=OFF, read_only=OFF";
+        let outcome = Outcome::wait(Role::Primary, Reason::ManualReadOnly, text);
+        if !writes::is_published(ctx, &topology.record) {
+            return Some(outcome);
+        }
+        let mut next = topology::without_primary(&topology.record, ctx, Reason::ManualReadOnly);
+        if let Some(member) = next.members.get_mut(ctx.me()) {
+            member.state = MemberState::Read;
+        }
+        return Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]));
+    }
+    let text = "the primary is read-only but still holds the lease; enabling writes";
+    let outcome = Outcome::wait(Role::Primary, Reason::EnablingWrites, text).urgent();
+    let fenced = OldPrimaryFenced::by_publication(ctx, term)?;
+    Some(match local.witness.check(ctx) {
+        Ok(side) => writes::enable(ctx, local, &fenced, side, outcome),
+        // The wait has no limit, so `topology` must not name a primary meanwhile.
+        Err(wait) => {
+            let next = topology::without_primary(&topology.record, ctx, wait.reason);
+            wait.write(Purpose::Members, vec![Op::set_topology(next, topology.version)])
+        }
+    })
+}
+
+/// Gives up the role of a manually read-only primary when an operator promotes another member. An election follows. Our
+/// own fence must complete first, since the variable reads ON while the operator's statement waits for commits.
+fn release_for_promotion(ctx: &Context<'_>, term: Term<'_>, to: &str) -> Option<Outcome> {
+    if !step_down::is_fenced(ctx) {
+        let text = format!("manually set read-only; fencing this server so that {to} can be promoted");
+        return Some(step_down::fence(Reason::ManualReadOnly, &text));
+    }
+    let text = format!("manually set read-only; releasing the lease so that {to} can be promoted");
+    step_down::release(ctx, term, Reason::ManualReadOnly, &text)
+}
+
+/// Publishes this server as the primary again after an operator clears read-only.
+pub(super) fn republish(ctx: &Context<'_>, topology: &Versioned<Topology>) -> Option<Outcome> {
+    if !writes::is_manually_read_only(&topology.record) || !ctx.accepts_writes() || !ctx.leased() {
+        return None;
+    }
+    let mut next = topology::published(&topology.record, ctx);
+    next.reason = Reason::Primary;
+    let ops = vec![Op::set_topology(next, topology.version)];
+    let text = "writes are enabled again; publishing this server as primary";
+    Some(Outcome::wait(Role::Primary, Reason::EnablingWrites, text).write(Purpose::Publish, ops).urgent())
+}

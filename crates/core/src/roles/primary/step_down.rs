@@ -1,0 +1,137 @@
+//! Gives up the lease when the server has failed or was manually fenced.
+
+use crate::context::{Context, Term};
+use crate::decision::{Outcome, Ruling, try_rule};
+use crate::durability::history;
+use crate::eligibility::policy;
+use crate::local_state::LocalState;
+use crate::message::join;
+use crate::model::action::{Action, Op, Purpose};
+use crate::model::reason::Reason;
+use crate::model::records::{Role, Topology};
+use crate::model::rule::Rule;
+use crate::model::server::Health;
+use crate::model::snapshot::Versioned;
+use crate::model::time::Moment;
+use crate::readiness;
+use crate::records::ownership::release_ops;
+use crate::records::topology;
+use crate::recovery::restart;
+
+/// Handles a holder of the lease whose server has failed or was manually fenced.
+pub(super) fn step(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Option<Ruling> {
+    try_rule!(Rule::PrimaryExited, mysqld_exited(ctx, local, term));
+    try_rule!(Rule::PrimaryUnresponsive, mysqld_unresponsive(ctx, local, term));
+    try_rule!(Rule::PrimaryManuallyFenced, manually_fenced(ctx, local, term));
+    try_rule!(Rule::PrimaryLostData, lost_data(ctx, local, term));
+    None
+}
+
+/// Gives up the role if mysqld is back without transactions that it had. It would assign their GTIDs again.
+fn lost_data(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Option<Outcome> {
+    let facts = ctx.facts().filter(|facts| facts.super_read_only && ctx.healthy())?;
+    let missing = history::own_watermark(ctx)?.subtract(&facts.executed);
+    // Only a reading of a new process is certain to be later than the watermark.
+    if missing.is_empty() || !local.has_restarted(ctx) {
+        return None;
+    }
+    let text = format!("mysqld has restarted without {}; releasing the lease", missing.first_intervals(3));
+    release(ctx, term, Reason::MysqlDown, &text)
+}
+
+/// Gives up the role of a server that is read-only.
+pub(super) fn release(ctx: &Context<'_>, term: Term<'_>, reason: Reason, text: &str) -> Option<Outcome> {
+    let ops = release_ops(ctx, term.topology, reason, ctx.stays_fenced(term.lease))?;
+    Some(Outcome::wait(Role::Replica, reason, text).write(Purpose::Release, ops).exclusive())
+}
+
+/// Fences the primary, which keeps its role for now.
+pub(super) fn fence(reason: Reason, text: &str) -> Outcome {
+    Outcome::wait(Role::Primary, reason, text).act(Action::Fence(reason)).exclusive()
+}
+
+/// Returns whether a fence has completed. The variable already reads ON while the statement waits for commits.
+pub(super) fn is_fenced(ctx: &Context<'_>) -> bool {
+    ctx.view.server.fence.is_complete() && ctx.facts().is_some_and(|facts| facts.super_read_only)
+}
+
+/// Returns whether mysqld has exited and the failure detector has given up on it.
+pub(super) fn has_exited(ctx: &Context<'_>) -> bool {
+    ctx.exited() && matches!(ctx.view.server.health, Health::Failed { .. })
+}
+
+/// Gives up the role when mysqld has exited. The server is proven dead, so the failover need not wait.
+fn mysqld_exited(ctx: &Context<'_>, local: &mut LocalState, Term { topology, lease, .. }: Term<'_>) -> Option<Outcome> {
+    if !has_exited(ctx) {
+        return None;
+    }
+    if let Some(outcome) = keeps_role(ctx, topology, &restart::describe_exit(ctx)) {
+        return Some(restart::as_primary(ctx, &mut local.restart, outcome));
+    }
+    // If our fence killed mysqld, record the original failure as the cause.
+    let cause = ctx.view.server.exit_cause();
+    let text = match cause {
+        Reason::MysqlDown if ctx.view.server.lingering => "mysqld is shutting down; releasing the lease".to_owned(),
+        Reason::MysqlDown => "mysqld is not running; releasing the lease".to_owned(),
+        _ => format!("mysqld was stopped by a fence ({cause}); releasing the lease"),
+    };
+    let outcome = Outcome::wait(Role::Replica, cause, text);
+    Some(outcome.write(Purpose::Release, release_ops(ctx, topology, cause, lease.writes_enabled)?).exclusive())
+}
+
+/// Fences an unresponsive mysqld, with SIGKILL if necessary. Gives up the role once the fence is confirmed.
+fn mysqld_unresponsive(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Option<Outcome> {
+    let Health::Failed { since, why } = &ctx.view.server.health else { return None };
+    if let Some(outcome) = keeps_role(ctx, term.topology, why) {
+        return Some(outcome);
+    }
+    // The fence must have completed. The variable already reads ON while the statement waits for commits.
+    let server = &ctx.view.server;
+    let observed_since_failure = ctx.facts_at().max(server.fence.completed_at()).is_some_and(|at| at > *since);
+    let read_only_since = server.fence.is_complete() && observed_since_failure && !ctx.writable();
+    if read_only_since {
+        return release(ctx, term, Reason::MysqlSilent, &format!("releasing the lease of the fenced primary: {why}"));
+    }
+    if let Some(reason) = reason_not_to_fence(ctx, local, *since) {
+        let text = join(why, &format!("not fencing: {reason}"));
+        return Some(Outcome::wait(Role::Primary, Reason::MysqlSilent, text));
+    }
+    Some(fence(Reason::MysqlSilent, &format!("fencing the primary: {why}")))
+}
+
+/// Returns why a primary that has been failing `since` is left running. A stall may end, while a fence may force crash
+/// recovery.
+fn reason_not_to_fence(ctx: &Context<'_>, local: &LocalState, since: Moment) -> Option<String> {
+    if ctx.view.server.manually_fenced || policy::manual_promotion(ctx).is_some() {
+        return None;
+    }
+    if ctx.view.server.recovering {
+        return Some("the server is answering again".to_owned());
+    }
+    readiness::failover_obstacle(ctx, since, policy::cooldown_left(ctx, &local.epochs))
+}
+
+/// Releases the lease of a manually fenced primary once it is proven read-only.
+fn manually_fenced(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Option<Outcome> {
+    if !ctx.view.server.manually_fenced {
+        return None;
+    }
+    if !is_fenced(ctx) {
+        return Some(fence(Reason::ManualFence, "manually fenced; disabling writes"));
+    }
+    local.switchover.active = None;
+    release(ctx, term, Reason::ManualFence, "manually fenced and read-only; releasing the lease")
+}
+
+/// The primary has failed but keeps its role. If mysqld has exited, `topology` stops naming it
+/// (`docs/internals/protocol.md#guarantees`). An unresponsive server stays named, because it may accept writes at any
+/// moment.
+fn keeps_role(ctx: &Context<'_>, topology: &Versioned<Topology>, why: &str) -> Option<Outcome> {
+    let (reason, blocker) = policy::failover_blocker(ctx)?;
+    let outcome = Outcome::wait(Role::Primary, reason, join(why, &blocker));
+    if topology.record.primary.is_none() || !ctx.exited() {
+        return Some(outcome);
+    }
+    let next = topology::without_primary(&topology.record, ctx, Reason::MysqlDown);
+    Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]))
+}

@@ -1,0 +1,84 @@
+//! Finds and reports errant transactions on a replica.
+
+use std::time::Duration;
+
+use super::cascade::Upstream;
+use super::source;
+use super::state::{Comparison, Replica};
+use crate::context::Context;
+use crate::decision::Outcome;
+use crate::findings;
+use crate::local_state::LocalState;
+use crate::message::{join, with_hint};
+use crate::model::action::{MysqlAction, MysqlKind};
+use crate::model::reason::Reason;
+use crate::model::records::Role;
+use crate::model::rejoin::Policy;
+use crate::records::topology;
+use crate::recovery::{errant, preconditions};
+
+/// How often a diverged server is compared again.
+pub(super) const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Reports errant transactions and keeps the server read-only. Repeats the comparison periodically.
+pub(super) fn report(
+    ctx: &Context<'_>,
+    replica: &mut Replica,
+    local: &mut LocalState,
+    upstream: &Upstream<'_>,
+) -> Option<Outcome> {
+    let errant = &ctx.view.server.errant;
+    if errant.is_empty() {
+        return None;
+    }
+    let examined = errant::examined(ctx);
+    let scan_result = examined.map(|examined| format!("; {}", examined.text())).unwrap_or_default();
+    let finding = findings::errant(errant, ctx.me(), &upstream.primary.name);
+    let summary = format!("{}{scan_result}", finding.problem);
+    let blocker = preconditions::pending_clone(ctx)
+        .filter(|pending| !pending.manual)
+        .and_then(|pending| preconditions::clone_blocker(ctx, &pending));
+    let blocker = blocker.map(|why| format!("; rejoin.policy cannot rebuild it now: {why}")).unwrap_or_default();
+    let channel = ctx.channel();
+    let stopped = channel.filter(|channel| !channel.sql_running && channel.sql_errno != 0);
+    let applier = stopped.map(|channel| format!("the applier stopped with error {}; ", channel.sql_errno));
+    let text = with_hint(
+        &join(&summary, &format!("{}this server cannot be promoted{blocker}", applier.unwrap_or_default())),
+        &finding.hint,
+    );
+    let manual = ctx.view.config.rejoin == Policy::Manual;
+    let due = !manual && source::is_due(ctx, replica, upstream, COMPARE_INTERVAL);
+    let outcome = if due {
+        source::change(ctx, replica, upstream, Reason::Diverged, text)
+    } else {
+        Outcome::wait(Role::Replica, Reason::Diverged, text)
+    };
+    Some(errant::report_once(ctx, &mut local.diverged, examined.is_some(), outcome, summary))
+}
+
+/// Checks a running replica for transactions that the primary has not published, such as a write between two probes or
+/// before an agent restart.
+///
+/// This precedes enabling semi-sync, since a diverged member cannot vote. The published set may be stale, for example
+/// after an operator injects an empty transaction, so we query the primary directly.
+pub(super) fn compare(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
+    // Changing the source includes its own comparison.
+    let replicates = ctx.facts().is_some_and(|facts| ctx.healthy() && !source::needs_change(facts, upstream));
+    let extra = topology::unpublished_gtids(ctx).filter(|extra| replicates && !extra.is_empty());
+    let Some(extra) = extra else {
+        replica.compared = None;
+        return None;
+    };
+    let attempts = ctx.attempts(MysqlKind::Compare);
+    let is_current = |known: &Comparison| {
+        let attempts = attempts.since(known.asked);
+        known.extra == extra && (!attempts.has_returned() || attempts.returned_within(COMPARE_INTERVAL))
+    };
+    let known = replica.compared.take().filter(is_current);
+    let asked = replica.compared.insert(known.unwrap_or(Comparison { extra: extra.clone(), asked: ctx.now })).asked;
+    let primary = upstream.primary;
+    let text = format!("checking whether {} also has {extra}", primary.name);
+    let compare = MysqlAction::Compare { address: primary.address.clone(), server_uuid: primary.server_uuid.clone() };
+    (!attempts.since(asked).has_returned())
+        .then(|| Outcome::wait(Role::Replica, Reason::Replicating, text).mysql(compare))
+}

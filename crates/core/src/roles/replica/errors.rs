@@ -1,0 +1,70 @@
+//! Reports replication errors that the agent cannot repair.
+
+use std::time::Duration;
+
+use super::cascade::Upstream;
+use super::source;
+use super::state::Replica;
+use crate::context::Context;
+use crate::decision::Outcome;
+use crate::model::facts::{Channel, IoThread, has_data_conflict};
+use crate::model::reason::Reason;
+use crate::model::records::Role;
+
+/// How often a rejected replica retries with the configured password.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// Reports broken replication from the correct source. Retries after a purged binlog or a rejected login, since the
+/// configuration may have a newer password than the channel.
+pub(super) fn report(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
+    let channel = ctx.channel()?;
+    let mut text = describe(channel, upstream)?;
+    let durability = &ctx.topology()?.record.durability;
+    if channel.io != IoThread::Yes && durability.is_locked_at(ctx.me(), upstream.name) {
+        text = format!(
+            "this replica was evicted while its agent was down; waiting for {} to unlock its account: {text}",
+            upstream.name
+        );
+    }
+    let retry_due = source::is_due(ctx, replica, upstream, RETRY_DELAY);
+    if channel.sql_running && (channel.is_refused() || channel.is_purged()) && retry_due {
+        return Some(source::change(ctx, replica, upstream, Reason::ReplicationBroken, text));
+    }
+    Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text))
+}
+
+/// Describes a data conflict, purged binlog or connection error on this channel.
+pub(super) fn describe(channel: &Channel, upstream: &Upstream<'_>) -> Option<String> {
+    if has_data_conflict(channel) {
+        return Some(format!(
+            "the applier stopped because the data differs from the primary's: {}; \
+             hint: fix the row and run START REPLICA, or rebuild this server from a backup or clone",
+            channel.sql_error
+        ));
+    }
+    if let Some(text) = describe_purged(channel) {
+        return Some(text);
+    }
+    if channel.io == IoThread::Connecting && !channel.io_error.is_empty() {
+        let hint = if channel.is_refused() {
+            "; hint: check the account on the primary and the user and password in mysql.replication; restart the \
+             agent after a change"
+        } else {
+            ""
+        };
+        let source = if upstream.is_direct() { "the primary" } else { upstream.name };
+        return Some(format!("cannot connect to {source}: {}{hint}", channel.io_error));
+    }
+    None
+}
+
+/// Returns a message if the primary has purged binlogs that this server needs.
+pub(super) fn describe_purged(channel: &Channel) -> Option<String> {
+    channel.is_purged().then(|| {
+        format!(
+            "the primary has purged binlogs that this server needs: {}; \
+             hint: run 'mysql-ha-agent rejoin --clone', or restore a backup",
+            channel.io_error
+        )
+    })
+}

@@ -1,0 +1,202 @@
+//! Brings a server back as a replica, on request or by `rejoin.policy`.
+
+use std::time::Duration;
+
+use super::cascade::Upstream;
+use super::state::Replica;
+use super::{errors, source};
+use crate::context::Context;
+use crate::decision::Outcome;
+use crate::eligibility::filters;
+use crate::local_state::LocalState;
+use crate::message::describe_errant;
+use crate::model::action::{MysqlAction, MysqlKind};
+use crate::model::facts::{Channel, IoThread};
+use crate::model::reason::Reason;
+use crate::model::records::Role;
+use crate::model::rejoin::Policy;
+use crate::model::results::Enabling;
+use crate::records::topology;
+use crate::recovery::clone;
+use crate::recovery::preconditions::{self, PendingClone};
+
+/// How long `rejoin` waits for replication to start before it reports failure. MySQL keeps retrying afterwards.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long `rejoin` waits for the transactions from before the last promotion.
+const PROOF_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Starts a pending clone, after this server has left the sync set.
+pub(super) fn start_clone(ctx: &Context<'_>, local: &mut LocalState) -> Option<Outcome> {
+    let pending = preconditions::pending_clone(ctx)?;
+    let topology = &ctx.topology()?.record;
+    if let Some(outcome) = cancel_if_stale(ctx, topology.epoch) {
+        return Some(outcome);
+    }
+    // A former primary must be fenced first, which rule `ChangeSource` does.
+    if !ctx.healthy() || preconditions::clone_blocker(ctx, &pending).is_some() || local.may_still_commit(ctx) {
+        return None;
+    }
+    // Let rule `Diverged` report the errant transactions first, once they have been saved if possible.
+    let errant = &ctx.view.server.errant;
+    let reported = local.diverged.as_ref().is_some_and(|diverged| diverged.extra == *errant && diverged.reported);
+    if !errant.is_empty() && !reported && !ctx.is_detached() {
+        return None;
+    }
+    let facts = ctx.facts()?;
+    if preconditions::may_receive(facts) || ctx.actions().enabling != Enabling::No {
+        let text = "preparing to clone: stopping the IO thread and semi-sync";
+        return Some(clone::waiting(text).mysql(MysqlAction::StopIo).urgent());
+    }
+    if !preconditions::published_stopped(ctx) {
+        return Some(clone::waiting("preparing to clone: recording that this replica no longer acknowledges").urgent());
+    }
+    if preconditions::is_relied_on(ctx, topology) {
+        return Some(clone::waiting(
+            "preparing to clone: waiting to leave the sync set (one session timeout plus two heartbeats)",
+        ));
+    }
+    Some(match preconditions::donor(ctx, pending.from, None) {
+        Err(reason) => clone::waiting(format!("cannot clone yet: {reason}")),
+        Ok(donor) => clone::start(ctx, &mut local.cloning, &donor, pending.operation, pending.from),
+    })
+}
+
+/// Cancels a request from an earlier epoch. No data has been dropped for it yet.
+fn cancel_if_stale(ctx: &Context<'_>, epoch: u64) -> Option<Outcome> {
+    let request = ctx.view.server.rejoin.as_ref()?;
+    if request.epoch.is_none_or(|requested_in| requested_in == epoch) {
+        return None;
+    }
+    let detail = "rejoin cancelled because the primary changed; hint: check 'mysql-ha-agent status', then try again";
+    Some(clone::finish(&request.operation, Reason::WaitingForRejoin, detail))
+}
+
+/// Handles a plain `rejoin`, and the last step of a clone: starts replication from the primary or reports why not.
+pub(super) fn on_request(
+    ctx: &Context<'_>,
+    replica: &mut Replica,
+    local: &LocalState,
+    upstream: &Upstream<'_>,
+) -> Option<Outcome> {
+    let request = ctx.view.server.rejoin.as_ref().filter(|request| !request.clone)?;
+    if let Some(outcome) = cancel_if_stale(ctx, ctx.topology()?.record.epoch) {
+        return Some(outcome);
+    }
+    let facts = ctx.facts().filter(|_| ctx.healthy())?;
+    if facts.writable() || local.may_still_commit(ctx) {
+        return None;
+    }
+    let asked = *replica.rejoining.get_or_insert(ctx.now);
+    let errant = &ctx.view.server.errant;
+    let channel = facts.channel.as_ref().filter(|channel| channel.source == upstream.address);
+    let end = |reason: Reason, detail: &str| Some(clone::finish(&request.operation, reason, detail));
+    if let Some(why) = channel.and_then(errors::describe_purged) {
+        return end(Reason::Diverged, &why);
+    }
+    // The next probe would flag the filters again, while the operator believed the server eligible.
+    let filters =
+        facts.channel.as_ref().map(|channel| channel.filters.join(", ")).filter(|filters| !filters.is_empty());
+    let shared = filters::shared(ctx).join(", ");
+    if let Some(filters) = filters.filter(|filters| request.data_complete && *filters != shared)
+        // An earlier reading may predate their removal.
+        && ctx.facts_at() >= Some(asked)
+    {
+        let hint = "remove the filters, then run 'mysql-ha-agent rejoin --data-complete'";
+        return end(Reason::Diverged, &format!("replication filters are still set ({filters}); hint: {hint}"));
+    }
+    let result = ctx.attempts(MysqlKind::Replicate).since(asked).result();
+    if let Some(Ok(_)) = result {
+        if !errant.is_empty() {
+            let (errant, name) = (describe_errant(errant), &upstream.primary.name);
+            let hint = "run 'mysql-ha-agent rejoin --clone' to discard this server's data and rebuild it";
+            return end(
+                Reason::Diverged,
+                &format!("this server stays read-only: {errant} not on {name}; hint: {hint}"),
+            );
+        }
+        if let Some(why) = local.eligibility.skipped_transactions() {
+            return end(Reason::Diverged, &why);
+        }
+        // Running threads do not show whether they skip transactions. A long download is not awaited.
+        let is_proven =
+            facts.received().contains(&ctx.topology()?.record.durability.floor) || ctx.now.since(asked) > PROOF_TIMEOUT;
+        if is_proven && channel.is_some_and(|channel| channel.io == IoThread::Yes && channel.sql_running) {
+            return end(Reason::Replicating, &format!("replicating from {}", upstream.name));
+        }
+    }
+    // Thread errors from before the change refer to the previous source.
+    let error = match result {
+        Some(Err(failure)) => Some(failure.why.clone()),
+        Some(Ok(_)) => channel.and_then(|channel| errors::describe(channel, upstream)),
+        None => None,
+    };
+    if result.is_some() && ctx.now.since(asked) > CONNECT_TIMEOUT {
+        let why = error.unwrap_or_else(|| "replication is not running, and MySQL reports no error".to_owned());
+        let detail = format!("not replicating from {} after {} s: {why}", upstream.name, CONNECT_TIMEOUT.as_secs());
+        return end(Reason::ReplicationBroken, &detail);
+    }
+    let why = error.map(|why| format!(": {why}")).unwrap_or_default();
+    let text = format!("changing the replication source to {}{why}", upstream.name);
+    let due = result.is_none() || source::is_due(ctx, replica, upstream, source::RETRY_DELAY);
+    Some(match due {
+        true => source::change(ctx, replica, upstream, Reason::Repointing, text),
+        false => Outcome::wait(Role::Replica, Reason::Repointing, text),
+    })
+}
+
+/// Under `rejoin.policy: manual`, makes a returning server wait for `rejoin`. Running replicas, and the old primary
+/// after a switchover, still change their source automatically.
+pub(super) fn await_request(
+    ctx: &Context<'_>,
+    replica: &Replica,
+    local: &LocalState,
+    upstream: &Upstream<'_>,
+) -> Option<Outcome> {
+    let facts = ctx.facts()?;
+    if ctx.view.config.rejoin != Policy::Manual || !source::needs_change(facts, upstream) || local.may_still_commit(ctx)
+    {
+        return None;
+    }
+    let ran =
+        replica.source_change.as_ref().is_some_and(|attempt| attempt.ran && attempt.incarnation == facts.incarnation);
+    let running = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No || channel.sql_running);
+    let switched = ctx.view.server.fence.completed() == Some(Reason::Switchover) || local.switchover.active.is_some();
+    if ran || running || switched {
+        return None;
+    }
+    let text = format!(
+        "replication is stopped and rejoin.policy is manual; hint: run 'mysql-ha-agent rejoin' to replicate from {}",
+        upstream.name
+    );
+    Some(Outcome::wait(Role::Replica, Reason::WaitingForRejoin, text))
+}
+
+/// Leaves the replication of a server that is not a member unchanged, and reports how it can join.
+pub(super) fn non_member(ctx: &Context<'_>, upstream: &Upstream<'_>) -> Option<Outcome> {
+    // A clone waits for the later rules to save and report errant transactions. One by policy also has them found.
+    let has_extra = || topology::unpublished_gtids(ctx).is_some_and(|extra| !extra.is_empty());
+    let awaits_report = |clone: PendingClone<'_>| !ctx.view.server.errant.is_empty() || (!clone.manual && has_extra());
+    if ctx.member().is_some() || preconditions::pending_clone(ctx).is_some_and(awaits_report) {
+        return None;
+    }
+    let receives = |channel: &Channel| channel.source == upstream.address && channel.io != IoThread::No;
+    let recorded = ctx.topology()?.record.members.contains_key(ctx.me());
+    let problem = match recorded {
+        true => "this server's server_uuid has changed (new data directory or lost auto.cnf)",
+        false => "this server is not a cluster member",
+    };
+    let text = if ctx.facts()?.channel.as_ref().is_some_and(receives) {
+        let role = if upstream.is_direct() { "its source" } else { "the primary" };
+        format!("{problem}; waiting for {role} {} to add it", upstream.primary.name)
+    } else {
+        format!(
+            "{problem}; hint: run 'mysql-ha-agent rejoin' on {} to replicate from {} ({}), or 'rejoin --clone' \
+             if data is missing; a host that 'init' has not set up yet needs 'init --join FILE --clone'",
+            ctx.me(),
+            upstream.name,
+            upstream.address
+        )
+    };
+    Some(Outcome::wait(Role::Replica, Reason::NotMember, text))
+}

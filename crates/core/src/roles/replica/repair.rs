@@ -1,0 +1,229 @@
+//! Repairs replication that broke after it had worked in this mysqld incarnation (rule `RepairReplication`).
+//!
+//! **Repaired.** A stopped thread is restarted, and a wrong or missing source is changed back to the primary. Attempts
+//! back off ([`crate::backoff`]) and are recorded as incidents. If they all fail, `status` reports that with a
+//! hint, and retries become infrequent.
+//!
+//! **Not repaired.** Errors 1032 and 1062 mean that the data differs. Transactions are never skipped, so a restart
+//! would fail again. The same goes for purged binlogs. During a `pause`, stopped threads stay stopped. Otherwise a
+//! cleanly stopped applier is left alone for [`MANUAL_STOP_DELAY`], for an inspection or a backup's last step. That
+//! delay does not apply if an agent died while turning an old primary into a replica.
+//!
+//! **Safety.** A repair uses `MysqlAction::Replicate`, which never purges unapplied
+//! transactions. The exception is an unreadable relay log whose transactions the primary has.
+//!
+//! **The agent's own stops** are not faults. It remembers stopping the IO thread (`Receiver::io_stop`), and an election
+//! ends the replica role. Rule `ChangeSource` then restarts replication without an incident.
+
+use std::time::Duration;
+
+use super::cascade::Upstream;
+use super::source;
+use super::state::{Repair, Replica, ReplicationFailure};
+use crate::admin::maintenance;
+use crate::backoff::{Backoff, TRIES};
+use crate::context::Context;
+use crate::decision::Outcome;
+use crate::durability::acks;
+use crate::eligibility::{non_sync, policy, problems, rehearsals};
+use crate::local_state::LocalState;
+use crate::message::record_incident;
+use crate::model::action::MysqlKind;
+use crate::model::facts::{IoThread, has_data_conflict};
+use crate::model::reason::Reason;
+use crate::model::records::{AgentRecord, DurabilityMode, IneligibleKind, Role};
+
+/// How long an applier that has stopped without an error is left alone.
+pub const MANUAL_STOP_DELAY: Duration = Duration::from_secs(30);
+
+/// Delay before the first repair of any other fault. It doubles with each attempt.
+const INITIAL_DELAY: Duration = Duration::from_secs(2);
+
+/// Returns the fault to repair and its description.
+fn diagnose(
+    ctx: &Context<'_>,
+    replica: &Replica,
+    local: &LocalState,
+    upstream: &Upstream<'_>,
+) -> Option<(ReplicationFailure, String)> {
+    let facts = ctx.facts()?;
+    let ran =
+        replica.source_change.as_ref().is_some_and(|attempt| attempt.ran_from(upstream.address, &facts.incarnation));
+    let Some(channel) = facts.channel.as_ref() else {
+        return ran.then(|| (ReplicationFailure::Source, "replication was reset".to_owned()));
+    };
+    if channel.source != upstream.address {
+        let text = format!("the replication source is {} instead of {}", channel.source, upstream.address);
+        return ran.then_some((ReplicationFailure::Source, text));
+    }
+    if has_data_conflict(channel) || channel.is_purged() {
+        return None;
+    }
+    let describe_error = |error: &str| if error.is_empty() { "without an error".to_owned() } else { error.to_owned() };
+    let stopped = channel.io == IoThread::No;
+    let both_stopped_cleanly = stopped && channel.io_error.is_empty() && channel.sql_error.is_empty();
+    // A mysqld restart also leaves both threads stopped. That is a fault only if they ran in this incarnation.
+    if !channel.sql_running && (!stopped || !channel.sql_error.is_empty() || (both_stopped_cleanly && ran)) {
+        let text = format!("the applier stopped ({})", describe_error(&channel.sql_error));
+        return Some((ReplicationFailure::Applier, text));
+    }
+    let stopped_by_agent =
+        local.receiver.io_stop.since.as_ref().is_some_and(|(_, incarnation)| *incarnation == facts.incarnation);
+    (stopped && ran && !stopped_by_agent).then(|| {
+        (ReplicationFailure::Receiver, format!("the IO thread stopped ({})", describe_error(&channel.io_error)))
+    })
+}
+
+/// Returns the delay between detecting a fault and the first repair.
+fn initial_delay(ctx: &Context<'_>, replica: &Replica, local: &LocalState, kind: ReplicationFailure) -> Duration {
+    let Some(facts) = ctx.facts() else { return INITIAL_DELAY };
+    let clean = facts.channel.as_ref().is_some_and(|channel| channel.sql_error.is_empty());
+    // The previous agent process died while turning this former primary into a replica.
+    let interrupted_demotion =
+        replica.source_change.is_none() && local.writable_incarnation.as_ref() == Some(&facts.incarnation);
+    if kind == ReplicationFailure::Applier && clean && !interrupted_demotion {
+        MANUAL_STOP_DELAY
+    } else {
+        INITIAL_DELAY
+    }
+}
+
+/// Keeps the later rules from changing a server in maintenance, except for `rejoin` and a change of primary. This waits
+/// until it has left the sync set (`docs/internals/hazards.md#29-unsafe-maintenance`).
+pub(super) fn respect_maintenance(
+    ctx: &Context<'_>,
+    replica: &mut Replica,
+    local: &mut LocalState,
+    upstream: &Upstream<'_>,
+) -> Option<Outcome> {
+    let entry = ctx.view.snapshot.planned_maintenance(ctx.me()).filter(|_| non_sync::is_local_outside(ctx))?;
+    let members = &ctx.topology()?.record.members;
+    // A crashed primary would pass its errant transactions on when it returns.
+    let runs_from_old_source = ctx.channel().is_some_and(|channel| {
+        let is_member = members.values().any(|member| member.address == channel.source);
+        channel.io != IoThread::No && channel.sql_running && is_member && channel.source != upstream.address
+    });
+    // Maintenance can begin before the old primary of a switchover has become a replica.
+    let is_demoted = ctx.facts().is_some_and(|facts| {
+        facts.channel.is_none() && local.writable_incarnation.as_ref() == Some(&facts.incarnation)
+    });
+    let server = &ctx.view.server;
+    let needs_source = (runs_from_old_source || is_demoted) && server.errant.is_empty();
+    if needs_source || server.rejoin.is_some() || local.may_still_commit(ctx) {
+        return None;
+    }
+    local.writable_incarnation = None;
+    // Whatever is stopped when maintenance ends starts without the usual delay.
+    replica.source_change = None;
+    replica.repair = Some(Repair { kind: ReplicationFailure::Applier, backoff: Backoff::new(ctx.now, Duration::ZERO) });
+    Some(Outcome::wait(Role::Replica, Reason::Maintenance, maintenance::describe(ctx.me(), entry)))
+}
+
+/// Keeps the later rules from restarting an applier that an operator has stopped with `UNTIL`. This server may have the
+/// last copy of a dropped table. Changing the source would clear the condition too.
+pub(super) fn respect_until(ctx: &Context<'_>) -> Option<Outcome> {
+    ctx.channel()?.until.then(|| Outcome::wait(Role::Replica, Reason::ReplicationBroken, problems::APPLIER_UNTIL))
+}
+
+/// Keeps the later rules from restarting an applier under a backup, unless commits need this replica to reconnect.
+/// Changing the source with a stopped applier would purge the relay log.
+pub(super) fn respect_backup(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
+    let text = problems::stopped_for_backup(ctx)?;
+    let channel = ctx.channel()?;
+    let is_receiving = channel.io != IoThread::No && channel.source == upstream.address;
+    let is_needed = ctx.topology()?.record.durability.mode == DurabilityMode::Lossless
+        && !non_sync::is_local_outside(ctx)
+        && !others_will_attach(ctx, &upstream.primary.name);
+    if is_needed && !is_receiving {
+        return None;
+    }
+    // Afterwards, the backup has the usual time to restart the applier itself.
+    replica.repair = None;
+    let acks = acks::reconcile(ctx).filter(|_| is_receiving);
+    Some(acks.unwrap_or_else(|| Outcome::wait(Role::Replica, Reason::ReplicationBroken, text)))
+}
+
+/// Returns whether enough other members replicate from `primary`, or are about to.
+fn others_will_attach(ctx: &Context<'_>, primary: &str) -> bool {
+    let Some(topology) = ctx.topology().map(|topology| &topology.record) else { return false };
+    let will_attach = |agent: &&AgentRecord| {
+        // The record of a failed primary outlasts it.
+        let is_lost = agent.server.as_ref().is_some_and(|server| server.writable) && topology.reason.is_failover();
+        let is_refused = rehearsals::between(agent, primary).is_some_and(|found| found.refused);
+        agent.name != ctx.me() && !is_lost && !is_refused && !problems::has(agent, IneligibleKind::NoProgress)
+    };
+    let replicas = rehearsals::possible_replicas(&ctx.view.snapshot, primary);
+    topology.durability.is_enough(replicas.iter().copied().filter(will_attach).count())
+}
+
+/// Repairs a replication fault, with backoff.
+pub(super) fn repair_replication(
+    ctx: &Context<'_>,
+    replica: &mut Replica,
+    local: &LocalState,
+    upstream: &Upstream<'_>,
+) -> Option<Outcome> {
+    let Some((kind, description)) = diagnose(ctx, replica, local, upstream) else {
+        replica.repair = replica.repair.take().filter(|repair| !repair.backoff.is_over(ctx.now));
+        return None;
+    };
+    let is_own_change = ctx.actions().running.is_some_and(MysqlKind::restarts_replication);
+    if is_own_change && replica.repair.as_ref().is_none_or(|repair| repair.backoff.tries == 0) {
+        return Some(Outcome::wait(Role::Replica, Reason::Repointing, "reconfiguring replication"));
+    }
+    let wait = |text: String| Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text));
+    if policy::paused_lease(ctx) && kind != ReplicationFailure::Source {
+        replica.repair = None;
+        return wait(format!(
+            "{description}; not repairing during the pause; hint: run 'mysql-ha-agent resume' or START REPLICA"
+        ));
+    }
+    let delay = initial_delay(ctx, replica, local, kind);
+    let initial = Repair { kind, backoff: Backoff::new(ctx.now, delay) };
+    let repair = replica.repair.take().filter(|repair| repair.kind == kind).unwrap_or(initial);
+    let repair = replica.repair.insert(repair);
+    repair.backoff.record_failure(ctx.now);
+    if let Some(left) = repair.backoff.left(ctx.now) {
+        return wait(describe_wait(&description, repair, left));
+    }
+    let tries = repair.backoff.count(ctx.now, delay);
+    let repairing = match kind {
+        ReplicationFailure::Receiver | ReplicationFailure::Applier => format!("{description}; restarting replication"),
+        ReplicationFailure::Source => {
+            format!("{description}; changing the source to {} ({})", upstream.name, upstream.address)
+        }
+    };
+    let given_up = describe_failure(&description, kind);
+    let text = if tries > TRIES { given_up.clone() } else { repairing.clone() };
+    let outcome = source::change(ctx, replica, upstream, Reason::ReplicationBroken, text);
+    // Otherwise replication would look as if it had never run, and be restarted without backoff.
+    if let Some(attempt) = &mut replica.source_change {
+        attempt.ran = true;
+    }
+    let detail = match tries {
+        1..=TRIES => format!("{repairing}, attempt {tries} of {TRIES}"),
+        _ if tries == TRIES + 1 => given_up,
+        _ => return Some(outcome),
+    };
+    Some(record_incident(ctx, outcome, Reason::Repaired, detail))
+}
+
+fn describe_wait(description: &str, repair: &Repair, left: Duration) -> String {
+    if repair.backoff.is_exhausted() {
+        return describe_failure(description, repair.kind);
+    }
+    let left = left.as_secs_f64().ceil();
+    format!(
+        "{description}; repairing in {left} s (attempt {} of {TRIES}); \
+         hint: to keep a thread stopped, run 'mysql-ha-agent maintenance on' or 'mysql-ha-agent pause'",
+        repair.backoff.tries + 1
+    )
+}
+
+fn describe_failure(description: &str, kind: ReplicationFailure) -> String {
+    let hint = match kind {
+        ReplicationFailure::Source => "find out what runs CHANGE REPLICATION SOURCE on this server",
+        _ => "fix the cause and run START REPLICA, or rebuild this server",
+    };
+    format!("{description}; repeated repairs failed, retrying every 10 minutes; hint: {hint}")
+}

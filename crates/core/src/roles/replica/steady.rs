@@ -1,0 +1,129 @@
+//! Routine work and status of a replica.
+
+use std::time::Duration;
+
+use super::cascade::{Bypass, Upstream};
+use super::source;
+use super::state::{Replica, SourceChange};
+use crate::context::Context;
+use crate::decision::Outcome;
+use crate::durability::plugins;
+use crate::eligibility::no_ops;
+use crate::fencing::replaced;
+use crate::local_state::LocalState;
+use crate::model::action::{MysqlAction, MysqlKind, Purpose};
+use crate::model::facts::IoThread;
+use crate::model::reason::Reason;
+use crate::model::records::{Progress, Role};
+use crate::model::server::Health;
+use crate::quorum;
+use crate::recovery::restart;
+use crate::standby::upstream::reconcile;
+use crate::switchover::Switchover;
+
+/// Delay before a failed change of replication account is retried.
+const ACCOUNT_RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// Removes a vote that could still count. The member must not acknowledge again until it is known to be gone
+/// (`docs/internals/hazards.md#3-stale-votes`).
+pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
+    let version = ctx.topology()?.version;
+    ctx.own_locks().find(|(_, lock)| lock.record.topology_version >= version)?;
+    let ops = quorum::withdraw_ops(ctx)?;
+    let text = "the election is over; withdrawing this server's vote";
+    Some(Outcome::wait(Role::Replica, Reason::Repointing, text).write(Purpose::Withdraw, ops).urgent())
+}
+
+/// Disconnects the old primary's clients after a switchover. Repeats until it runs, since a busy executor drops
+/// actions.
+pub(super) fn disconnect_clients(ctx: &Context<'_>, switchover: &mut Switchover) -> Option<Outcome> {
+    let asked = switchover.demoted_at.filter(|_| ctx.healthy())?;
+    if ctx.attempts(MysqlKind::DisconnectClients).since(asked).has_returned() {
+        switchover.demoted_at = None;
+        return None;
+    }
+    let text = "switchover: closing client connections on the old primary";
+    Some(Outcome::wait(Role::Replica, Reason::Switchover, text).mysql(MysqlAction::DisconnectClients).urgent())
+}
+
+/// Reports that the local server is down or not responding.
+pub(super) fn unavailable(ctx: &Context<'_>) -> Option<Outcome> {
+    let text = match &ctx.view.server.health {
+        _ if ctx.exited() => restart::describe_exit(ctx),
+        Health::Failed { why, .. } | Health::Unreachable { why } => why.clone(),
+        _ if ctx.healthy() => return None,
+        _ => "waiting for the first response from the local MySQL server".to_owned(),
+    };
+    Some(Outcome::wait(Role::Replica, Reason::Unhealthy, text))
+}
+
+pub(super) fn maintain(
+    ctx: &Context<'_>,
+    replica: &mut Replica,
+    local: &mut LocalState,
+    upstream: &Upstream<'_>,
+) -> Option<Outcome> {
+    let facts = ctx.facts()?;
+    // An outdated change of source may still be running. Its result must not look like an operator's change.
+    let is_changing = ctx.actions().running.is_some_and(MysqlKind::restarts_replication);
+    if !is_changing
+        && !replica.source_change.as_ref().is_some_and(|attempt| attempt.ran_from(upstream.address, &facts.incarnation))
+    {
+        // Replication has run, so a later stop of both threads in this incarnation is deliberate.
+        replica.source_change =
+            Some(SourceChange { ran: true, ..SourceChange::new(upstream.address, &facts.incarnation, ctx.now) });
+    }
+    if let Some(outcome) = change_account(ctx, replica, upstream) {
+        return Some(outcome);
+    }
+    // It no longer matters that this incarnation was once writable.
+    local.writable_incarnation = None;
+    let text = match &upstream.bypass {
+        Some(Bypass::Refused(why) | Bypass::Fallback(why)) => format!("replicating from {}; {why}", upstream.name),
+        None => format!("replicating from {}", upstream.name),
+    };
+    let action = plugins::load(ctx, &mut local.loading, &local.eligibility.progress, true)
+        .or_else(|| ctx.standby().map_or_else(|| no_ops::reconcile(ctx, upstream.primary), |it| reconcile(ctx, it)))
+        .or(is_switchover_target(ctx).then_some(MysqlAction::FlushBinaryLog));
+    Some(Outcome::wait(Role::Replica, Reason::Replicating, text).maybe_mysql(action))
+}
+
+/// Makes a member restart read-only, unless it is in maintenance. So too for any server that has replaced a member.
+pub(super) fn persist_read_only(ctx: &Context<'_>) -> Option<MysqlAction> {
+    let is_ours = ctx.member().is_some() && ctx.view.snapshot.planned_maintenance(ctx.me()).is_none();
+    let may_change = (is_ours || replaced::is_local(ctx)) && ctx.healthy();
+    (may_change && !ctx.facts()?.persisted_read_only).then_some(MysqlAction::PersistReadOnly)
+}
+
+/// Switches the channel to the configured replication account, or to its rotated password. A sync set member
+/// acknowledges only once the account is recorded ([`crate::durability::eviction`]). If a new account's login
+/// fails, the channel is left unchanged.
+fn change_account(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
+    let channel = ctx.channel()?;
+    let configured_user = &ctx.view.config.replication_user;
+    let attempts = ctx.attempts(MysqlKind::Replicate);
+    let failed = attempts.failure();
+    let is_rotating = ctx.view.server.is_switching_secrets();
+    let is_current = !is_rotating && (configured_user.is_empty() || channel.user == *configured_user);
+    if is_current || channel.io != IoThread::Yes || !channel.sql_running {
+        return None;
+    }
+    let text = match failed {
+        Some(failure) => format!("replicating from {}, still as '{}': {}", upstream.name, channel.user, failure.why),
+        None if is_rotating => format!("replicating from {}, reconnecting with the new secrets", upstream.name),
+        None => format!("replicating from {}, switching to account '{configured_user}'", upstream.name),
+    };
+    // Keep the executor free during a switchover to this server.
+    if attempts.failed_within(ACCOUNT_RETRY_DELAY) || is_switchover_target(ctx) {
+        return failed.is_some().then(|| Outcome::wait(Role::Replica, Reason::Replicating, text));
+    }
+    Some(source::change(ctx, replica, upstream, Reason::Replicating, text))
+}
+
+/// Returns true if a pending switchover targets this server and it has not prepared yet. Preparing while the primary is
+/// writable shortens the outage.
+fn is_switchover_target(ctx: &Context<'_>) -> bool {
+    let Some(request) = ctx.view.snapshot.switchover.present() else { return false };
+    let prepared = ctx.attempts(MysqlKind::FlushBinaryLog).since(request.first_seen).has_returned();
+    request.record.progress == Progress::Requested && request.record.to == ctx.me() && !prepared
+}

@@ -1,0 +1,142 @@
+//! Whether the link works, and whether a site switchover would succeed.
+
+use std::time::Duration;
+
+use super::upstream;
+use crate::context::Context;
+use crate::durability::members::acknowledging_members;
+use crate::message::{describe_errant, plural};
+use crate::model::action::MysqlKind;
+use crate::model::facts::{Channel, IoThread};
+use crate::model::link::{Link, LinkReport};
+use crate::model::records::DurabilityMode;
+use crate::model::time::milliseconds;
+use crate::recovery::errant;
+
+/// How long the other side may be silent before that is a problem. An election in its ZooKeeper takes less.
+const MAX_SILENCE: Duration = Duration::from_secs(10);
+
+/// The age at which the report of the standby's leader no longer shows that it is alive.
+const MAX_REPORT_AGE: Duration = Duration::from_secs(3);
+
+/// The lag up to which a site switchover starts. Writes are down while the standby catches up.
+const MAX_LAG: Duration = Duration::from_secs(1);
+
+/// Returns what the holder of the lease publishes. `lag` is the local server's.
+pub(crate) fn of_holder(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<LinkReport> {
+    ctx.own_master()?;
+    if !link.standby {
+        return link.remote.is_cluster().then(|| of_standby(ctx, link));
+    }
+    let problem = problem(ctx, link);
+    let obstacle = problem.clone().or_else(|| ineligible(ctx)).or_else(|| obstacle(ctx, link, lag));
+    Some(LinkReport { lag_ms: lag.map(milliseconds), problem, obstacle })
+}
+
+/// Returns the standby's report, as the active side sees it.
+pub(crate) fn of_standby(ctx: &Context<'_>, link: &Link) -> LinkReport {
+    let remote = &ctx.view.server.remote;
+    match (&remote.report, remote.counterpart(link)) {
+        _ if !remote.is_within(MAX_REPORT_AGE, ctx.now) => LinkReport::broken(describe_silence(ctx, link)),
+        (_, None) => LinkReport::broken(format!(
+            "{} has no link to this cluster; hint: run 'mysql-ha-agent standby follow' there, or 'standby remove' here",
+            link.remote
+        )),
+        (Some((report, seen)), _) if ctx.now.since(*seen) < MAX_REPORT_AGE => report.clone(),
+        _ => LinkReport::broken(format!("{} has no working leader; hint: run 'status' there", link.remote)),
+    }
+}
+
+fn describe_silence(ctx: &Context<'_>, link: &Link) -> String {
+    let why = ctx.view.server.remote.error.as_deref().unwrap_or("it has not answered yet");
+    format!("cannot read {}: {why}", link.remote)
+}
+
+/// Returns why the leader does not replicate from the source, or could not follow a failover there.
+pub(crate) fn problem(ctx: &Context<'_>, link: &Link) -> Option<String> {
+    let (server, name) = (&ctx.view.server, &link.remote);
+    let remote = &server.remote;
+    if !server.errant.is_empty() {
+        let saved = errant::examined(ctx).map(|examined| format!("; {}", examined.text())).unwrap_or_default();
+        return Some(format!(
+            "the standby has diverged from {name}: {} on {}{saved}; hint: run 'mysql-ha-agent standby follow' on the \
+             standby, which replaces its data with a clone",
+            describe_errant(&server.errant),
+            ctx.me()
+        ));
+    }
+    let other = remote.counterpart(link);
+    if link.final_set.is_some() && ctx.now.since(ctx.topology()?.first_seen) > MAX_REPORT_AGE {
+        return Some(format!(
+            "no cluster is active: {name} has not taken over after the site switchover; hint: it does once its leader \
+             has caught up; if it is lost, run 'mysql-ha-agent standby promote --allow-data-loss' on the former source"
+        ));
+    }
+    if let Some(id) = upstream::shared_server_id(ctx) {
+        return Some(format!("both sides use the server_id {id}; hint: change it with SET PERSIST server_id"));
+    }
+    if !remote.is_within(MAX_SILENCE, ctx.now) && remote.error.is_some() {
+        return Some(format!(
+            "{}; hint: if it is lost, see 'mysql-ha-agent standby promote --dry-run'",
+            describe_silence(ctx, link)
+        ));
+    }
+    if name.is_cluster() && remote.read_at.is_some() && other.is_none_or(|other| !other.remote.is_cluster()) {
+        return Some(format!(
+            "{name} does not know this standby, and would not ask it after an outage; \
+             hint: run 'mysql-ha-agent standby follow'"
+        ));
+    }
+    let failure = ctx.attempts(MysqlKind::FollowSource).failure().map(|failure| failure.why.clone());
+    let why = ctx.channel().and_then(describe_error).or(failure).filter(|_| !upstream::is_connected(ctx))?;
+    Some(format!("not replicating from {name}: {why}"))
+}
+
+fn describe_error(channel: &Channel) -> Option<String> {
+    const CLONE: &str = "run 'mysql-ha-agent standby follow --clone' on the standby, which replaces its data";
+    let (error, hint) = match channel {
+        _ if !channel.sql_running && !channel.sql_error.is_empty() => {
+            (&channel.sql_error, format!("fix the cause and run START REPLICA on the leader, or {CLONE}"))
+        }
+        _ if channel.is_purged() => (&channel.io_error, format!("it has purged binary logs that are needed; {CLONE}")),
+        _ if channel.io == IoThread::Yes || channel.io_error.is_empty() => return None,
+        _ if channel.is_refused() => {
+            (&channel.io_error, format!("give '{}' on the source the password in mysql.replication", channel.user))
+        }
+        _ => (&channel.io_error, "check the source, and the network between the sites".to_owned()),
+    };
+    Some(format!("{error}; hint: {hint}"))
+}
+
+/// Returns why the leader must not take over, although it may have every GTID.
+pub(super) fn ineligible(ctx: &Context<'_>) -> Option<String> {
+    let Some(server) = ctx.server_of(ctx.me()) else { return Some("the leader has not reported yet".to_owned()) };
+    let filters = (!server.filters.is_empty() || server.filtered.is_some() || server.lacks_rows)
+        .then(|| "it may lack rows; hint: remove any replication filter, and run 'standby follow --clone'".to_owned());
+    let why = filters.or(server.ineligible.first().map(|it| it.why.clone()))?;
+    Some(format!("{} cannot be promoted: {why}", ctx.me()))
+}
+
+/// Returns why a standby whose link has no problem could not take over without a long wait.
+fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<String> {
+    let (durability, name) = (&ctx.topology()?.record.durability, &link.remote);
+    let head = upstream::source(ctx, link).filter(|_| ctx.view.server.remote.is_within(MAX_REPORT_AGE, ctx.now));
+    let Some((head, local)) = head.zip(link.local.as_ref()) else { return Some(format!("{name} has no primary")) };
+    if !ctx.healthy() || !upstream::is_connected(ctx) {
+        return Some(format!("the leader is not connected to {name}"));
+    }
+    match lag {
+        Some(lag) if lag <= MAX_LAG => {}
+        Some(lag) => return Some(format!("the standby is {:.1} s behind", lag.as_secs_f64())),
+        None => return Some("the standby's lag is not known yet".to_owned()),
+    }
+    let unknown_there = local.subtract(&head.executed);
+    if name.is_cluster() && !unknown_there.is_empty() {
+        let count = plural(unknown_there.count(), "transaction");
+        return Some(format!("{name} has yet to receive the GTIDs of {count} from before the link"));
+    }
+    let count = acknowledging_members(ctx, durability).count();
+    (durability.mode == DurabilityMode::Lossless && !durability.is_enough(count)).then(|| {
+        format!("{count} of {} required replicas of the standby could acknowledge commits", durability.ack_count())
+    })
+}

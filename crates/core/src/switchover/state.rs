@@ -1,0 +1,206 @@
+//! The old primary's state during a switchover, and the request that it serves.
+
+use std::time::Duration;
+
+use crate::context::Context;
+use crate::decision::Outcome;
+use crate::model::action::{Demotion, Op, Path, Purpose, Record};
+use crate::model::reason::Reason;
+use crate::model::records::{DrainRecord, Handover, Progress, Role, SwitchoverRequest, Topology};
+use crate::model::snapshot::Versioned;
+use crate::model::time::Moment;
+
+/// Delay between attempts to disable writes.
+const RETRY_DELAY: Duration = Duration::from_secs(4);
+
+/// Retry delay if a blocking session was found before writes were affected.
+const RECHECK_DELAY: Duration = Duration::from_millis(500);
+
+/// How far a switchover has come. An attempt runs from `CheckingBlockers` to `DisablingWrites`.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum Phase {
+    /// The target is not ready. An attempt returns here if that changes before it disables writes.
+    AwaitingTarget,
+    /// Checking for sessions that would block read-only.
+    CheckingBlockers { since: Moment },
+    /// Attaching replicas to the target or running `hooks.pre_demote`, and announcing the attempt.
+    Preparing(Attempt),
+    /// Waiting for open transactions. `announced` is when `topology` first showed the announcement, which clients see
+    /// at about the same time.
+    Draining { attempt: Attempt, announced: Moment },
+    /// The server was asked to become read-only. This lasts through the release until the request is answered, because
+    /// only ZooKeeper can tell whether the release has happened.
+    DisablingWrites { attempt: Attempt, since: Moment, drain: DrainRecord },
+    /// The attempt has failed. Writes continue until the next one.
+    BackingOff { until: Moment },
+}
+
+impl Phase {
+    /// Returns when the attempt began, while it has not begun to disable writes.
+    pub(super) fn preparing_since(&self) -> Option<Moment> {
+        match self {
+            Self::CheckingBlockers { since } => Some(*since),
+            Self::Preparing(attempt) | Self::Draining { attempt, .. } => Some(attempt.began),
+            Self::AwaitingTarget | Self::DisablingWrites { .. } | Self::BackingOff { .. } => None,
+        }
+    }
+
+    /// Returns the argument of the attempt's hooks, if it has any.
+    pub(super) fn demotion(&self) -> Option<&Demotion> {
+        match self {
+            Self::Preparing(attempt) | Self::Draining { attempt, .. } | Self::DisablingWrites { attempt, .. } => {
+                attempt.demotion.as_ref()
+            }
+            Self::AwaitingTarget | Self::CheckingBlockers { .. } | Self::BackingOff { .. } => None,
+        }
+    }
+}
+
+/// An attempt whose check for blockers has passed.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Attempt {
+    /// When that check was first requested.
+    pub(crate) began: Moment,
+    /// The argument of its hooks. `None` without hooks.
+    pub(crate) demotion: Option<Demotion>,
+}
+
+/// This agent's side of a switchover away from its server. It outlasts the primary role.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct Switchover {
+    pub(crate) active: Option<ActiveSwitchover>,
+    /// When a switchover demoted this server, if its clients must still be disconnected.
+    pub(crate) demoted_at: Option<Moment>,
+    /// Since when a pending request has affected replicas, clients or writes without a break.
+    pub(super) exclusive_since: Option<Moment>,
+}
+
+impl Switchover {
+    /// Returns whether an attempt relies on its announcement in `topology`.
+    pub(crate) fn holds_clients(&self) -> bool {
+        self.is_disabling_writes() || self.active.as_ref().is_some_and(|it| matches!(it.phase, Phase::Draining { .. }))
+    }
+
+    /// Returns whether the switchover has begun to disable writes.
+    pub(crate) fn is_disabling_writes(&self) -> bool {
+        self.active.as_ref().is_some_and(|switchover| matches!(switchover.phase, Phase::DisablingWrites { .. }))
+    }
+
+    /// Like [`Self::is_disabling_writes`], but only until the switchover's deadline.
+    pub(crate) fn is_handing_over(&self, now: Moment) -> bool {
+        self.is_disabling_writes() && self.active.as_ref().is_some_and(|switchover| now < switchover.deadline)
+    }
+
+    /// Returns the attempt in progress, if it has hooks.
+    pub(crate) fn demotion(&self, now: Moment) -> Option<&Demotion> {
+        self.active.as_ref().filter(|switchover| now < switchover.deadline)?.phase.demotion()
+    }
+
+    /// Ends an attempt that cannot proceed because ZooKeeper, the lease, the server or the target is lost. Also
+    /// times the exclusive part.
+    pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
+        if !(ctx.connected().is_some() && ctx.may_write() && ctx.writable()) {
+            self.end_preparation();
+        }
+        let has_effect = Request::pending(ctx).is_some_and(|Request { node, topology, .. }| {
+            !node.record.attach.is_empty() || topology.record.draining || self.is_disabling_writes() || !ctx.writable()
+        });
+        self.exclusive_since = has_effect.then(|| self.exclusive_since.unwrap_or(ctx.now));
+        // A failed target will not claim the role, so roll back at once. Only one claim can succeed in any case.
+        if let Some(switchover) = &mut self.active
+            && ctx.topology().is_some_and(|topology| topology.record.handover.is_some())
+            && ctx.server_of(&switchover.to).is_some_and(|server| !server.healthy)
+        {
+            switchover.deadline = switchover.deadline.min(ctx.now);
+        }
+    }
+
+    /// Ends the current attempt, unless it has begun to disable writes.
+    pub(super) fn end_preparation(&mut self) {
+        if let Some(switchover) = &mut self.active
+            && switchover.phase.preparing_since().is_some()
+        {
+            switchover.phase = Phase::AwaitingTarget;
+        }
+    }
+
+    /// Returns the switchover in progress if it led to this handover.
+    pub(crate) fn source_of(&self, handover: &Handover) -> Option<&ActiveSwitchover> {
+        self.active.as_ref().filter(|switchover| switchover.operation == handover.operation)
+    }
+}
+
+/// The old primary's state during a switchover.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct ActiveSwitchover {
+    pub(crate) operation: String,
+    pub(crate) to: String,
+    /// When the request was first seen.
+    pub(crate) started: Moment,
+    /// The switchover is rolled back after this time.
+    pub(crate) deadline: Moment,
+    pub(crate) phase: Phase,
+    /// Why the last attempt failed.
+    pub(crate) failure: Option<String>,
+    /// The number of failed attempts that blocked writes.
+    pub(crate) tries: u32,
+    /// Whether replicas were ever told to attach to the target.
+    pub(crate) has_attached: bool,
+}
+
+impl ActiveSwitchover {
+    /// Records a failed attempt, and returns the phase that waits for the next. `touched` means that it blocked writes.
+    pub(super) fn back_off(&mut self, why: &str, touched: bool, now: Moment) -> Phase {
+        self.failure = Some(why.to_owned());
+        self.tries += u32::from(touched);
+        Phase::BackingOff { until: now + if touched { RETRY_DELAY } else { RECHECK_DELAY } }
+    }
+}
+
+/// An unanswered request for a switchover, on the published primary.
+#[derive(Clone, Copy)]
+pub(super) struct Request<'a> {
+    pub(crate) ctx: &'a Context<'a>,
+    pub(crate) node: &'a Versioned<SwitchoverRequest>,
+    pub(crate) topology: &'a Versioned<Topology>,
+}
+
+impl<'a> Request<'a> {
+    pub(super) fn pending(ctx: &'a Context<'a>) -> Option<Self> {
+        ctx.own_master()?;
+        let (node, topology) = (ctx.view.snapshot.switchover.present()?, ctx.topology()?);
+        let is_pending =
+            node.record.progress == Progress::Requested && topology.record.primary.as_deref() == Some(ctx.me());
+        is_pending.then_some(Self { ctx, node, topology })
+    }
+
+    /// Returns an outcome that reports what the switchover is doing.
+    pub(super) fn report(self, text: &str) -> Outcome {
+        Outcome::wait(Role::Primary, Reason::Switchover, format!("switchover to {}: {text}", self.node.record.to))
+            .urgent()
+    }
+
+    /// Returns the write that ends the request.
+    pub(super) fn answer(self, progress: Progress, detail: String) -> Op {
+        let record = SwitchoverRequest { progress, detail, ..self.node.record.clone() };
+        Op::Set(Path::Switchover, Record::Switchover(record), self.node.version)
+    }
+
+    /// Adds the write that makes exactly these replicas replicate from the target, unless the request says so already.
+    pub(super) fn attach(self, outcome: Outcome, attach: Vec<String>) -> Outcome {
+        if self.node.record.attach == attach {
+            return outcome;
+        }
+        let record = Record::Switchover(SwitchoverRequest { attach, ..self.node.record.clone() });
+        outcome.write(Purpose::Progress, vec![Op::Set(Path::Switchover, record, self.node.version)])
+    }
+
+    /// Adds the write that tells clients to drain, or to resume, unless `topology` says so already.
+    pub(super) fn announce(self, outcome: Outcome, draining: bool) -> Outcome {
+        if self.topology.record.draining == draining {
+            return outcome;
+        }
+        let next = Topology { draining, ..self.topology.record.clone() };
+        outcome.write(Purpose::Members, vec![Op::set_topology(next, self.topology.version)])
+    }
+}

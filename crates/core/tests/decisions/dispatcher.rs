@@ -1,0 +1,47 @@
+//! How decisions become commands, and how results find their way back.
+
+use std::time::Duration;
+
+use fixtures::world::{NOW, primary, replica};
+use mysql_ha_core::context::Context;
+use mysql_ha_core::controller::dispatcher::{Busy, Command, Dispatcher};
+use mysql_ha_core::model::action::{ActionId, MysqlAction, MysqlKind};
+use mysql_ha_core::model::records::Mode;
+
+#[test]
+fn result_of_an_action_that_was_already_running_does_not_answer_a_later_request() {
+    let ms = Duration::from_millis;
+    let mut world = replica();
+    let running = world.start(MysqlAction::CheckBlockers, NOW);
+    world.succeed(running, NOW + ms(20));
+    let attempts = Context { view: &world.view, now: NOW + ms(20) }.attempts(MysqlKind::CheckBlockers);
+    assert_eq!(attempts.since(NOW).result(), Some(Ok(NOW + ms(20))));
+    assert_eq!(attempts.since(NOW + ms(10)).result(), None);
+    assert!(attempts.returned_within(ms(10)));
+}
+
+#[test]
+fn action_for_a_busy_executor_is_dropped_and_repeated() {
+    let world = replica().with(|w| w.facts().channel = None);
+    let mut dispatcher = Dispatcher::default();
+    assert_eq!(dispatcher.step(&world.view, Busy { mysql: true, zookeeper: false }, NOW).commands, []);
+    let later = NOW + Duration::from_millis(5);
+    let commands = dispatcher.step(&world.view, Busy::default(), later).commands;
+    assert!(
+        matches!(commands[..], [Command::Mysql { id, action: MysqlAction::Replicate { .. }, .. }]
+            if id == ActionId(later)),
+        "{commands:?}"
+    );
+}
+
+#[test]
+fn state_is_persisted_when_it_changes_and_never_in_observe_mode() {
+    let mut world = primary();
+    let mut dispatcher = Dispatcher::default();
+    let first = dispatcher.step(&world.view, Busy::default(), NOW);
+    assert!(first.persist.is_some_and(|state| state.writable_incarnation.is_some()));
+    assert_eq!(dispatcher.step(&world.view, Busy::default(), NOW).persist, None);
+    world.view.config.mode = Mode::Observe;
+    let observed = Dispatcher::default().step(&world.view, Busy::default(), NOW);
+    assert_eq!((observed.persist, observed.managed), (None, None));
+}

@@ -1,0 +1,70 @@
+//! Tests the controller. Each scenario gives a state and the expected rule, reason and actions.
+
+#![allow(clippy::unwrap_used)]
+
+mod adoption;
+mod backlog;
+mod bootstrap;
+mod containment;
+mod details;
+mod detector;
+mod dispatcher;
+mod drain;
+mod durability;
+mod eligibility;
+mod eviction;
+mod failsafe;
+mod fences;
+mod flow_control;
+mod history;
+mod hooks;
+mod large_transactions;
+mod maintenance;
+mod non_sync;
+mod operator;
+mod plugins;
+mod prestart;
+mod readiness;
+mod rejoin;
+mod repair;
+mod restart;
+mod rotation;
+mod round_trips;
+mod scenarios;
+mod standby;
+mod takeover;
+mod unmanaged;
+
+use fixtures::world;
+use mysql_ha_core::model::rule::Rule;
+
+#[test]
+fn every_scenario_decides_as_written() {
+    let mut wrong = Vec::new();
+    for scenario in scenarios::all() {
+        let mut world = scenario.world.clone();
+        let decision = world.step();
+        let found = (decision.rule, decision.outcome.reason.code(), world::names(&decision).join(" "));
+        if found != (scenario.rule, scenario.reason, scenario.actions.to_owned()) {
+            wrong.push(format!(
+                "{}\n  expected {:?} {} [{}]\n  decided  {:?} {} [{}]: {}",
+                scenario.name,
+                scenario.rule,
+                scenario.reason,
+                scenario.actions,
+                found.0,
+                found.1,
+                found.2,
+                decision.outcome.detail
+            ));
+        }
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn every_rule_has_a_scenario() {
+    let decided: Vec<Rule> = scenarios::all().iter().map(|scenario| scenario.rule).collect();
+    let missing: Vec<_> = Rule::ALL.iter().filter(|rule| !decided.contains(rule)).collect();
+    assert!(missing.is_empty(), "rules without a scenario: {missing:?}");
+}

@@ -1,0 +1,90 @@
+//! Loading the semi-sync plugins on a server that was started without them.
+
+use fixtures::world::{World, names, primary, replica};
+use mysql_ha_core::decision::Decision;
+use mysql_ha_core::model::action::{Action, MysqlAction, MysqlKind};
+use mysql_ha_core::model::facts::{SemiSync, SemiSyncReplica};
+use mysql_ha_core::model::records::{DurabilityMode, Ineligibility, IneligibleKind};
+use mysql_ha_core::model::rule::Rule;
+
+use super::eligibility::later;
+
+/// If the decision loads the plugins, returns whether it disables `super_read_only` to do so.
+fn loads(decision: &Decision) -> Option<bool> {
+    decision.outcome.actions.iter().find_map(|action| match action {
+        Action::Mysql(MysqlAction::LoadSemiSync { lift }) => Some(*lift),
+        _ => None,
+    })
+}
+
+/// An adopted replica without the plugins.
+fn without() -> World {
+    replica().with(|w| w.facts().semi_sync = SemiSync::default())
+}
+
+/// Fails the load. `touched` is false if another session's lock prevented the attempt.
+fn fails(world: &mut World, touched: bool) {
+    let why = "no such library";
+    world.failed(MysqlKind::LoadSemiSync, why, world.now, touched);
+}
+
+#[test]
+fn plugins_are_loaded_in_lossless_mode() {
+    assert_eq!(loads(&without().step()), Some(true));
+    let lacks_one = |w: &mut World| w.facts().semi_sync.replica = None;
+    assert_eq!(
+        loads(&primary().with(lacks_one).step()),
+        Some(false),
+        "a writable server needs no change to super_read_only"
+    );
+    assert_eq!(loads(&without().with(|w| w.view.server.manually_fenced = true).step()), None);
+    let mut world = without().with(|w| w.topology().durability.mode = DurabilityMode::Async);
+    assert_eq!(loads(&world.clone().step()), Some(true), "the local configuration requires the plugin");
+    world.view.config.durability = DurabilityMode::Async;
+    assert_eq!(loads(&world.step()), None);
+}
+
+/// Returns the time of each attempt, in seconds, when all attempts fail.
+fn tried(touched: bool) -> Vec<u64> {
+    let (mut world, mut tries) = (without(), Vec::new());
+    for second in 0..100 {
+        later(&mut world, second);
+        if loads(&world.step()).is_some() {
+            tries.push(second);
+            fails(&mut world, touched);
+        }
+    }
+    tries
+}
+
+/// Each attempt briefly disables `super_read_only`.
+#[test]
+fn failed_plugin_load_backs_off() {
+    assert_eq!(tried(true), [0, 21, 62]);
+}
+
+/// A backup lock may last for hours. The plugins must load soon after it is released.
+#[test]
+fn blocked_plugin_load_does_not_count_as_an_attempt() {
+    assert_eq!(tried(false), [0, 11, 22, 33, 44, 55, 66, 77, 88, 99]);
+}
+
+#[test]
+fn probe_during_a_plugin_load_does_not_fence() {
+    let mut world = without();
+    world.step();
+    world.facts().super_read_only = false;
+    assert_eq!(world.step().rule, Rule::SteadyReplica);
+    fails(&mut world, true);
+    assert_eq!(names(&world.step()), ["Fence"], "the action has finished, but super_read_only is still off");
+}
+
+/// The replica would otherwise restart its IO thread endlessly.
+#[test]
+fn replicas_do_not_acknowledge_to_a_primary_without_plugins() {
+    let mut world = replica();
+    world.facts().semi_sync.replica = Some(SemiSyncReplica { enabled: true, active: false });
+    assert_eq!(names(&world.clone().step()), ["Acknowledge"]);
+    world.agent("db1").ineligible = vec![Ineligibility { kind: IneligibleKind::SemiSync, why: String::new() }];
+    assert_eq!(names(&world.step()), Vec::<String>::new());
+}

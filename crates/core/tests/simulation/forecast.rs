@@ -1,0 +1,261 @@
+//! Checks that the failover readiness in `status` agrees with what happens when the primary fails.
+//!
+//! Each seed selects a configuration and impairs some replicas. Once the cluster has settled, the primary fails.
+//! `SIM_SEEDS`, `SIM_FIRST` and `SIM_SEED` select seeds as in the other tests.
+
+use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use fixtures::rng::Rng;
+use mysql_ha_core::context::Context;
+use mysql_ha_core::model::records::{DurabilityMode, Mode};
+use mysql_ha_core::model::server::Server;
+use mysql_ha_core::model::snapshot::{ClusterSnapshot, Session};
+use mysql_ha_core::model::time::{Moment, Wall};
+use mysql_ha_core::model::view::View;
+use mysql_ha_core::readiness::{self, Ages, Forecast};
+
+use super::ensemble::{GRANTED, T};
+use super::non_sync::ReplicaKeys;
+use super::number;
+use super::plan::{Accounts, Plan, below};
+use super::world::{World, host_of};
+use super::zones::ZONES;
+
+const SEEDS: u64 = 60;
+
+/// Covers the expiry of the lease and the session, the election and a failed remote fence.
+const FAILOVER_TIME: u64 = 3 * T;
+
+/// Longer than any run.
+const COOLDOWN: Duration = Duration::from_secs(3_600);
+
+#[derive(Debug, Clone, Copy)]
+enum Impairment {
+    HostDown,
+    MysqldDown,
+    AgentDown,
+    PriorityZero,
+    ManualMode,
+    ManuallyFenced,
+    ErrantTransaction,
+    CutOffFromPrimary,
+}
+
+const IMPAIRMENTS: [Impairment; 8] = [
+    Impairment::HostDown,
+    Impairment::MysqldDown,
+    Impairment::AgentDown,
+    Impairment::PriorityZero,
+    Impairment::ManualMode,
+    Impairment::ManuallyFenced,
+    Impairment::ErrantTransaction,
+    Impairment::CutOffFromPrimary,
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Failure {
+    Mysqld,
+    Host,
+}
+
+impl World {
+    fn start_cluster(&mut self) {
+        self.run_until("the cluster is adopted", |w| w.primary().is_some());
+        self.run_for(1_000);
+    }
+
+    fn impair(&mut self, i: usize, impairment: Impairment) {
+        self.log(i, format!("--- {impairment:?}"));
+        match impairment {
+            Impairment::HostDown => self.cut_power(i),
+            Impairment::MysqldDown => self.crash_mysqld(i),
+            Impairment::AgentDown => self.crash_agent(i),
+            Impairment::PriorityZero => self.agents[i].config.priority = 0,
+            Impairment::ManualMode => self.agents[i].config.mode = Mode::Manual,
+            Impairment::ManuallyFenced => self.hosts[i].manually_fenced = true,
+            Impairment::ErrantTransaction => {
+                let server = &mut self.servers[i];
+                server.super_read_only = false;
+                server.commit(self.t, false);
+                server.super_read_only = true;
+            }
+            Impairment::CutOffFromPrimary => self.partition(self.primary().unwrap(), i),
+        }
+    }
+
+    /// Runs until the sessions of dead agents have expired and `topology` has stopped changing.
+    fn settle(&mut self) {
+        if self.plan.accounts == Accounts::Own {
+            // An eviction starts only after a delay.
+            self.run_for(2 * T);
+        }
+        for _ in 0..10 {
+            let before = self.topology().cloned();
+            self.run_for(T + 500);
+            let is_writing = self.agents.iter().any(|agent| agent.alive && agent.executor.is_some());
+            if self.topology() == before.as_ref() && !is_writing {
+                return;
+            }
+        }
+        panic!("the topology keeps changing");
+    }
+
+    /// Returns the forecast as `status` computes it: from ZooKeeper alone.
+    fn forecast(&self) -> Forecast {
+        let now = Moment(0);
+        let session = Session::Connected { since: now, granted: GRANTED, id: 0 };
+        let snapshot = self.zk.view(ClusterSnapshot::default(), session, now);
+        let own = self.agents[0].config.clone();
+        let view = View { config: own, snapshot, server: Server::default(), lease: None, wall: Wall::default() };
+        let ctx = Context { view: &view, now };
+        // There is no wall clock. Any age gives the same result, because the cooldown is zero or outlasts the run.
+        let ages = Ages { now: Wall::default(), between: |_, _| Some(Duration::ZERO), fresh_within: GRANTED };
+        readiness::forecast(&ctx, readiness::estimate_cooldown(&ctx, &ages, None))
+    }
+
+    /// Kills the primary for good, and returns the server that replaces it, if any.
+    fn fail_primary(&mut self, failure: Failure) -> Option<usize> {
+        let primary = self.primary().unwrap();
+        self.log(primary, format!("--- the primary fails: {failure:?}"));
+        match failure {
+            Failure::Mysqld => self.crash_mysqld(primary),
+            Failure::Host => self.cut_power(primary),
+        }
+        let successor = |w: &World| w.primary().filter(|i| *i != primary && w.servers[*i].accepts());
+        let deadline = self.t + FAILOVER_TIME;
+        while self.t < deadline && successor(self).is_none() {
+            self.tick();
+        }
+        successor(self)
+    }
+
+    /// Fails the settled primary, compares the outcome with the forecast, and returns the forecast's reason.
+    fn check_forecast(&mut self, failure: Failure) -> &'static str {
+        self.settle();
+        let forecast = self.forecast();
+        let successor = self.fail_primary(failure);
+        assert_eq!(successor.is_some(), forecast.ready, "{forecast:?}, promoted host {successor:?}");
+        if let Some(successor) = successor {
+            let (names, _) = forecast.text.split_once(" would be promoted").unwrap();
+            assert!(
+                names.split(" or ").any(|name| host_of(name) == successor),
+                "{forecast:?}, promoted host {successor}"
+            );
+        }
+        forecast.reason
+    }
+}
+
+fn random_plan(rng: &mut Rng) -> Plan {
+    let durability = if rng.percent(60) { DurabilityMode::Lossless } else { DurabilityMode::Async };
+    let hosts = if rng.percent(35) { 5 } else { 3 };
+    Plan {
+        hosts,
+        k: if rng.percent(25) { 2 } else { 1 },
+        max_lag: Duration::from_secs(2),
+        cooldown: if rng.percent(40) { COOLDOWN } else { Duration::ZERO },
+        modes: vec![Mode::Automatic; hosts],
+        guards: rng.percent(50),
+        zones: if hosts == 5 && rng.percent(50) { ZONES.to_vec() } else { Vec::new() },
+        accounts: if rng.percent(30) { Accounts::Own } else { Accounts::Shared },
+        ..Plan::three_hosts(durability)
+    }
+}
+
+fn random_run(w: &mut World, rng: &mut Rng) -> &'static str {
+    w.start_cluster();
+    // An earlier failover starts the cooldown, and may leave the old primary diverged.
+    if rng.percent(20) {
+        w.fail_primary(Failure::Mysqld).expect("a healthy cluster fails over");
+        w.recover();
+    }
+    let primary = w.primary().unwrap();
+    for i in (0..w.plan.hosts).filter(|i| *i != primary) {
+        if rng.percent(45) {
+            w.impair(i, IMPAIRMENTS[below(rng, IMPAIRMENTS.len())]);
+        }
+    }
+    if rng.percent(5) {
+        w.pause(None);
+    }
+    w.check_forecast(if rng.percent(50) { Failure::Mysqld } else { Failure::Host })
+}
+
+/// Runs `script`, and prints the trace if it fails.
+fn traced<R>(seed: u64, plan: Plan, script: impl FnOnce(&mut World) -> R) -> Option<R> {
+    let mut world = World::scripted(seed, plan);
+    let result = catch_unwind(AssertUnwindSafe(|| script(&mut world)));
+    result.inspect_err(|_| eprintln!("{}\n{:>6} failed with SIM_SEED={seed}", world.recent_trace(), world.t)).ok()
+}
+
+#[test]
+fn failover_happens_exactly_when_it_is_forecast() {
+    let first = number("SIM_FIRST").unwrap_or(0);
+    let count = std::env::var("SIM_SEEDS").map_or(SEEDS, |text| text.parse().unwrap_or(10 * SEEDS));
+    let seeds = number("SIM_SEED").map_or(first..first + count, |seed| seed..seed + 1);
+    let (mut reasons, mut failed) = (BTreeSet::new(), Vec::new());
+    for seed in seeds.clone() {
+        let mut rng = Rng::new(seed ^ 0xF0CA);
+        match traced(seed, random_plan(&mut rng), |w| random_run(w, &mut rng)) {
+            Some(reason) => drop(reasons.insert(reason)),
+            None => failed.push(seed),
+        }
+    }
+    assert!(failed.is_empty(), "failed seeds: {failed:?}");
+    let varied = reasons.contains("ready") && reasons.len() > 3;
+    assert!(varied || seeds.end - seeds.start < SEEDS, "the seeds cover only {reasons:?}");
+}
+
+/// The lagging candidate fetches from the other replica before its lag is judged.
+#[test]
+fn lagging_candidate_is_ready_if_another_voter_is_recent() {
+    let plan = Plan { max_lag: Duration::from_secs(2), ..Plan::three_hosts(DurabilityMode::Async) };
+    let reason = traced(0, plan, |w| {
+        w.start_cluster();
+        w.impair(1, Impairment::CutOffFromPrimary);
+        w.impair(2, Impairment::PriorityZero);
+        w.check_forecast(Failure::Mysqld)
+    });
+    assert_eq!(reason, Some("ready"));
+}
+
+#[test]
+fn lagging_candidate_is_not_ready_without_a_recent_voter() {
+    let plan = Plan { max_lag: Duration::from_secs(2), ..Plan::three_hosts(DurabilityMode::Async) };
+    let reason = traced(0, plan, |w| {
+        w.start_cluster();
+        w.impair(1, Impairment::CutOffFromPrimary);
+        w.impair(2, Impairment::MysqldDown);
+        w.check_forecast(Failure::Mysqld)
+    });
+    assert_eq!(reason, Some("too_far_behind"));
+}
+
+#[test]
+fn non_sync_replica_is_neither_a_candidate_nor_a_required_voter() {
+    for durability in [DurabilityMode::Lossless, DurabilityMode::Async] {
+        let forecast = |down: usize| {
+            let replicas = vec![ReplicaKeys::Sync, ReplicaKeys::Sync, ReplicaKeys::NonSync];
+            traced(0, Plan { replicas, ..Plan::three_hosts(durability) }, |w| {
+                w.start_cluster();
+                w.impair(down, Impairment::HostDown);
+                w.check_forecast(Failure::Mysqld)
+            })
+        };
+        assert_eq!(forecast(2), Some("ready"));
+        assert!(matches!(forecast(1), Some("no_candidate" | "degraded")));
+    }
+}
+
+/// Its agent keeps the role when mysqld fails. The loss of the whole host would still cause a failover.
+#[test]
+fn primary_in_manual_mode_is_not_ready() {
+    let reason = traced(0, Plan::three_hosts(DurabilityMode::Lossless), |w| {
+        w.start_cluster();
+        w.impair(0, Impairment::ManualMode);
+        w.check_forecast(Failure::Mysqld)
+    });
+    assert_eq!(reason, Some("not_automatic"));
+}

@@ -1,5 +1,0 @@
-//! When hooks run, and what they are told.
-
-pub mod events;
-pub mod pre_demote;
-pub mod pre_promote;

@@ -1,4 +1,0 @@
-//! Builds the next `topology`, `master` and `lease` records.
-
-pub(super) mod ownership;
-pub(crate) mod topology;
