@@ -20,9 +20,6 @@ pub(crate) struct Setup {
     /// Number of hosts. Fewer than three use one ZooKeeper server and support only `mysqld` and `switchover`.
     #[arg(long, default_value_t = 3)]
     hosts: u8,
-    /// Use the agent's default timeouts.
-    #[arg(long)]
-    default_timing: bool,
     /// Set a key of agent.yaml. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = setting)]
     set: Vec<(String, Value)>,
@@ -156,9 +153,8 @@ impl Bench {
         // The applications retry an insert whose outcome is unknown. The crashed primary may have that row too, and
         // `heal` keeps its errant transactions.
         let mysqld = vec!["--replica-exec-mode=IDEMPOTENT".into()];
-        let options = ClusterOptions { name: "bench".into(), hosts, mysqld, ..lossless() };
+        let options = ClusterOptions { name: "bench".into(), hosts, mysqld, ..lossless().default_timing() };
         let options = if hosts < 3 { options.standalone() } else { options };
-        let options = if setup.default_timing { options.default_timing() } else { options };
         let cluster = Cluster::start(sandbox, setup.apply(options)).await;
         if setup.sysbench.is_some() {
             sysbench::prepare(cluster.host("db1"));

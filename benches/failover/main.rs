@@ -1,8 +1,7 @@
 //! Measures failover time: `cargo bench --bench failover -- --help`.
 //!
-//! By default, three hosts each run mysqld, ZooKeeper and a release build of the agent in `lossless` mode. The session
-//! timeout is 3 s, the heartbeat 500 ms, the renewal interval 300 ms and the ZooKeeper tick 200 ms. A client writes 200
-//! rows per second, watches `topology` and stays connected to every server. The output is Markdown.
+//! By default, three hosts each run mysqld, ZooKeeper and a release build of the agent in `lossless` mode, with default
+//! timing. A client writes 200 rows per second, watches `topology` and stays connected to every server. The output is Markdown.
 //!
 //! The *gap* is the client's longest time without an acknowledged write. It is usually the change of primary:
 //!
@@ -48,8 +47,8 @@ struct Options {
     /// Given by cargo.
     #[arg(long, hide = true)]
     bench: bool,
-    /// Compare the agent with Group Replication, with default timing. Needs root.
-    #[arg(long, conflicts_with_all = ["only", "backlog", "hosts", "default_timing", "sysbench"])]
+    /// Compare the agent with Group Replication. Needs root.
+    #[arg(long, conflicts_with_all = ["only", "backlog", "hosts", "sysbench"])]
     compare: bool,
     #[command(flatten)]
     comparison: Comparison,

@@ -70,7 +70,7 @@ fn agent_password_rotated() {
         db1.execute(&[another]).await;
         kill_agents_connections(&mut root).await;
         says(&bed.cluster, "db1", "unhealthy").await;
-        // 6 s, twice the failure detection time.
+        // 8 s, longer than failure detection takes.
         renewed(&bed.cluster, 20).await;
         db1.execute(&[right]).await;
         says(&bed.cluster, "db1", "primary").await;
@@ -156,7 +156,7 @@ fn primary_runs_out_of_connections() {
             if agent["reason"] == "unhealthy" { Ok(()) } else { Err(agent.to_string()) }
         })
         .await;
-        // 6 s, twice the failure detection time.
+        // 8 s, longer than failure detection takes.
         renewed(&bed.cluster, 20).await;
         drop(taken);
         says(&bed.cluster, "db1", "primary").await;

@@ -1,4 +1,4 @@
-//! Long backup locks are reported but change nothing. They outlast both failure detection (3 s here) and the time to
+//! Long backup locks are reported but change nothing. They outlast both failure detection and the time to
 //! degrade. `LASTING=60` holds them for a minute.
 
 use std::time::{Duration, Instant};

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use mysql_async::prelude::Queryable;
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
-use support::{Balancer, Cluster, ClusterOptions, Kind, Span, missing, run, wait_for};
+use support::{Balancer, Cluster, Kind, Span, missing, run, wait_for};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -158,20 +158,6 @@ fn others<'a>(cluster: &'a Cluster, primary: &str) -> Vec<&'a str> {
     cluster.hosts.iter().map(|host| host.name.as_str()).filter(|name| *name != primary).collect()
 }
 
-/// Returns the default timing, which users of the packaged configuration have.
-fn as_shipped() -> ClusterOptions {
-    [
-        ("zookeeper.session_timeout", "10s"),
-        ("zookeeper.renew_interval", "1s"),
-        ("zookeeper.op_timeout", "1200ms"),
-        ("fencing.budget", "1s"),
-        ("heartbeat.interval", "1s"),
-        ("heartbeat.timeout", "1s"),
-    ]
-    .into_iter()
-    .fold(lossless().standalone(), |options, (key, value)| options.set("*", key, value))
-}
-
 /// Covers a mysqld crash, a suspended host and a switchover. Writes go only to the new primary, and no acknowledged
 /// write is lost. Reads go to replicas that do not lag, even while there is no primary.
 #[test]
@@ -179,7 +165,7 @@ fn as_shipped() -> ClusterOptions {
 fn haproxy_routes_writes_to_the_primary_and_reads_to_replicas() {
     run("haproxy", async |sandbox| {
         sandbox.require_namespaces();
-        let mut bed = TestBed::start(&sandbox, as_shipped()).await;
+        let mut bed = TestBed::start(&sandbox, lossless().standalone().long_lease()).await;
         let balancer = Arc::new(Balancer::start(&bed.cluster).await);
         let clients = Clients::start(&balancer);
         clients.write_to("db1").await;

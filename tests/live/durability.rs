@@ -157,7 +157,7 @@ fn blocked_account_statement_is_not_a_server_failure() {
         })
         .await;
         assert!(db1.connect(true).await.is_err(), "the server still accepts logins, so this test proves nothing");
-        // 6 s, twice the failure detection time.
+        // 8 s, longer than failure detection takes.
         renewed(&bed.cluster, 20).await;
         assert!(!statement.is_finished());
         db1.reload_with("degrade.allow_times", 5);

@@ -118,7 +118,7 @@ fn a_dead_host_with_a_shared_account_stays_in_the_sync_set_and_is_reported() {
             if reported { Ok(()) } else { Err(status.stdout) }
         })
         .await;
-        // 3 s is enough for an eviction, which takes an account lock and one heartbeat.
+        // 4 s is enough for an eviction, which takes an account lock and one heartbeat.
         renewed(cluster, 10).await;
         let topology = cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await;
         assert_eq!(topology["durability"]["sync"], json!(["db2", "db3"]), "{topology}");

@@ -18,9 +18,9 @@ pub(super) fn in_time(options: ClusterOptions) -> ClusterOptions {
     options.set("*", "fencing.budget", "1s")
 }
 
-/// Like `in_time`, with a lease long enough for that budget.
+/// Like `in_time`, with a single ZooKeeper server.
 fn guard_in_time() -> ClusterOptions {
-    in_time(lossless().standalone().set("*", "zookeeper.session_timeout", "4s"))
+    in_time(lossless().standalone())
 }
 
 /// Starts a cluster with agents and guards, and waits until each agent sees its guard.

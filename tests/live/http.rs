@@ -15,7 +15,7 @@ use self::schema::assert_is_status;
 
 /// Uses a session timeout long enough that a busy machine causes no failover.
 fn long_session_options() -> ClusterOptions {
-    lossless().standalone().set("*", "zookeeper.session_timeout", "10s").set("*", "zookeeper.op_timeout", "1200ms")
+    lossless().standalone().set("*", "zookeeper.session_timeout", "10s")
 }
 
 /// Waits until every host returns the status codes for its role.

@@ -11,7 +11,7 @@ const ACKNOWLEDGES: &str = "SELECT @@global.rpl_semi_sync_replica_enabled";
 #[ignore = "needs servers"]
 fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
     run("leave_replica", async |sandbox| {
-        // The primary's agent is down while a subcommand runs. Two one-second stalls would expire a 3 s lease.
+        // The primary's agent is down while a subcommand runs. A short stall would expire the usual lease.
         let options = lossless().standalone().set("*", "zookeeper.session_timeout", "6s");
         let bed = TestBed::start(&sandbox, options).await;
         let cluster = &bed.cluster;

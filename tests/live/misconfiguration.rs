@@ -274,7 +274,7 @@ fn invalid_configuration_stops_every_subcommand() {
     run("broken_configuration", async |sandbox| {
         let options = ClusterOptions { hosts: 1, replicate: false, semi_sync: false, ..lossless().standalone() };
         let options = options.set("db1", "heartbeat.interva", "1s").set("db1", "zookeeper.session_timeout", "1s");
-        let cluster = Cluster::start(&sandbox, options).await;
+        let cluster = Cluster::start(&sandbox, options.set("db1", "zookeeper.op_timeout", "500ms")).await;
         for subcommand in ["run", "status", "check"] {
             let end = cluster.subcommand("db1", &[subcommand]).await;
             assert_eq!(end.code, 2, "{}", end.stderr);

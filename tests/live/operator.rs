@@ -290,7 +290,7 @@ fn resume_after_a_partition_has_one_writer() {
         let resumed = cluster.subcommand("db2", &["resume"]).await.expect_code(1);
         assert!(resumed.stderr.contains("failover is blocked"), "{}", resumed.stderr);
         status_reports(cluster, "db2", &["has not renewed its lease since"]).await;
-        // db1 is still the only writer, although `resume` waited 4 s, longer than a normal lease.
+        // db1 is still the only writer, although `resume` waited longer than a normal lease.
         bed.writer.wait_for_acknowledged(100).await;
         assert_eq!(epoch(cluster).await, before);
         // A manual promotion first proves that db1 is read-only.

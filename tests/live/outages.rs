@@ -11,8 +11,8 @@ use super::guard::{closes, guarded, in_time, lease_of};
 use super::operator::history;
 use super::readme::printed_sql;
 
-/// A longer session timeout than usual. With the longer heartbeat timeout it allows a failsafe window of 4.9 s, which a
-/// busy test machine needs.
+/// A longer session timeout than usual. With the longer heartbeat timeout it allows a failsafe window of over 5 s, which
+/// a busy test machine needs.
 const T: Duration = Duration::from_secs(7);
 
 fn options() -> ClusterOptions {
@@ -23,7 +23,7 @@ fn options() -> ClusterOptions {
 const SHORT: Duration = Duration::from_secs(4);
 
 fn without_failsafe() -> ClusterOptions {
-    in_time(lossless().standalone().set("*", "zookeeper.session_timeout", "4s")).set("*", "failover.failsafe", false)
+    in_time(lossless().standalone()).set("*", "failover.failsafe", false)
 }
 
 fn kill_ensemble(cluster: &Cluster) {

@@ -91,7 +91,7 @@ fn silent_zookeeper_member() {
         for member in members {
             bed.cluster.silence_member("db1", &member);
         }
-        // 6 s, twice the lease TTL.
+        // Twice the lease TTL.
         renewed(&bed.cluster, 20).await;
         nothing_happened(bed, before).await;
     });
@@ -109,8 +109,8 @@ fn zookeeper_leader_killed() {
         bed.cluster.zookeeper_leader().await.kill(Kind::Zookeeper);
         // Renewals show that a new leader was elected.
         renewed(&bed.cluster, 3).await;
-        // 9 s outlasts the previous lease. `check` spends part of that waiting for the dead member.
-        let (check, ()) = tokio::join!(bed.cluster.subcommand("db1", &["check", "--json"]), renewed(&bed.cluster, 30));
+        // This outlasts the previous lease. `check` spends part of that waiting for the dead member.
+        let (check, ()) = tokio::join!(bed.cluster.subcommand("db1", &["check", "--json"]), renewed(&bed.cluster, 12));
         assert!(check.has_finding("zookeeper-members", "warn"), "{check:?}");
         nothing_happened(bed, before).await;
     });

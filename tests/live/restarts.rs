@@ -210,7 +210,11 @@ fn primary_agent_restarts_with_another_configuration() {
         let db1 = bed.cluster.host("db1");
         let moved = db1.folder.join("state-elsewhere").display().to_string();
         let changes: [&[(&str, &str)]; 3] = [
-            &[("zookeeper.session_timeout", "8s"), ("zookeeper.renew_interval", "4s")],
+            &[
+                ("zookeeper.session_timeout", "8s"),
+                ("zookeeper.renew_interval", "4s"),
+                ("zookeeper.op_timeout", "600ms"),
+            ],
             &[("zookeeper.renew_interval", "300ms"), ("state_dir", moved.as_str())],
             &[("mysql.password", "wrong")],
         ];

@@ -96,7 +96,7 @@ fn state_dir_full() {
         let db1 = bed.cluster.host("db1");
         db1.stop(Kind::Agent).await;
         db1.start(Kind::Agent);
-        // 4.5 s outlasts the inherited 3 s lease.
+        // This outlasts the inherited lease.
         renewed(&bed.cluster, 15).await;
         db1.stop(Kind::Agent).await;
         bed.cluster.protect_state_disk("db1");
@@ -141,7 +141,7 @@ fn nobody_reads_the_log() {
         let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
         let _unread: Vec<Unread> = cluster.hosts.iter().map(|host| Unread::at(&host.log(Kind::Agent))).collect();
         let bed = TestBed::of(cluster).await;
-        // 4.5 s outlasts the 3 s lease.
+        // This outlasts the lease.
         renewed(&bed.cluster, 15).await;
         bed.cluster.cut_zookeeper("db1");
         let primary = bed.failed_over_from("db1").await;

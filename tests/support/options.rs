@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::certificates::{self, Authority};
 use super::network::{MYSQL_PORT, ZOOKEEPER_PORT, ZOOKEEPER_SECURE_PORT};
 
-/// Options for a test cluster. The defaults are three hosts, semi-sync and a 3 s session timeout.
+/// Options for a test cluster. The defaults are three hosts, semi-sync and the shipped 4 s lease.
 #[derive(Clone, Debug)]
 pub struct ClusterOptions {
     /// The cluster's name: its folder, and its node in ZooKeeper.
@@ -50,13 +50,8 @@ pub struct ClusterOptions {
 impl Default for ClusterOptions {
     fn default() -> Self {
         let settings = [
-            ("zookeeper.session_timeout", json!("3s")),
-            // 0.3 + 3 × 0.5 + 0.5 + 0.06 s fits into the 3 s TTL (`docs/internals/protocol.md#lease`).
-            ("zookeeper.renew_interval", json!("300ms")),
-            ("zookeeper.op_timeout", json!("500ms")),
-            ("fencing.budget", json!("500ms")),
-            ("heartbeat.interval", json!("500ms")),
-            ("heartbeat.timeout", json!("500ms")),
+            // The default in `lossless` mode. The timings of the lease, the heartbeat and the fence follow from it.
+            ("zookeeper.session_timeout", json!("4s")),
             ("heartbeat.stall_timeout", json!("5s")),
             ("failover.durability", json!("async")),
             // Tests fail over more than once.
@@ -90,7 +85,7 @@ impl ClusterOptions {
         Self { standalone: true, ..self }
     }
 
-    /// Uses the product's default timeouts instead of the short ones that most tests run with.
+    /// Uses the defaults of `heartbeat.stall_timeout`, and of the session timeout without the failsafe, which are longer.
     pub fn default_timing(mut self) -> Self {
         let shortened = Self::default().settings;
         self.settings.retain(|setting| setting.1.starts_with("failover.") || !shortened.contains(setting));

@@ -105,11 +105,11 @@ impl TestBed {
     }
 }
 
-/// Waits for two lease TTLs (6 s), long enough for a session to expire.
+/// Waits for two lease TTLs (8 s), long enough for a session to expire.
 pub async fn two_leases_pass() {
     let since = Instant::now();
     wait_for("two leases have passed", LIMIT, async || match since.elapsed() {
-        passed if passed > Duration::from_secs(6) => Ok(()),
+        passed if passed > Duration::from_secs(8) => Ok(()),
         passed => Err(format!("{passed:?}")),
     })
     .await;
