@@ -101,12 +101,12 @@ fn agents_restarted_one_by_one_while_a_replica_is_down() {
     });
 }
 
-/// Returns `MYSQL_HA_AGENT_PREVIOUS`, or else the release that `tests/previous` builds.
+/// Returns `MYSQL_HA_AGENT_PREVIOUS`, or else the release that `tests/support/previous` builds.
 fn previous_version() -> PathBuf {
     let previous = match std::env::var_os("MYSQL_HA_AGENT_PREVIOUS") {
         Some(path) => PathBuf::from(path),
         None => {
-            let built = Command::new(repository().join("tests/previous")).output().expect("the script runs");
+            let built = Command::new(repository().join("tests/support/previous")).output().expect("the script runs");
             assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
             PathBuf::from(String::from_utf8_lossy(&built.stdout).trim_end())
         }

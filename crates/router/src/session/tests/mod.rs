@@ -1,4 +1,4 @@
-//! Tests of the protocol without a server. `tests/live`, `tests/moves` and `tests/drivers` use real ones.
+//! Tests of the protocol without a server. `tests/live`, `tests/run moves` and `tests/run drivers` use real ones.
 
 mod fuzz;
 mod responses;

@@ -4,7 +4,7 @@ import socket
 import struct
 import time
 
-from ..routed import HUNG
+from routed import HUNG
 
 FOUND_ROWS, IGNORE_SPACE, INTERACTIVE = 1 << 1, 1 << 8, 1 << 10
 SESSION_TRACK, DEPRECATE_EOF, QUERY_ATTRIBUTES = 1 << 23, 1 << 24, 1 << 27

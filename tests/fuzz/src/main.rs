@@ -1,4 +1,4 @@
-//! Fuzz targets, selected by `FUZZ_TARGET`; see `tests/fuzz/run`. An ordinary build replays the files it is given.
+//! Fuzz targets, selected by `FUZZ_TARGET`; see `tests/run fuzz`. An ordinary build replays the files it is given.
 
 #![allow(unexpected_cfgs, reason = "tests/fuzz/instrument sets `fuzzing`")]
 #![allow(clippy::unwrap_used, reason = "a panic reports a finding")]

@@ -1,4 +1,4 @@
-"""All that `tests/moves` leaves out or tolerates. The summary counts each reason."""
+"""All that `tests/run moves` leaves out or tolerates. The summary counts each reason."""
 import re
 
 from .client import METADATA_CHANGED, STATE_CHANGED, TRANSACTION_STATE

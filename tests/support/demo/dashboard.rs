@@ -3,7 +3,7 @@
 use std::net::TcpListener;
 use std::sync::Arc;
 
-use support::{Cluster, Host, open_connection};
+use test_support::{Cluster, Host, open_connection};
 use tokio::net::TcpStream;
 
 /// Binds the port. Call it before entering the demo's network: a socket stays in the namespace that created it.

@@ -18,8 +18,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use support::interrupt::Interrupt;
-use support::{Cluster, Sandbox};
+use test_support::interrupt::Interrupt;
+use test_support::{Cluster, Sandbox};
 
 use screen::Screen;
 
@@ -53,7 +53,7 @@ fn perform(interrupt: &Interrupt, screen: Screen, staying: Option<Arc<AtomicBool
     let staying = staying.as_deref().map(|staying| (staying, dashboard::listen()));
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let (places, screen) = (&mut places, &screen);
-        support::run("demo", async move |stage: Sandbox| {
+        test_support::run("demo", async move |stage: Sandbox| {
             places.extend([stage.folder().to_owned(), stage.sockets().to_owned()]);
             tokio::select! {
                 code = demo(screen, &stage, staying) => code,

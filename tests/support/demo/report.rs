@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use serde_json::Value;
-use support::Gap;
+use test_support::Gap;
 
 /// One instant on both the client's monotonic clock and the agents' wall clock. All hosts run on one machine, so their
 /// wall clocks agree.

@@ -1,4 +1,4 @@
-"""The schemas and the statements of `tests/moves random`.
+"""The schemas and the statements of `tests/run moves random`.
 
 In a statement, `{a|b}` is a random choice and `{NAME}` a random line of that entry of PARTS. A line that starts with
 `!` calls a method of the client, with arguments separated by `,,`. `!global` runs in another session. A line

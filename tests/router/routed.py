@@ -1,4 +1,4 @@
-"""One mysqld behind a router that moves sessions without a switchover. For tests/drivers and tests/moves."""
+"""One mysqld behind a router that moves sessions without a switchover."""
 import collections
 import contextlib
 import ctypes

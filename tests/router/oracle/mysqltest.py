@@ -10,7 +10,7 @@ import subprocess
 import time
 import zlib
 
-from ..routed import (HOME, HUNG, MYSQL, ROOT, ROUTER, SERVERS, client_program, counters, mysqld, router, run,
+from routed import (HOME, HUNG, MYSQL, ROOT, ROUTER, SERVERS, client_program, counters, mysqld, router, run,
                       unpack, zookeeper)
 from .client import Client
 from .exceptions import DIFFERENCES, IGNORED_INCLUDES, LEFT_OUT

@@ -5,8 +5,8 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use support::test_bed::{LIMIT, at_rest};
-use support::{
+use test_support::test_bed::{LIMIT, at_rest};
+use test_support::{
     Cluster, ClusterOptions, Host, Kind, ReadOnlyProbe, Sandbox, Writer, WriterOptions, missing, next_heartbeat,
     wait_for,
 };

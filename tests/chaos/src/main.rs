@@ -1,4 +1,4 @@
-//! Implements `tests/chaos`: injects random faults into real servers under load, and checks every guarantee.
+//! Implements `tests/run chaos`: injects random faults into real servers under load, and checks every guarantee.
 //!
 //! Exits with 0 on success, 1 on a violation and 2 on a usage error. A failed run keeps all hosts' files and prints the
 //! command to repeat it. `MYSQL_HA_AGENT` overrides the agent binary (default: the one in the same Cargo profile).
@@ -20,7 +20,7 @@ use support::interrupt::Interrupt;
 
 /// Injects random faults into real servers under load, and checks every guarantee after each round.
 #[derive(Parser)]
-#[command(name = "tests/chaos")]
+#[command(name = "tests/run chaos")]
 struct Options {
     /// How long to run. The last round always completes.
     #[arg(long, default_value_t = 3)]
@@ -54,7 +54,7 @@ fn main() {
         support::run_on_disk(&format!("chaos_{seed}"), async |stage| {
             places.extend([stage.folder().to_owned(), stage.sockets().to_owned()]);
             if !stage.can_partition() {
-                eprintln!("tests/chaos: the network cannot be cut with loopback addresses; run it as root");
+                eprintln!("tests/run chaos: the network cannot be cut with loopback addresses; run it as root");
                 return 2;
             }
             tokio::select! {
@@ -76,7 +76,7 @@ fn main() {
         let mode = if no_faults { " --no-faults" } else { "" };
         let takeover = if fast_takeover { " --fast-takeover" } else { "" };
         let flow = if flow_control { " --flow-control" } else { "" };
-        eprintln!("\nRepeat it: tests/chaos --minutes {minutes} --seed {seed} --hosts {hosts}{mode}{takeover}{flow}");
+        eprintln!("\nRepeat it: tests/run chaos --minutes {minutes} --seed {seed} --hosts {hosts}{mode}{takeover}{flow}");
         1
     }));
 }

@@ -7,7 +7,7 @@ import random
 import re
 import struct
 
-from ..routed import HUNG, MYSQL, ROUTER, counters, mysqld, router, zookeeper
+from routed import HUNG, MYSQL, ROUTER, counters, mysqld, router, zookeeper
 from . import client, statements
 from .client import Client
 from .exceptions import AVOIDED, MASKS, lost_report

@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use support::{Cluster, Kind, Outcome, Writer, Written};
+use test_support::{Cluster, Kind, Outcome, Writer, Written};
 
 use super::screen::Screen;
 

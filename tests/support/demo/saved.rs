@@ -11,8 +11,8 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use support::interrupt::Interrupt;
-use support::{Cluster, Kind, Sandbox, repository};
+use test_support::interrupt::Interrupt;
+use test_support::{Cluster, Kind, Sandbox, repository};
 
 use super::screen::Screen;
 

@@ -3,8 +3,8 @@
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Statement};
 use serde_json::json;
-use support::test_bed::LIMIT;
-use support::{Cluster, Router, wait_for};
+use test_support::test_bed::LIMIT;
+use test_support::{Cluster, Router, wait_for};
 
 /// A connection, its open prepared statement and its router.
 pub(crate) struct Session {
