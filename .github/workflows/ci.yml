@@ -11,7 +11,7 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-latest
-    timeout-minutes: 120
+    timeout-minutes: 45
     # The tests install from Debian, and create network namespaces and mounts as root.
     container:
       image: rust:1.95-bookworm

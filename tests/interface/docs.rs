@@ -19,7 +19,7 @@ fn read(path: impl AsRef<Path>) -> String {
 }
 
 fn pages() -> Vec<PathBuf> {
-    [".", "crates/client", "docs", "docs/guides", "docs/internals", "docs/reference"]
+    [".", "crates/client", "docs", "docs/guides", "docs/internals", "docs/reference", "tests"]
         .into_iter()
         .flat_map(|directory| fs::read_dir(root().join(directory)).expect("the directory exists"))
         .map(|entry| entry.expect("the directory is readable").path())

@@ -50,7 +50,7 @@ impl Stall {
     /// Returns every combination, or those that `STALLS` selects, such as `Network/Primary/3500,Disk`.
     fn generate(is_pair: bool) -> Vec<Self> {
         use {Place::*, What::*};
-        let mut rng = Rng::new(std::env::var("CHAOS_SEED").map_or(0, |seed| seed.parse().expect("a number")));
+        let mut rng = Rng::new(std::env::var("SEED").map_or(0, |seed| seed.parse().expect("a number")));
         let filters = std::env::var("STALLS").unwrap_or_default();
         let mut stalls = Vec::new();
         for filter in filters.split(',') {

@@ -76,7 +76,9 @@ fn main() {
         let mode = if no_faults { " --no-faults" } else { "" };
         let takeover = if fast_takeover { " --fast-takeover" } else { "" };
         let flow = if flow_control { " --flow-control" } else { "" };
-        eprintln!("\nRepeat it: tests/run chaos --minutes {minutes} --seed {seed} --hosts {hosts}{mode}{takeover}{flow}");
+        eprintln!(
+            "\nRepeat it: tests/run chaos --minutes {minutes} --seed {seed} --hosts {hosts}{mode}{takeover}{flow}"
+        );
         1
     }));
 }

@@ -108,8 +108,8 @@ async fn recover(bed: &Bed) -> Vec<&'static str> {
 }
 
 fn seed() -> u64 {
-    let seed = std::env::var("CHAOS_SEED").map_or(1, |text| text.parse().expect("a number"));
-    println!("CHAOS_SEED={seed}");
+    let seed = std::env::var("SEED").map_or(1, |text| text.parse().expect("a number"));
+    println!("SEED={seed}");
     seed
 }
 
