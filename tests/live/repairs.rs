@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mysql_ha_core::roles::replica::repair::MANUAL_STOP_DELAY;
+use mysql_ha_core::retry::REPAIR_CLEAN_STOP;
 use serde_json::Value;
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless, renewed};
 use support::{Cluster, Kind, run, wait_for};
@@ -104,7 +104,7 @@ fn an_until_condition_outlasts_repairs_and_a_failover() {
         let until = format!("START REPLICA SQL_THREAD UNTIL SQL_BEFORE_GTIDS = '{mistake}'");
         db3.execute(&["STOP REPLICA SQL_THREAD", &until]).await;
         db1.execute(&[&format!("SET gtid_next = '{mistake}'"), "DROP TABLE app.precious"]).await;
-        tokio::time::sleep(MANUAL_STOP_DELAY + Duration::from_secs(5)).await;
+        tokio::time::sleep(REPAIR_CLEAN_STOP.delay + Duration::from_secs(5)).await;
         let status = cluster.subcommand("db2", &["status"]).await.stdout;
         assert!(status.contains("UNTIL"), "{status}");
         db1.kill(Kind::Mysqld);
@@ -134,7 +134,7 @@ fn an_applier_is_not_restarted_under_a_backup() {
         let (cluster, db2) = (&bed.cluster, bed.cluster.host("db2"));
         db2.execute(&["STOP REPLICA SQL_THREAD"]).await;
         let _backup = db2.hold("LOCK INSTANCE FOR BACKUP").await;
-        tokio::time::sleep(MANUAL_STOP_DELAY + Duration::from_secs(3)).await;
+        tokio::time::sleep(REPAIR_CLEAN_STOP.delay + Duration::from_secs(3)).await;
         status_reports(cluster, "db3", &["the applier is stopped during a backup", "LOCK INSTANCE FOR BACKUP"]).await;
         let running = "SELECT COUNT(*) FROM performance_schema.replication_applier_status WHERE SERVICE_STATE = 'ON'";
         assert_eq!(db2.value::<u64>(running).await, 0);

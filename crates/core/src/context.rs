@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::attempts::Attempts;
+use super::retry::Attempts;
 use crate::model::action::{Action, MysqlKind};
 use crate::model::facts::{Channel, ServerFacts};
 use crate::model::gtid::GtidSet;
@@ -141,7 +141,7 @@ impl<'a> Context<'a> {
 
     /// Returns false while `action` backs off after a failure.
     pub(crate) fn is_due(&self, action: &Action) -> bool {
-        !matches!(action, Action::Mysql(action) if !self.attempts(action.kind()).is_due())
+        !matches!(action, Action::Mysql(action) if self.attempts(action.kind()).is_withheld())
     }
 
     /// Updates `since`, which holds when a condition began for each member. It now holds for exactly `names`.

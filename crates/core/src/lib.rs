@@ -9,8 +9,6 @@
 #![allow(rustdoc::private_intra_doc_links)]
 
 pub mod admin;
-pub(crate) mod attempts;
-pub mod backoff;
 pub mod context;
 pub mod controller;
 pub mod decision;
@@ -32,6 +30,7 @@ pub mod readiness;
 pub mod records;
 pub mod recovery;
 pub mod report;
+pub mod retry;
 pub mod roles;
 pub mod standby;
 pub mod switchover;

@@ -56,7 +56,7 @@ fn required_change(ctx: &Context<'_>) -> Option<bool> {
         false => !replica.enabled && !replica.active,
     };
     // In `async` mode no commit waits, so the setting is left to the operator, except on a non-sync replica.
-    (!is_correct && (lossless || is_outside) && ctx.attempts(MysqlKind::Acknowledge).is_due()).then_some(on)
+    (!is_correct && (lossless || is_outside) && !ctx.attempts(MysqlKind::Acknowledge).is_withheld()).then_some(on)
 }
 
 /// Whether `topology` lets this server acknowledge.

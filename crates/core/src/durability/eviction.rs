@@ -34,7 +34,6 @@
 //! - Agents may be stopped deliberately during a pause, so no member is evicted then.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use super::members::{
     acknowledged_since, acknowledging_members, as_lossless_leader, as_lossless_primary, as_writable_primary,
@@ -50,9 +49,7 @@ use crate::model::records::{AgentRecord, Durability, DurabilityMode, Role, Topol
 use crate::model::results::AccountChange;
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
-
-/// How long an evicted member may stay connected before its connections are closed again.
-const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+use crate::retry;
 
 /// The primary's progress in evicting members. It lasts for one term.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -216,7 +213,7 @@ fn remove_evicted(
     let uuid = &topology.record.members.get(name)?.server_uuid;
     // If it is still connected, it uses an unrecorded account.
     if facts.replicas.iter().any(|connected| connected.eq_ignore_ascii_case(uuid)) {
-        state.eviction = state.eviction.take().filter(|_| ctx.now.since(since) < DISCONNECT_TIMEOUT);
+        state.eviction.take_if(|_| retry::EVICT_AGAIN.is_due(since, ctx.now));
         return None;
     }
     let watermark = acknowledged_since(ctx, since, durability.ack_count())?;
@@ -281,14 +278,13 @@ pub(crate) fn readmit(ctx: &Context<'_>) -> Option<Outcome> {
 /// Ends the delayed login of an evicted member whose agent is back. `STOP REPLICA` waits for that login, so the agent
 /// could not disable semi-sync, which its readmission needs.
 pub(crate) fn end_login_delays(ctx: &Context<'_>) -> Option<MysqlAction> {
-    const INTERVAL: Duration = Duration::from_secs(2);
     let topology = &as_writable_primary(ctx)?.record;
     let is_waiting = |agent: &AgentRecord| {
         let is_up = agent.server.as_ref().is_some_and(|server| server.healthy);
         let is_locked = topology.durability.is_locked_at(&agent.name, ctx.me());
         is_up && is_locked && is_refused(ctx, agent) && !may_connect(ctx, topology, &agent.name)
     };
-    let is_due = !ctx.attempts(MysqlKind::EndLoginDelays).returned_within(INTERVAL);
+    let is_due = ctx.attempts(MysqlKind::EndLoginDelays).is_due(retry::END_LOGIN_DELAYS);
     (is_due && ctx.others().any(is_waiting)).then_some(MysqlAction::EndLoginDelays)
 }
 

@@ -12,21 +12,18 @@
 //! - The action could undo a former primary's fence. `super_read_only` is disabled only while another member is
 //!   primary.
 //! - A manually fenced server is left alone.
-//! - Failures (missing privilege or library) are retried with backoff (`Backoff`).
+//! - Failures (missing privilege or library) are retried with backoff ([`retry::LOAD_PLUGINS`]).
 //! - A lock, such as a backup's, could block `super_read_only` for hours. The action then fails before changing
 //!   anything, which does not count as an attempt.
 
 use std::time::Duration;
 
-use crate::backoff::Backoff;
 use crate::context::Context;
 use crate::eligibility::problems::ReplicationProgress;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::records::DurabilityMode;
 use crate::model::time::Moment;
-
-/// Initial retry delay. It doubles with each attempt.
-const INITIAL_DELAY: Duration = Duration::from_secs(10);
+use crate::retry;
 
 /// An applier transaction that runs this long postpones loading.
 const LONG_TRANSACTION: Duration = Duration::from_secs(1);
@@ -39,7 +36,9 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Loading {
     /// When the current attempt was requested. `None` between attempts.
     pub(crate) asked: Option<Moment>,
-    backoff: Backoff,
+    tries: u32,
+    /// When the next attempt is due.
+    due: Moment,
 }
 
 /// Returns the action that loads the plugins, if `lossless` needs them and an attempt is due. `lift` is true on a
@@ -60,9 +59,8 @@ pub(crate) fn load(
     if lift && progress.is_stalled(LONG_TRANSACTION) {
         return None;
     }
-    let fresh = Loading { asked: None, backoff: Backoff::new(ctx.now, Duration::ZERO) };
-    let loading = state.get_or_insert(fresh);
-    if loading.backoff.left(ctx.now).is_some() {
+    let loading = state.get_or_insert(Loading { asked: None, tries: 0, due: ctx.now });
+    if ctx.now < loading.due {
         return None;
     }
     // Repeat until it completes, since a busy executor drops actions. Refresh a timestamp too old for `is_loading`.
@@ -70,12 +68,8 @@ pub(crate) fn load(
     loading.asked = Some(asked);
     let attempts = ctx.attempts(MysqlKind::LoadSemiSync);
     if attempts.returned_at() >= Some(asked) {
-        loading.asked = None;
-        if attempts.failure().is_some_and(|failure| !failure.touched) {
-            loading.backoff = Backoff::new(ctx.now, INITIAL_DELAY);
-        } else {
-            loading.backoff.count(ctx.now, INITIAL_DELAY);
-        }
+        let tries = if attempts.failure().is_some_and(|failure| !failure.touched) { 0 } else { loading.tries + 1 };
+        *loading = Loading { asked: None, tries, due: retry::LOAD_PLUGINS.after(tries).due_at(ctx.now) };
         return None;
     }
     Some(MysqlAction::LoadSemiSync { lift })

@@ -20,15 +20,10 @@ use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, Role, ServerRecord, Topology};
 use crate::model::time::Moment;
 use crate::model::timing;
-
-/// Initial delay before an unacknowledged marker is repeated. It doubles each time.
-const MARKER_DELAY: Duration = Duration::from_secs(3);
+use crate::retry;
 
 /// How long after a promotion a replica that reports a problem may still attach. It retries every second.
 const ATTACH_TIMEOUT: Duration = Duration::from_millis(1500);
-
-/// Maximum delay between markers.
-const MAX_MARKER_DELAY: Duration = Duration::from_secs(300);
 
 pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState) {
     let (Some(topology), Some(facts)) = (as_lossless_primary(ctx), ctx.facts()) else { return };
@@ -133,10 +128,7 @@ pub(crate) fn write_marker(ctx: &Context<'_>, state: &mut SyncState) -> Option<O
     }
     // A heartbeat is reported only after its timeout, so it may have been waiting already when a member joined.
     state.marked.retain(|_, marker| marker.joined <= ctx.view.server.unacknowledged);
-    let is_overdue = |marker: &Marker| {
-        let delay = (MARKER_DELAY * 2_u32.saturating_pow(marker.retries)).min(MAX_MARKER_DELAY);
-        ctx.now.since(marker.at) >= delay
-    };
+    let is_overdue = |marker: &Marker| retry::MARKER.after(marker.retries).is_due(marker.at, ctx.now);
     // With too few replicas, each marker would block a session until the connections ran out.
     let enough = durability.is_enough(acknowledging_members(ctx, durability).count());
     let due =

@@ -49,6 +49,7 @@ use crate::model::records::{RejoinProgress, Role};
 use crate::model::voting::VotingRules;
 use crate::records::topology;
 use crate::recovery::preconditions::count_other_acknowledgers;
+use crate::retry;
 
 /// Marks a member as `retiring` if enough others remain, and unmarks it if it recovers. A member retires if it has not
 /// acknowledged for a lease TTL, lacks filtered data, is non-sync, or is in our zone
@@ -170,7 +171,7 @@ pub(crate) fn remove(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
 
 /// Kills the dump thread of a member's last semi-sync connection, at most once per heartbeat interval.
 fn end_old_connection(ctx: &Context<'_>, name: &str, uuid: String) -> Option<Outcome> {
-    (!ctx.attempts(MysqlKind::DisconnectReplicas).returned_within(ctx.view.config.heartbeat_interval)).then(|| {
+    ctx.attempts(MysqlKind::DisconnectReplicas).is_due(retry::every(ctx.view.config.heartbeat_interval)).then(|| {
         let text = format!("{name} has disabled semi-sync; closing its old connection");
         let action = MysqlAction::DisconnectReplicas { replicas: [uuid].into() };
         Outcome::wait(Role::Primary, Reason::Primary, text).mysql(action)

@@ -148,7 +148,7 @@ pub(crate) fn raise_ack_count(ctx: &Context<'_>, tracker: &Tracker) -> Option<Ou
     let count = tracker.ack_count(durability.ack_count());
     let too_low =
         count > durability.ack_count() && !durability.degraded && ctx.facts()?.semi_sync.waits_for_any()? < count;
-    let backing_off = !ctx.attempts(MysqlKind::AwaitAcknowledgements).is_due();
+    let backing_off = ctx.attempts(MysqlKind::AwaitAcknowledgements).is_withheld();
     (too_low && ctx.may_write() && ctx.writable() && ctx.healthy() && !backing_off).then(|| {
         let text = format!("unmanaged semi-sync replica detected; raising the ack count to {count}");
         Outcome::wait(Role::Primary, Reason::Primary, text).mysql(MysqlAction::AwaitAcknowledgements { count })

@@ -7,8 +7,6 @@
 //! An application's account can log such statements without pause. Each reading is therefore classified before it is
 //! used ([`newly_logged`]), or the server would be errant for a moment after each.
 
-use std::time::Duration;
-
 use crate::context::Context;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::facts::ServerFacts;
@@ -16,9 +14,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::records::Master;
 use crate::model::server::Server;
 use crate::model::snapshot::ClusterSnapshot;
-
-/// Minimum time between two attempts to reconcile.
-const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
+use crate::retry;
 
 /// The transactions without data changes that a scan of the binary log found.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -124,7 +120,7 @@ pub(crate) fn reconcile(ctx: &Context<'_>, primary: &Master) -> Option<MysqlActi
     let stable = topology.primary.is_some() && !topology.draining;
     // Publish first: if the primary dies right after the commit, the other replicas need our proof.
     let published = ctx.server_of(ctx.me())?.no_ops.contains(&set);
-    let due = !ctx.attempts(MysqlKind::ReconcileNoOps).returned_within(RECONCILE_INTERVAL);
+    let due = ctx.attempts(MysqlKind::ReconcileNoOps).is_due(retry::RECONCILE_NO_OPS);
     if set.is_empty() || !stable || !published || !due {
         return None;
     }

@@ -14,9 +14,7 @@ use crate::context::Context;
 use crate::model::records::{PrePromoteRecord, Progress, Topology};
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
-
-/// How long after a veto the hook is retried in an unfinished election, in case the cause has been fixed.
-pub const HOOK_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+use crate::retry;
 
 /// Whether this server may be promoted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,7 +42,7 @@ pub(crate) fn due(ctx: &Context<'_>, leading: Option<Moment>) -> Option<String> 
     let occasion = election_attempt(ctx).filter(|_| is_promotion(ctx))?;
     let asked = asked.filter(|asked| asked.occasion == occasion && asked.at >= election_start);
     let due = asked.is_none_or(|asked| {
-        asked.answer.as_ref().is_some_and(|(answer, at)| answer.is_err() && ctx.now >= *at + HOOK_RETRY_INTERVAL)
+        asked.answer.as_ref().is_some_and(|(answer, at)| answer.is_err() && retry::ELECTION_TURN.is_due(*at, ctx.now))
     });
     due.then_some(occasion)
 }

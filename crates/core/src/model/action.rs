@@ -15,7 +15,7 @@ pub use mysql_ha_topology::model::path::Path;
 use super::gtid::GtidSet;
 use super::reason::Reason;
 use super::records::{
-    AgentRecord, HistoryRecord, Incident, Lease, Maintenance, Master, Pause, SwitchoverRequest, Topology, Vote,
+    AgentRecord, HistoryRecord, Incident, Lease, Maintenance, Master, Member, Pause, SwitchoverRequest, Topology, Vote,
 };
 use super::rejoin::{CloneParams, RejoinResult};
 use super::time::Moment;
@@ -428,6 +428,12 @@ impl MysqlKind {
 }
 
 impl MysqlAction {
+    /// Returns the [`Self::FenceRemote`] for `member`.
+    pub(crate) fn fence_remote(member: &Member, limit: Duration, acknowledged: bool) -> Self {
+        let (address, server_uuid) = (member.address.clone(), member.server_uuid.clone());
+        Self::FenceRemote { address, server_uuid, limit, acknowledged }
+    }
+
     /// Returns whether the action enables replica-side semi-sync.
     #[must_use]
     pub(crate) fn enables(&self) -> bool {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::action::{ActionId, AwaitedHook, MysqlAction, MysqlKind};
 use super::time::Moment;
 
-/// What the agent's actions have returned. Rules read it through `core::attempts`. The public fields are effects that
+/// What the agent's actions have returned. Rules read it through [`crate::retry`]. The public fields are effects that
 /// must outlast the next attempt.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct ActionResults {

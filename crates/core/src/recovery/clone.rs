@@ -23,9 +23,6 @@ pub(crate) struct Attempt {
     pub(crate) asked: Moment,
 }
 
-/// Delay between clone attempts. It also gives mysqld time to exit after a completed clone.
-pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(5);
-
 /// The sum of all timeouts in the action that starts a clone.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(700);
 
@@ -55,7 +52,7 @@ pub(crate) fn start(
     let attempts = ctx.attempts(MysqlKind::Clone);
     // The action failed before writing its state file (a `state_dir` disk error).
     if let Some(failure) = last.as_ref().and_then(|known| attempts.since(known.asked).failure()) {
-        if !attempts.is_due() {
+        if attempts.is_withheld() {
             return waiting(format!("cannot clone yet: {}", failure.why));
         }
         *last = None;

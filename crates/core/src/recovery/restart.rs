@@ -10,7 +10,7 @@
 //!
 //! # Race conditions, case by case
 //!
-//! 1. **systemd restarts mysqld** (`Restart=`). → It gets [`INITIAL_DELAY`] to do so. After that, we check the unit and
+//! 1. **systemd restarts mysqld** (`Restart=`). → It gets the first delay to do so. After that, we check the unit and
 //!    wait while it is busy. We stop once mysqld has been seen again.
 //! 2. **An operator stops the unit at the same time.** → A stop is not a fence, even if `prestop` kills mysqld. If our
 //!    fence overlaps it, `prestop` has recorded the incarnation, which we leave down. Without `prestop`, a stop in
@@ -26,7 +26,7 @@
 //!    it kills the new incarnation, the same backoff continues.
 //! 6. **`prestart` would wait in vain for a new primary.** → Without a primary, the start is delayed by
 //!    [`DELAY_WITHOUT_PRIMARY`]. It then proceeds, because the election may need this server.
-//! 7. **The unit's start limit was reached.** → We run `reset-failed` first. Our backoff ([`crate::backoff`])
+//! 7. **The unit's start limit was reached.** → We run `reset-failed` first. Our backoff ([`retry::START_MYSQLD`])
 //!    replaces that limit.
 //! 8. **The server must stay down**: manual fence, not a member, masked or unknown unit, maintenance, a pause, or no
 //!    ZooKeeper to check for one. → It is left alone, and `status` says why.
@@ -34,7 +34,6 @@
 
 use std::time::Duration;
 
-use crate::backoff::{Backoff, TRIES};
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::eligibility::policy;
@@ -45,9 +44,7 @@ use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::model::time::Moment;
 use crate::model::unit::{Start, Termination, Terminator, Unit};
-
-/// How long systemd gets to restart mysqld first. Also the initial retry delay, which then doubles.
-pub const INITIAL_DELAY: Duration = Duration::from_secs(5);
+use crate::retry::{self, TRIES};
 
 /// Delay before the first start while there is no primary.
 pub const DELAY_WITHOUT_PRIMARY: Duration = Duration::from_secs(30);
@@ -60,7 +57,11 @@ const MAX_UNIT_STATE_AGE: Duration = Duration::from_secs(10);
 pub(crate) struct Restart {
     /// When this agent noticed it.
     since: Moment,
-    backoff: Backoff,
+    /// When it was last seen down.
+    seen: Moment,
+    tries: u32,
+    /// When the next attempt is due.
+    due: Moment,
 }
 
 /// A mysqld that is down because of a fence or a clone.
@@ -83,7 +84,7 @@ pub(crate) fn after_clone(ctx: &Context<'_>, state: &mut Option<Restart>) -> Opt
     let record = ctx.view.server.clone_record.as_ref()?;
     let down = down(ctx).filter(|down| down.termination.terminator == Terminator::Clone)?;
     let cause = format!("the clone from {} is complete and mysqld has exited", record.donor);
-    Some(start(ctx, state, &down, INITIAL_DELAY, Reason::Rebuilding, &cause))
+    Some(start(ctx, state, &down, retry::START_MYSQLD.delay, Reason::Rebuilding, &cause))
 }
 
 /// Starts a mysqld that a fence killed, while there is no primary.
@@ -95,14 +96,14 @@ pub(crate) fn without_primary(ctx: &Context<'_>, state: &mut Option<Restart>) ->
 /// Starts a mysqld that a fence killed, while another member is primary.
 pub(crate) fn as_replica(ctx: &Context<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
     let down = down_by_fence(ctx)?;
-    Some(start(ctx, state, &down, INITIAL_DELAY, Reason::Unhealthy, FENCED))
+    Some(start(ctx, state, &down, retry::START_MYSQLD.delay, Reason::Unhealthy, FENCED))
 }
 
 /// Starts a mysqld that a fence killed, on a primary that keeps its role (`outcome`). There is no election to wait for.
 pub(crate) fn as_primary(ctx: &Context<'_>, state: &mut Option<Restart>, outcome: Outcome) -> Outcome {
     // Let `outcome` publish first that no server is writable.
     let Some(down) = down_by_fence(ctx).filter(|_| outcome.actions.is_empty()) else { return outcome };
-    let started = start(ctx, state, &down, INITIAL_DELAY, outcome.reason, FENCED);
+    let started = start(ctx, state, &down, retry::START_MYSQLD.delay, outcome.reason, FENCED);
     Outcome { role: outcome.role, detail: join(&outcome.detail, &started.detail), ..started }
 }
 
@@ -134,7 +135,7 @@ fn down_by_fence<'a>(ctx: &Context<'a>) -> Option<Down<'a>> {
     down(ctx).filter(|down| down.termination.terminator == Terminator::Fence)
 }
 
-/// Starts the unit when an attempt is due, or reports why not.
+/// Starts the unit when an attempt is due, or reports why not. `delay` precedes the first attempt.
 fn start(
     ctx: &Context<'_>,
     state: &mut Option<Restart>,
@@ -144,21 +145,20 @@ fn start(
     cause: &str,
 ) -> Outcome {
     let wait = |text: String| Outcome::wait(Role::Replica, reason, format!("{cause}; {text}"));
-    let initial = Restart { since: ctx.now, backoff: Backoff::new(ctx.now, INITIAL_DELAY) };
-    let restart = state.get_or_insert(initial);
-    restart.backoff.record_failure(ctx.now);
+    let restart = state.get_or_insert(Restart { since: ctx.now, seen: ctx.now, tries: 0, due: ctx.now });
+    restart.seen = ctx.now;
     if let Some(why) = why_not_start(ctx, down) {
         return wait(why);
     }
-    let earliest = restart.since + delay;
-    let left = restart.backoff.left(ctx.now).max((ctx.now < earliest).then(|| earliest.since(ctx.now)));
-    if let Some(left) = left {
-        return wait(match restart.backoff.is_exhausted() {
+    let due = restart.due.max(restart.since + delay);
+    if ctx.now < due {
+        return wait(match restart.tries > TRIES {
             true => describe_failure(ctx, down.unit),
-            false => describe_wait(ctx, down.unit, left, restart.backoff.tries + 1),
+            false => describe_wait(ctx, down.unit, due.until(ctx.now), restart.tries + 1),
         });
     }
-    let tries = restart.backoff.count(ctx.now, INITIAL_DELAY);
+    let tries = restart.tries + 1;
+    (restart.tries, restart.due) = (tries, retry::START_MYSQLD.after(tries).due_at(ctx.now));
     let (starting, given_up) = (format!("starting {}", down.unit), describe_failure(ctx, down.unit));
     let outcome = wait(if tries > TRIES { given_up.clone() } else { starting.clone() }).act(Action::StartUnit);
     let detail = match tries {
@@ -240,6 +240,6 @@ fn describe_failure(ctx: &Context<'_>, unit: &str) -> String {
 /// Resets the backoff once mysqld has been healthy for a while.
 pub(crate) fn reset_backoff(ctx: &Context<'_>, state: &mut Option<Restart>) {
     if ctx.healthy() {
-        *state = state.take().filter(|restart| !restart.backoff.is_over(ctx.now));
+        state.take_if(|restart| retry::is_forgotten(restart.tries, restart.seen, ctx.now));
     }
 }

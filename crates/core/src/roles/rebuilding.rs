@@ -13,11 +13,9 @@ use crate::model::rejoin::{ATTEMPTS, CloneProgress, CloneRecord, CloneState};
 use crate::model::rule::Rule;
 use crate::model::time::Moment;
 use crate::quorum;
-use crate::recovery::clone::{self, Attempt, RETRY_DELAY, START_TIMEOUT};
+use crate::recovery::clone::{self, Attempt, START_TIMEOUT};
 use crate::recovery::{preconditions, restart};
-
-/// Retry interval after `ATTEMPTS` failures, if the data is already gone. The cause may have been fixed since.
-const SLOW_RETRY_DELAY: Duration = Duration::from_secs(600);
+use crate::retry;
 
 /// A clone that stalls this long with an unhealthy donor is aborted. MySQL itself would wait for minutes.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -125,7 +123,7 @@ fn monitor(ctx: &Context<'_>, state: &mut Rebuilding, last: &mut Option<Attempt>
 /// Hands a clone that failed at `since` over to an operator. The report ([`crate::report::agent_record`]) is
 /// delayed, because a completed clone can look failed until mysqld exits.
 fn await_operator(ctx: &Context<'_>, since: Moment, text: String) -> Outcome {
-    let reason = if ctx.now.since(since) < RETRY_DELAY { Reason::Rebuilding } else { Reason::WaitingForRejoin };
+    let reason = if retry::CLONE.is_due(since, ctx.now) { Reason::WaitingForRejoin } else { Reason::Rebuilding };
     Outcome::wait(Role::Replica, reason, text)
 }
 
@@ -187,7 +185,7 @@ fn handle_failure(
         }
         // If the state file is unreadable, the data may be good. Only an operator may discard it.
         let unknown = record.incarnation.is_empty();
-        if unknown || ctx.now.since(since) < SLOW_RETRY_DELAY {
+        if unknown || !retry::CLONE_AFTER_GIVING_UP.is_due(since, ctx.now) {
             let tries = if unknown { "" } else { ", retrying every 10 minutes" };
             let text = format!("gave up, and this server's data is gone{tries}; {failure_text}");
             let hint = format!(
@@ -205,7 +203,7 @@ fn handle_failure(
         return clone::waiting(format!("cannot retry until this server is read-only; {failure_text}"));
     }
     // The action can fail before it has recorded the new attempt.
-    if ctx.now.since(since) < RETRY_DELAY || !ctx.attempts(MysqlKind::Clone).is_due() {
+    if !retry::CLONE.is_due(since, ctx.now) || ctx.attempts(MysqlKind::Clone).is_withheld() {
         return clone::waiting(format!("retrying from {} shortly; {failure_text}", donor.name));
     }
     // Attempts are numbered per request, and a new request supersedes the old one.

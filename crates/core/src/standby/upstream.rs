@@ -13,15 +13,10 @@ use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::model::remote::RemoteServer;
 use crate::model::time::Moment;
+use crate::retry;
 
 /// A replica of the source is chosen up to the first lag, and left above the second.
 const RELAY_LAG: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(5)];
-
-/// How long a channel gets to connect, before it is started again or another server is tried.
-const CONNECT_TIME: Duration = Duration::from_secs(5);
-
-/// How often a diverged leader is compared again, or a working channel tries in vain to move to a replica.
-const SLOW_RETRY: Duration = Duration::from_secs(10);
 
 /// How long one action waits for the applier.
 pub(super) const WAIT_SLICE: Duration = Duration::from_millis(250);
@@ -67,10 +62,10 @@ pub(crate) fn follow(ctx: &Context<'_>, link: &Link) -> Option<Outcome> {
         let text = "disabling semi-sync: a standby does not acknowledge its source".to_owned();
         return facts.semi_sync.may_acknowledge().then(|| outcome(text).mysql(MysqlAction::Acknowledge { on: false }));
     }
-    let delay = match () {
-        () if !server.errant.is_empty() || (is_working && attempts.failure().is_some()) => SLOW_RETRY,
-        () if has_source => CONNECT_TIME,
-        () => Duration::from_secs(1),
+    let retry = match () {
+        () if !server.errant.is_empty() || (is_working && attempts.failure().is_some()) => retry::FOLLOW_SLOWLY,
+        () if has_source => retry::FOLLOW_AGAIN,
+        () => retry::FOLLOW,
     };
     let action = MysqlAction::FollowSource {
         address: head.address.clone(),
@@ -79,7 +74,7 @@ pub(crate) fn follow(ctx: &Context<'_>, link: &Link) -> Option<Outcome> {
         known: local.clone(),
     };
     let text = format!("standby: connecting to {} at {wanted}", link.remote);
-    (!attempts.returned_within(delay)).then(|| outcome(text).mysql(action))
+    attempts.is_due(retry).then(|| outcome(text).mysql(action))
 }
 
 /// Returns the GTIDs that the leader has assigned, and that the source is not known to have.
@@ -91,7 +86,7 @@ fn own_transactions(facts: &ServerFacts, head: &RemoteServer, local: &GtidSet) -
 /// a failover there could leave the standby with one that the next primary lacks.
 fn relay<'a>(ctx: &Context<'a>, facts: &ServerFacts) -> Option<&'a RemoteServer> {
     let (received, channel) = (facts.received(), facts.channel.as_ref());
-    let is_connecting = ctx.attempts(MysqlKind::FollowSource).returned_within(CONNECT_TIME);
+    let is_connecting = !ctx.attempts(MysqlKind::FollowSource).is_due(retry::FOLLOW_AGAIN);
     let is_current = |relay: &RemoteServer| channel.is_some_and(|channel| channel.source == relay.address);
     let is_usable = |relay: &&RemoteServer| {
         let is_failing = is_current(relay) && !is_connecting && channel.is_some_and(|it| it.io == IoThread::Connecting);
@@ -107,7 +102,7 @@ pub(crate) fn reconcile(ctx: &Context<'_>, link: &Link) -> Option<MysqlAction> {
     let head = source(ctx, link).filter(|head| head.writable && link.remote.is_cluster())?;
     let local = link.local.clone().filter(|_| ctx.own_master().is_some()).unwrap_or_default();
     let set = ctx.view.server.no_ops.union(&local).subtract(&head.executed).of_others(&head.server_uuid);
-    let is_due = !set.is_empty() && !ctx.attempts(MysqlKind::ReconcileNoOps).returned_within(Duration::from_secs(1));
+    let is_due = !set.is_empty() && ctx.attempts(MysqlKind::ReconcileNoOps).is_due(retry::RECONCILE_NO_OPS);
     let (address, server_uuid) = (head.address.clone(), head.server_uuid.clone());
     is_due.then_some(MysqlAction::ReconcileNoOps { address, server_uuid, set })
 }

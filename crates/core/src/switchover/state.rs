@@ -1,7 +1,5 @@
 //! The old primary's state during a switchover, and the request that it serves.
 
-use std::time::Duration;
-
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::model::action::{Demotion, Op, Path, Purpose, Record};
@@ -9,12 +7,7 @@ use crate::model::reason::Reason;
 use crate::model::records::{DrainRecord, Handover, Progress, Role, SwitchoverRequest, Topology};
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
-
-/// Delay between attempts to disable writes.
-const RETRY_DELAY: Duration = Duration::from_secs(4);
-
-/// Retry delay if a blocking session was found before writes were affected.
-const RECHECK_DELAY: Duration = Duration::from_millis(500);
+use crate::retry;
 
 /// How far a switchover has come. An attempt runs from `CheckingBlockers` to `DisablingWrites`.
 #[derive(Debug, Clone, PartialEq)]
@@ -153,7 +146,8 @@ impl ActiveSwitchover {
     pub(super) fn back_off(&mut self, why: &str, touched: bool, now: Moment) -> Phase {
         self.failure = Some(why.to_owned());
         self.tries += u32::from(touched);
-        Phase::BackingOff { until: now + if touched { RETRY_DELAY } else { RECHECK_DELAY } }
+        let retry = if touched { retry::SWITCHOVER } else { retry::SWITCHOVER_BLOCKED };
+        Phase::BackingOff { until: retry.due_at(now) }
     }
 }
 

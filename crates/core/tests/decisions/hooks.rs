@@ -7,7 +7,6 @@ use fixtures::world::{
 };
 use mysql_ha_core::context::Context;
 use mysql_ha_core::hooks::events::{Call, Event, HookTracker};
-use mysql_ha_core::hooks::pre_promote::HOOK_RETRY_INTERVAL;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{MemberState, PrePromoteRecord, Progress};
 use mysql_ha_core::model::results::{Answer, HookRun};
@@ -15,6 +14,7 @@ use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::server::Process;
 use mysql_ha_core::model::snapshot::{Node, Session};
 use mysql_ha_core::model::time::Moment;
+use mysql_ha_core::retry;
 
 use super::scenarios::Add;
 
@@ -122,7 +122,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
 fn vetoed_hook_is_retried_after_a_delay() {
     let mut world = voted().with(hook_ran("epoch 8", veto())).with(|w| w.vote(2).priority = 0);
     assert_eq!(names(&world.step()), Vec::<String>::new());
-    world.now = NOW + HOOK_RETRY_INTERVAL;
+    world.now = NOW + retry::ELECTION_TURN.delay;
     assert_eq!(names(&world.step()), ["RunHook"]);
 }
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use fixtures::world::{NOW, World, primary, replica, request, seen};
-use mysql_ha_core::backoff::TRIES;
 use mysql_ha_core::decision::Decision;
 use mysql_ha_core::model::action::{Action, MysqlKind, Op, Path, Record};
 use mysql_ha_core::model::facts::IoThread;
@@ -11,7 +10,7 @@ use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{Lease, Progress};
 use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::snapshot::Node;
-use mysql_ha_core::roles::replica::repair::MANUAL_STOP_DELAY;
+use mysql_ha_core::retry::{REPAIR_CLEAN_STOP, TRIES};
 
 use super::scenarios::Add;
 
@@ -125,7 +124,7 @@ fn applier_stays_stopped_under_a_backup_unless_commits_need_the_replica() {
         let mut world = ran().with(change);
         (world.channel().sql_running, world.channel().backup) = (false, Some("session 9".into()));
         world.step();
-        later(&mut world, MANUAL_STOP_DELAY * 2);
+        later(&mut world, REPAIR_CLEAN_STOP.delay * 2);
         repair_and_incident(&world.step()).0
     };
     assert!(!restarts(|_| {}));
@@ -216,8 +215,8 @@ fn cleanly_stopped_thread_gets_a_grace_period() {
         world.step();
         Duration::from_secs(an_hour(&mut world).0[0])
     };
-    assert_eq!(first(manual), MANUAL_STOP_DELAY);
-    assert_eq!(first(|w| w.channel().sql_running = false), MANUAL_STOP_DELAY);
+    assert_eq!(first(manual), REPAIR_CLEAN_STOP.delay);
+    assert_eq!(first(|w| w.channel().sql_running = false), REPAIR_CLEAN_STOP.delay);
     // The agent died while it turned the old primary into a replica.
     let half_way = |w: &mut World| {
         w.channel().sql_running = false;
@@ -231,11 +230,11 @@ fn cleanly_stopped_thread_gets_a_grace_period() {
         w.channel().sql_running = false;
         w.step();
         w.channel().sql_running = true;
-        later(w, MANUAL_STOP_DELAY);
+        later(w, REPAIR_CLEAN_STOP.delay);
         assert_eq!(w.step().rule, Rule::SteadyReplica);
         w.channel().sql_running = false;
     };
-    assert_eq!(first(once_before), MANUAL_STOP_DELAY);
+    assert_eq!(first(once_before), REPAIR_CLEAN_STOP.delay);
 }
 
 #[test]

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use fixtures::world::{NOW, World, primary, replica, vacant};
-use mysql_ha_core::backoff::TRIES;
 use mysql_ha_core::decision::Decision;
 use mysql_ha_core::model::action::Action;
 use mysql_ha_core::model::records::{Lease, Mode, Role};
@@ -12,7 +11,8 @@ use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::server::{Health, Process};
 use mysql_ha_core::model::snapshot::Node;
 use mysql_ha_core::model::unit::{Start, Termination, Terminator, Unit, UnitObservation};
-use mysql_ha_core::recovery::restart::{DELAY_WITHOUT_PRIMARY, INITIAL_DELAY};
+use mysql_ha_core::recovery::restart::DELAY_WITHOUT_PRIMARY;
+use mysql_ha_core::retry::{START_MYSQLD, TRIES};
 
 use super::repair::incident_detail;
 use super::scenarios::Add;
@@ -71,14 +71,14 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "unhealthy",
         "StartUnit Incident",
         "mysqld has not been restarted",
-        with_restart_grace(fenced(), INITIAL_DELAY),
+        with_restart_grace(fenced(), START_MYSQLD.delay),
     );
     case(
         Rule::StartWithoutPrimary,
         "unhealthy",
         "",
         "killed by a fence, and an election can complete",
-        with_restart_grace(down(vacant(), Terminator::Fence), INITIAL_DELAY),
+        with_restart_grace(down(vacant(), Terminator::Fence), START_MYSQLD.delay),
     );
     case(
         Rule::StartWithoutPrimary,
@@ -94,14 +94,14 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "rebuilding",
         "StartUnit Incident",
         "clone complete, and mysqld has not been restarted",
-        with_restart_grace(copied(), INITIAL_DELAY),
+        with_restart_grace(copied(), START_MYSQLD.delay),
     );
     case(
         Rule::MonitorClone,
         "rebuilding",
         "",
         "mysqld exited in the middle of a clone",
-        with_restart_grace(copied().with(|w| w.view.server.termination = None), INITIAL_DELAY),
+        with_restart_grace(copied().with(|w| w.view.server.termination = None), START_MYSQLD.delay),
     );
     // A restarted agent has never seen the process.
     let restarted = |w: &mut World| {
@@ -113,7 +113,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "unhealthy",
         "StartUnit Incident",
         "the agent was restarted between the kill and the start",
-        with_restart_grace(fenced().with(restarted), INITIAL_DELAY),
+        with_restart_grace(fenced().with(restarted), START_MYSQLD.delay),
     );
     let no_termination = |w: &mut World| w.view.server.termination = None;
     case(
@@ -121,21 +121,21 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "unhealthy",
         "",
         "stopped manually, or crashed",
-        with_restart_grace(fenced().with(no_termination), INITIAL_DELAY),
+        with_restart_grace(fenced().with(no_termination), START_MYSQLD.delay),
     );
     case(
         Rule::ReplicaUnavailable,
         "unhealthy",
         "",
         "no unit is named",
-        with_restart_grace(fenced().with(|w| w.view.config.service_unit = None), INITIAL_DELAY),
+        with_restart_grace(fenced().with(|w| w.view.config.service_unit = None), START_MYSQLD.delay),
     );
     case(
         Rule::ReplicaUnavailable,
         "unhealthy",
         "",
         "another mysqld is there",
-        with_restart_grace(fenced().with(|w| w.view.server.process = Process::Started), INITIAL_DELAY),
+        with_restart_grace(fenced().with(|w| w.view.server.process = Process::Started), START_MYSQLD.delay),
     );
 }
 
@@ -154,7 +154,7 @@ fn a_primary_that_keeps_its_role_is_started() {
             "the agent must first check that no member is writable"
         );
         world.topology().primary = None;
-        let mut world = with_restart_grace(world, INITIAL_DELAY);
+        let mut world = with_restart_grace(world, START_MYSQLD.delay);
         world.local_lease().until = world.now + Duration::from_secs(3);
         let decision = world.step();
         assert_eq!((decision.rule, decision.outcome.role), (Rule::PrimaryExited, Role::Primary));
@@ -214,7 +214,7 @@ fn starts(decision: &Decision) -> bool {
 
 /// Asserts that mysqld is not started for an hour, and returns the explanation.
 fn left_stopped(world: World) -> String {
-    let mut world = with_restart_grace(world, INITIAL_DELAY);
+    let mut world = with_restart_grace(world, START_MYSQLD.delay);
     for _ in 0..360 {
         assert!(!starts(&world.step()), "{}", world.step().outcome.detail);
         later(&mut world, Duration::from_secs(10));
@@ -291,7 +291,7 @@ fn pause_and_manual_fence_keep_mysqld_down() {
 /// `core::recovery::restart`).
 #[test]
 fn pending_start_is_awaited_and_rechecked() {
-    let mut world = with_restart_grace(down(replica(), Terminator::Fence), INITIAL_DELAY);
+    let mut world = with_restart_grace(down(replica(), Terminator::Fence), START_MYSQLD.delay);
     assert!(starts(&world.step()));
     world.view.server.start = Start::UnderWay;
     for _ in 0..60 {
@@ -308,7 +308,7 @@ fn pending_start_is_awaited_and_rechecked() {
     later(&mut world, Duration::from_secs(2));
     assert!(starts(&world.step()), "mysqld has failed again");
     // The unit state is stale.
-    let mut world = with_restart_grace(down(replica(), Terminator::Fence), INITIAL_DELAY);
+    let mut world = with_restart_grace(down(replica(), Terminator::Fence), START_MYSQLD.delay);
     world.now = world.now + Duration::from_secs(11);
     assert!(!starts(&world.step()));
 }

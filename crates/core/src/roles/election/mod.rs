@@ -19,22 +19,21 @@ use crate::context::Context;
 use crate::decision::{Outcome, Ruling, require, try_rule};
 use crate::eligibility::{candidates, no_ops, policy};
 use crate::fencing::failsafe;
-use crate::fencing::remote::RemoteFence;
 use crate::flushing;
-use crate::hooks::pre_promote::HOOK_RETRY_INTERVAL;
 use crate::local_state::LocalState;
 use crate::message::{plural, with_hint};
-use crate::model::action::{Action, MysqlAction, Op, Path, Purpose, Record};
+use crate::model::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose, Record};
 use crate::model::backlog::Backlog;
 use crate::model::facts::{Channel, ServerFacts};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{Member, ServerRecord, Vote};
 use crate::model::rule::Rule;
-use crate::model::time::milliseconds;
+use crate::model::time::{Moment, milliseconds};
 use crate::quorum::{self, Ranking, Shortfall};
 use crate::records::topology;
 use crate::recovery::restart;
+use crate::retry;
 
 /// Timeout for one attempt to fence the old primary before a claim.
 const PAUSED_FENCE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -83,7 +82,7 @@ pub(crate) fn step(ctx: &Context<'_>, election: &mut Election, local: &LocalStat
         Phase::FencingPausedPrimary(fence) => fence_paused_primary(ctx, election, fence).by(Rule::FencePausedPrimary),
         Phase::FencingOldPrimary { name, member } => {
             let text = format!("no primary, but {name} may still be writable; fencing it remotely");
-            wait(cause, text).mysql(RemoteFence::action(member, FENCE_TIMEOUT, true)).by(Rule::FenceBeforeVoting)
+            wait(cause, text).mysql(MysqlAction::fence_remote(member, FENCE_TIMEOUT, true)).by(Rule::FenceBeforeVoting)
         }
         Phase::FencingLocalServer => {
             let text = "no primary; fencing this server before voting, because it may still commit";
@@ -147,7 +146,7 @@ fn check<'a>(candidate: Candidate<'a>, election: &mut Election) -> Result<Won<'a
 }
 
 /// Fences the holder of a paused lease, again and again until that proves it read-only.
-fn fence_paused_primary(ctx: &Context<'_>, election: &Election, fence: Option<(&Member, RemoteFence)>) -> Outcome {
+fn fence_paused_primary(ctx: &Context<'_>, election: &Election, fence: Option<(&Member, Moment)>) -> Outcome {
     let old = election.from.as_deref().unwrap_or("the old primary");
     let blocked = |why: &str| {
         let text = format!(
@@ -155,12 +154,14 @@ fn fence_paused_primary(ctx: &Context<'_>, election: &Election, fence: Option<(&
         );
         with_hint(&text, "bring that host back, or use 'promote --allow-data-loss' if it is certainly powered off")
     };
-    let Some((member, fence)) = fence else { return wait(Reason::Paused, blocked("it is not a cluster member")) };
-    let text = match fence.result(ctx).and_then(Result::err) {
+    let Some((member, asked)) = fence else { return wait(Reason::Paused, blocked("it is not a cluster member")) };
+    let attempts = ctx.attempts(MysqlKind::FenceRemote);
+    let text = match attempts.since(asked).failure() {
         Some(failure) => blocked(&failure.why),
         None => format!("{old} may be writable under a paused lease; fencing it before the election"),
     };
-    let action = RemoteFence::is_due(ctx).then(|| RemoteFence::action(member, PAUSED_FENCE_TIMEOUT, true));
+    let action =
+        attempts.is_due(retry::REMOTE_FENCE).then(|| MysqlAction::fence_remote(member, PAUSED_FENCE_TIMEOUT, true));
     wait(Reason::Paused, text).maybe_mysql(action)
 }
 
@@ -352,6 +353,6 @@ fn handle_veto(candidate: Candidate<'_>, election: &mut Election, why: &str) -> 
     if yielding::can_yield(candidate, election) {
         return end_turn(candidate, election, Reason::HookFailed, &why);
     }
-    let text = format!("no other candidate can take over, retrying every {} s: {why}", HOOK_RETRY_INTERVAL.as_secs());
-    wait(Reason::HookFailed, text)
+    let seconds = retry::ELECTION_TURN.delay.as_secs();
+    wait(Reason::HookFailed, format!("no other candidate can take over, retrying every {seconds} s: {why}"))
 }

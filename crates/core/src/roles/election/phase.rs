@@ -11,13 +11,14 @@ use super::takeover;
 use super::yielding::Setback;
 use crate::eligibility::candidates;
 use crate::eligibility::policy::{self, ENABLE_WRITES_WITHIN};
-use crate::fencing::remote::RemoteFence;
 use crate::hooks::pre_promote::{self, PrePromoteState};
+use crate::model::action::MysqlKind;
 use crate::model::facts::IoThread;
 use crate::model::gtid::GtidSet;
 use crate::model::records::{DurabilityMode, Member, Vote};
 use crate::model::results::Enabling;
 use crate::model::snapshot::{Session, Versioned};
+use crate::model::time::Moment;
 use crate::quorum::{self, Lock, Shortfall};
 use crate::records::topology;
 
@@ -33,8 +34,9 @@ const REQUESTED_VOTE_WAIT: Duration = Duration::from_secs(3);
 /// Where a member stands in the election, in order. Votes come and go, so every step determines the phase anew, and it
 /// may be an earlier one than before.
 pub(super) enum Phase<'a> {
-    /// We are to override a paused lease, whose holder is not proven read-only. `None` if it is not a member.
-    FencingPausedPrimary(Option<(&'a Member, RemoteFence)>),
+    /// We are to override a paused lease, whose holder is not proven read-only. This has the holder and when its fence
+    /// was first requested, or `None` if it is not a member.
+    FencingPausedPrimary(Option<(&'a Member, Moment)>),
     /// The failsafe may keep the old primary writable.
     FencingOldPrimary { name: &'a str, member: &'a Member },
     /// The local server may still commit.
@@ -146,13 +148,13 @@ pub(super) fn pause_checked<'a>(candidate: Candidate<'a>, election: &mut Electio
         // Treat this like a failed fence. The lease may never end, so an operator must be able to override it.
         return if request.record.force { Ok(overridden) } else { Err(Phase::FencingPausedPrimary(None)) };
     };
-    let fence = *election.proving.get_or_insert(RemoteFence { since: ctx.now });
-    election.proven = match fence.result(ctx) {
-        Some(Ok(at)) => at >= fence.since + ENABLE_WRITES_WITHIN,
+    let asked = *election.proving.get_or_insert(ctx.now);
+    election.proven = match ctx.attempts(MysqlKind::FenceRemote).since(asked).result() {
+        Some(Ok(at)) => at >= asked + ENABLE_WRITES_WITHIN,
         Some(Err(_)) => request.record.force,
         None => false,
     };
-    if election.proven { Ok(overridden) } else { Err(Phase::FencingPausedPrimary(Some((member, fence)))) }
+    if election.proven { Ok(overridden) } else { Err(Phase::FencingPausedPrimary(Some((member, asked)))) }
 }
 
 /// Returns the phase that fences an old primary which the failsafe may keep writable. That happens while we still
@@ -166,8 +168,9 @@ pub(super) fn unfenced_primary<'a>(candidate: Candidate<'a>, election: &mut Elec
     let receives = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
     let name = ctx.last_writer().filter(|old| *old != ctx.me() && *old == lease.record.name)?;
     let member = topology.record.members.get(name)?;
-    let fence = *election.remote_fence.get_or_insert(RemoteFence { since: ctx.now });
-    (receives && !fence.has_ended(ctx, FENCE_TIMEOUT * 3 / 2)).then_some(Phase::FencingOldPrimary { name, member })
+    let asked = *election.remote_fence.get_or_insert(ctx.now);
+    let has_ended = ctx.attempts(MysqlKind::FenceRemote).has_ended(asked, FENCE_TIMEOUT * 3 / 2);
+    (receives && !has_ended).then_some(Phase::FencingOldPrimary { name, member })
 }
 
 /// Checks that the local server neither commits nor acknowledges (`docs/internals/hazards.md#4-ack-after-vote`).

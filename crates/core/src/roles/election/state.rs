@@ -6,7 +6,6 @@ use std::time::Duration;
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::eligibility::{candidates, policy};
-use crate::fencing::remote::RemoteFence;
 use crate::local_state::LocalState;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::backlog::Backlog;
@@ -17,15 +16,13 @@ use crate::model::records::{Phases, Role, Topology, Vote};
 use crate::model::snapshot::Versioned;
 use crate::model::time::{Moment, in_ms};
 use crate::quorum::{self, Lock};
+use crate::retry;
 
 /// Timeout for a single wait on MySQL. The rule repeats it as needed.
 pub(super) const WAIT_SLICE: Duration = Duration::from_millis(500);
 
 /// An applier that commits nothing for this long may be blocked by a lock.
 const STALL_TIME: Duration = Duration::from_secs(2);
-
-/// Minimum interval between restarts of a failing applier.
-const RESTART_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What a member remembers of an election: when things began, and what it has tried. The phase is not stored.
 #[derive(Debug, Clone, PartialEq)]
@@ -41,8 +38,8 @@ pub(crate) struct Election {
     pub(crate) claim: Option<Claim>,
     /// When a fetch from another voter was last requested.
     pub(super) fetching: Option<Moment>,
-    /// The remote fence that proves, before the claim, that the holder of a paused lease is read-only.
-    pub(super) proving: Option<RemoteFence>,
+    /// When we first requested the remote fence that proves the holder of a paused lease read-only.
+    pub(super) proving: Option<Moment>,
     /// Whether that proof succeeded.
     pub(super) proven: bool,
     /// The last time that we gave the other candidates a turn.
@@ -50,8 +47,8 @@ pub(crate) struct Election {
     /// The better voters that we yielded to, each with the sequence of the lock we withdrew.
     /// `None` for a voter that was ahead but not eligible.
     pub(super) yielded_to: BTreeMap<String, Option<i64>>,
-    /// The remote fence that precedes stopping the IO thread.
-    pub(super) remote_fence: Option<RemoteFence>,
+    /// When we first requested the remote fence that precedes stopping the IO thread.
+    pub(super) remote_fence: Option<Moment>,
 }
 
 impl Election {
@@ -229,7 +226,7 @@ impl<'a> Candidate<'a> {
     /// `led_at`. The error may be transient (lock timeout, full disk), and rule `RepairReplication` only retries when
     /// there is a primary. Data conflicts need an operator.
     pub(super) fn should_restart_applier(self, channel: &Channel, led_at: Option<Moment>) -> bool {
-        let recent = (self.ctx.now - RESTART_INTERVAL).max(led_at.unwrap_or(Moment(0)));
+        let recent = (self.ctx.now - retry::START_APPLIER.delay).max(led_at.unwrap_or(Moment(0)));
         !has_data_conflict(channel) && !self.applier_started_since(recent)
     }
 

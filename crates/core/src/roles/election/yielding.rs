@@ -3,13 +3,13 @@
 use super::state::{self, Candidate, Election};
 use crate::eligibility::{no_ops, policy};
 use crate::flushing;
-use crate::hooks::pre_promote::HOOK_RETRY_INTERVAL;
 use crate::model::action::MysqlKind;
 use crate::model::backlog::Backlog;
 use crate::model::reason::Reason;
 use crate::model::records::Vote;
 use crate::model::time::Moment;
 use crate::quorum;
+use crate::retry;
 
 /// Why the leader does not simply catch up.
 pub(super) enum Setback<'a> {
@@ -24,7 +24,7 @@ pub(super) enum Setback<'a> {
 }
 
 /// Returns a setback if another candidate is ahead or this server cannot catch up. If none can, each yields at most
-/// once per `HOOK_RETRY_INTERVAL`.
+/// once per [`retry::ELECTION_TURN`].
 pub(super) fn setback<'a>(candidate: Candidate<'a>, election: &mut Election) -> Option<Setback<'a>> {
     let Candidate { ctx, facts, .. } = candidate;
     if let Some(why) = better_voter(candidate, election) {
@@ -143,7 +143,7 @@ fn cannot_fetch<'a>(candidate: Candidate<'a>, election: &Election) -> Option<Set
 pub(super) fn can_yield(candidate: Candidate<'_>, election: &Election) -> bool {
     let (ctx, rivals) = (candidate.ctx, candidate.rivals().count());
     let has_yielded = election.requeued.is_some_and(|last| {
-        let turn_end = last.at.max(election.led().unwrap_or(last.at)) + HOOK_RETRY_INTERVAL;
+        let turn_end = retry::ELECTION_TURN.due_at(last.at.max(election.led().unwrap_or(last.at)));
         Some(last.lock) != candidate.own_lock() && ctx.now < turn_end && rivals <= last.rivals
     });
     rivals > 0 && !has_yielded

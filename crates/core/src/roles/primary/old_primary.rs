@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use crate::context::Context;
-use crate::fencing::remote::{RETRY_DELAY, RemoteFence};
 use crate::local_state::LocalState;
-use crate::model::action::MysqlKind;
+use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::records::Member;
 use crate::model::time::Moment;
 use crate::plan::Plan;
+use crate::retry;
 
 /// Timeout for remote fences after the promotion. Each attempt occupies the executor, but must allow a dozen cross-zone
 /// round trips to a server that just resumed. Retries matter because a suspended VM's clock may have stopped too, so
 /// its agent would allow writes for the rest of its lease.
-const RETRY_TIMEOUT: Duration = Duration::from_millis(500);
+const FENCE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the old primary, until its agent or a fence confirms it read-only.
 pub(super) fn unfenced<'a>(ctx: &Context<'a>, local: &LocalState) -> Option<(&'a String, &'a Member)> {
@@ -35,7 +35,8 @@ pub(super) fn retry_fence(ctx: &Context<'_>, local: &mut LocalState, plan: &mut 
     plan.report(Some(format!(
         "the old primary {name} may still be writable, retrying the fence every {} s; \
          hint: no action is needed if that host is powered off",
-        RETRY_DELAY.as_secs()
+        retry::REMOTE_FENCE.delay.as_secs()
     )));
-    plan.mysql(RemoteFence::is_due(ctx).then(|| RemoteFence::action(member, RETRY_TIMEOUT, false)));
+    let is_due = ctx.attempts(MysqlKind::FenceRemote).is_due(retry::REMOTE_FENCE);
+    plan.mysql(is_due.then(|| MysqlAction::fence_remote(member, FENCE_TIMEOUT, false)));
 }

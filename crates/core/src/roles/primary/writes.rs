@@ -7,14 +7,14 @@ use std::time::Duration;
 use crate::context::{Context, Term};
 use crate::decision::{Checked, Outcome};
 use crate::eligibility::policy::{self, ENABLE_WRITES_WITHIN};
-use crate::fencing::remote::{self, RemoteFence};
 use crate::flushing;
 use crate::local_state::LocalState;
-use crate::model::action::MysqlAction;
+use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::reason::Reason;
 use crate::model::records::{DurabilityMode, Role, Topology};
 use crate::model::time::Moment;
 use crate::model::view::LocalLease;
+use crate::retry;
 use crate::roles::election::state::Claim;
 use crate::standby::witness::ActiveSide;
 
@@ -93,7 +93,7 @@ pub(super) struct OldLease {
     /// Whether a fast takeover revoked it.
     revoked: bool,
     /// When the remote fence of the old primary was first requested.
-    remote_fence: Option<RemoteFence>,
+    remote_fence: Option<Moment>,
 }
 
 /// What may still let the old primary accept writes.
@@ -183,8 +183,8 @@ impl OldLease {
         };
         if let Some(asked) = self.remote_fence {
             // A busy executor drops actions, so repeat the request until it completes or times out.
-            let tried = asked.has_ended(ctx, limit * 2);
-            let again = asked.since < self.lease_over || (tried && ctx.now >= asked.since + remote::RETRY_DELAY);
+            let tried = ctx.attempts(MysqlKind::FenceRemote).has_ended(asked, limit * 2);
+            let again = asked < self.lease_over || (tried && retry::REMOTE_FENCE.is_due(asked, ctx.now));
             if risk == Risk::Failsafe && again {
                 self.remote_fence = None;
             } else if tried {
@@ -192,8 +192,8 @@ impl OldLease {
             }
         }
         let member = term.topology.record.members.get(self.holder.as_ref()?)?;
-        self.remote_fence.get_or_insert(RemoteFence { since: ctx.now });
+        self.remote_fence.get_or_insert(ctx.now);
         local.unfenced.clone_from(&self.holder);
-        Some(RemoteFence::action(member, limit, false))
+        Some(MysqlAction::fence_remote(member, limit, false))
     }
 }

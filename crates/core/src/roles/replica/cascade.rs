@@ -13,13 +13,11 @@ use crate::model::facts::{Channel, IoThread};
 use crate::model::records::{IneligibleKind, Master, MemberState, Progress, Topology};
 use crate::model::time::Moment;
 use crate::records::topology;
+use crate::retry;
 use crate::switchover;
 
 /// How long a source may deliver nothing before the replica falls back. It outlasts the source's own change of source.
 const PATIENCE: Duration = Duration::from_secs(10);
-
-/// How long the replica then stays on the primary. Some faults, such as purged logs, show only on the next attempt.
-const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The lag at which a source is left, and the lag at which it is used again. The gap prevents flapping.
 const LEAVE_LAG: Duration = Duration::from_secs(60);
@@ -161,7 +159,7 @@ impl Cascade {
         if ctx.now < since + PATIENCE && !channel.is_purged() {
             return None;
         }
-        self.avoided = Some((ctx.now + RETRY_DELAY, why.clone()));
+        self.avoided = Some((retry::CASCADE.due_at(ctx.now), why.clone()));
         Some(why)
     }
 
@@ -170,7 +168,7 @@ impl Cascade {
         self.failing_since = None;
         // The change fails without interrupting replication if the source cannot be reached.
         if let Some(Err(failure)) = since.and_then(|since| ctx.attempts(MysqlKind::Replicate).since(since).result()) {
-            self.avoided = Some((ctx.now + RETRY_DELAY, failure.why.clone()));
+            self.avoided = Some((retry::CASCADE.due_at(ctx.now), failure.why.clone()));
         }
         let why = self.why_avoided(ctx).or_else(|| is_behind(ctx, source, RETURN_LAG));
         self.returning_since = why.is_none().then(|| since.unwrap_or(ctx.now));

@@ -1,7 +1,5 @@
 //! Finds and reports errant transactions on a replica.
 
-use std::time::Duration;
-
 use super::cascade::Upstream;
 use super::source;
 use super::state::{Comparison, Replica};
@@ -16,9 +14,7 @@ use crate::model::records::Role;
 use crate::model::rejoin::Policy;
 use crate::records::topology;
 use crate::recovery::{errant, preconditions};
-
-/// How often a diverged server is compared again.
-pub(super) const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
+use crate::retry;
 
 /// Reports errant transactions and keeps the server read-only. Repeats the comparison periodically.
 pub(super) fn report(
@@ -47,7 +43,7 @@ pub(super) fn report(
         &finding.hint,
     );
     let manual = ctx.view.config.rejoin == Policy::Manual;
-    let due = !manual && source::is_due(ctx, replica, upstream, COMPARE_INTERVAL);
+    let due = !manual && source::is_due(ctx, replica, upstream, retry::COMPARE);
     let outcome = if due {
         source::change(ctx, replica, upstream, Reason::Diverged, text)
     } else {
@@ -72,7 +68,7 @@ pub(super) fn compare(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstr
     let attempts = ctx.attempts(MysqlKind::Compare);
     let is_current = |known: &Comparison| {
         let attempts = attempts.since(known.asked);
-        known.extra == extra && (!attempts.has_returned() || attempts.returned_within(COMPARE_INTERVAL))
+        known.extra == extra && (!attempts.has_returned() || !attempts.is_due(retry::COMPARE))
     };
     let known = replica.compared.take().filter(is_current);
     let asked = replica.compared.insert(known.unwrap_or(Comparison { extra: extra.clone(), asked: ctx.now })).asked;

@@ -1,7 +1,5 @@
 //! Reports replication errors that the agent cannot repair.
 
-use std::time::Duration;
-
 use super::cascade::Upstream;
 use super::source;
 use super::state::Replica;
@@ -10,9 +8,7 @@ use crate::decision::Outcome;
 use crate::model::facts::{Channel, IoThread, has_data_conflict};
 use crate::model::reason::Reason;
 use crate::model::records::Role;
-
-/// How often a rejected replica retries with the configured password.
-const RETRY_DELAY: Duration = Duration::from_secs(5);
+use crate::retry;
 
 /// Reports broken replication from the correct source. Retries after a purged binlog or a rejected login, since the
 /// configuration may have a newer password than the channel.
@@ -26,7 +22,7 @@ pub(super) fn report(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstre
             upstream.name
         );
     }
-    let retry_due = source::is_due(ctx, replica, upstream, RETRY_DELAY);
+    let retry_due = source::is_due(ctx, replica, upstream, retry::RECONNECT);
     if channel.sql_running && (channel.is_refused() || channel.is_purged()) && retry_due {
         return Some(source::change(ctx, replica, upstream, Reason::ReplicationBroken, text));
     }

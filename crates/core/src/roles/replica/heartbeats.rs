@@ -51,7 +51,7 @@ pub(super) fn copy_to_primary(ctx: &Context<'_>, local: &mut LocalState, primary
     }
     let subject = format!("{} ({errant}) to {}", plural(errant.count(), "errant heartbeat"), primary.name);
     let attempts = ctx.attempts(MysqlKind::ReconcileHeartbeats);
-    if let Some(failure) = attempts.failure().filter(|_| !attempts.is_due()) {
+    if let Some(failure) = attempts.failure().filter(|_| attempts.is_withheld()) {
         let text = format!("cannot copy {subject}, retrying: {}", failure.why);
         // Let a pending `rejoin` request report the failure and finish.
         return server.rejoin.is_none().then(|| Outcome::wait(Role::Replica, Reason::Diverged, text));

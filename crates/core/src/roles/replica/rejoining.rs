@@ -19,6 +19,7 @@ use crate::model::results::Enabling;
 use crate::records::topology;
 use crate::recovery::clone;
 use crate::recovery::preconditions::{self, PendingClone};
+use crate::retry;
 
 /// How long `rejoin` waits for replication to start before it reports failure. MySQL keeps retrying afterwards.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -138,7 +139,7 @@ pub(super) fn on_request(
     }
     let why = error.map(|why| format!(": {why}")).unwrap_or_default();
     let text = format!("changing the replication source to {}{why}", upstream.name);
-    let due = result.is_none() || source::is_due(ctx, replica, upstream, source::RETRY_DELAY);
+    let due = result.is_none() || source::is_due(ctx, replica, upstream, retry::CHANGE_SOURCE);
     Some(match due {
         true => source::change(ctx, replica, upstream, Reason::Repointing, text),
         false => Outcome::wait(Role::Replica, Reason::Repointing, text),

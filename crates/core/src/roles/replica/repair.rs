@@ -1,13 +1,13 @@
 //! Repairs replication that broke after it had worked in this mysqld incarnation (rule `RepairReplication`).
 //!
 //! **Repaired.** A stopped thread is restarted, and a wrong or missing source is changed back to the primary. Attempts
-//! back off ([`crate::backoff`]) and are recorded as incidents. If they all fail, `status` reports that with a
+//! back off ([`retry::REPAIR`]) and are recorded as incidents. If they all fail, `status` reports that with a
 //! hint, and retries become infrequent.
 //!
 //! **Not repaired.** Errors 1032 and 1062 mean that the data differs. Transactions are never skipped, so a restart
 //! would fail again. The same goes for purged binlogs. During a `pause`, stopped threads stay stopped. Otherwise a
-//! cleanly stopped applier is left alone for [`MANUAL_STOP_DELAY`], for an inspection or a backup's last step. That
-//! delay does not apply if an agent died while turning an old primary into a replica.
+//! cleanly stopped applier is left alone for [`retry::REPAIR_CLEAN_STOP`], for an inspection or a backup's last step.
+//! That delay does not apply if an agent died while turning an old primary into a replica.
 //!
 //! **Safety.** A repair uses `MysqlAction::Replicate`, which never purges unapplied
 //! transactions. The exception is an unreadable relay log whose transactions the primary has.
@@ -21,7 +21,6 @@ use super::cascade::Upstream;
 use super::source;
 use super::state::{Repair, Replica, ReplicationFailure};
 use crate::admin::maintenance;
-use crate::backoff::{Backoff, TRIES};
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::durability::acks;
@@ -32,12 +31,7 @@ use crate::model::action::MysqlKind;
 use crate::model::facts::{IoThread, has_data_conflict};
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, DurabilityMode, IneligibleKind, Role};
-
-/// How long an applier that has stopped without an error is left alone.
-pub const MANUAL_STOP_DELAY: Duration = Duration::from_secs(30);
-
-/// Delay before the first repair of any other fault. It doubles with each attempt.
-const INITIAL_DELAY: Duration = Duration::from_secs(2);
+use crate::retry::{self, Retry, TRIES};
 
 /// Returns the fault to repair and its description.
 fn diagnose(
@@ -74,17 +68,17 @@ fn diagnose(
     })
 }
 
-/// Returns the delay between detecting a fault and the first repair.
-fn initial_delay(ctx: &Context<'_>, replica: &Replica, local: &LocalState, kind: ReplicationFailure) -> Duration {
-    let Some(facts) = ctx.facts() else { return INITIAL_DELAY };
+/// Returns the retry policy for a fault.
+fn retry_for(ctx: &Context<'_>, replica: &Replica, local: &LocalState, kind: ReplicationFailure) -> Retry {
+    let Some(facts) = ctx.facts() else { return retry::REPAIR };
     let clean = facts.channel.as_ref().is_some_and(|channel| channel.sql_error.is_empty());
     // The previous agent process died while turning this former primary into a replica.
     let interrupted_demotion =
         replica.source_change.is_none() && local.writable_incarnation.as_ref() == Some(&facts.incarnation);
     if kind == ReplicationFailure::Applier && clean && !interrupted_demotion {
-        MANUAL_STOP_DELAY
+        retry::REPAIR_CLEAN_STOP
     } else {
-        INITIAL_DELAY
+        retry::REPAIR
     }
 }
 
@@ -115,7 +109,7 @@ pub(super) fn respect_maintenance(
     local.writable_incarnation = None;
     // Whatever is stopped when maintenance ends starts without the usual delay.
     replica.source_change = None;
-    replica.repair = Some(Repair { kind: ReplicationFailure::Applier, backoff: Backoff::new(ctx.now, Duration::ZERO) });
+    replica.repair = Some(Repair { kind: ReplicationFailure::Applier, seen: ctx.now, tries: 0, due: ctx.now });
     Some(Outcome::wait(Role::Replica, Reason::Maintenance, maintenance::describe(ctx.me(), entry)))
 }
 
@@ -164,11 +158,11 @@ pub(super) fn repair_replication(
     upstream: &Upstream<'_>,
 ) -> Option<Outcome> {
     let Some((kind, description)) = diagnose(ctx, replica, local, upstream) else {
-        replica.repair = replica.repair.take().filter(|repair| !repair.backoff.is_over(ctx.now));
+        replica.repair.take_if(|repair| retry::is_forgotten(repair.tries, repair.seen, ctx.now));
         return None;
     };
     let is_own_change = ctx.actions().running.is_some_and(MysqlKind::restarts_replication);
-    if is_own_change && replica.repair.as_ref().is_none_or(|repair| repair.backoff.tries == 0) {
+    if is_own_change && replica.repair.as_ref().is_none_or(|repair| repair.tries == 0) {
         return Some(Outcome::wait(Role::Replica, Reason::Repointing, "reconfiguring replication"));
     }
     let wait = |text: String| Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text));
@@ -178,15 +172,16 @@ pub(super) fn repair_replication(
             "{description}; not repairing during the pause; hint: run 'mysql-ha-agent resume' or START REPLICA"
         ));
     }
-    let delay = initial_delay(ctx, replica, local, kind);
-    let initial = Repair { kind, backoff: Backoff::new(ctx.now, delay) };
+    let retry = retry_for(ctx, replica, local, kind);
+    let initial = Repair { kind, seen: ctx.now, tries: 0, due: retry.due_at(ctx.now) };
     let repair = replica.repair.take().filter(|repair| repair.kind == kind).unwrap_or(initial);
     let repair = replica.repair.insert(repair);
-    repair.backoff.record_failure(ctx.now);
-    if let Some(left) = repair.backoff.left(ctx.now) {
-        return wait(describe_wait(&description, repair, left));
+    repair.seen = ctx.now;
+    if ctx.now < repair.due {
+        return wait(describe_wait(&description, repair, repair.due.until(ctx.now)));
     }
-    let tries = repair.backoff.count(ctx.now, delay);
+    let tries = repair.tries + 1;
+    (repair.tries, repair.due) = (tries, retry.after(tries).due_at(ctx.now));
     let repairing = match kind {
         ReplicationFailure::Receiver | ReplicationFailure::Applier => format!("{description}; restarting replication"),
         ReplicationFailure::Source => {
@@ -209,14 +204,14 @@ pub(super) fn repair_replication(
 }
 
 fn describe_wait(description: &str, repair: &Repair, left: Duration) -> String {
-    if repair.backoff.is_exhausted() {
+    if repair.tries > TRIES {
         return describe_failure(description, repair.kind);
     }
     let left = left.as_secs_f64().ceil();
     format!(
         "{description}; repairing in {left} s (attempt {} of {TRIES}); \
          hint: to keep a thread stopped, run 'mysql-ha-agent maintenance on' or 'mysql-ha-agent pause'",
-        repair.backoff.tries + 1
+        repair.tries + 1
     )
 }
 

@@ -14,10 +14,8 @@ use crate::model::action::{Action, MysqlAction, MysqlKind};
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::reason::Reason;
 use crate::model::records::{Handover, MemberState, Role};
+use crate::retry::{self, Retry};
 use crate::switchover::Switchover;
-
-/// Delay before a failed attempt is retried.
-pub(super) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// How long the old primary in a switchover waits for its record to be published before it connects without semi-sync.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(200);
@@ -106,13 +104,13 @@ fn change_action(ctx: &Context<'_>, upstream: &Upstream<'_>) -> MysqlAction {
 /// and commits may be waiting for this one.
 fn must_resubmit(ctx: &Context<'_>, replica: &Replica, source: &str, kind: MysqlKind) -> Option<bool> {
     let attempt = replica.source_change.as_ref().filter(|attempt| attempt.source == source)?;
-    (ctx.now.since(attempt.at) < RETRY_DELAY).then(|| ctx.attempts(kind).returned_at() < Some(attempt.at))
+    (!retry::CHANGE_SOURCE.is_due(attempt.at, ctx.now)).then(|| ctx.attempts(kind).returned_at() < Some(attempt.at))
 }
 
-/// Returns true unless starting replication from `upstream` was attempted within `delay`.
-pub(super) fn is_due(ctx: &Context<'_>, replica: &Replica, upstream: &Upstream<'_>, delay: Duration) -> bool {
+/// Returns whether `retry` allows another attempt to start replication from `upstream`.
+pub(super) fn is_due(ctx: &Context<'_>, replica: &Replica, upstream: &Upstream<'_>, retry: Retry) -> bool {
     let attempt = replica.source_change.as_ref().filter(|attempt| attempt.source == upstream.address);
-    attempt.is_none_or(|attempt| ctx.now.since(attempt.at) > delay)
+    attempt.is_none_or(|attempt| ctx.now > retry.due_at(attempt.at))
 }
 
 /// Returns the handover to another member that delays the election, until its hold expires on our clock.

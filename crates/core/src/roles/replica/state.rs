@@ -1,7 +1,6 @@
 //! A replica's state.
 
 use super::cascade::Cascade;
-use crate::backoff::Backoff;
 use crate::model::gtid::GtidSet;
 use crate::model::time::Moment;
 use crate::roles::election::takeover::Checks;
@@ -78,7 +77,11 @@ pub(super) struct Comparison {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Repair {
     pub(super) kind: ReplicationFailure,
-    pub(super) backoff: Backoff,
+    /// When the fault was last seen.
+    pub(super) seen: Moment,
+    pub(super) tries: u32,
+    /// When the next attempt is due.
+    pub(super) due: Moment,
 }
 
 /// A repairable replication fault.

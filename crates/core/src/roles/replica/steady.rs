@@ -1,7 +1,5 @@
 //! Routine work and status of a replica.
 
-use std::time::Duration;
-
 use super::cascade::{Bypass, Upstream};
 use super::source;
 use super::state::{Replica, SourceChange};
@@ -18,11 +16,9 @@ use crate::model::records::{Progress, Role};
 use crate::model::server::Health;
 use crate::quorum;
 use crate::recovery::restart;
+use crate::retry;
 use crate::standby::upstream::reconcile;
 use crate::switchover::Switchover;
-
-/// Delay before a failed change of replication account is retried.
-const ACCOUNT_RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Removes a vote that could still count. The member must not acknowledge again until it is known to be gone
 /// (`docs/internals/hazards.md#3-stale-votes`).
@@ -114,7 +110,7 @@ fn change_account(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<
         None => format!("replicating from {}, switching to account '{configured_user}'", upstream.name),
     };
     // Keep the executor free during a switchover to this server.
-    if attempts.failed_within(ACCOUNT_RETRY_DELAY) || is_switchover_target(ctx) {
+    if (failed.is_some() && !attempts.is_due(retry::CHANGE_ACCOUNT)) || is_switchover_target(ctx) {
         return failed.is_some().then(|| Outcome::wait(Role::Replica, Reason::Replicating, text));
     }
     Some(source::change(ctx, replica, upstream, Reason::Replicating, text))
