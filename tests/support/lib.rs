@@ -65,7 +65,7 @@ pub use probe::{Probed, ReadOnlyProbe, Span};
 pub use process::{cpu_time, is_stalled, peak_resident_kb, resident_kb};
 pub use program::Program;
 pub use router::Router;
-pub use sandbox::{Sandbox, concurrent_clusters, install_mysql, repository, run, run_alone, run_kept, run_on_disk};
+pub use sandbox::{Sandbox, install_mysql, repository, run, run_alone, run_kept, run_on_disk};
 pub use sites::{SiteWriters, Sites};
 pub use subcommands::{CommandOutput, binary};
 pub use systemd::Systemd;

@@ -194,15 +194,3 @@ fn sweep(live: &Path, name: &str) {
 
 /// Marks a folder whose servers were left running on purpose.
 pub(super) const LEFT_RUNNING: &str = "RUNNING";
-
-/// Returns how many clusters run at once, unless `variable` sets it. They mostly wait, but each needs about 1 GB.
-pub fn concurrent_clusters(variable: &str, per_core: usize) -> usize {
-    if let Ok(count) = std::env::var(variable) {
-        return count.parse().expect("the variable is a number");
-    }
-    let memory = std::fs::read_to_string("/proc/meminfo").expect("/proc is mounted");
-    let available = memory.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.split_whitespace().next());
-    let kilobytes: usize = available.and_then(|number| number.parse().ok()).expect("the available memory is listed");
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    (per_core * cores).min(kilobytes / 1_500_000).max(1)
-}

@@ -8,8 +8,8 @@ use support::{Cluster, Host, Kind};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::catalog::Case;
-use crate::session::{Session, SqlError, literal};
+use super::catalog::Case;
+use super::session::{Session, SqlError, literal};
 
 const OPERATOR_STEPS: [&str; 10] =
     ["stop-agent", "at", "sh", "run", "kill", "boot", "snapshot", "restore", "rebuild", "disconnect"];

@@ -6,11 +6,12 @@
 mod trial;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use support::{Kind, Sandbox};
 use trial::Bench;
+
+use crate::runner::{self, Runner, lock};
 
 /// What CI runs.
 const SAMPLE: &str = "hooks-pre-demote/freeze-target-mysqld hooks-pre-demote/kill-target-mysqld \
@@ -45,7 +46,6 @@ impl Fault {
 
 #[derive(Default)]
 struct Cases {
-    filters: Vec<String>,
     /// How often each decision was made in the first switchovers. One that was made only once is taken for an accident.
     seen: BTreeMap<String, usize>,
     /// For each phase that has occurred, its selected faults and whether they were injected.
@@ -53,18 +53,16 @@ struct Cases {
     started: BTreeSet<String>,
     /// The cases whose stall was tolerated because the target froze during the third server's login.
     stuck_logins: Vec<String>,
-    /// Case names and what went wrong.
-    findings: Vec<(String, String)>,
 }
 
 impl Cases {
     /// Returns the name and the fault of a case that this phase has not had yet.
-    fn take(&mut self, variant: &str, phase: &str) -> Option<(String, Fault)> {
+    fn take(&mut self, filters: &[String], variant: &str, phase: &str) -> Option<(String, Fault)> {
         self.seen.get(phase).filter(|count| **count > 1)?;
         let mut taken = None;
         for fault in Fault::all() {
             let name = format!("{variant}/{phase}/{}", fault.name());
-            if self.filters.is_empty() || self.filters.iter().any(|filter| name.contains(filter)) {
+            if filters.is_empty() || filters.iter().any(|filter| name.contains(filter)) {
                 let injected = self.phases.entry(phase.to_owned()).or_default().entry(fault.name()).or_default();
                 if !*injected && taken.is_none() {
                     *injected = true;
@@ -87,71 +85,56 @@ impl Cases {
         for name in &self.stuck_logins {
             println!("KNOWN FAULT {name}: writes stalled until the third server's login timed out");
         }
-        for (name, finding) in &self.findings {
-            println!("\nFINDING {finding}\n  repeat: tests/run switchover {name}");
-        }
-        println!("{} cases in {} phases, {} findings", self.started.len(), self.phases.len(), self.findings.len());
+        println!("{} cases in {} phases", self.started.len(), self.phases.len());
     }
 }
 
-fn lock(cases: &Mutex<Cases>) -> MutexGuard<'_, Cases> {
-    cases.lock().unwrap_or_else(PoisonError::into_inner)
+/// One cluster's share of the cases.
+struct Job {
+    variant: &'static str,
+    /// Whether it begins with the switchovers that find the phases.
+    learns: bool,
+    /// The case that is running.
+    case: Option<String>,
 }
 
-/// Runs cases on one cluster. If that does not recover, it keeps the files and continues on a new one.
-fn work(number: usize, cases: &Mutex<Cases>) {
-    for attempt in 0.. {
-        let mut current = None;
-        let trials = async |sandbox: Sandbox| {
-            let variant = ["plain", "hooks"][number % 2];
-            let bench = Bench::start(&sandbox, variant).await;
-            for _ in (0..CLEAN_RUNS).filter(|_| attempt == 0) {
-                let learn = |phase: &str| {
-                    *lock(cases).seen.entry(phase.to_owned()).or_default() += 1;
-                    None
-                };
-                bench.trial(cases, learn).await;
-            }
-            let mut clean = 0;
-            while clean < CLEAN_RUNS {
-                let take =
-                    |phase: &str| lock(cases).take(variant, phase).inspect(|(name, _)| current = Some(name.clone()));
-                bench.trial(cases, take).await;
-                clean = if current.take().is_some() { 0 } else { clean + 1 };
-            }
+async fn work(runner: &Runner<Job>, cases: &Mutex<Cases>, sandbox: &Sandbox, job: &mut Job) {
+    let bench = Bench::start(sandbox, job.variant).await;
+    for _ in (0..CLEAN_RUNS).filter(|_| job.learns) {
+        let learn = |phase: &str| {
+            *lock(cases).seen.entry(phase.to_owned()).or_default() += 1;
+            None
         };
-        let name = format!("faults_{number}_{attempt}");
-        let Err(panic) = catch_unwind(AssertUnwindSafe(|| support::run(&name, trials))) else { return };
-        let text = panic.downcast_ref::<String>().cloned().unwrap_or_default();
-        let case = current.clone().unwrap_or_default();
-        println!("FAILED {case} on {name}");
-        lock(cases).findings.push((case, text));
-        if current.is_none() {
-            return;
-        }
+        bench.trial(runner, cases, learn).await;
+    }
+    let mut clean = 0;
+    while clean < CLEAN_RUNS {
+        let take = |phase: &str| {
+            lock(cases).take(&runner.filters, job.variant, phase).inspect(|(name, _)| job.case = Some(name.clone()))
+        };
+        bench.trial(runner, cases, take).await;
+        clean = if job.case.take().is_some() { 0 } else { clean + 1 };
     }
 }
 
 #[test]
 #[ignore = "needs servers"]
 fn faults_in_every_phase() {
-    let filters = std::env::var("SWITCHOVER_FILTERS").unwrap_or_default().replace("sample", SAMPLE);
-    let filters: Vec<String> = filters.split_whitespace().map(str::to_owned).collect();
-    // With more than two clusters per core, the load alone stalls writes for seconds.
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let usual = if filters.is_empty() { (2 * cores).min(8) } else { 2 };
-    let clusters = std::env::var("SWITCHOVER_CLUSTERS").map_or(usual, |count| count.parse().expect("a number"));
-    let cases = &Mutex::new(Cases { filters, ..Cases::default() });
-    std::thread::scope(|scope| {
-        for number in 0..clusters {
-            scope.spawn(move || work(number, cases));
-        }
+    let (runner, cases) = (&Runner::new("switchover", SAMPLE), &Mutex::default());
+    // Each variant needs a cluster. With more than two per core, the load alone stalls writes for seconds.
+    let clusters = runner::clusters(2, 2, if runner.filters.is_empty() { 8 } else { 2 });
+    let jobs = (0..clusters).map(|number| Job { variant: ["plain", "hooks"][number % 2], learns: true, case: None });
+    let work = async |sandbox: &Sandbox, job: &mut Job| work(runner, cases, sandbox, job).await;
+    runner.run(clusters, jobs, work, |Job { variant, case, .. }, text| {
+        runner.report(case.as_deref().unwrap_or(variant), &text);
+        // A cluster that fails without a fault is not replaced.
+        runner.with_jobs(|jobs| jobs.extend(case.map(|_| Job { variant, learns: false, case: None })));
     });
     let cases = lock(cases);
     cases.summarize();
-    assert!(cases.findings.is_empty(), "there are findings");
+    runner.assert_no_findings();
     assert!(!cases.started.is_empty(), "no case has run; only a debug build reports its phases");
-    for filter in &cases.filters {
+    for filter in &runner.filters {
         assert!(cases.started.iter().any(|name| name.contains(filter)), "no case matches {filter}");
     }
 }

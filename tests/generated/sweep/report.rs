@@ -1,14 +1,17 @@
-//! Prints the findings as they arise, and the summary.
+//! Turns trials into findings, and prints the summary.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use crate::catalog::{Case, Catalog, Exception, matches_any};
-use crate::trial::{Check, Outcome};
-use crate::variables::Server;
+use super::Job;
+use super::catalog::{Case, Catalog, Exception, matches_any};
+use super::trial::{Check, Outcome};
+use super::variables::Server;
+use crate::runner::Runner;
 
-pub(crate) struct Report {
+pub(crate) struct Report<'a> {
+    runner: &'a Runner<Job>,
     started: Instant,
     /// Has the result of every case, and the logs of each finding.
     folder: PathBuf,
@@ -24,18 +27,18 @@ pub(crate) struct Report {
     suspects: Vec<Outcome>,
     /// The cases that have failed a check alone or in a reported batch.
     blamed: BTreeSet<String>,
-    findings: Vec<String>,
     trials: usize,
     outages: Vec<Duration>,
 }
 
-impl Report {
-    pub(crate) fn new(catalog: &Catalog, server: &Server) -> Self {
+impl<'a> Report<'a> {
+    pub(super) fn new(runner: &'a Runner<Job>, catalog: &Catalog, server: &Server) -> Self {
         let folder = support::repository().join("target/sweep").join(&server.version);
         std::fs::remove_dir_all(&folder).unwrap_or_default();
         std::fs::create_dir_all(&folder).expect("the directory can be created");
         let (variables, statements) = (server.dynamic_variables, server.statements.len());
         Self {
+            runner,
             started: Instant::now(),
             folder,
             exceptions: catalog.exceptions.iter().map(|exception| (exception.clone(), BTreeSet::new())).collect(),
@@ -48,7 +51,6 @@ impl Report {
             results: BTreeMap::new(),
             suspects: Vec::new(),
             blamed: BTreeSet::new(),
-            findings: Vec::new(),
             trials: 0,
             outages: Vec::new(),
         }
@@ -137,33 +139,28 @@ impl Report {
     fn finding(&mut self, outcome: &Outcome) {
         let names: Vec<&str> = outcome.applied.iter().map(|case| case.name.as_str()).collect();
         self.blamed.extend(names.iter().map(ToString::to_string));
-        let logs = self.folder.join(format!("{}-{}", self.findings.len() + 1, names[0]));
+        let logs = self.folder.join(format!("{}-{}", self.runner.findings() + 1, names[0]));
         std::fs::create_dir_all(&logs).expect("the directory can be created");
         for (file, text) in &outcome.logs {
             std::fs::write(logs.join(file), text).expect("the log can be written");
         }
-        let title = match (names.len(), outcome.earlier.is_empty()) {
+        let mut text = match (names.len(), outcome.earlier.is_empty()) {
             (1, true) => names[0].to_owned(),
             (1, false) => format!("{}, but only after {}", names[0], outcome.earlier.join(" ")),
             (count, _) => format!("{} and {} more, but no part of that batch", names[0], count - 1),
         };
-        println!("FINDING {title}");
         for case in outcome.applied.iter().take(10) {
-            println!("    action: {}", case.action.steps);
+            text += &format!("\n    action: {}", case.action.steps);
         }
-        println!("    status: {}", outcome.status);
-        for (check, text) in &outcome.failures {
-            println!("    failed: {}: {text}", check_title(*check));
+        text += &format!("\n    status: {}", outcome.status);
+        for (check, why) in &outcome.failures {
+            text += &format!("\n    failed: {}: {why}", check_title(*check));
         }
-        let version = std::env::var("MYSQL_HA_TEST_VERSION").map(|version| format!(" --mysql {version}"));
-        println!("    rerun:  tests/run{} sweep {}", version.unwrap_or_default(), names.join(" "));
-        println!("    logs:   {}", logs.display());
-        let checks: Vec<&str> = outcome.failures.iter().map(|(check, _)| check_title(*check)).collect();
-        self.findings.push(format!("{title}: {}", checks.join(", ")));
+        self.runner.report(&names.join(" "), &format!("{text}\n    logs:   {}", logs.display()));
     }
 
-    /// Prints the summary, and returns the number of findings.
-    pub(crate) fn summarize(&mut self) -> usize {
+    /// Reports the findings that only the whole run shows, and prints the summary.
+    pub(crate) fn summarize(&mut self) {
         // A failure that none of its cases repeats alone still counts. The smallest batch describes it best.
         let mut suspects = std::mem::take(&mut self.suspects);
         suspects.sort_by_key(|outcome| outcome.applied.len());
@@ -174,12 +171,14 @@ impl Report {
         }
         for kind in std::mem::take(&mut self.untried) {
             if !self.excuse(&kind, |exception| &exception.statements) {
-                self.findings.push(format!("no action runs the statement {kind}; add one to statements.yaml"));
+                self.runner
+                    .report("statements", &format!("no action runs the statement {kind}; add one to statements.yaml"));
             }
         }
         for name in std::mem::take(&mut self.without_values) {
             if !self.excuse(&format!("set:{name}="), |exception| &exception.skip) {
-                self.findings.push(format!("no other value of {name} is known; add one to variables.yaml"));
+                self.runner
+                    .report("variables", &format!("no other value of {name} is known; add one to variables.yaml"));
             }
         }
 
@@ -199,9 +198,6 @@ impl Report {
             let kind = if allow.is_empty() { "not run" } else { "allowed to fail" };
             println!("EXCEPTION, {} {kind}: {statements}{skip}{allow}\n    {reason}", used.len());
         }
-        self.findings.iter().for_each(|finding| println!("FINDING {finding}"));
-        println!("sweep: {} findings", self.findings.len());
-        self.findings.len()
     }
 }
 

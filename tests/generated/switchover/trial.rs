@@ -14,7 +14,9 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixListener;
 use tokio::time::{sleep, timeout};
 
-use crate::{Cases, Fault, ROLES, lock};
+use super::{Cases, Fault, Job, ROLES};
+use crate::items;
+use crate::runner::{Runner, lock};
 
 /// The longest write stall that needs no timeout to explain it, on a machine that runs many clusters.
 const BRIEF: Duration = Duration::from_millis(2500);
@@ -72,7 +74,12 @@ impl Bench {
     }
 
     /// `choose` may name a case for a phase. Panics if writes are lost or the cluster does not recover.
-    pub(crate) async fn trial(&self, cases: &Mutex<Cases>, mut choose: impl FnMut(&str) -> Option<(String, Fault)>) {
+    pub(super) async fn trial(
+        &self,
+        runner: &Runner<Job>,
+        cases: &Mutex<Cases>,
+        mut choose: impl FnMut(&str) -> Option<(String, Fault)>,
+    ) {
         let (cluster, started) = (&self.cluster, Instant::now());
         let primary = self.primary().await;
         let first = cluster.hosts.iter().position(|host| primary == host.name).expect("the primary is a host");
@@ -127,8 +134,8 @@ impl Bench {
         let (code, took) = (promote.code, started.elapsed());
         println!("{name}: exit {code}, stall {stall:.1?}, {clones} clones, took {took:.0?} {}", findings.join("; "));
         if !findings.is_empty() {
-            let text = format!("{}; logs: {}", findings.join("; "), trial.save_logs(name).display());
-            lock(cases).findings.push((name.to_owned(), text));
+            let text = format!("{}\n    logs:   {}", findings.join("; "), trial.save_logs(name).display());
+            runner.report(name, &text);
         }
     }
 
@@ -149,14 +156,15 @@ impl Bench {
             for host in &self.cluster.hosts {
                 let response = ask(host, "/status").await.map_err(|error| format!("{}: {error}", host.name))?;
                 let status: Value = serde_json::from_str(&response.body).map_err(|error| error.to_string())?;
-                for agent in members(&status).map(|member| &member["agent"]) {
+                for agent in items(&status, "members").map(|member| &member["agent"]) {
                     if agent["detail"].as_str().is_some_and(|detail| detail.contains("rejoin --clone")) {
                         self.clone_onto(self.cluster.host(agent["name"].as_str().expect("a name"))).await;
                         clones += 1;
                     }
                 }
                 if !is_at_rest(&status) {
-                    let details: Vec<String> = members(&status).map(|it| it["agent"]["detail"].to_string()).collect();
+                    let details: Vec<String> =
+                        items(&status, "members").map(|it| it["agent"]["detail"].to_string()).collect();
                     return Err(format!("{} {} {}", status["failover"], status["problems"], details.join(" ")));
                 }
             }
@@ -315,10 +323,6 @@ fn one_writer(written: &Written) -> Result<(), String> {
     if writers.len() <= 3 { Ok(()) } else { Err(format!("writes were acknowledged by {writers:?} in turn")) }
 }
 
-fn members(status: &Value) -> impl Iterator<Item = &Value> {
-    status["members"].as_array().into_iter().flatten()
-}
-
 fn is_at_rest(status: &Value) -> bool {
     let replicates = |member: &&Value| {
         let (agent, primary) = (&member["agent"], status["primary"].as_str().unwrap_or_default());
@@ -330,5 +334,5 @@ fn is_at_rest(status: &Value) -> bool {
     are_eligible
         && status["failover"]["ready"] == true
         && status["healthy"] == true
-        && members(status).filter(replicates).count() == 2
+        && items(status, "members").filter(replicates).count() == 2
 }

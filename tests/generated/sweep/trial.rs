@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 use serde::Deserialize;
 use serde_json::Value;
 use support::test_bed::{LIMIT, lossless};
-use support::{Cluster, ClusterOptions, Kind, Sandbox, Writer, WriterOptions, ask, light_mysqld};
+use support::{Cluster, ClusterOptions, Kind, Sandbox, Writer, WriterOptions, light_mysqld};
 use tokio::time::sleep;
 
-use crate::catalog::Case;
-use crate::session::{Session, SqlError};
-use crate::steps::{self, Applied};
+use super::catalog::Case;
+use super::session::{Session, SqlError};
+use super::steps::{self, Applied};
+use crate::items;
 
 /// How long `status` may take to notice an action.
 const NOTICE: Duration = Duration::from_secs(10);
@@ -272,14 +273,8 @@ impl<'a> Bench<'a> {
         self.admin(host).column(sql).await.map_err(|error| error.to_string())
     }
 
-    /// Returns the status from the first agent that answers. That is cheaper than the subcommand.
     async fn status(&self) -> Value {
-        for host in &self.cluster.hosts {
-            if let Ok(Ok(status)) = ask(host, "/status").await.map(|response| serde_json::from_str(&response.body)) {
-                return status;
-            }
-        }
-        Value::Null
+        crate::status(self.cluster.hosts.iter().map(|host| &**host)).await
     }
 
     async fn wait_for_status(&self, limit: Duration, condition: fn(&Value) -> bool) -> Result<(), String> {
@@ -301,10 +296,6 @@ impl Outcome {
             self.failures.extend(result.err().map(|text| (check, text)));
         }
     }
-}
-
-fn items<'a>(status: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> {
-    status[key].as_array().into_iter().flatten()
 }
 
 /// Omits the warning about guards, which the sweep does not start.

@@ -8,13 +8,13 @@ use mysql_ha_agent::config;
 use serde_json::Value;
 use support::test_bed::LIMIT;
 use support::{
-    Cluster, CommandOutput, Follow, Host, Kind, MYSQL_PORT, ReadOnlyProbe, Sandbox, Tree, Writer, WriterOptions, ask,
+    Cluster, CommandOutput, Follow, Host, Kind, MYSQL_PORT, ReadOnlyProbe, Sandbox, Tree, Writer, WriterOptions,
     assert_nothing_lost, repository,
 };
 use tokio::time::{sleep, timeout};
 
-use crate::Case;
-use crate::catalog::Procedure;
+use super::Case;
+use super::catalog::Procedure;
 
 /// How long a change may take to replicate, or to appear in `status`.
 pub(crate) const SETTLE: Duration = Duration::from_secs(8);
@@ -174,7 +174,7 @@ impl Bench {
     }
 
     async fn intercept(&self, command: &str, fault: &str, step: &str) -> (CommandOutput, Vec<String>) {
-        let script = repository().join("tests/procedures/intercept.py").display().to_string();
+        let script = repository().join("tests/generated/procedures/intercept.py").display().to_string();
         let file = self.cluster.hosts[0].folder.join("trace").display().to_string();
         let output = self.run_under(&["python3", "-S", &script, &file, fault, step], command).await;
         assert!(!output.stderr.contains("Traceback"), "intercept.py has failed: {}", output.stderr);
@@ -284,14 +284,8 @@ impl Bench {
         self.cluster.hosts.iter().map(|host| &**host).filter(|host| host.is_running(Kind::Agent))
     }
 
-    /// Returns the status from the first agent that answers. That is cheaper than the subcommand.
     pub(crate) async fn status(&self) -> Value {
-        for host in self.managed() {
-            if let Ok(Ok(status)) = ask(host, "/status").await.map(|response| serde_json::from_str(&response.body)) {
-                return status;
-            }
-        }
-        Value::Null
+        crate::status(self.managed()).await
     }
 
     pub(crate) async fn await_status(&self, what: &str, condition: impl Fn(&Value) -> bool) {

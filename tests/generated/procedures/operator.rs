@@ -6,7 +6,8 @@ use serde_json::Value;
 use support::test_bed::LIMIT;
 use support::{CommandOutput, Kind};
 
-use crate::bench::{Bench, SETTLE, Secrets, ensure, within};
+use super::bench::{Bench, SETTLE, Secrets, ensure, within};
+use crate::items;
 
 /// How long the agents get before the operator acts on `status`.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -108,10 +109,6 @@ impl Bench {
         }
         self.note(what);
     }
-}
-
-fn items<'a>(status: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
-    status[key].as_array().into_iter().flatten()
 }
 
 /// With `failover.mode: manual`, nothing but the mode may prevent a failover.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
-use crate::trial::Check;
-use crate::variables::{Hint, Server};
+use super::trial::Check;
+use super::variables::{Hint, Server};
 
 /// The servers that an action is applied to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
@@ -85,10 +85,10 @@ struct Statements {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Plan {
+pub(crate) struct Plan {
     alone: String,
     groups: Vec<String>,
-    sample: String,
+    pub(crate) sample: String,
 }
 
 /// The data files.
@@ -97,7 +97,7 @@ pub(crate) struct Catalog {
     pub(crate) hints: BTreeMap<String, Hint>,
     pub(crate) exceptions: Vec<Exception>,
     statements: BTreeMap<String, Action>,
-    plan: Plan,
+    pub(crate) plan: Plan,
 }
 
 /// Each statement keeps its session, and a server allows 151.
@@ -106,7 +106,7 @@ const MAX_STATEMENTS: usize = 80;
 impl Catalog {
     pub(crate) fn load() -> Self {
         fn read<T: serde::de::DeserializeOwned>(name: &str) -> T {
-            let text = std::fs::read_to_string(support::repository().join("tests/sweep").join(name));
+            let text = std::fs::read_to_string(support::repository().join("tests/generated/sweep").join(name));
             serde_yaml::from_str(&text.expect("the file exists")).unwrap_or_else(|error| panic!("{name}: {error}"))
         }
         let Statements { fixture, actions } = read("statements.yaml");
@@ -114,16 +114,15 @@ impl Catalog {
         Self { fixture, hints, exceptions, statements: actions, plan }
     }
 
-    /// Turns the command's arguments into patterns. One without a target matches any part of a name.
-    pub(crate) fn filters(&self, arguments: &str) -> Vec<String> {
-        let arguments = match arguments {
-            "sample" => &self.plan.sample,
-            "statements" => return self.statements.keys().map(|name| format!("{name}@* app:{name}@*")).collect(),
-            "variables" => "set:",
-            _ => arguments,
-        };
-        let pattern = |word: &str| if word.contains('@') { word.to_owned() } else { format!("*{word}*") };
-        arguments.split_whitespace().map(pattern).collect()
+    /// Turns filters into patterns. One without a target matches any part of a name.
+    pub(crate) fn patterns(&self, filters: &[String]) -> Vec<String> {
+        let patterns = filters.iter().flat_map(|filter| match filter.as_str() {
+            "statements" => self.statements.keys().map(|name| format!("{name}@* app:{name}@*")).collect(),
+            "variables" => vec!["*set:*".to_owned()],
+            _ if filter.contains('@') => vec![filter.clone()],
+            _ => vec![format!("*{filter}*")],
+        });
+        patterns.collect()
     }
 
     /// Returns every case.
@@ -141,7 +140,7 @@ impl Catalog {
         }
         for (name, action) in &self.statements {
             add(name, action, false);
-            if crate::steps::is_only_sql(&action.steps) {
+            if super::steps::is_only_sql(&action.steps) {
                 add(&format!("app:{name}"), action, true);
             }
         }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use support::{Cluster, Kind};
 
-use crate::catalog::{Action, Catalog, Target};
-use crate::session::{Session, SqlError, literal};
+use super::catalog::{Action, Catalog, Target};
+use super::session::{Session, SqlError, literal};
 
 /// An entry of `variables.yaml`, which describes the fields.
 #[derive(Clone, Default, Deserialize)]

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use support::test_bed::{LIMIT, lossless};
 use support::{ClusterOptions, Kind, light_mysqld, next_heartbeat, wait_for};
 
-use crate::bench::{Bench, Secrets, ensure};
+use super::bench::{Bench, Secrets, ensure};
 
 /// A command is a host and its arguments. `FILE` stands for the secrets file that another host wrote.
 pub(crate) struct Procedure {
