@@ -91,39 +91,32 @@ class Members:
         wait_for("the cluster is complete", is_complete)
 
 
-class Writer:
-    """Inserts rows through the router, and watches for two writable servers."""
+class Workload:
+    """Runs the recording writer of `tests/support` through the router, and watches for two writable servers."""
 
     def __init__(self, cluster):
-        self.cluster, self.acknowledged, self.two_writers, self.is_running = cluster, {}, [], True
+        self.cluster, self.two_writers, self.is_running = cluster, [], True
         with wait_for("the router works", lambda: cluster.root(cluster.writes)) as root:
             for sql in [
                 "CREATE SCHEMA IF NOT EXISTS app",
                 "CREATE TABLE IF NOT EXISTS app.t (id BIGINT PRIMARY KEY)",
-                "CREATE USER IF NOT EXISTS app IDENTIFIED BY 'app'",
+                "CREATE USER IF NOT EXISTS app IDENTIFIED BY 'app-secret'",
                 "GRANT ALL ON app.* TO app",
             ]:
                 query(root, sql)
-        self.threads = [threading.Thread(target=target, daemon=True) for target in [self.write, self.probe]]
-        for thread in self.threads:
-            thread.start()
+        command = [WORK / "writer", "%s:%d" % cluster.writes]
+        self.writer = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        self.prober = threading.Thread(target=self.probe, daemon=True)
+        self.prober.start()
         self.await_writes()
 
-    def await_writes(self):
-        count = len(self.acknowledged)
-        wait_for("writes succeed", lambda: len(self.acknowledged) > count + 10)
+    def count_writes(self):
+        print(file=self.writer.stdin, flush=True)
+        return len(json.loads(self.writer.stdout.readline())["acknowledged"])
 
-    def write(self):
-        while self.is_running:
-            try:
-                with connect(self.cluster.writes, "app", "app") as connection:
-                    while self.is_running:
-                        row = time.time_ns()
-                        query(connection, f"INSERT INTO app.t VALUES ({row})")
-                        self.acknowledged[row] = time.monotonic()
-                        time.sleep(0.02)
-            except pymysql.Error:
-                time.sleep(0.05)
+    def await_writes(self):
+        count = self.count_writes()
+        wait_for("writes succeed", lambda: self.count_writes() > count + 10)
 
     def probe(self):
         connections, refreshed = {}, 0
@@ -138,7 +131,7 @@ class Writer:
             if time.monotonic() > refreshed + 3:
                 for address in set(self.cluster.addresses().values()) - set(connections):
                     try:
-                        connections[address] = connect(address, "app", "app")
+                        connections[address] = connect(address, "app", "app-secret")
                     except pymysql.Error:
                         pass
                 refreshed = time.monotonic()
@@ -150,16 +143,14 @@ class Writer:
 
     def verify(self):
         self.await_writes()
-        assert all(thread.is_alive() for thread in self.threads)
+        assert self.writer.poll() is None and self.prober.is_alive()
+        written = json.loads(self.writer.communicate()[0])
         self.is_running = False
-        for thread in self.threads:
-            thread.join()
+        self.prober.join()
         assert not self.two_writers, f"two writable servers: {self.two_writers}"
-        addresses = self.cluster.addresses()
+        addresses, acknowledged = self.cluster.addresses(), set(written["acknowledged"])
         for member in self.cluster.members:
-            with connect(addresses[member], "app", "app") as connection:
-                has_all = lambda: set(self.acknowledged) <= {row for row, in query(connection, "SELECT id FROM app.t")}
+            with connect(addresses[member], "app", "app-secret") as connection:
+                has_all = lambda: acknowledged <= {row for row, in query(connection, "SELECT id FROM app.t")}
                 wait_for(f"{member} has every acknowledged write", has_all, 30)
-        times = sorted(self.acknowledged.values())
-        gap = max(later - earlier for earlier, later in zip(times, times[1:]))
-        return f"{len(times)} writes, longest gap {gap:.1f} s"
+        return f"{len(acknowledged)} writes, longest gap {written['longest_gap']:.1f} s"

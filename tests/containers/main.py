@@ -6,7 +6,7 @@ import sys
 import time
 import traceback
 
-from harness import Writer, run
+from harness import Workload, run
 
 
 def main(kind, *wanted):
@@ -27,10 +27,10 @@ def main(kind, *wanted):
         assert cluster.primary() == cluster.members[0]
         print(f"setup: ok, {time.monotonic() - since:.0f} s")
         for case in cases:
-            since, writer = time.monotonic(), Writer(cluster)
+            since, workload = time.monotonic(), Workload(cluster)
             case(cluster)
             cluster.settle()
-            print(f"{case.__name__}: ok, {writer.verify()}, {time.monotonic() - since:.0f} s")
+            print(f"{case.__name__}: ok, {workload.verify()}, {time.monotonic() - since:.0f} s")
     except Exception:
         traceback.print_exc()
         print(cluster.diagnostics())

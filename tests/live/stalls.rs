@@ -120,7 +120,13 @@ async fn trial(cluster: &Cluster, primary: &str, stall: Stall) -> (String, Vec<S
     let names = cluster.hosts.iter().map(|host| host.name.as_str());
     steady_state_published(cluster, primary, &names.filter(|name| *name != primary).collect::<Vec<_>>()).await;
     // The client knows no topology, so any server can acknowledge its writes. It replaces a connection that hangs.
-    let client = WriterOptions { workers: 4, rate: Some(100), follow: Follow::All, timeout: Duration::from_secs(2) };
+    let client = WriterOptions {
+        workers: 4,
+        rate: Some(100),
+        follow: Follow::All,
+        timeout: Duration::from_secs(2),
+        ..WriterOptions::default()
+    };
     let (writer, probe) = (Writer::start(cluster, client), ReadOnlyProbe::start(cluster));
     writer.wait_for_acknowledged(30).await;
 

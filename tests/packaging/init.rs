@@ -9,7 +9,7 @@ use support::zookeeper;
 
 use crate::documented;
 use crate::machine::{Machine, wait_for};
-use crate::mysqld::{Mysqld, Writer};
+use crate::mysqld::{Mysqld, none_refused};
 use crate::{DPKG, RPM, copy_packages};
 
 struct Host {
@@ -162,12 +162,12 @@ async fn is_adopted([db1, db2]: &[Host; 2], auto_position: u8) {
             false => Ok(()),
         })
     });
-    let writer = Writer::start(db1.mysql.port).await;
+    let writer = db1.mysql.start_writer().await;
     let [first, join] = documented::ADOPT.init_commands();
     db1.init(&first, &zookeeper);
     db2.join(db1, &join, &zookeeper);
     assert_eq!(db2.ask("SELECT @@super_read_only, @@relay_log_purge, @@sync_binlog"), "1\t1\t1");
-    writer.stop().await;
+    none_refused(writer).await;
     db1.switches_over();
     db1.machine.shell(&format!("systemctl restart {}", db1.mysql.unit));
     db1.loads_each_plugin_once();
@@ -250,7 +250,7 @@ async fn running_replica_set_is_adopted() {
         rows => Err(rows),
     });
     let before = hosts.each_ref().map(Host::mysqld_pid);
-    let writer = Writer::start(db1.mysql.port).await;
+    let writer = db1.mysql.start_writer().await;
 
     let [first, join] = documented::ADOPT.init_commands();
     db1.init(&first, &zookeeper);
@@ -268,7 +268,7 @@ async fn running_replica_set_is_adopted() {
     assert_ne!(crate::pids(&db1.machine), agents);
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(crate::epoch(&db1.machine), epoch);
-    println!("{} writes during the adoption and an upgrade, none refused", writer.stop().await);
+    println!("{} writes during the adoption and an upgrade, none refused", none_refused(writer).await.writes.len());
     assert_eq!(hosts.each_ref().map(Host::mysqld_pid), before);
     let modes = "cd /etc/mysql-ha-agent && stat -c '%a %U:%G' agent.secrets agent.yaml /etc/mysql/conf.d/mysql-ha.cnf";
     assert_eq!(db1.machine.shell(modes), "600 root:mysql-ha\n640 root:mysql-ha\n644 root:root");

@@ -18,7 +18,7 @@ use support::dns::Bind;
 use support::{repository, zookeeper};
 
 use machine::{Machine, must, servers, wait_for};
-use mysqld::{Mysqld, Writer};
+use mysqld::{Mysqld, none_refused, until_refused};
 
 /// The commands of a package manager.
 struct Manager {
@@ -99,7 +99,7 @@ async fn installed_upgraded_under_writes_and_removed() {
             mysqld_gets_its_settings(&machine, &mysql);
         }
         becomes_primary(&machine, zookeeper.port, &mysql);
-        upgraded(&machine, &manager, mysql.port).await;
+        upgraded(&machine, &manager, &mysql).await;
         upgrade_skips_restart_in_an_outage(&machine, &manager, &zookeeper);
         if manager.ending == DPKG.ending {
             works_in_its_sandbox(&machine);
@@ -223,10 +223,10 @@ fn epoch(machine: &Machine) -> serde_json::Value {
 
 /// An upgrade restarts the processes without a role change or a failed write. If the new version rejects the
 /// configuration, the old one keeps running.
-async fn upgraded(machine: &Machine, manager: &Manager, port: u16) {
+async fn upgraded(machine: &Machine, manager: &Manager, mysql: &Mysqld) {
     let (before, epoch_before) = (pids(machine), epoch(machine));
     let upgrade = manager.install(2);
-    let writer = Writer::start(port).await;
+    let writer = mysql.start_writer().await;
     let file = machine.path("/etc/mysql-ha-agent/agent.yaml");
     let config = std::fs::read_to_string(&file).unwrap();
     machine.shell(&upgrade);
@@ -242,7 +242,7 @@ async fn upgraded(machine: &Machine, manager: &Manager, port: u16) {
     assert!(again.contains("no_such_key") && again.contains("NOT restarted"), "{again}");
     assert_eq!(pids(machine), after);
     std::fs::write(&file, config).unwrap();
-    let written = writer.stop().await;
+    let written = none_refused(writer).await.writes.len();
     println!("{written} writes during the upgrades, none refused");
 }
 
@@ -502,14 +502,13 @@ async fn hands_over_when_its_host_is_shut_down(machine: &Machine, manager: &Mana
     replica_has_caught_up(&host);
 
     let epoch_before = epoch(machine).as_u64().unwrap();
-    let writer = Writer::start(database.port).await;
+    let writer = database.start_writer().await;
     let journal = host.power_off();
-    let written = writer.until_refused().await;
+    let written = until_refused(writer).await;
     let now = status(machine);
     // Had mysqld stopped first, the reason would be a failover.
     let role = json!([now["primary"], now["reason"], now["epoch"]]);
     assert_eq!(role, json!(["db1", "switchover", epoch_before + 1]), "{journal}");
-    assert_eq!(mysql.ask(machine, "INSERT INTO app.t (id) VALUES (0)").unwrap(), "");
-    let retained = mysql.ask(machine, &format!("SELECT COUNT(*) FROM app.t WHERE id BETWEEN 1 AND {written}")).unwrap();
-    assert!(written > 0 && retained == written.to_string(), "{retained} of {written} acknowledged writes are present");
+    assert_eq!(mysql.ask(machine, "REPLACE INTO app.t (id) VALUES (0)").unwrap(), "");
+    mysql.has_all(machine, &written).unwrap();
 }

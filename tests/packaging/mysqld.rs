@@ -1,14 +1,11 @@
-//! A mysqld installed as a distribution would (system user, unit, `!includedir`), and a client that writes to it.
+//! A mysqld installed as a distribution would (system user, unit, `!includedir`), and writes to it.
 
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, SocketAddrV4, TcpListener};
 use std::process::Command;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, OptsBuilder};
+use support::{Writer, WriterOptions, Written};
 
-use crate::machine::{Machine, must, servers};
+use crate::machine::{Machine, PATIENCE, must, servers, wait_for};
 
 /// A MySQL server in the container.
 pub(crate) struct Mysqld {
@@ -44,45 +41,34 @@ impl Mysqld {
         let options = format!("--user=root --socket={} --batch --skip-column-names", self.socket);
         machine.attempt(&format!("{} {options} --execute='{sql}'", client.display()))
     }
+
+    /// Starts writing one row after the other on one connection.
+    pub(crate) async fn start_writer(&self) -> Writer {
+        let options = WriterOptions { rate: None, timeout: PATIENCE, stops_at_error: true, ..WriterOptions::default() };
+        let writer = Writer::at(SocketAddrV4::new(Ipv4Addr::LOCALHOST, self.port), options);
+        writer.wait_for_acknowledged(1).await;
+        writer
+    }
+
+    /// Fails if the server lacks an acknowledged write.
+    pub(crate) fn has_all(&self, machine: &Machine, written: &Written) -> Result<(), String> {
+        let present = self.ask(machine, "SELECT id FROM app.t")?.lines().filter_map(|id| id.parse().ok()).collect();
+        match written.acknowledged_ids().difference(&present).count() {
+            0 => Ok(()),
+            lost => Err(format!("{lost} of {} acknowledged writes are missing", written.counts().0)),
+        }
+    }
 }
 
-/// Writes one row after the other on one connection.
-pub(crate) struct Writer {
-    stop: Arc<AtomicBool>,
-    /// Returns the number of acknowledged writes and the error that ended them, if any.
-    task: tokio::task::JoinHandle<(u64, Option<mysql_async::Error>)>,
+/// Stops the writer. Panics if a write has failed.
+pub(crate) async fn none_refused(writer: Writer) -> Written {
+    let written = writer.stop().await;
+    assert_eq!(written.first_error(), None, "write {} was refused", written.writes.len());
+    written
 }
 
-impl Writer {
-    pub(crate) async fn start(port: u16) -> Self {
-        let options = OptsBuilder::default().ip_or_hostname("127.0.0.1").tcp_port(port).prefer_socket(false);
-        let mut conn = Conn::new(options.user(Some("app")).pass(Some("app-secret"))).await.unwrap();
-        conn.query_drop("DELETE FROM app.t").await.unwrap();
-        let stop = Arc::new(AtomicBool::new(false));
-        let stopped = stop.clone();
-        let task = tokio::spawn(async move {
-            let mut written = 0;
-            while !stopped.load(Ordering::Relaxed) {
-                if let Err(error) = conn.query_drop(format!("INSERT INTO app.t (id) VALUES ({})", written + 1)).await {
-                    return (written, Some(error));
-                }
-                written += 1;
-            }
-            (written, None)
-        });
-        Self { stop, task }
-    }
-
-    /// Returns the number of rows written. Panics if a write failed.
-    pub(crate) async fn stop(self) -> u64 {
-        self.stop.store(true, Ordering::Relaxed);
-        let (written, refused) = self.task.await.unwrap();
-        assert!(refused.is_none(), "write {} was refused: {refused:?}", written + 1);
-        written
-    }
-
-    /// Waits until a write fails and returns the number acknowledged. Row ids start at 1.
-    pub(crate) async fn until_refused(self) -> u64 {
-        self.task.await.unwrap().0
-    }
+/// Waits until a write has failed, and stops the writer.
+pub(crate) async fn until_refused(writer: Writer) -> Written {
+    wait_for("a write fails", || writer.so_far().first_error().map(drop).ok_or_else(|| "none has".to_owned()));
+    writer.stop().await
 }

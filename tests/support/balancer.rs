@@ -1,6 +1,6 @@
 //! A real HAProxy with the packaged configuration. Only addresses, the lag limit and logging are changed.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 
 use super::cluster::Cluster;
 use super::network::MYSQL_PORT;
@@ -47,12 +47,12 @@ impl Balancer {
 
     /// Connects to the primary through HAProxy. Fails if no backend is up.
     pub async fn for_writes(&self) -> Result<mysql_async::Conn, sql::Failure> {
-        sql::connect_app_at(self.address, WRITES).await
+        sql::connect_app(SocketAddrV4::new(self.address, WRITES), false).await
     }
 
     /// A client's connection to a replica.
     pub async fn for_reads(&self) -> Result<mysql_async::Conn, sql::Failure> {
-        sql::connect_app_at(self.address, READS).await
+        sql::connect_app(SocketAddrV4::new(self.address, READS), false).await
     }
 
     /// Returns HAProxy's log.

@@ -310,7 +310,8 @@ impl Host {
 
     /// Connects as the application over TCP if `client` is set, otherwise as root through the socket.
     pub async fn connect(&self, client: bool) -> Result<mysql_async::Conn, sql::Failure> {
-        if client { sql::connect_app(self.address, self.secure).await } else { sql::connect_root(&self.socket).await }
+        let address = std::net::SocketAddrV4::new(self.address, super::MYSQL_PORT);
+        if client { sql::connect_app(address, self.secure).await } else { sql::connect_root(&self.socket).await }
     }
 
     /// Runs a statement as root and returns the open connection, for example to hold a lock.

@@ -1,12 +1,11 @@
 //! Connections to the servers under test.
 
+use std::net::SocketAddrV4;
 use std::path::Path;
 use std::time::Duration;
 
 use mysql_async::prelude::{FromRow, Queryable};
 use mysql_async::{Conn, OptsBuilder, SslOpts};
-
-use super::network::MYSQL_PORT;
 
 /// An error message.
 pub(crate) type Failure = String;
@@ -23,24 +22,12 @@ pub(crate) async fn connect_root(socket: &Path) -> Result<Conn, Failure> {
 }
 
 /// Connects as the applications do, over TCP.
-pub(crate) async fn connect_app(address: std::net::Ipv4Addr, secure: bool) -> Result<Conn, Failure> {
+pub(crate) async fn connect_app(address: SocketAddrV4, secure: bool) -> Result<Conn, Failure> {
     // Only the agents' certificate verification is under test.
     let tls = secure.then(|| SslOpts::default().with_danger_accept_invalid_certs(true));
-    connect(app(address, MYSQL_PORT).ssl_opts(tls), Duration::from_millis(500)).await
-}
-
-/// Connects as the application to another port, such as a load balancer's, without TLS.
-pub(crate) async fn connect_app_at(address: std::net::Ipv4Addr, port: u16) -> Result<Conn, Failure> {
-    connect(app(address, port), Duration::from_millis(500)).await
-}
-
-fn app(address: std::net::Ipv4Addr, port: u16) -> OptsBuilder {
-    OptsBuilder::default()
-        .ip_or_hostname(address.to_string())
-        .tcp_port(port)
-        .prefer_socket(false)
-        .user(Some("app"))
-        .pass(Some("app-secret"))
+    let options = OptsBuilder::default().ip_or_hostname(address.ip().to_string()).tcp_port(address.port());
+    let options = options.prefer_socket(false).user(Some("app")).pass(Some("app-secret"));
+    connect(options.ssl_opts(tls), Duration::from_millis(500)).await
 }
 
 async fn connect(options: OptsBuilder, limit: Duration) -> Result<Conn, Failure> {

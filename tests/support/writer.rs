@@ -5,6 +5,7 @@
 //! reply is still recorded.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddrV4;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -14,7 +15,8 @@ use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard, RwLock, oneshot, 
 use tokio::task::JoinSet;
 
 use super::cluster::Cluster;
-use super::writer_connection::{Answer, Order, WriterConnection};
+use super::network::MYSQL_PORT;
+use super::writer_connection::{Answer, Endpoint, Order, WriterConnection};
 
 /// Where the writer finds the primary.
 #[derive(Clone, Debug)]
@@ -38,11 +40,16 @@ pub struct WriterOptions {
     pub follow: Follow,
     /// After this time, a write's outcome is unknown and its connection is closed.
     pub timeout: Duration,
+    /// Whether a worker uses only one connection to a server, and sends it nothing after a write has failed.
+    pub stops_at_error: bool,
+    /// The lowest row id to use.
+    pub first_id: u64,
 }
 
 impl Default for WriterOptions {
     fn default() -> Self {
-        Self { workers: 1, rate: Some(200), follow: Follow::Topology, timeout: Duration::from_secs(20) }
+        let timeout = Duration::from_secs(20);
+        Self { workers: 1, rate: Some(200), follow: Follow::Topology, timeout, stops_at_error: false, first_id: 1 }
     }
 }
 
@@ -66,6 +73,8 @@ pub struct Write {
     pub sent: Instant,
     /// `Unknown` until a reply arrives.
     pub outcome: Outcome,
+    /// Why it was not acknowledged. `None` while it is in flight.
+    pub error: Option<String>,
 }
 
 /// All writes by their ids.
@@ -92,25 +101,38 @@ pub struct Writer {
 pub struct Paused(#[allow(dead_code, reason = "held, not read")] OwnedRwLockWriteGuard<()>);
 
 impl Writer {
-    /// Starts writing.
+    /// Starts writing to a cluster.
     pub fn start(cluster: &Cluster, options: WriterOptions) -> Self {
-        let log = Log::default();
-        let gate = Arc::new(RwLock::new(()));
-        let (stop, stopped) = watch::channel(false);
-        // The sender is dropped, so the primary never changes.
-        let fixed = |host: &str| watch::channel(Some(serde_json::json!({ "primary": host }))).1;
         let topologies = match &options.follow {
             Follow::Topology => vec![cluster.tree.follow_topology()],
             Follow::Fixed(host) => vec![fixed(host)],
             Follow::All => cluster.hosts.iter().map(|host| fixed(&host.name)).collect(),
         };
+        let endpoints = cluster.hosts.iter().map(|host| Endpoint {
+            name: host.name.clone(),
+            address: SocketAddrV4::new(host.address, MYSQL_PORT),
+            secure: host.secure,
+        });
+        Self::spawn(&endpoints.collect::<Vec<_>>(), &topologies, &options)
+    }
+
+    /// Starts writing to one server or proxy, without TLS. Ignores `options.follow`.
+    pub fn at(address: SocketAddrV4, options: WriterOptions) -> Self {
+        let name = address.to_string();
+        Self::spawn(&[Endpoint { name: name.clone(), address, secure: false }], &[fixed(&name)], &options)
+    }
+
+    fn spawn(endpoints: &[Endpoint], topologies: &[watch::Receiver<Option<Value>>], options: &WriterOptions) -> Self {
+        NEXT_ID.fetch_max(options.first_id, Ordering::Relaxed);
+        let log = Log::default();
+        let gate = Arc::new(RwLock::new(()));
+        let (stop, stopped) = watch::channel(false);
         let mut workers = JoinSet::new();
         for topology in topologies.iter().flat_map(|topology| (0..options.workers).map(move |_| topology)) {
-            let lines = cluster
-                .hosts
+            let lines = endpoints
                 .iter()
-                .filter(|host| !matches!(options.follow, Follow::All) || is_primary(topology, &host.name))
-                .map(|host| (host.name.clone(), WriterConnection::open(host, &log, options.timeout)));
+                .filter(|endpoint| !matches!(options.follow, Follow::All) || is_primary(topology, &endpoint.name))
+                .map(|endpoint| (endpoint.name.clone(), WriterConnection::open(endpoint, &log, options)));
             let worker = Worker {
                 lines: lines.collect(),
                 gate: Arc::clone(&gate),
@@ -159,6 +181,11 @@ impl Writer {
         }
         Written { ended, ..self.so_far() }
     }
+}
+
+/// Returns a topology whose primary never changes.
+fn fixed(host: &str) -> watch::Receiver<Option<Value>> {
+    watch::channel(Some(serde_json::json!({ "primary": host }))).1
 }
 
 fn is_primary(topology: &watch::Receiver<Option<Value>>, host: &str) -> bool {
@@ -263,6 +290,11 @@ impl Written {
     pub fn acknowledged_after(&self, limit: Instant) -> usize {
         let late = |write: &&Write| matches!(write.outcome, Outcome::Acknowledged(at) if at > limit);
         self.writes.values().filter(late).count()
+    }
+
+    /// Returns the error of the first write that had one.
+    pub fn first_error(&self) -> Option<&str> {
+        self.writes.values().find_map(|write| write.error.as_deref())
     }
 
     /// Returns the numbers of acknowledged, failed and unknown writes.

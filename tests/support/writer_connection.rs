@@ -1,15 +1,22 @@
 //! The writer's connection to one server. It reconnects automatically, and a hung server blocks no other connection.
 
-use std::net::Ipv4Addr;
+use std::net::SocketAddrV4;
 use std::time::{Duration, Instant};
 
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use tokio::sync::{OwnedRwLockReadGuard, mpsc, oneshot};
 
-use super::host::Host;
 use super::sql::connect_app;
-use super::writer::{Log, Outcome, Write, entries};
+use super::writer::{Log, Outcome, Write, WriterOptions, entries};
+
+/// A server or proxy that accepts the application's logins.
+#[derive(Clone)]
+pub(super) struct Endpoint {
+    pub(super) name: String,
+    pub(super) address: SocketAddrV4,
+    pub(super) secure: bool,
+}
 
 /// A write to be made.
 pub(super) struct Order {
@@ -34,16 +41,15 @@ pub(super) enum Answer {
 pub(super) struct WriterConnection(mpsc::Sender<Order>);
 
 impl WriterConnection {
-    /// Spawns the task that connects to the host's server.
-    pub(super) fn open(host: &Host, log: &Log, timeout: Duration) -> Self {
+    /// Spawns the task that connects to the endpoint.
+    pub(super) fn open(endpoint: &Endpoint, log: &Log, options: &WriterOptions) -> Self {
         let (sender, orders) = mpsc::channel(1);
         let task = Task {
-            host: host.name.clone(),
-            address: host.address,
-            secure: host.secure,
+            endpoint: endpoint.clone(),
             log: log.clone(),
-            timeout,
+            options: options.clone(),
             conn: None,
+            has_stopped: false,
         };
         tokio::spawn(task.work(orders));
         Self(sender)
@@ -56,12 +62,11 @@ impl WriterConnection {
 }
 
 struct Task {
-    host: String,
-    address: Ipv4Addr,
-    secure: bool,
+    endpoint: Endpoint,
     log: Log,
-    timeout: Duration,
+    options: WriterOptions,
     conn: Option<Conn>,
+    has_stopped: bool,
 }
 
 impl Task {
@@ -72,6 +77,8 @@ impl Task {
             match tokio::time::timeout(idle, orders.recv()).await {
                 Ok(Some(order)) => self.write(order).await,
                 Ok(None) => return,
+                // Reconnecting would hide that the server has closed the connection.
+                Err(_) if self.options.stops_at_error => {}
                 Err(_) => self.keep_open().await,
             }
         }
@@ -79,7 +86,7 @@ impl Task {
 
     async fn keep_open(&mut self) {
         self.conn = match self.conn.take() {
-            None => connect_app(self.address, self.secure).await.ok(),
+            None => connect_app(self.endpoint.address, self.endpoint.secure).await.ok(),
             Some(mut conn) => {
                 let alive = tokio::time::timeout(Duration::from_millis(500), conn.ping()).await;
                 matches!(alive, Ok(Ok(()))).then_some(conn)
@@ -88,26 +95,31 @@ impl Task {
     }
 
     async fn write(&mut self, Order { id, reply, open }: Order) {
-        if self.conn.is_none() {
-            self.conn = connect_app(self.address, self.secure).await.ok();
+        if self.conn.is_none() && !self.has_stopped {
+            self.conn = connect_app(self.endpoint.address, self.endpoint.secure).await.ok();
         }
         let Some(mut conn) = self.conn.take() else {
             let _ = reply.send(Answer::Other);
             return;
         };
-        let write = Write { host: self.host.clone(), sent: Instant::now(), outcome: Outcome::Unknown };
+        let write =
+            Write { host: self.endpoint.name.clone(), sent: Instant::now(), outcome: Outcome::Unknown, error: None };
         entries(&self.log).insert(id, write);
-        let answer =
-            tokio::time::timeout(self.timeout, conn.query_drop(format!("INSERT INTO app.t (id) VALUES ({id})"))).await;
-        let (outcome, usable) = match answer {
-            Ok(Ok(())) => (Outcome::Acknowledged(Instant::now()), true),
-            Ok(Err(error)) => (classify(&error), !error.is_fatal()),
-            Err(_) => (Outcome::Unknown, false),
+        let answer = tokio::time::timeout(
+            self.options.timeout,
+            conn.query_drop(format!("INSERT INTO app.t (id) VALUES ({id})")),
+        )
+        .await;
+        let (outcome, error, usable) = match answer {
+            Ok(Ok(())) => (Outcome::Acknowledged(Instant::now()), None, true),
+            Ok(Err(error)) => (classify(&error), Some(error.to_string()), !error.is_fatal()),
+            Err(_) => (Outcome::Unknown, Some("timed out".to_owned()), false),
         };
         if let Some(write) = entries(&self.log).get_mut(&id) {
-            write.outcome = outcome;
+            (write.outcome, write.error) = (outcome, error);
         }
-        if usable {
+        self.has_stopped = self.options.stops_at_error && !matches!(outcome, Outcome::Acknowledged(_));
+        if usable && !self.has_stopped {
             self.conn = Some(conn);
         }
         drop(open);

@@ -1,11 +1,11 @@
 //! Follows `docs/guides/maintenance.md` under systemd and writes.
 
-use support::zookeeper;
+use support::{Written, zookeeper};
 
 use super::Host;
 use crate::documented;
 use crate::machine::{servers, wait_for};
-use crate::mysqld::Writer;
+use crate::mysqld::{none_refused, until_refused};
 
 const READY: &str = "mysql-ha-agent status | grep 'failover ready'";
 
@@ -45,11 +45,8 @@ fn run(host: &Host, script: &str) {
     ));
 }
 
-fn has_rows(host: &Host, written: u64) {
-    wait_for("every acknowledged write is present", || {
-        let rows = host.ask(&format!("SELECT COUNT(*) FROM app.t WHERE id BETWEEN 1 AND {written}"));
-        if written > 0 && rows == written.to_string() { Ok(()) } else { Err(format!("{rows} of {written}")) }
-    });
+fn has_rows(host: &Host, written: &Written) {
+    wait_for("every acknowledged write is present", || host.mysql.has_all(&host.machine, written));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -61,15 +58,15 @@ async fn hosts_are_restarted_in_turn() {
     let while_down = format!("systemctl stop mysql && {READY} && systemctl start mysql");
     let step = documented.split('\'').nth(1).unwrap().replace("systemctl restart mysql", &while_down);
 
-    let writer = Writer::start(db1.mysql.port).await;
+    let writer = db1.mysql.start_writer().await;
     run(db2, &step);
     run(db3, &step);
-    writer.stop().await;
-    let writer = Writer::start(db1.mysql.port).await;
+    none_refused(writer).await;
+    let writer = db1.mysql.start_writer().await;
     run(db1, &step);
-    let written = writer.until_refused().await;
+    let written = until_refused(writer).await;
     for host in [db1, db2, db3] {
-        has_rows(host, written);
+        has_rows(host, &written);
     }
 
     // The same holds without the commands, when the units stop as in a shutdown.
@@ -84,11 +81,11 @@ async fn hosts_are_restarted_in_turn() {
 async fn replica_is_backed_up_and_restored() {
     let zookeeper = zookeeper::Server::start().await;
     let [db1, _db2, db3] = &cluster(&zookeeper);
-    let writer = Writer::start(db1.mysql.port).await;
+    let writer = db1.mysql.start_writer().await;
     run(db3, &documented::BACKUP.text());
     db1.ask("CREATE TABLE app.later (id INT PRIMARY KEY)");
     run(db3, &documented::RESTORE.text());
-    has_rows(db3, writer.stop().await);
+    has_rows(db3, &none_refused(writer).await);
     run(db3, "mysql-ha-agent promote db3");
     db3.ask("INSERT INTO app.later VALUES (1)");
 }
@@ -98,7 +95,7 @@ async fn replica_is_backed_up_and_restored() {
 async fn backup_from_before_a_rotation_is_restored() {
     let zookeeper = zookeeper::Server::start().await;
     let [db1, db2, db3] = &cluster(&zookeeper);
-    let writer = Writer::start(db1.mysql.port).await;
+    let writer = db1.mysql.start_writer().await;
     run(db3, &documented::BACKUP.text());
     run(db1, "mysql-ha-agent rotate");
     for host in [db2, db3] {
@@ -112,6 +109,6 @@ async fn backup_from_before_a_rotation_is_restored() {
     let restore = documented::RESTORE.text();
     run(db3, &format!("({restore}) 2>&1 | tail -n 5 | grep \"run 'mysql-ha-agent init'\""));
     run(db3, "mysql-ha-agent init");
-    has_rows(db3, writer.stop().await);
+    has_rows(db3, &none_refused(writer).await);
     run(db3, "mysql-ha-agent promote db3");
 }
