@@ -17,7 +17,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, timeout};
 
-use super::connection::error::{MysqlError, OrEmpty};
+use super::connection::error::{MysqlError, OrEmpty, code};
 use super::connection::outcome::{ControlError, WithOperation};
 use super::connection::queries::{Gtids, Queries};
 use super::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT, Target, identifier, within};
@@ -135,34 +135,32 @@ pub(crate) async fn fence(
     limit: Duration,
     acknowledged: bool,
 ) -> Result<(), ControlError> {
-    const READ_ONLY: &str = "SET GLOBAL super_read_only=ON";
-    const OFFLINE: &str = "SET GLOBAL offline_mode=ON";
-    const DISCONNECTING: &str = "disconnecting the old primary's clients";
+    // `offline_mode` tells that server's agent that read-only is a fence, and not an operator's setting. One statement
+    // sets both or neither, even if it is killed or this host dies.
+    const BOTH: &str = "SET GLOBAL super_read_only=ON, GLOBAL offline_mode=ON";
+    // That agent may have resumed its lease and cleared our `offline_mode`. If not, the invalid value 2 skips the second
+    // statement (8.0 to 9.7; NULL would mean OFF), because it would interrupt logins. mysqld closes such a socket while
+    // its thread still writes, so the next login on that descriptor gets the wrong greeting and hangs (strace, 9.7).
+    const BOTH_UNLESS_OFFLINE: &str =
+        "SET GLOBAL super_read_only=ON; SET GLOBAL offline_mode=IF(@@global.offline_mode, 2, 1)";
     let work = async {
         let mut connection = connect(target, server_uuid, limit).await?;
+        // Try read-only first, while replicas still acknowledge. `offline_mode` disconnects them, so a live agent's
+        // heartbeat would hang and block read-only.
         if acknowledged {
-            // Try read-only first, while replicas still acknowledge. `offline_mode` disconnects them, so a live agent's
-            // heartbeat would hang and block read-only.
-            let mut killer = LazyConnection::new(target.clone());
-            if let Err(error) = connection.run_or_kill(READ_ONLY, limit / 2, &mut killer).await {
-                tracing::debug!(%error, "cannot make the old primary read-only; enabling offline_mode");
+            match connection.run_or_kill(BOTH, limit / 2, &mut LazyConnection::new(target.clone())).await {
+                Ok(()) => return Ok(()),
+                Err(error) => tracing::debug!(%error, "cannot make the old primary read-only; enabling offline_mode"),
             }
         }
         // Disconnect clients that wait for an acknowledgement, without an OK. They would block read-only forever. Do
         // this first, because a second login may hang behind blocked commits
         // (`docs/internals/hazards.md#16-stuck-commits`).
-        connection.run(OFFLINE, limit).await.doing(DISCONNECTING)?;
+        connection.run("SET GLOBAL offline_mode=ON", limit).await.doing("disconnecting the old primary's clients")?;
         let mut killer = LazyConnection::new(target.clone());
         killer.open(limit).await.doing("connecting to the old primary")?;
-        connection.run_or_kill(READ_ONLY, limit, &mut killer).await.doing("making the old primary read-only")?;
-        // The old primary's agent may have resumed its lease and cleared `offline_mode` in between. Read-only alone
-        // would look like an operator's setting and never be undone (seen in a five-host chaos test). Repeat the SET
-        // only if necessary. mysqld closes an interrupted login's socket while its thread still writes, so the next
-        // login on that descriptor gets the wrong greeting and hangs (strace, 9.7).
-        if !connection.is_on("offline_mode", limit).await.doing(DISCONNECTING)? {
-            connection.run(OFFLINE, limit).await.doing(DISCONNECTING)?;
-        }
-        Ok(())
+        let result = connection.run_or_kill(BOTH_UNLESS_OFFLINE, limit, &mut killer).await;
+        result.or_empty_if(|error| error.code() == Some(code::WRONG_VALUE)).doing("making the old primary read-only")
     };
     let timed_out = MysqlError::Timeout { at: target.location().to_string(), after: limit };
     timeout(limit, work).await.unwrap_or_else(|_| Err(timed_out).doing("making the old primary read-only"))

@@ -12,7 +12,7 @@ use super::durability::plugins::Loading;
 use super::durability::unmanaged::Tracker;
 use super::eligibility::policy::{self, Epochs, WritableEpoch};
 use super::eligibility::problems::Eligibility;
-use super::fencing::failsafe::{self, FailsafeState, Receiver};
+use super::fencing::failsafe::{self, Receiver};
 use super::health::freshness;
 use super::hooks::pre_demote::DemotionHooks;
 use super::lease::PauseTerm;
@@ -41,8 +41,8 @@ pub(crate) struct LocalState {
     pub(crate) epochs: Epochs,
     /// The pause to record in our lease.
     pub(crate) pause: Option<PauseTerm>,
-    /// Use of the failsafe.
-    pub(crate) failsafe: FailsafeState,
+    /// When this primary entered the failsafe. Cleared once its lease is valid again.
+    pub(crate) failsafe_since: Option<Moment>,
     /// The IO thread.
     pub(crate) receiver: Receiver,
     /// Problems that one reading does not show.
@@ -125,7 +125,7 @@ impl LocalState {
         policy::record_writable_epoch(ctx, &mut self.epochs);
         policy::record_primary_epoch(ctx, &mut self.epochs);
         self.pause = policy::acknowledge(ctx, self.pause.as_ref());
-        failsafe::observe(ctx, &mut self.failsafe);
+        failsafe::observe(ctx, &mut self.failsafe_since);
         failsafe::observe_receiver(ctx, &mut self.receiver);
         self.eligibility.observe(ctx);
         self.freshness.observe(ctx);

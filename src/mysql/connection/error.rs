@@ -70,6 +70,7 @@ pub(crate) mod code {
     pub(crate) const UNKNOWN_VARIABLE: u16 = 1193;
     pub(crate) const LOCK_WAIT_TIMEOUT: u16 = 1205;
     pub(crate) const DEADLOCK: u16 = 1213;
+    pub(crate) const WRONG_VALUE: u16 = 1231;
     pub(crate) const INTERRUPTED: u16 = 1317;
     pub(crate) const TOO_MANY_PREPARED: u16 = 1461;
     pub(crate) const QUERY_TIMEOUT: u16 = 3024;

@@ -535,6 +535,10 @@ async fn remote_fence_leaves_offline_mode_on() {
     // `offline_mode` lets a returning agent distinguish this from an operator's read-only (rule `PrimaryReadOnly`).
     assert_eq!(fence(&uuid, true).await.unwrap(), ActionResult::Done);
     assert_eq!(closed().await, (true, true));
+    for acknowledged in [true, false] {
+        assert_eq!(fence(&uuid, acknowledged).await.unwrap(), ActionResult::Done, "the server is already offline");
+        assert_eq!(closed().await, (true, true));
+    }
     primary.reopen().await;
 
     // The returning agent takes over its lease and enables writes during the fence. The result must still not look like
@@ -553,6 +557,32 @@ async fn remote_fence_leaves_offline_mode_on() {
     };
     assert_eq!(tokio::join!(fence(&uuid, false), opening).0.unwrap(), ActionResult::Done);
     assert_eq!(closed().await, (true, true));
+}
+
+/// The fencing host stalls once it has asked for read-only. The result must not look like an operator's read-only.
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn remote_fence_is_recorded_even_if_its_host_stalls() {
+    const PENDING: &str =
+        "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE INFO LIKE 'SET GLOBAL super_read_only%')";
+    let (primary, winner) = tokio::join!(server(), Server::start());
+    let mut other = session(&primary.root(), &[]).await;
+    for acknowledged in [true, false] {
+        let mut holder = session(&primary.root(), &["LOCK TABLES app.x WRITE"]).await;
+        let (address, server_uuid) = (primary.address(), primary.uuid().await);
+        let action = MysqlAction::FenceRemote { address, server_uuid, limit: LONG, acknowledged };
+        let mut fence = Box::pin(act(&winner, action));
+        tokio::select! {
+            result = &mut fence => panic!("the lock must block the fence: {result:?}"),
+            () = until(&mut other, PENDING) => {}
+        }
+        // The fence is not polled from here on. The primary's agent resumes its lease.
+        other.run("SET GLOBAL offline_mode=OFF", LONG).await.unwrap();
+        holder.run("UNLOCK TABLES", LONG).await.unwrap();
+        until(&mut other, "@@global.super_read_only AND @@global.read_only AND @@global.offline_mode").await;
+        assert_eq!(fence.await.unwrap(), ActionResult::Done);
+        primary.reopen().await;
+    }
 }
 
 #[tokio::test]

@@ -42,7 +42,13 @@ impl Execution {
         match action {
             // A member that is being readmitted must never count as evicted.
             MysqlAction::Evict { .. } | MysqlAction::Readmit { .. } => server.actions.accounts = None,
-            MysqlAction::EnableWrites { not_after, .. } => server.actions.enabling_writes_until = Some(not_after),
+            MysqlAction::EnableWrites { not_after, .. } => {
+                server.actions.enabling_writes_until = Some(not_after);
+                // The action clears `offline_mode` first, which may be the only record of a remote fence.
+                if server.facts.as_ref().is_some_and(|(facts, _)| facts.offline_mode) {
+                    server.fence.begin(None, now);
+                }
+            }
             // The statement can take effect after a timeout or an agent crash.
             MysqlAction::DisableWrites { .. } => server.fence.begin(None, now),
             MysqlAction::RelaxFlushing { ref boot_id } => server.relaxed_in = Some(boot_id.clone()),
@@ -111,8 +117,12 @@ impl Execution {
 
     fn record_failure(&self, server: &mut Server, error: ActionError, now: Moment) {
         let kind = self.action.kind();
-        if kind == MysqlKind::EnableWrites && !error.may_still_act {
-            server.actions.enabling_writes_until = self.earlier_enabling_writes;
+        if kind == MysqlKind::EnableWrites {
+            // A statement that misses its deadline sets read-only.
+            server.fence.begin(None, now);
+            if !error.may_still_act {
+                server.actions.enabling_writes_until = self.earlier_enabling_writes;
+            }
         }
         let failure = Failure { kind, why: error.why, at: now, touched: error.touched };
         server.actions.record(kind, Returned { id: self.id, result: Err(failure) });

@@ -70,15 +70,6 @@ use crate::model::time::{Moment, milliseconds};
 use crate::model::timing::failsafe_window;
 use crate::quorum::{self, Lock};
 
-/// When this primary relied on the failsafe.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct FailsafeState {
-    /// When it entered the failsafe. Cleared once its lease is valid again.
-    pub(crate) entered_at: Option<Moment>,
-    /// When the lease became valid again after the failsafe.
-    pub(crate) resumed: Option<Moment>,
-}
-
 /// What is known about the local IO thread, beyond its latest reading.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Receiver {
@@ -196,12 +187,12 @@ pub(crate) fn io_stopped_for(ctx: &Context<'_>, receiver: &Receiver) -> Duration
 }
 
 /// Before a decision, records whether the primary has entered the failsafe.
-pub(crate) fn observe(ctx: &Context<'_>, state: &mut FailsafeState) {
+pub(crate) fn observe(ctx: &Context<'_>, entered_at: &mut Option<Moment>) {
     if ctx.lease().is_none() && ctx.may_write() && ctx.writable() {
-        state.entered_at.get_or_insert(ctx.now);
+        entered_at.get_or_insert(ctx.now);
     } else if ctx.lease().is_none() {
         // The server is fenced or has lost the role, which is reported separately.
-        state.entered_at = None;
+        *entered_at = None;
     }
 }
 

@@ -38,6 +38,8 @@
 //! 12. **A fence finds the server read-only while `EnableWrites` is in flight.** Releasing the lease could then produce
 //!     two writers. `ActionResults::enabling_writes_until` holds that statement's deadline. Without a later reading,
 //!     the lease is left to expire (`Context::stays_fenced`).
+//! 13. **`EnableWrites` clears the `offline_mode` of a remote fence, and then stalls or fails.** The server would look
+//!     manually read-only. So the action first records that fence as begun, as in case 9.
 
 use crate::eligibility::no_ops;
 use crate::model::facts::ServerFacts;

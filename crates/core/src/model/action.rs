@@ -249,7 +249,8 @@ pub enum MysqlAction {
         /// How long to wait for read-only to take effect.
         limit: Duration,
     },
-    /// Try to make the old primary read-only over the network. Failure is tolerated.
+    /// Try to make the old primary read-only over the network. Failure is tolerated. Read-only always comes with
+    /// `offline_mode`, which tells that server's agent that it was a fence.
     FenceRemote {
         /// `host:port`.
         address: String,

@@ -69,8 +69,8 @@ impl FenceStatus {
         self.begun_at.and(self.begun_for)
     }
 
-    /// Records that a fence or a switchover starts to disable writes. A resulting read-only counts as ours, even if the
-    /// fence turns out to be unnecessary. Without a `reason`, that of a fence in progress remains.
+    /// Records that a fence, a switchover or a failed `EnableWrites` may leave the server read-only. That counts as
+    /// ours, even if the fence turns out to be unnecessary. Without a `reason`, that of a fence in progress remains.
     pub fn begin(&mut self, reason: Option<Reason>, now: Moment) {
         (self.begun_at, self.begun_for) = (Some(now), reason.or(self.begun_for()));
     }

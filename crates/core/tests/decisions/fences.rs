@@ -6,7 +6,8 @@ use fixtures::world::{
     NOW, T, World, asked, disabling_writes, gtids, led_away, master, primary, replica, request, seen, switching,
     vacant, voted, write,
 };
-use mysql_ha_core::model::action::{MysqlAction, Op, Path};
+use mysql_ha_core::controller::execution::ReadBack;
+use mysql_ha_core::model::action::{ActionError, MysqlAction, Op, Path};
 use mysql_ha_core::model::facts::IoThread;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{DurabilityMode, MemberState, Progress, SwitchoverRequest};
@@ -139,25 +140,41 @@ fn not_manually(case: Add<'_>) {
             })
         },
     );
-    let opened = |ago: u64| {
-        primary().with(|w| {
-            w.facts().super_read_only = true;
-            w.view.server.actions.writes_enabled_at = Some(NOW - Duration::from_secs(ago));
-        })
-    };
-    case(
-        Rule::PrimaryReadOnly,
-        "opening",
-        "EnableWrites",
-        "a fence over the network, broken off after read-only, met an agent that was back",
-        opened(1),
-    );
+    let enable_writes = || MysqlAction::EnableWrites { not_after: NOW + T, acknowledgements: 1 };
     case(
         Rule::PrimaryReadOnly,
         "read_only_by_hand",
         "Members",
-        "read-only long after writes were enabled: attributed to an operator",
-        opened(6),
+        "read-only just after writes were enabled, and no fence is recorded: an operator's",
+        primary().with(|w| {
+            let enabling = w.start(enable_writes(), NOW - Duration::from_secs(1));
+            w.succeed(enabling, NOW - Duration::from_secs(1));
+            w.facts().super_read_only = true;
+        }),
+    );
+    case(
+        Rule::PrimaryReadOnly,
+        "opening",
+        "EnableWrites",
+        "enabling writes has cleared the offline_mode of a remote fence, but not yet its read-only",
+        primary().with(|w| {
+            (w.facts().super_read_only, w.facts().offline_mode) = (true, true);
+            w.start(enable_writes(), NOW);
+            w.facts().offline_mode = false;
+        }),
+    );
+    case(
+        Rule::PrimaryReadOnly,
+        "opening",
+        "EnableWrites",
+        "the statement that enables writes came too late and set read-only, however long ago",
+        primary().with(|w| {
+            let at = NOW - Duration::from_secs(6);
+            let error = ActionError { why: "too late".into(), touched: true, may_still_act: false };
+            let read = ReadBack { sent: at, facts: None, fence_report: None };
+            w.start(enable_writes(), at).finish(&mut w.view.server, Err(error), read, at);
+            w.facts().super_read_only = true;
+        }),
     );
     let degraded = |w: &mut World| {
         w.topology().durability.degraded = true;

@@ -487,13 +487,27 @@ fn holder(case: Add<'_>) {
             w.view.server.fence.lift(NOW - Duration::from_secs(60));
         })
     };
-    case(Rule::PrimaryReadOnly, "opening", "EnableWrites", "fenced over the network just as ZooKeeper returned", {
+    let after_outage = |offline_mode: bool| {
         primary().with(|w| {
             w.step_at(NOW - Duration::from_secs(1), |past| past.view = super::failsafe::outage().view);
             w.step_at(NOW - Duration::from_secs(1), |_| {});
-            w.facts().super_read_only = true;
+            (w.facts().super_read_only, w.facts().offline_mode) = (true, offline_mode);
         })
-    });
+    };
+    case(
+        Rule::PrimaryReadOnly,
+        "opening",
+        "EnableWrites",
+        "fenced over the network just as ZooKeeper returned",
+        after_outage(true),
+    );
+    case(
+        Rule::PrimaryReadOnly,
+        "read_only_by_hand",
+        "Members",
+        "manually set read-only just as ZooKeeper returned",
+        after_outage(false),
+    );
     case(
         Rule::PrimaryReadOnly,
         "opening",

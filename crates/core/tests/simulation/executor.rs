@@ -266,7 +266,7 @@ impl World {
                     }
                     server.disabling_writes = server.is_held;
                     // `offline_mode` and read-only take separate round trips. The local agent may enable writes in
-                    // between.
+                    // between, so the second sets `offline_mode` too.
                     let (t, action_in_progress) = (self.t, self.agents[i].action_in_progress.as_mut().unwrap());
                     if !action_in_progress.half_way {
                         (action_in_progress.half_way, action_in_progress.ready) = (true, t + 5);

@@ -234,6 +234,26 @@ fn restart_of_agent_and_mysqld_is_not_a_manual_read_only() {
     });
 }
 
+#[test]
+fn read_only_just_after_a_promotion_is_undone_only_if_it_is_a_fence() {
+    for is_fence in [false, true] {
+        run(lossless, |w| {
+            w.crash_mysqld(DB1);
+            w.run_until("another server is the primary", |w| w.epoch() == 2 && w.primary().is_some());
+            let primary = w.primary().unwrap();
+            w.run_until("no commit waits", |w| w.servers[primary].waiting.is_empty());
+            (w.servers[primary].super_read_only, w.servers[primary].offline) = (true, is_fence);
+            if !is_fence {
+                w.assert_for(6_000, "the server stays read-only", |w| w.servers[primary].super_read_only);
+                assert_eq!(w.topology().unwrap().reason, Reason::ManualReadOnly);
+                w.servers[primary].super_read_only = false;
+            }
+            w.run_until("writes are enabled again", |w| w.servers[primary].accepts());
+            assert_eq!(w.epoch(), 2);
+        });
+    }
+}
+
 /// The commits block read-only, so the remote fence ends at `offline_mode`. Only the local agent can escalate.
 #[test]
 fn commits_that_wait_on_a_remotely_fenced_server_are_ended() {

@@ -1,22 +1,16 @@
 //! Handles a primary that has become read-only while it holds the lease.
 
-use std::time::Duration;
-
 use super::step_down;
 use super::writes::{self, OldPrimaryFenced};
 use crate::context::{Context, Term};
 use crate::decision::Outcome;
 use crate::eligibility::policy;
 use crate::local_state::LocalState;
-use crate::model::action::{MysqlKind, Op, Purpose};
+use crate::model::action::{Op, Purpose};
 use crate::model::reason::Reason;
 use crate::model::records::{MemberState, Role, Topology};
 use crate::model::snapshot::Versioned;
-use crate::model::time::Moment;
 use crate::records::topology;
-
-/// How long after writes are enabled a remote fence may still arrive. It times out in 1 s, but its host may be slow.
-const LATE_FENCE: Duration = Duration::from_secs(5);
 
 /// Handles a read-only primary. Re-enables writes after a fence or restart, but respects an operator's setting.
 pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Option<Outcome> {
@@ -36,24 +30,14 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
     }
     let server = &ctx.view.server;
     let restarted = local.has_restarted(ctx);
-    // Only fences set `offline_mode`. Neither an obsolete local fence nor a late remote one from a resumed host may
-    // leave the primary read-only for good.
-    //
-    // While replicas acknowledge, a remote fence starts with read-only alone. If it stops there, it looks like an
-    // operator's change. So assume a fence just after enabling writes, and during or just after the failsafe.
-    let recent = |at: Option<Moment>| at.is_some_and(|at| ctx.now.since(at) < LATE_FENCE);
-    // A write-enable overtaken by a remote fence counts as failed, but has already cleared `offline_mode`.
-    let tried = ctx.attempts(MysqlKind::EnableWrites).returned_within(LATE_FENCE);
-    let late = tried
-        || recent(ctx.actions().writes_enabled_at)
-        || recent(local.failsafe.resumed)
-        || local.failsafe.entered_at.is_some();
     // The fence from [`release_for_promotion`] must not undo the operator's setting. The promotion request may expire
     // before the lease is released.
     let fenced_for_promotion = server.fence.completed().or(server.fence.begun_for()) == Some(Reason::ManualReadOnly);
     // `draining` is recorded before a switchover disables writes. It may be the only trace if the agent then died.
     let for_switchover = topology.record.draining;
-    let fenced_by_agent = server.fence.is_active() || facts.offline_mode || late || for_switchover;
+    // Neither an obsolete local fence nor a late remote one may leave the primary read-only for good. A local fence is
+    // recorded before it starts. A remote one sets `offline_mode` in the same request as read-only.
+    let fenced_by_agent = server.fence.is_active() || facts.offline_mode || for_switchover;
     if !restarted && (fenced_for_promotion || !fenced_by_agent) {
         let text = "the primary was manually set read-only, so no server is writable; \
              hint: SET GLOBAL super_read_only=OFF, read_only=OFF";
