@@ -24,8 +24,8 @@ pub(crate) fn reconcile(ctx: &Context<'_>) -> Option<Outcome> {
     Some(Outcome::wait(Role::Replica, Reason::Replicating, text).mysql(MysqlAction::Acknowledge { on }))
 }
 
-/// Disables replica-side semi-sync, ahead of the rules that make a replica wait. Otherwise a diverged or broken replica
-/// would keep acknowledging and stay in the sync set without ever voting.
+/// Disables replica-side semi-sync, ahead of the phases in which a replica waits. Otherwise a diverged or broken
+/// replica would keep acknowledging and stay in the sync set without ever voting.
 pub(crate) fn disable(ctx: &Context<'_>) -> Option<Outcome> {
     if required_change(ctx)? { None } else { reconcile(ctx) }
 }

@@ -1,9 +1,8 @@
 //! Finds and reports errant transactions on a replica.
 
-use super::cascade::Upstream;
+use super::available::Available;
 use super::source;
 use super::state::{Comparison, Replica};
-use crate::context::Context;
 use crate::decision::Outcome;
 use crate::findings;
 use crate::local_state::LocalState;
@@ -17,16 +16,9 @@ use crate::recovery::{errant, preconditions};
 use crate::retry;
 
 /// Reports errant transactions and keeps the server read-only. Repeats the comparison periodically.
-pub(super) fn report(
-    ctx: &Context<'_>,
-    replica: &mut Replica,
-    local: &mut LocalState,
-    upstream: &Upstream<'_>,
-) -> Option<Outcome> {
+pub(super) fn report(server: Available<'_>, replica: &mut Replica, local: &mut LocalState) -> Outcome {
+    let Available { ctx, upstream, .. } = server;
     let errant = &ctx.view.server.errant;
-    if errant.is_empty() {
-        return None;
-    }
     let examined = errant::examined(ctx);
     let scan_result = examined.map(|examined| format!("; {}", examined.text())).unwrap_or_default();
     let finding = findings::errant(errant, ctx.me(), &upstream.primary.name);
@@ -49,7 +41,7 @@ pub(super) fn report(
     } else {
         Outcome::wait(Role::Replica, Reason::Diverged, text)
     };
-    Some(errant::report_once(ctx, &mut local.diverged, examined.is_some(), outcome, summary))
+    errant::report_once(ctx, &mut local.diverged, examined.is_some(), outcome, summary)
 }
 
 /// Checks a running replica for transactions that the primary has not published, such as a write between two probes or
@@ -57,9 +49,10 @@ pub(super) fn report(
 ///
 /// This precedes enabling semi-sync, since a diverged member cannot vote. The published set may be stale, for example
 /// after an operator injects an empty transaction, so we query the primary directly.
-pub(super) fn compare(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
+pub(super) fn compare(server: Available<'_>, replica: &mut Replica) -> Option<Outcome> {
+    let Available { ctx, facts, upstream, .. } = server;
     // Changing the source includes its own comparison.
-    let replicates = ctx.facts().is_some_and(|facts| ctx.healthy() && !source::needs_change(facts, upstream));
+    let replicates = !source::needs_change(facts, upstream);
     let extra = topology::unpublished_gtids(ctx).filter(|extra| replicates && !extra.is_empty());
     let Some(extra) = extra else {
         replica.compared = None;

@@ -43,7 +43,7 @@ pub(super) fn copy_to_primary(ctx: &Context<'_>, local: &mut LocalState, primary
     let server = &ctx.view.server;
     let errant = &server.errant;
     let clone_requested = server.rejoin.as_ref().is_some_and(|request| request.clone);
-    if errant.is_empty() || clone_requested || !ctx.healthy() {
+    if errant.is_empty() || clone_requested {
         return None;
     }
     if !errant::are_only_heartbeats(ctx) {

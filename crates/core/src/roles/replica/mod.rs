@@ -1,9 +1,13 @@
 //! The replica role: replicates from the primary, or reports why not.
+//!
+//! [`step`] says what a replica does in each phase, and [`phase`] which phase it is in. [`upkeep`] runs beside them.
 
+mod available;
 mod cascade;
 mod diverged;
 mod errors;
 mod heartbeats;
+mod phase;
 pub(crate) mod probe;
 mod rejoining;
 pub mod repair;
@@ -12,12 +16,13 @@ mod stale_connection;
 pub(crate) mod state;
 mod steady;
 
-use self::cascade::Bypass;
+use self::available::Available;
+use self::phase::{Phase, Replicating};
 use self::state::Replica;
 use super::election::takeover;
 use crate::context::Context;
 use crate::decision::{Ruling, try_rule};
-use crate::durability::{acks, history};
+use crate::durability::plugins;
 use crate::eligibility::non_sync;
 use crate::local_state::LocalState;
 use crate::model::action::{Action, Purpose, Write};
@@ -25,67 +30,101 @@ use crate::model::records::Master;
 use crate::model::rule::Rule;
 use crate::plan::Plan;
 use crate::quorum;
-use crate::recovery::restart;
 
-/// Replicates from `primary`, or reports why not.
+/// Replicates from `primary`, or reports why not. `None`, which makes the controller wait, if `topology` has not been
+/// read.
 pub(crate) fn step(
     ctx: &Context<'_>,
     replica: &mut Replica,
     local: &mut LocalState,
     primary: &Master,
 ) -> Option<Ruling> {
+    // The only phase in which the upkeep pauses. It takes one statement and one write.
     try_rule!(
         Rule::LeaveElection,
         steady::disconnect_clients(ctx, &mut local.switchover).or_else(|| steady::withdraw_vote(ctx))
     );
-    let procedure = replicate(ctx, replica, local, primary)?;
-    // Commits may be waiting for an urgent procedure, which needs the MySQL executor to stay free.
-    let is_waiting = !procedure.outcome.urgent;
-    let mut plan = Plan::new(ctx, procedure);
+    let Some(facts) = ctx.facts().filter(|_| ctx.healthy()) else {
+        let ruling = steady::await_server(ctx, local);
+        return Some(upkeep(ctx, local, ruling, None));
+    };
+    if let Some(ruling) = watch_primary(ctx, replica, local) {
+        return Some(upkeep(ctx, local, ruling, None));
+    }
+    let upstream = &cascade::choose(ctx, &mut replica.cascade, primary);
+    let server = Available { ctx, facts, topology: &ctx.topology()?.record, upstream };
+
+    let mut replicating = None;
+    let ruling = match phase::check(server, replica, local).map_or_else(|held_in| held_in, Phase::Replicating) {
+        // A server that is leaving the sync set stops acknowledging, whatever holds it afterwards.
+        Phase::PreparingClone(pending) => rejoining::start_clone(server, local, &pending).by(Rule::StartClone),
+        Phase::DisablingAcks(outcome) => outcome.by(Rule::DisableAcks),
+
+        // The agent must not touch the channel.
+        Phase::InMaintenance(entry) => repair::await_maintenance(ctx, replica, local, entry).by(Rule::InMaintenance),
+        Phase::Detached(outcome) => outcome.by(Rule::Detached),
+        Phase::StoppingAtUntil => repair::respect_until().by(Rule::RepairReplication),
+
+        // Only a member without errant transactions attaches automatically. Each attempt here compares GTIDs first.
+        Phase::CopyingHeartbeats(outcome) => outcome.by(Rule::CopyHeartbeats),
+        Phase::Rejoining(request) => rejoining::rejoin(server, replica, local, request).by(Rule::Rejoin),
+        Phase::NonMember => rejoining::report_non_member(server).by(Rule::NonMember),
+        Phase::Diverged => diverged::report(server, replica, local).by(Rule::Diverged),
+        Phase::Comparing(outcome) => outcome.by(Rule::CompareGtids),
+        Phase::AwaitingRejoin => rejoining::await_request(upstream).by(Rule::AwaitRejoin),
+        Phase::AwaitingBackup(text) => repair::await_backup(server, replica, text).by(Rule::RepairReplication),
+
+        // It starts both threads on the right source.
+        Phase::Repairing(outcome) => outcome.by(Rule::RepairReplication),
+        Phase::FencingFormerPrimary => source::fence_former_primary().by(Rule::ChangeSource),
+        Phase::ChangingSource => source::attach(server, replica, local).by(Rule::ChangeSource),
+
+        // The channel acknowledges if it should, and delivers.
+        Phase::EnablingAcks(outcome) => outcome.by(Rule::ReconcileAcks),
+        Phase::Reconnecting(outcome) => outcome.by(Rule::Reconnect),
+        Phase::Broken(outcome) => outcome.by(Rule::ReplicationBroken),
+        Phase::Replicating(evidence) => {
+            steady::record_channel(evidence, replica);
+            let outcome = steady::change_account(evidence, replica).unwrap_or_else(|| {
+                // It no longer matters that this incarnation was once writable.
+                local.writable_incarnation = None;
+                replicating = Some(evidence);
+                steady::status(upstream)
+            });
+            outcome.by(steady::rule(upstream))
+        }
+    };
+    Some(upkeep(ctx, local, ruling, replicating))
+}
+
+/// Prepares a voter for the loss of the primary, in every phase. A ruling suspends the phase: a check needs the MySQL
+/// executor at once, and nothing may restart an IO thread that was stopped early.
+fn watch_primary(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Ruling> {
+    if non_sync::is_local_outside(ctx) {
+        return None;
+    }
+    takeover::step(ctx, &mut replica.checks, local)
+        .or_else(|| Some(probe::check_primary(ctx, replica, local)?.by(Rule::ProbePrimary)))
+}
+
+/// Runs every rule of the upkeep beside the procedure's ruling, `lead`.
+fn upkeep(ctx: &Context<'_>, local: &mut LocalState, lead: Ruling, replicating: Option<Replicating<'_>>) -> Ruling {
+    let is_urgent = lead.outcome.urgent;
+    let mut plan = Plan::new(ctx, lead);
     // Any remaining vote was outdated by the winner's claim. Its removal must not delay the first acknowledgement.
     if let Some(ops) = quorum::withdraw_ops(ctx) {
         plan.act(Action::Write(Write { purpose: Purpose::Withdraw, ops }));
     }
-    if is_waiting {
-        plan.mysql(steady::persist_read_only(ctx));
+    // Commits may be waiting for an urgent procedure, which needs the MySQL executor to stay free.
+    if is_urgent {
+        return plan.beside_procedure();
     }
-    Some(plan.beside_procedure())
-}
-
-/// The procedure. Each rule is a precondition of those below it, so the first that applies decides.
-fn replicate(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState, primary: &Master) -> Option<Ruling> {
-    try_rule!(Rule::StartAsReplica, restart::as_replica(ctx, &mut local.restart));
-    try_rule!(Rule::ReplicaUnavailable, steady::unavailable(ctx));
-    // Only a voter prepares for an election.
-    if !non_sync::is_local_outside(ctx) {
-        if let Some(ruling) = takeover::step(ctx, &mut replica.checks, local) {
-            return Some(ruling);
-        }
-        try_rule!(Rule::ProbePrimary, probe::check_primary(ctx, replica, local));
+    // These restart the applier or write to a binary log, which a server that is held must not.
+    if let Some(replicating) = replicating {
+        plan.mysql(plugins::load(ctx, &mut local.loading, &local.eligibility.progress, true));
+        plan.mysql(steady::reconcile_no_ops(replicating));
+        plan.mysql(steady::prepare_switchover(replicating));
     }
-    let upstream = &cascade::choose(ctx, &mut replica.cascade, primary);
-    try_rule!(Rule::StartClone, rejoining::start_clone(ctx, local));
-    try_rule!(Rule::DisableAcks, acks::disable(ctx));
-    try_rule!(Rule::InMaintenance, repair::respect_maintenance(ctx, replica, local, upstream));
-    try_rule!(Rule::Detached, history::on_replica(ctx));
-    try_rule!(Rule::RepairReplication, repair::respect_until(ctx).filter(|_| ctx.view.server.rejoin.is_none()));
-    try_rule!(Rule::CopyHeartbeats, heartbeats::copy_to_primary(ctx, local, primary));
-    try_rule!(Rule::Rejoin, rejoining::on_request(ctx, replica, local, upstream));
-    try_rule!(Rule::NonMember, rejoining::non_member(ctx, upstream));
-    try_rule!(Rule::Diverged, diverged::report(ctx, replica, local, upstream));
-    try_rule!(Rule::CompareGtids, diverged::compare(ctx, replica, upstream));
-    try_rule!(Rule::AwaitRejoin, rejoining::await_request(ctx, replica, local, upstream));
-    try_rule!(Rule::RepairReplication, repair::respect_backup(ctx, replica, upstream));
-    try_rule!(Rule::RepairReplication, repair::repair_replication(ctx, replica, local, upstream));
-    try_rule!(Rule::ChangeSource, source::change_if_needed(ctx, replica, local, upstream));
-    try_rule!(Rule::ReconcileAcks, acks::reconcile(ctx));
-    try_rule!(Rule::Reconnect, stale_connection::reconnect(ctx, &mut replica.silence, &local.receiver.growth, primary));
-    try_rule!(Rule::ReplicationBroken, errors::report(ctx, replica, upstream));
-    let steady = match upstream.bypass {
-        None => Rule::SteadyReplica,
-        Some(Bypass::Refused(_)) => Rule::RefuseSource,
-        Some(Bypass::Fallback(_)) => Rule::BypassSource,
-    };
-    try_rule!(steady, steady::maintain(ctx, replica, local, upstream));
-    None
+    plan.mysql(steady::persist_read_only(ctx));
+    plan.beside_procedure()
 }

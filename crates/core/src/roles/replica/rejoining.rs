@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::available::Available;
 use super::cascade::Upstream;
 use super::state::Replica;
 use super::{errors, source};
@@ -14,7 +15,7 @@ use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::facts::{Channel, IoThread};
 use crate::model::reason::Reason;
 use crate::model::records::Role;
-use crate::model::rejoin::Policy;
+use crate::model::rejoin::{Policy, RejoinRequest};
 use crate::model::results::Enabling;
 use crate::records::topology;
 use crate::recovery::clone;
@@ -27,71 +28,76 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long `rejoin` waits for the transactions from before the last promotion.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Starts a pending clone, after this server has left the sync set.
-pub(super) fn start_clone(ctx: &Context<'_>, local: &mut LocalState) -> Option<Outcome> {
+/// Returns the clone to start or to cancel now.
+pub(super) fn due_clone<'a>(server: Available<'a>, local: &LocalState) -> Option<PendingClone<'a>> {
+    let ctx = server.ctx;
     let pending = preconditions::pending_clone(ctx)?;
-    let topology = &ctx.topology()?.record;
-    if let Some(outcome) = cancel_if_stale(ctx, topology.epoch) {
-        return Some(outcome);
-    }
-    // A former primary must be fenced first, which rule `ChangeSource` does.
-    if !ctx.healthy() || preconditions::clone_blocker(ctx, &pending).is_some() || local.may_still_commit(ctx) {
-        return None;
-    }
     // Let rule `Diverged` report the errant transactions first, once they have been saved if possible.
     let errant = &ctx.view.server.errant;
     let reported = local.diverged.as_ref().is_some_and(|diverged| diverged.extra == *errant && diverged.reported);
-    if !errant.is_empty() && !reported && !ctx.is_detached() {
-        return None;
+    let is_ready = preconditions::clone_blocker(ctx, &pending).is_none()
+        && !local.may_still_commit(ctx)
+        && (errant.is_empty() || reported || ctx.is_detached());
+    (is_ready || stale_request(server).is_some()).then_some(pending)
+}
+
+/// Starts a clone, after this server has left the sync set.
+pub(super) fn start_clone(server: Available<'_>, local: &mut LocalState, pending: &PendingClone<'_>) -> Outcome {
+    let Available { ctx, facts, topology, .. } = server;
+    if let Some(request) = stale_request(server) {
+        return cancel(request);
     }
-    let facts = ctx.facts()?;
     if preconditions::may_receive(facts) || ctx.actions().enabling != Enabling::No {
         let text = "preparing to clone: stopping the IO thread and semi-sync";
-        return Some(clone::waiting(text).mysql(MysqlAction::StopIo).urgent());
+        return clone::waiting(text).mysql(MysqlAction::StopIo).urgent();
     }
     if !preconditions::published_stopped(ctx) {
-        return Some(clone::waiting("preparing to clone: recording that this replica no longer acknowledges").urgent());
+        return clone::waiting("preparing to clone: recording that this replica no longer acknowledges").urgent();
     }
     if preconditions::is_relied_on(ctx, topology) {
-        return Some(clone::waiting(
+        return clone::waiting(
             "preparing to clone: waiting to leave the sync set (one session timeout plus two heartbeats)",
-        ));
+        );
     }
-    Some(match preconditions::donor(ctx, pending.from, None) {
+    match preconditions::donor(ctx, pending.from, None) {
         Err(reason) => clone::waiting(format!("cannot clone yet: {reason}")),
         Ok(donor) => clone::start(ctx, &mut local.cloning, &donor, pending.operation, pending.from),
-    })
-}
-
-/// Cancels a request from an earlier epoch. No data has been dropped for it yet.
-fn cancel_if_stale(ctx: &Context<'_>, epoch: u64) -> Option<Outcome> {
-    let request = ctx.view.server.rejoin.as_ref()?;
-    if request.epoch.is_none_or(|requested_in| requested_in == epoch) {
-        return None;
     }
-    let detail = "rejoin cancelled because the primary changed; hint: check 'mysql-ha-agent status', then try again";
-    Some(clone::finish(&request.operation, Reason::WaitingForRejoin, detail))
 }
 
-/// Handles a plain `rejoin`, and the last step of a clone: starts replication from the primary or reports why not.
-pub(super) fn on_request(
-    ctx: &Context<'_>,
+/// Returns a request from an earlier epoch. No data has been dropped for it yet.
+fn stale_request(server: Available<'_>) -> Option<&RejoinRequest> {
+    let request = server.ctx.view.server.rejoin.as_ref()?;
+    request.epoch.is_some_and(|epoch| epoch != server.topology.epoch).then_some(request)
+}
+
+fn cancel(request: &RejoinRequest) -> Outcome {
+    let detail = "rejoin cancelled because the primary changed; hint: check 'mysql-ha-agent status', then try again";
+    clone::finish(&request.operation, Reason::WaitingForRejoin, detail)
+}
+
+/// Returns the plain `rejoin` to carry out or to cancel now. The last step of a clone is one too.
+pub(super) fn due_request<'a>(server: Available<'a>, local: &LocalState) -> Option<&'a RejoinRequest> {
+    let request = server.ctx.view.server.rejoin.as_ref().filter(|request| !request.clone)?;
+    let is_fenced = !server.facts.writable() && !local.may_still_commit(server.ctx);
+    (is_fenced || stale_request(server).is_some()).then_some(request)
+}
+
+/// Starts replication from the primary on request, or reports why not.
+pub(super) fn rejoin(
+    server: Available<'_>,
     replica: &mut Replica,
     local: &LocalState,
-    upstream: &Upstream<'_>,
-) -> Option<Outcome> {
-    let request = ctx.view.server.rejoin.as_ref().filter(|request| !request.clone)?;
-    if let Some(outcome) = cancel_if_stale(ctx, ctx.topology()?.record.epoch) {
-        return Some(outcome);
-    }
-    let facts = ctx.facts().filter(|_| ctx.healthy())?;
-    if facts.writable() || local.may_still_commit(ctx) {
-        return None;
+    request: &RejoinRequest,
+) -> Outcome {
+    let Available { ctx, facts, topology, upstream } = server;
+    if stale_request(server).is_some() {
+        return cancel(request);
     }
     let asked = *replica.rejoining.get_or_insert(ctx.now);
     let errant = &ctx.view.server.errant;
     let channel = facts.channel.as_ref().filter(|channel| channel.source == upstream.address);
-    let end = |reason: Reason, detail: &str| Some(clone::finish(&request.operation, reason, detail));
+    let end = |reason: Reason, detail: &str| clone::finish(&request.operation, reason, detail);
     if let Some(why) = channel.and_then(errors::describe_purged) {
         return end(Reason::Diverged, &why);
     }
@@ -120,8 +126,7 @@ pub(super) fn on_request(
             return end(Reason::Diverged, &why);
         }
         // Running threads do not show whether they skip transactions. A long download is not awaited.
-        let is_proven =
-            facts.received().contains(&ctx.topology()?.record.durability.floor) || ctx.now.since(asked) > PROOF_TIMEOUT;
+        let is_proven = facts.received().contains(&topology.durability.floor) || ctx.now.since(asked) > PROOF_TIMEOUT;
         if is_proven && channel.is_some_and(|channel| channel.io == IoThread::Yes && channel.sql_running) {
             return end(Reason::Replicating, &format!("replicating from {}", upstream.name));
         }
@@ -140,54 +145,53 @@ pub(super) fn on_request(
     let why = error.map(|why| format!(": {why}")).unwrap_or_default();
     let text = format!("changing the replication source to {}{why}", upstream.name);
     let due = result.is_none() || source::is_due(ctx, replica, upstream, retry::CHANGE_SOURCE);
-    Some(match due {
+    match due {
         true => source::change(ctx, replica, upstream, Reason::Repointing, text),
         false => Outcome::wait(Role::Replica, Reason::Repointing, text),
-    })
+    }
 }
 
-/// Under `rejoin.policy: manual`, makes a returning server wait for `rejoin`. Running replicas, and the old primary
-/// after a switchover, still change their source automatically.
-pub(super) fn await_request(
-    ctx: &Context<'_>,
-    replica: &Replica,
-    local: &LocalState,
-    upstream: &Upstream<'_>,
-) -> Option<Outcome> {
-    let facts = ctx.facts()?;
+/// Returns whether a returning server waits for `rejoin`, under `rejoin.policy: manual`. Running replicas, and the old
+/// primary after a switchover, still change their source automatically.
+pub(super) fn needs_request(server: Available<'_>, replica: &Replica, local: &LocalState) -> bool {
+    let Available { ctx, facts, upstream, .. } = server;
     if ctx.view.config.rejoin != Policy::Manual || !source::needs_change(facts, upstream) || local.may_still_commit(ctx)
     {
-        return None;
+        return false;
     }
     let ran =
         replica.source_change.as_ref().is_some_and(|attempt| attempt.ran && attempt.incarnation == facts.incarnation);
     let running = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No || channel.sql_running);
     let switched = ctx.view.server.fence.completed() == Some(Reason::Switchover) || local.switchover.active.is_some();
-    if ran || running || switched {
-        return None;
-    }
+    !(ran || running || switched)
+}
+
+pub(super) fn await_request(upstream: &Upstream<'_>) -> Outcome {
     let text = format!(
         "replication is stopped and rejoin.policy is manual; hint: run 'mysql-ha-agent rejoin' to replicate from {}",
         upstream.name
     );
-    Some(Outcome::wait(Role::Replica, Reason::WaitingForRejoin, text))
+    Outcome::wait(Role::Replica, Reason::WaitingForRejoin, text)
 }
 
-/// Leaves the replication of a server that is not a member unchanged, and reports how it can join.
-pub(super) fn non_member(ctx: &Context<'_>, upstream: &Upstream<'_>) -> Option<Outcome> {
-    // A clone waits for the later rules to save and report errant transactions. One by policy also has them found.
+/// Returns whether this server must join the cluster before the agent changes its replication.
+pub(super) fn is_non_member(ctx: &Context<'_>) -> bool {
+    // A clone waits for the later phases to save and report errant transactions. One by policy also has them found.
     let has_extra = || topology::unpublished_gtids(ctx).is_some_and(|extra| !extra.is_empty());
     let awaits_report = |clone: PendingClone<'_>| !ctx.view.server.errant.is_empty() || (!clone.manual && has_extra());
-    if ctx.member().is_some() || preconditions::pending_clone(ctx).is_some_and(awaits_report) {
-        return None;
-    }
+    ctx.member().is_none() && !preconditions::pending_clone(ctx).is_some_and(awaits_report)
+}
+
+/// Reports how a server that is not a member can join.
+pub(super) fn report_non_member(server: Available<'_>) -> Outcome {
+    let Available { ctx, facts, topology, upstream } = server;
     let receives = |channel: &Channel| channel.source == upstream.address && channel.io != IoThread::No;
-    let recorded = ctx.topology()?.record.members.contains_key(ctx.me());
+    let recorded = topology.members.contains_key(ctx.me());
     let problem = match recorded {
         true => "this server's server_uuid has changed (new data directory or lost auto.cnf)",
         false => "this server is not a cluster member",
     };
-    let text = if ctx.facts()?.channel.as_ref().is_some_and(receives) {
+    let text = if facts.channel.as_ref().is_some_and(receives) {
         let role = if upstream.is_direct() { "its source" } else { "the primary" };
         format!("{problem}; waiting for {role} {} to add it", upstream.primary.name)
     } else {
@@ -199,5 +203,5 @@ pub(super) fn non_member(ctx: &Context<'_>, upstream: &Upstream<'_>) -> Option<O
             upstream.address
         )
     };
-    Some(Outcome::wait(Role::Replica, Reason::NotMember, text))
+    Outcome::wait(Role::Replica, Reason::NotMember, text)
 }

@@ -17,6 +17,7 @@
 
 use std::time::Duration;
 
+use super::available::Available;
 use super::cascade::Upstream;
 use super::source;
 use super::state::{Repair, Replica, ReplicationFailure};
@@ -30,7 +31,7 @@ use crate::message::record_incident;
 use crate::model::action::MysqlKind;
 use crate::model::facts::{IoThread, has_data_conflict};
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, DurabilityMode, IneligibleKind, Role};
+use crate::model::records::{AgentRecord, DurabilityMode, IneligibleKind, Maintenance, Role};
 use crate::retry::{self, Retry, TRIES};
 
 /// Returns the fault to repair and its description.
@@ -82,59 +83,62 @@ fn retry_for(ctx: &Context<'_>, replica: &Replica, local: &LocalState, kind: Rep
     }
 }
 
-/// Keeps the later rules from changing a server in maintenance, except for `rejoin` and a change of primary. This waits
-/// until it has left the sync set (`docs/internals/hazards.md#29-unsafe-maintenance`).
-pub(super) fn respect_maintenance(
-    ctx: &Context<'_>,
-    replica: &mut Replica,
-    local: &mut LocalState,
-    upstream: &Upstream<'_>,
-) -> Option<Outcome> {
+/// Returns the maintenance that keeps the agent from changing this server, except for `rejoin` and a change of primary.
+/// It applies once the server has left the sync set (`docs/internals/hazards.md#29-unsafe-maintenance`).
+pub(super) fn maintenance_hold<'a>(server: Available<'a>, local: &LocalState) -> Option<&'a Maintenance> {
+    let Available { ctx, facts, topology, upstream } = server;
     let entry = ctx.view.snapshot.planned_maintenance(ctx.me()).filter(|_| non_sync::is_local_outside(ctx))?;
-    let members = &ctx.topology()?.record.members;
     // A crashed primary would pass its errant transactions on when it returns.
     let runs_from_old_source = ctx.channel().is_some_and(|channel| {
-        let is_member = members.values().any(|member| member.address == channel.source);
+        let is_member = topology.members.values().any(|member| member.address == channel.source);
         channel.io != IoThread::No && channel.sql_running && is_member && channel.source != upstream.address
     });
     // Maintenance can begin before the old primary of a switchover has become a replica.
-    let is_demoted = ctx.facts().is_some_and(|facts| {
-        facts.channel.is_none() && local.writable_incarnation.as_ref() == Some(&facts.incarnation)
-    });
-    let server = &ctx.view.server;
-    let needs_source = (runs_from_old_source || is_demoted) && server.errant.is_empty();
-    if needs_source || server.rejoin.is_some() || local.may_still_commit(ctx) {
-        return None;
-    }
+    let is_demoted = facts.channel.is_none() && local.writable_incarnation.as_ref() == Some(&facts.incarnation);
+    let needs_source = (runs_from_old_source || is_demoted) && ctx.view.server.errant.is_empty();
+    (!needs_source && ctx.view.server.rejoin.is_none() && !local.may_still_commit(ctx)).then_some(entry)
+}
+
+pub(super) fn await_maintenance(
+    ctx: &Context<'_>,
+    replica: &mut Replica,
+    local: &mut LocalState,
+    entry: &Maintenance,
+) -> Outcome {
     local.writable_incarnation = None;
     // Whatever is stopped when maintenance ends starts without the usual delay.
     replica.source_change = None;
     replica.repair = Some(Repair { kind: ReplicationFailure::Applier, seen: ctx.now, tries: 0, due: ctx.now });
-    Some(Outcome::wait(Role::Replica, Reason::Maintenance, maintenance::describe(ctx.me(), entry)))
+    Outcome::wait(Role::Replica, Reason::Maintenance, maintenance::describe(ctx.me(), entry))
 }
 
-/// Keeps the later rules from restarting an applier that an operator has stopped with `UNTIL`. This server may have the
-/// last copy of a dropped table. Changing the source would clear the condition too.
-pub(super) fn respect_until(ctx: &Context<'_>) -> Option<Outcome> {
-    ctx.channel()?.until.then(|| Outcome::wait(Role::Replica, Reason::ReplicationBroken, problems::APPLIER_UNTIL))
+/// Leaves alone an applier that an operator has stopped with `UNTIL`. This server may have the last copy of a dropped
+/// table. Changing the source would clear the condition too.
+pub(super) fn respect_until() -> Outcome {
+    Outcome::wait(Role::Replica, Reason::ReplicationBroken, problems::APPLIER_UNTIL)
 }
 
-/// Keeps the later rules from restarting an applier under a backup, unless commits need this replica to reconnect.
-/// Changing the source with a stopped applier would purge the relay log.
-pub(super) fn respect_backup(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
+/// Describes the backup under which the applier stays stopped, unless commits need this replica to reconnect. Changing
+/// the source with a stopped applier would purge the relay log.
+pub(super) fn backup_hold(server: Available<'_>) -> Option<String> {
+    let Available { ctx, topology, upstream, .. } = server;
     let text = problems::stopped_for_backup(ctx)?;
-    let channel = ctx.channel()?;
-    let is_receiving = channel.io != IoThread::No && channel.source == upstream.address;
-    let is_needed = ctx.topology()?.record.durability.mode == DurabilityMode::Lossless
+    let is_needed = topology.durability.mode == DurabilityMode::Lossless
         && !non_sync::is_local_outside(ctx)
         && !others_will_attach(ctx, &upstream.primary.name);
-    if is_needed && !is_receiving {
-        return None;
-    }
+    (!is_needed || is_receiving(server)).then_some(text)
+}
+
+/// Waits for a backup. The IO thread acknowledges meanwhile.
+pub(super) fn await_backup(server: Available<'_>, replica: &mut Replica, text: String) -> Outcome {
     // Afterwards, the backup has the usual time to restart the applier itself.
     replica.repair = None;
-    let acks = acks::reconcile(ctx).filter(|_| is_receiving);
-    Some(acks.unwrap_or_else(|| Outcome::wait(Role::Replica, Reason::ReplicationBroken, text)))
+    let acks = acks::reconcile(server.ctx).filter(|_| is_receiving(server));
+    acks.unwrap_or_else(|| Outcome::wait(Role::Replica, Reason::ReplicationBroken, text))
+}
+
+fn is_receiving(server: Available<'_>) -> bool {
+    server.ctx.channel().is_some_and(|channel| channel.io != IoThread::No && channel.source == server.upstream.address)
 }
 
 /// Returns whether enough other members replicate from `primary`, or are about to.

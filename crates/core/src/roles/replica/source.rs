@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::available::Available;
 use super::cascade::Upstream;
 use super::state::{Replica, SourceChange};
 use crate::context::Context;
@@ -20,41 +21,33 @@ use crate::switchover::Switchover;
 /// How long the old primary in a switchover waits for its record to be published before it connects without semi-sync.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Changes the source to `upstream` and starts replication, if needed.
-pub(super) fn change_if_needed(
-    ctx: &Context<'_>,
-    replica: &mut Replica,
-    local: &LocalState,
-    upstream: &Upstream<'_>,
-) -> Option<Outcome> {
-    let facts = ctx.facts()?;
-    if !needs_change(facts, upstream) {
-        return None;
-    }
-    // If the previous agent process died while fencing, its statement waits forever for unacknowledged commits. A new
-    // fence escalates until they end.
-    if local.may_still_commit(ctx) {
-        let text = "another server is primary; fencing this former primary";
-        let fence = Action::Fence(Reason::LeaseLost);
-        return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).act(fence).urgent());
-    }
+/// Ends the commits that a former primary may still have waiting. If the previous agent process died while fencing, its
+/// statement waits forever for them. A new fence escalates until they end.
+pub(super) fn fence_former_primary() -> Outcome {
+    let text = "another server is primary; fencing this former primary";
+    Outcome::wait(Role::Replica, Reason::Repointing, text).act(Action::Fence(Reason::LeaseLost)).urgent()
+}
+
+/// Changes the source and starts replication.
+pub(super) fn attach(server: Available<'_>, replica: &mut Replica, local: &LocalState) -> Outcome {
+    let Available { ctx, topology, upstream, .. } = server;
     let is_old_primary = local.switchover.is_handing_over(ctx.now);
-    if is_old_primary && ctx.topology()?.record.primary.is_none() && enough_others(ctx, &upstream.primary.name) {
+    if is_old_primary && topology.primary.is_none() && enough_others(ctx, &upstream.primary.name) {
         let text = format!("switchover: waiting for {} to become writable", upstream.primary.name);
-        return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).urgent());
+        return Outcome::wait(Role::Replica, Reason::Repointing, text).urgent();
     }
     if is_old_primary && is_announcing_acks(ctx) {
         let text = format!("switchover: preparing to replicate with semi-sync from {}", upstream.name);
-        return Some(Outcome::wait(Role::Replica, Reason::Repointing, text).urgent());
+        return Outcome::wait(Role::Replica, Reason::Repointing, text).urgent();
     }
     let failed = ctx.attempts(MysqlKind::Replicate).failure();
     let why = failed.map(|failure| format!("; the last attempt failed: {}", failure.why)).unwrap_or_default();
     let text = format!("changing the replication source to {}{why}", upstream.name);
     if let Some(resubmit) = must_resubmit(ctx, replica, upstream.address, MysqlKind::Replicate) {
         let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text).urgent();
-        return Some(if resubmit { outcome.mysql(change_action(ctx, upstream)) } else { outcome });
+        return if resubmit { outcome.mysql(change_action(ctx, upstream)) } else { outcome };
     }
-    Some(change(ctx, replica, upstream, Reason::Repointing, text))
+    change(ctx, replica, upstream, Reason::Repointing, text)
 }
 
 pub(super) fn needs_change(facts: &ServerFacts, upstream: &Upstream<'_>) -> bool {
@@ -140,11 +133,11 @@ pub(crate) fn await_handover(
 /// first write is then acknowledged without delay.
 ///
 /// The old primary does this only if there are too few other replicas. Otherwise it waits until the new primary is
-/// published (see [`change_if_needed`]), because creating its channel takes as long as the rest of the switchover.
+/// published (see [`attach`]), because creating its channel takes as long as the rest of the switchover.
 ///
 /// This is safe: this server has no vote outstanding (`docs/internals/hazards.md#3-stale-votes`), the old primary is
 /// read-only with a final GTID set, and the target writes nothing before it holds `master`. If the target never claims
-/// the role, the switchover is undone or an election starts. Then [`change_if_needed`] changes the source, or the
+/// the role, the switchover is undone or an election starts. Then [`attach`] changes the source, or the
 /// election stops the IO thread, as usual.
 fn connect_to_target(
     ctx: &Context<'_>,

@@ -1,11 +1,12 @@
 //! Routine work and status of a replica.
 
+use super::available::Available;
 use super::cascade::{Bypass, Upstream};
+use super::phase::Replicating;
 use super::source;
 use super::state::{Replica, SourceChange};
 use crate::context::Context;
-use crate::decision::Outcome;
-use crate::durability::plugins;
+use crate::decision::{Outcome, Ruling, try_rule};
 use crate::eligibility::no_ops;
 use crate::fencing::replaced;
 use crate::local_state::LocalState;
@@ -13,6 +14,7 @@ use crate::model::action::{MysqlAction, MysqlKind, Purpose};
 use crate::model::facts::IoThread;
 use crate::model::reason::Reason;
 use crate::model::records::{Progress, Role};
+use crate::model::rule::Rule;
 use crate::model::server::Health;
 use crate::quorum;
 use crate::recovery::restart;
@@ -42,24 +44,20 @@ pub(super) fn disconnect_clients(ctx: &Context<'_>, switchover: &mut Switchover)
     Some(Outcome::wait(Role::Replica, Reason::Switchover, text).mysql(MysqlAction::DisconnectClients).urgent())
 }
 
-/// Reports that the local server is down or not responding.
-pub(super) fn unavailable(ctx: &Context<'_>) -> Option<Outcome> {
+/// Reports that the local server is down or not responding, and starts it if a fence has stopped it.
+pub(super) fn await_server(ctx: &Context<'_>, local: &mut LocalState) -> Ruling {
+    try_rule!(Rule::StartAsReplica, restart::as_replica(ctx, &mut local.restart));
     let text = match &ctx.view.server.health {
         _ if ctx.exited() => restart::describe_exit(ctx),
         Health::Failed { why, .. } | Health::Unreachable { why } => why.clone(),
-        _ if ctx.healthy() => return None,
         _ => "waiting for the first response from the local MySQL server".to_owned(),
     };
-    Some(Outcome::wait(Role::Replica, Reason::Unhealthy, text))
+    Outcome::wait(Role::Replica, Reason::Unhealthy, text).by(Rule::ReplicaUnavailable)
 }
 
-pub(super) fn maintain(
-    ctx: &Context<'_>,
-    replica: &mut Replica,
-    local: &mut LocalState,
-    upstream: &Upstream<'_>,
-) -> Option<Outcome> {
-    let facts = ctx.facts()?;
+/// Records that replication has run from this source.
+pub(super) fn record_channel(replicating: Replicating<'_>, replica: &mut Replica) {
+    let Available { ctx, facts, upstream, .. } = replicating.server();
     // An outdated change of source may still be running. Its result must not look like an operator's change.
     let is_changing = ctx.actions().running.is_some_and(MysqlKind::restarts_replication);
     if !is_changing
@@ -69,19 +67,34 @@ pub(super) fn maintain(
         replica.source_change =
             Some(SourceChange { ran: true, ..SourceChange::new(upstream.address, &facts.incarnation, ctx.now) });
     }
-    if let Some(outcome) = change_account(ctx, replica, upstream) {
-        return Some(outcome);
+}
+
+/// Returns the rule that names the steady state.
+pub(super) fn rule(upstream: &Upstream<'_>) -> Rule {
+    match upstream.bypass {
+        None => Rule::SteadyReplica,
+        Some(Bypass::Refused(_)) => Rule::RefuseSource,
+        Some(Bypass::Fallback(_)) => Rule::BypassSource,
     }
-    // It no longer matters that this incarnation was once writable.
-    local.writable_incarnation = None;
+}
+
+pub(super) fn status(upstream: &Upstream<'_>) -> Outcome {
     let text = match &upstream.bypass {
         Some(Bypass::Refused(why) | Bypass::Fallback(why)) => format!("replicating from {}; {why}", upstream.name),
         None => format!("replicating from {}", upstream.name),
     };
-    let action = plugins::load(ctx, &mut local.loading, &local.eligibility.progress, true)
-        .or_else(|| ctx.standby().map_or_else(|| no_ops::reconcile(ctx, upstream.primary), |it| reconcile(ctx, it)))
-        .or(is_switchover_target(ctx).then_some(MysqlAction::FlushBinaryLog));
-    Some(Outcome::wait(Role::Replica, Reason::Replicating, text).maybe_mysql(action))
+    Outcome::wait(Role::Replica, Reason::Replicating, text)
+}
+
+/// Commits this server's no-ops on the primary, or on the source of a standby.
+pub(super) fn reconcile_no_ops(replicating: Replicating<'_>) -> Option<MysqlAction> {
+    let Available { ctx, upstream, .. } = replicating.server();
+    ctx.standby().map_or_else(|| no_ops::reconcile(ctx, upstream.primary), |link| reconcile(ctx, link))
+}
+
+/// Rotates the binary log of a switchover's target.
+pub(super) fn prepare_switchover(replicating: Replicating<'_>) -> Option<MysqlAction> {
+    is_switchover_target(replicating.server().ctx).then_some(MysqlAction::FlushBinaryLog)
 }
 
 /// Makes a member restart read-only, unless it is in maintenance. So too for any server that has replaced a member.
@@ -94,7 +107,8 @@ pub(super) fn persist_read_only(ctx: &Context<'_>) -> Option<MysqlAction> {
 /// Switches the channel to the configured replication account, or to its rotated password. A sync set member
 /// acknowledges only once the account is recorded ([`crate::durability::eviction`]). If a new account's login
 /// fails, the channel is left unchanged.
-fn change_account(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
+pub(super) fn change_account(replicating: Replicating<'_>, replica: &mut Replica) -> Option<Outcome> {
+    let Available { ctx, upstream, .. } = replicating.server();
     let channel = ctx.channel()?;
     let configured_user = &ctx.view.config.replication_user;
     let attempts = ctx.attempts(MysqlKind::Replicate);
