@@ -44,6 +44,16 @@ fn plugins_are_loaded_in_lossless_mode() {
     assert_eq!(loads(&world.step()), None);
 }
 
+#[test]
+fn failing_change_of_account_does_not_keep_the_plugins_from_loading() {
+    let mut world = without().with(|w| w.view.config.replication_user = "other".into());
+    assert_eq!(names(&world.step()), ["Replicate"]);
+    world.failed(MysqlKind::Replicate, "access denied", world.now, false);
+    let decision = world.step();
+    assert!(decision.outcome.detail.contains("access denied"), "{}", decision.outcome.detail);
+    assert_eq!(loads(&decision), Some(true));
+}
+
 /// Returns the time of each attempt, in seconds, when all attempts fail.
 fn tried(touched: bool) -> Vec<u64> {
     let (mut world, mut tries) = (without(), Vec::new());

@@ -84,14 +84,8 @@ pub(crate) fn step(
         Phase::Reconnecting(outcome) => outcome.by(Rule::Reconnect),
         Phase::Broken(outcome) => outcome.by(Rule::ReplicationBroken),
         Phase::Replicating(evidence) => {
-            steady::record_channel(evidence, replica);
-            let outcome = steady::change_account(evidence, replica).unwrap_or_else(|| {
-                // It no longer matters that this incarnation was once writable.
-                local.writable_incarnation = None;
-                replicating = Some(evidence);
-                steady::status(upstream)
-            });
-            outcome.by(steady::rule(upstream))
+            replicating = Some(evidence);
+            steady::maintain(evidence, replica, local)
         }
     };
     Some(upkeep(ctx, local, ruling, replicating))

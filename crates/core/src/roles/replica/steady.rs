@@ -55,8 +55,8 @@ pub(super) fn await_server(ctx: &Context<'_>, local: &mut LocalState) -> Ruling 
     Outcome::wait(Role::Replica, Reason::Unhealthy, text).by(Rule::ReplicaUnavailable)
 }
 
-/// Records that replication has run from this source.
-pub(super) fn record_channel(replicating: Replicating<'_>, replica: &mut Replica) {
+/// Records that replication has run from this source, and keeps the channel's account current.
+pub(super) fn maintain(replicating: Replicating<'_>, replica: &mut Replica, local: &mut LocalState) -> Ruling {
     let Available { ctx, facts, upstream, .. } = replicating.server();
     // An outdated change of source may still be running. Its result must not look like an operator's change.
     let is_changing = ctx.actions().running.is_some_and(MysqlKind::restarts_replication);
@@ -67,18 +67,17 @@ pub(super) fn record_channel(replicating: Replicating<'_>, replica: &mut Replica
         replica.source_change =
             Some(SourceChange { ran: true, ..SourceChange::new(upstream.address, &facts.incarnation, ctx.now) });
     }
-}
-
-/// Returns the rule that names the steady state.
-pub(super) fn rule(upstream: &Upstream<'_>) -> Rule {
-    match upstream.bypass {
+    // It no longer matters that this incarnation was once writable.
+    local.writable_incarnation = None;
+    let rule = match upstream.bypass {
         None => Rule::SteadyReplica,
         Some(Bypass::Refused(_)) => Rule::RefuseSource,
         Some(Bypass::Fallback(_)) => Rule::BypassSource,
-    }
+    };
+    change_account(ctx, replica, upstream).unwrap_or_else(|| status(upstream)).by(rule)
 }
 
-pub(super) fn status(upstream: &Upstream<'_>) -> Outcome {
+fn status(upstream: &Upstream<'_>) -> Outcome {
     let text = match &upstream.bypass {
         Some(Bypass::Refused(why) | Bypass::Fallback(why)) => format!("replicating from {}; {why}", upstream.name),
         None => format!("replicating from {}", upstream.name),
@@ -107,8 +106,7 @@ pub(super) fn persist_read_only(ctx: &Context<'_>) -> Option<MysqlAction> {
 /// Switches the channel to the configured replication account, or to its rotated password. A sync set member
 /// acknowledges only once the account is recorded ([`crate::durability::eviction`]). If a new account's login
 /// fails, the channel is left unchanged.
-pub(super) fn change_account(replicating: Replicating<'_>, replica: &mut Replica) -> Option<Outcome> {
-    let Available { ctx, upstream, .. } = replicating.server();
+fn change_account(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<'_>) -> Option<Outcome> {
     let channel = ctx.channel()?;
     let configured_user = &ctx.view.config.replication_user;
     let attempts = ctx.attempts(MysqlKind::Replicate);
