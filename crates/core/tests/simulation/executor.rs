@@ -184,6 +184,10 @@ impl World {
                 }
                 Done::Yes
             }
+            MysqlAction::PersistReadOnly => {
+                self.servers[i].persisted_read_only = true;
+                Done::Yes
+            }
             MysqlAction::CommitMarker => {
                 let _ = self.servers[i].commit(self.t, false);
                 Done::Yes
@@ -305,7 +309,6 @@ impl World {
             MysqlAction::LoadSemiSync { .. } => panic!("server {i} lacks plugins"),
             MysqlAction::FlushBinaryLog
             | MysqlAction::EndLoginDelays
-            | MysqlAction::PersistReadOnly
             | MysqlAction::SetSuperReadOnly
             | MysqlAction::CreateHeartbeatTable
             | MysqlAction::DisconnectClients => Done::Yes,

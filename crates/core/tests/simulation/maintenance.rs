@@ -31,14 +31,14 @@ impl World {
         }
     }
 
-    fn maintenance(&self) -> BTreeMap<String, Maintenance> {
+    pub(crate) fn maintenance(&self) -> BTreeMap<String, Maintenance> {
         match self.zk.nodes.get(&Path::Maintenance).map(|node| &node.record) {
             Some(Record::Maintenance(entries)) => entries.clone(),
             _ => BTreeMap::new(),
         }
     }
 
-    fn set_maintenance(&mut self, i: usize, entry: Option<Maintenance>) {
+    pub(crate) fn set_maintenance(&mut self, i: usize, entry: Option<Maintenance>) {
         self.log(i, format!("--- maintenance {entry:?}"));
         let (mut entries, name) = (self.maintenance(), format!("db{}", i + 1));
         entries.remove(&name);

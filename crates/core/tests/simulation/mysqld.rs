@@ -126,6 +126,12 @@ pub(crate) struct Mysqld {
     pub(crate) transaction_until: u64,
     /// A long statement would block read-only.
     pub(crate) long_statement: bool,
+    /// The server would restart read-only.
+    pub(crate) persisted_read_only: bool,
+    /// An operator has started the applier with `UNTIL`.
+    pub(crate) until: bool,
+    /// A backup has stopped the applier.
+    pub(crate) backup: bool,
     pub(crate) log: Vec<Tx>,
     pub(crate) executed: Set,
     pub(crate) retrieved: Set,
@@ -191,6 +197,9 @@ impl Mysqld {
             is_held: false,
             transaction_until: 0,
             long_statement: false,
+            persisted_read_only: true,
+            until: false,
+            backup: false,
             log: vec![],
             executed: Set::default(),
             retrieved: Set::default(),
@@ -497,7 +506,7 @@ impl Mysqld {
             super_read_only: self.super_read_only || (self.disabling_writes && !self.is_held),
             offline_mode: self.offline,
             uptime: None,
-            persisted_read_only: true,
+            persisted_read_only: self.persisted_read_only,
             executed: self.executed.gtids(),
             committing: to_gtids(&self.awaiting_acknowledgement().collect()),
             channel: self.channel.as_ref().map(|channel| Channel {
@@ -511,8 +520,8 @@ impl Mysqld {
                 row_operations: if self.relay.is_empty() { 0 } else { self.applied_bytes / ROW_BYTES },
                 auto_position: true,
                 delay: Duration::ZERO,
-                until: false,
-                backup: None,
+                until: self.until,
+                backup: self.backup.then(|| "session 7".into()),
                 filters: vec![],
                 io_error: String::new(),
                 sql_error: String::new(),

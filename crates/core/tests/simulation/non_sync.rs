@@ -72,7 +72,7 @@ impl World {
         self.reload_replica_keys(i, keys);
     }
 
-    fn reload_replica_keys(&mut self, i: usize, keys: ReplicaKeys) {
+    pub(crate) fn reload_replica_keys(&mut self, i: usize, keys: ReplicaKeys) {
         self.log(i, format!("--- reloads {keys:?}"));
         self.plan.replicas[i] = keys;
         let config = &mut self.agents[i].config;
