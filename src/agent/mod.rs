@@ -4,7 +4,7 @@
 //! the core with that, and passes its commands to [`effects`].
 //!
 //! Renewal, observation, execution and fencing are separate tasks. A hung MySQL therefore cannot block renewals, and a
-//! hung ZooKeeper cannot block fencing. Decisions belong in [`crate::core`].
+//! hung ZooKeeper cannot block fencing. Decisions belong in [`mysql_ha_core`].
 
 #[cfg(debug_assertions)]
 mod breakpoint;

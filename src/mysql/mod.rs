@@ -14,7 +14,7 @@
 //! | [`actions`] | executes the controller's actions |
 //! | [`probe`] | health probes, the heartbeat and rehearsals |
 //!
-//! This module makes no decisions (see [`crate::core`]) and does not access ZooKeeper. It does not expose the MySQL
+//! This module makes no decisions (see [`mysql_ha_core`]) and does not access ZooKeeper. It does not expose the MySQL
 //! client crate's types. It uses [`crate::os`] for the clock, state files and killing mysqld.
 
 pub mod actions;

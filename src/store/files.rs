@@ -40,7 +40,7 @@ pub fn filtered(config: &Config) -> StateFile<FilteredData> {
         .if_unreadable(|| Some(FilteredData::unknown()), "treating this server's data as filtered")
 }
 
-/// The boot in which log flushing was relaxed ([`mysql_ha_core::flushing`]). A reboot would lose a journal.
+/// The boot in which log flushing was relaxed (`core::flushing`). A reboot would lose a journal.
 pub fn relaxed(state_dir: &Path) -> StateFile<String> {
     StateFile::text(RawFile::in_state_dir(state_dir, "relaxed"))
         .if_unreadable(|| Some("unknown".to_owned()), "distrusting this server's data")

@@ -31,6 +31,6 @@ pub mod records;
 pub mod recovery;
 pub mod report;
 pub mod retry;
-pub mod roles;
+mod roles;
 pub mod standby;
 pub mod switchover;

@@ -1,4 +1,4 @@
-//! Commits our server's errant heartbeats on the primary; see [`mysql_ha_core::roles::replica::heartbeats`] for the
+//! Commits our server's errant heartbeats on the primary; see `core::roles::replica::heartbeats` for the
 //! hazards. Also sets up heartbeat connections so that their transactions can be recognized.
 
 use std::time::Duration;

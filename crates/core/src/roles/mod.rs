@@ -4,5 +4,5 @@ pub(crate) mod adoption;
 pub(crate) mod election;
 pub(crate) mod primary;
 pub(super) mod rebuilding;
-pub mod replica;
+pub(crate) mod replica;
 pub(super) mod resume;

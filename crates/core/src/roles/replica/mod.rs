@@ -10,7 +10,7 @@ mod heartbeats;
 mod phase;
 pub(crate) mod probe;
 mod rejoining;
-pub mod repair;
+mod repair;
 pub(crate) mod source;
 mod stale_connection;
 pub(crate) mod state;
