@@ -138,9 +138,9 @@ pub(crate) async fn fence(
     // `offline_mode` tells that server's agent that read-only is a fence, and not an operator's setting. One statement
     // sets both or neither, even if it is killed or this host dies.
     const BOTH: &str = "SET GLOBAL super_read_only=ON, GLOBAL offline_mode=ON";
-    // That agent may have resumed its lease and cleared our `offline_mode`. If not, the invalid value 2 skips the second
-    // statement (8.0 to 9.7; NULL would mean OFF), because it would interrupt logins. mysqld closes such a socket while
-    // its thread still writes, so the next login on that descriptor gets the wrong greeting and hangs (strace, 9.7).
+    // The old primary's agent may have cleared our `offline_mode` meanwhile, so this sets it again, but only if it is
+    // off. Otherwise the invalid value 2 makes the second statement fail without effect (8.0 to 9.7). Setting it twice
+    // would interrupt logins, and the next login on such a socket's descriptor hangs (strace, 9.7).
     const BOTH_UNLESS_OFFLINE: &str =
         "SET GLOBAL super_read_only=ON; SET GLOBAL offline_mode=IF(@@global.offline_mode, 2, 1)";
     let work = async {

@@ -1,4 +1,4 @@
-//! Relaxes and restores `sync_binlog` and `innodb_flush_log_at_trx_commit` ([`mysql_ha_core::flushing`]).
+//! Relaxes and restores `sync_binlog` and `innodb_flush_log_at_trx_commit` (`core::flushing`).
 //!
 //! Together they double the applier's speed. Either alone gains a third, and more applier threads add nothing (9.7, two
 //! cores, sysbench `oltp_write_only`). Nothing is persisted, so a restarted mysqld has the operator's values.
