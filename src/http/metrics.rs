@@ -9,9 +9,11 @@ use mysql_ha_core::fencing::escalation::FenceStep;
 use mysql_ha_core::model::duration::is_indefinite;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{HistoryRecord, Role};
+use mysql_ha_core::model::time::Wall;
 use mysql_ha_core::readiness::{self, Readiness};
 use mysql_ha_core::report::health_checks::HealthCheck;
 use mysql_ha_core::report::status::{LinkStatus, is_silenced};
+use mysql_ha_core::verification;
 
 /// `fences_total{rung}` of a fence that found the server already read-only or dead.
 pub const NO_STEP: &str = "none";
@@ -168,6 +170,11 @@ fn cluster_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
     for name in topology.filter(|_| snapshot.is_usable()).into_iter().flat_map(|topology| topology.members.keys()) {
         all.with_label_values(&[name]).set(f64::from(is_silenced(snapshot, name)));
     }
+    let differs = topology.map(|topology| verification::differs(topology, ctx.me()));
+    scrape.gauge("data_differs", "Whether 'verify' has found that this server's data differs.", differs);
+    let verified = topology.and_then(|topology| unix_time(verification::of(topology, ctx.me())?.at.as_ref()?));
+    let help = "Unix time at which 'verify' last compared all of this server's data; absent if it never has.";
+    scrape.gauge("last_verified_timestamp_seconds", help, verified);
     let help = "Sync set members that currently acknowledge; only on a lossless primary.";
     scrape.gauge("sync_replicas_connected", help, readiness::acknowledging(&ctx).map(|count| count as f64));
     let unmanaged = check.last_cycle.decision.unmanaged.as_ref().map_or(0, |report| report.replicas.len());
@@ -182,7 +189,9 @@ fn cluster_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
 }
 
 fn last_failover(history: &[HistoryRecord]) -> Option<f64> {
-    let last = history.iter().rev().find(|record| record.cause.is_failover())?;
-    let at: jiff::Timestamp = last.at.0.parse().ok()?;
-    Some(at.as_millisecond() as f64 / 1000.0)
+    unix_time(&history.iter().rev().find(|record| record.cause.is_failover())?.at)
+}
+
+fn unix_time(at: &Wall) -> Option<f64> {
+    Some(at.0.parse::<jiff::Timestamp>().ok()?.as_millisecond() as f64 / 1000.0)
 }

@@ -15,6 +15,7 @@ use mysql_ha_core::findings;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{Freshness, MemberState, Mode};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::verification;
 
 /// How long to wait for the accounts to replicate, and for a new agent to take over its server.
 pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -66,7 +67,7 @@ fn join_problem(cluster: &ClusterSnapshot, name: &str) -> Option<String> {
                     .members
                     .get(name)
                     .is_some_and(|member| member.state != MemberState::Na || server.freshness == Freshness::Behind);
-                is_attached && agent.reason == Reason::Replicating
+                (is_attached || verification::differs(topology, name)) && agent.reason == Reason::Replicating
             }
         }
     });

@@ -225,6 +225,7 @@ pub fn write(purpose: Purpose, ops: Vec<Op>) -> Write {
 pub fn topology(epoch: u64) -> Record {
     Record::Topology(Box::new(Topology {
         link: None,
+        verification: Default::default(),
         format: Topology::FORMAT,
         cluster: "orders".into(),
         epoch,

@@ -34,3 +34,4 @@ pub mod retry;
 mod roles;
 pub mod standby;
 pub mod switchover;
+pub mod verification;

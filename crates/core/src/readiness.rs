@@ -21,6 +21,7 @@ use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use crate::model::time::{Moment, Wall, milliseconds};
 use crate::model::timing;
 use crate::model::voting::VotingRules;
+use crate::verification;
 
 /// A failover that is estimated to take longer is reported as slow. The packaged alert has the same threshold.
 const SLOW_FAILOVER_MS: u64 = 10_000;
@@ -352,20 +353,15 @@ fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>, cooldown
     let text = match readiness {
         Readiness::NoPrimary if policy::paused_lease(ctx) => "no server is writable, and automatic failover is paused",
         Readiness::Ready => {
-            let names = topology.zip(topology.and_then(|topology| topology.primary.as_ref()));
-            let names =
-                names.map(|(topology, primary)| automatic_candidates(ctx, topology, primary)).unwrap_or_default();
-            let mut names: Vec<&str> = names.iter().map(|agent| agent.name.as_str()).collect();
-            let yields = |name: &str| topology.and_then(|all| candidates::yields(&ctx.view.snapshot, all, name));
-            if names.iter().any(|name| yields(name).is_none()) {
-                names.retain(|name| yields(name).is_none());
-            }
+            let mut names = topology.map(|topology| successors(ctx, topology)).unwrap_or_default();
+            let differing = topology.and_then(|topology| differing_data(ctx, topology));
             let lost = match lost {
                 _ if ctx.standby().is_some() => "it would lead the standby, and stay read-only".to_owned(),
                 Some(0) if has_filters(ctx) => "only writes that the filters exclude would be lost".to_owned(),
                 Some(0) => "no acknowledged writes would be lost".to_owned(),
                 Some(count) => format!("about {count} transactions would be lost, as of the last reports"),
-                None => "the possible data loss is unknown".to_owned(),
+                None => differing
+                    .map_or("the possible data loss is unknown".to_owned(), |data| format!("that would lose {data}")),
             };
             let mut text = format!("{} would be promoted automatically; {lost}", names.join(" or "));
             if let Some(downgrade) = names.iter().find_map(|name| candidates::downgrade(&ctx.view.snapshot, name)) {
@@ -406,6 +402,22 @@ fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>, cooldown
         Readiness::Cooldown => return policy::describe_cooldown(cooldown.unwrap_or_default()),
     };
     text.to_owned()
+}
+
+/// Returns the names of the candidates that could win an automatic election.
+fn successors<'a>(ctx: &Context<'a>, topology: &'a Topology) -> Vec<&'a str> {
+    let all = topology.primary.iter().flat_map(|primary| automatic_candidates(ctx, topology, primary));
+    let mut names: Vec<&str> = all.map(|agent| agent.name.as_str()).collect();
+    let is_preferred = |name: &&str| candidates::yields(&ctx.view.snapshot, topology, name).is_none();
+    if names.iter().any(is_preferred) {
+        names.retain(is_preferred);
+    }
+    names
+}
+
+/// Describes data of the primary that a possible successor is known not to have.
+fn differing_data(ctx: &Context<'_>, topology: &Topology) -> Option<String> {
+    successors(ctx, topology).into_iter().find_map(|name| verification::loss(topology, name))
 }
 
 /// Returns whether some of the primary's writes are deliberately not replicated.
@@ -459,6 +471,9 @@ fn voters<'a>(ctx: &Context<'a>, lost: Option<&str>, all: bool) -> Vec<&'a Agent
 /// Estimates the number of transactions that a failover would lose. The quorum makes that 0 in `lossless` mode. In
 /// `async` mode only those that no voter has received are lost, because the leader fetches from the others.
 fn would_be_lost(ctx: &Context<'_>, topology: &Topology) -> Option<u64> {
+    if differing_data(ctx, topology).is_some() {
+        return None;
+    }
     if topology.durability.mode == DurabilityMode::Lossless || topology.standby().is_some() {
         return Some(0);
     }
@@ -524,8 +539,9 @@ pub fn best_candidate<'a>(ctx: &Context<'a>, topology: &Topology, allow_newer: b
     let agents = snapshot.agents.values().map(|seen| &seen.record);
     let promotable =
         agents.filter(|agent| candidates::why_not_chosen(snapshot, topology, &agent.name, allow_newer).is_none());
-    let promotable =
-        promotable.filter(|agent| candidates::yields_for_series(snapshot, topology, &agent.name).is_none());
+    let promotable = promotable
+        .filter(|agent| candidates::yields_for_data(snapshot, topology, &agent.name, Mode::Manual).is_none())
+        .filter(|agent| candidates::yields_for_series(snapshot, topology, &agent.name).is_none());
     let all: Vec<Ranking<'a>> = promotable.filter_map(|agent| Ranking::of(agent, &no_ops)).collect();
     all.iter().find(|standing| quorum::rank(standing, &all) == 0).map(|standing| standing.name)
 }

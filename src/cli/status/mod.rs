@@ -43,6 +43,9 @@ pub(crate) fn text(status: &Status, colours: bool) -> String {
             page.add(level, &verdict);
         }
     }
+    if status.epoch > 0 {
+        page.add(Level::Normal, &format!("data last verified: {}", display::verified(&status.members).join("; ")));
+    }
     page.text.push('\n');
     add_table(&mut page, &status.members);
     page.text.push('\n');
@@ -201,6 +204,7 @@ mod tests {
         !  db1: changing the source to db2
         ~  failover NOT READY (no_quorum): too few
         cluster c   epoch 2   primary db2   since 2026-11-30T10:00:10.000Z (switchover)
+        data last verified: db1, db2 never
 
         server  address        role                state       sync    lag  unapplied  seen    version
         db1     10.0.0.1:3306  replica             NA          NO ACK  -    3          22.0 s  9.7.0
@@ -274,6 +278,7 @@ mod tests {
         cluster c   epoch 2   primary db2   since 2026-11-30T10:00:10.000Z (switchover)
         failover ready: db1 would be promoted automatically
         estimated failover time: under 1 s, plus failure detection
+        data last verified: db1, db2 never
 
         server  address        role     state       sync  lag  unapplied  seen   version
         db1     10.0.0.1:3306  replica  READ        -     -    3          1.0 s  9.7.0
@@ -320,6 +325,7 @@ mod tests {
            hint: run 'systemctl enable --now mysql-ha-guard' on
            mysql-orders-01.eu-central-1.prod.example.com
         cluster c   epoch 2   primary db2   since 2026-11-30T10:00:10.000Z (switchover)
+        data last verified: db2, mysql-orders-01.eu-central-1.prod.example.com never
 
         server (address)
            role     state       sync  lag  unapplied  seen   version

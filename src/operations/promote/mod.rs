@@ -33,6 +33,7 @@ use mysql_ha_core::model::timing;
 use mysql_ha_core::readiness;
 use mysql_ha_core::records::topology;
 use mysql_ha_core::switchover::{Obstacle, obstacle};
+use mysql_ha_core::verification;
 use plan::{Candidate, Plan};
 
 /// How long a switchover waits for its target, unless the operator says otherwise.
@@ -106,6 +107,10 @@ pub(crate) fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Optio
     match choose_target(&ctx, topology, options) {
         Ok(target) => plan.to = Some(target),
         Err(why) => plan.refused = Some(why),
+    }
+    if let Some(data) = plan.to.as_ref().and_then(|to| verification::loss(topology, to)) {
+        plan.warnings.push(Finding::new(format!("this gives up {data}"), "see docs/guides/verify.md#repair"));
+        plan.would_be_lost = data;
     }
     if plan.after_loss {
         return failover_plan::describe(plan, &ctx, topology, options.target);

@@ -20,6 +20,7 @@ use crate::model::snapshot::ClusterSnapshot;
 use crate::model::voting::VotingRules;
 use crate::records::topology;
 use crate::recovery::preconditions::count_other_acknowledgers;
+use crate::verification;
 
 /// Describes a member's maintenance, with a hint.
 pub(crate) fn describe(name: &str, entry: &Maintenance) -> String {
@@ -187,7 +188,8 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
     if let Some(problem) = damage.find(|problem| problem.kind == IneligibleKind::Filters) {
         return Some(format!("{name} is not back: {}", problem.why));
     }
-    let is_readable = topology.members.get(name).is_some_and(|member| member.state == MemberState::Read);
+    let is_readable = topology.members.get(name).is_some_and(|member| member.state == MemberState::Read)
+        || verification::withholds_reads(topology, name);
     let replicates = agent.reason == Reason::Replicating && topology::receives(agent);
     let Some(server) = agent.server.as_ref().filter(|_| replicates) else {
         return Some(format!("{name} is not back yet: {}", agent.detail));

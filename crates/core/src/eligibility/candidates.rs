@@ -9,6 +9,7 @@ use crate::message::{describe_errant, split_hints};
 use crate::model::backlog::FAR;
 use crate::model::records::{AgentRecord, IneligibleKind, MemberState, Mode, ServerRecord, Topology};
 use crate::model::snapshot::ClusterSnapshot;
+use crate::verification;
 
 /// Returns whether an agent's configuration and manual fence state allow it to be promoted without being named.
 pub fn allows_promotion(agent: &AgentRecord) -> bool {
@@ -17,8 +18,9 @@ pub fn allows_promotion(agent: &AgentRecord) -> bool {
 
 /// Returns true if this agent is likely to vote. `topology` marks a lost primary `NA` before its own record changes.
 pub(crate) fn is_likely_voter(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
-    let member = ctx.topology().and_then(|topology| topology.record.members.get(&agent.name));
-    member.is_some_and(|member| member.state != MemberState::Na || problems::why_stale(agent).is_some())
+    let Some(topology) = ctx.topology().map(|node| &node.record) else { return false };
+    let only_lacks_reads = problems::why_stale(agent).is_some() || verification::withholds_reads(topology, &agent.name);
+    topology.members.get(&agent.name).is_some_and(|member| member.state != MemberState::Na || only_lacks_reads)
         && takes_part(ctx, agent)
         && can_vote(ctx, agent)
 }
@@ -41,7 +43,35 @@ pub fn why_not_chosen(snapshot: &ClusterSnapshot, topology: &Topology, to: &str,
 
 /// Returns why `name` would yield to another candidate in an election.
 pub(crate) fn yields(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) -> Option<String> {
-    yields_for_backup(snapshot, topology, name).or_else(|| yields_for_series(snapshot, topology, name))
+    yields_for_data(snapshot, topology, name, Mode::Automatic)
+        .or_else(|| yields_for_backup(snapshot, topology, name))
+        .or_else(|| yields_for_series(snapshot, topology, name))
+}
+
+/// Returns why `name` yields if `verify` has found its data to differ. It also yields to a candidate with a long
+/// backlog, because the right data matters more than the time. `mode` says how the promotion comes about.
+pub(crate) fn yields_for_data(
+    snapshot: &ClusterSnapshot,
+    topology: &Topology,
+    name: &str,
+    mode: Mode,
+) -> Option<String> {
+    let finding = verification::finding(topology, name)?;
+    let can_finish = |server: &ServerRecord| {
+        let address = topology.members.get(name).map(|member| &member.address);
+        let fetch = server.source.as_ref().filter(|source| Some(&source.address) == address);
+        fetch.is_none_or(|source| source.error.is_none())
+            && server.ineligible.iter().all(|problem| problem.kind == IneligibleKind::DiskNearlyFull)
+    };
+    let is_preferred = |agent: &AgentRecord| {
+        snapshot.last_writer() != Some(&agent.name)
+            && (agent.mode == Mode::Automatic || mode == Mode::Manual)
+            && agent.server.as_ref().is_some_and(can_finish)
+            && !verification::differs(topology, &agent.name)
+            && why_not_chosen(snapshot, topology, &agent.name, false).is_none()
+    };
+    let is_outranked = snapshot.agents.values().any(|agent| is_preferred(&agent.record));
+    is_outranked.then(|| format!("{name} is only a last resort: {finding}"))
 }
 
 /// Returns why `name` yields if it is older than the primary, whose data and applications may need the newer series.
@@ -52,6 +82,7 @@ pub(crate) fn yields_for_series(snapshot: &ClusterSnapshot, topology: &Topology,
             && agent.mode == Mode::Automatic
             && agent.server.as_ref().is_some_and(|server| server.ineligible.is_empty() && catches_up(server))
             && downgrade(snapshot, &agent.name).is_none()
+            && !verification::differs(topology, &agent.name)
             && why_not_chosen(snapshot, topology, &agent.name, false).is_none()
     };
     let is_outranked = snapshot.agents.values().any(|agent| is_preferred(&agent.record));
@@ -83,7 +114,8 @@ fn yields_for_backup(snapshot: &ClusterSnapshot, topology: &Topology, name: &str
     };
     let is_preferred = |other: &String| {
         let is_replica = topology.primary.as_ref() != Some(other);
-        is_replica && backup(other).is_none() && why_not_chosen(snapshot, topology, other, false).is_none()
+        let is_sound = backup(other).is_none() && !verification::differs(topology, other);
+        is_replica && is_sound && why_not_chosen(snapshot, topology, other, false).is_none()
     };
     let problem = backup(name)?;
     topology.members.keys().any(is_preferred).then(|| format!("{name} is only a last resort: {}", problem.why))
@@ -180,6 +212,9 @@ pub(crate) fn deprioritized(ctx: &Context<'_>, state: &Eligibility) -> Option<St
     if let Some(why) = too_new(&ctx.view.snapshot, topology, ctx.me(), ctx.last_writer()) {
         return Some(why);
     }
+    if let Some(why) = yields_for_data(&ctx.view.snapshot, topology, ctx.me(), Mode::Automatic) {
+        return Some(why);
+    }
     let is_newer = |agent: &AgentRecord| {
         ctx.last_writer() != Some(&agent.name) && downgrade(&ctx.view.snapshot, &agent.name).is_none()
     };
@@ -210,6 +245,7 @@ fn is_eligible(ctx: &Context<'_>, topology: &Topology, agent: &AgentRecord) -> b
         && allows_promotion(agent)
         && agent.mode == Mode::Automatic
         && can_vote(ctx, agent)
+        && !verification::differs(topology, &agent.name)
         && agent.server.as_ref().is_some_and(|server| server.ineligible.is_empty() && catches_up(server))
         && too_new(&ctx.view.snapshot, topology, &agent.name, ctx.last_writer()).is_none()
 }

@@ -62,11 +62,27 @@ pub fn heartbeat_not_applied(filters: &[String], schema: &str) -> Option<Finding
     let rewrite = rewritten.then(|| ("replicate_rewrite_db".to_owned(), format!("remove the rule for {schema}")));
     let (setting, fix) = rewrite
         .or_else(|| database_excluded(filters, "Replicate", schema))
-        .or_else(|| table_excluded(filters, schema))?;
+        .or_else(|| table_excluded(filters, schema, "heartbeat"))?;
     Some(Finding::new(
         format!("{setting} drops {schema}.heartbeat on replicas: lag is unknown, and switchovers are refused"),
         format!("{fix} in my.cnf on every member, restart mysqld, and copy {schema} to replicas that lack it"),
     ))
+}
+
+/// Returns the filter that keeps changes of `schema`, or of its `table`, from a replica's copy of it.
+pub fn excluding(filters: &[String], schema: &str, table: Option<&str>) -> Option<String> {
+    let rewrites = values(filters, "Replicate_Rewrite_DB");
+    if rewrites.iter().any(|part| part.trim_matches(['(', ')']) == schema) {
+        return Some("replicate_rewrite_db".to_owned());
+    }
+    // A rule for all tables of a schema also applies to `CREATE SCHEMA`.
+    let wild: Vec<String> = filters.iter().filter(|filter| filter.starts_with("Replicate_Wild")).cloned().collect();
+    let by_table = || match table {
+        Some(table) => table_excluded(filters, schema, table),
+        None => table_excluded(&wild, schema, ""),
+    };
+    let by_schema = ["Binlog", "Replicate"].into_iter().find_map(|prefix| database_excluded(filters, prefix, schema));
+    by_schema.or_else(by_table).map(|(setting, _)| setting)
 }
 
 /// Evaluates `<prefix>_Do_DB` and `<prefix>_Ignore_DB`. MySQL consults the second only if the first is empty.
@@ -81,8 +97,8 @@ fn database_excluded(filters: &[String], prefix: &str, schema: &str) -> Option<(
     (!only.contains(&schema)).then(|| (format!("{option}_do_db={}", only.join(",")), fix))
 }
 
-fn table_excluded(filters: &[String], schema: &str) -> Option<(String, String)> {
-    let table = format!("{schema}.heartbeat");
+fn table_excluded(filters: &[String], schema: &str, table: &str) -> Option<(String, String)> {
+    let table = format!("{schema}.{table}");
     let mut allow_list = None;
     for kind in ["Do", "Ignore", "Wild_Do", "Wild_Ignore"] {
         let name = format!("Replicate_{kind}_Table");

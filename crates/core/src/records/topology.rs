@@ -12,6 +12,7 @@ use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Moment;
 use crate::model::voting::VotingRules;
 use crate::quorum::{self, Lock};
+use crate::verification;
 
 /// Returns the first topology of a running replica set, with this server as the primary.
 pub(crate) fn adopted(ctx: &Context<'_>) -> Option<Topology> {
@@ -376,6 +377,10 @@ fn current_members(topology: &Topology, ctx: &Context<'_>, unreported: &BTreeSet
     }
     members.insert(ctx.me().to_owned(), primary);
     non_sync::record(&mut members, &topology.durability.sync, ctx);
+    let next = Topology { members: members.clone(), primary: Some(ctx.me().to_owned()), ..topology.clone() };
+    for (_, member) in members.iter_mut().filter(|(name, _)| verification::withholds_reads(&next, name)) {
+        member.state = MemberState::Na;
+    }
     members
 }
 

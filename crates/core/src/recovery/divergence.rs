@@ -126,6 +126,7 @@ mod tests {
         let settings = DurabilitySettings { durability: DurabilityMode::Lossless, sync_replicas: 1 };
         Topology {
             link: None,
+            verification: Default::default(),
             format: 1,
             cluster: "c".into(),
             epoch: 8,

@@ -47,6 +47,7 @@ use crate::model::remote::RemoteServer;
 use crate::model::server::Server;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::records::topology;
+use crate::verification;
 
 /// Maximum replication lag of a clone donor, in milliseconds.
 const DONOR_LAG_MS: u64 = 30_000;
@@ -224,7 +225,7 @@ pub struct Donor {
 }
 
 /// Chooses a clone donor: `replica.source`, else a replica, the primary, or a non-sync replica, which may be remote.
-/// Uses `avoid` only as a last resort. The seed of a standby clones the source, in the same order.
+/// Uses `avoid` and members whose data differs only as a last resort. The seed of a standby clones the source, in the same order.
 ///
 /// # Errors
 /// No member qualifies. The message gives the reason for each.
@@ -252,7 +253,8 @@ pub fn donor(ctx: &Context<'_>, from: Option<&str>, avoid: Option<&str>) -> Resu
         let lag = agent.server.as_ref().and_then(|server| server.lag_ms).unwrap_or(0);
         let is_source = ctx.view.config.replica_source.as_ref() == Some(&agent.name);
         let is_primary = topology.primary.as_ref() == Some(&agent.name);
-        (avoid == Some(agent.name.as_str()), !is_source, agent.non_sync, is_primary, lag, agent.name.clone())
+        let is_avoided = (verification::differs(topology, &agent.name), avoid == Some(agent.name.as_str()));
+        (is_avoided, !is_source, agent.non_sync, is_primary, lag, agent.name.clone())
     };
     let donor = eligible.into_iter().min_by_key(key).map(|agent| Donor {
         name: agent.name.clone(),

@@ -103,6 +103,7 @@ impl Dashboard {
             tiles: [Some(primary_tile(status)), status.failover.as_ref().map(failover_tile), durability, link]
                 .into_iter()
                 .flatten()
+                .chain(status.topology.as_ref().map(|_| data_tile(&status.members)))
                 .collect(),
             notices: problems.chain(warnings.iter().map(|warning| Notice::new(Level::Warning, warning))).collect(),
             columns: COLUMNS,
@@ -134,6 +135,17 @@ fn failover_tile(forecast: &Forecast) -> Tile {
         value: forecast.verdict(),
         details: [split_hints(&forecast.text).0.to_owned()].into_iter().chain(estimate).collect(),
     }
+}
+
+fn data_tile(members: &[MemberStatus]) -> Tile {
+    let differing: Vec<&str> = members.iter().filter(|it| !it.differs.is_empty()).map(|it| it.name.as_str()).collect();
+    let (level, value) = match differing[..] {
+        [] if members.iter().all(|member| member.verified_at.is_some()) => (Level::Good, "equal".to_owned()),
+        [] => (Level::Normal, "not verified".to_owned()),
+        _ => (Level::Problem, format!("differs on {}", differing.join(", "))),
+    };
+    let details = display::verified(members).iter().map(|when| format!("last verified: {when}")).collect();
+    Tile { title: "Data", level, value, details }
 }
 
 fn link_tile(link: &LinkStatus) -> Tile {

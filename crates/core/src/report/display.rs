@@ -1,5 +1,8 @@
 //! The wording that `status`, `history` and the dashboard share. Each adds only its own layout.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
 use super::status::{LinkStatus, MemberStatus, Status};
@@ -71,6 +74,18 @@ pub fn row(member: &MemberStatus) -> [String; 9] {
         member.age_ms.map_or_else(dash, seconds),
         server.and_then(|server| server.version.split('-').next()).map_or_else(dash, str::to_owned),
     ]
+}
+
+/// Says when `verify` last compared the members' data, such as `db1, db2 at 2026-11-30T10:00:00.000Z`.
+pub fn verified(members: &[MemberStatus]) -> Vec<String> {
+    let mut by_time = BTreeMap::<_, Vec<&str>>::new();
+    for member in members {
+        by_time.entry(Reverse(&member.verified_at)).or_default().push(&member.name);
+    }
+    let describe = |(Reverse(at), names): (Reverse<&Option<String>>, Vec<&str>)| {
+        format!("{} {}", names.join(", "), at.as_ref().map_or("never".to_owned(), |at| format!("at {at}")))
+    };
+    by_time.into_iter().map(describe).collect()
 }
 
 /// Returns a member's tags as `name=value`.

@@ -18,6 +18,7 @@ use crate::model::records::{MemberState, Role};
 use crate::model::server::{Health, Process, Server};
 use crate::model::time::Moment;
 use crate::model::view::View;
+use crate::verification;
 
 /// Maximum age of the last control loop cycle. The loop runs several times a second.
 const MAX_CYCLE_AGE: Duration = Duration::from_secs(5);
@@ -161,6 +162,10 @@ impl<'a> HealthCheck<'a> {
         }
         if self.last_cycle.decision.lacks_rows {
             return Err("the server may lack rows; hint: see 'mysql-ha-agent status'".to_owned());
+        }
+        let topology = self.last_cycle.view.snapshot.topology.record();
+        if topology.is_some_and(|topology| verification::withholds_reads(topology, &self.config().name)) {
+            return Err("the server's data differs; hint: see 'mysql-ha-agent status'".to_owned());
         }
         let Some(channel) = &facts.channel else { return Err("replication is not configured".to_owned()) };
         if !channel.sql_running {

@@ -1,6 +1,6 @@
 //! Builds the cluster status report for `status` and `/status`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -23,6 +23,7 @@ use crate::model::records::{
 };
 use crate::model::snapshot::ClusterSnapshot;
 use crate::readiness::{self, Ages, Forecast, Readiness};
+use crate::verification;
 
 /// A snapshot of the cluster, as printed by `status --json`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
@@ -134,6 +135,10 @@ pub struct MemberStatus {
     /// Equals `age_ms` if the record is older than a live agent would allow.
     #[serde(rename = "last_word_ms", skip_serializing_if = "Option::is_none")]
     pub stale_ms: Option<u64>,
+    /// When `verify` last compared all of its data.
+    pub(crate) verified_at: Option<String>,
+    /// The objects in which `verify` has found its data to differ.
+    pub(crate) differs: BTreeSet<String>,
 }
 
 impl MemberStatus {
@@ -240,6 +245,8 @@ fn member(name: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> MemberStatus {
         agent,
         age_ms,
         stale_ms: age_ms.filter(|_| age > Some(ages.fresh_within)),
+        verified_at: topology.and_then(|topology| Some(verification::of(topology, name)?.at.clone()?.0)),
+        differs: topology.map(|topology| verification::differences(topology, name)).unwrap_or_default(),
     }
 }
 
@@ -316,9 +323,12 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
     let evictions = snapshot.topology.record().map(|topology| eviction::describe_members(topology, &snapshot.agents));
     let evictions = evictions.unwrap_or_default();
     for member in members {
-        let name = &member.name;
+        let (name, topology) = (&member.name, snapshot.topology.record());
+        problems.extend(topology.and_then(|topology| Some(verification::finding(topology, name)?.on(name).into())));
+        let is_withheld = topology.is_some_and(|topology| verification::withholds_reads(topology, name));
+        let state = if is_withheld { Some(MemberState::Read) } else { member.state };
         problems.extend(match (findings::agent(snapshot, name), evictions.get(name)) {
-            (Ok(agent), _) => agent_problem(member, agent, leaderless).map(|problem| format!("{name}: {problem}")),
+            (Ok(agent), _) => agent_problem(member, state, agent, leaderless).map(|it| format!("{name}: {it}")),
             (Err(absent), Some(eviction)) => {
                 Some(with_hint(&format!("{name}: {}; {eviction}", absent.problem), &absent.hint))
             }
@@ -338,10 +348,15 @@ const NEEDS_OPERATOR: [Reason; 6] = [
     Reason::ReplicationBroken,
 ];
 
-fn agent_problem(member: &MemberStatus, agent: &AgentRecord, leaderless: bool) -> Option<String> {
+fn agent_problem(
+    member: &MemberStatus,
+    state: Option<MemberState>,
+    agent: &AgentRecord,
+    leaderless: bool,
+) -> Option<String> {
     let message = member.message();
     let is_unwell = agent.server.as_ref().is_none_or(|server| !server.healthy || !server.errant.is_empty());
-    match member.state {
+    match state {
         _ if NEEDS_OPERATOR.contains(&agent.reason) || agent.needs_operator => Some(message),
         _ if agent.manually_fenced => {
             Some(format!("manually fenced, not eligible until 'mysql-ha-agent unfence'; {message}"))

@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::decision::{Outcome, Ruling, try_rule};
 use crate::local_state::LocalState;
 use crate::message::{join, with_hint};
-use crate::model::action::{MysqlAction, MysqlKind, Purpose};
+use crate::model::action::{MysqlAction, MysqlKind, Op, Purpose};
 use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::model::rejoin::{ATTEMPTS, CloneProgress, CloneRecord, CloneState};
@@ -16,6 +16,7 @@ use crate::quorum;
 use crate::recovery::clone::{self, Attempt, START_TIMEOUT};
 use crate::recovery::{preconditions, restart};
 use crate::retry;
+use crate::verification;
 
 /// A clone that stalls this long with an unhealthy donor is aborted. MySQL itself would wait for minutes.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -111,13 +112,21 @@ fn monitor(ctx: &Context<'_>, state: &mut Rebuilding, last: &mut Option<Attempt>
             clone::waiting(format!("cloning from {donor}: waiting for the local MySQL server to respond"))
         }
         Phase::Running(progress) => report_progress(ctx, record, progress),
-        Phase::Complete => {
+        Phase::Complete => inherit_verification(ctx, donor).unwrap_or_else(|| {
             let text = format!("the clone from {donor} is complete; resetting the cloned replication channel");
             let operation = record.operation.clone();
             clone::waiting(text).mysql(MysqlAction::FinishClone { operation }).urgent()
-        }
+        }),
         Phase::Broken(why) => handle_failure(ctx, state, last, record, &why),
     }
+}
+
+/// Replaces what `verify` has found about the old data with what it has found about the donor's.
+fn inherit_verification(ctx: &Context<'_>, donor: &str) -> Option<Outcome> {
+    let topology = ctx.topology()?;
+    let next = verification::cloned(&topology.record, ctx.me(), &ctx.facts()?.server_uuid, donor)?;
+    let outcome = clone::waiting(format!("the clone from {donor} is complete; recording that"));
+    Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]).urgent())
 }
 
 /// Hands a clone that failed at `since` over to an operator. The report ([`crate::report::agent_record`]) is

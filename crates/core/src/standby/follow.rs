@@ -97,6 +97,9 @@ pub fn following(topology: &Topology, mut link: Link, data: Data, seed: &str, no
         Data::Keep => None,
         Data::Replace => Some(GtidSet::new()),
     };
+    // The comparisons were not with this source.
+    let verification = if data == Data::Continue { topology.verification.clone() } else { Default::default() };
+    let topology = &Topology { verification, ..topology.clone() };
     if data != Data::Replace {
         return sides::as_standby(topology, link, Reason::Standby, now);
     }

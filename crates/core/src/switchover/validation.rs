@@ -10,7 +10,7 @@ use crate::hooks::pre_demote;
 use crate::message::describe_errant;
 use crate::model::action::Purpose;
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, Freshness, Progress, Role, ServerRecord, Topology};
+use crate::model::records::{AgentRecord, Freshness, Mode, Progress, Role, ServerRecord, Topology};
 use crate::model::server::Health;
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
@@ -218,6 +218,9 @@ fn permanent_obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_ne
         return Some(format!("{to} is already the {}", topology.title()));
     }
     if let Some(why) = candidates::why_not_promotable(&ctx.view.snapshot, topology, to, allow_newer) {
+        return Some(why);
+    }
+    if let Some(why) = candidates::yields_for_data(&ctx.view.snapshot, topology, to, Mode::Manual) {
         return Some(why);
     }
     let server = ctx.server_of(to)?;

@@ -34,6 +34,7 @@ mod scenarios;
 mod standby;
 mod takeover;
 mod unmanaged;
+mod verification;
 
 use fixtures::world;
 use mysql_ha_core::model::rule::Rule;

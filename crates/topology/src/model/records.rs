@@ -324,6 +324,27 @@ pub struct Topology {
     /// The link to this cluster's source or standby, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<Link>,
+    /// What `verify` has found, by member (`core::verification`).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub verification: BTreeMap<String, Verification>,
+}
+
+/// Maps `schema.name`, `schema` or `(accounts)` to a token that says nothing about the data. Two members differ in an
+/// object if their tokens differ, or if only one of them has a token.
+pub type Variants = BTreeMap<String, String>;
+
+/// What `verify` has found on one member.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Verification {
+    /// The server that was compared.
+    pub server_uuid: String,
+    /// When the last comparison of all its data began. `None` if only parts have been compared.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at: Option<Wall>,
+    /// Its variant of each object that differs between members, or from a standby's source.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub variants: Variants,
 }
 
 impl Serialize for Topology {
@@ -377,6 +398,7 @@ impl Topology {
             filters: Vec::new(),
             detached: BTreeSet::new(),
             link: None,
+            verification: BTreeMap::new(),
         }
     }
 
