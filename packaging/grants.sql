@@ -17,6 +17,9 @@ GRANT SELECT ON performance_schema.* TO 'mysql_ha_agent';
 -- and missing primary keys.
 GRANT SHOW VIEW ON *.* TO 'mysql_ha_agent';
 
+-- Optional: `verify` reads all rows and definitions. Without TRIGGER, MySQL hides the triggers.
+GRANT SELECT, TRIGGER ON *.* TO 'mysql_ha_agent';
+
 -- RELOAD: RESET REPLICA and FLUSH.
 -- PROCESS: distinguish a waiting commit or a backup lock from a hung server.
 -- SHUTDOWN: restart after CLONE INSTANCE.

@@ -32,5 +32,6 @@ mod rotate;
 mod route;
 #[doc(hidden)]
 pub mod store;
+mod verify;
 #[doc(hidden)]
 pub mod zookeeper;

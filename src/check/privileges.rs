@@ -28,6 +28,8 @@ const GLOBAL: &[Privilege] = &[
     ("SHUTDOWN", Warn, "restart mysqld after a clone"),
     ("BACKUP_ADMIN", Warn, "enable events on a new primary, and use this server as a clone donor"),
     ("CLONE_ADMIN", Warn, "rebuild this server with a clone"),
+    ("SELECT", Warn, "compare rows in 'verify'"),
+    ("TRIGGER", Warn, "compare triggers in 'verify'"),
 ];
 
 /// The privileges needed on `heartbeat.schema`.
@@ -94,7 +96,7 @@ mod tests {
 
     fn all() -> Vec<String> {
         vec![
-            "GRANT RELOAD, SHUTDOWN, PROCESS, REPLICATION SLAVE, REPLICATION CLIENT, EVENT ON *.* TO `a`@`%`"
+            "GRANT RELOAD, SHUTDOWN, PROCESS, REPLICATION SLAVE, REPLICATION CLIENT, EVENT, SELECT, TRIGGER ON *.* TO `a`@`%`"
                 .to_owned(),
             "GRANT BACKUP_ADMIN,CLONE_ADMIN,CONNECTION_ADMIN,PERSIST_RO_VARIABLES_ADMIN,REPLICATION_SLAVE_ADMIN,\
              SET_USER_ID,SYSTEM_USER,SYSTEM_VARIABLES_ADMIN ON *.* TO `a`@`%`"
@@ -121,6 +123,6 @@ mod tests {
         let (verdict, descriptions) = without("SYSTEM_VARIABLES_ADMIN");
         assert_eq!((verdict, descriptions.len()), (Verdict::Fail, 2), "{descriptions:?}");
         let (verdict, descriptions) = missing(&Grants::of(all()), "elsewhere");
-        assert!(verdict == Verdict::Fail && descriptions[0].starts_with("SELECT ON elsewhere.*"), "{descriptions:?}");
+        assert!(verdict == Verdict::Fail && descriptions[0].starts_with("INSERT ON elsewhere.*"), "{descriptions:?}");
     }
 }

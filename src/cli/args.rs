@@ -7,13 +7,14 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Command, Parser, Subcommand};
 
 use crate::config::{self, Program};
 use crate::operations::standby::follow;
 use crate::operations::{maintenance, rejoin};
 use crate::rotate::Rotated;
-use crate::{init, rotate};
+use crate::{init, rotate, verify};
 use mysql_ha_core::admin::promote;
 use mysql_ha_core::model::duration;
 use mysql_ha_core::standby::follow::Data;
@@ -70,6 +71,11 @@ Examples:
   mysql-ha-agent rotate --join agent.secrets.new    # on each other host
   mysql-ha-agent rotate --finish                    # then on every host";
 
+const VERIFY_EXAMPLES: &str = "\
+Examples:
+  mysql-ha-agent verify
+  mysql-ha-agent verify --member db2 --table shop.orders";
+
 const FOLLOW_EXAMPLES: &str = "\
 Examples:
   mysql-ha-agent standby follow orders --zookeeper zk1,zk2,zk3
@@ -86,6 +92,7 @@ const HELP_GROUPS: [(&str, &[&str]); 3] = [
         &[
             "init",
             "check",
+            "verify",
             "config",
             "bootstrap",
             "rejoin",
@@ -149,6 +156,13 @@ pub enum CliCommand {
         #[arg(short, long, conflicts_with = "nagios")]
         verbose: bool,
     },
+
+    /// Compare the replicas' data with the primary's, or a standby's with its source's
+    ///
+    /// Writes nothing to MySQL, and slows down when a replica lags. Exit codes: 0 equal, 1 different, 6 something could
+    /// not be compared. A member that differs gets no reads, and is promoted only as a last resort.
+    #[command(after_help = VERIFY_EXAMPLES)]
+    Verify(VerifyArgs),
 
     /// Switch over to a replica, or promote one if there is no primary
     ///
@@ -318,6 +332,25 @@ pub struct InitArgs {
     /// Show the plan; change nothing
     #[arg(long)]
     pub dry_run: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct VerifyArgs {
+    /// Compare only these members, separated by commas
+    #[arg(long, alias = "members", value_name = "NAMES", value_delimiter = ',')]
+    pub member: Vec<String>,
+
+    /// Compare only these schemas, separated by commas
+    #[arg(long, alias = "schemas", value_name = "NAMES", value_delimiter = ',', value_parser = NonEmptyStringValueParser::new())]
+    pub schema: Vec<String>,
+
+    /// Compare only these tables and their triggers, separated by commas
+    #[arg(long, alias = "tables", value_name = "SCHEMA.TABLE", value_delimiter = ',', value_parser = qualified_table)]
+    pub table: Vec<String>,
+
+    /// How long to wait for a replica that makes no progress, a locked table, or a row that keeps changing
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = nonzero_duration)]
+    pub timeout: Duration,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
@@ -554,6 +587,13 @@ impl InitArgs {
     }
 }
 
+impl VerifyArgs {
+    pub(super) fn options(&self) -> verify::Options {
+        let Self { member, schema, table, timeout } = self.clone();
+        verify::Options { members: member, paths: [schema, table].concat(), timeout }
+    }
+}
+
 impl PromoteArgs {
     pub(super) fn options(&self) -> promote::Options<'_> {
         promote::Options { target: self.name.as_deref(), force: self.allow_data_loss, allow_newer: self.allow_newer }
@@ -612,6 +652,10 @@ fn nonzero_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+fn qualified_table(text: &str) -> Result<String, &'static str> {
+    if text.contains('.') { Ok(text.to_owned()) } else { Err("expected SCHEMA.TABLE, such as shop.orders") }
+}
+
 fn one_line(text: &str) -> Result<String, &'static str> {
     if text.contains(char::is_control) { Err("expected one line of printable text") } else { Ok(text.to_owned()) }
 }
@@ -668,6 +712,7 @@ mod tests {
         Host commands (as root on a database host):
           init         Set up this host: configuration, MySQL settings, accounts and services
           check        Check this host's configuration, MySQL, replication and ZooKeeper access
+          verify       Compare the replicas' data with the primary's, or a standby's with its source's
           config       Show or test the configuration
           bootstrap    Make this server the first primary of a new cluster
           rejoin       Attach this server to the cluster as a replica

@@ -94,6 +94,10 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
             let report = crate::check::check(config, path).await;
             out.show(&report, &check::text(&report, *verbose), report.exit())
         }
+        CliCommand::Verify(args) => {
+            let report = crate::verify::verify(config, args.options(), out).await?;
+            out.show(&report, &report.text(), report.exit())
+        }
         CliCommand::Status { all: true, .. } => {
             let clusters = fleet::summaries(config).await?;
             out.show(&clusters, &fleet::text(&clusters, Screen::of_stdout(false).colours), fleet::exit(&clusters))

@@ -10,6 +10,7 @@
 //! | `replication` | the managed channel and semi-sync |
 //! | [`facts`] | reads a server's state |
 //! | [`admin`] | privileges, `init`, `rotate` and `leave` |
+//! | `checksum` | digests of rows, definitions and accounts for `verify` |
 //! | [`fencing`] | makes the local server unable to commit |
 //! | [`actions`] | executes the controller's actions |
 //! | [`probe`] | health probes, the heartbeat and rehearsals |
@@ -19,6 +20,7 @@
 
 pub mod actions;
 pub mod admin;
+pub(crate) mod checksum;
 pub mod connection;
 pub mod facts;
 pub mod fencing;

@@ -31,6 +31,9 @@ pub(crate) trait Reporter {
     /// Reports a warning, or what the subcommand is waiting for.
     fn note(&self, text: &str);
 
+    /// Reports what a long subcommand is doing now. An empty text ends the report.
+    fn progress(&self, text: &str);
+
     /// Reports the progress of a rejoin. `None` ends the report.
     fn rejoin(&self, record: Option<&RejoinRecord>);
 }

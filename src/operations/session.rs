@@ -13,9 +13,10 @@ use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::{Outcome, Refusal, Writer};
 use mysql_ha_core::context::Context;
+use mysql_ha_core::findings;
 use mysql_ha_core::model::action::{Op, Path, Purpose, Write};
 use mysql_ha_core::model::node_config::NodeConfig;
-use mysql_ha_core::model::records::HistoryRecord;
+use mysql_ha_core::model::records::{HistoryRecord, Topology};
 use mysql_ha_core::model::server::Server;
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node};
 use mysql_ha_core::model::view::View;
@@ -76,6 +77,27 @@ pub(crate) fn stored(outcome: Outcome) -> Result<(), ExitMessage> {
             Err((Exit::ZooKeeperUnreachable, format!("cannot send the request: {why}; hint: {HINT}")))
         }
         Outcome::Unknown { why } => Err(unanswered(&why, HINT)),
+    }
+}
+
+/// How often a change of `topology` is tried. The agents write it too.
+const ATTEMPTS: usize = 5;
+
+/// Replaces `topology` with what `change` makes of it, and returns that.
+pub(crate) async fn update_topology(
+    tree: &Tree,
+    change: impl Fn(&Topology) -> Result<Topology, String>,
+) -> Result<Topology, ExitMessage> {
+    let mut attempt = 1;
+    loop {
+        let snapshot = tree.now();
+        let next = change(findings::topology(&snapshot).map_err(refused)?).map_err(refused)?;
+        let outcome = tree.write(Op::set_topology(next.clone(), snapshot.topology.version().unwrap_or_default())).await;
+        let _ = tree.viewer.refresh_all().await;
+        if attempt == ATTEMPTS || !matches!(outcome, Outcome::Rejected { .. }) {
+            return stored(outcome).map(|()| next);
+        }
+        attempt += 1;
     }
 }
 

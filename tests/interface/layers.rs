@@ -30,9 +30,23 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("check", &["agent", "config", "os", "http", "local_server", "mysql", "operations", "store", "zookeeper"]),
     ("init", &["check", "config", "os", "local_server", "mysql", "operations", "store"]),
     ("rotate", &["config", "os", "init", "local_server", "mysql", "operations", "zookeeper"]),
+    ("verify", &["config", "os", "local_server", "mysql", "operations"]),
     (
         "cli",
-        &["agent", "check", "config", "guard", "init", "operations", "os", "rewind", "rotate", "route", "zookeeper"],
+        &[
+            "agent",
+            "check",
+            "config",
+            "guard",
+            "init",
+            "operations",
+            "os",
+            "rewind",
+            "rotate",
+            "route",
+            "verify",
+            "zookeeper",
+        ],
     ),
 ];
 

@@ -209,7 +209,7 @@ fn check_names_large_tables_without_a_key() {
             }
         }
         assert_check(&cluster, "db1", &[("pass", "primary-keys", "no table")]).await;
-        db1.execute(&["REVOKE SHOW VIEW ON *.* FROM mysql_ha_agent"]).await;
+        db1.execute(&["REVOKE SELECT, SHOW VIEW ON *.* FROM mysql_ha_agent"]).await;
         assert_check(&cluster, "db1", &["primary-keys", "memory-tables"].map(|rule| ("warn", rule, "SHOW VIEW"))).await;
     });
 }

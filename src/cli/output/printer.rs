@@ -1,8 +1,9 @@
 //! Prints a subcommand's progress and result, as text or JSON.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
+use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
@@ -16,11 +17,13 @@ use mysql_ha_core::model::records::RejoinRecord;
 pub(crate) struct Printer {
     json: bool,
     rejoin: RefCell<ProgressDisplay>,
+    /// When a progress report was last shown, or the first one was made.
+    progress_at: Cell<Option<Instant>>,
 }
 
 impl Printer {
     pub(crate) fn new(json: bool) -> Self {
-        Self { json, rejoin: RefCell::default() }
+        Self { json, rejoin: RefCell::default(), progress_at: Cell::default() }
     }
 
     /// Prints `value` or `text`, and returns `exit`.
@@ -50,7 +53,23 @@ impl Reporter for Printer {
     }
 
     fn note(&self, text: &str) {
+        if self.progress_at.get().is_some() {
+            self.progress("");
+        }
         print_stderr(text);
+    }
+
+    /// Rewrites one line on a terminal, and otherwise prints a line every 10 s.
+    fn progress(&self, text: &str) {
+        let (mut stderr, now) = (std::io::stderr(), Instant::now());
+        let shown = self.progress_at.get().unwrap_or(now);
+        let is_due = !text.is_empty() && now - shown >= Duration::from_secs(10);
+        self.progress_at.set(Some(if is_due { now } else { shown }));
+        if stderr.is_terminal() {
+            let _ = write!(stderr, "\r\x1b[K{:.79}", text.replace(char::is_control, " "));
+        } else if is_due {
+            print_stderr(text);
+        }
     }
 
     fn rejoin(&self, record: Option<&RejoinRecord>) {

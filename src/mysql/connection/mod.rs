@@ -9,6 +9,7 @@ pub(super) mod job;
 pub(super) mod outcome;
 pub mod queries;
 
+use std::borrow::Cow;
 use std::fmt;
 use std::future::Future;
 use std::net::IpAddr;
@@ -18,7 +19,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use mysql_async::prelude::{FromValue, Queryable};
-use mysql_async::{ClientIdentity, Conn, Opts, OptsBuilder, SslOpts};
+use mysql_async::{ClientIdentity, Conn, Opts, OptsBuilder, SslOpts, Value};
 use mysql_ha_client::driver;
 use mysql_ha_topology::tls::files::{BadFile, Files, Material};
 use tokio::net::lookup_host;
@@ -345,6 +346,14 @@ impl Row {
         self.value(column)
     }
 
+    /// Returns each column's name and bytes, in order.
+    pub(super) fn columns(&self) -> impl Iterator<Item = (Cow<'_, str>, Option<&[u8]>)> {
+        self.0.columns_ref().iter().enumerate().map(|(index, column)| match self.0.as_ref(index) {
+            Some(Value::Bytes(bytes)) => (column.name_str(), Some(bytes.as_slice())),
+            _ => (column.name_str(), None),
+        })
+    }
+
     fn value<T: FromValue>(&self, column: &str) -> Option<T> {
         self.0.get_opt(column).and_then(Result::ok)
     }
@@ -432,6 +441,11 @@ impl Connection {
     /// Returns whether the connection is open locally. Does not contact the server.
     pub fn usable(&self) -> bool {
         self.conn.is_some()
+    }
+
+    /// Returns whether the last statement had a warning.
+    pub(super) fn has_warnings(&self) -> bool {
+        self.conn.as_ref().is_none_or(|conn| conn.get_warnings() > 0)
     }
 
     /// Executes a statement without result.

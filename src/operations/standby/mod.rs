@@ -5,32 +5,11 @@ mod source;
 pub(crate) mod takeover;
 
 use crate::config::Config;
-use crate::operations::session::{self, Tree};
-use crate::os::runtime::exit::{ExitMessage, refused};
-use crate::zookeeper::writer::Outcome;
-use mysql_ha_core::findings;
-use mysql_ha_core::model::action::Op;
+use crate::operations::session::{self, update_topology as update};
+use crate::os::runtime::exit::ExitMessage;
 use mysql_ha_core::model::link::{Link, Remote};
 use mysql_ha_core::model::records::Topology;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
-
-/// How often a change of `topology` is tried. The agents write it too.
-const ATTEMPTS: usize = 5;
-
-/// Replaces `topology` with what `change` makes of it.
-async fn update(tree: &Tree, change: impl Fn(&Topology) -> Result<Topology, String>) -> Result<(), ExitMessage> {
-    let mut attempt = 1;
-    loop {
-        let snapshot = tree.now();
-        let next = change(findings::topology(&snapshot).map_err(refused)?).map_err(refused)?;
-        let outcome = tree.write(Op::set_topology(next, snapshot.topology.version().unwrap_or_default())).await;
-        let _ = tree.viewer.refresh_all().await;
-        if attempt == ATTEMPTS || !matches!(outcome, Outcome::Rejected { .. }) {
-            return session::stored(outcome);
-        }
-        attempt += 1;
-    }
-}
 
 fn has_writer(snapshot: &ClusterSnapshot) -> bool {
     snapshot.agents.values().any(|agent| agent.record.server.as_ref().is_some_and(|server| server.writable))

@@ -3,8 +3,9 @@
 use crate::config::Config;
 use crate::local_server::target::own_target;
 use crate::mysql::admin::{provision, standby};
+use crate::mysql::checksum::reader::PRIVILEGES;
 use crate::mysql::connection::error::MysqlError;
-use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, Target};
+use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, Target, literal};
 use crate::mysql::peer;
 use crate::os::clock;
 use mysql_ha_core::eligibility::candidates::series;
@@ -60,9 +61,12 @@ pub(super) async fn check_logins(
         _ => format!(
             "run there, with the quoted mysql.replication.password of agent.yaml:\n  {};",
             list(
-                &|it| provision::replication_account(&it.replication_user, "")
-                    .join(";\n  ")
-                    .replace("''", "<PASSWORD>"),
+                &|it| {
+                    let create = provision::replication_account(&it.replication_user, "").join(";\n  ");
+                    // `verify` reads the source with this account.
+                    let read = format!("GRANT {} ON *.* TO {}", PRIVILEGES.join(", "), literal(&it.replication_user));
+                    format!("{};\n  {read}", create.replace("''", "<PASSWORD>"))
+                },
                 ";\n  "
             )
         ),

@@ -1,0 +1,138 @@
+//! Definitions and accounts.
+//!
+//! `information_schema` says what an object is, where `SHOW CREATE` also shows how it was spelled. No query names a
+//! column with statistics, because MySQL would compute and store them ("INFORMATION_SCHEMA TABLES Table" in the manual).
+
+use std::collections::BTreeSet;
+
+use super::reader::{Key, Query};
+use crate::mysql::connection::literal;
+
+/// The schemas that each server has for itself.
+pub(crate) const SYSTEM_SCHEMAS: [&str; 4] = ["information_schema", "mysql", "performance_schema", "sys"];
+
+/// The accounts that the installation creates on each server.
+pub(crate) const SYSTEM_USERS: [&str; 5] =
+    ["root", "debian-sys-maint", "mysql.infoschema", "mysql.session", "mysql.sys"];
+
+/// The accounts that have `REPLICATION SLAVE`, and no privilege on data, other accounts or the server.
+const ONLY_REPLICATE: &str = "SELECT User, Host FROM mysql.user WHERE Repl_slave_priv = 'Y' AND 'Y' NOT IN (Select_priv, \
+     Insert_priv, Update_priv, Delete_priv, Create_priv, Drop_priv, Alter_priv, Index_priv, Execute_priv, Trigger_priv, \
+     Event_priv, Create_view_priv, Create_routine_priv, Alter_routine_priv, Create_user_priv, Grant_priv, Super_priv, \
+     Reload_priv, Shutdown_priv, Process_priv, File_priv) AND (User, Host) NOT IN (SELECT User, Host FROM mysql.db \
+     UNION SELECT User, Host FROM mysql.tables_priv UNION SELECT User, Host FROM mysql.procs_priv \
+     UNION SELECT User, Host FROM mysql.global_grants UNION SELECT TO_User, TO_Host FROM mysql.role_edges)";
+
+/// What a key of these queries names.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Object {
+    /// Such as `table`, `trigger` or `account`.
+    pub kind: String,
+    pub name: String,
+    /// A trigger's table, or else the name.
+    pub subject: String,
+}
+
+impl Object {
+    pub(crate) fn of(key: &Key) -> Self {
+        let [kind, name, subject] = [0, 1, 2].map(|column| String::from_utf8_lossy(&key[column]).into_owned());
+        Self { kind, name, subject }
+    }
+}
+
+pub(crate) fn schemas() -> Query {
+    let sql = "SELECT 'schema', SCHEMA_NAME, SCHEMA_NAME, REPLACE(DEFAULT_COLLATION_NAME, 'utf8mb3', 'utf8'), \
+         DEFAULT_ENCRYPTION FROM information_schema.SCHEMATA";
+    Query { statements: vec![sql.to_owned()], key_columns: 3 }
+}
+
+/// Lists the tables of all schemas. The subject of each is its schema.
+pub(crate) fn tables() -> Query {
+    let sql = "SELECT 'table', TABLE_NAME, TABLE_SCHEMA FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE'";
+    Query { statements: vec![sql.to_owned()], key_columns: 3 }
+}
+
+/// Reads the definitions of everything in `schema`.
+///
+/// It leaves out what replication does not keep equal: the next `AUTO_INCREMENT` value, an event's status, and times of
+/// creation. It hides what depends on the version that created a table: the name of `utf8mb3`, and display widths.
+pub(crate) fn objects(schema: &str) -> Query {
+    const TABLE: &str = "'table', TABLE_NAME, TABLE_NAME";
+    let statements = [
+        format!(
+            "SELECT {TABLE}, ENGINE, REPLACE(TABLE_COLLATION, 'utf8mb3', 'utf8'), CREATE_OPTIONS, TABLE_COMMENT \
+             FROM @.TABLES WHERE TABLE_TYPE = 'BASE TABLE' AND TABLE_SCHEMA = ?"
+        ),
+        format!(
+            "SELECT {TABLE}, ORDINAL_POSITION, COLUMN_NAME, IS_NULLABLE, COLUMN_DEFAULT, EXTRA, COLUMN_COMMENT, SRS_ID, \
+             GENERATION_EXPRESSION, REPLACE(COLLATION_NAME, 'utf8mb3', 'utf8'), \
+             IF(DATA_TYPE LIKE '%int' OR DATA_TYPE = 'year', DATA_TYPE, COLUMN_TYPE), COLUMN_TYPE LIKE '% unsigned%', \
+             IF(COLUMN_TYPE LIKE '% zerofill', COLUMN_TYPE, '') FROM @.COLUMNS WHERE TABLE_SCHEMA = ? \
+             AND TABLE_NAME NOT IN (SELECT /*+ SUBQUERY(MATERIALIZATION) */ TABLE_NAME FROM @.VIEWS WHERE TABLE_SCHEMA = ?)"
+        ),
+        format!(
+            "SELECT {TABLE}, INDEX_NAME, SEQ_IN_INDEX, COLUMN_NAME, EXPRESSION, NON_UNIQUE, COLLATION, SUB_PART, \
+             INDEX_TYPE, IS_VISIBLE, INDEX_COMMENT FROM @.STATISTICS WHERE TABLE_SCHEMA = ?"
+        ),
+        format!(
+            "SELECT {TABLE}, CONSTRAINT_NAME, ORDINAL_POSITION, COLUMN_NAME, REFERENCED_TABLE_SCHEMA, \
+             REFERENCED_TABLE_NAME, REFERENCED_COLUMN_NAME FROM @.KEY_COLUMN_USAGE WHERE TABLE_SCHEMA = ?"
+        ),
+        format!(
+            "SELECT {TABLE}, CONSTRAINT_NAME, UPDATE_RULE, DELETE_RULE FROM @.REFERENTIAL_CONSTRAINTS \
+             WHERE CONSTRAINT_SCHEMA = ?"
+        ),
+        format!(
+            "SELECT {TABLE}, CONSTRAINT_NAME, CHECK_CLAUSE, ENFORCED FROM @.CHECK_CONSTRAINTS JOIN @.TABLE_CONSTRAINTS \
+             USING (CONSTRAINT_SCHEMA, CONSTRAINT_NAME) WHERE CONSTRAINT_TYPE = 'CHECK' AND CONSTRAINT_SCHEMA = ?"
+        ),
+        format!(
+            "SELECT {TABLE}, PARTITION_NAME, SUBPARTITION_NAME, PARTITION_METHOD, SUBPARTITION_METHOD, \
+             PARTITION_EXPRESSION, SUBPARTITION_EXPRESSION, PARTITION_DESCRIPTION FROM @.PARTITIONS \
+             WHERE PARTITION_NAME IS NOT NULL AND TABLE_SCHEMA = ?"
+        ),
+        "SELECT 'view', TABLE_NAME, TABLE_NAME, VIEW_DEFINITION, CHECK_OPTION, IS_UPDATABLE, DEFINER, SECURITY_TYPE \
+         FROM @.VIEWS WHERE TABLE_SCHEMA = ?"
+            .to_owned(),
+        "SELECT 'view', TABLE_NAME, TABLE_NAME, ORDINAL_POSITION, COLUMN_NAME FROM @.COLUMNS WHERE TABLE_SCHEMA = ? \
+         AND TABLE_NAME IN (SELECT /*+ NO_SEMIJOIN() */ TABLE_NAME FROM @.VIEWS WHERE TABLE_SCHEMA = ?)"
+            .to_owned(),
+        "SELECT 'trigger', TRIGGER_NAME, EVENT_OBJECT_TABLE, EVENT_MANIPULATION, ACTION_TIMING, ACTION_ORDER, \
+         ACTION_STATEMENT, SQL_MODE, DEFINER FROM @.TRIGGERS WHERE TRIGGER_SCHEMA = ?"
+            .to_owned(),
+        "SELECT LOWER(ROUTINE_TYPE), ROUTINE_NAME, ROUTINE_NAME, ROUTINE_DEFINITION, IS_DETERMINISTIC, SQL_DATA_ACCESS, \
+         SECURITY_TYPE, SQL_MODE, DEFINER, ROUTINE_COMMENT FROM @.ROUTINES WHERE ROUTINE_SCHEMA = ?"
+            .to_owned(),
+        "SELECT LOWER(ROUTINE_TYPE), SPECIFIC_NAME, SPECIFIC_NAME, ORDINAL_POSITION, PARAMETER_MODE, PARAMETER_NAME, \
+         DTD_IDENTIFIER, REPLACE(COLLATION_NAME, 'utf8mb3', 'utf8') FROM @.PARAMETERS WHERE SPECIFIC_SCHEMA = ?"
+            .to_owned(),
+        "SELECT 'event', EVENT_NAME, EVENT_NAME, EVENT_DEFINITION, TIME_ZONE, EXECUTE_AT, INTERVAL_VALUE, \
+         INTERVAL_FIELD, STARTS, ENDS, ON_COMPLETION, SQL_MODE, DEFINER, EVENT_COMMENT FROM @.EVENTS \
+         WHERE EVENT_SCHEMA = ?"
+            .to_owned(),
+    ];
+    let complete = |sql: String| sql.replace("@.", "information_schema.").replace('?', &literal(schema));
+    Query { statements: statements.map(complete).into(), key_columns: 3 }
+}
+
+/// Reads the accounts with their passwords, privileges and roles. Of the dynamic privileges, it reads only those that
+/// are `known` to every version in the comparison.
+///
+/// It leaves out the `ignored` users, and accounts that can do nothing but replicate. The agent locks those and changes
+/// their passwords on each server separately.
+pub(crate) fn accounts(ignored: &BTreeSet<String>, known: &BTreeSet<String>) -> Query {
+    let list = |names: &BTreeSet<String>| names.iter().map(|name| literal(name)).collect::<Vec<_>>().join(", ");
+    let is_known = format!("PRIV IN ({})", list(known));
+    let tables = ["user", "db", "tables_priv", "columns_priv", "procs_priv", "proxies_priv", "default_roles"];
+    let tables = tables.map(|table| (table, "", "TRUE")).into_iter();
+    let select = |(table, prefix, condition)| {
+        let account = format!("CONCAT(QUOTE({prefix}User), '@', QUOTE({prefix}Host))");
+        format!(
+            "SELECT 'account', {account}, '', '{table}', t.* FROM mysql.{table} t WHERE {condition} \
+             AND {prefix}User NOT IN ({}) AND ({prefix}User, {prefix}Host) NOT IN ({ONLY_REPLICATE})",
+            list(ignored)
+        )
+    };
+    let tables = tables.chain([("global_grants", "", is_known.as_str()), ("role_edges", "TO_", "TRUE")]);
+    Query { statements: tables.map(select).collect(), key_columns: 3 }
+}

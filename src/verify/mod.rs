@@ -1,0 +1,185 @@
+//! `verify`: compares the members' data with the primary's, or with that of a standby's source
+//! (`docs/guides/verify.md`). It runs in its own process, and writes only its conclusions to `topology`.
+
+mod objects;
+pub(crate) mod report;
+mod roles;
+mod rows;
+mod servers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::RandomState;
+use std::time::Duration;
+
+use crate::config::Config;
+use crate::local_server::target::own_target;
+use crate::mysql::checksum::reader::{PRIVILEGES, Reader};
+use crate::mysql::connection::{Target, literal};
+use crate::operations::{Reporter, session};
+use crate::os::clock;
+use crate::os::runtime::exit::{Exit, ExitMessage, refused, usage};
+use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::records::{IneligibleKind, Topology};
+use mysql_ha_core::model::time::Wall;
+use mysql_ha_core::verification::{self, Compared};
+use objects::Scope;
+use report::{Gap, Report, Subject};
+use roles::{Roles, Source};
+use servers::{Comparison, Server};
+
+/// The options, which `docs/reference/cli.md` describes.
+pub(crate) struct Options {
+    pub members: Vec<String>,
+    /// Each is `schema` or `schema.table`.
+    pub paths: Vec<String>,
+    pub timeout: Duration,
+}
+
+/// Compares the data, and records the result.
+pub(crate) async fn verify(config: &Config, options: Options, reporter: &dyn Reporter) -> Result<Report, ExitMessage> {
+    let (started, (mut roles, source)) = (clock::wall(), Roles::read(config).await?);
+    let members = members(&roles.topology, &options.members)?;
+    let mut report = Report { source: source.name.clone(), members, ..Report::default() };
+    let servers = connect(config, &roles, &source, &mut report).await?;
+    let mut own_users: BTreeSet<String> = roles.topology.durability.accounts.values().flatten().cloned().collect();
+    own_users.extend(roles.tree.now().agents.values().map(|agent| agent.record.replication_user.clone()));
+    own_users.extend([config.mysql.user.clone(), "mysql_ha_agent".to_owned()]);
+    let reached: Vec<String> = servers[1..].iter().map(|server| server.name.clone()).collect();
+    let scope = Scope { paths: options.paths, heartbeat: config.heartbeat.schema.clone(), own_users };
+    let (timeout, secret) = (options.timeout, RandomState::new());
+    let mut comparison = Comparison { servers, roles: &mut roles, report: &mut report, reporter, timeout, secret };
+    let unknown = objects::compare(&mut comparison, &scope).await.unwrap_or_else(|why| {
+        for member in comparison.members(|_| true) {
+            comparison.add_gap(member, Subject::new("the rest", ""), why.clone());
+        }
+        Vec::new()
+    });
+    reporter.progress("");
+    // A member may have what the source lacks, and nothing is known about what was not read.
+    let is_unexplained = |path: &&String| !report.subjects().any(|(_, subject)| subject.contains(path));
+    if let Some(path) = unknown.iter().find(is_unexplained) {
+        let hint = "check the name; filtered schemas and system schemas are not compared";
+        return Err(usage(format!("{} has no schema or table {path} to compare; hint: {hint}", source.name)));
+    }
+    report.conclude();
+    if let Some(link) = roles.topology.link.as_ref().filter(|link| !link.standby && link.remote.is_cluster()) {
+        report.excluded.insert(format!("the standby, {}; hint: run 'mysql-ha-agent verify' there", link.remote));
+    }
+    report.findings = match record(&roles, &scope, &report, &reached, &started).await {
+        Ok(now) => now.members.keys().filter_map(|name| Some(verification::finding(&now, name)?.on(name))).collect(),
+        Err((_, why)) => vec![Finding::new(format!("the result was not recorded: {}", why.trim_end()), "")],
+    };
+    Ok(report)
+}
+
+/// Returns the members to compare: those that are `named`, or else all.
+fn members(topology: &Topology, named: &[String]) -> Result<Vec<String>, ExitMessage> {
+    let mut all: Vec<String> =
+        topology.members.keys().filter(|name| Some(*name) != topology.writer()).cloned().collect();
+    if let Some(name) = named.iter().find(|name| !topology.members.contains_key(*name)) {
+        return Err(usage(format!("{name} is not a member; hint: name any of {}", all.join(", "))));
+    }
+    all.retain(|name| named.is_empty() || named.contains(name));
+    match all.is_empty() {
+        true if named.is_empty() => Err(refused("the cluster has no replica to compare")),
+        true => Err(usage("the primary is what the members are compared with; hint: name a replica")),
+        false => Ok(all),
+    }
+}
+
+/// Returns the source, and each member that can be compared. Adds the others to the report.
+async fn connect(
+    config: &Config,
+    roles: &Roles,
+    source: &Source,
+    report: &mut Report,
+) -> Result<Vec<Server>, ExitMessage> {
+    let (snapshot, topology) = (roles.tree.now(), &roles.topology);
+    let server = |name: &str, reader, filters| Server { name: name.to_owned(), reader, filters, is_lost: false };
+    let reader = open_source(config, source, topology.standby().is_some()).await;
+    let reader = reader.map_err(|why| (Exit::MysqlUnreachable, format!("cannot read {}: {why}", source.name)))?;
+    let mut servers = vec![server(&source.name, reader, Vec::new())];
+    for (name, member) in topology.members.iter().filter(|(name, _)| report.members.contains(name)) {
+        let agent = snapshot.agents.get(name).map(|agent| &agent.record);
+        let record = agent.and_then(|agent| agent.server.as_ref());
+        let is_delayed = record.is_some_and(|it| it.ineligible.iter().any(|it| it.kind == IneligibleKind::SourceDelay));
+        let reader = match own_target(config).at(&member.address) {
+            _ if is_delayed => Err("it has a SOURCE_DELAY, so it never has the source's data".to_owned()),
+            Ok(target) => open(&target, Some(&member.server_uuid)).await,
+            Err(error) => Err(error.to_string()),
+        };
+        // On a member that can be promoted, filters of its own are a fault.
+        let own = record.filter(|_| agent.is_some_and(|it| it.non_sync) && snapshot.maintenance_of(name).is_none());
+        let filters = [own.map_or(&topology.filters, |record| &record.filters), &source.log_filters];
+        match reader {
+            Ok(reader) => servers.push(server(name, reader, filters.into_iter().flatten().cloned().collect())),
+            Err(why) => {
+                report.not_compared.push(Gap { member: name.clone(), subject: Subject::new("everything", ""), why })
+            }
+        }
+    }
+    Ok(servers)
+}
+
+/// A server without an agent may have only the replication accounts.
+async fn open_source(config: &Config, source: &Source, is_remote: bool) -> Result<Reader, String> {
+    let target = own_target(config).at(&source.address).map_err(|error| error.to_string())?;
+    let target = if is_remote { target.encrypted() } else { target };
+    match open(&target, source.server_uuid.as_ref()).await {
+        Err(_) if source.server_uuid.is_none() => {
+            let login = &config.mysql.replication;
+            let target = target.account_at(&source.address, &login.user, login.password.reveal());
+            open(&target.map_err(|error| error.to_string())?.encrypted(), None).await
+        }
+        result => result,
+    }
+}
+
+/// Connects to a server, which must be the one with this UUID.
+async fn open(target: &Target, server_uuid: Option<&String>) -> Result<Reader, String> {
+    let reader = Reader::open(target).await.map_err(|error| servers::describe(&error))?;
+    let mut reader = reader.map_err(|missing| {
+        let (user, grantee) = (target.user(), server_uuid.map_or(target.user(), |_| "mysql_ha_agent"));
+        let place = server_uuid.map_or("there", |_| "on the primary");
+        let grant = format!("GRANT {} ON *.* TO {}", PRIVILEGES.join(", "), literal(grantee));
+        format!("the account {user} lacks {}; hint: run {place}: {grant}", missing.join(", "))
+    })?;
+    match (reader.server_uuid().await.map_err(|error| servers::describe(&error))?, server_uuid) {
+        (found, Some(expected)) if found != *expected => {
+            Err(format!("{} is not the recorded server; hint: see 'mysql-ha-agent status'", target.location()))
+        }
+        _ => Ok(reader),
+    }
+}
+
+/// Stores the result for `members` in `topology`, and returns that.
+async fn record(
+    roles: &Roles,
+    scope: &Scope,
+    report: &Report,
+    members: &[String],
+    started: &Wall,
+) -> Result<Topology, ExitMessage> {
+    let compared = |name: &str| {
+        let gaps: Vec<&Subject> =
+            report.not_compared.iter().filter(|it| it.member == name).map(|it| &it.subject).collect();
+        let mut sums = BTreeMap::<String, u64>::new();
+        for difference in report.differences.iter().filter(|it| it.member == name) {
+            *sums.entry(difference.subject.path.clone()).or_default() ^= difference.fingerprint;
+        }
+        Compared {
+            differences: sums.into_iter().map(|(path, sum)| (path, format!("{sum:016x}"))).collect(),
+            is_complete: scope.paths.is_empty() && gaps.is_empty(),
+            covers: Box::new(move |path| scope.contains(path) && !gaps.iter().any(|gap| gap.contains(path))),
+        }
+    };
+    let change = |now: &Topology| {
+        if !roles::is_unchanged(&roles.topology, now) {
+            return Err("the roles have changed".to_owned());
+        }
+        let uuid = |topology: &Topology, name: &str| topology.members.get(name).map(|it| it.server_uuid.clone());
+        let same = members.iter().filter(|name| uuid(now, name) == uuid(&roles.topology, name));
+        Ok(verification::recorded(now, &same.map(|name| (name.as_str(), compared(name))).collect(), started))
+    };
+    session::update_topology(&roles.tree, change).await
+}

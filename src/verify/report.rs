@@ -1,0 +1,138 @@
+//! The result of `verify`. It names keys, so it goes only to stdout.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+
+use crate::os::runtime::exit::Exit;
+use mysql_ha_core::model::finding::Finding;
+
+/// Stands for all accounts in `topology`.
+pub(super) const ACCOUNTS: &str = "(accounts)";
+
+/// How many differences the text lists.
+const MAX_LISTED: usize = 50;
+
+/// What is compared: an object, or all objects of a schema, or everything.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub(crate) struct Subject {
+    /// Such as `table app.orders`.
+    pub object: String,
+    /// Its name in `topology`, which is also the prefix of what it contains. Empty for everything.
+    #[serde(skip)]
+    pub path: String,
+}
+
+impl Subject {
+    pub(super) fn new(object: impl Into<String>, path: impl Into<String>) -> Self {
+        Self { object: object.into(), path: path.into() }
+    }
+
+    pub(super) fn contains(&self, path: &str) -> bool {
+        self.path.is_empty() || path.strip_prefix(&self.path).is_some_and(|it| it.is_empty() || it.starts_with('.'))
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Difference {
+    pub member: String,
+    #[serde(flatten)]
+    pub subject: Subject,
+    /// How the member differs from the source.
+    pub what: String,
+    /// An SQL condition for the range of keys that has the differing rows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub range: Option<String>,
+    /// A condition for each of some differing rows.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub keys: Vec<String>,
+    /// Equal for members that differ in the same way. It is keyed with a secret of this run.
+    #[serde(skip)]
+    pub fingerprint: u64,
+}
+
+/// Something that could not be compared.
+#[derive(Debug, Serialize)]
+pub(crate) struct Gap {
+    pub member: String,
+    #[serde(flatten)]
+    pub subject: Subject,
+    pub why: String,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Verdict {
+    Equal,
+    Different,
+    #[default]
+    Incomplete,
+}
+
+/// The JSON form of `verify --json`.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Report {
+    pub result: Verdict,
+    pub source: String,
+    pub members: Vec<String>,
+    /// The number of tables whose rows were read.
+    pub tables: u64,
+    /// About as many rows, not counting tables without a key.
+    pub rows: u64,
+    pub differences: Vec<Difference>,
+    pub not_compared: Vec<Gap>,
+    /// What is meant to differ.
+    pub excluded: BTreeSet<String>,
+    /// What the cluster has concluded, with the repair.
+    pub findings: Vec<Finding>,
+}
+
+impl Report {
+    /// Returns what differs or could not be compared, each with the member.
+    pub(super) fn subjects(&self) -> impl Iterator<Item = (&String, &Subject)> {
+        let differing = self.differences.iter().map(|it| (&it.member, &it.subject));
+        differing.chain(self.not_compared.iter().map(|it| (&it.member, &it.subject)))
+    }
+
+    pub(super) fn conclude(&mut self) {
+        self.result = match (self.differences.is_empty(), self.not_compared.is_empty()) {
+            (false, _) => Verdict::Different,
+            (true, false) => Verdict::Incomplete,
+            (true, true) => Verdict::Equal,
+        };
+    }
+
+    pub(crate) fn exit(&self) -> Exit {
+        match self.result {
+            Verdict::Equal => Exit::Done,
+            Verdict::Different => Exit::No,
+            Verdict::Incomplete => Exit::Unknown,
+        }
+    }
+
+    pub(crate) fn text(&self) -> String {
+        let mut lines: Vec<String> = self.excluded.iter().map(|what| format!("excluded: {what}")).collect();
+        for Gap { member, subject, why } in &self.not_compared {
+            lines.push(format!("NOT COMPARED on {member}: {}: {why}", subject.object));
+        }
+        for Difference { member, subject, what, range, keys, .. } in self.differences.iter().take(MAX_LISTED) {
+            lines.push(format!("DIFFERENT on {member}: {}: {what}", subject.object));
+            lines.extend(range.iter().map(|range| format!("  where {range}")));
+            lines.extend((!keys.is_empty()).then(|| format!("  for example {}", keys.join("; "))));
+        }
+        if self.differences.len() > MAX_LISTED {
+            lines.push(format!("{} more differences; --json lists them", self.differences.len() - MAX_LISTED));
+        }
+        for member in &self.members {
+            let verdict = match self.differences.iter().any(|it| it.member == *member) {
+                true => "differs from",
+                false if self.not_compared.iter().any(|it| it.member == *member) => "was not fully compared with",
+                false => "is equal to",
+            };
+            lines.push(format!("{member} {verdict} {}", self.source));
+        }
+        lines.push(format!("tables read: {}", self.tables));
+        lines.extend(self.findings.iter().map(ToString::to_string));
+        lines.join("\n") + "\n"
+    }
+}
