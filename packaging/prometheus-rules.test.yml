@@ -19,6 +19,8 @@ tests:
       - {series: 'mysql_ha_guard_up{cluster="orders",instance="db1"}', values: '1x40'}
       - {series: 'mysql_ha_probe_age_seconds{cluster="orders",instance="db1"}', values: '1x40'}
       - {series: 'mysql_ha_errant_transactions{cluster="orders",instance="db1"}', values: '0x40'}
+      - {series: 'mysql_ha_data_differs{cluster="orders",instance="db1"}', values: '0x40'}
+      - {series: 'mysql_ha_last_verified_timestamp_seconds{cluster="orders",instance="db1"}', values: '0x40'}
       - {series: 'mysql_ha_paused{cluster="orders",instance="db1"}', values: '0x40'}
       - {series: 'mysql_ha_failovers_total{reason="mysql_down",cluster="orders",instance="db1"}', values: '3x40'}
       - {series: 'mysql_ha_fences_total{rung="kill_process",cluster="orders",instance="db1"}', values: '0x40'}
@@ -235,6 +237,29 @@ tests:
               summary: Server db3 has 2 errant transactions and is out of service.
               action: Review them with mysql-ha-agent status, then rebuild the server with rejoin --clone.
               runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#errant-transactions
+
+  - name: data that differs, and data that has not been verified for long
+    interval: 15s
+    input_series:
+      - {series: 'mysql_ha_data_differs{cluster="orders",instance="db2"}', values: '1x40'}
+      - {series: 'mysql_ha_last_verified_timestamp_seconds{cluster="orders",instance="db3"}', values: '-1296000x40'}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: MysqlHaDataDiffers
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: orders, instance: db2}
+            exp_annotations:
+              summary: The data on db2 differs from that of cluster orders.
+              action: Run mysql-ha-agent status for the tables and the repair, and verify for the rows.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/verify.md#repair
+      - eval_time: 6m
+        alertname: MysqlHaVerifyOverdue
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: orders, instance: db3}
+            exp_annotations:
+              summary: The data on db3 has not been verified for more than 15 days.
+              action: Run mysql-ha-agent verify, and see what it cannot compare. Enable mysql-ha-verify.timer on one host.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/verify.md#schedule-it
 
   - name: routers without ZooKeeper, one of them only for a minute
     interval: 15s

@@ -65,8 +65,24 @@ groups:
           summary: Server {{ $labels.instance }} has {{ $value }} errant transactions and is out of service.
           action: Review them with mysql-ha-agent status, then rebuild the server with rejoin --clone.
           runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#errant-transactions
+      - alert: MysqlHaDataDiffers
+        expr: mysql_ha_data_differs == 1 unless on (cluster, instance) member:mysql_ha_maintenance:active
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The data on {{ $labels.instance }} differs from that of cluster {{ $labels.cluster }}.
+          action: Run mysql-ha-agent status for the tables and the repair, and verify for the rows.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/guides/verify.md#repair
 
       # Warning
+      - alert: MysqlHaVerifyOverdue
+        # Two weekly runs. It stays silent for a server that has never been verified.
+        expr: time() - mysql_ha_last_verified_timestamp_seconds > 15 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: The data on {{ $labels.instance }} has not been verified for more than 15 days.
+          action: Run mysql-ha-agent verify, and see what it cannot compare. Enable mysql-ha-verify.timer on one host.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/guides/verify.md#schedule-it
       - alert: MysqlHaFailoverNotReady
         # Not grouped by reason, because a changing reason would reset the timer.
         expr: min by (cluster) (mysql_ha_failover_ready{reason!~"paused|cooldown|not_automatic|no_zookeeper"}) == 0

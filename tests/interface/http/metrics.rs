@@ -10,7 +10,7 @@ use mysql_ha_agent::agent::reporting::role_changes::RoleChanges;
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::link::{Link, LinkReport, Remote};
 use mysql_ha_core::model::reason::Reason;
-use mysql_ha_core::model::records::{DurabilityMode, HistoryRecord, Mode, Phases, Progress};
+use mysql_ha_core::model::records::{DurabilityMode, HistoryRecord, Mode, Phases, Progress, Verification};
 use mysql_ha_core::model::server::DiskSpace;
 use mysql_ha_core::model::snapshot::{Node, Session};
 use mysql_ha_core::model::time::Wall;
@@ -19,7 +19,7 @@ use mysql_ha_core::readiness::Readiness;
 use super::{AgentFixture, tool};
 
 /// The stable metric names (`docs/reference/metrics.md`).
-const NAMES: [&str; 31] = [
+const NAMES: [&str; 33] = [
     "standby",
     "standby_lag_seconds",
     "site_switchover_ready",
@@ -44,6 +44,8 @@ const NAMES: [&str; 31] = [
     "guard_up",
     "degraded",
     "errant_transactions",
+    "data_differs",
+    "last_verified_timestamp_seconds",
     "certificate_expiry_timestamp_seconds",
     "disk_free_bytes",
     "disk_size_bytes",
@@ -98,6 +100,9 @@ pub(crate) fn full() -> [String; 2] {
         world.topology().link = Some(Link::new("link".into(), remote, 1, false));
         let report = LinkReport { lag_ms: Some(0), ..LinkReport::default() };
         world.view.snapshot.agents.get_mut("db1").unwrap().record.link = Some(report);
+        let at = Some(Wall("2026-11-30T10:00:00.250Z".into()));
+        let verified = Verification { server_uuid: fixtures::world::uuid("db1"), at, ..Verification::default() };
+        world.topology().verification.insert("db1".into(), verified);
         let mut agent = AgentFixture::of(world);
         agent.history = Some(vec![failover("2026-11-30T10:00:00.250Z")]);
         agent.server.certificate_expiry = Some(1_900_000_000);
