@@ -4,6 +4,7 @@ mod procedures;
 mod runner;
 mod sweep;
 mod switchover;
+mod verify;
 
 use serde_json::Value;
 use support::{Host, ask};

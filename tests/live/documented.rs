@@ -8,6 +8,7 @@ use support::doc_blocks::Block;
 pub(crate) const INIT: Block = Block::sh(&["# on the primary, db1"]);
 pub(crate) const BOOTSTRAP: Block = Block::sh(&["--bootstrap", "--cluster orders "]);
 pub(crate) const MONITOR: Block = Block::sh(&["check --nagios"]);
+pub(crate) const VERIFY: Block = Block::sh(&["verify --member"]);
 pub(crate) const SWITCHOVER: Block = Block::sh(&["agent promote --dry-run"]);
 pub(crate) const PAUSE: Block = Block::sh(&["mysql-ha-agent pause"]);
 pub(crate) const UPGRADE_MYSQL: Block = Block::sh(&["--allow-newer"]);

@@ -70,5 +70,6 @@ mod switchovers;
 mod takeover;
 mod units;
 mod unmanaged;
+mod verify;
 mod warnings;
 mod zones;

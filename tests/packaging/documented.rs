@@ -10,6 +10,7 @@ pub(crate) const ADOPT: Block = Block::sh(&["# On each replica:"]);
 pub(crate) const BOOTSTRAP: Block = Block::sh(&["--bootstrap", "--cluster orders "]);
 pub(crate) const SWITCHOVER: Block = Block::sh(&["promote db2", "mysql-ha-agent history"]);
 pub(crate) const ROLLING_RESTART: Block = Block::sh(&["for host in"]);
+pub(crate) const VERIFY_TIMER: Block = Block::sh(&["mysql-ha-verify.timer"]);
 pub(crate) const BACKUP: Block = Block::sh(&["--dump-replica"]);
 pub(crate) const RESTORE: Block = Block::sh(&["--reason restore"]);
 pub(crate) const ROUTE: Block = Block::sh(&["mysql-ha-agent route"]);

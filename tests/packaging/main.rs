@@ -53,15 +53,17 @@ impl Manager {
     }
 }
 
-const UNITS: [&str; 8] = [
+const UNITS: [&str; 10] = [
     "mysql-ha-agent.service",
     "mysql-ha-guard.service",
     "mysql-ha-handover.service",
     "mysql-ha-route.service",
+    "mysql-ha-verify.service",
     "mysql-ha-agent@orders.service",
     "mysql-ha-guard@orders.service",
     "mysql-ha-handover@orders.service",
     "mysql-ha-route@orders.service",
+    "mysql-ha-verify@orders.service",
 ];
 
 /// Files that the package provides for other programs, relative to `/usr/share`.

@@ -15,6 +15,7 @@ const PAGES: &[&str] = &[
     "docs/guides/standby.md",
     "docs/guides/tls.md",
     "docs/guides/troubleshooting.md",
+    "docs/guides/verify.md",
 ];
 
 /// All blocks in this language.

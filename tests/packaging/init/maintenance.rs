@@ -86,6 +86,10 @@ async fn replica_is_backed_up_and_restored() {
     db1.ask("CREATE TABLE app.later (id INT PRIMARY KEY)");
     run(db3, &documented::RESTORE.text());
     has_rows(db3, &none_refused(writer).await);
+    run(db3, "! systemctl is-enabled mysql-ha-verify.timer");
+    run(db3, &documented::VERIFY_TIMER.text());
+    run(db3, "systemctl list-timers | grep mysql-ha-verify.service && systemctl start mysql-ha-verify.service");
+    run(db3, "mysql-ha-agent status | grep 'data last verified: db1, db2, db3 at'");
     run(db3, "mysql-ha-agent promote db3");
     db3.ask("INSERT INTO app.later VALUES (1)");
 }
