@@ -56,8 +56,13 @@ pub(crate) fn tables() -> Query {
 ///
 /// It leaves out what replication does not keep equal: the next `AUTO_INCREMENT` value, an event's status, and times of
 /// creation. It hides what depends on the version that created a table: the name of `utf8mb3`, and display widths.
+/// MySQL also changes the character set of an expression's literals when it loads a dump (8.0.33 into 8.4.2).
 pub(crate) fn objects(schema: &str) -> Query {
     const TABLE: &str = "'table', TABLE_NAME, TABLE_NAME";
+    let [generated, indexed, checked] = ["GENERATION_EXPRESSION", "EXPRESSION", "CHECK_CLAUSE"].map(|column| {
+        let without = |sql, charset| format!(r"REPLACE({sql}, '_{charset}\\''', '\\''')");
+        ["utf8mb4", "utf8mb3", "utf8", "latin1"].into_iter().fold(column.to_owned(), without)
+    });
     let statements = [
         format!(
             "SELECT {TABLE}, ENGINE, REPLACE(TABLE_COLLATION, 'utf8mb3', 'utf8'), CREATE_OPTIONS, TABLE_COMMENT \
@@ -65,13 +70,13 @@ pub(crate) fn objects(schema: &str) -> Query {
         ),
         format!(
             "SELECT {TABLE}, ORDINAL_POSITION, COLUMN_NAME, IS_NULLABLE, COLUMN_DEFAULT, EXTRA, COLUMN_COMMENT, SRS_ID, \
-             GENERATION_EXPRESSION, REPLACE(COLLATION_NAME, 'utf8mb3', 'utf8'), \
+             {generated}, REPLACE(COLLATION_NAME, 'utf8mb3', 'utf8'), \
              IF(DATA_TYPE LIKE '%int' OR DATA_TYPE = 'year', DATA_TYPE, COLUMN_TYPE), COLUMN_TYPE LIKE '% unsigned%', \
              IF(COLUMN_TYPE LIKE '% zerofill', COLUMN_TYPE, '') FROM @.COLUMNS WHERE TABLE_SCHEMA = ? \
              AND TABLE_NAME NOT IN (SELECT /*+ SUBQUERY(MATERIALIZATION) */ TABLE_NAME FROM @.VIEWS WHERE TABLE_SCHEMA = ?)"
         ),
         format!(
-            "SELECT {TABLE}, INDEX_NAME, SEQ_IN_INDEX, COLUMN_NAME, EXPRESSION, NON_UNIQUE, COLLATION, SUB_PART, \
+            "SELECT {TABLE}, INDEX_NAME, SEQ_IN_INDEX, COLUMN_NAME, {indexed}, NON_UNIQUE, COLLATION, SUB_PART, \
              INDEX_TYPE, IS_VISIBLE, INDEX_COMMENT FROM @.STATISTICS WHERE TABLE_SCHEMA = ?"
         ),
         format!(
@@ -83,7 +88,7 @@ pub(crate) fn objects(schema: &str) -> Query {
              WHERE CONSTRAINT_SCHEMA = ?"
         ),
         format!(
-            "SELECT {TABLE}, CONSTRAINT_NAME, CHECK_CLAUSE, ENFORCED FROM @.CHECK_CONSTRAINTS JOIN @.TABLE_CONSTRAINTS \
+            "SELECT {TABLE}, CONSTRAINT_NAME, {checked}, ENFORCED FROM @.CHECK_CONSTRAINTS JOIN @.TABLE_CONSTRAINTS \
              USING (CONSTRAINT_SCHEMA, CONSTRAINT_NAME) WHERE CONSTRAINT_TYPE = 'CHECK' AND CONSTRAINT_SCHEMA = ?"
         ),
         format!(
