@@ -733,10 +733,21 @@ impl Plan {
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             let hosts = if hosts.is_empty() { "each other host".to_owned() } else { hosts.join(", ") };
             let clone = if self.role == Role::Primary && is_adoptable(input.server) { "" } else { " --clone" };
-            self.next.push(format!(
-                "Copy {}{from} to {hosts}, and run there:\n  mysql-ha-agent init --join {name}{clone}",
-                file.display()
-            ));
+            let join = format!("mysql-ha-agent init --join {name}{clone}");
+            // The accounts of a standby's hosts are created by the same command.
+            self.next.push(match self.role == Role::Member && input.args.share.is_none() {
+                true => format!(
+                    "Copy {}{from} to {hosts}. To make them a standby cluster (docs/guides/standby.md), run on the \
+                     first:\n  mysql-ha-agent init --share {name} --cluster NAME --zookeeper HOSTS --replicas OTHERS \
+                     --bootstrap\nTo add them to this cluster instead, run on each:\n  {join}",
+                    file.display()
+                ),
+                false => format!("Copy {}{from} to {hosts}, and run there:\n  {join}", file.display()),
+            });
+        }
+        if input.args.share.is_some() && input.cluster.topology.record().is_none_or(|it| it.link.is_none()) {
+            let follow = format!("mysql-ha-agent standby follow SOURCE --zookeeper HOSTS{option}");
+            self.next.push(format!("When all hosts have joined, make this cluster the standby:\n  {follow}"));
         }
         self.next.push(format!(
             "Some warnings are normal until all hosts have joined. Then wait for 'failover ready' in:\n  mysql-ha-agent status{option}"

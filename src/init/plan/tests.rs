@@ -434,6 +434,19 @@ fn only_the_primary_adds_an_account() {
 }
 
 #[test]
+fn new_accounts_may_be_for_a_standby() {
+    let mut host = Host::new("db1").with_topology(&["db1"]).with_account("agent", Account::Ready);
+    host.is_done = true;
+    let next = host.plan("--replicas db4,db5").unwrap().next.remove(0);
+    assert!(next.contains("standby cluster") && next.contains("init --share"), "{next}");
+    let next = Host::new("db4").plan("--share f --cluster dr --zookeeper zk4 --replicas db5 --bootstrap").unwrap().next;
+    assert!(
+        next[0].contains("--join") && !next[0].contains("--share") && next[1].contains("standby follow"),
+        "{next:?}"
+    );
+}
+
+#[test]
 fn a_later_primary_names_the_file_that_has_the_ca() {
     let mut host = Host::new("db1").with_topology(&["db1"]).with_account("agent", Account::Ready);
     host.files.insert(DEFAULT_PATH.into(), String::new());
