@@ -160,7 +160,7 @@ async fn record(
     members: &[String],
     started: &Wall,
 ) -> Result<Topology, ExitMessage> {
-    let compared = |name: &str| {
+    let compared = |name: &str, is_current: bool| {
         let gaps: Vec<&Subject> =
             report.not_compared.iter().filter(|it| it.member == name).map(|it| &it.subject).collect();
         let mut sums = BTreeMap::<String, u64>::new();
@@ -169,7 +169,7 @@ async fn record(
         }
         Compared {
             differences: sums.into_iter().map(|(path, sum)| (path, format!("{sum:016x}"))).collect(),
-            is_complete: scope.paths.is_empty() && gaps.is_empty(),
+            is_complete: is_current && scope.paths.is_empty() && gaps.is_empty(),
             covers: Box::new(move |path| scope.contains(path) && !gaps.iter().any(|gap| gap.contains(path))),
         }
     };
@@ -179,7 +179,10 @@ async fn record(
         }
         let uuid = |topology: &Topology, name: &str| topology.members.get(name).map(|it| it.server_uuid.clone());
         let same = members.iter().filter(|name| uuid(now, name) == uuid(&roles.topology, name));
-        Ok(verification::recorded(now, &same.map(|name| (name.as_str(), compared(name))).collect(), started))
+        // A feeder may have spoilt a table after its comparison.
+        let doubt = |topology: &Topology| topology.standby().map(|link| link.unverified.clone());
+        let results = same.map(|name| (name.as_str(), compared(name, doubt(now) == doubt(&roles.topology))));
+        Ok(verification::recorded(now, &results.collect(), started))
     };
     session::update_topology(&roles.tree, change).await
 }

@@ -34,6 +34,8 @@ const RUN: &[Block] = &[
     live::WAY_BACK,
     live::OVERRIDE,
     live::MIGRATE,
+    live::DUMP,
+    live::LOAD,
     packaging::INSTALL,
     packaging::ADOPT,
     packaging::BOOTSTRAP,

@@ -28,3 +28,5 @@ pub(crate) const DISASTER: Block = Block::sh(&["standby promote"]);
 pub(crate) const WAY_BACK: Block = Block::sh(&["standby follow\n"]);
 pub(crate) const OVERRIDE: Block = Block::sh(&["standby override"]);
 pub(crate) const MIGRATE: Block = Block::sh(&["old-db"]);
+pub(crate) const DUMP: Block = Block::sh(&["mysqldump", "users.sql"]);
+pub(crate) const LOAD: Block = Block::sh(&["cat users.sql"]);

@@ -36,10 +36,3 @@ pub(crate) async fn last_received(conn: &mut LazyConnection) -> Result<Option<(S
     let rows = conn.rows(SQL, STATEMENT_TIMEOUT).await?;
     Ok(rows.first().and_then(|row| Some((row.text("gtid")?, Duration::from_micros(row.number("age")?)))))
 }
-
-/// Returns whether a scheduled event has run since mysqld started.
-pub(crate) async fn has_run_events(conn: &mut LazyConnection) -> Result<bool, MysqlError> {
-    const SQL: &str = "SELECT 1 FROM performance_schema.events_statements_summary_by_program \
-         WHERE OBJECT_TYPE = 'EVENT' AND COUNT_STATEMENTS > 0 LIMIT 1";
-    Ok(!conn.rows(SQL, STATEMENT_TIMEOUT).await?.is_empty())
-}

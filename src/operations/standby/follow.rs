@@ -13,7 +13,7 @@ use crate::operations::Reporter;
 use crate::operations::session::{self, Tree};
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, ExitMessage, refused, usage};
-use mysql_ha_core::eligibility::candidates::allows_promotion;
+use mysql_ha_core::eligibility::{candidates::allows_promotion, feeders};
 use mysql_ha_core::findings;
 use mysql_ha_core::model::link::{Link, Remote};
 use mysql_ha_core::model::reason::Reason;
@@ -62,7 +62,8 @@ pub(crate) async fn follow(config: &Config, args: &Options, reporter: &dyn Repor
         return Ok("Dry run: nothing was changed.\n".to_owned());
     }
     // Our side first. Until the other has its own, `status` says what is missing.
-    let change = |now: &Topology| match (now.epoch, &now.link) == (topology.epoch, &topology.link) {
+    let basis = |it: &Topology| (it.epoch, it.link.clone().map(|link| (link.rank(), link.id, link.seed)));
+    let change = |now: &Topology| match basis(now) == basis(topology) {
         true => Ok(follow::following(now, link.clone(), data, &config.name, clock::wall())),
         false => Err("the cluster has changed meanwhile; hint: try again".to_owned()),
     };
@@ -77,7 +78,8 @@ pub(crate) async fn follow(config: &Config, args: &Options, reporter: &dyn Repor
     if let Some(other) = &mut other {
         await_source(other, remote).await?;
     }
-    Ok(format!("this cluster is the standby of {remote}; hint: 'mysql-ha-agent status' shows its lag\n"))
+    let next = if data == Data::Keep { "verify' must pass before a switchover" } else { "status' shows its lag" };
+    Ok(format!("this cluster is the standby of {remote}; hint: 'mysql-ha-agent {next}\n"))
 }
 
 /// Returns the source that the options name, or else the present one.
@@ -146,6 +148,8 @@ async fn plan(
         ));
     }
     link.servers.clone_from(addresses);
+    // Any of them may become the seed's donor.
+    link.feeders = theirs.into_iter().flat_map(feeders::replicas).map(|server| server.server_uuid).collect();
     let me =
         findings::agent(own, &config.name)?.server.as_ref().filter(|_| topology.members.contains_key(&config.name));
     let me = me.ok_or("this host is not a member; hint: run this command on one")?;
@@ -159,11 +163,6 @@ async fn plan(
         not_clonable: source::check_clonable(config, &address, &me.version).await.err(),
     };
     let data = follow::choose(&sides, topology, asked)?;
-    if data == Data::Keep && standby::has_run_events(&mut head).await.map_err(|error| error.to_string())? {
-        return Err("scheduled events have run here, so this is no longer a copy of the source; hint: load the dump \
-                    again, with event_scheduler=OFF"
-            .to_owned());
-    }
     if data == Data::Replace
         && (!allows_promotion(findings::agent(own, &config.name)?) || own.pause.present().is_some())
     {

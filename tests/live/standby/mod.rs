@@ -1,6 +1,7 @@
 //! A standby cluster at another site (`docs/guides/standby.md`).
 
 mod bed;
+mod data;
 mod faults;
 mod setup;
 

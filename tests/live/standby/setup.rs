@@ -1,5 +1,6 @@
 //! Setting up a standby, rotating its secrets, and migrating from a server without an agent.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use support::test_bed::{LIMIT, at_rest};
@@ -8,7 +9,9 @@ use support::{
     run_alone, wait_for,
 };
 
-use super::bed::{Bed, command, command_on, create_accounts, head, is_ready, options, start_empty, writer};
+use super::bed::{
+    Bed, command, command_on, create_accounts, follow_outside, head, is_ready, options, start_empty, writer,
+};
 use crate::{documented, rotation};
 
 /// Runs `init`, starts the services as systemd would, and runs it again.
@@ -69,7 +72,8 @@ fn init_sets_up_both_sites_with_tls_and_a_rotation_covers_them() {
         init(west, &west.hosts[1], &join.replace("agent.secrets", &secrets(west))).await;
         let refused = command(west, &follow).await.expect_code(5);
         assert!(refused.stderr.contains(&accounts), "{refused:?}");
-        command(east, &format!("{accounts} --defaults-file /dev/null")).await.expect_code(0);
+        let next = command(east, &format!("{accounts} --defaults-file /dev/null")).await.expect_code(0).stdout;
+        assert!(next.contains("init --share agent.secrets"), "{next}");
         command(west, &follow).await.expect_code(0);
         use_present_password(&mut sites);
 
@@ -124,13 +128,12 @@ fn plain_mysql_8_0_migrates_into_a_cluster_on_8_4() {
         start_empty(west).await;
         let [follow] = documented::MIGRATE.arguments();
         let follow = follow.replace("old-db:3306", &format!("{}:{MYSQL_PORT}", old.address));
-        assert!(command(west, &follow).await.expect_code(5).stderr.contains("CREATE USER IF NOT EXISTS 'repl_db4'"));
-        create_accounts(old, west).await;
-        command(west, &follow).await.expect_code(0);
+        follow_outside(west, old, &follow).await;
         let writers =
             SiteWriters::start(&sites, [WriterOptions { follow: Follow::Fixed("db1".into()), ..writer() }, writer()]);
         let ready = async || wait_for("the standby is ready", LIMIT, async || is_ready(west).await).await;
         writers.wait_for_acknowledged(50).await;
+        command(west, "verify").await.expect_code(0);
         ready().await;
         command(west, "promote").await.expect_code(0);
         ready().await;
@@ -165,7 +168,7 @@ fn a_cluster_that_was_loaded_from_a_dump_follows_with_keep_data() {
         let plain = ClusterOptions { hosts: 1, own_accounts: false, ..options() };
         let sites = Sites::start(&sandbox, plain, ClusterOptions { hosts: 2, ..options() }).await;
         let (old, west) = (sites.east.host("db1"), &sites.west);
-        let insert = "INSERT INTO app.t (id) VALUES (1 << 40)";
+        let insert = "INSERT INTO app.t VALUES (1 << 40, '2026-01-01')";
         old.execute(&[insert, "FLUSH BINARY LOGS", "PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY"]).await;
         create_accounts(old, west).await;
         let follow = format!("standby follow {}:{MYSQL_PORT}", old.address);
@@ -187,26 +190,93 @@ fn a_cluster_that_was_loaded_from_a_dump_follows_with_keep_data() {
         west.start_agents();
         at_rest(west, "db4").await;
         assert!(command(west, &follow).await.expect_code(5).stderr.contains("--keep-data"));
-        let (first, runs) = (west.host("db4"), "performance_schema.events_statements_summary_by_program");
-        first.execute(&["CREATE EVENT app.tick ON SCHEDULE EVERY 1 HOUR DO DELETE FROM app.t WHERE id = 0"]).await;
-        wait_for("the event has run", LIMIT, async || {
-            let sql = format!("SELECT COUNT(*) FROM {runs} WHERE OBJECT_TYPE = 'EVENT' AND COUNT_STATEMENTS > 0");
-            if first.value::<u64>(&sql).await > 0 { Ok(()) } else { Err("not yet".to_owned()) }
-        })
-        .await;
-        assert!(command(west, &keep).await.expect_code(5).stderr.contains("scheduled events have run"));
-        first.execute(&["DROP EVENT app.tick"]).await;
         command(west, &keep).await.expect_code(0);
 
         let writers =
             SiteWriters::start(&sites, [WriterOptions { follow: Follow::Fixed("db1".into()), ..writer() }, writer()]);
         writers.wait_for_acknowledged(50).await;
+        command(west, "verify").await.expect_code(0);
         wait_for("the standby is ready", LIMIT, async || is_ready(west).await).await;
         old.execute(&["SET PERSIST super_read_only=ON"]).await;
         command(west, "standby switchover").await.expect_code(0);
         writers.wait_for_acknowledged(50).await;
         let (written, probed) = writers.stop().await;
         probed.assert_one_writer();
+        assert_nothing_lost(west, &written).await;
+    });
+}
+
+/// Runs a shell script in `folder`, with the clients of `version` logged in to `host`.
+fn shell(host: &Host, version: &str, folder: &Path, script: &str) {
+    let bin = support::repository().join(format!("target/servers/{version}/mysql-{version}/bin"));
+    let (bin, socket) = (bin.display(), host.socket().display());
+    let clients = ["mysql", "mysqldump"]
+        .map(|name| format!("{name}() {{ '{bin}/{name}' --no-defaults -uroot -S '{socket}' \"$@\"; }}\n"));
+    host.run(&["bash", "-eo", "pipefail", "-c", &format!("{}cd '{}'\n{script}", clients.concat(), folder.display())]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_documented_dump_moves_everything_from_8_0_to_8_4() {
+    ["8.0.33", "8.4.2"].into_iter().for_each(support::install_mysql);
+    run_alone("standby_mysqldump", async |sandbox| {
+        let plain = ClusterOptions { hosts: 1, replicate: false, own_accounts: false, ..options() };
+        let mut new = ClusterOptions { hosts: 2, version: Some("8.4.2"), ..plain.clone() };
+        let settings = support::doc_blocks::block_in("ini", &["mysql_native_password"]);
+        new.mysqld.extend(settings.lines().skip(1).filter_map(|line| Some(format!("--{}", line.split(' ').next()?))));
+        let mut sites = Sites::start(&sandbox, ClusterOptions { version: Some("8.0.33"), ..plain }, new).await;
+        let (old, west) = (sites.east.host("db1"), &sites.west);
+        for (_, host) in sites.hosts() {
+            host.execute(&["SET sql_log_bin=0", "DROP USER agent, repl", "DROP ROLE mysql_ha_agent"]).await;
+        }
+        for host in &west.hosts {
+            host.execute(&["SET sql_log_bin=0", "DROP SCHEMA app", "DROP USER app"]).await;
+        }
+        let legacy = support::repository().join("tests/live/standby/legacy.sql");
+        let load = format!("mysql --comments --default-character-set=utf8mb4 < '{}'", legacy.display());
+        shell(old, "8.0.33", &old.folder, &load);
+        let on_old = WriterOptions { follow: Follow::Fixed("db1".into()), ..writer() };
+        let early = support::Writer::start(&sites.east, on_old.clone());
+        early.wait_for_acknowledged(20).await;
+        old.execute(&["FLUSH BINARY LOGS", "PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY"]).await;
+
+        shell(old, "8.0.33", &old.folder, &documented::DUMP.text());
+        shell(&west.hosts[0], "8.4.2", &old.folder, &documented::LOAD.text());
+        let [first, join] = documented::BOOTSTRAP.init_commands().map(|line| line.replace("mysql-ha-agent ", ""));
+        let first = first.replace("orders", "west").replace("zk1,zk2,zk3", &west.ensemble().join(","));
+        let first = first.replace("db2,db3", &format!("db5={}", west.hosts[1].address)).replace(" --tls", "");
+        init(west, &west.hosts[0], &first).await;
+        let secrets = west.hosts[0].folder.join("agent.secrets").display().to_string();
+        init(west, &west.hosts[1], &join.replace("agent.secrets", &secrets)).await;
+        let [follow] = documented::MIGRATE.arguments();
+        let follow = follow.replace("old-db:3306", &format!("{}:{MYSQL_PORT} --keep-data", old.address));
+        follow_outside(west, old, &follow).await;
+        west.hosts[0].execute(&["SET GLOBAL event_scheduler=ON"]).await;
+        let later = "CREATE FUNCTION app.latest() RETURNS BIGINT RETURN (SELECT MAX(id) FROM app.orders)";
+        old.execute(&[later, "CREATE USER late IDENTIFIED WITH mysql_native_password BY 'late-secret'"]).await;
+        assert!(command(west, "standby switchover --dry-run").await.expect_code(5).stderr.contains("verify"));
+        command(west, "verify").await.expect_code(0);
+        let mut written = early.stop().await;
+
+        sites.west.tree = Arc::new(rotation::tree(&sites.west, &rotation::config(&sites.west.hosts[0])));
+        let (old, west) = (sites.east.host("db1"), &sites.west);
+        let writers = SiteWriters::start(&sites, [on_old, writer()]);
+        wait_for("the standby is ready", LIMIT, async || is_ready(west).await).await;
+        old.execute(&["SET PERSIST super_read_only=ON"]).await;
+        command(west, "standby switchover").await.expect_code(0);
+        writers.wait_for_acknowledged(50).await;
+        let primary = head(west).await;
+        wait_for("the event runs on the new primary", LIMIT, async || {
+            let count: u64 = primary.value("SELECT COUNT(*) FROM app.ticks WHERE server = @@server_id").await;
+            if count > 0 { Ok(()) } else { Err("not yet".to_owned()) }
+        })
+        .await;
+        let login = "mysql -ulegacy -plegacy-secret -Ne 'SELECT total FROM app.best' | grep -x 9.99";
+        shell(primary, "8.4.2", &old.folder, login);
+        command(west, "verify").await.expect_code(0);
+        let (late, probed) = writers.stop().await;
+        probed.assert_one_writer();
+        written.writes.extend(late.writes);
         assert_nothing_lost(west, &written).await;
     });
 }

@@ -1,6 +1,7 @@
 //! Which servers may vote and be promoted, and whether a promotion is allowed now. To add a rule, see [`problems`].
 
 pub mod candidates;
+pub mod feeders;
 pub mod filters;
 pub mod no_ops;
 pub mod non_sync;

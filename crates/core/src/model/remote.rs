@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::gtid::GtidSet;
 use super::link::{Link, LinkReport};
-use super::records::{AgentRecord, DurabilityMode, MemberState};
+use super::records::AgentRecord;
 use super::snapshot::ClusterSnapshot;
 use super::time::Moment;
 
@@ -20,8 +20,8 @@ pub struct RemoteView {
     pub link: Option<Link>,
     /// The primary, the leader of a standby, or the outside server.
     pub head: Option<RemoteServer>,
-    /// The replicas of `head` whose transactions survive a failover there.
-    pub relays: Vec<RemoteServer>,
+    /// Its `topology` and `agents`. Empty for an outside server.
+    pub cluster: ClusterSnapshot,
     /// What the agent of `head` has published, and when that was first seen.
     pub report: Option<(LinkReport, Moment)>,
     /// The `host:port` of every server.
@@ -48,7 +48,7 @@ pub struct RemoteServer {
 }
 
 impl RemoteServer {
-    fn of(agent: &AgentRecord) -> Option<Self> {
+    pub(crate) fn of(agent: &AgentRecord) -> Option<Self> {
         let server = agent.server.as_ref().filter(|server| server.healthy)?;
         Some(Self {
             address: agent.address.clone(),
@@ -70,23 +70,13 @@ impl RemoteView {
         let topology = snapshot.topology.record().filter(|_| snapshot.is_usable());
         let topology = topology.ok_or("its topology is missing, or cannot be read")?;
         let head = topology.primary.as_ref().and_then(|name| snapshot.agents.get(name));
-        let durability = &topology.durability;
-        // An election fetches from every voter, so the next primary has whatever one of them has received.
-        let is_relay = |agent: &&AgentRecord| {
-            let votes = match durability.mode {
-                DurabilityMode::Lossless => durability.counts_on(&agent.name),
-                DurabilityMode::Async => !agent.non_sync,
-            };
-            let is_readable = topology.members.get(&agent.name).is_some_and(|it| it.state == MemberState::Read);
-            votes && is_readable && topology.primary.as_ref() != Some(&agent.name)
-        };
         let agents = || snapshot.agents.values().map(|node| &node.record);
         Ok(Self {
             read_at: Some(read_at),
             error: None,
             link: topology.link.clone(),
             head: head.and_then(|node| RemoteServer::of(&node.record)),
-            relays: agents().filter(is_relay).filter_map(RemoteServer::of).collect(),
+            cluster: snapshot.clone(),
             report: head.and_then(|node| Some((node.record.link.clone()?, node.first_seen))),
             addresses: topology.members.values().map(|member| member.address.clone()).collect(),
             server_ids: agents().filter_map(|agent| Some(agent.server.as_ref()?.server_id)).collect(),

@@ -35,7 +35,7 @@
 
 use super::errant;
 use crate::context::Context;
-use crate::eligibility::{candidates, problems};
+use crate::eligibility::{candidates, feeders, problems};
 use crate::fencing::replaced;
 use crate::model::action::MysqlAction;
 use crate::model::facts::{Channel, IoThread, ServerFacts};
@@ -219,23 +219,24 @@ pub(crate) fn holds_other_data(server: &Server, record: &CloneRecord) -> bool {
 
 /// The server that a clone copies.
 pub struct Donor {
-    pub(crate) name: String,
+    /// The member, or the address of a standby's feeder.
+    pub name: String,
     address: String,
     server_uuid: String,
 }
 
 /// Chooses a clone donor: `replica.source`, else a replica, the primary, or a non-sync replica, which may be remote.
-/// Uses `avoid` and members whose data differs only as a last resort. The seed of a standby clones the source, in the same order.
+/// Uses `avoid` and members whose data differs only as a last resort. The seed of a standby clones a feeder.
 ///
 /// # Errors
 /// No member qualifies. The message gives the reason for each.
 pub fn donor(ctx: &Context<'_>, from: Option<&str>, avoid: Option<&str>) -> Result<Donor, String> {
     let topology = &ctx.topology().ok_or("the cluster has no topology")?.record;
     if let Some(link) = topology.standby().filter(|link| link.seed.is_some()) {
-        let servers = ctx.view.server.remote.relays.iter().chain(&ctx.view.server.remote.head);
+        let remote = &ctx.view.server.remote;
+        let servers = feeders::replicas(&remote.cluster).into_iter().chain(remote.head.clone());
         let server = servers.min_by_key(|server| avoid == Some(&server.address));
-        let RemoteServer { address, server_uuid, .. } =
-            server.ok_or(format!("{} has no primary", link.remote))?.clone();
+        let RemoteServer { address, server_uuid, .. } = server.ok_or(format!("{} has no primary", link.remote))?;
         return Ok(Donor { name: address.clone(), address, server_uuid });
     }
     let mut eligible = Vec::new();

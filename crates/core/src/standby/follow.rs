@@ -92,13 +92,15 @@ pub fn choose(sides: &Sides<'_>, topology: &Topology, asked: Option<Data>) -> Re
 /// Returns `topology` as a standby with `link`. For [`Data::Replace`], `seed` clones the source, and the others then
 /// clone it.
 pub fn following(topology: &Topology, mut link: Link, data: Data, seed: &str, now: Wall) -> Topology {
-    link.local = match data {
-        Data::Continue => topology.standby().and_then(|before| before.local.clone()),
-        Data::Keep => None,
-        Data::Replace => Some(GtidSet::new()),
-    };
-    // The comparisons were not with this source.
-    let verification = if data == Data::Continue { topology.verification.clone() } else { Default::default() };
+    let before = topology.standby().filter(|_| data == Data::Continue);
+    link.local = before.map_or((data == Data::Replace).then(GtidSet::new), |before| before.local.clone());
+    // What is known about the data holds only for one source.
+    let same = before.filter(|before| before.id == link.id || before.remote == link.remote);
+    match same {
+        Some(same) => (link.unverified, link.feeders) = (same.unverified.clone(), same.feeders.clone()),
+        None => link.unverified = (data != Data::Replace).then(|| "it did not begin as a clone".to_owned()),
+    }
+    let verification = same.map(|_| topology.verification.clone()).unwrap_or_default();
     let topology = &Topology { verification, ..topology.clone() };
     if data != Data::Replace {
         return sides::as_standby(topology, link, Reason::Standby, now);
@@ -131,5 +133,6 @@ pub fn without_seed(topology: &Topology) -> Option<Topology> {
     let is_seed = |uuid: &String| topology.members.get(&seed).is_some_and(|member| member.server_uuid == *uuid);
     next.detached.retain(|uuid| !link.discarded.contains(uuid) || is_seed(uuid));
     (link.discarded, link.local) = (Default::default(), None);
+    link.unverified = Some("its clone was given up".to_owned());
     Some(next)
 }

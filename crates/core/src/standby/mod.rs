@@ -9,5 +9,6 @@ pub(crate) mod lag;
 pub(crate) mod report;
 pub(crate) mod seed;
 pub mod sides;
+pub(crate) mod trust;
 pub(crate) mod upstream;
 pub(crate) mod witness;

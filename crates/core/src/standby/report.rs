@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::upstream;
+use super::{trust, upstream};
 use crate::context::Context;
 use crate::durability::members::acknowledging_members;
 use crate::message::{describe_errant, plural};
@@ -113,8 +113,8 @@ pub(super) fn ineligible(ctx: &Context<'_>) -> Option<String> {
     let Some(server) = ctx.server_of(ctx.me()) else { return Some("the leader has not reported yet".to_owned()) };
     let filters = (!server.filters.is_empty() || server.filtered.is_some() || server.lacks_rows)
         .then(|| "it may lack rows; hint: remove any replication filter, and run 'standby follow --clone'".to_owned());
-    let why = filters.or(server.ineligible.first().map(|it| it.why.clone()))?;
-    Some(format!("{} cannot be promoted: {why}", ctx.me()))
+    let why = filters.or(server.ineligible.first().map(|it| it.why.clone()));
+    why.map(|why| format!("{} cannot be promoted: {why}", ctx.me())).or(trust::doubt(&ctx.topology()?.record, ctx.me()))
 }
 
 /// Returns why a standby whose link has no problem could not take over without a long wait.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::context::Context;
 use crate::decision::Outcome;
-use crate::eligibility::policy;
+use crate::eligibility::{feeders, policy};
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::facts::{Channel, IoThread, ServerFacts, has_data_conflict};
 use crate::model::gtid::GtidSet;
@@ -53,7 +53,7 @@ pub(crate) fn follow(ctx: &Context<'_>, link: &Link) -> Option<Outcome> {
     }
     let (attempts, is_working) = (ctx.attempts(MysqlKind::FollowSource), is_connected(ctx));
     let via = relay(ctx, facts).filter(|_| is_working || attempts.failure().is_none());
-    let wanted = &via.unwrap_or(head).address;
+    let wanted = &via.as_ref().unwrap_or(head).address;
     let has_source = channel.is_some_and(|channel| channel.source == *wanted);
     let unexplained = own_transactions(facts, head, local).subtract(&server.no_ops);
     let needs_comparison = !server.errant.is_empty() || !unexplained.is_empty();
@@ -70,7 +70,7 @@ pub(crate) fn follow(ctx: &Context<'_>, link: &Link) -> Option<Outcome> {
     let action = MysqlAction::FollowSource {
         address: head.address.clone(),
         server_uuid: head.server_uuid.clone(),
-        via: via.map(|relay| relay.address.clone()),
+        via: via.as_ref().map(|relay| relay.address.clone()),
         known: local.clone(),
     };
     let text = format!("standby: connecting to {} at {wanted}", link.remote);
@@ -84,16 +84,19 @@ fn own_transactions(facts: &ServerFacts, head: &RemoteServer, local: &GtidSet) -
 
 /// Chooses the replica of the source to replicate from. The primary sends a transaction before any replica has it, so
 /// a failover there could leave the standby with one that the next primary lacks.
-fn relay<'a>(ctx: &Context<'a>, facts: &ServerFacts) -> Option<&'a RemoteServer> {
+fn relay(ctx: &Context<'_>, facts: &ServerFacts) -> Option<RemoteServer> {
     let (received, channel) = (facts.received(), facts.channel.as_ref());
     let is_connecting = !ctx.attempts(MysqlKind::FollowSource).is_due(retry::FOLLOW_AGAIN);
     let is_current = |relay: &RemoteServer| channel.is_some_and(|channel| channel.source == relay.address);
-    let is_usable = |relay: &&RemoteServer| {
+    let is_usable = |relay: &RemoteServer| {
         let is_failing = is_current(relay) && !is_connecting && channel.is_some_and(|it| it.io == IoThread::Connecting);
         let max_lag = RELAY_LAG[usize::from(is_current(relay))];
         !is_failing && relay.lag.is_some_and(|lag| lag <= max_lag) && received.contains(&relay.purged)
     };
-    ctx.view.server.remote.relays.iter().filter(is_usable).min_by_key(|relay| !is_current(relay))
+    feeders::replicas(&ctx.view.server.remote.cluster)
+        .into_iter()
+        .filter(is_usable)
+        .min_by_key(|relay| !is_current(relay))
 }
 
 /// Returns the action that commits this server's no-ops on a source with agents, which may one day replicate from us.

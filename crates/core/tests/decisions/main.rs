@@ -14,6 +14,7 @@ mod durability;
 mod eligibility;
 mod eviction;
 mod failsafe;
+mod feeders;
 mod fences;
 mod flow_control;
 mod history;

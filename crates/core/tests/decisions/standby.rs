@@ -12,7 +12,7 @@ use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::time::Wall;
 use mysql_ha_core::standby::sides;
 
-fn link(generation: u32, standby: bool) -> Link {
+pub(crate) fn link(generation: u32, standby: bool) -> Link {
     Link::new("link".into(), Remote::Cluster { name: "other".into(), zookeeper: Vec::new() }, generation, standby)
 }
 
@@ -29,12 +29,13 @@ fn sees(world: &mut World, other: Link) {
 }
 
 /// db1 leads a standby, and replicates from db9.
-fn leader() -> World {
+pub(crate) fn leader() -> World {
     let channel = replica().channel().clone();
     primary().with(|w| {
         *w.topology() = sides::as_standby(w.topology(), link(1, true), Reason::Standby, Wall::default());
         sees(w, link(1, false));
         w.topology().link.iter_mut().for_each(|link| link.servers = [address("db9")].into());
+        w.topology().link.iter_mut().for_each(|link| link.feeders = [uuid("db1"), uuid("db9")].into());
         w.restart_with(|state| state.writable_incarnation = None);
         (w.facts().read_only, w.facts().super_read_only, w.facts().channel) = (true, true, Some(channel));
         (w.channel().source, w.channel().source_uuid) = (address("db9"), uuid("db9"));

@@ -16,6 +16,7 @@ use mysql_ha_core::model::remote::RemoteView;
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Session};
 use mysql_ha_core::model::time::{Moment, Wall};
 use mysql_ha_core::standby::follow::{Data, following};
+use mysql_ha_core::verification::{self, Compared};
 
 use super::ensemble::GRANTED;
 use super::mysqld::{SITE, to_gtids};
@@ -89,6 +90,21 @@ impl World {
             self.write(Path::Switchover, Record::Switchover(SwitchoverRequest { to: "the standby".into(), ..request }));
             self.log(0, format!("--- standby {}", if force { "promote" } else { "switchover" }));
         }
+    }
+
+    /// Runs `verify` on a standby that asks for it. No simulated fault changes rows behind replication's back.
+    fn verify(&mut self) {
+        let Some(topology) = self.topology().filter(|_| !self.outages.lasts()) else { return };
+        let is_verified = |name: &String| verification::of(topology, name).is_some_and(|it| it.at.is_some());
+        let why = topology.standby().and_then(|link| link.unverified.clone());
+        let Some(why) = why.filter(|_| topology.primary.as_ref().is_some_and(|name| !is_verified(name))) else {
+            return;
+        };
+        let equal = || Compared { differences: Default::default(), covers: Box::new(|_| true), is_complete: true };
+        let results = topology.members.keys().map(|name| (name.as_str(), equal())).collect();
+        let next = verification::recorded(topology, &results, &Wall::default());
+        self.write(Path::Topology, Record::Topology(next.into()));
+        self.log(0, format!("--- verify, because {why}"));
     }
 
     fn withdraw_request(&mut self) {
@@ -270,6 +286,7 @@ impl Sites {
         }
         self.next_event = t + self.rng.between(500, 4_000);
         let Some(active) = self.active() else { return };
+        self.sites[1 - active].verify();
         let is_disaster = self.disasters && self.rng.percent(35) && t + 8_000 < FAULTS_END;
         if is_disaster && self.rng.percent(60) {
             let until = t + self.rng.between(6_000, 8_000);

@@ -75,9 +75,20 @@ pub struct Link {
     /// The member that is cloning the source. There is no leader until it has finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed: Option<String>,
+    /// Why a standby's data counts as the source's only on members that `verify` has compared since.
+    #[serde(default = "unrecorded")]
+    pub unverified: Option<String>,
+    /// The `server_uuid` of each server, on either side, that has passed transactions on to a standby's members and has
+    /// not reported a sound state since.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub feeders: BTreeSet<String>,
     /// `standby override`: writes may be enabled once without an answer from the standby.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub overridden: bool,
+}
+
+fn unrecorded() -> Option<String> {
+    Some("an older agent has not recorded its origin".to_owned())
 }
 
 impl Link {
@@ -95,6 +106,8 @@ impl Link {
             local: Some(GtidSet::new()),
             discarded: BTreeSet::new(),
             seed: None,
+            unverified: None,
+            feeders: BTreeSet::new(),
             overridden: false,
         }
     }
@@ -102,7 +115,12 @@ impl Link {
     /// Returns this side with another role. What was in progress ends.
     #[must_use]
     pub fn with_role(&self, generation: u32, standby: bool) -> Self {
-        Self { servers: self.servers.clone(), ..Self::new(self.id.clone(), self.remote.clone(), generation, standby) }
+        let unverified = self.unverified.clone().filter(|_| self.standby && standby);
+        Self {
+            servers: self.servers.clone(),
+            unverified,
+            ..Self::new(self.id.clone(), self.remote.clone(), generation, standby)
+        }
     }
 
     /// Returns whether this side is active, and must give way to the `other`.
@@ -141,5 +159,20 @@ impl LinkReport {
     #[must_use]
     pub fn broken(problem: String) -> Self {
         Self { lag_ms: None, obstacle: Some(problem.clone()), problem: Some(problem) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_link_from_an_older_agent_is_unverified_until_its_role_changes() {
+        let mut json = serde_json::to_value(Link::new("id".into(), Remote::Removed, 1, true)).unwrap();
+        assert_eq!(serde_json::from_value::<Link>(json.clone()).unwrap().unverified, None);
+        json.as_object_mut().unwrap().remove("unverified");
+        let link: Link = serde_json::from_value(json).unwrap();
+        assert!(link.with_role(1, true).unverified.is_some());
+        assert_eq!(link.with_role(2, false).with_role(3, true).unverified, None);
     }
 }

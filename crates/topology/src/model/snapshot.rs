@@ -7,7 +7,7 @@ use super::records::{AgentRecord, Lease, Maintenance, Master, Pause, SwitchoverR
 use super::time::Moment;
 
 /// ZooKeeper as last seen.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct ClusterSnapshot {
     /// The session state.
     pub session: Session,

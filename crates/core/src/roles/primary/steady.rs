@@ -21,7 +21,7 @@ use crate::model::snapshot::Versioned;
 use crate::plan::Plan;
 use crate::quorum;
 use crate::records::topology;
-use crate::standby::sides;
+use crate::standby::{sides, trust};
 
 /// Removes our votes from the election that we won.
 pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
@@ -125,7 +125,7 @@ pub(super) fn maintain_records(
             let enough_remote = zones::enough_in_other_zones(ctx, &sync.degrade);
             let next =
                 topology::members_changed(before, ctx, unreported, enough_remote, local.switchover.holds_clients());
-            next.or_else(|| sides::maintained(ctx, before))
+            next.or_else(|| sides::maintained(ctx, before)).or_else(|| trust::tracked(ctx, before))
         }
         None => topology::read_states_changed(before, ctx, unreported),
     };

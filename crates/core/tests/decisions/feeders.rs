@@ -1,0 +1,237 @@
+//! Which server feeds a standby, and when the standby vouches for its data (`docs/internals/standby.md#the-data`).
+
+use std::time::Duration;
+
+use fixtures::world::{NOW, World, address, gtids, replica, uuid};
+use mysql_ha_core::context::Context;
+use mysql_ha_core::model::action::{Action, MysqlAction, MysqlKind, Op, Record};
+use mysql_ha_core::model::link::{Link, Remote};
+use mysql_ha_core::model::records::{AgentRecord, DivergenceRecord, Ineligibility, IneligibleKind, Topology};
+use mysql_ha_core::model::remote::RemoteView;
+use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node};
+use mysql_ha_core::model::time::Wall;
+use mysql_ha_core::recovery::preconditions::donor;
+use mysql_ha_core::standby::follow::{Data, following};
+use mysql_ha_core::verification::{self, Compared};
+
+use crate::standby::{leader, link};
+
+/// db7 is the primary of the source, and db8 feeds db1.
+fn fed() -> World {
+    let mut source = replica();
+    let topology = source.topology();
+    (topology.primary, topology.last_writer) = (Some("db7".into()), Some("db7".into()));
+    (topology.link, topology.durability.sync) = (Some(link(1, false)), vec!["db8".into(), "db9".into()]);
+    for (old, new) in [("db1", "db7"), ("db2", "db8"), ("db3", "db9")] {
+        let mut member = source.topology().members.remove(old).unwrap();
+        (member.address, member.server_uuid) = (address(new), uuid(new));
+        source.topology().members.insert(new.into(), member);
+        let mut agent = source.view.snapshot.agents.remove(old).unwrap();
+        (agent.record.name, agent.record.address, agent.first_seen) = (new.into(), address(new), NOW);
+        source.view.snapshot.agents.insert(new.into(), agent);
+        (source.agent(new).server_uuid, source.agent(new).server_id) = (uuid(new), 7);
+    }
+    leader().with(|w| {
+        w.view.server.remote = RemoteView::of_cluster(&source.view.snapshot, NOW).unwrap();
+        w.view.snapshot.agents.values_mut().for_each(|agent| agent.first_seen = NOW);
+        connect(w, "db8");
+        settle(w);
+        assert_eq!(obstacle(w), "");
+    })
+}
+
+fn connect(world: &mut World, name: &str) {
+    (world.channel().source, world.channel().source_uuid) = (address(name), uuid(name));
+    world.succeeded(MysqlKind::FollowSource, NOW - Duration::from_secs(2));
+}
+
+fn source(world: &mut World) -> &mut ClusterSnapshot {
+    &mut world.view.server.remote.cluster
+}
+
+fn source_topology(world: &mut World) -> &mut Topology {
+    let Node::Present(node) = &mut source(world).topology else { panic!("no topology") };
+    &mut node.record
+}
+
+fn db8(world: &mut World) -> &mut AgentRecord {
+    &mut source(world).agents.get_mut("db8").unwrap().record
+}
+
+fn report(agent: &mut AgentRecord, kind: IneligibleKind) {
+    agent.server.as_mut().unwrap().ineligible = vec![Ineligibility::new(kind, "why")];
+}
+
+/// Records a comparison of `names`, which differ in `table` unless that is empty.
+fn verify(topology: &mut Topology, names: &[&str], table: &str, is_complete: bool) {
+    let differences = || Some((table.to_owned(), "1".to_owned())).into_iter().filter(|_| !table.is_empty()).collect();
+    let result = || Compared { differences: differences(), covers: Box::new(|_| true), is_complete };
+    *topology = verification::recorded(topology, &names.iter().map(|it| (*it, result())).collect(), &Wall::default());
+}
+
+/// Commits the leader's changes of `topology` until there are none.
+fn settle(world: &mut World) {
+    for _ in 0..10 {
+        let ops = world.step().outcome.actions.into_iter().flat_map(|action| match action {
+            Action::Write(write) => write.ops,
+            _ => Vec::new(),
+        });
+        let mut topologies = ops.filter_map(|op| match op {
+            Op::Set(_, Record::Topology(next), _) => Some(*next),
+            _ => None,
+        });
+        let Some(next) = topologies.next() else { return };
+        *world.topology() = next;
+    }
+    panic!("topology keeps changing");
+}
+
+/// Returns why a site switchover is not ready, or nothing.
+fn obstacle(world: &mut World) -> String {
+    settle(world);
+    world.step().link.unwrap().obstacle.unwrap_or_default()
+}
+
+/// Returns the server to which the leader changes its source.
+fn next_feeder(world: &mut World) -> Option<String> {
+    world.step().outcome.actions.into_iter().find_map(|action| match action {
+        Action::Mysql(MysqlAction::FollowSource { address, via, .. }) => via.or(Some(address)),
+        _ => None,
+    })
+}
+
+fn replace_db8(world: &mut World) {
+    db8(world).server.as_mut().unwrap().server_uuid = uuid("db6");
+    source_topology(world).members.get_mut("db8").unwrap().server_uuid = uuid("db6");
+}
+
+type Change = fn(&mut World);
+
+/// What disqualifies db8, and whether it casts doubt on what db8 has passed on.
+const DISQUALIFICATIONS: [(Change, bool); 7] = [
+    (|w| report(db8(w), IneligibleKind::Filters), true),
+    (|w| report(db8(w), IneligibleKind::BinaryLog), true),
+    (|w| verify(source_topology(w), &["db8"], "app.t", true), true),
+    (
+        |w| {
+            let server = db8(w).server.as_mut().unwrap();
+            server.errant = format!("{}:1", uuid("db8")).parse().unwrap();
+            let (unacknowledged, why) = Default::default();
+            server.divergence = Some(DivergenceRecord { unacknowledged, why, copy: None, whole: true, error: None });
+        },
+        true,
+    ),
+    (|w| report(db8(w), IneligibleKind::SourceDelay), false),
+    (|w| db8(w).manually_fenced = true, false),
+    (|w| db8(w).server.as_mut().unwrap().healthy = false, false),
+];
+
+#[test]
+fn a_member_that_cannot_be_promoted_does_not_feed() {
+    assert_eq!(next_feeder(&mut fed()), None);
+    for (case, (disqualify, _)) in DISQUALIFICATIONS.into_iter().enumerate() {
+        let mut world = fed().with(disqualify);
+        assert_eq!(next_feeder(&mut world), Some(address("db9")), "{case}");
+        source(&mut world).agents.remove("db9");
+        assert_eq!(next_feeder(&mut world), Some(address("db7")), "{case}");
+    }
+}
+
+#[test]
+fn a_member_that_cannot_be_promoted_is_not_the_seeds_donor() {
+    let chosen = |mut world: World| {
+        *world.topology() = following(world.topology(), link(1, true), Data::Replace, "db1", Wall::default());
+        donor(&Context { view: &world.view, now: NOW }, None, None).unwrap().name
+    };
+    assert_eq!(chosen(fed()), address("db8"));
+    for (disqualify, _) in DISQUALIFICATIONS {
+        assert_eq!(chosen(fed().with(disqualify)), address("db9"));
+    }
+}
+
+#[test]
+fn a_feeders_defect_outlasts_its_repair_until_verify_has_passed() {
+    for (case, (disqualify, taints)) in DISQUALIFICATIONS.into_iter().enumerate() {
+        let mut world = fed().with(|w| verify(w.topology(), &["db1"], "", true)).with(disqualify).with(settle);
+        connect(&mut world, "db9");
+        settle(&mut world);
+        replace_db8(&mut world);
+        world.restart_agent();
+        let why = obstacle(&mut world);
+        assert_eq!(why.contains("db8") && why.contains("verify"), taints, "{case}: {why}");
+        verify(world.topology(), &["db1"], "", true);
+        assert_eq!(obstacle(&mut world), "", "{case}");
+    }
+}
+
+#[test]
+fn verify_proves_nothing_while_a_defective_server_still_feeds() {
+    let mut world = fed().with(|w| report(db8(w), IneligibleKind::Filters)).with(settle);
+    verify(world.topology(), &["db1"], "", true);
+    assert!(obstacle(&mut world).contains("verify"));
+}
+
+#[test]
+fn a_former_feeder_counts_until_it_has_reported_since() {
+    for (age, taints) in [(Duration::ZERO, false), (Duration::from_secs(2), true)] {
+        let mut world = fed().with(|w| connect(w, "db9"));
+        source(&mut world).agents.get_mut("db8").unwrap().first_seen = NOW - age;
+        assert_eq!(obstacle(&mut world), "");
+        report(db8(&mut world), IneligibleKind::Filters);
+        assert_eq!(obstacle(&mut world).contains("verify"), taints);
+    }
+}
+
+#[test]
+fn a_dead_feeder_casts_no_doubt_unless_it_is_replaced() {
+    let mut world = fed().with(|w| connect(w, "db9"));
+    source(&mut world).agents.remove("db8");
+    assert_eq!(obstacle(&mut world), "");
+    source_topology(&mut world).members.remove("db8");
+    assert!(obstacle(&mut world).contains("verify"));
+    // The leader has not seen why it was cloned.
+    assert!(obstacle(&mut fed().with(|w| connect(w, "db9")).with(replace_db8)).contains("verify"));
+}
+
+#[test]
+fn a_former_leader_has_fed_the_other_members() {
+    let mut world = fed().with(|w| w.topology().link.as_mut().unwrap().feeders.extend([uuid("db2")]));
+    world.agent("db2").ineligible = vec![Ineligibility::new(IneligibleKind::Filters, "why")];
+    let why = obstacle(&mut world);
+    assert!(why.contains("db2") && why.contains("verify"), "{why}");
+}
+
+#[test]
+fn a_primary_that_differs_from_its_replicas_has_rows_that_the_standby_lacks() {
+    let mut world = fed().with(|w| verify(source_topology(w), &["db8", "db9"], "app.t", true));
+    assert!(obstacle(&mut world).contains("verify"));
+}
+
+#[test]
+fn kept_data_is_not_ready_until_all_of_the_leaders_was_verified() {
+    let follow = |world: &mut World, link: Link, data| {
+        *world.topology() = following(world.topology(), link, data, "db1", Wall::default());
+        world.topology().link.as_mut().unwrap().local = Some(gtids(9));
+    };
+    let mut world = fed().with(|w| verify(w.topology(), &["db1"], "", true));
+    follow(&mut world, link(1, true), Data::Keep);
+    follow(&mut world, link(1, true), Data::Continue);
+    verify(world.topology(), &["db2"], "", true);
+    verify(world.topology(), &["db1"], "", false);
+    assert!(obstacle(&mut world).contains("mysql-ha-agent verify"));
+    verify(world.topology(), &["db1"], "", true);
+    follow(&mut world, link(1, true), Data::Continue);
+    assert_eq!(obstacle(&mut world), "");
+
+    let other = Link::new("other".into(), Remote::Server { address: address("db7") }, 1, true);
+    follow(&mut world, other, Data::Continue);
+    assert!(obstacle(&mut world).contains("mysql-ha-agent verify"));
+}
+
+#[test]
+fn a_standby_that_differs_is_never_ready() {
+    for name in ["db1", "db3"] {
+        let why = obstacle(&mut fed().with(|w| verify(w.topology(), &[name], "app.t", true)));
+        assert!(why.contains(name) && why.contains("app.t"), "{why}");
+    }
+}

@@ -1,0 +1,117 @@
+//! A standby vouches only for data that it has (`docs/guides/standby.md#the-standbys-data`).
+
+use support::test_bed::LIMIT;
+use support::{Cluster, ClusterOptions, Host, Kind, MYSQL_PORT, Sites, run_alone, wait_for};
+
+use super::bed::{Bed, command, command_on, follow_outside, head, options, start_empty, status};
+
+/// Returns the member of the source from which the standby's leader replicates.
+async fn feeder(sites: &Sites) -> &Host {
+    let sql = "SELECT HOST FROM performance_schema.replication_connection_configuration";
+    let address: String = head(&sites.west).await.value(sql).await;
+    sites.east.hosts.iter().find(|host| host.address.to_string() == address).expect("it is a member of the source")
+}
+
+/// Waits until the feeder is one of the source's replicas other than `former`, and returns it.
+async fn next_feeder<'a>(sites: &'a Sites, former: &str) -> &'a Host {
+    wait_for("another replica feeds the standby", LIMIT, async || match feeder(sites).await {
+        host if host.name == former || host.name == "db1" => Err(host.name.clone()),
+        host => Ok(host),
+    })
+    .await
+}
+
+/// Waits until a site switchover is not ready, for a reason with all of `parts`.
+async fn is_not_ready(cluster: &Cluster, parts: &[&str]) {
+    wait_for(&format!("{} is not ready: {parts:?}", cluster.options.name), LIMIT, async || {
+        let link = &status(&cluster.hosts[0]).await?["link"];
+        let why = link["obstacle"].as_str().filter(|_| link["switchover_ready"] == false).unwrap_or_default();
+        if parts.iter().all(|part| why.contains(part)) { Ok(()) } else { Err(link.to_string()) }
+    })
+    .await;
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_filter_on_the_feeder_is_remembered_after_its_clone() {
+    run_alone("standby_filter", async |sandbox| {
+        let bed = Bed::start(&sandbox, options()).await;
+        let (east, west) = (&bed.sites.east, &bed.sites.west);
+        let sound = next_feeder(&bed.sites, "").await;
+        command_on(east, &sound.name, "rejoin --clone").await.expect_code(0);
+        bed.ready().await;
+
+        let feeder = next_feeder(&bed.sites, "").await;
+        let filter = "CHANGE REPLICATION FILTER REPLICATE_IGNORE_TABLE = (app.t)";
+        // Its agent reports only when rows are missing already.
+        feeder.pause(Kind::Agent);
+        feeder.execute(&["STOP REPLICA SQL_THREAD", filter, "START REPLICA SQL_THREAD"]).await;
+        bed.writers.wait_for_acknowledged(20).await;
+        feeder.resume(Kind::Agent);
+        next_feeder(&bed.sites, &feeder.name).await;
+        command_on(east, &feeder.name, "rejoin --clone").await.expect_code(0);
+        for cluster in [east, west] {
+            is_not_ready(cluster, &[&feeder.name, "mysql-ha-agent verify"]).await;
+        }
+        let refused = command(west, "standby switchover --timeout 2s").await.expect_code(5);
+        assert!(refused.stderr.contains("verify"), "{refused:?}");
+
+        assert!(command(west, "verify").await.expect_code(1).stdout.contains("standby follow --clone"));
+        is_not_ready(east, &["differs", "app.t"]).await;
+        command(west, "standby follow --clone").await.expect_code(0);
+        bed.ready().await;
+        command(west, "standby switchover").await.expect_code(0);
+        bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_stray_write_on_the_feeder_is_not_hidden_by_an_empty_transaction() {
+    run_alone("standby_stray", async |sandbox| {
+        let bed = Bed::start(&sandbox, options()).await;
+        let (east, west) = (&bed.sites.east, &bed.sites.west);
+        let feeder = next_feeder(&bed.sites, "").await;
+        let insert = "INSERT INTO app.t (id) VALUES (1 << 40)";
+        feeder.pause(Kind::Agent);
+        feeder.execute(&["SET GLOBAL super_read_only=OFF", insert, "SET GLOBAL super_read_only=ON"]).await;
+        feeder.resume(Kind::Agent);
+        is_not_ready(west, &["has diverged"]).await;
+
+        // The GTIDs agree again, and the rows do not.
+        let next = format!("SET gtid_next='{}:1'", feeder.value::<String>("SELECT @@server_uuid").await);
+        head(east).await.execute(&[&next, "BEGIN", "COMMIT"]).await;
+        is_not_ready(west, &["had errant transactions", "mysql-ha-agent verify"]).await;
+        command(west, "verify").await.expect_code(1);
+
+        // The source's own comparison keeps the new clone from that replica.
+        command(east, "verify").await.expect_code(1);
+        command(west, "standby follow --clone").await.expect_code(0);
+        command(west, "verify").await.expect_code(0);
+        command_on(east, &feeder.name, "rejoin --clone").await.expect_code(0);
+        bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn data_from_before_the_gtids_blocks_the_cut_over() {
+    run_alone("standby_late_gtids", async |sandbox| {
+        let plain = ClusterOptions { hosts: 1, own_accounts: false, ..options() };
+        let sites = Sites::start(&sandbox, plain, ClusterOptions { hosts: 2, ..options() }).await;
+        let (old, west) = (sites.east.host("db1"), &sites.west);
+        // The schema `app` is in no binary log, and the server cannot be cloned.
+        old.execute(&["SET sql_log_bin=0", "DROP USER agent, repl", "DROP ROLE mysql_ha_agent"]).await;
+        assert_eq!(old.value::<String>("SELECT @@global.gtid_purged").await, "");
+        start_empty(west).await;
+        let follow = format!("standby follow {}:{MYSQL_PORT}", old.address);
+        assert!(follow_outside(west, old, &follow).await.stdout.contains("verify"));
+        is_not_ready(west, &["mysql-ha-agent verify"]).await;
+
+        old.execute(&["SET PERSIST super_read_only=ON"]).await;
+        assert!(command(west, "standby switchover").await.expect_code(5).stderr.contains("verify"));
+        let report = command(west, "verify").await.expect_code(1).stdout;
+        assert!(report.contains("schema app: it is missing") && report.contains("dump"), "{report}");
+        assert!(command(west, "standby switchover").await.expect_code(5).stderr.contains("differs"));
+    });
+}
