@@ -130,7 +130,7 @@ impl Obstacles {
 
     fn check_cluster(&mut self, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
         let Some(topology) = snapshot.topology.record() else { return };
-        if topology.is_degraded() || topology.durability.mode != DurabilityMode::Lossless {
+        if topology.durability.degraded || !topology.durability.has_sync_set() {
             self.add("replication is asynchronous or degraded", "restore semi-sync; see 'mysql-ha-agent status'");
         }
         // A replica has nothing to rewind, so it may feed unmanaged servers.

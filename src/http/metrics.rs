@@ -153,7 +153,7 @@ fn cluster_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
     let topology = ctx.topology().map(|node| &node.record);
     let epoch = topology.map(|topology| topology.epoch as f64);
     scrape.gauge("epoch", "The epoch, incremented by every promotion.", epoch);
-    let degraded = topology.map(|topology| topology.is_degraded());
+    let degraded = topology.map(|topology| topology.durability.degraded);
     scrape.gauge("degraded", "Whether a lossless cluster is running without semi-sync.", degraded);
     scrape.gauge("paused", "Whether automatic failover is paused.", Some(policy::paused_lease(&ctx)));
     let snapshot = &ctx.view.snapshot;

@@ -8,9 +8,7 @@ use crate::model::action::{Action, MysqlKind};
 use crate::model::facts::{Channel, ServerFacts};
 use crate::model::gtid::GtidSet;
 use crate::model::link::Link;
-use crate::model::records::{
-    AgentRecord, Durability, DurabilityMode, Intervals, Lease, Master, Member, ServerRecord, Topology, Vote,
-};
+use crate::model::records::{AgentRecord, Durability, Intervals, Lease, Master, Member, ServerRecord, Topology, Vote};
 use crate::model::results::ActionResults;
 use crate::model::server::{Heartbeat, Process};
 use crate::model::snapshot::{Session, Versioned};
@@ -301,10 +299,6 @@ impl<'a> Context<'a> {
     pub(crate) fn counted_by(&self) -> Option<Durability> {
         let topology = &self.topology()?.record;
         let mut durability = topology.durability.clone();
-        // No client has relied on a standby's acknowledgements, and the source has what the next leader lacks.
-        if !topology.is_lossless() {
-            durability.mode = DurabilityMode::Async;
-        }
         if self.never_enabled_writes() {
             durability.accept_any_boot();
         }
@@ -402,8 +396,7 @@ pub fn failsafe_deadline(ctx: &Context<'_>) -> Option<Moment> {
 /// Returns whether enough sync set members acknowledged the heartbeat in the current epoch.
 fn is_acknowledged(topology: &Topology, heartbeat: &Heartbeat) -> bool {
     let durability = &topology.durability;
-    durability.mode == DurabilityMode::Lossless
-        && !durability.degraded
+    durability.is_enforced()
         && !durability.sync.is_empty()
         && heartbeat.epoch == topology.epoch
         && member_acks(topology, heartbeat) >= durability.ack_count()

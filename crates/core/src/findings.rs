@@ -101,8 +101,8 @@ pub fn durability_differs<'a>(
         .map(|(name, settings)| format!("{name} {} with sync_replicas {}", settings.durability, settings.sync_replicas))
         .collect();
     let in_effect = match durability.mode {
-        DurabilityMode::Lossless => format!("lossless with failover.sync_replicas {}", durability.ack_count()),
         DurabilityMode::Async => "async".to_owned(),
+        _ => format!("lossless with failover.sync_replicas {}", durability.ack_count()),
     };
     let problem = "failover.durability is configured differently on some hosts";
     let hint = "use the same settings on every host and reload; the primary's settings apply";

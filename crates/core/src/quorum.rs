@@ -137,7 +137,8 @@ pub(super) fn check(counted: &[Lock<'_>], durability: &Durability, last_writer: 
     let votes = || counted.iter().map(|(_, lock)| &lock.record);
     let counts = |vote: &Vote| durability.retains_all(&vote.name, &vote.incarnation);
     let is_last_writer = |vote: &Vote| last_writer == Some(&vote.name);
-    if durability.mode == DurabilityMode::Async || votes().any(|vote| is_last_writer(vote) && counts(vote)) {
+    // The source has whatever the next leader of a standby lacks.
+    if durability.mode != DurabilityMode::Lossless || votes().any(|vote| is_last_writer(vote) && counts(vote)) {
         return Ok(());
     }
     if durability.degraded || durability.sync.is_empty() {

@@ -446,7 +446,7 @@ pub(crate) fn as_in_election(topology: &Topology) -> Topology {
 fn automatic_candidates<'a>(ctx: &Context<'a>, topology: &'a Topology, primary: &str) -> Vec<&'a AgentRecord> {
     let mut all = candidates(ctx, topology, primary);
     all.retain(|agent| agent.mode == Mode::Automatic);
-    if topology.durability.mode == DurabilityMode::Lossless || topology.standby().is_some() {
+    if topology.durability.has_sync_set() || topology.standby().is_some() {
         return all;
     }
     let lag = |agent: &AgentRecord| agent.server.as_ref()?.lag_ms;
@@ -474,7 +474,7 @@ fn would_be_lost(ctx: &Context<'_>, topology: &Topology) -> Option<u64> {
     if differing_data(ctx, topology).is_some() {
         return None;
     }
-    if topology.durability.mode == DurabilityMode::Lossless || topology.standby().is_some() {
+    if topology.durability.has_sync_set() || topology.standby().is_some() {
         return Some(0);
     }
     let primary = topology.primary.as_ref()?;
@@ -526,7 +526,7 @@ impl ExpectedVotes {
         let locks = self.locks();
         quorum::check_current(ctx, &locks).err().map(|shortfall| shortfall.to_string()).or_else(|| {
             let lacking = topology::not_received(topology, ctx, &locks);
-            (topology.durability.mode == DurabilityMode::Lossless && !lacking.is_empty())
+            (topology.durability.has_sync_set() && !lacking.is_empty())
                 .then(|| format!("no available server has the acknowledged transactions {lacking}"))
         })
     }

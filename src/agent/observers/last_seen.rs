@@ -20,7 +20,7 @@ use crate::os::mysqld::datadir::{self, DatadirError};
 use crate::os::mysqld::process::{FindError, Mysqld};
 use crate::store::{self, Persisted};
 use mysql_ha_core::model::facts::{ServerFacts, ServerFiles};
-use mysql_ha_core::model::records::{DurabilityMode, Role, Topology};
+use mysql_ha_core::model::records::{Role, Topology};
 use mysql_ha_core::model::server::Server;
 use mysql_ha_core::recovery::rewind::{FileId, LastSeen, WriteConditions};
 
@@ -143,9 +143,7 @@ fn last_seen(
     let as_primary = topology.filter(|topology| primary && topology.primary.as_deref() == Some(name));
     let wrote = match as_primary {
         Some(topology) => {
-            let durability = &topology.durability;
-            let lossless = durability.mode == DurabilityMode::Lossless && !durability.degraded;
-            Some(WriteConditions { epoch: topology.epoch, lossless, waited })
+            Some(WriteConditions { epoch: topology.epoch, lossless: topology.durability.is_enforced(), waited })
         }
         // Disabling semi-sync releases the waiting commits.
         None => before

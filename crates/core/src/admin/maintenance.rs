@@ -13,9 +13,7 @@ use crate::findings;
 use crate::model::action::{Op, Path, Purpose, Record};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
-use crate::model::records::{
-    AgentRecord, DurabilityMode, IneligibleKind, Maintenance, MemberState, Mode, Role, Topology,
-};
+use crate::model::records::{AgentRecord, IneligibleKind, Maintenance, MemberState, Mode, Role, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::voting::VotingRules;
 use crate::records::topology;
@@ -127,7 +125,7 @@ pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(),
             durability.ack_count()
         ));
     }
-    if lossless && durability.degraded {
+    if durability.degraded {
         return Err("durability is degraded; hint: try again when semi-sync has resumed".to_owned());
     }
     // A failover ignores the MySQL version of a non-sync member, and of the old primary.
@@ -214,10 +212,10 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
         // The sync set leaves out the primary's zone while the others suffice.
         agent.non_sync || (is_local && durability.sync.iter().all(is_remote) && durability.is_enough(others))
     };
-    if topology.is_degraded() && durability.is_enough(count_other_acknowledgers(snapshot, topology, primary)) {
+    if durability.degraded && durability.is_enough(count_other_acknowledgers(snapshot, topology, primary)) {
         return Some("semi-sync has not resumed yet".to_owned());
     }
-    (durability.mode == DurabilityMode::Lossless && !is_counted).then(|| format!("{name} is not in the sync set yet"))
+    (durability.has_sync_set() && !is_counted).then(|| format!("{name} is not in the sync set yet"))
 }
 
 /// Returns whether a member's agent reports a problem that waiting is unlikely to resolve.

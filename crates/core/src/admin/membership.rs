@@ -7,7 +7,7 @@ use crate::eligibility::non_sync;
 use crate::findings;
 use crate::model::action::{Op, Path, Purpose, Write};
 use crate::model::gtid::GtidSet;
-use crate::model::records::{DurabilityMode, Member, Topology};
+use crate::model::records::{Member, Topology};
 use crate::model::snapshot::{ClusterSnapshot, Versioned};
 use crate::recovery::preconditions::count_other_acknowledgers;
 
@@ -100,8 +100,7 @@ pub fn commits_would_block(me: &str, snapshot: &ClusterSnapshot) -> Option<Strin
     let topology = snapshot.topology.record()?;
     let durability = &topology.durability;
     let others = count_other_acknowledgers(snapshot, topology, me);
-    let waits = durability.mode == DurabilityMode::Lossless && !durability.degraded;
-    (waits && !durability.is_enough(others)).then(|| {
+    (durability.is_enforced() && !durability.is_enough(others)).then(|| {
         format!(
             "commits would block: {others} semi-sync replicas would remain, {} required \
              (failover.sync_replicas); \

@@ -7,7 +7,7 @@ use crate::eligibility::{non_sync, problems};
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::facts::IoThread;
 use crate::model::reason::Reason;
-use crate::model::records::{DurabilityMode, IneligibleKind, Role};
+use crate::model::records::{IneligibleKind, Role};
 use crate::recovery::preconditions;
 
 /// Keeps replica-side semi-sync on exactly while this server is in the sync set. Publishes the intent before enabling.
@@ -44,7 +44,7 @@ fn required_change(ctx: &Context<'_>) -> Option<bool> {
     if master.record.epoch != topology.epoch || !has_source || !ctx.healthy() {
         return None;
     }
-    let lossless = topology.durability.mode == DurabilityMode::Lossless;
+    let lossless = topology.durability.has_sync_set();
     let on = lossless && allowed(ctx);
     // Without the source plugin, semi-sync never activates and we would restart the IO thread endlessly.
     if on && ctx.agent(&master.record.name).is_some_and(|agent| problems::has(agent, IneligibleKind::SemiSync)) {
@@ -67,7 +67,7 @@ pub(crate) fn allowed(ctx: &Context<'_>) -> bool {
     let durability = ctx.topology().map(|topology| &topology.record.durability);
     // A detached replica must not end the degraded state.
     durability
-        .filter(|durability| !(durability.degraded && ctx.is_detached()))
+        .filter(|durability| durability.is_enforced() || !ctx.is_detached())
         .is_some_and(|durability| durability.counts_on(ctx.me()) && eviction::accounts_are_recorded(ctx, durability))
 }
 

@@ -156,7 +156,7 @@ fn member_to_evict<'a>(
     let durability = &topology.durability;
     let agents = &ctx.view.snapshot.agents;
     ctx.track(&mut state.absent, durability.sync.iter().filter(|name| !agents.contains_key(*name)));
-    if durability.degraded || policy::paused_lease(ctx) || ctx.view.snapshot.pause.present().is_some() {
+    if !durability.is_enforced() || policy::paused_lease(ctx) || ctx.view.snapshot.pause.present().is_some() {
         return None;
     }
     let absent_too_long =
@@ -249,8 +249,8 @@ fn is_safe_to_readmit(ctx: &Context<'_>, durability: &Durability, name: &str) ->
     let confirmed_off = agent.server.as_ref().is_some_and(|server| !server.acknowledges);
     match durability.mode {
         DurabilityMode::Async => true, // commits do not wait
-        DurabilityMode::Lossless if durability.sync.iter().any(|member| member == name) => durability.counts_on(name),
-        DurabilityMode::Lossless => confirmed_off,
+        _ if durability.sync.iter().any(|member| member == name) => durability.counts_on(name),
+        _ => confirmed_off,
     }
 }
 
@@ -346,7 +346,7 @@ pub(crate) fn describe_members(
         );
         (name.clone(), text)
     });
-    let absent = |name: &&String| durability.mode == DurabilityMode::Lossless && !agents.contains_key(*name);
+    let absent = |name: &&String| durability.has_sync_set() && !agents.contains_key(*name);
     let not_evictable = durability.retiring.iter().filter(absent).filter_map(|name| {
         let why = dedicated_accounts(topology, agents, name).err()?;
         let text = format!(

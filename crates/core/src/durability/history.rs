@@ -16,7 +16,7 @@ use crate::message::incident;
 use crate::model::action::{Action, Op, Purpose};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
-use crate::model::records::{DurabilityMode, Role, Topology};
+use crate::model::records::{Role, Topology};
 use crate::model::time::Moment;
 use crate::recovery::clone;
 
@@ -105,8 +105,8 @@ pub(crate) fn on_primary(ctx: &Context<'_>, history: &mut History, sync: &mut Sy
     if !(history.is_broken || unlogged || ctx.is_detached()) {
         return None;
     }
-    let lossless = topology.record.durability.mode == DurabilityMode::Lossless;
-    let must_block = lossless && !topology.record.durability.degraded && ctx.view.config.degrade.times.is_none();
+    let lossless = topology.record.is_lossless();
+    let must_block = topology.record.durability.is_enforced() && ctx.view.config.degrade.times.is_none();
     // A late acknowledgement for the deleted log releases the first new commits, which no replica has.
     let has_committed = unlogged || !ctx.facts()?.executed.is_empty();
     if must_block && !has_committed {
@@ -176,6 +176,6 @@ pub(crate) fn forced_target<'a>(ctx: &Context<'a>) -> Option<&'a str> {
 /// Returns the GTIDs to which the lease's watermark is cut after [`on_primary`] has discarded the old history.
 pub(crate) fn watermark_limit(ctx: &Context<'_>) -> Option<GtidSet> {
     let durability = &ctx.topology()?.record.durability;
-    let is_unprotected = durability.degraded || durability.mode == DurabilityMode::Async;
-    (is_unprotected && durability.floor.is_empty() && ctx.writable()).then_some(ctx.facts()?.executed.clone())
+    (!durability.is_enforced() && durability.floor.is_empty() && ctx.writable())
+        .then_some(ctx.facts()?.executed.clone())
 }

@@ -25,11 +25,10 @@ pub(super) fn as_lossless_primary<'a>(ctx: &Context<'a>) -> Option<&'a Versioned
 
 /// Like [`as_lossless_primary`], but also for the leader of a standby, which keeps a sync set ready.
 pub(super) fn as_lossless_leader<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<Topology>> {
-    let leads = |topology: &&Versioned<Topology>| {
-        let Topology { primary, durability, .. } = &topology.record;
-        primary.as_deref() == Some(ctx.me()) && durability.mode == DurabilityMode::Lossless
+    let leads = |node: &&Versioned<Topology>| {
+        node.record.primary.as_deref() == Some(ctx.me()) && node.record.durability.mode == DurabilityMode::Standby
     };
-    let standby = ctx.standby().and(ctx.own_master()).and(ctx.topology()).filter(leads);
+    let standby = ctx.own_master().and(ctx.topology()).filter(leads);
     standby.filter(|_| ctx.leased() && ctx.healthy()).or_else(|| as_lossless_primary(ctx))
 }
 

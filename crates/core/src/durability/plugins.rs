@@ -50,8 +50,8 @@ pub(crate) fn load(
     lift: bool,
 ) -> Option<MysqlAction> {
     let semi_sync = ctx.facts().filter(|_| ctx.healthy() && !ctx.view.server.manually_fenced)?.semi_sync;
-    let recorded_mode = ctx.topology()?.record.durability.mode;
-    let lossless = [recorded_mode, ctx.view.config.durability].contains(&DurabilityMode::Lossless);
+    let lossless =
+        ctx.topology()?.record.durability.has_sync_set() || ctx.view.config.durability == DurabilityMode::Lossless;
     if !lossless || (semi_sync.source.is_some() && semi_sync.replica.is_some()) {
         *state = None;
         return None;

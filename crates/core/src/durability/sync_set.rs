@@ -83,7 +83,7 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
         let text = format!("{recovered} is replicating and stays in the sync set");
         return Some(record_durability(topology, next, Vec::new(), text));
     }
-    if durability.degraded {
+    if !durability.is_enforced() {
         let name = durability.sync.iter().find(|name| durability.counts_on(name) && leaves_degraded(ctx, name))?;
         let mut next = durability.clone();
         next.retiring.push(name.clone());
@@ -126,8 +126,8 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     Some(record_durability(topology, next, Vec::new(), text))
 }
 
-/// Returns whether a member may leave the sync set of a degraded primary without a substitute. No commit waits for it,
-/// elections need the last writer, and restoring semi-sync records a new floor.
+/// Returns whether a member may leave the sync set of a degraded primary or a standby without a substitute. No commit
+/// waits for it, no election needs its vote, and restoring semi-sync records a new floor.
 fn leaves_degraded(ctx: &Context<'_>, name: &str) -> bool {
     let is_off = ctx.facts().is_some_and(|facts| facts.semi_sync.source.is_none_or(|source| !source.on));
     let is_standing_by = ctx.standby().is_some() && non_sync::is_configured(&ctx.view.snapshot, name);
@@ -139,10 +139,12 @@ pub(crate) fn remove(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     let topology = as_lossless_leader(ctx)?;
     let durability = &topology.record.durability;
     let confirmed =
-        durability.retiring.iter().filter(|name| !durability.degraded || leaves_degraded(ctx, name)).find_map(|name| {
-            let agent = ctx.view.snapshot.agents.get(name)?;
-            (!agent.record.server.as_ref()?.acknowledges).then_some((name, agent))
-        });
+        durability.retiring.iter().filter(|name| durability.is_enforced() || leaves_degraded(ctx, name)).find_map(
+            |name| {
+                let agent = ctx.view.snapshot.agents.get(name)?;
+                (!agent.record.server.as_ref()?.acknowledges).then_some((name, agent))
+            },
+        );
     let Some((name, agent)) = confirmed else {
         state.confirmed = None;
         return None;
@@ -159,7 +161,7 @@ pub(crate) fn remove(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     }
     let mut next = durability.clone();
     next.forget(name);
-    if !durability.degraded {
+    if durability.is_enforced() {
         // The heartbeat counts only if semi-sync was enforced throughout
         // (`docs/internals/hazards.md#9-semi-sync-fallback`).
         let is_enforced = ctx.facts()?.semi_sync.waits_for(durability.ack_count());

@@ -20,7 +20,7 @@ use crate::decision::Outcome;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
-use crate::model::records::{DurabilityMode, Report, Role, Topology};
+use crate::model::records::{Report, Role, Topology};
 use crate::model::time::Moment;
 
 /// How long a disconnected replica still counts. Longer than the ten minutes for which MySQL 8.4 retries by default.
@@ -64,7 +64,7 @@ impl Tracker {
         let (Some(topology), Some((facts, read_at))) = (ctx.topology(), &ctx.view.server.facts) else { return };
         let (topology, before) = (&topology.record, self.replicas.clone());
         let connected = connected(ctx);
-        let guards_commits = is_lossless(topology) && !topology.durability.degraded && is_writer(ctx, topology);
+        let guards_commits = topology.durability.is_enforced() && is_writer(ctx, topology);
         self.replicas.retain(|id, disconnected| {
             let since = *disconnected.get_or_insert(*read_at);
             let reconfigured = facts.dump_threads.iter().any(|thread| thread.replica == *id && !thread.semi_sync);
@@ -115,10 +115,6 @@ fn grace(ctx: &Context<'_>) -> Duration {
     ctx.view.config.heartbeat_interval / 2
 }
 
-fn is_lossless(topology: &Topology) -> bool {
-    topology.durability.mode == DurabilityMode::Lossless
-}
-
 fn is_writer(ctx: &Context<'_>, topology: &Topology) -> bool {
     topology.last_writer.as_deref() == Some(ctx.me())
 }
@@ -126,7 +122,7 @@ fn is_writer(ctx: &Context<'_>, topology: &Topology) -> bool {
 /// Also runs on replicas, so that a promotion starts with the right count. Members are ignored there: a former primary
 /// still lists the dump thread of its successor for a while.
 fn connected(ctx: &Context<'_>) -> BTreeMap<String, String> {
-    let topology = ctx.topology().map(|node| &node.record).filter(|topology| is_lossless(topology));
+    let topology = ctx.topology().map(|node| &node.record).filter(|topology| topology.durability.has_sync_set());
     let Some((topology, facts)) = topology.zip(ctx.facts()) else { return BTreeMap::new() };
     let expected = |uuid: &str| match is_writer(ctx, topology) {
         true => in_sync_set(topology, uuid),

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::policy;
 use crate::context::Context;
 use crate::model::finding::Finding;
-use crate::model::records::{AgentRecord, DurabilityMode, Member, Topology};
+use crate::model::records::{AgentRecord, Member, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 
 /// Returns whether a member has `replica.sync: false` or is in maintenance. Without an agent, `topology` has the
@@ -71,7 +71,7 @@ pub(crate) fn all_vote(snapshot: &ClusterSnapshot, target: &str, force: bool) ->
 pub(crate) fn why_commits_would_block(ctx: &Context<'_>, topology: &Topology, to: &str) -> Option<String> {
     let (snapshot, durability) = (&ctx.view.snapshot, &topology.durability);
     let primary = topology.primary.as_deref().filter(|primary| is_outside(snapshot, primary))?;
-    let waits = durability.mode == DurabilityMode::Lossless && !durability.degraded && ctx.agent(to)?.never_degrades;
+    let waits = durability.is_enforced() && ctx.agent(to)?.never_degrades;
     let may_acknowledge = |name: &&String| {
         *name != to && !is_outside(snapshot, name) && ctx.server_of(name).is_some_and(|server| server.healthy)
     };

@@ -320,7 +320,7 @@ fn foreign_address(ctx: &Context<'_>, facts: &ServerFacts) -> Option<(Ineligible
 
 /// In `lossless` mode, `MysqlAction::EnableWrites` fails without the semi-sync source plugin.
 fn semi_sync_unavailable(ctx: &Context<'_>, facts: &ServerFacts) -> Option<String> {
-    let lossless = ctx.topology()?.record.durability.mode == DurabilityMode::Lossless;
+    let lossless = ctx.topology()?.record.durability.has_sync_set();
     (lossless && facts.semi_sync.source.is_none()).then(|| findings::semi_sync_missing().into())
 }
 

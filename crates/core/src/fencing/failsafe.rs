@@ -65,7 +65,6 @@ use crate::decision::Outcome;
 use crate::model::action::{Action, MysqlKind};
 use crate::model::facts::IoThread;
 use crate::model::gtid::GtidSet;
-use crate::model::records::DurabilityMode;
 use crate::model::time::{Moment, milliseconds};
 use crate::model::timing::failsafe_window;
 use crate::quorum::{self, Lock};
@@ -137,8 +136,7 @@ pub(crate) struct ReachabilityChecks {
 /// Returns the failsafe window to record in our lease, or zero if the failsafe does not apply.
 pub(crate) fn window(ctx: &Context<'_>) -> Duration {
     let config = &ctx.view.config;
-    let lossless =
-        ctx.view.snapshot.last_topology().is_some_and(|last| last.durability.mode == DurabilityMode::Lossless);
+    let lossless = ctx.view.snapshot.last_topology().is_some_and(|last| last.durability.has_sync_set());
     let (true, true, Some((_, session_timeout))) = (config.failsafe, lossless, ctx.connected()) else {
         return Duration::ZERO;
     };

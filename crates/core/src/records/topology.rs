@@ -82,7 +82,7 @@ pub(crate) fn handed_over(topology: &Topology, ctx: &Context<'_>, handover: Hand
     let may_join = !ctx.member().is_some_and(|member| member.non_sync);
     let durability = &mut next.durability;
     let others = durability.sync.iter().filter(|name| **name != handover.to).count();
-    if durability.mode == DurabilityMode::Lossless && !durability.is_enough(others) && may_join {
+    if durability.has_sync_set() && !durability.is_enough(others) && may_join {
         durability.sync.push(ctx.me().to_owned());
         durability.floor = handover.final_set.clone();
     }
@@ -148,7 +148,9 @@ fn evicted_by_others(topology: &Topology, ctx: &Context<'_>) -> Vec<String> {
             && !confirmed_off(name)
     };
     match durability.mode {
-        DurabilityMode::Lossless => durability.evicted.keys().filter(counts).cloned().collect(),
+        DurabilityMode::Lossless | DurabilityMode::Standby => {
+            durability.evicted.keys().filter(counts).cloned().collect()
+        }
         DurabilityMode::Async => Vec::new(),
     }
 }
@@ -275,7 +277,7 @@ pub(crate) fn members_changed(
     next.filters = filters::to_record(&next, ctx);
     let own_uuid = next.members.get(ctx.me()).map(|member| member.server_uuid.clone());
     let durability = &mut next.durability;
-    if durability.mode == DurabilityMode::Lossless {
+    if durability.has_sync_set() {
         // Adding members is safe: the quorum grows with the sync set, so it still covers every earlier write.
         let joins = |(name, member): &(&String, &Member)| {
             // A replica that is too far behind for reads can still acknowledge.

@@ -39,9 +39,7 @@ use crate::eligibility::{candidates, feeders, problems};
 use crate::fencing::replaced;
 use crate::model::action::MysqlAction;
 use crate::model::facts::{Channel, IoThread, ServerFacts};
-use crate::model::records::{
-    AgentRecord, DurabilityMode, Member, Progress, RejoinProgress, RejoinRecord, SwitchoverRequest, Topology,
-};
+use crate::model::records::{AgentRecord, Member, Progress, RejoinProgress, RejoinRecord, SwitchoverRequest, Topology};
 use crate::model::rejoin::{CloneParams, CloneRecord, CloneState, Policy};
 use crate::model::remote::RemoteServer;
 use crate::model::server::Server;
@@ -120,9 +118,7 @@ pub(crate) fn is_relied_on(ctx: &Context<'_>, topology: &Topology) -> bool {
     let durability = &topology.durability;
     let listed = |names: &[String]| names.iter().any(|name| name == ctx.me());
     // While degraded, replica votes cannot elect anyone, and the primary has everything.
-    durability.mode == DurabilityMode::Lossless
-        && !durability.degraded
-        && (listed(&durability.sync) || listed(&durability.retiring))
+    durability.is_enforced() && (listed(&durability.sync) || listed(&durability.retiring))
 }
 
 /// Returns why no kind of `rejoin` can start yet.

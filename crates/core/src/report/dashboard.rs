@@ -92,9 +92,8 @@ impl Dashboard {
             (count, _) => Notice::new(Level::Problem, &plural(count, "problem")),
         };
         let problems = problems.iter().map(|problem| Notice::new(Level::Problem, problem));
-        let active = status.topology.as_ref().filter(|topology| topology.standby().is_none());
-        let (durability, link) =
-            (active.map(|it| durability_tile(&it.durability)), status.link.as_ref().map(link_tile));
+        let durability = status.topology.as_ref().map(|topology| durability_tile(&topology.durability));
+        let link = status.link.as_ref().map(link_tile);
         Self {
             cluster: status.cluster.clone(),
             agent: agent.to_owned(),
@@ -157,6 +156,7 @@ fn durability_tile(durability: &Durability) -> Tile {
     let sync_set = format!("sync set: {sync_set}");
     let (level, suffix, details) = match durability.mode {
         DurabilityMode::Async => (Level::Normal, "", vec!["a failover can lose recent writes".to_owned()]),
+        DurabilityMode::Standby => (Level::Normal, "", vec!["lossless after a takeover".to_owned(), sync_set]),
         DurabilityMode::Lossless if durability.degraded => {
             (Level::Problem, ", DEGRADED", vec!["commits do not wait for replicas".to_owned(), sync_set])
         }

@@ -299,7 +299,7 @@ pub(super) fn topology_problem(topology: &Topology) -> Option<Finding> {
         "semi-sync resumes once enough replicas have been healthy for degrade.check_period × degrade.allow_times \
          (20 s by default)",
     );
-    findings::primary(topology).err().or(topology.is_degraded().then_some(degraded))
+    findings::primary(topology).err().or(topology.durability.degraded.then_some(degraded))
 }
 
 fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String> {

@@ -12,7 +12,7 @@ use crate::model::action::{MysqlAction, MysqlKind, Op, Path, Purpose, Record};
 use crate::model::gtid::GtidSet;
 use crate::model::link::Link;
 use crate::model::reason::Reason;
-use crate::model::records::{Progress, Role, SwitchoverRequest};
+use crate::model::records::{DurabilityMode, Progress, Role, SwitchoverRequest};
 use crate::model::snapshot::Versioned;
 use crate::records::ownership::{own_lease, own_master, write_lease};
 use crate::records::topology;
@@ -129,7 +129,11 @@ fn claim(
     let (epoch, durability) = (next.epoch, &before.durability);
     next.link = Some(sides::activated(link, ctx.view.server.remote.counterpart(link)));
     next.forced = next.forced.max(matches!(mandate, Mandate::Forced).then_some(epoch));
-    next.durability.degraded &= ctx.view.config.degrade.times.is_some()
+    if durability.has_sync_set() {
+        next.durability.mode = DurabilityMode::Lossless;
+    }
+    next.durability.degraded = durability.has_sync_set()
+        && ctx.view.config.degrade.times.is_some()
         && !durability.is_enough(acknowledging_members(ctx, durability).count());
     let mut ops = vec![
         Op::set_topology(next, topology.version),

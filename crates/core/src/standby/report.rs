@@ -9,7 +9,6 @@ use crate::message::{describe_errant, plural};
 use crate::model::action::MysqlKind;
 use crate::model::facts::{Channel, IoThread};
 use crate::model::link::{Link, LinkReport};
-use crate::model::records::DurabilityMode;
 use crate::model::time::milliseconds;
 use crate::recovery::errant;
 
@@ -136,7 +135,7 @@ fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<Str
         return Some(format!("{name} has yet to receive the GTIDs of {count} from before the link"));
     }
     let count = acknowledging_members(ctx, durability).count();
-    (durability.mode == DurabilityMode::Lossless && !durability.is_enough(count)).then(|| {
+    (durability.has_sync_set() && !durability.is_enough(count)).then(|| {
         format!("{count} of {} required replicas of the standby could acknowledge commits", durability.ack_count())
     })
 }

@@ -7,7 +7,7 @@ use crate::model::action::{Op, Purpose};
 use crate::model::gtid::GtidSet;
 use crate::model::link::Link;
 use crate::model::reason::Reason;
-use crate::model::records::{DurabilityMode, MemberState, Role, Topology};
+use crate::model::records::{MemberState, Role, Topology};
 use crate::model::time::Wall;
 
 /// Returns our side after a look at the `other`. `None` if it stays as it is.
@@ -43,8 +43,7 @@ pub fn activated(own: &Link, other: Option<&Link>) -> Link {
 /// Returns `topology` as a standby with this side of a link. A primary stays on as the leader.
 pub fn as_standby(topology: &Topology, link: Link, reason: Reason, since: Wall) -> Topology {
     let mut next = Topology { link: Some(link), reason, since, draining: false, ..topology.clone() };
-    // No commit waits for a replica. The sync set is kept, so that the first commit after a takeover need not wait.
-    next.durability.degraded = next.durability.mode == DurabilityMode::Lossless;
+    next.durability.stand_by();
     if let Some(leader) = topology.primary.as_ref().and_then(|name| next.members.get_mut(name)) {
         leader.state = MemberState::Read;
     }

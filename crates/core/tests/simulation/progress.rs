@@ -110,7 +110,7 @@ impl World {
 
         let durability = &topology.durability;
         let channel = server.channel.as_ref().filter(|channel| channel.source == primary);
-        if let Some(channel) = channel.filter(|_| durability.mode == DurabilityMode::Lossless) {
+        if let Some(channel) = channel.filter(|_| durability.has_sync_set()) {
             duties.extend((server.replica_enabled && !durability.counts_on(name)).then_some(Duty::DisableAcks(i)));
             // A pending clone or an unrecorded account withdraws the intent.
             let intends = agent.decision.as_ref().is_some_and(|decision| decision.may_acknowledge);

@@ -72,6 +72,17 @@ pub enum DurabilityMode {
     Lossless,
     /// Bounded and reported loss.
     Async,
+    /// A `lossless` cluster while it is a standby. It has no commits to protect, and keeps a sync set for a takeover.
+    /// This cannot be configured.
+    #[serde(skip_deserializing)]
+    Standby,
+}
+
+fn recorded_mode<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<DurabilityMode, D::Error> {
+    match String::deserialize(deserializer)?.as_str() {
+        "standby" => Ok(DurabilityMode::Standby),
+        mode => DurabilityMode::deserialize(serde::de::value::StrDeserializer::new(mode)),
+    }
 }
 
 impl fmt::Display for DurabilityMode {
@@ -79,6 +90,7 @@ impl fmt::Display for DurabilityMode {
         f.write_str(match self {
             Self::Lossless => "lossless",
             Self::Async => "async",
+            Self::Standby => "standby",
         })
     }
 }
@@ -167,6 +179,7 @@ impl Default for Intervals {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Durability {
     /// The mode recorded by the holder of `master`. It overrides each candidate's own configuration.
+    #[serde(deserialize_with = "recorded_mode")]
     pub mode: DurabilityMode,
     /// `lossless` has degraded to asynchronous replication, so automatic failover is off.
     #[serde(default)]
@@ -214,6 +227,25 @@ impl Durability {
         }
     }
 
+    /// Returns true if commits wait for the sync set.
+    #[must_use]
+    pub fn is_enforced(&self) -> bool {
+        self.mode == DurabilityMode::Lossless && !self.degraded
+    }
+
+    /// Returns true if a sync set is kept.
+    #[must_use]
+    pub fn has_sync_set(&self) -> bool {
+        self.mode != DurabilityMode::Async
+    }
+
+    /// Makes this the record of a standby.
+    pub fn stand_by(&mut self) {
+        if self.has_sync_set() {
+            (self.mode, self.degraded) = (DurabilityMode::Standby, false);
+        }
+    }
+
     /// Returns the ack count, which is at least 1.
     #[must_use]
     pub fn ack_count(&self) -> u32 {
@@ -235,8 +267,10 @@ impl Durability {
     /// Returns true if these settings are in effect. The ack count is irrelevant in `async` mode.
     #[must_use]
     pub fn matches(&self, durability_settings: &DurabilitySettings) -> bool {
-        self.mode == durability_settings.durability
-            && (self.mode == DurabilityMode::Async || self.sync_replicas == durability_settings.sync_replicas)
+        match durability_settings.durability {
+            DurabilityMode::Async => !self.has_sync_set(),
+            _ => self.has_sync_set() && self.sync_replicas == durability_settings.sync_replicas,
+        }
     }
 
     /// Removes a member from the sync set. Its account locks stay recorded.
@@ -361,6 +395,10 @@ impl<'de> Deserialize<'de> for Topology {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut topology = Topology::deserialize(deserializer)?;
         topology.primary = topology.link.as_mut().and_then(|link| link.leader.take()).or(topology.primary);
+        // 0.3.0 recorded a standby as `lossless` and `degraded`.
+        if topology.standby().is_some() {
+            topology.durability.stand_by();
+        }
         Ok(topology)
     }
 }
@@ -414,16 +452,10 @@ impl Topology {
         self.primary.as_ref().filter(|_| self.standby().is_none())
     }
 
-    /// Returns true if clients rely on this cluster's acknowledgements. A standby keeps its mode only for a takeover.
+    /// Returns true if clients rely on this cluster's acknowledgements.
     #[must_use]
     pub fn is_lossless(&self) -> bool {
-        self.durability.mode == DurabilityMode::Lossless && self.standby().is_none()
-    }
-
-    /// Returns true if the cluster accepts writes without the protection of `lossless`. A standby accepts none.
-    #[must_use]
-    pub fn is_degraded(&self) -> bool {
-        self.durability.degraded && self.standby().is_none()
+        self.durability.mode == DurabilityMode::Lossless
     }
 
     /// Returns the name of the role that [`Self::primary`] has.

@@ -245,7 +245,7 @@ pub(super) fn mandate<'a>(
     await_likely_voters(candidate, election)?;
     let mode = topology.record.durability.mode;
     let missing = topology::not_received(&topology.record, ctx, votes).subtract(&facts.received());
-    if mode == DurabilityMode::Lossless && !missing.is_empty() {
+    if mode != DurabilityMode::Async && !missing.is_empty() {
         return Err(Phase::BehindWatermark(missing));
     }
     election.take_lead(ctx.now);

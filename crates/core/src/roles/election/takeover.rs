@@ -17,7 +17,7 @@ use crate::local_state::LocalState;
 use crate::message::incident;
 use crate::model::action::{MysqlAction, MysqlKind, Op, Path, Purpose};
 use crate::model::reason::Reason;
-use crate::model::records::{DurabilityMode, Lease, Role};
+use crate::model::records::{Lease, Role};
 use crate::model::rule::Rule;
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
@@ -112,8 +112,7 @@ fn revocable_lease<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<Lease>> {
     let opted_in = ctx.view.config.fast_takeover && record.overdue_ms > 0;
     let published = record.epoch == topology.epoch && topology.last_writer.as_ref() == Some(&record.name);
     let in_use = record.writes_enabled && !record.released && record.paused.is_none();
-    let needs_acks = durability.mode == DurabilityMode::Lossless && !durability.degraded;
-    (opted_in && published && in_use && needs_acks).then_some(lease)
+    (opted_in && published && in_use && durability.is_enforced()).then_some(lease)
 }
 
 fn check(ctx: &Context<'_>, checks: &mut Checks, primary: &str) -> Option<Outcome> {

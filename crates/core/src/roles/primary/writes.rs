@@ -11,7 +11,7 @@ use crate::flushing;
 use crate::local_state::LocalState;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::reason::Reason;
-use crate::model::records::{DurabilityMode, Role, Topology};
+use crate::model::records::{Role, Topology};
 use crate::model::time::Moment;
 use crate::model::view::LocalLease;
 use crate::retry;
@@ -68,10 +68,8 @@ pub(super) fn enable(
 
 fn enable_action(ctx: &Context<'_>, local: &LocalState, lease: &LocalLease, topology: &Topology) -> MysqlAction {
     let durability = &topology.durability;
-    let acknowledgements = match durability.mode {
-        DurabilityMode::Lossless if !durability.degraded => local.unmanaged.ack_count(durability.sync_replicas),
-        _ => 0,
-    };
+    let acknowledgements =
+        if durability.is_enforced() { local.unmanaged.ack_count(durability.sync_replicas) } else { 0 };
     // A paused lease is long. Limit the deadline so that an old decision cannot take effect
     // (`docs/internals/hazards.md#14-late-write-enable`).
     let end = lease.until - ctx.view.config.fencing_budget;

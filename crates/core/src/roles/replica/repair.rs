@@ -31,7 +31,7 @@ use crate::message::record_incident;
 use crate::model::action::MysqlKind;
 use crate::model::facts::{IoThread, has_data_conflict};
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, DurabilityMode, IneligibleKind, Maintenance, Role};
+use crate::model::records::{AgentRecord, IneligibleKind, Maintenance, Role};
 use crate::retry::{self, Retry, TRIES};
 
 /// Returns the fault to repair and its description.
@@ -123,7 +123,7 @@ pub(super) fn respect_until() -> Outcome {
 pub(super) fn backup_hold(server: Available<'_>) -> Option<String> {
     let Available { ctx, topology, upstream, .. } = server;
     let text = problems::stopped_for_backup(ctx)?;
-    let is_needed = topology.durability.mode == DurabilityMode::Lossless
+    let is_needed = topology.durability.has_sync_set()
         && !non_sync::is_local_outside(ctx)
         && !others_will_attach(ctx, &upstream.primary.name);
     (!is_needed || is_receiving(server)).then_some(text)
