@@ -75,20 +75,23 @@ impl ControlLoop {
                 self.mark_managed(&view, server_uuid);
             }
             self.set_failsafe_deadline(step.decision.acknowledged_until);
+            // A hook that a command starts takes its environment from this snapshot.
+            let cooldown = self.dispatcher.cooldown_end(&view, at);
+            let cycle = Arc::new(LoopSnapshot { view, decision: step.decision.clone(), at, cooldown });
+            self.snapshots.send_replace(Some(cycle.clone()));
+            let view = &cycle.view;
             if let Err(refusal) = step.commands.into_iter().try_for_each(|command| self.execute(command)) {
                 return refusal;
             }
             notifier.cycle_completed(now());
-            changes.observe(&view, &self.shared.metrics);
+            changes.observe(view, &self.shared.metrics);
             let epoch = view.snapshot.topology.record().map(|topology| topology.epoch);
             epoch.into_iter().for_each(super::reporting::log::in_epoch);
             log.record(&step.decision, step.write_deferred, epoch.unwrap_or(0), &notifier, at);
-            self.decisions.send_replace(Some(Arc::new(step.decision.clone())));
+            self.decisions.send_replace(Some(Arc::new(step.decision)));
             if step.renew {
                 let _ = self.renew.try_send(());
             }
-            let (cooldown, decision) = (self.dispatcher.cooldown_end(&view, at), step.decision);
-            self.snapshots.send_replace(Some(Arc::new(LoopSnapshot { view, decision, at, cooldown })));
             tokio::select! {
                 _ = self.snapshot.changed() => {}
                 _ = self.lease.changed() => {}
