@@ -502,7 +502,8 @@ pub enum StandbyCommand {
 
     /// Make this standby the active cluster after the loss of its source
     ///
-    /// Refused while a server of the source is reachable and writable.
+    /// Refused while a server of the source is reachable and writable. Waits a minute if the source's agents cannot
+    /// confirm that they will enable no writes.
     Promote {
         /// Accept the loss of whatever this standby has not received
         #[arg(long)]
@@ -518,7 +519,7 @@ pub enum StandbyCommand {
     /// Make sure that the standby was not promoted, or both clusters will be writable.
     Override,
 
-    /// Make this active cluster forget its standby
+    /// Make this active cluster forget its standby, or the old server after a cut-over
     Remove,
 }
 

@@ -315,6 +315,7 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         non_sync: false,
         replica_source: None,
         never_degrades: false,
+        standby_grace_s: None,
         login_denied: false,
         rotation: None,
         fingerprints: Default::default(),

@@ -188,6 +188,8 @@ pub struct Decision {
     pub leads_standby: bool,
     /// The state of the cluster's link, on the holder of the lease.
     pub link: Option<LinkReport>,
+    /// For how much longer this agent could enable writes, while the standby does not answer it.
+    pub standby_grace: Option<Duration>,
     /// How long commits should wait ([`crate::flow_control`]).
     pub commit_delay: Duration,
     /// Whether to record `writes_enabled` in the lease.

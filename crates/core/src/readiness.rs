@@ -63,6 +63,8 @@ pub enum Readiness {
     Unproven,
     /// `lossless`: the next primary would have too few replicas, and may not degrade.
     WouldBlock,
+    /// A candidate would have to ask the standby, which does not answer it.
+    AwaitingStandby,
 }
 
 impl Readiness {
@@ -188,6 +190,10 @@ fn missing_proof(ctx: &Context<'_>) -> Option<(Readiness, String)> {
     let (snapshot, candidates) = (&ctx.view.snapshot, automatic_candidates(ctx, topology, primary));
     // Any of them may win.
     for agent in &candidates {
+        if agent.standby_grace_s.is_some_and(|left| left <= failover_time(ctx).unwrap_or_default().as_secs()) {
+            let text = format!("{} would enable no writes without an answer from the standby", agent.name);
+            return Some((Readiness::AwaitingStandby, text));
+        }
         if let Some(found) = rehearsals::obstacle(snapshot, &agent.name) {
             return Some((if found.refused { Readiness::LoginRefused } else { Readiness::Unproven }, found.why));
         }
@@ -379,7 +385,7 @@ fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>, cooldown
         Readiness::Paused => "automatic failover is paused",
         Readiness::Degraded => "durability is degraded: acknowledged writes may exist only on the primary",
         Readiness::UnmanagedReplica => "writes acknowledged only by an unmanaged semi-sync replica would be lost",
-        Readiness::LoginRefused | Readiness::Unproven | Readiness::WouldBlock => {
+        Readiness::LoginRefused | Readiness::Unproven | Readiness::WouldBlock | Readiness::AwaitingStandby => {
             return missing_proof(ctx).map(|(_, text)| text).unwrap_or_default();
         }
         Readiness::NoCandidate => "no replica is eligible for promotion",

@@ -14,7 +14,7 @@ use crate::mysql::connection::LazyConnection;
 use crate::mysql::peer;
 use crate::os::clock;
 use crate::zookeeper::tree::Tree;
-use crate::zookeeper::viewer::Viewer;
+use crate::zookeeper::viewer;
 use mysql_ha_core::model::link::Remote;
 use mysql_ha_core::model::records::Progress;
 use mysql_ha_core::model::remote::RemoteView;
@@ -26,10 +26,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The same for an outside server during a cut-over, when writes are down.
 const CUT_OVER_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Returns the other side, unless it is an outside server that this cluster has replaced.
 fn watched(snapshot: &ClusterSnapshot) -> Option<(String, Remote)> {
-    let link = snapshot.last_topology()?.link.as_ref().filter(|link| link.standby || link.remote.is_cluster())?;
-    Some((link.id.clone(), link.remote.clone()))
+    snapshot.last_topology()?.link.as_ref().map(|link| (link.id.clone(), link.remote.clone()))
 }
 
 /// Maintains `Server::remote` until the program ends. `configs` has the current secrets.
@@ -66,7 +64,7 @@ fn store(ctx: &TaskContext, view: Result<RemoteView, String>) {
 
 async fn watch_cluster(ctx: &TaskContext, config: Config) {
     let session = coordination::connect(&config, false);
-    let viewer = Viewer::of_published(&session, Tree::new(&config.zookeeper.root, &config.cluster), clock::now);
+    let viewer = viewer::watch_cluster(&session, Tree::new(&config.zookeeper.root, &config.cluster), clock::now);
     let (synced, mut synced_at) = watch::channel(None);
     // A watch shows changes, but only a sync shows that none was missed.
     let sync = async {

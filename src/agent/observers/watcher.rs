@@ -297,6 +297,7 @@ mod tests {
             lag: decision::Lag::ByHeartbeat(Duration::from_secs(1)),
             leads_standby: false,
             link: None,
+            standby_grace: None,
             commit_delay: Duration::ZERO,
             want_writes_enabled: true,
             may_acknowledge: false,

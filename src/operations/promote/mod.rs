@@ -415,7 +415,7 @@ fn describe_timeout(tree: &Tree, request: &SwitchoverRequest) -> String {
 
 /// Tries twice, because the primary may just have added `attach`. Once it has released the role, a result will follow.
 /// Returns whether our answer is the one that was stored.
-async fn withdraw(tree: &Tree, request: &SwitchoverRequest, detail: String) -> bool {
+pub(super) async fn withdraw(tree: &Tree, request: &SwitchoverRequest, detail: String) -> bool {
     let mut ours = None;
     for _ in 0..2 {
         let snapshot = tree.now();

@@ -18,7 +18,7 @@ fn has_writer(snapshot: &ClusterSnapshot) -> bool {
 /// Returns the link of an active cluster.
 fn active_link(topology: &Topology) -> Result<Link, String> {
     match &topology.link {
-        Some(link) if !link.standby && link.remote.is_cluster() => Ok(link.clone()),
+        Some(link) if !link.standby && link.remote != Remote::Removed => Ok(link.clone()),
         Some(link) if link.standby => Err(format!(
             "this cluster is the standby of {}; hint: to make it writable, run 'mysql-ha-agent standby switchover' or \
              'standby promote'",
@@ -28,7 +28,7 @@ fn active_link(topology: &Topology) -> Result<Link, String> {
     }
 }
 
-/// Lets a cluster that was wholly down enable writes without an answer from its standby.
+/// Lets a cluster enable writes without an answer from its standby.
 pub(crate) async fn override_standby(config: &Config) -> Result<String, ExitMessage> {
     let tree = session::open(config).await?;
     let change = |topology: &Topology| {
@@ -45,7 +45,7 @@ pub(crate) async fn override_standby(config: &Config) -> Result<String, ExitMess
         .to_owned())
 }
 
-/// Makes the active cluster forget its standby.
+/// Makes the active cluster forget its standby, or the outside server that it has replaced.
 pub(crate) async fn remove(config: &Config) -> Result<String, ExitMessage> {
     let tree = session::open(config).await?;
     let change = |topology: &Topology| {
@@ -59,7 +59,7 @@ pub(crate) async fn remove(config: &Config) -> Result<String, ExitMessage> {
         Ok(Topology { link: Some(link), ..topology.clone() })
     };
     update(&tree, change).await?;
-    Ok("this cluster has no standby now; one that still runs keeps replicating, and its promotion would not fence \
-        this cluster\n"
+    Ok("this cluster watches no other site now; a standby that still runs keeps replicating, and its promotion would \
+        not fence this cluster\n"
         .to_owned())
 }

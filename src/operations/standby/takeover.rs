@@ -1,5 +1,6 @@
 //! `standby switchover` and `standby promote`: make this standby the active cluster.
 
+use std::future::pending;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -8,6 +9,7 @@ use super::{source, update};
 use crate::config::Config;
 use crate::local_server::target::own_target;
 use crate::mysql::admin::standby;
+use crate::mysql::connection::error::code;
 use crate::mysql::connection::{LazyConnection, within};
 use crate::mysql::peer;
 use crate::operations::Reporter;
@@ -47,10 +49,12 @@ impl<'a> Standby<'a> {
     }
 
     /// Asks the primary or leader of `tree` to move the writes to this cluster, and waits until it has done its part.
+    /// The request is withdrawn if an `objection` comes first.
     async fn ask(
         config: &Config,
         tree: &mut Tree,
         (limit, force): (Duration, bool),
+        objection: impl Future<Output = String>,
         reporter: &dyn Reporter,
     ) -> Result<(), ExitMessage> {
         let snapshot = tree.now();
@@ -61,11 +65,20 @@ impl<'a> Standby<'a> {
         let request = promote::new_request(topology.epoch, from.to_owned(), to, limit, by);
         let request = SwitchoverRequest { site: true, force, ..request };
         promote::submit(tree, &request).await?;
-        let (result, _) = promote::await_result(tree, &request, limit, reporter).await;
+        let (result, _) = tokio::select! {
+            result = promote::await_result(tree, &request, limit, reporter) => result,
+            why = objection => {
+                promote::withdraw(tree, &request, why).await;
+                promote::await_result(tree, &request, limit, reporter).await
+            }
+        };
         match result.filter(|result| result.operation == request.operation) {
             Some(SwitchoverRequest { progress: Progress::Done, .. }) => Ok(()),
             Some(SwitchoverRequest { progress: Progress::Requested, .. }) => {
                 Err((Exit::No, format!("nothing has moved, because {from} has lost its role; hint: try again")))
+            }
+            Some(SwitchoverRequest { progress: Progress::Undone, detail, .. }) => {
+                Err((Exit::No, format!("rolled back, and {from} stays the primary: {detail}")))
             }
             Some(SwitchoverRequest { detail, .. }) => Err(refused(detail)),
             None => Err((
@@ -144,7 +157,9 @@ pub(crate) async fn switchover(
             let snapshot = other.now();
             match snapshot.topology.record().and_then(|it| it.link.as_ref()).filter(|it| it.id == standby.link.id) {
                 Some(side) if standby.link.offer(side).is_some() => {}
-                Some(side) if !side.standby => Standby::ask(config, &mut other, (limit, false), reporter).await?,
+                Some(side) if !side.standby => {
+                    Standby::ask(config, &mut other, (limit, false), pending(), reporter).await?
+                }
                 _ => return Err(refused(format!("{remote} is not this cluster's active side; hint: see 'status'"))),
             }
             Ok(format!("{}; {remote} is the standby\n", done(standby.await_writes(limit).await?)))
@@ -153,7 +168,7 @@ pub(crate) async fn switchover(
         Remote::Server { address } => {
             check_source_is_read_only(config, &standby.link).await?;
             let mut leader = standby.leader_connection()?;
-            Standby::ask(config, &mut standby.tree, (limit, false), reporter).await?;
+            Standby::ask(config, &mut standby.tree, (limit, false), pending(), reporter).await?;
             let done = done(standby.await_writes(limit).await?);
             standby
                 .verify_cut_over(address, &mut leader)
@@ -194,7 +209,17 @@ pub(crate) async fn promote(
     if !allow_data_loss {
         return Err(refused("this may lose acknowledged writes; hint: add --allow-data-loss"));
     }
-    Standby::ask(config, &mut standby.tree, (DEFAULT_TIMEOUT, true), reporter).await?;
+    // The source may come back during the wait, even if its ZooKeeper cannot be read from here.
+    let objection = async {
+        loop {
+            tokio::time::sleep(PROBE_TIMEOUT).await;
+            if let Err((_, why)) = check_source_is_read_only(config, &standby.link).await {
+                break why;
+            }
+        }
+    };
+    let limit = standby.link.grace() + DEFAULT_TIMEOUT;
+    Standby::ask(config, &mut standby.tree, (limit, true), objection, reporter).await?;
     let primary = standby.await_writes(DEFAULT_TIMEOUT).await?;
     Ok(match remote.is_cluster() {
         true => format!("{primary} is the primary; {remote} becomes read-only as soon as it reaches this cluster\n"),
@@ -232,6 +257,8 @@ async fn check_source_is_read_only(config: &Config, link: &Link) -> Result<Strin
                 return Err(refused(format!("the source is writable at {address}; hint: {hint}")));
             }
             Ok(_) => "read-only".to_owned(),
+            // A fence, which refuses every application.
+            Err(error) if error.code() == Some(code::OFFLINE_MODE) => "fenced".to_owned(),
             Err(error) => {
                 let is_running = greets || !error.is_unanswered();
                 let why = source::without_hint(error).trim_start_matches(&format!("{address}: ")).to_owned();

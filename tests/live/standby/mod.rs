@@ -4,6 +4,7 @@ mod bed;
 mod data;
 mod faults;
 mod setup;
+mod takeover;
 
 use std::time::{Duration, Instant};
 

@@ -273,6 +273,7 @@ impl Controller {
             lag,
             leads_standby: ctx.standby().is_some() && ctx.term().is_some(),
             link: ctx.link().and_then(|link| standby::report::of_holder(ctx, link, own_lag())),
+            standby_grace: self.local.witness.grace_left(ctx),
             suspects: match &self.state {
                 State::Replica(replica) => replica.checks.and_then(|checks| checks.suspects(ctx)),
                 _ => None,

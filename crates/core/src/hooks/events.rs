@@ -11,7 +11,7 @@ use crate::eligibility::policy;
 use crate::model::action::Demotion;
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, Topology};
+use crate::model::records::{AgentRecord, Progress, Topology};
 use crate::model::rule::Rule;
 use crate::model::time::Moment;
 
@@ -207,6 +207,10 @@ impl HookTracker {
 
     /// Returns the reason for promoting this server.
     pub fn cause(ctx: &Context<'_>) -> Reason {
+        if ctx.own_master().and(ctx.standby()).is_some() {
+            let request = ctx.view.snapshot.switchover.record().filter(|it| it.progress == Progress::Requested);
+            return if request.is_some_and(|it| it.force) { Reason::Forced } else { Reason::SiteSwitchover };
+        }
         let vacancy = ctx.topology().map(|node| &node.record).filter(|topology| topology.primary.is_none());
         vacancy.map_or(Reason::Switchover, |topology| topology.reason)
     }
@@ -233,6 +237,8 @@ impl HookTracker {
         // If the new primary is already published in this epoch, the old one is its predecessor.
         let primary = self.primary.as_ref().map(|(epoch, member)| (Some(*epoch), member));
         let old = match primary {
+            // The old primary is at the other site. A hook must not take an earlier leader for it.
+            _ if event == Event::PrePromote && ctx.own_master().and(ctx.standby()).is_some() => None,
             Some((at, member)) if at != Some(epoch) || new != Some(member.name.as_str()) => Some(member.clone()),
             _ => self.previous_primary.clone(),
         };

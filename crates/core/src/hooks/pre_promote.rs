@@ -2,6 +2,7 @@
 //!
 //! - In a switchover, the hook runs as soon as the request appears. The primary stays writable until the result is
 //!   published, so the hook adds no downtime and a veto changes nothing.
+//! - On the leader of a standby, it runs as soon as a request for a takeover appears at either site.
 //! - In an election, it runs once this agent leads with a quorum, in parallel with the catch-up.
 //! - It does not run when the last writer resumes its role, which is no role change (see
 //!   [`crate::eligibility::policy`]).
@@ -16,11 +17,15 @@ use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 use crate::retry;
 
+/// Evidence that `hooks.pre_promote` has approved, or does not apply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Approved(());
+
 /// Whether this server may be promoted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PrePromoteState<'a> {
     /// The promotion is allowed.
-    Approved,
+    Approved(Approved),
     /// The hook has not finished yet.
     Pending,
     /// The hook vetoed the promotion for this reason.
@@ -33,14 +38,11 @@ pub(crate) fn due(ctx: &Context<'_>, leading: Option<Moment>) -> Option<String> 
     if !ctx.view.config.pre_promote {
         return None;
     }
-    let asked = ctx.actions().pre_promote.as_ref();
-    if let Some(operation) = active_switchover(ctx) {
-        let known = asked.is_some_and(|asked| asked.occasion == operation);
-        return (!known).then(|| operation.to_owned());
-    }
-    let election_start = leading?;
-    let occasion = election_attempt(ctx).filter(|_| is_promotion(ctx))?;
-    let asked = asked.filter(|asked| asked.occasion == occasion && asked.at >= election_start);
+    let (occasion, since) = match active_switchover(ctx) {
+        Some(operation) => (operation.to_owned(), Moment(0)),
+        None => (election_attempt(ctx).filter(|_| is_promotion(ctx))?, leading?),
+    };
+    let asked = ctx.actions().pre_promote.as_ref().filter(|asked| asked.occasion == occasion && asked.at >= since);
     let due = asked.is_none_or(|asked| {
         asked.answer.as_ref().is_some_and(|(answer, at)| answer.is_err() && retry::ELECTION_TURN.is_due(*at, ctx.now))
     });
@@ -55,8 +57,26 @@ pub fn held_until(topology: &Versioned<Topology>, operation: &str) -> Option<Mom
     Some(topology.first_seen + Duration::from_millis(handover.hold_ms))
 }
 
+/// Returns the operation id of the takeover that this server is to make as the leader of a standby.
+fn takeover<'a>(ctx: &Context<'a>) -> Option<&'a str> {
+    let (link, remote) = (ctx.own_master().and(ctx.standby())?, &ctx.view.server.remote);
+    let own = ctx.view.snapshot.switchover.record().filter(|request| {
+        request.site && request.progress == Progress::Requested && (request.force || !link.remote.is_cluster())
+    });
+    let offered = remote.offer(link).map(|_| remote.request.as_ref().map_or(&link.id, |it| &it.operation));
+    own.map(|request| &request.operation).or(offered).or(remote.pending(false)).map(String::as_str)
+}
+
+/// Returns the hook's result for that takeover.
+pub(crate) fn for_takeover<'a>(ctx: &Context<'a>) -> PrePromoteState<'a> {
+    for_switchover(ctx, takeover(ctx).unwrap_or_default())
+}
+
 /// Returns the operation id of an active switchover to this server.
 fn active_switchover<'a>(ctx: &Context<'a>) -> Option<&'a str> {
+    if let Some(operation) = takeover(ctx) {
+        return Some(operation);
+    }
     let request = &ctx.view.snapshot.switchover.present()?.record;
     let node = ctx.topology()?;
     let topology = &node.record;
@@ -83,7 +103,7 @@ fn is_promotion(ctx: &Context<'_>) -> bool {
 pub(crate) fn for_election<'a>(ctx: &Context<'a>, election_start: Moment) -> PrePromoteState<'a> {
     match election_attempt(ctx).filter(|_| is_promotion(ctx)) {
         Some(occasion) => hook_state(ctx, &occasion, election_start),
-        None => PrePromoteState::Approved,
+        None => PrePromoteState::Approved(Approved(())),
     }
 }
 
@@ -94,12 +114,12 @@ pub(crate) fn for_switchover<'a>(ctx: &Context<'a>, operation: &str) -> PrePromo
 
 fn hook_state<'a>(ctx: &Context<'a>, occasion: &str, since: Moment) -> PrePromoteState<'a> {
     if !ctx.view.config.pre_promote {
-        return PrePromoteState::Approved;
+        return PrePromoteState::Approved(Approved(()));
     }
     let asked = ctx.actions().pre_promote.as_ref().filter(|asked| asked.occasion == occasion && asked.at >= since);
     match asked.and_then(|asked| asked.answer.as_ref()) {
         None => PrePromoteState::Pending,
-        Some((Ok(()), _)) => PrePromoteState::Approved,
+        Some((Ok(()), _)) => PrePromoteState::Approved(Approved(())),
         Some((Err(why), _)) => PrePromoteState::Refused(why),
     }
 }
@@ -112,7 +132,7 @@ pub(crate) fn record(ctx: &Context<'_>) -> Option<PrePromoteRecord> {
     let answered = active_switchover(ctx).and_then(|operation| {
         let refused = match for_switchover(ctx, operation) {
             PrePromoteState::Pending => return None,
-            PrePromoteState::Approved => None,
+            PrePromoteState::Approved(_) => None,
             PrePromoteState::Refused(why) => Some(why.to_owned()),
         };
         Some(PrePromoteRecord { operation: operation.to_owned(), refused })

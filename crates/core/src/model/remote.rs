@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::gtid::GtidSet;
-use super::link::{Link, LinkReport};
-use super::records::AgentRecord;
-use super::snapshot::ClusterSnapshot;
+use super::link::Link;
+use super::records::{AgentRecord, Progress, SwitchoverRequest};
+use super::snapshot::{ClusterSnapshot, Versioned};
 use super::time::Moment;
 
 /// The other side as last seen. It is kept while that side cannot be reached.
@@ -21,9 +21,11 @@ pub struct RemoteView {
     /// The primary, the leader of a standby, or the outside server.
     pub head: Option<RemoteServer>,
     /// Its `topology` and `agents`. Empty for an outside server.
-    pub cluster: ClusterSnapshot,
-    /// What the agent of `head` has published, and when that was first seen.
-    pub report: Option<(LinkReport, Moment)>,
+    pub cluster: Box<ClusterSnapshot>,
+    /// The record of the agent of `head`.
+    pub agent: Option<Box<Versioned<AgentRecord>>>,
+    /// The request to move the writes between the sites, if one was made there in the current epoch.
+    pub request: Option<SwitchoverRequest>,
     /// The `host:port` of every server.
     pub addresses: BTreeSet<String>,
     /// The `server_id` of every server that reports one.
@@ -76,8 +78,9 @@ impl RemoteView {
             error: None,
             link: topology.link.clone(),
             head: head.and_then(|node| RemoteServer::of(&node.record)),
-            cluster: snapshot.clone(),
-            report: head.and_then(|node| Some((node.record.link.clone()?, node.first_seen))),
+            cluster: Box::new(snapshot.clone()),
+            agent: head.cloned().map(Box::new),
+            request: snapshot.switchover.record().filter(|it| it.site && it.epoch == topology.epoch).cloned(),
             addresses: topology.members.values().map(|member| member.address.clone()).collect(),
             server_ids: agents().filter_map(|agent| Some(agent.server.as_ref()?.server_id)).collect(),
         })
@@ -87,6 +90,17 @@ impl RemoteView {
     #[must_use]
     pub fn counterpart(&self, link: &Link) -> Option<&Link> {
         self.link.as_ref().filter(|other| other.id == link.id)
+    }
+
+    /// Returns the id of the other side's unfinished `standby promote` if `force`, or else of its site switchover.
+    pub(crate) fn pending(&self, force: bool) -> Option<&String> {
+        let request = self.request.as_ref().filter(|request| request.force == force)?;
+        matches!(request.progress, Progress::Requested | Progress::Released).then_some(&request.operation)
+    }
+
+    /// Returns the final set with which the other side offers the writes to our `link`.
+    pub(crate) fn offer(&self, link: &Link) -> Option<&GtidSet> {
+        link.offer(self.counterpart(link)?)
     }
 
     /// Returns whether the view is less than `age` old.

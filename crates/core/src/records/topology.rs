@@ -250,7 +250,7 @@ pub(crate) fn record_incarnations(durability: &mut Durability, ctx: &Context<'_>
 ///
 /// A member without an entry or a report gets an empty entry, because it could return, acknowledge and crash unnoticed.
 /// Its vote counts once it has caught up (rule `RecordIncarnation`).
-fn record_incarnations_at_claim(durability: &mut Durability, ctx: &Context<'_>) {
+pub(crate) fn record_incarnations_at_claim(durability: &mut Durability, ctx: &Context<'_>) {
     record_incarnations(durability, ctx);
     if durability.mode == DurabilityMode::Async {
         return;

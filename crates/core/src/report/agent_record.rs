@@ -60,6 +60,7 @@ pub fn agent_record(
         rotation: server.rotation.clone(),
         fingerprints: &server.fingerprints | &server.guard_fingerprints,
         link: decision.and_then(|decision| decision.link.clone()),
+        standby_grace_s: decision.and_then(|decision| decision.standby_grace).map(|left| left.as_secs()),
     }
 }
 

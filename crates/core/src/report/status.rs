@@ -16,7 +16,7 @@ use crate::flow_control;
 use crate::message::with_hint;
 use crate::model::finding::Finding;
 use crate::model::gtid::GtidSet;
-use crate::model::link::LinkReport;
+use crate::model::link::{LinkReport, Remote};
 use crate::model::reason::Reason;
 use crate::model::records::{
     AgentRecord, HistoryRecord, Lease, Maintenance, MemberState, Mode, Progress, Role, ServerRecord, Topology,
@@ -316,6 +316,10 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
     };
     let mut problems: Vec<String> =
         worst.into_iter().chain(findings::damaged_records(snapshot)).map(String::from).collect();
+    problems.extend(snapshot.topology.record().and_then(|topology| {
+        topology.link.as_ref().filter(|link| matches!(link.remote, Remote::Server { .. }))?;
+        snapshot.agents.get(topology.writer()?)?.record.link.as_ref()?.problem.clone()
+    }));
     problems.extend(paused(snapshot));
     problems.extend(mixed_modes(snapshot));
     problems.extend(mismatched_settings(snapshot));

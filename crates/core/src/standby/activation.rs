@@ -1,4 +1,4 @@
-//! Makes a standby the active cluster. Its leader begins a new epoch, and the usual promotion enables writes.
+//! Decides whether the leader of a standby may take over. The usual claim and promotion then enable writes.
 
 use std::time::Duration;
 
@@ -7,41 +7,60 @@ use super::{report, sides};
 use crate::context::{Context, Term};
 use crate::decision::{Checked, Outcome};
 use crate::durability::members::acknowledging_members;
+use crate::hooks::pre_promote::{self, Approved, PrePromoteState};
 use crate::message::describe_errant;
 use crate::model::action::{MysqlAction, MysqlKind, Op, Path, Purpose, Record};
 use crate::model::gtid::GtidSet;
 use crate::model::link::Link;
 use crate::model::reason::Reason;
-use crate::model::records::{DurabilityMode, Progress, Role, SwitchoverRequest};
+use crate::model::records::{DurabilityMode, Progress, Role, SwitchoverRequest, Topology};
 use crate::model::snapshot::Versioned;
-use crate::records::ownership::{own_lease, own_master, write_lease};
 use crate::records::topology;
 
 /// A primary whose report is younger than this still runs.
 const ALIVE: Duration = Duration::from_millis(1500);
 
-/// What entitles the leader to take over.
-enum Mandate {
-    /// The source accepts no more writes, and the leader has executed all of them.
-    CaughtUp,
-    /// An operator has given up what the leader has not received.
-    Forced,
+/// Evidence that the leader may take over. It has executed all that the source has committed, or an operator has given
+/// up the rest.
+pub(crate) struct Takeover<'a> {
+    request: Option<&'a Versioned<SwitchoverRequest>>,
+    _approved: Approved,
 }
 
-/// Takes over if the source offers that, or an operator asks for it.
-pub(crate) fn step(ctx: &Context<'_>, term: Term<'_>, link: &Link) -> Option<Outcome> {
+impl<'a> Takeover<'a> {
+    /// Returns the operator's request to this cluster. An offer needs none.
+    pub(crate) fn request(&self) -> Option<&'a Versioned<SwitchoverRequest>> {
+        self.request
+    }
+}
+
+/// Checks a takeover, if the source offers one or an operator asks for it.
+pub(crate) fn check<'a>(ctx: &Context<'a>, term: Term<'_>, link: &Link) -> Option<Checked<Takeover<'a>>> {
     let node = ctx.view.snapshot.switchover.present();
     let request = node.filter(|node| node.record.site && node.record.progress == Progress::Requested);
-    let offer = ctx.view.server.remote.counterpart(link).and_then(|other| link.offer(other));
-    let mandate = match (request, offer) {
-        (Some(request), _) => requested(ctx, term, link, request),
-        (None, Some(final_set)) => caught_up(ctx, link, final_set),
-        (None, None) => return None,
+    let approved = match request {
+        Some(request) => requested(ctx, term, link, request),
+        // The source has given up its writes for good, so this wait is an outage.
+        None => caught_up(ctx, link, ctx.view.server.remote.offer(link)?)
+            .and_then(|()| approved(ctx, |why| wait(&why)))
+            .map_err(|it| Outcome {
+                detail: format!("no cluster is active; {}", it.detail),
+                needs_operator: true,
+                ..it
+            }),
     };
-    Some(match mandate {
-        Ok(mandate) => claim(ctx, term, link, &mandate, request).unwrap_or_else(|| wait("waiting for the lease")),
-        Err(outcome) => outcome,
-    })
+    Some(approved.map(|_approved| Takeover { request, _approved }))
+}
+
+/// Checks the result of `hooks.pre_promote`.
+fn approved(ctx: &Context<'_>, vetoed: impl FnOnce(String) -> Outcome) -> Checked<Approved> {
+    match pre_promote::for_takeover(ctx) {
+        PrePromoteState::Approved(approved) => Ok(approved),
+        PrePromoteState::Pending => Err(wait("waiting for hooks.pre_promote")),
+        PrePromoteState::Refused(why) => {
+            Err(vetoed(format!("hooks.pre_promote on {} refused the promotion: {why}", ctx.me())))
+        }
+    }
 }
 
 fn wait(text: &str) -> Outcome {
@@ -49,7 +68,7 @@ fn wait(text: &str) -> Outcome {
 }
 
 /// Checks a request for a forced promotion, or for the cut-over from an outside server.
-fn requested(ctx: &Context<'_>, term: Term<'_>, link: &Link, node: &Versioned<SwitchoverRequest>) -> Checked<Mandate> {
+fn requested(ctx: &Context<'_>, term: Term<'_>, link: &Link, node: &Versioned<SwitchoverRequest>) -> Checked<Approved> {
     let (request, remote) = (&node.record, &ctx.view.server.remote);
     let refuse = |detail: String| {
         let outcome = Outcome::wait(Role::Replica, Reason::SwitchoverRefused, format!("not taking over: {detail}"));
@@ -61,21 +80,27 @@ fn requested(ctx: &Context<'_>, term: Term<'_>, link: &Link, node: &Versioned<Sw
         return Err(refuse("the cluster has changed since the request was made".to_owned()));
     }
     // The record of a dead primary lasts until its session expires.
-    let is_alive = remote.report.as_ref().is_some_and(|(_, seen)| ctx.now.since(*seen) < ALIVE);
+    let is_alive = remote.agent.as_ref().is_some_and(|agent| ctx.now.since(agent.first_seen) < ALIVE);
     if is_alive && remote.head.as_ref().is_some_and(|head| head.writable) {
         return Err(refuse(format!(
             "{} was writable a moment ago; hint: if it has just failed, try again",
             link.remote
         )));
     }
-    let mandate = match remote.head.as_ref().filter(|_| remote.read_at > Some(node.first_seen)) {
+    let since = node.first_seen;
+    let caught_up = || match remote.head.as_ref().filter(|_| remote.read_at > Some(node.first_seen)) {
         Some(head) if head.writable && !link.remote.is_cluster() => Err(refuse(format!("{} is writable", link.remote))),
-        _ if request.force => upstream::stopped(ctx, node.first_seen).map(|_| Mandate::Forced).map_err(|action| {
+        _ if request.force && !source_must_ask(ctx, link, node) => {
+            let seconds = link.grace().as_secs();
+            Err(wait(&format!("waiting {seconds} s, after which {} enables no writes without asking", link.remote)))
+        }
+        _ if request.force => upstream::stopped(ctx, since).map(drop).map_err(|action| {
             let error = ctx.channel().map(|channel| channel.sql_error.as_str()).filter(|error| !error.is_empty());
             match error {
-                Some(error) if ctx.attempts(MysqlKind::StartApplier).since(node.first_seen).has_returned() => refuse(
-                    format!("{error}; hint: fix that, or discard the relay log with RESET REPLICA ALL on {}", ctx.me()),
-                ),
+                Some(error) if ctx.attempts(MysqlKind::StartApplier).since(since).has_returned() => refuse(format!(
+                    "{error}; hint: fix that, or discard the relay log with RESET REPLICA ALL on {}",
+                    ctx.me()
+                )),
                 _ => wait("applying the relay log").mysql(action).exclusive(),
             }
         }),
@@ -84,23 +109,33 @@ fn requested(ctx: &Context<'_>, term: Term<'_>, link: &Link, node: &Versioned<Sw
             .map_or_else(|| caught_up(ctx, link, &head.executed), |why| Err(refuse(why))),
         None => Err(wait(&format!("waiting for an answer from {}", link.remote))),
     };
-    let is_late = ctx.now >= node.first_seen + Duration::from_millis(request.timeout_ms);
-    match mandate {
-        _ if is_late => {
-            Err(refuse(mandate.err().map_or("timed out".to_owned(), |it| format!("timed out {}", it.detail))))
-        }
-        mandate => mandate,
+    let checked = approved(ctx, refuse).and_then(|approved| caught_up().map(|()| approved));
+    if ctx.now < since + Duration::from_millis(request.timeout_ms) {
+        return checked;
     }
+    Err(refuse(checked.err().map_or("timed out".to_owned(), |it| format!("timed out {}", it.detail))))
+}
+
+/// Returns whether a source that has had no writable primary since the request can enable no writes without our answer.
+/// The wait does not count from the last contact, because the source may have outlived that by any time.
+fn source_must_ask(ctx: &Context<'_>, link: &Link, node: &Versioned<SwitchoverRequest>) -> bool {
+    let remote = &ctx.view.server.remote;
+    let has_said_so = remote.counterpart(link).is_some_and(|other| {
+        other.challenge.as_ref() == Some(&node.record.operation)
+            || (other.standby && remote.read_at > Some(node.first_seen))
+    });
+    // The margin is for the drift of the two clocks.
+    !link.remote.is_cluster() || has_said_so || ctx.now >= node.first_seen + link.grace() + link.grace() / 20
 }
 
 /// Checks that the leader has executed the source's `final_set`, and nothing that the source lacks.
-fn caught_up(ctx: &Context<'_>, link: &Link, final_set: &GtidSet) -> Checked<Mandate> {
+fn caught_up(ctx: &Context<'_>, link: &Link, final_set: &GtidSet) -> Checked<()> {
     let errant = &ctx.view.server.errant;
     if !errant.is_empty() {
         return Err(wait(&format!("blocked by {}", describe_errant(errant))));
     }
     if ctx.facts().is_some_and(|facts| facts.executed.contains(final_set)) {
-        return Ok(Mandate::CaughtUp);
+        return Ok(());
     }
     // A change of source needs the executor.
     let action = MysqlAction::WaitApplied { set: final_set.clone(), limit: WAIT_SLICE };
@@ -108,43 +143,16 @@ fn caught_up(ctx: &Context<'_>, link: &Link, final_set: &GtidSet) -> Checked<Man
     Err(wait("waiting for the source's last transactions").maybe_mysql(action))
 }
 
-/// Builds the transaction that begins the first writable epoch. It also answers `request`, which can therefore only be
-/// withdrawn before.
-fn claim(
-    ctx: &Context<'_>,
-    Term { topology, .. }: Term<'_>,
-    link: &Link,
-    mandate: &Mandate,
-    request: Option<&Versioned<SwitchoverRequest>>,
-) -> Option<Outcome> {
-    let master = ctx.own_master().filter(|_| ctx.leased() && ctx.healthy())?;
-    let cause = match mandate {
-        Mandate::CaughtUp => Reason::SiteSwitchover,
-        Mandate::Forced => Reason::Forced,
-    };
-    // No commit depends on what a member has acknowledged so far.
-    let mut before = topology.record.clone();
-    before.durability.incarnations.clear();
-    let mut next = topology::claimed(&before, ctx, cause);
-    let (epoch, durability) = (next.epoch, &before.durability);
-    next.link = Some(sides::activated(link, ctx.view.server.remote.counterpart(link)));
-    next.forced = next.forced.max(matches!(mandate, Mandate::Forced).then_some(epoch));
-    if durability.has_sync_set() {
-        next.durability.mode = DurabilityMode::Lossless;
+/// Makes `next` the topology of the active side.
+pub(crate) fn activate(ctx: &Context<'_>, next: &mut Topology, _: &Takeover<'_>) {
+    next.link = next.link.as_ref().map(|link| sides::activated(link, ctx.view.server.remote.counterpart(link)));
+    let durability = &mut next.durability;
+    if durability.mode == DurabilityMode::Standby {
+        let has_enough = durability.is_enough(acknowledging_members(ctx, durability).count());
+        durability.mode = DurabilityMode::Lossless;
+        durability.degraded = !has_enough && ctx.view.config.degrade.times.is_some();
     }
-    next.durability.degraded = durability.has_sync_set()
-        && ctx.view.config.degrade.times.is_some()
-        && !durability.is_enough(acknowledging_members(ctx, durability).count());
-    let mut ops = vec![
-        Op::set_topology(next, topology.version),
-        Op::Delete(Path::Master, master.version),
-        Op::Create(Path::Master, Record::Master(own_master(ctx, epoch)?)),
-        write_lease(ctx, own_lease(ctx, epoch, true)?),
-    ];
-    ops.extend(request.map(|node| {
-        let released = SwitchoverRequest { progress: Progress::Released, ..node.record.clone() };
-        Op::Set(Path::Switchover, Record::Switchover(released), node.version)
-    }));
-    let text = format!("taking over from {} in epoch {epoch}", link.remote);
-    Some(Outcome::wait(Role::Replica, cause, text).write(Purpose::Claim, ops).exclusive())
+    // No commit depends on what a member has acknowledged so far.
+    durability.incarnations.clear();
+    topology::record_incarnations_at_claim(durability, ctx);
 }

@@ -25,23 +25,45 @@ const MAX_LAG: Duration = Duration::from_secs(1);
 pub(crate) fn of_holder(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<LinkReport> {
     ctx.own_master()?;
     if !link.standby {
-        return link.remote.is_cluster().then(|| of_standby(ctx, link));
+        return match link.remote.is_cluster() {
+            true => Some(of_standby(ctx, link)),
+            false => writes_after_cut_over(ctx, link).map(LinkReport::broken),
+        };
     }
     let problem = problem(ctx, link);
     let obstacle = problem.clone().or_else(|| ineligible(ctx)).or_else(|| obstacle(ctx, link, lag));
     Some(LinkReport { lag_ms: lag.map(milliseconds), problem, obstacle })
 }
 
+/// Reports what the replaced outside server has committed since, or that it is writable. `read_only` does not stop an
+/// administrator.
+fn writes_after_cut_over(ctx: &Context<'_>, link: &Link) -> Option<String> {
+    let (remote, members) = (&ctx.view.server.remote, ctx.topology()?.record.members.values());
+    let head = remote.head.as_ref()?;
+    // As our replica, it can have a member's transactions before our own reading does.
+    let extra = members.fold(head.executed.subtract(&ctx.facts()?.executed), |set, it| set.of_others(&it.server_uuid));
+    let what = match extra.count() {
+        0 => (head.writable && remote.error.is_none()).then(|| "is writable again".to_owned())?,
+        count => format!("has {} that this cluster lacks ({})", plural(count, "transaction"), extra.first_intervals(3)),
+    };
+    Some(format!(
+        "the old {} {what} after the cut-over; hint: stop whatever writes there, and repeat its writes here; hint: to \
+         stop watching it, run 'mysql-ha-agent standby remove'",
+        link.remote
+    ))
+}
+
 /// Returns the standby's report, as the active side sees it.
 pub(crate) fn of_standby(ctx: &Context<'_>, link: &Link) -> LinkReport {
     let remote = &ctx.view.server.remote;
-    match (&remote.report, remote.counterpart(link)) {
+    let leader = remote.agent.as_ref().filter(|agent| ctx.now.since(agent.first_seen) < MAX_REPORT_AGE);
+    match (leader.and_then(|agent| agent.record.link.as_ref()), remote.counterpart(link)) {
         _ if !remote.is_within(MAX_REPORT_AGE, ctx.now) => LinkReport::broken(describe_silence(ctx, link)),
         (_, None) => LinkReport::broken(format!(
             "{} has no link to this cluster; hint: run 'mysql-ha-agent standby follow' there, or 'standby remove' here",
             link.remote
         )),
-        (Some((report, seen)), _) if ctx.now.since(*seen) < MAX_REPORT_AGE => report.clone(),
+        (Some(report), _) => report.clone(),
         _ => LinkReport::broken(format!("{} has no working leader; hint: run 'status' there", link.remote)),
     }
 }
@@ -125,6 +147,8 @@ fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<Str
         return Some(format!("the leader is not connected to {name}"));
     }
     match lag {
+        // A source that has disabled writes for a site switchover writes no heartbeats.
+        _ if !head.writable && ctx.facts()?.executed.contains(&head.executed) => {}
         Some(lag) if lag <= MAX_LAG => {}
         Some(lag) => return Some(format!("the standby is {:.1} s behind", lag.as_secs_f64())),
         None => return Some("the standby's lag is not known yet".to_owned()),

@@ -53,10 +53,10 @@ pub fn as_standby(topology: &Topology, link: Link, reason: Reason, since: Wall) 
 /// Records what the other side has done. Any agent does, because there may be no primary.
 pub(crate) fn record(ctx: &Context<'_>) -> Option<Outcome> {
     let (topology, own) = (ctx.topology()?, ctx.link()?);
-    let link = after_reading(own, ctx.view.server.remote.counterpart(own)?)?;
-    if own.standby {
+    let link = after_reading(own, ctx.view.server.remote.counterpart(own)?).or_else(|| challenged(ctx, own))?;
+    if own.standby == link.standby {
         let next = Topology { link: Some(link), ..topology.record.clone() };
-        let outcome = Outcome::wait(Role::Replica, Reason::Standby, format!("{} has taken over", own.remote));
+        let outcome = Outcome::wait(Role::Replica, Reason::Standby, format!("{} is taking over", own.remote));
         return Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]));
     }
     let text = format!("{} was promoted in place of this cluster, which is now its standby", own.remote);
@@ -65,10 +65,21 @@ pub(crate) fn record(ctx: &Context<'_>) -> Option<Outcome> {
     Some(Outcome::wait(Role::Replica, Reason::Superseded, text).write(Purpose::Members, ops).urgent())
 }
 
+/// Returns our side with the standby's forced promotion recorded, which then need not wait. No agent may be about to
+/// enable writes.
+fn challenged(ctx: &Context<'_>, own: &Link) -> Option<Link> {
+    let mut next = own.clone();
+    next.challenge = Some(ctx.view.server.remote.pending(true)?.clone());
+    let is_vacant = ctx.topology()?.record.primary.is_none() && ctx.others_master().is_none();
+    let is_read_only = !ctx.writable() && ctx.actions().enabling_writes_until < Some(ctx.now);
+    (is_vacant && is_read_only && !own.standby && !own.overridden && next != *own).then_some(next)
+}
+
 /// Returns `topology` with the details of its link up to date, or `None` if they are. For the holder of the lease.
 pub(crate) fn maintained(ctx: &Context<'_>, topology: &Topology) -> Option<Topology> {
     let (mut link, remote) = (topology.link.clone()?, &ctx.view.server.remote);
     link.overridden &= !ctx.accepts_writes();
+    link.challenge.take_if(|_| ctx.accepts_writes());
     if !remote.addresses.is_empty() {
         link.servers.clone_from(&remote.addresses);
     }

@@ -25,8 +25,7 @@ pub(super) const WAIT_SLICE: Duration = Duration::from_millis(250);
 pub(crate) fn source<'a>(ctx: &Context<'a>, link: &Link) -> Option<&'a RemoteServer> {
     let remote = &ctx.view.server.remote;
     let is_standby = remote.link.as_ref().is_some_and(|other| other.standby);
-    let offers = remote.counterpart(link).is_some_and(|other| link.offer(other).is_some());
-    remote.head.as_ref().filter(|_| !is_standby || offers)
+    remote.head.as_ref().filter(|_| !is_standby || remote.offer(link).is_some())
 }
 
 /// Returns a `server_id` that both sides use. MySQL would silently skip that server's transactions.

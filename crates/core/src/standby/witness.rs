@@ -8,58 +8,61 @@ use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::model::time::Moment;
 
-/// An agent that has seen nothing of its cluster for this long may have missed a promotion of the standby.
-const OUTAGE: Duration = Duration::from_secs(5);
-
 /// How long the standby's answer is good.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(3);
 
-/// How often the watermark must grow to show a working primary. A renewal from before an outage can arrive after it.
-const GROWTHS: u8 = 3;
-
-/// Whether this agent has watched its cluster without a break since it last knew which side is active.
+/// When this cluster is last known to have had a writable primary.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Witness {
-    /// Until when that has held.
-    until: Option<Moment>,
-    /// The size of the watermark in the last step, how often it has grown, and when that step was.
-    watermark: Option<(u64, u8, Moment)>,
+    writable_at: Option<Moment>,
+    /// The epoch and the size of the lease's watermark. Within an epoch, only a heartbeat makes it grow.
+    watermark: Option<(u64, u64)>,
+    /// When it was last seen to grow, and the time before. These prove nothing yet, because a renewal from before an
+    /// outage can arrive after it, and so can our reading of the one before.
+    growths: [Option<Moment>; 2],
 }
 
 impl Witness {
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
-        let is_connected = ctx.connected().is_some();
-        let before = self.watermark.take().filter(|(.., at)| ctx.now.since(*at) < OUTAGE);
-        self.watermark = ctx.lease_node().filter(|lease| is_connected && lease.record.writes_enabled).map(|lease| {
-            let size = lease.record.watermark.count();
-            (size, before.map_or(0, |(last, growths, _)| growths.saturating_add(u8::from(size > last))), ctx.now)
-        });
-        let sees_writes = self.watermark.is_some_and(|(_, growths, _)| growths >= GROWTHS);
-        let is_watching = is_connected && (sees_writes || ctx.standby().is_some() || self.is_unbroken(ctx.now));
-        if is_watching || (ctx.may_write() && ctx.writable()) {
-            self.until = Some(ctx.now);
+        if let Some(lease) = ctx.connected().and(ctx.lease_node()) {
+            let (epoch, size) = (lease.record.epoch, lease.record.watermark.count());
+            if self.watermark.replace((epoch, size)).is_some_and(|before| before.0 == epoch && before.1 < size) {
+                self.writable_at = self.writable_at.max(self.growths[1]);
+                self.growths = [Some(ctx.now), self.growths[0]];
+            }
+        }
+        let own = ctx.facts_at().filter(|_| ctx.may_write() && ctx.writable());
+        // A standby cannot have been replaced, so the time counts from its takeover.
+        let as_standby = ctx.connected().and(ctx.standby()).map(|_| ctx.now);
+        self.writable_at = self.writable_at.max(own).max(as_standby);
+    }
+
+    /// Returns for how much longer writes may be enabled. `None` if there is no limit, as while the standby answers.
+    pub(crate) fn grace_left(&self, ctx: &Context<'_>) -> Option<Duration> {
+        let link = ctx.link().filter(|link| link.remote.is_cluster() && !link.standby && !link.overridden)?;
+        let remote = &ctx.view.server.remote;
+        // An answer from before a challenge may not show its request.
+        let challenged = link.challenge.as_ref().map(|_| ctx.topology().map_or(ctx.now, |node| node.first_seen));
+        let has_answered = remote.is_within(ANSWER_LIFETIME, ctx.now) && remote.read_at > challenged;
+        match remote.counterpart(link).filter(|_| has_answered) {
+            Some(_) => remote.pending(true).map(|_| Duration::ZERO),
+            None if challenged.is_some() => Some(Duration::ZERO),
+            None => Some(self.writable_at.map_or(Duration::ZERO, |at| (at + link.grace()).until(ctx.now))),
         }
     }
 
-    fn is_unbroken(&self, now: Moment) -> bool {
-        self.until.is_some_and(|until| now.since(until) < OUTAGE)
-    }
-
-    /// Checks that the other side has not taken over. Only a cluster that was wholly down needs an answer from it, so
-    /// that the loss of a standby does not block a failover.
+    /// Checks that the other side has not taken over.
     pub(crate) fn check(&self, ctx: &Context<'_>) -> Checked<ActiveSide> {
-        let Some(link) = ctx.link() else { return Ok(ActiveSide(())) };
         if !ctx.is_active_side() {
             return Err(Outcome::wait(Role::Replica, Reason::Standby, "this cluster is a standby").urgent());
         }
+        let must_ask = self.grace_left(ctx) == Some(Duration::ZERO);
+        let Some(link) = ctx.link().filter(|_| must_ask) else { return Ok(ActiveSide(())) };
         let remote = &ctx.view.server.remote;
-        let has_answered = remote.is_within(ANSWER_LIFETIME, ctx.now) && remote.counterpart(link).is_some();
-        if !link.remote.is_cluster() || self.is_unbroken(ctx.now) || has_answered || link.overridden {
-            return Ok(ActiveSide(()));
-        }
         let why = match &remote.error {
             Some(error) => error,
-            None if remote.is_within(ANSWER_LIFETIME, ctx.now) => "it has no link to this cluster",
+            None if remote.pending(true).is_some() => "'standby promote' is running there",
+            None if remote.read_at.is_some() && remote.counterpart(link).is_none() => "it has no link to this cluster",
             None => "it has not answered yet",
         };
         let text = format!(

@@ -11,7 +11,7 @@ use crate::model::records::{DrainRecord, Handover, Progress, Role, SwitchoverReq
 use crate::model::time::{Moment, milliseconds};
 use crate::records::ownership::released_lease;
 use crate::records::topology;
-use crate::standby::{sides, upstream};
+use crate::standby::{report, sides, upstream};
 
 /// Evidence that the server is read-only and that its final set contains every commit.
 pub(super) struct WritesDisabled {
@@ -34,11 +34,28 @@ pub(super) fn replication_stopped(ctx: &Context<'_>, since: Moment) -> Result<Wr
     upstream::stopped(ctx, since).map(|final_set| WritesDisabled { final_set })
 }
 
+/// Evidence that the standby's leader has executed the final set, and could take over.
+pub(super) struct StandbyCaughtUp(GtidSet);
+
+/// Returns the evidence from a report that arrived after `since`, or else what is missing.
+pub(super) fn standby_caught_up(
+    ctx: &Context<'_>,
+    WritesDisabled { final_set }: WritesDisabled,
+    since: Moment,
+) -> Result<StandbyCaughtUp, String> {
+    let remote = &ctx.view.server.remote;
+    let leader = remote.head.as_ref().filter(|_| remote.agent.as_ref().is_some_and(|agent| agent.first_seen > since));
+    if !leader.is_some_and(|leader| leader.executed.contains(&final_set)) {
+        return Err("the standby has not applied the last transactions".to_owned());
+    }
+    ctx.link().and_then(|link| report::of_standby(ctx, link).obstacle).map_or(Ok(StandbyCaughtUp(final_set)), Err)
+}
+
 /// Makes this cluster the standby, and offers the writes to the other side. There is no way back but a site switchover
 /// or a forced promotion, because the other side may accept at any time.
-fn release_site(request: Request<'_>, disabled: WritesDisabled, drain: DrainRecord) -> Option<Outcome> {
+pub(super) fn release_site(request: Request<'_>, caught_up: StandbyCaughtUp, drain: DrainRecord) -> Option<Outcome> {
     let Request { ctx, node, topology } = request;
-    let link = sides::offering(ctx.link().filter(|_| ctx.is_active_side())?, disabled.final_set);
+    let link = sides::offering(ctx.link().filter(|_| ctx.is_active_side())?, caught_up.0);
     let text = format!("site switchover: writes are disabled; handing over to {}", link.remote);
     let next = sides::as_standby(&topology.record, link, Reason::Switchover, ctx.view.wall.clone());
     let done = SwitchoverRequest { progress: Progress::Done, drain: Some(drain), ..node.record.clone() };
@@ -58,9 +75,6 @@ pub(super) fn release(
     drain: DrainRecord,
 ) -> Option<Outcome> {
     let Request { ctx, node, topology } = request;
-    if node.record.site {
-        return release_site(request, disabled, drain);
-    }
     let remaining = switchover.deadline.until(ctx.now);
     // The others wait a little longer than we do, so a rollback needs no election.
     let hold = remaining + ctx.view.config.op_timeout * 2;

@@ -51,6 +51,8 @@ const DISABLE_WRITES_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit from starting to disable writes until the target's claim. The target has already caught up.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
+const TIMED_OUT: &str = "the deadline passed before the role could be released";
+
 /// Waits until the target is ready, and then hands over. `None` if there is no request.
 pub(super) fn step(ctx: &Context<'_>, state: &mut Switchover) -> Option<Ruling> {
     try_rule!(Rule::ValidateSwitchover, validation::refuse_or_wait(Request::pending(ctx)?, state));
@@ -98,15 +100,12 @@ pub(super) fn hand_over(ctx: &Context<'_>, state: &mut Switchover) -> Option<Rul
                 if let Some(failure) = failure.filter(|failure| failure.at >= since) {
                     switchover.back_off(&failure.why, failure.touched, now)
                 } else if ctx.standby().is_some() && now >= since + HANDOVER_TIMEOUT {
-                    return Some(roll_back(request, switchover).by(Rule::HandOver));
+                    return Some(roll_back(request, switchover, TIMED_OUT).by(Rule::HandOver));
                 } else {
                     let disabled = require!(Rule::DisableWrites, disable_writes(request, switchover, since));
                     switchover.deadline = switchover.deadline.min(since + HANDOVER_TIMEOUT);
-                    if now >= switchover.deadline {
-                        return Some(roll_back(request, switchover).by(Rule::HandOver));
-                    }
                     // The release is repeated until ZooKeeper shows it.
-                    return Some(handover::release(request, switchover, disabled, drain)?.by(Rule::HandOver));
+                    return Some(release(request, switchover, disabled, since, drain)?.by(Rule::HandOver));
                 }
             }
             Phase::BackingOff { until } if now < until => {
@@ -201,13 +200,33 @@ fn disable_writes(request: Request<'_>, switchover: &ActiveSwitchover, since: Mo
     })
 }
 
+/// Gives up the role or the site, or rolls back at the deadline. An offer to the standby cannot be taken back, so it
+/// waits until that has caught up.
+fn release(
+    request: Request<'_>,
+    switchover: &mut ActiveSwitchover,
+    disabled: WritesDisabled,
+    since: Moment,
+    drain: DrainRecord,
+) -> Option<Outcome> {
+    let is_late = request.ctx.now >= switchover.deadline;
+    if !request.node.record.site && !is_late {
+        return handover::release(request, switchover, disabled, drain);
+    }
+    match request.node.record.site.then(|| handover::standby_caught_up(request.ctx, disabled, since)) {
+        Some(Ok(caught_up)) if !is_late => handover::release_site(request, caught_up, drain),
+        Some(Err(why)) if !is_late => Some(request.report(&format!("writes are disabled; waiting: {why}"))),
+        Some(Err(why)) => Some(roll_back(request, switchover, &why)),
+        _ => Some(roll_back(request, switchover, TIMED_OUT)),
+    }
+}
+
 /// Answers the request as undone. We still hold `master`, so `primary::read_only` will re-enable writes.
-fn roll_back(request: Request<'_>, switchover: &mut ActiveSwitchover) -> Outcome {
-    let why = "the deadline passed before the role could be released".to_owned();
+fn roll_back(request: Request<'_>, switchover: &mut ActiveSwitchover, why: &str) -> Outcome {
     // Record that writes were blocked, so that validation gives the same answer if this one is lost.
-    switchover.phase = switchover.back_off(&why, true, request.ctx.now);
+    switchover.phase = switchover.back_off(why, true, request.ctx.now);
     let outcome = Outcome::wait(Role::Primary, Reason::SwitchoverUndone, "switchover rolled back: timed out");
-    outcome.write(Purpose::Progress, vec![request.answer(Progress::Undone, why)]).urgent()
+    outcome.write(Purpose::Progress, vec![request.answer(Progress::Undone, why.to_owned())]).urgent()
 }
 
 /// Recalls the replicas and releases the clients until the next attempt.

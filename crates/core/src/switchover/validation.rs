@@ -83,7 +83,8 @@ fn check(Request { ctx, node, topology }: Request<'_>, switchover: &ActiveSwitch
         return Err(Objection::Permanent(format!("hooks.pre_demote on {me} failed: {why}")));
     }
     // Only a target that has the hook publishes a result.
-    if let Some(result) = ctx.agent(to).and_then(|agent| agent.pre_promote.as_ref()) {
+    let target = if record.site { ctx.view.server.remote.agent.as_deref() } else { ctx.view.snapshot.agents.get(to) };
+    if let Some(result) = target.and_then(|agent| agent.record.pre_promote.as_ref()) {
         if result.operation != record.operation {
             return Err(Objection::Transient(format!("hooks.pre_promote on {to} has not finished")));
         }
@@ -99,32 +100,33 @@ fn check(Request { ctx, node, topology }: Request<'_>, switchover: &ActiveSwitch
     if let Health::Blocked { by } | Health::Slow { why: by } = &ctx.view.server.health {
         return Err(Objection::Transient(format!("a write on {me} is blocked: {by}")));
     }
-    if record.site { check_standby(ctx, switchover) } else { check_catch_up(ctx, switchover, to) }
-}
-
-/// Passes if the standby's leader has reported since the request that it could take over.
-fn check_standby(ctx: &Context<'_>, switchover: &ActiveSwitchover) -> Result<(), Objection> {
-    let link = ctx.link().filter(|link| link.remote.is_cluster());
-    let link = link.ok_or_else(|| Objection::Permanent("this cluster has no standby".to_owned()))?;
-    if let Some(why) = standby::report::of_standby(ctx, link).obstacle {
-        return Err(Objection::Transient(why));
+    if record.site {
+        let link = ctx.link().filter(|link| link.remote.is_cluster());
+        let link = link.ok_or_else(|| Objection::Permanent("this cluster has no standby".to_owned()))?;
+        standby::report::of_standby(ctx, link).obstacle.map_or(Ok(()), |why| Err(Objection::Transient(why)))?;
     }
-    if ctx.now >= switchover.deadline {
-        return Err(Objection::Permanent("the request timed out before the switchover could start".to_owned()));
-    }
-    let is_fresh = ctx.view.server.remote.report.as_ref().is_some_and(|(_, seen)| *seen > switchover.started);
-    if is_fresh { Ok(()) } else { Err(Objection::NoReport) }
-}
-
-/// Passes if the target has caught up before the request's timeout.
-fn check_catch_up(ctx: &Context<'_>, switchover: &ActiveSwitchover, to: &str) -> Result<(), Objection> {
     let late = ctx.now >= switchover.deadline;
     // Require a probe taken after the request. A record published within one heartbeat interval may predate it.
     let fresh =
         |agent: &Versioned<AgentRecord>| agent.first_seen > switchover.started + agent.record.intervals.heartbeat();
-    if !ctx.view.snapshot.agents.get(to).is_some_and(fresh) && !late {
+    if !target.is_some_and(fresh) && !late {
         return Err(Objection::NoReport);
     }
+    if !record.site {
+        check_catch_up(ctx, to)?;
+    }
+    if !late {
+        return Ok(());
+    }
+    let awaits_hook = switchover.phase.demotion().is_some_and(|demotion| !pre_demote::has_succeeded(ctx, demotion));
+    Err(Objection::Permanent(match awaits_hook {
+        true => format!("the request timed out while waiting for hooks.pre_demote on {}", ctx.me()),
+        false => "the request timed out before the switchover could start".to_owned(),
+    }))
+}
+
+/// Passes if the target has caught up.
+fn check_catch_up(ctx: &Context<'_>, to: &str) -> Result<(), Objection> {
     if overdue(ctx, to) > ctx.view.config.op_timeout {
         return Err(Objection::Transient(format!("mysqld or the agent on {to} does not respond")));
     }
@@ -142,14 +144,7 @@ fn check_catch_up(ctx: &Context<'_>, switchover: &ActiveSwitchover, to: &str) ->
         let seconds = lag.as_secs_f64();
         return Err(Objection::Transient(format!("{to} has not caught up: {seconds:.1} s behind; {hint}")));
     }
-    if !late {
-        return Ok(());
-    }
-    let awaits_hook = switchover.phase.demotion().is_some_and(|demotion| !pre_demote::has_succeeded(ctx, demotion));
-    Err(Objection::Permanent(match awaits_hook {
-        true => format!("the request timed out while waiting for hooks.pre_demote on {}", ctx.me()),
-        false => "the request timed out before the switchover could start".to_owned(),
-    }))
+    Ok(())
 }
 
 /// Ends a request as refused if writes were never blocked, and otherwise as rolled back. Later rules clean up.
@@ -170,9 +165,11 @@ fn refuse(state: &mut Switchover, request: Request<'_>, why: String) -> Outcome 
 
 /// Returns when the local server last answered, if it is the target of a pending switchover.
 pub(crate) fn target_probed_at(ctx: &Context<'_>) -> Option<Moment> {
-    let request = ctx.view.snapshot.switchover.record()?;
-    let is_pending = request.progress == Progress::Requested && ctx.topology()?.record.primary.is_some();
-    ctx.view.server.answered_at.max(ctx.facts_at()).filter(|_| is_pending && request.to == ctx.me())
+    let (request, remote) = (ctx.view.snapshot.switchover.record(), &ctx.view.server.remote);
+    let is_named = request.is_some_and(|request| request.progress == Progress::Requested && request.to == ctx.me());
+    let takes_over = ctx.own_master().and(ctx.standby()).and(remote.pending(false)).is_some() && remote.error.is_none();
+    ctx.topology()?.record.primary.as_ref()?;
+    ctx.view.server.answered_at.max(ctx.facts_at()).filter(|_| is_named || takes_over)
 }
 
 /// Returns how long ago the target's server last answered a probe. `None` while it reports none: before it has seen

@@ -3,13 +3,19 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use fixtures::world::{NOW, World, address, gtids, primary, promoted, replica, uuid};
+use fixtures::world::{NOW, World, address, gtids, names, primary, promoted, replica, request, seen, uuid};
+use mysql_ha_core::context::Context;
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::link::{Link, Remote};
 use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::{DurabilityMode, Progress, SwitchoverRequest};
 use mysql_ha_core::model::remote::{RemoteServer, RemoteView};
+use mysql_ha_core::model::results::HookRun;
 use mysql_ha_core::model::rule::Rule;
+use mysql_ha_core::model::snapshot::Node;
 use mysql_ha_core::model::time::Wall;
+use mysql_ha_core::readiness::{self, Readiness};
+use mysql_ha_core::report::agent_record::agent_record;
 use mysql_ha_core::standby::sides;
 
 pub(crate) fn link(generation: u32, standby: bool) -> Link {
@@ -79,6 +85,133 @@ pub(crate) fn scenarios(case: &mut impl FnMut(Rule, &'static str, &'static str, 
             })
         })
     });
+}
+
+/// db2 is a replica of a source whose standby has never answered.
+fn apart() -> World {
+    replica().with(|w| w.topology().link = Some(link(1, false)))
+}
+
+/// Lets `seconds` pass, after which `change` is seen. Returns for how long writes could then be enabled.
+fn grace_after(world: &mut World, seconds: u64, change: impl FnOnce(&mut World)) -> Option<u64> {
+    world.wait(Duration::from_secs(seconds));
+    change(world);
+    world.step().standby_grace.map(|left| left.as_secs())
+}
+
+fn heartbeat(world: &mut World) {
+    world.lease().watermark = gtids(world.lease().watermark.count() + 1);
+}
+
+#[test]
+fn a_site_must_ask_a_minute_after_its_last_known_write() {
+    let mut world = apart();
+    assert_eq!(grace_after(&mut world, 0, |_| {}), Some(0), "a new agent does not know");
+    let grace = [1, 1, 1].map(|seconds| grace_after(&mut world, seconds, heartbeat));
+    assert_eq!(grace, [Some(0), Some(0), Some(58)]);
+
+    let mut outage = world.clone();
+    let session = outage.view.snapshot.clone();
+    outage.view.snapshot.complete = false;
+    grace_after(&mut outage, 1, |_| {});
+    assert_eq!(grace_after(&mut outage, 19, |w| w.view.snapshot = session), Some(38), "ZooKeeper was down");
+
+    assert_eq!(grace_after(&mut world, 60, |_| {}), Some(0));
+    for what in ["a late reading", "a late renewal"] {
+        assert_eq!(grace_after(&mut world, 1, heartbeat), Some(0), "{what}");
+    }
+    world.lease().epoch += 1;
+    assert_eq!(grace_after(&mut world, 1, heartbeat), Some(0), "a claim");
+    assert_eq!(grace_after(&mut world, 0, |w| w.topology().link.as_mut().unwrap().overridden = true), None);
+}
+
+#[test]
+fn readiness_has_the_candidates_grace() {
+    let forecast = |grace| {
+        let mut world = primary();
+        world.view.snapshot.agents.values_mut().for_each(|agent| agent.record.standby_grace_s = grace);
+        readiness::failover(&Context { view: &world.view, now: NOW }, false)
+    };
+    assert_eq!(
+        [None, Some(58), Some(0)].map(forecast),
+        [Readiness::Ready, Readiness::Ready, Readiness::AwaitingStandby]
+    );
+}
+
+fn promotion() -> SwitchoverRequest {
+    SwitchoverRequest { site: true, force: true, timeout_ms: 90_000, ..request(Progress::Requested) }
+}
+
+#[test]
+fn no_writes_are_enabled_while_the_standby_is_being_promoted() {
+    let mut world = promoted().with(|w| w.topology().link = Some(link(1, false))).with(|w| sees(w, link(1, true)));
+    world.local_lease().writes_enabled = true;
+    assert_eq!(names(&world.clone().step()), ["EnableWrites"]);
+    world.view.server.remote.request = Some(promotion());
+    let decision = world.step();
+    assert_eq!(decision.rule, Rule::RecordLink);
+    world.commit(&decision);
+    assert_eq!(world.step().outcome.reason, Reason::AwaitingStandby);
+
+    world.view.server.remote.request = None;
+    world.wait(Duration::from_secs(1));
+    world.view.server.remote.read_at = Some(world.now);
+    assert!(names(&world.step()).contains(&"EnableWrites".to_owned()), "the request was withdrawn");
+}
+
+#[test]
+fn pre_promote_can_veto_every_takeover() {
+    let offered = leader().with(|w| {
+        sees(w, sides::offering(&link(1, false), gtids(9)));
+        w.view.server.remote.request = Some(SwitchoverRequest { site: true, ..request(Progress::Done) });
+    });
+    let forced = leader().with(|w| {
+        w.view.snapshot.switchover = Node::Present(seen(promotion(), 0, Duration::from_secs(70)));
+        w.view.server.remote = RemoteView::default();
+    });
+    for (mut world, approved, vetoed) in [(offered, "Claim", &[][..]), (forced, "StopIo", &["Progress"])] {
+        world.view.config.pre_promote = true;
+        world.assert_step(&["RunHook"]);
+        let answers = |answer| {
+            let run = HookRun { occasion: promotion().operation, at: NOW, answer: Some((answer, NOW)) };
+            world.clone().with(|w| w.view.server.actions.pre_promote = Some(run))
+        };
+        answers(Ok(())).assert_step(&[approved]);
+        let decision = answers(Err("exit status: 1".into())).step();
+        assert_eq!(names(&decision), vetoed);
+        assert!(decision.outcome.detail.contains("refused the promotion"), "{decision:?}");
+    }
+}
+
+#[test]
+fn a_standby_has_its_own_durability_until_it_takes_over() {
+    let mut world = leader().with(|w| sees(w, sides::offering(&link(1, false), gtids(9))));
+    let durability = &world.topology().durability;
+    assert_eq!((durability.mode, durability.degraded), (DurabilityMode::Standby, false));
+    let claim = world.step();
+    world.commit(&claim);
+    assert!(world.topology().durability.is_enforced());
+}
+
+#[test]
+fn an_offer_that_is_not_taken_is_a_problem() {
+    let mut world = leader().with(|w| sees(w, sides::offering(&link(1, false), gtids(10))));
+    let decision = world.step();
+    let record = agent_record(&world.view.config, &world.view.server, Some(&decision), Wall::default(), NOW);
+    assert!(record.needs_operator && record.detail.contains("no cluster is active"), "{record:?}");
+}
+
+#[test]
+fn writes_on_a_replaced_server_are_reported() {
+    let problem = |executed: GtidSet, writable| {
+        let mut world = primary();
+        world.topology().link = Some(Link::new("link".into(), Remote::Server { address: address("db9") }, 2, false));
+        world.view.server.remote.head = Some(RemoteServer { executed, writable, ..RemoteServer::default() });
+        world.step().link.and_then(|report| report.problem).unwrap_or_default()
+    };
+    assert_eq!(problem(gtids(10), false), "", "it replicates from us");
+    assert!(problem(gtids(9), true).contains("is writable again"));
+    assert!(problem(format!("{}:1", uuid("db9")).parse().unwrap(), false).contains("has 1 transaction"));
 }
 
 /// Both sides, and what each has last read of the other. A reading can be arbitrarily old.

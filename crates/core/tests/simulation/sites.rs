@@ -1,8 +1,8 @@
 //! Two linked clusters. Each is a [`World`] with its own faults and invariants. This module adds the network between
 //! them, the operator's `standby` subcommands, and what must hold across both.
 //!
-//! A forced promotion may lose writes. It may leave two writers only if the old site kept running, and only until that
-//! has read the other's `topology`.
+//! A forced promotion may lose writes. It may leave two writers only if the old site had a writable server after the
+//! request, and only until that site has read the other's `topology`.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -25,8 +25,10 @@ use super::world::{FAULTS_END, World};
 
 /// The time by which both sites must have recovered. That can take a clone of each server.
 const END: u64 = 120_000;
-/// How long a subcommand waits before it withdraws its request.
-const REQUEST_TIMEOUT: u64 = 3_500;
+/// `Link::grace_ms`, scaled down like the lease.
+const GRACE: u64 = 5_000;
+/// The timeout of `standby promote`.
+const PROMOTE_TIMEOUT: u64 = GRACE + 3_000;
 /// How long an agent may take to fence its server or clear `topology.primary`, once it knows that it must.
 const REACTION: u64 = 2_000;
 
@@ -87,7 +89,9 @@ impl World {
         let is_busy = matches!(self.switchover_progress(), Some(Progress::Requested | Progress::Released));
         if !is_busy {
             let request = SwitchoverRequest { site: true, force, ..self.request(self.epoch(), from, 0) };
-            self.write(Path::Switchover, Record::Switchover(SwitchoverRequest { to: "the standby".into(), ..request }));
+            let timeout_ms = if force { PROMOTE_TIMEOUT } else { request.timeout_ms };
+            let request = SwitchoverRequest { to: "the standby".into(), timeout_ms, ..request };
+            self.write(Path::Switchover, Record::Switchover(request));
             self.log(0, format!("--- standby {}", if force { "promote" } else { "switchover" }));
         }
     }
@@ -112,6 +116,20 @@ impl World {
             let session = self.zk.open_session(self.t);
             self.zk.transact(session, &[Op::Delete(Path::Switchover, -1)]);
         }
+    }
+
+    /// Stops every mysqld. The agents and ZooKeeper keep running.
+    fn stop_mysqlds(&mut self, until: u64) {
+        for i in 0..self.plan.hosts {
+            self.servers[i].kill();
+            self.hosts[i].back.mysqld = Some(until);
+        }
+        self.log(0, "--- every mysqld stops".into());
+    }
+
+    /// That includes a frozen server, which accepts writes once it thaws.
+    fn has_unfenced_server(&self) -> bool {
+        self.servers.iter().any(|server| server.up && !server.super_read_only)
     }
 
     fn has_writer(&self) -> bool {
@@ -145,8 +163,10 @@ struct Sites {
     /// The site that the operator is about to promote, and when.
     promotion: Option<(usize, u64)>,
     withdrawal: Option<(usize, u64)>,
-    /// Whether the source may be running when the last forced promotion takes effect.
+    /// Whether the source has had a writable server since the last `standby promote` began.
     source_may_run: bool,
+    /// The site at which that ran.
+    promoted: usize,
     /// The site that was forced while the other was running, until there is one writer again.
     forced_beside_source: Option<usize>,
     /// Whether writes that the standby acknowledged when it was active may be lost.
@@ -187,6 +207,7 @@ impl Sites {
             promotion: None,
             withdrawal: None,
             source_may_run: false,
+            promoted: 0,
             forced_beside_source: None,
             loss_allowed: false,
             pending_since: [None; 2],
@@ -219,10 +240,14 @@ impl Sites {
         self.sites[0].t
     }
 
-    fn run(&mut self) {
+    fn adopt(&mut self) {
         while !self.sites.iter().all(|site| site.is_adopted()) {
             self.tick(World::tick);
         }
+    }
+
+    fn run(&mut self) {
+        self.adopt();
         let data = if self.rng.percent(70) { Data::Keep } else { Data::Replace };
         self.follow(1, data);
         let mut healed_since = None;
@@ -258,7 +283,9 @@ impl Sites {
         let generation = self.sites[1 - standby].side().map_or(1, |link| link.generation);
         for (index, site) in self.sites.iter_mut().enumerate() {
             let remote = Remote::Cluster { name: "other".into(), zookeeper: vec![] };
-            let (link, topology) = (Link::new("link".into(), remote, generation, index == standby), site.topology());
+            let (mut link, topology) =
+                (Link::new("link".into(), remote, generation, index == standby), site.topology());
+            link.grace_ms = GRACE;
             let next = match index == standby {
                 true => following(topology.unwrap(), link, data, "db1", Wall::default()),
                 false => Topology { link: Some(link), ..topology.unwrap().clone() },
@@ -291,9 +318,13 @@ impl Sites {
         if is_disaster && self.rng.percent(60) {
             let until = t + self.rng.between(6_000, 8_000);
             let site = &mut self.sites[active];
-            (0..site.plan.hosts).for_each(|i| site.host_dies(i, until));
+            if self.rng.percent(50) {
+                (0..site.plan.hosts).for_each(|i| site.host_dies(i, until));
+                site.log(0, "--- the site loses power".into());
+            } else {
+                site.stop_mysqlds(until);
+            }
             site.faults = true;
-            site.log(0, "--- the site loses power".into());
             self.promotion = self.rng.percent(70).then(|| (1 - active, t + self.rng.between(0, 2_000)));
             (self.next_event, self.cut_until) = (until, t + self.rng.between(0, 16_000));
         } else if is_disaster || self.rng.percent(25) {
@@ -311,10 +342,12 @@ impl Sites {
         if !self.sites[site].is_standby() || (source.has_writer() && t >= self.cut_until) {
             return;
         }
-        let stays_down = source.hosts.iter().all(|host| host.back.host.is_some_and(|at| at > t + REQUEST_TIMEOUT));
-        self.source_may_run = !stays_down;
+        if self.withdrawal.is_some() {
+            return;
+        }
+        (self.source_may_run, self.promoted) = (false, site);
         self.sites[site].ask_to_move(true);
-        self.withdrawal = Some((site, t + REQUEST_TIMEOUT));
+        self.withdrawal = Some((site, t + PROMOTE_TIMEOUT + 500));
     }
 
     fn follow_hints(&mut self) {
@@ -346,6 +379,8 @@ impl Sites {
 
     fn check(&mut self) {
         let t = self.t();
+        let (standby, source) = (&self.sites[self.promoted], &self.sites[1 - self.promoted]);
+        self.source_may_run |= standby.is_standby() && source.has_unfenced_server();
         for (index, site) in self.sites.iter().enumerate() {
             let pending = site.pending_reaction();
             let since = &mut self.pending_since[index];
@@ -369,7 +404,7 @@ impl Sites {
         }
         let standby = &self.sites[1 - active];
         let is_settled =
-            !standby.has_writer() && standby.primary().is_some_and(|leader| standby.source(leader).is_some());
+            !standby.has_unfenced_server() && standby.primary().is_some_and(|leader| standby.source(leader).is_some());
         self.forced_beside_source.take_if(|site| *site == active && is_settled);
     }
 
@@ -390,4 +425,94 @@ impl Sites {
         };
         !standby.has_writer() && (0..standby.plan.hosts).all(|i| keeps_up(i) || (i != leader && standby.is_diverged(i)))
     }
+}
+
+/// Scripts. East is active, and no fault is random.
+impl Sites {
+    fn script(script: impl Fn(&mut Self)) {
+        for seed in 0..3 {
+            let mut sites = Self::new(seed);
+            let outcome = catch_unwind(AssertUnwindSafe(|| {
+                sites.adopt();
+                sites.follow(1, Data::Keep);
+                sites.run_for(4_000);
+                sites.sites[1].verify();
+                sites.run_for(1_000);
+                script(&mut sites);
+            }));
+            assert!(outcome.is_ok(), "{}\nfailed with seed {seed}", sites.trace());
+        }
+    }
+
+    fn step(&mut self) {
+        self.tick(World::tick);
+        self.check();
+    }
+
+    fn run_for(&mut self, ms: u64) {
+        let end = self.t() + ms;
+        self.until("the time has passed", |it| it.t() >= end);
+    }
+
+    /// Returns how long it took.
+    fn until(&mut self, state: &str, reached: impl Fn(&Self) -> bool) -> u64 {
+        let start = self.t();
+        while !reached(self) {
+            assert!(self.t() < start + 15_000, "never reached: {state}");
+            self.step();
+        }
+        self.t() - start
+    }
+}
+
+#[test]
+fn servers_that_stopped_while_the_sites_were_apart_stay_read_only() {
+    Sites::script(|it| {
+        it.cut_until = u64::MAX;
+        // The standby's last contact says nothing about the source's last write.
+        it.run_for(GRACE + 1_000);
+        it.sites[0].stop_mysqlds(u64::MAX);
+        it.force(1);
+        it.until("west is writable", |it| it.sites[1].has_writer());
+        (0..3).for_each(|i| it.sites[0].restart_mysqld(i));
+        it.run_for(5_000);
+        assert!(it.t() < FAULTS_END && !it.sites[0].has_writer());
+    });
+}
+
+#[test]
+fn a_failover_needs_no_standby() {
+    Sites::script(|it| {
+        it.cut_until = u64::MAX;
+        it.run_for(GRACE + 1_000);
+        it.sites[0].crash_mysqld(0);
+        it.until("east has failed over", |it| it.sites[0].primary().is_some_and(|primary| primary != 0));
+        assert!(it.t() < FAULTS_END);
+    });
+}
+
+#[test]
+fn a_forced_promotion_does_not_wait_for_a_source_that_has_seen_it() {
+    Sites::script(|it| {
+        it.sites[0].stop_mysqlds(u64::MAX);
+        it.run_for(2_000);
+        it.force(1);
+        assert!(it.until("west is writable", |it| it.sites[1].has_writer()) < GRACE / 2);
+    });
+}
+
+#[test]
+fn the_source_takes_its_writes_back_from_a_standby_that_does_not_apply() {
+    Sites::script(|it| {
+        it.sites[0].ask_to_move(false);
+        it.until("east drains", |it| it.sites[0].topology().unwrap().draining);
+        it.sites[1].servers[0].stalled = true;
+        let t = it.t();
+        it.sites[0].servers[0].commit(t, false).unwrap();
+        it.until("it is rolled back", |it| it.sites[0].switchover_progress() == Some(Progress::Undone));
+        assert!(it.until("east is writable", |it| it.sites[0].has_writer()) < 1_000);
+        it.sites[1].servers[0].stalled = false;
+        it.run_for(3_000);
+        assert_eq!((it.active(), it.takeovers), (Some(0), 0));
+    });
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -59,8 +60,8 @@ pub struct Link {
     /// `Topology::primary` of a standby, in the JSON form only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) leader: Option<String>,
-    /// The last executed set of a cluster that has given up its writes in a site switchover. The other side takes over
-    /// `generation` once it has applied all of it.
+    /// The last executed set of a cluster that has given up its writes in a site switchover. A leader of the other
+    /// side has applied it, and takes over `generation`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub final_set: Option<GtidSet>,
     /// The other side's servers as last seen, each `host:port`. They can be asked while its ZooKeeper is down.
@@ -85,6 +86,18 @@ pub struct Link {
     /// `standby override`: writes may be enabled once without an answer from the standby.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub overridden: bool,
+    /// The `standby promote` that this side has seen while no server was writable. Writes then need an answer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub challenge: Option<String>,
+    /// See [`Self::grace`]. It is recorded because both sides must use the same value.
+    #[serde(default = "grace_ms")]
+    pub grace_ms: u64,
+}
+
+/// Longer than a failover during an election in ZooKeeper. It is a guess, because sites that are apart can observe
+/// nothing of each other.
+fn grace_ms() -> u64 {
+    60_000
 }
 
 fn unrecorded() -> Option<String> {
@@ -109,18 +122,23 @@ impl Link {
             unverified: None,
             feeders: BTreeSet::new(),
             overridden: false,
+            challenge: None,
+            grace_ms: grace_ms(),
         }
+    }
+
+    /// Returns how long after its last write the active side may enable writes without asking the standby.
+    #[must_use]
+    pub fn grace(&self) -> Duration {
+        Duration::from_millis(self.grace_ms)
     }
 
     /// Returns this side with another role. What was in progress ends.
     #[must_use]
     pub fn with_role(&self, generation: u32, standby: bool) -> Self {
         let unverified = self.unverified.clone().filter(|_| self.standby && standby);
-        Self {
-            servers: self.servers.clone(),
-            unverified,
-            ..Self::new(self.id.clone(), self.remote.clone(), generation, standby)
-        }
+        let fresh = Self::new(self.id.clone(), self.remote.clone(), generation, standby);
+        Self { servers: self.servers.clone(), grace_ms: self.grace_ms, unverified, ..fresh }
     }
 
     /// Returns whether this side is active, and must give way to the `other`.
@@ -164,7 +182,24 @@ impl LinkReport {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json, to_value};
+
     use super::*;
+    use crate::model::records::{DurabilityMode, Topology};
+
+    #[test]
+    fn a_standby_of_0_3_0_gets_its_own_durability_mode() {
+        let old = json!({
+            "format": 1, "cluster": "c", "epoch": 1, "primary": null, "since": "", "reason": "standby", "members": {},
+            "last_writer": null, "durability": {"mode": "lossless", "degraded": true, "sync_replicas": 1},
+            "link": {"id": "x", "remote": {"kind": "removed"}, "generation": 1, "standby": true, "local": ""},
+        });
+        let topology: Topology = from_value(old).unwrap();
+        let new = to_value(&topology).unwrap();
+        assert_eq!([&new["durability"]["mode"], &new["durability"]["degraded"]], [&json!("standby"), &json!(false)]);
+        assert_eq!(from_value::<Topology>(new).unwrap(), topology);
+        assert!(from_value::<DurabilityMode>(json!("standby")).is_err(), "it cannot be configured");
+    }
 
     #[test]
     fn a_link_from_an_older_agent_is_unverified_until_its_role_changes() {

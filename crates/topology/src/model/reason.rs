@@ -185,7 +185,7 @@ reasons! {
     SiteSwitchover = ("site_switchover", 71),
     /// The standby was promoted in place of this cluster.
     Superseded = ("superseded", 72),
-    /// The cluster was wholly down, and its standby has not confirmed that it was not promoted.
+    /// The cluster may have been replaced while it had no writable primary, and waits for its standby to deny that.
     AwaitingStandby = ("awaiting_standby", 73),
 }
 

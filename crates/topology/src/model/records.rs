@@ -687,6 +687,9 @@ pub struct AgentRecord {
     /// The state of the cluster's link. Only from the holder of the lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<LinkReport>,
+    /// For how many more seconds this agent could enable writes. Only while the standby does not answer it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby_grace_s: Option<u64>,
 }
 
 /// One host's progress in a rotation of secrets (`docs/guides/tls.md#rotate-secrets`).

@@ -1,5 +1,5 @@
-//! The ZooKeeper transaction that claims `master` and begins a new epoch. It takes the evidence of an election, or of
-//! a switchover's handover, which needs no votes.
+//! The ZooKeeper transaction that claims `master` and begins a new epoch. It takes the evidence of an election, of a
+//! switchover's handover or of a standby's takeover. The last two need no votes.
 
 use super::phase::{Mandate, Won};
 use super::state::{Claim, Election, WAIT_SLICE, wait};
@@ -13,29 +13,35 @@ use crate::hooks::pre_promote::{self, PrePromoteState};
 use crate::local_state::LocalState;
 use crate::message::describe_errant;
 use crate::model::action::{MysqlAction, Op, Path, Purpose, Record};
-use crate::model::facts::{IoThread, ServerFacts};
+use crate::model::facts::IoThread;
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{Handover, Progress, SwitchoverRequest};
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
-use crate::quorum::Lock;
 use crate::records::ownership::{claim_lease, own_master, write_lease};
 use crate::records::topology;
+use crate::standby::activation::{self, Takeover};
+
+/// The evidence for a claim.
+enum Grounds<'a> {
+    Election(Won<'a>),
+    Handover(FinalSetApplied),
+    Takeover(Takeover<'a>),
+}
 
 /// Claims the primary role as the winner of an election.
-pub(super) fn as_leader(ctx: &Context<'_>, election: &mut Election, Won { pause, mandate, .. }: Won<'_>) -> Outcome {
+pub(super) fn as_leader(ctx: &Context<'_>, election: &mut Election, won: Won<'_>) -> Outcome {
     if election.fetching.is_some_and(|asked| may_still_fetch(ctx, asked)) {
         return wait(Reason::Fetching, "caught up; waiting for the last fetch to finish");
     }
     let request = policy::promotion_for_us(ctx);
-    let cause = match mandate {
+    let cause = match won.mandate {
         Mandate::Forced(_) => Reason::Forced,
         Mandate::Quorum(_) if request.is_some() => Reason::ManualPromotion,
         Mandate::Quorum(_) => election.cause,
     };
-    let received = ctx.facts().map(ServerFacts::received).unwrap_or_default();
-    claim(ctx, election, cause, mandate.votes(), received, request, pause.overrides_lease()).unwrap_or_else(incomplete)
+    claim(ctx, election, cause, Grounds::Election(won), request).unwrap_or_else(incomplete)
 }
 
 /// Claims the primary role without votes. The final set of a switchover contains every write.
@@ -43,9 +49,17 @@ pub(super) fn after_handover(
     ctx: &Context<'_>,
     election: &mut Election,
     cause: Reason,
-    FinalSetApplied(received): FinalSetApplied,
+    applied: FinalSetApplied,
 ) -> Outcome {
-    claim(ctx, election, cause, &[], received, None, false).unwrap_or_else(incomplete)
+    claim(ctx, election, cause, Grounds::Handover(applied), None).unwrap_or_else(incomplete)
+}
+
+/// Claims the first writable epoch as the leader of a standby.
+pub(crate) fn as_standby(ctx: &Context<'_>, takeover: Takeover<'_>) -> Outcome {
+    let request = takeover.request();
+    let cause = if request.is_some_and(|it| it.record.force) { Reason::Forced } else { Reason::SiteSwitchover };
+    let claim = claim(ctx, &mut Election::new(ctx, cause), cause, Grounds::Takeover(takeover), request);
+    claim.filter(|_| ctx.leased() && ctx.healthy()).map_or_else(incomplete, Outcome::exclusive)
 }
 
 fn incomplete() -> Outcome {
@@ -71,25 +85,32 @@ fn claim(
     ctx: &Context<'_>,
     election: &mut Election,
     cause: Reason,
-    counted: &[Lock<'_>],
-    received: GtidSet,
+    grounds: Grounds<'_>,
     request: Option<&Versioned<SwitchoverRequest>>,
-    overrides_pause: bool,
 ) -> Option<Outcome> {
     if flushing::is_relaxed(ctx) {
         return Some(wait(Reason::CatchingUp, "caught up; flushing the logs"));
     }
     let topology = ctx.topology()?;
+    // A paused lease may never end. Its holder was fenced instead, or an operator has waived that.
+    let (counted, received, skips_lease) = match &grounds {
+        Grounds::Election(won) => (won.mandate.votes(), ctx.facts()?.received(), won.pause.overrides_lease()),
+        Grounds::Handover(FinalSetApplied(received)) => (&[][..], received.clone(), false),
+        // The lease is our own.
+        Grounds::Takeover(_) => (&[][..], GtidSet::new(), true),
+    };
     let revoked = takeover::is_revoked(ctx, counted);
     let cause = if revoked && cause == Reason::AgentLost { Reason::FastTakeover } else { cause };
     let mut next = topology::claimed(&topology.record, ctx, cause);
+    if let Grounds::Takeover(takeover) = &grounds {
+        activation::activate(ctx, &mut next, takeover);
+    }
     let epoch = next.epoch;
     if request.is_some_and(|request| request.record.force) {
         // This epoch may lack acknowledged writes.
         (next.forced, next.kept_since) = (Some(epoch), None);
     }
-    // A paused lease may never end. Its holder was fenced instead, or an operator has waived that.
-    let (lease_over, wait_until) = match revoked || overrides_pause {
+    let (lease_over, wait_until) = match revoked || skips_lease {
         true => (ctx.now, ctx.now),
         false => (ctx.lease_over_at(), ctx.lease_over_at().max(failsafe::window_end(ctx, counted))),
     };
@@ -158,7 +179,7 @@ pub(super) fn accept_handover(
     }
     // The primary has waited for the hook, but it runs again if this agent has restarted since.
     match pre_promote::for_switchover(ctx, &handover.operation) {
-        PrePromoteState::Approved => Ok(FinalSetApplied(handover.final_set.clone())),
+        PrePromoteState::Approved(_) => Ok(FinalSetApplied(handover.final_set.clone())),
         PrePromoteState::Pending => Err(wait(Reason::Electing, "switchover: waiting for hooks.pre_promote")),
         PrePromoteState::Refused(why) => {
             Err(wait(Reason::HookFailed, format!("switchover: hooks.pre_promote refused the promotion: {why}")))

@@ -3,7 +3,7 @@
 //!
 //! [`step`] says what a member does in each phase. Each action leaves a state from which any other agent can continue.
 
-mod claim;
+pub(crate) mod claim;
 mod phase;
 pub(crate) mod state;
 pub(crate) mod takeover;

@@ -11,7 +11,7 @@ use super::takeover;
 use super::yielding::Setback;
 use crate::eligibility::candidates;
 use crate::eligibility::policy::{self, ENABLE_WRITES_WITHIN};
-use crate::hooks::pre_promote::{self, PrePromoteState};
+use crate::hooks::pre_promote::{self, Approved, PrePromoteState};
 use crate::model::action::MysqlKind;
 use crate::model::facts::IoThread;
 use crate::model::gtid::GtidSet;
@@ -127,9 +127,6 @@ pub(super) struct RelayLogApplied(());
 
 /// Evidence that the local server has executed every transaction of every vote.
 pub(super) struct CaughtUp(());
-
-/// Evidence that `hooks.pre_promote` has approved, or does not apply.
-pub(super) struct Approved(());
 
 /// Checks that the old primary is fenced before a manual promotion overrides its paused lease. Only the target does.
 ///
@@ -300,7 +297,7 @@ pub(super) fn caught_up(candidate: Candidate<'_>) -> Result<CaughtUp, Phase<'_>>
 /// Checks the result of `hooks.pre_promote`.
 pub(super) fn approved<'a>(candidate: Candidate<'a>, election: &Election) -> Result<Approved, Phase<'a>> {
     match pre_promote::for_election(candidate.ctx, election.noticed) {
-        PrePromoteState::Approved => Ok(Approved(())),
+        PrePromoteState::Approved(approved) => Ok(approved),
         PrePromoteState::Pending => Err(Phase::AwaitingHook),
         PrePromoteState::Refused(why) => Err(Phase::Vetoed(why)),
     }

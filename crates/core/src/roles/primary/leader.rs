@@ -13,6 +13,7 @@ use crate::model::records::Role;
 use crate::model::rule::Rule;
 use crate::plan::Plan;
 use crate::recovery::errant;
+use crate::roles::election::claim;
 use crate::standby::{activation, report, upstream};
 use crate::switchover;
 
@@ -61,7 +62,8 @@ fn procedure(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>, link: &L
     let text = "the GTID history was reset or edited; giving up the lead";
     try_rule!(Rule::Detach, step_down::release(ctx, term, Reason::Diverged, text).filter(|_| ctx.is_detached()));
     if !local.switchover.is_disabling_writes() {
-        try_rule!(Rule::Activate, activation::step(ctx, term, link));
+        let takeover = activation::check(ctx, term, link);
+        try_rule!(Rule::Activate, takeover.map(|it| it.map_or_else(|wait| wait, |it| claim::as_standby(ctx, it))));
     }
     let mut ruling = switchover::step(ctx, &mut local.switchover)?;
     ruling.outcome.exclusive = local.switchover.is_disabling_writes();
