@@ -1,5 +1,6 @@
 //! Faults on two sites. The oracles are the writers' log and the probe. The operator only follows hints.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use fixtures::rng::Rng;
@@ -38,6 +39,13 @@ const FAULTS: [Fault; 11] = [
     Fault::KillReplica(Side::Active),
     Fault::KillReplica(Side::Standby),
 ];
+
+/// Returns the words of `text` that are the same in every site switchover, joined by hyphens.
+fn slug(text: &str) -> String {
+    let words = text.split(|c: char| !c.is_alphanumeric());
+    let is_fixed = |word: &&str| word.chars().all(char::is_alphabetic) && !["", "east", "west"].contains(word);
+    words.filter(is_fixed).take(16).collect::<Vec<_>>().join("-").to_lowercase()
+}
 
 /// The clusters and their heads before a fault, in the order of [`Side`].
 struct Roles<'a> {
@@ -117,8 +125,48 @@ fn pick<T: Copy>(rng: &mut Rng, all: &[T]) -> T {
     all[usize::try_from(rng.between(0, all.len() as u64)).expect("an index")]
 }
 
-/// Holds an agent at each decision that it makes during a site switchover, and injects a fault there. One pass tries
-/// each step with one fault. `LASTING` asks for more passes.
+/// Runs a site switchover, and holds the two heads at each new decision. `choose` gets its name, and may return a fault
+/// for that moment. Returns whether it did.
+async fn trial(bed: &Bed, socket: &std::path::Path, mut choose: impl FnMut(&str) -> Option<Fault>) -> bool {
+    let (roles, listener, mut hit) =
+        (Roles::of(bed).await, UnixListener::bind(socket).expect("the path is free"), None);
+    let debugger = async {
+        loop {
+            let (mut agent, mut line) = (BufReader::new(listener.accept().await.expect("an agent").0), String::new());
+            let _ = timeout(Duration::from_millis(500), agent.read_line(&mut line)).await;
+            let (name, decision) = line.split_once(' ').unwrap_or_default();
+            let side = roles.sides.iter().position(|(_, head)| head.name == name).filter(|_| hit.is_none());
+            let Some(side) = side.map(|side| [Side::Active, Side::Standby][side]) else { continue };
+            let step = slug(&format!("{side:?} {decision}"));
+            if let Some(fault) = choose(&step) {
+                roles.inject(fault);
+                hit = Some(case(&step, fault));
+            }
+        }
+    };
+    let code = tokio::select! {
+        code = roles.switch_sites() => code,
+        never = debugger => never,
+    };
+    drop(listener);
+    std::fs::remove_file(socket).expect("the socket exists");
+    println!("CASES={}: exit code {code}", hit.as_deref().unwrap_or_default());
+    // Long enough for a failover.
+    sleep(Duration::from_secs(if hit.is_some() { 6 } else { 0 })).await;
+    let commands = recover(bed).await;
+    let has_moved = bed.sites.roles().await[0].options.name == roles.sides[1].0.options.name;
+    println!("  moved: {has_moved}, needed {commands:?}");
+    assert!(code == 6 || has_moved == (code == 0), "exit code {code}, but moved: {has_moved}");
+    assert!(hit.is_some() || code == 0, "a switchover without a fault has failed");
+    hit.is_some()
+}
+
+fn case(step: &str, fault: Fault) -> String {
+    format!("{step}/{}", slug(&format!("{fault:?}")))
+}
+
+/// Injects faults at the decisions that both heads make in a site switchover. `CASES=all` tries every fault at every
+/// step, and other words select the cases whose names contain them. By default `SEED` chooses one per step.
 #[test]
 #[ignore = "needs root"]
 fn a_fault_at_any_step_of_a_site_switchover_leaves_one_active_cluster() {
@@ -126,52 +174,40 @@ fn a_fault_at_any_step_of_a_site_switchover_leaves_one_active_cluster() {
         let socket = sandbox.sockets().join("breakpoint");
         let environment = vec![("MYSQL_HA_BREAKPOINT_SOCKET".to_owned(), socket.display().to_string())];
         let bed = Bed::start(&sandbox, ClusterOptions { environment, ..options() }).await;
-        let (mut rng, until, mut step) = (Rng::new(seed()), Instant::now() + lasting(Duration::ZERO), 0);
-        let mut steps = Vec::new();
         recover(&bed).await;
-        for trial in 0.. {
-            let (roles, fault) = (Roles::of(&bed).await, pick(&mut rng, &FAULTS));
-            let (listener, mut hit) = (UnixListener::bind(&socket).unwrap(), false);
-            let debugger = async {
-                loop {
-                    let (mut agent, mut line) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
-                    let _ = timeout(Duration::from_millis(500), agent.read_line(&mut line)).await;
-                    let mut words = line.split(' ');
-                    let (name, rule) = (words.next(), words.next().unwrap_or_default());
-                    let Some(side) = roles.sides.iter().position(|(_, head)| Some(&*head.name) == name) else {
-                        continue;
-                    };
-                    let phase = (side, rule.to_owned());
-                    if trial == 0 && !steps.contains(&phase) {
-                        steps.push(phase);
-                    } else if trial > 0 && !hit && steps[step] == phase {
-                        hit = true;
-                        roles.inject(fault);
-                    }
-                }
+        // A decision that was made in only one of two switchovers is taken for an accident.
+        let mut runs = [BTreeSet::new(), BTreeSet::new()];
+        for steps in &mut runs {
+            let learn = |step: &str| {
+                steps.insert(step.to_owned());
+                None
             };
-            let code = tokio::select! {
-                code = roles.switch_sites() => code,
-                never = debugger => never,
-            };
-            drop(listener);
-            std::fs::remove_file(&socket).unwrap();
-            // Long enough for a failover.
-            sleep(Duration::from_secs(if hit { 6 } else { 0 })).await;
-            let commands = recover(&bed).await;
-            let has_moved = bed.sites.roles().await[0].options.name == roles.sides[1].0.options.name;
-            println!(
-                "{:?} {fault:?} (injected: {hit}): exit {code}, moved: {has_moved}, needed {commands:?}",
-                steps[step]
-            );
-            assert!(code == 6 || has_moved == (code == 0), "exit code {code}, but moved: {has_moved}");
-            assert!(hit || code == 0, "a switchover without a fault has failed");
-            step = if trial == 0 { 0 } else { (step + 1) % steps.len() };
-            if trial >= steps.len() && Instant::now() > until {
-                break;
-            }
+            trial(&bed, &socket, learn).await;
         }
-        assert!(steps.len() >= 6, "{steps:?}");
+        let steps = &runs[0] & &runs[1];
+        println!("{steps:#?}");
+        assert!(steps.len() >= 6);
+
+        let (mut rng, filters) = (Rng::new(seed()), std::env::var("CASES").unwrap_or("sample".to_owned()));
+        let mut open = Vec::new();
+        for step in &steps {
+            let sample = case(step, pick(&mut rng, &FAULTS));
+            let selects = |word: &str, name: &str| match word {
+                "sample" => name == sample,
+                word => word == "all" || name.contains(word),
+            };
+            let is_selected = |fault: &Fault| filters.split_whitespace().any(|it| selects(it, &case(step, *fault)));
+            open.extend(FAULTS.into_iter().filter(is_selected).map(|fault| (step, fault)));
+        }
+        assert!(!open.is_empty(), "no case matches {filters}");
+        // Some steps occur only if an agent has to wait.
+        let (count, mut misses) = (open.len(), 0);
+        while !open.is_empty() && misses < 3 {
+            let take = |step: &str| open.iter().position(|(at, _)| *at == step).map(|index| open.remove(index).1);
+            misses = if trial(&bed, &socket, take).await { 0 } else { misses + 1 };
+        }
+        println!("{} of {count} cases have run; not reached: {open:?}", count - open.len());
+        assert!(open.len() < count, "no case has run");
         bed.end().await;
     });
 }
