@@ -55,8 +55,11 @@ pub(crate) async fn verify(config: &Config, options: Options, reporter: &dyn Rep
         Vec::new()
     });
     reporter.progress("");
-    // A member may have what the source lacks, and nothing is known about what was not read.
-    let is_unexplained = |path: &&String| !report.subjects().any(|(_, subject)| subject.contains(path));
+    // A member may have or have had what the source lacks, and nothing is known about what was not read.
+    let is_unexplained = |path: &&String| {
+        let is_recorded = roles.topology.verification.values().any(|record| record.variants.contains_key(*path));
+        !is_recorded && !report.subjects().any(|(_, subject)| subject.contains(path))
+    };
     if let Some(path) = unknown.iter().find(is_unexplained) {
         let hint = "check the name; filtered schemas and system schemas are not compared";
         return Err(usage(format!("{} has no schema or table {path} to compare; hint: {hint}", source.name)));

@@ -117,7 +117,7 @@ impl Report {
         }
         for Difference { member, subject, what, range, keys, .. } in self.differences.iter().take(MAX_LISTED) {
             lines.push(format!("DIFFERENT on {member}: {}: {what}", subject.object));
-            lines.extend(range.iter().map(|range| format!("  where {range}")));
+            lines.extend(range.iter().filter(|range| *range != "TRUE").map(|range| format!("  where {range}")));
             lines.extend((!keys.is_empty()).then(|| format!("  for example {}", keys.join("; "))));
         }
         if self.differences.len() > MAX_LISTED {
@@ -132,6 +132,7 @@ impl Report {
             lines.push(format!("{member} {verdict} {}", self.source));
         }
         lines.push(format!("tables read: {}", self.tables));
+        lines.extend(self.findings.first().map(|_| "\non record, from this run and earlier ones:".to_owned()));
         lines.extend(self.findings.iter().map(ToString::to_string));
         lines.join("\n") + "\n"
     }

@@ -213,7 +213,7 @@ impl Comparison<'_> {
             if server == SOURCE && is_lost {
                 return Err(why);
             }
-            let rest = Subject::new(format!("everything from {} on", subject.object), "");
+            let rest = Subject::new(format!("{} and the rest", subject.object), "");
             for member in members.extract_if(.., |member| server == SOURCE || *member == server) {
                 self.servers[member].is_lost = is_lost;
                 self.add_gap(member, if is_lost { rest.clone() } else { subject.clone() }, why.clone());

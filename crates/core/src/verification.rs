@@ -101,9 +101,23 @@ pub fn finding(topology: &Topology, name: &str) -> Option<Finding> {
                  is right, run 'mysql-ha-agent rejoin --clone --from {name}' on each replica"
             ),
         ),
+        // Separate runs cannot show that the replicas agree with each other.
+        None if topology.members.len() > 2
+            && topology.members.keys().all(|it| it == primary || differs(topology, it)) =>
+        {
+            (
+                primary.to_owned(),
+                format!(
+                    "all replicas differ, so {primary} may be the one that is wrong: run 'mysql-ha-agent verify' without \
+                 --member; hint: if {primary} is right, run {clone} on {name}"
+                ),
+            )
+        }
         None => (
             primary.to_owned(),
-            format!("run {clone} on {name}; hint: if {name} is right instead, see docs/guides/verify.md#repair"),
+            format!(
+                "run {clone} on {name}; hint: if {name} is right, or for a smaller repair, see docs/guides/verify.md#repair"
+            ),
         ),
     };
     Some(Finding::new(format!("verify found that its data differs from {other} in {objects}"), hint))
@@ -172,9 +186,9 @@ pub fn recorded(topology: &Topology, results: &BTreeMap<&str, Compared<'_>>, at:
 pub(crate) fn cloned(topology: &Topology, name: &str, server_uuid: &str, donor: &str) -> Option<Topology> {
     let mut next = topology.clone();
     match of(topology, donor) {
-        // A copy is as verified as its original.
+        // A copy has its original's faults. It is not verified, because a clone omits rows outside InnoDB.
         Some(original) => {
-            let record = Verification { server_uuid: server_uuid.to_owned(), ..original.clone() };
+            let record = Verification { server_uuid: server_uuid.to_owned(), at: None, ..original.clone() };
             next.verification.insert(name.to_owned(), record)
         }
         None => next.verification.remove(name),

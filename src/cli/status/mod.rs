@@ -221,7 +221,7 @@ mod tests {
         let coloured: Vec<&str> = coloured.lines().collect();
         assert!(coloured[0].starts_with("\x1b[31m!") && coloured[1].starts_with("\x1b[33m~"), "{coloured:?}");
         // db2 is not in its desired role yet.
-        assert!(coloured[5].starts_with("\x1b[31mdb1") && coloured[6].starts_with("\x1b[33mdb2"), "{coloured:?}");
+        assert!(coloured[6].starts_with("\x1b[31mdb1") && coloured[7].starts_with("\x1b[33mdb2"), "{coloured:?}");
         let stripped = coloured.join("\n").replace("\x1b[31m", "").replace("\x1b[33m", "").replace("\x1b[0m", "");
         assert_eq!(stripped, plain.trim_end(), "colours change nothing else");
     }

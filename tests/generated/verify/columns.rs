@@ -122,7 +122,7 @@ pub(super) const TYPES: &[Type] = &[
     key("VARCHAR(40) COLLATE utf8mb4_0900_bin", WORD, TEXT),
     key("BINARY(8)", HASH, BYTES),
     key("VARBINARY(20)", HASH, BYTES),
-    key("ENUM('z', '', 'a', '1')", "# % 4 + 1", &["0", "2", "1", "4", "3"]),
+    key("ENUM('z', 'b', 'a', '1')", "# % 4 + 1", &["0", "2", "1", "4", "3"]),
     key("SET('z', 'b', 'a')", "# % 8", &["''", "'z'", "'z,a'", "'z,b,a'"]),
     large("TINYTEXT", WORD, TEXT),
     large("TEXT", WORD, LONG),

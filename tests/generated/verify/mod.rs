@@ -115,7 +115,8 @@ async fn trial(runner: &Runner<Vec<usize>>, cluster: &Cluster, number: usize, ca
     let what: &[&str] = match case.changes_accounts {
         true => &["--no-create-info", "mysql", "user", "db", "columns_priv", "global_grants", "role_edges"],
         false if case.change[0].contains("app.") => &["app"],
-        false => &["--routines", "--events", "--databases", "gen", "gen_more"],
+        false if case.change[0].contains("SCHEMA") => &["--databases", "gen", "gen_more"],
+        false => &["--routines", "--events", "--databases", "gen"],
     };
     let setup: Vec<&str> = case.setup.iter().map(String::as_str).collect();
     cluster.host("db1").execute(&[&SESSION[..], &RESET[4..], &["USE gen"], &setup].concat()).await;
