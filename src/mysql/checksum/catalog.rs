@@ -99,8 +99,10 @@ pub(crate) fn objects(schema: &str) -> Query {
         "SELECT 'view', TABLE_NAME, TABLE_NAME, VIEW_DEFINITION, CHECK_OPTION, IS_UPDATABLE, DEFINER, SECURITY_TYPE \
          FROM @.VIEWS WHERE TABLE_SCHEMA = ?"
             .to_owned(),
-        "SELECT 'view', TABLE_NAME, TABLE_NAME, ORDINAL_POSITION, COLUMN_NAME FROM @.COLUMNS WHERE TABLE_SCHEMA = ? \
-         AND TABLE_NAME IN (SELECT /*+ NO_SEMIJOIN() */ TABLE_NAME FROM @.VIEWS WHERE TABLE_SCHEMA = ?)"
+        // Only the names that the definition lacks. After a dump is loaded, a view on a view may have no listed columns.
+        "SELECT 'view', TABLE_NAME, TABLE_NAME, ORDINAL_POSITION, COLUMN_NAME FROM @.VIEWS JOIN @.COLUMNS \
+         USING (TABLE_SCHEMA, TABLE_NAME) WHERE TABLE_SCHEMA = ? \
+         AND NOT INSTR(CAST(VIEW_DEFINITION AS BINARY), CONCAT(' AS `', REPLACE(COLUMN_NAME, '`', '``'), '`'))"
             .to_owned(),
         "SELECT 'trigger', TRIGGER_NAME, EVENT_OBJECT_TABLE, EVENT_MANIPULATION, ACTION_TIMING, ACTION_ORDER, \
          ACTION_STATEMENT, SQL_MODE, DEFINER FROM @.TRIGGERS WHERE TRIGGER_SCHEMA = ?"
