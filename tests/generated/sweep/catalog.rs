@@ -18,6 +18,15 @@ pub(crate) enum Target {
     /// The other replica.
     Follower,
     Both,
+    /// The primary of a cluster that has a standby.
+    #[serde(skip)]
+    Source,
+    /// Its replica that feeds the standby.
+    #[serde(skip)]
+    Feeder,
+    /// The standby's leader.
+    #[serde(skip)]
+    Leader,
 }
 
 impl Target {
@@ -25,11 +34,31 @@ impl Target {
 
     pub(crate) fn hosts(self) -> &'static [&'static str] {
         match self {
-            Self::Primary => &["db1"],
-            Self::Replica => &["db2"],
+            Self::Primary | Self::Source => &["db1"],
+            Self::Replica | Self::Feeder => &["db2"],
+            Self::Leader => &["db4"],
             Self::Follower => &["db3"],
             Self::Both => &["db2", "db3"],
         }
+    }
+
+    /// Returns whether a site switchover is tested, instead of a failover.
+    pub(crate) fn has_standby(self) -> bool {
+        !self.in_one_cluster().contains(&self)
+    }
+
+    /// Returns the targets whose actions and batching it shares.
+    fn in_one_cluster(self) -> Vec<Self> {
+        match self {
+            Self::Source => vec![Self::Primary],
+            Self::Feeder => vec![Self::Replica, Self::Follower],
+            Self::Leader => vec![Self::Replica, Self::Follower, Self::Both],
+            target => vec![target],
+        }
+    }
+
+    fn case_name(self, action: &str) -> String {
+        format!("{action}@{}", format!("{self:?}").to_lowercase())
     }
 }
 
@@ -62,6 +91,11 @@ pub(crate) struct Case {
 impl Case {
     pub(crate) fn action_name(&self) -> &str {
         self.name.rsplit_once('@').map_or(&self.name, |(action, _)| action)
+    }
+
+    fn is_planned_as(&self, patterns: &str) -> bool {
+        let mut targets = self.target.in_one_cluster().into_iter().chain([self.target]);
+        targets.any(|target| matches_any(patterns, &target.case_name(self.action_name())))
     }
 }
 
@@ -118,6 +152,8 @@ impl Catalog {
     pub(crate) fn patterns(&self, filters: &[String]) -> Vec<String> {
         let patterns = filters.iter().flat_map(|filter| match filter.as_str() {
             "statements" => self.statements.keys().map(|name| format!("{name}@* app:{name}@*")).collect(),
+            "failover" => vec!["*@primary *@replica *@follower *@both".to_owned()],
+            "sites" => vec!["*@source *@feeder *@leader".to_owned()],
             "variables" => vec!["*set:*".to_owned()],
             _ if filter.contains('@') => vec![filter.clone()],
             _ => vec![format!("*{filter}*")],
@@ -129,10 +165,17 @@ impl Catalog {
     pub(crate) fn cases(&self, server: &Server) -> Vec<Case> {
         let mut cases = Vec::new();
         let mut add = |name: &str, action: &Action, by_app: bool| {
-            let action = Arc::new(action.clone());
-            for &target in action.on.as_deref().unwrap_or(&Target::USUAL) {
-                let name = format!("{name}@{}", format!("{target:?}").to_lowercase());
-                cases.push(Case { name, action: Arc::clone(&action), target, by_app });
+            let on = action.on.as_deref().unwrap_or(&Target::USUAL);
+            let applies = |target: &Target| target.in_one_cluster().iter().any(|like| on.contains(like));
+            let sites: Vec<Target> =
+                [Target::Source, Target::Feeder, Target::Leader].into_iter().filter(applies).collect();
+            // With a standby, the second replication account that matters is the leader's.
+            let [steps, undo] = [&action.steps, &action.undo].map(|steps| steps.replace("repl_db3", "repl_db4"));
+            for (targets, action) in [(on, action.clone()), (&sites[..], Action { steps, undo, ..action.clone() })] {
+                let action = Arc::new(action);
+                for &target in targets {
+                    cases.push(Case { name: target.case_name(name), action: Arc::clone(&action), target, by_app });
+                }
             }
         };
         for (name, action) in &server.settings {
@@ -153,11 +196,11 @@ impl Catalog {
         let mut all = Vec::new();
         for case in cases {
             let is_allowed = self.exceptions.iter().any(|exception| matches_any(&exception.allow, &case.name));
-            if is_allowed || matches_any(&self.plan.alone, &case.name) {
+            if is_allowed || case.is_planned_as(&self.plan.alone) {
                 all.push(vec![case]);
                 continue;
             }
-            let group = self.plan.groups.iter().position(|group| matches_any(group, &case.name));
+            let group = self.plan.groups.iter().position(|group| case.is_planned_as(group));
             let batches = kinds.entry((case.target, case.by_app, case.action.variable.is_some(), group)).or_default();
             let fits = |batch: &&mut Vec<Case>| match &case.action.variable {
                 Some(_) => batch.iter().all(|other| other.action.variable != case.action.variable),

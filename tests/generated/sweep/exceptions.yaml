@@ -2,7 +2,7 @@
 #
 #   statements      Kinds of statement (`statement/sql/%` instruments) that no action runs.
 #   skip            Cases that are not run.
-#   allow, checks   Cases that run alone, and the checks that they may fail: primary, failover, data, cause or undo.
+#   allow, checks   Cases that run alone, and the checks that they may fail: primary, failover, drill, data, cause or undo.
 #
 # Each field is a list of patterns, in which * stands for any text.
 
@@ -25,6 +25,8 @@
 - allow: >-
     set:read_only=ON@primary set:super_read_only=ON@primary set:offline_mode=ON@primary shutdown@primary
     restore-own-snapshot@primary restore-on-failed-primary@primary stop-primary-logging@primary
+    set:read_only=ON@source set:super_read_only=ON@source set:offline_mode=ON@source shutdown@source
+    restore-own-snapshot@source restore-on-failed-primary@source stop-primary-logging@source
   checks: [primary]
   reason: The action itself stops the primary, or leaves it unable to accept writes safely.
 

@@ -1,10 +1,12 @@
 //! The sweep: applies MySQL's statements and variables to real clusters, and checks that `status` tells the truth about
-//! a failover. See `docs/internals/testing.md#sweep`.
+//! a failover and a site switchover. See `docs/internals/testing.md#sweep`.
 //!
 //! A *case* is an action on a target. A *trial* applies a batch of cases to one cluster. A batch that fails a check or
 //! is not ready is split, until each case has either passed a crash test or been tried alone.
 
 mod catalog;
+mod clusters;
+mod drill;
 mod report;
 mod session;
 mod steps;
@@ -63,25 +65,29 @@ fn every_statement_and_variable() {
     let catalog = &Catalog::load();
     let runner = Runner::new("sweep", &catalog.plan.sample);
     let server = support::run("sweep", async |sandbox| {
-        variables::survey(&Bench::start(&sandbox, &catalog.fixture).await.cluster, catalog).await
+        variables::survey(Bench::start(&sandbox, &catalog.fixture, false).await.clusters.source(), catalog).await
     });
     let mut report = Report::new(&runner, catalog, &server);
     let batches = catalog.batches(report.select(catalog.cases(&server), &catalog.patterns(&runner.filters)));
-    let (report, clusters) = (Mutex::new(report), runner::clusters(4, 1, usize::MAX));
-    println!("sweep: {} batches, up to {clusters} clusters at once", batches.len());
-    let work = async |sandbox: &Sandbox, job: &mut Job| {
-        let mut bench = Bench::start(sandbox, &catalog.fixture).await;
-        loop {
-            let outcome = bench.trial(&job.cases, job.fresh).await;
+    let report = Mutex::new(report);
+    for (has_standby, per_core) in [(false, 4), (true, 2)] {
+        let batches = batches.iter().filter(|cases| cases[0].target.has_standby() == has_standby).cloned();
+        let clusters = runner::clusters(per_core, 1, usize::MAX);
+        println!("sweep: {} batches, up to {clusters} at once; with a standby: {has_standby}", batches.clone().count());
+        let work = async |sandbox: &Sandbox, job: &mut Job| {
+            let mut bench = Bench::start(sandbox, &catalog.fixture, has_standby).await;
+            loop {
+                let outcome = bench.trial(&job.cases, job.fresh).await;
+                finish(&runner, &mut lock(&report), outcome);
+                let Some(next) = runner.take() else { return };
+                *job = next;
+            }
+        };
+        runner.run(clusters, batches.map(|cases| Job { cases, fresh: false }), work, |job, text| {
+            let outcome = Outcome { applied: job.cases, failures: vec![(Check::Sweep, text)], ..Outcome::default() };
             finish(&runner, &mut lock(&report), outcome);
-            let Some(next) = runner.take() else { return };
-            *job = next;
-        }
-    };
-    runner.run(clusters, batches.into_iter().map(|cases| Job { cases, fresh: false }), work, |job, text| {
-        let outcome = Outcome { applied: job.cases, failures: vec![(Check::Sweep, text)], ..Outcome::default() };
-        finish(&runner, &mut lock(&report), outcome);
-    });
+        });
+    }
     lock(&report).summarize();
     runner.assert_no_findings();
 }

@@ -79,7 +79,7 @@ impl<'a> Report<'a> {
         let (all, values, by_app) = (actions.len(), count("set:"), count("app:"));
         self.size += &format!(
             "\nsweep: {all} actions ({values} values, {} by an administrator, {by_app} by an application) \
-             x up to 3 targets = {} cases",
+             x up to 6 targets = {} cases",
             all - values - by_app,
             cases.len()
         );
@@ -188,7 +188,9 @@ impl<'a> Report<'a> {
         counts.iter().for_each(|(result, count)| println!("{count:8} {result}"));
         let (crashes, longest) = (self.outages.len(), self.outages.iter().max().copied().unwrap_or_default());
         let (trials, seconds) = (self.trials, self.started.elapsed().as_secs());
-        println!("sweep: {trials} trials in {seconds} s; {crashes} failovers in time, the longest in {longest:.1?}");
+        println!(
+            "sweep: {trials} trials in {seconds} s; {crashes} failovers or drills in time, the longest in {longest:.1?}"
+        );
         let lines = self.results.iter().map(|(name, (result, details))| format!("{name}\t{result}\t{details}\n"));
         let file = self.folder.join("cases.tsv");
         std::fs::write(&file, lines.collect::<String>()).expect("the results can be written");
@@ -210,6 +212,7 @@ fn check_title(check: Check) -> &'static str {
     match check {
         Check::Primary => "check 1 (primary)",
         Check::Failover => "check 2 (failover)",
+        Check::Drill => "check 2 (drill)",
         Check::Data => "check 2 (data)",
         Check::Cause => "check 3 (cause)",
         Check::Undo => "check 3 (undo)",

@@ -6,7 +6,8 @@
 #   undo    Steps that reverse the action, or what `status` and docs/guides/recovery.md tell an operator to do. The
 #           action's sessions end afterwards.
 #   on      The targets: primary (db1), replica (db2, which an election prefers), follower (db3) or both (db2 and db3).
-#           The default is [primary, replica, both].
+#           The default is [primary, replica, both]. With a standby, those of the primary also run on source (db1), and
+#           those of a replica on feeder (db2) and leader (db4). There, repl_db3 stands for the leader's account.
 #   local   On a replica, root pauses the agent and lifts super_read_only for each statement, and does not log it.
 #   cause   If `status` is not ready, it must contain one of these. The default is the name of a target.
 #

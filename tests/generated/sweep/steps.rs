@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rustix::process::Signal;
-use support::{Cluster, Host, Kind};
+use support::{Host, Kind};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::catalog::Case;
+use super::clusters::Clusters;
 use super::session::{Session, SqlError, literal};
 
 const OPERATOR_STEPS: [&str; 10] =
@@ -45,7 +46,7 @@ impl Applied {
     /// Applies a case, and undoes it if MySQL refuses a step. `admin` is a session on the target host. Adds the kinds
     /// of statement that the server counted to `kinds`.
     pub(crate) async fn apply(
-        cluster: &Cluster,
+        clusters: &Clusters,
         case: &Case,
         admin: &mut Session,
         kinds: &mut BTreeSet<String>,
@@ -59,7 +60,7 @@ impl Applied {
         }
         let mut refusal = None;
         for (done, step) in split(&case.action.steps).enumerate() {
-            match applied.step(cluster, step, admin).await {
+            match applied.step(clusters, step, admin).await {
                 Ok(()) | Err(SqlError::NoAnswer) => {}
                 Err(error) => {
                     refusal = Some((done, error));
@@ -75,13 +76,13 @@ impl Applied {
         }
         let Some((done, error)) = refusal else { return Ok(applied) };
         if done > 0 {
-            applied.undo(cluster, admin).await;
+            applied.undo(clusters, admin).await;
         }
         Err(error)
     }
 
     /// Undoes the case and ends its sessions. Returns the steps that failed.
-    pub(crate) async fn undo(&mut self, cluster: &Cluster, admin: &mut Session) -> Vec<String> {
+    pub(crate) async fn undo(&mut self, clusters: &Clusters, admin: &mut Session) -> Vec<String> {
         self.background.shutdown().await;
         kill(admin, std::mem::take(&mut self.background_ids)).await;
         let mut errors = Vec::new();
@@ -92,7 +93,7 @@ impl Applied {
             if changes_channel {
                 host.signal_if_running(Kind::Agent, Signal::STOP);
             }
-            errors.extend(self.step(cluster, step, admin).await.err().map(|error| format!("{step}: {error}")));
+            errors.extend(self.step(clusters, step, admin).await.err().map(|error| format!("{step}: {error}")));
             if changes_channel {
                 host.signal_if_running(Kind::Agent, Signal::CONT);
             }
@@ -107,20 +108,22 @@ impl Applied {
         kill(admin, self.background_ids.drain(..).chain(self.session.id.take()).collect()).await;
     }
 
-    async fn step(&mut self, cluster: &Cluster, step: &str, admin: &mut Session) -> Result<(), SqlError> {
+    async fn step(&mut self, clusters: &Clusters, step: &str, admin: &mut Session) -> Result<(), SqlError> {
         let (host, step) = match keyword(step) {
-            ("at", rest) => (cluster.host(keyword(rest).0), keyword(rest).1),
-            _ => (cluster.host(&admin.host.name), step),
+            ("at", rest) => (clusters.host(keyword(rest).0), keyword(rest).1),
+            _ => (clusters.host(&admin.host.name), step),
         };
-        let step = expand(cluster, host, step).await;
+        let step = expand(clusters, host, step).await;
         let (data, folder) = (host.data_directory().display().to_string(), host.folder.display());
         match keyword(&step) {
             ("sleep", seconds) => sleep(Duration::from_secs(seconds.parse().expect("a number of seconds"))).await,
             ("sh", script) => drop(host.run(&["sh", "-c", script])),
-            ("run", line) => drop(cluster.subcommand(&host.name, &line.split(' ').collect::<Vec<_>>()).await),
+            ("run", line) => {
+                drop(clusters.of(&host.name).subcommand(&host.name, &line.split(' ').collect::<Vec<_>>()).await)
+            }
             ("kill", _) => host.kill(Kind::Mysqld),
             ("boot", _) if host.is_running(Kind::Mysqld) => {}
-            ("boot", _) => boot(cluster, host).await,
+            ("boot", _) => boot(clusters, host).await,
             ("stop-agent", _) => drop(host.stop(Kind::Agent).await),
             ("start-agent", _) => host.start(Kind::Agent),
             ("snapshot", _) => {
@@ -129,10 +132,10 @@ impl Applied {
                 host.resume(Kind::Mysqld);
             }
             ("restore", from) => {
-                let from = cluster.host(from).folder.display();
+                let from = clusters.host(from).folder.display();
                 host.run(&["sh", "-c", &format!("rm -rf '{data}' && cp -a '{from}/snapshot' '{data}'")]);
             }
-            ("rebuild", _) => rebuild(cluster, host).await?,
+            ("rebuild", _) => rebuild(clusters, host).await?,
             ("disconnect", user) => {
                 let ids = format!("SELECT ID FROM performance_schema.processlist WHERE USER LIKE '{user}'");
                 let ids = admin.column(&ids).await?;
@@ -201,9 +204,9 @@ async fn kill(admin: &mut Session, ids: Vec<u32>) {
 }
 
 /// Replaces the placeholders.
-async fn expand(cluster: &Cluster, host: &Host, step: &str) -> String {
+async fn expand(clusters: &Clusters, host: &Host, step: &str) -> String {
     let mut step = step.replace("{host}", &host.name).replace("{data}", &host.data_directory().display().to_string());
-    for other in &cluster.hosts {
+    for other in clusters.hosts() {
         step = step.replace(&format!("{{{}}}", other.name), &other.address.to_string());
     }
     if step.contains("{reset}") {
@@ -211,23 +214,24 @@ async fn expand(cluster: &Cluster, host: &Host, step: &str) -> String {
     }
     if step.contains("{next}") {
         let next = "SELECT CONCAT(@@server_uuid, ':', 20 + SUBSTRING_INDEX(@@gtid_executed, '-', -1))";
-        step = step.replace("{next}", &cluster.host("db1").value::<String>(next).await);
+        step = step.replace("{next}", &clusters.host("db1").value::<String>(next).await);
     }
     step
 }
 
 /// Starts mysqld as its unit would.
-async fn boot(cluster: &Cluster, host: &Host) {
+async fn boot(clusters: &Clusters, host: &Host) {
+    let cluster = clusters.of(&host.name);
     cluster.may_start(&host.name).await;
     cluster.start_mysqld(&host.name).await;
 }
 
 /// Runs `rejoin --clone` until it is accepted, and starts mysqld after the clone.
-async fn rebuild(cluster: &Cluster, host: &Host) -> Result<(), SqlError> {
+async fn rebuild(clusters: &Clusters, host: &Host) -> Result<(), SqlError> {
     let mut answer = "it did not return".to_owned();
     let commands = async {
         loop {
-            let output = cluster.subcommand(&host.name, &["rejoin", "--clone"]).await;
+            let output = clusters.of(&host.name).subcommand(&host.name, &["rejoin", "--clone"]).await;
             answer = output.stdout + &output.stderr;
             sleep(Duration::from_secs(2)).await;
         }
@@ -244,6 +248,6 @@ async fn rebuild(cluster: &Cluster, host: &Host) -> Result<(), SqlError> {
     if host.is_running(Kind::Mysqld) {
         return Err(SqlError::NotSent(format!("no clone within {CLONE:?} of `rejoin --clone`: {answer}")));
     }
-    boot(cluster, host).await;
+    boot(clusters, host).await;
     Ok(())
 }

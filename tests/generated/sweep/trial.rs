@@ -5,17 +5,18 @@ use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 use serde_json::Value;
-use support::test_bed::{LIMIT, lossless};
-use support::{Cluster, ClusterOptions, Kind, Sandbox, Writer, WriterOptions, light_mysqld};
+use support::test_bed::LIMIT;
+use support::{Cluster, Kind, Sandbox, Writer, WriterOptions};
 use tokio::time::sleep;
 
 use super::catalog::Case;
+use super::clusters::Clusters;
 use super::session::{Session, SqlError};
 use super::steps::{self, Applied};
 use crate::items;
 
 /// How long `status` may take to notice an action.
-const NOTICE: Duration = Duration::from_secs(10);
+pub(super) const NOTICE: Duration = Duration::from_secs(10);
 /// How much longer than its estimate a failover may take.
 const MARGIN: Duration = Duration::from_secs(3);
 /// The estimate that is assumed if `status` has none. No trial builds up a real backlog.
@@ -31,6 +32,8 @@ pub(crate) enum Check {
     Primary,
     /// If ready, a crash ends in time.
     Failover,
+    /// If ready, a site switchover succeeds.
+    Drill,
     /// Every acknowledged write is present, and the checksums are equal.
     Data,
     /// If not ready, `status` names the cause.
@@ -51,7 +54,7 @@ pub(crate) struct Outcome {
     /// What `status` said after the actions.
     pub(crate) status: String,
     pub(crate) failures: Vec<(Check, String)>,
-    /// How long the crash stopped writes.
+    /// How long the crash stopped writes, or the drill took.
     pub(crate) outage: Option<Duration>,
     /// The kinds of statement that the server counted.
     pub(crate) statements: BTreeSet<String>,
@@ -61,96 +64,101 @@ pub(crate) struct Outcome {
     pub(crate) logs: Vec<(String, String)>,
 }
 
-/// A cluster that runs one trial after another.
+/// Servers that run one trial after another.
 pub(crate) struct Bench<'a> {
-    pub(crate) cluster: Cluster,
+    pub(crate) clusters: Clusters,
     fixture: &'a str,
     /// Root's sessions. They are opened first, because an action may prevent logins.
-    admins: BTreeMap<String, Session>,
+    pub(super) admins: BTreeMap<String, Session>,
     /// The cases that were undone on these servers. `None` if the servers must be replaced.
-    history: Option<Vec<String>>,
+    pub(super) history: Option<Vec<String>>,
 }
 
 impl<'a> Bench<'a> {
-    pub(crate) async fn start(sandbox: &Sandbox, fixture: &'a str) -> Self {
-        // The load of the other clusters must not expire the lease.
-        let options = lossless().standalone().long_lease();
-        // A fixed winner makes the cases on one replica repeatable.
-        let options = options.set("db2", "failover.priority", 200);
-        let zookeeper = vec!["tickTime=2000".into()];
-        let options = ClusterOptions { own_accounts: true, zookeeper, mysqld: light_mysqld(), ..options };
-        let cluster = Cluster::start(sandbox, options).await;
-        let mut bench = Self { cluster, fixture, admins: BTreeMap::new(), history: None };
+    pub(crate) async fn start(sandbox: &Sandbox, fixture: &'a str, has_standby: bool) -> Self {
+        let clusters = Clusters::start(sandbox, has_standby).await;
+        let mut bench = Self { clusters, fixture, admins: BTreeMap::new(), history: None };
         bench.adopt().await;
         bench
     }
 
     async fn adopt(&mut self) {
-        self.cluster.host("db1").execute(&steps::split(self.fixture).collect::<Vec<_>>()).await;
-        self.cluster.start_agents();
-        for host in &self.cluster.hosts {
+        self.clusters.host("db1").execute(&steps::split(self.fixture).collect::<Vec<_>>()).await;
+        self.clusters.all().for_each(Cluster::start_agents);
+        for host in self.clusters.hosts() {
             self.admins.insert(host.name.clone(), Session::new(host, false));
         }
         let at_rest = self.wait_for_status(LIMIT, is_at_rest).await;
         at_rest.unwrap_or_else(|status| panic!("a new cluster is not at rest: {status}"));
+        if self.clusters.standby().is_some() {
+            self.link().await;
+        }
         self.history = Some(Vec::new());
     }
 
-    fn admin(&mut self, host: &str) -> &mut Session {
+    pub(super) fn admin(&mut self, host: &str) -> &mut Session {
         self.admins.get_mut(host).expect("the host exists")
     }
 
     /// Runs a trial. With `fresh`, or if the previous trial left traces, it replaces the servers first.
     pub(crate) async fn trial(&mut self, cases: &[Case], fresh: bool) -> Outcome {
         if self.history.as_ref().is_none_or(|history| fresh && !history.is_empty()) {
-            self.cluster.start_over().await;
+            for cluster in self.clusters.all() {
+                cluster.start_over().await;
+            }
             self.adopt().await;
         }
         let mut outcome = Outcome { earlier: self.history.take().unwrap_or_default(), ..Outcome::default() };
         for admin in self.admins.values_mut() {
             admin.connect().await.expect("root can log in");
         }
-        let writer = Writer::start(&self.cluster, WriterOptions { rate: Some(5), ..WriterOptions::default() });
+        let writer = Writer::start(self.clusters.source(), writer_options());
         writer.wait_for_acknowledged(2).await;
-        let epoch = support::test_bed::epoch(&self.cluster).await;
+        let epoch = support::test_bed::epoch(self.clusters.source()).await;
 
-        let mut applied = self.apply(cases, &mut outcome).await;
+        let applied = self.apply(cases, &mut outcome).await;
         if outcome.applied.is_empty() {
             self.history = outcome.broken.is_empty().then(|| outcome.earlier.clone());
             return outcome;
         }
         sleep(NOTICE).await;
-        let status = self.cluster.subcommand("db3", &["status", "--json"]).await.json();
-        (outcome.ready, outcome.status) = (is_ready(&status), describe(&status));
         outcome.fail(Check::Primary, self.primary_is_unharmed(epoch).await);
-
-        if outcome.ready {
-            // The other clusters saturate the processors, which would slow every step of the failover tenfold.
-            self.cluster.renice(-20);
-            let outage = self.crash(&status, &writer).await;
-            self.cluster.renice(0);
-            outcome.outage = outage.as_ref().ok().copied();
-            outcome.fail(Check::Failover, outage.map(drop));
-            for action in &mut applied {
-                action.release(self.admin(&action.session.host.name.clone())).await;
-            }
-            outcome.fail(Check::Data, self.data_is_complete(writer).await);
-        } else if let [case] = &outcome.applied.clone()[..] {
-            outcome.fail(Check::Cause, names_cause(case, &outcome.status));
-            self.undo(applied, writer, epoch, &mut outcome).await;
+        match self.clusters.standby() {
+            Some(_) => self.check_sites(applied, writer, &mut outcome).await,
+            None => self.check_failover(applied, writer, epoch, &mut outcome).await,
         }
         if !outcome.failures.is_empty() {
-            for (host, kind) in self.cluster.hosts.iter().flat_map(|host| [(host, Kind::Agent), (host, Kind::Mysqld)]) {
+            for (host, kind) in self.clusters.hosts().flat_map(|host| [(host, Kind::Agent), (host, Kind::Mysqld)]) {
                 outcome.logs.push((format!("{}-{}", host.name, kind.log()), host.log_tail(kind, 2000)));
             }
         }
         if self.history.is_none() {
             // Free the processors while this cluster waits for its turn to start.
-            for host in &self.cluster.hosts {
+            for host in self.clusters.hosts() {
                 [Kind::Agent, Kind::Mysqld].into_iter().for_each(|kind| host.kill(kind));
             }
         }
         outcome
+    }
+
+    async fn check_failover(&mut self, mut applied: Vec<Applied>, writer: Writer, epoch: u64, outcome: &mut Outcome) {
+        let status = self.clusters.source().subcommand("db3", &["status", "--json"]).await.json();
+        (outcome.ready, outcome.status) = (is_ready(&status), describe(&status));
+        if outcome.ready {
+            // The other clusters saturate the processors, which would slow every step of the failover tenfold.
+            self.clusters.renice(-20);
+            let outage = self.crash(&status, &writer).await;
+            self.clusters.renice(0);
+            outcome.outage = outage.as_ref().ok().copied();
+            outcome.fail(Check::Failover, outage.map(drop));
+            for action in &mut applied {
+                action.release(self.admin(&action.session.host.name.clone())).await;
+            }
+            outcome.fail(Check::Data, self.data_is_complete("db1", stop(writer)).await);
+        } else if let [case] = &outcome.applied.clone()[..] {
+            outcome.fail(Check::Cause, names_cause(case, &outcome.status));
+            self.undo(applied, writer, epoch, outcome).await;
+        }
     }
 
     async fn apply(&mut self, cases: &[Case], outcome: &mut Outcome) -> Vec<Applied> {
@@ -159,7 +167,7 @@ impl<'a> Bench<'a> {
             let (before, mut refusal) = (all.len(), None);
             for host in case.target.hosts() {
                 let admin = self.admins.get_mut(*host).expect("the host exists");
-                match Applied::apply(&self.cluster, case, admin, &mut outcome.statements).await {
+                match Applied::apply(&self.clusters, case, admin, &mut outcome.statements).await {
                     Ok(applied) => all.push(applied),
                     Err(error) => refusal = Some(error),
                 }
@@ -176,10 +184,10 @@ impl<'a> Bench<'a> {
     }
 
     async fn primary_is_unharmed(&mut self, epoch: u64) -> Result<(), String> {
-        if let Some(exit) = self.cluster.host("db1").exit_status(Kind::Mysqld) {
+        if let Some(exit) = self.clusters.host("db1").exit_status(Kind::Mysqld) {
             return Err(format!("the primary's mysqld has ended ({exit})"));
         }
-        let topology = self.cluster.wait_for_topology("it exists", LIMIT, |_| true).await;
+        let topology = self.clusters.source().wait_for_topology("it exists", LIMIT, |_| true).await;
         if topology["primary"] != "db1" || topology["epoch"] != epoch {
             let [primary, now, reason] = ["primary", "epoch", "reason"].map(|key| &topology[key]);
             return Err(format!("db1 was demoted in epoch {epoch}; the primary of epoch {now} is {primary}: {reason}"));
@@ -195,7 +203,7 @@ impl<'a> Bench<'a> {
         let primary = status["primary"].as_str().ok_or("it is ready without a primary")?;
         let estimate = status["failover"]["estimated_ms"].as_u64().map_or(UNKNOWN_ESTIMATE, Duration::from_millis);
         let (crashed, limit) = (Instant::now(), estimate + MARGIN);
-        self.cluster.host(primary).kill(Kind::Mysqld);
+        self.clusters.host(primary).kill(Kind::Mysqld);
         // Wait longer than allowed, to tell a slow failover from a stuck one.
         while crashed.elapsed() < limit + MARGIN {
             sleep(Duration::from_millis(100)).await;
@@ -209,7 +217,11 @@ impl<'a> Bench<'a> {
                 None => {}
             }
         }
-        Err(format!("no write {:.0?} after the crash; then: {}", crashed.elapsed(), describe(&self.status().await)))
+        Err(format!(
+            "no write {:.0?} after the crash; then: {}",
+            crashed.elapsed(),
+            describe(&self.status(self.clusters.source()).await)
+        ))
     }
 
     /// Undoes a single case, and keeps the servers if they are as before.
@@ -217,7 +229,7 @@ impl<'a> Bench<'a> {
         let mut errors = Vec::new();
         for mut action in applied {
             let admin = self.admins.get_mut(&action.session.host.name).expect("the host exists");
-            errors.extend(action.undo(&self.cluster, admin).await);
+            errors.extend(action.undo(&self.clusters, admin).await);
         }
         let recovered = self.wait_for_status(RECOVERY, is_ready).await;
         let errors = errors.iter().map(|error| format!(" (failed: {error})")).collect::<String>();
@@ -225,18 +237,17 @@ impl<'a> Bench<'a> {
             return outcome.fail(Check::Undo, Err(format!("{RECOVERY:?} after the undo{errors}: {status}")));
         }
         outcome.fail(Check::Primary, self.primary_is_unharmed(epoch).await);
-        outcome.fail(Check::Data, self.data_is_complete(writer).await);
+        outcome.fail(Check::Data, self.data_is_complete("db1", stop(writer)).await);
         if errors.is_empty() && outcome.failures.is_empty() && self.wait_for_status(MARGIN, is_at_rest).await.is_ok() {
             let undone = outcome.applied.iter().map(|case| case.name.clone());
             self.history = Some(outcome.earlier.iter().cloned().chain(undone).collect());
         }
     }
 
-    /// Stops the writer. The primary must have its writes, and each replica must become equal or be reported.
-    async fn data_is_complete(&mut self, writer: Writer) -> Result<(), String> {
-        let acknowledged = writer.so_far().acknowledged_ids();
-        drop(writer);
-        let topology = self.cluster.wait_for_topology("it exists", LIMIT, |_| true).await;
+    /// Checks the cluster of `host`. Its primary must have the writes, and each replica must become equal or be reported.
+    pub(super) async fn data_is_complete(&mut self, host: &str, acknowledged: BTreeSet<u64>) -> Result<(), String> {
+        let names: Vec<String> = self.clusters.of(host).hosts.iter().map(|host| host.name.clone()).collect();
+        let topology = self.clusters.of(host).wait_for_topology("it exists", LIMIT, |_| true).await;
         // A failover that does not end has been reported already.
         let Some(primary) = topology["primary"].as_str() else { return Ok(()) };
         let ids = self.admin(primary).column("SELECT id FROM app.t").await;
@@ -247,10 +258,10 @@ impl<'a> Bench<'a> {
         }
         let since = Instant::now();
         loop {
-            let (status, mut differences) = (self.status().await, Vec::new());
+            let (status, mut differences) = (self.status(self.clusters.of(host)).await, Vec::new());
             let expected = self.checksums(primary).await;
-            for name in ["db1", "db2", "db3"].into_iter().filter(|name| *name != primary) {
-                if !self.cluster.host(name).is_running(Kind::Mysqld) || is_reported(&status, name) {
+            for name in names.iter().filter(|name| *name != primary) {
+                if !self.clusters.host(name).is_running(Kind::Mysqld) || is_reported(&status, name) {
                     continue;
                 }
                 let found = self.checksums(name).await;
@@ -273,14 +284,14 @@ impl<'a> Bench<'a> {
         self.admin(host).column(sql).await.map_err(|error| error.to_string())
     }
 
-    async fn status(&self) -> Value {
-        crate::status(self.cluster.hosts.iter().map(|host| &**host)).await
+    pub(super) async fn status(&self, cluster: &Cluster) -> Value {
+        crate::status(cluster.hosts.iter().map(|host| &**host)).await
     }
 
     async fn wait_for_status(&self, limit: Duration, condition: fn(&Value) -> bool) -> Result<(), String> {
         let since = Instant::now();
         loop {
-            match self.status().await {
+            match self.status(self.clusters.source()).await {
                 status if condition(&status) => return Ok(()),
                 status if since.elapsed() > limit => return Err(describe(&status)),
                 _ => sleep(Duration::from_millis(500)).await,
@@ -291,11 +302,20 @@ impl<'a> Bench<'a> {
 
 impl Outcome {
     /// Records the first failure of each check.
-    fn fail(&mut self, check: Check, result: Result<(), String>) {
+    pub(super) fn fail(&mut self, check: Check, result: Result<(), String>) {
         if self.failures.iter().all(|(failed, _)| *failed != check) {
             self.failures.extend(result.err().map(|text| (check, text)));
         }
     }
+}
+
+/// Returns the acknowledged writes.
+fn stop(writer: Writer) -> BTreeSet<u64> {
+    writer.so_far().acknowledged_ids()
+}
+
+pub(super) fn writer_options() -> WriterOptions {
+    WriterOptions { rate: Some(5), ..WriterOptions::default() }
 }
 
 /// Omits the warning about guards, which the sweep does not start.
@@ -307,7 +327,7 @@ fn is_ready(status: &Value) -> bool {
     status["failover"]["ready"] == true
 }
 
-fn is_at_rest(status: &Value) -> bool {
+pub(super) fn is_at_rest(status: &Value) -> bool {
     let replicates = |member: &&Value| {
         let server = &member["agent"]["server"];
         let has_own_account = server["source"]["user"].as_str().is_some_and(|user| user.starts_with("repl_"));
@@ -326,7 +346,7 @@ fn is_reported(status: &Value, name: &str) -> bool {
 }
 
 /// Returns everything that `status` says, in one line.
-fn describe(status: &Value) -> String {
+pub(super) fn describe(status: &Value) -> String {
     let text = |value: &Value| value.as_str().unwrap_or("no status").to_owned();
     let failover = &status["failover"];
     let mut parts = vec![format!("{}: {}", text(&failover["reason"]), text(&failover["text"]))];
@@ -345,7 +365,7 @@ fn describe(status: &Value) -> String {
 }
 
 /// Looks for one of the action's `cause` words. If it has none, the name of an affected host must appear.
-fn names_cause(case: &Case, status: &str) -> Result<(), String> {
+pub(super) fn names_cause(case: &Case, status: &str) -> Result<(), String> {
     let mut words: Vec<&str> = case.action.cause.iter().map(String::as_str).collect();
     if words.is_empty() {
         words.extend(case.target.hosts());
