@@ -14,7 +14,7 @@ use super::probe::{Probed, ReadOnlyProbe};
 use super::program::Program;
 use super::sandbox::Sandbox;
 use super::test_bed::LIMIT;
-use super::writer::{Writer, WriterOptions, Written};
+use super::writer::{Paused, Writer, WriterOptions, Written};
 
 /// The round trip time between the sites.
 const ROUND_TRIP: Duration = Duration::from_millis(20);
@@ -120,6 +120,11 @@ impl SiteWriters {
             () = east.wait_for_acknowledged(count) => {}
             () = west.wait_for_acknowledged(count) => {}
         }
+    }
+
+    /// Pauses both writers, with no write in flight.
+    pub async fn pause_between_writes(&self) -> [Paused; 2] {
+        [self.writers[0].pause_between_writes().await, self.writers[1].pause_between_writes().await]
     }
 
     /// Returns all writes and samples.

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 
 use fixtures::rng::Rng;
 use support::test_bed::{LIMIT, lasting};
-use support::{Cluster, ClusterOptions, Host, Kind, run_alone, wait_for};
+use support::{Cluster, ClusterOptions, Host, Kind, missing, run_alone, wait_for};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixListener;
 use tokio::time::{sleep, timeout};
 
-use super::bed::{Bed, command_on, head, is_ready, options, status};
+use super::bed::{Bed, assert_everywhere, command_on, head, is_ready, options, status};
+use super::power_off;
 
 #[derive(Debug, Clone, Copy)]
 enum Fault {
@@ -81,15 +82,25 @@ impl<'a> Roles<'a> {
     }
 }
 
-/// Ends all faults, and follows the hints until both sites are complete. Returns the commands that this took.
-async fn recover(bed: &Bed) -> Vec<&'static str> {
-    bed.sites.heal();
-    for (cluster, host) in bed.sites.hosts() {
-        cluster.members[0].start_if_ended(Kind::Zookeeper);
+/// Starts whatever has ended, except mysqld.
+fn start_processes(cluster: &Cluster) {
+    cluster.members[0].start_if_ended(Kind::Zookeeper);
+    for host in &cluster.hosts {
         cluster.heal(&host.name);
         host.start_if_ended(Kind::Guard);
         host.start_if_ended(Kind::Agent);
     }
+}
+
+/// Starts each mysqld that has ended, without waiting for `prestart`.
+fn start_servers(cluster: &Cluster) {
+    cluster.hosts.iter().for_each(|host| host.start_if_ended(Kind::Mysqld));
+}
+
+/// Ends all faults, and follows the hints until both sites are complete. Returns the commands that this took.
+async fn recover(bed: &Bed) -> Vec<&'static str> {
+    bed.sites.heal();
+    bed.sites.both().into_iter().for_each(start_processes);
     let mut commands = Vec::new();
     wait_for("both sites have recovered", LIMIT * 4, async || {
         sleep(Duration::from_millis(250)).await;
@@ -100,8 +111,18 @@ async fn recover(bed: &Bed) -> Vec<&'static str> {
             let status = status(host).await?;
             let own = status["members"].as_array().into_iter().flatten().find(|member| member["name"] == *host.name);
             let detail = own.and_then(|member| member["agent"]["detail"].as_str()).unwrap_or_default();
-            let hints =
-                [("agent rejoin --clone'", "rejoin --clone"), ("standby follow' on the standby", "standby follow")];
+            let detail = format!(
+                "{detail}; {}",
+                status["link"]["obstacle"]
+                    .as_str()
+                    .filter(|_| status["link"]["leader"] == *host.name)
+                    .unwrap_or_default()
+            );
+            let hints = [
+                ("standby follow' on the standby", "standby follow"),
+                ("agent rejoin --clone'", "rejoin --clone"),
+                ("agent verify' on the standby", "verify"),
+            ];
             if let Some((_, command)) = hints.into_iter().find(|(hint, _)| detail.contains(hint)) {
                 println!("{}: {detail}", host.name);
                 command_on(cluster, &host.name, command).await;
@@ -212,32 +233,144 @@ fn a_fault_at_any_step_of_a_site_switchover_leaves_one_active_cluster() {
     });
 }
 
-/// One or two faults at a time, often during a site switchover. `LASTING=1800` runs for half an hour.
+/// How the active site is lost.
+#[derive(Debug, Clone, Copy)]
+enum Disaster {
+    /// It loses its power, after the sites have been apart for a while.
+    PowerOff,
+    /// Its servers stop while the sites are apart. Its agents and ZooKeeper run on.
+    ServersStop,
+    /// It loses its power, and returns after this many seconds, perhaps during the promotion.
+    Blackout(u64),
+    /// The operator runs `pause` and `fence`.
+    Fenced,
+}
+
+impl Roles<'_> {
+    /// Loses the active site, and runs `standby promote` beside `fault`. Returns the writes that the standby had before.
+    async fn force_promotion(&self, disaster: Disaster, fault: Option<Fault>) -> BTreeSet<u64> {
+        let [(active, primary), (standby, leader)] = self.sides;
+        let received = leader.query("SELECT id FROM app.t").await.into_iter().collect();
+        if let Disaster::PowerOff | Disaster::ServersStop = disaster {
+            self.bed.sites.cut();
+            self.bed.writers.wait_for_acknowledged(20).await;
+        }
+        match disaster {
+            Disaster::PowerOff | Disaster::Blackout(_) => power_off(active),
+            Disaster::ServersStop => active.hosts.iter().for_each(|host| host.kill(Kind::Mysqld)),
+            Disaster::Fenced => {
+                for line in ["pause", "fence"] {
+                    command_on(active, &primary.name, line).await.expect_code(0);
+                }
+            }
+        }
+        let meanwhile = async {
+            sleep(Duration::from_secs(2)).await;
+            fault.into_iter().for_each(|fault| self.inject(fault));
+            if let Disaster::Blackout(seconds) = disaster {
+                sleep(Duration::from_secs(seconds)).await;
+                start_processes(active);
+                start_servers(active);
+            }
+        };
+        let host = &self.replica(Side::Standby).name;
+        let (promote, ()) = tokio::join!(command_on(standby, host, "standby promote --allow-data-loss"), meanwhile);
+        let may_fail = fault.is_some() || matches!(disaster, Disaster::Blackout(_));
+        assert!(promote.code == 0 || may_fail, "nothing stood in the way of the promotion");
+        if let Disaster::Fenced = disaster {
+            for line in ["unfence", "resume"] {
+                command_on(active, &primary.name, line).await.expect_code(0);
+            }
+        } else if promote.code == 0 {
+            // The old site returns before the network does.
+            start_processes(active);
+            start_servers(active);
+            sleep(Duration::from_secs(10)).await;
+        }
+        received
+    }
+}
+
+/// Asserts that all six servers get the same rows. Returns the acknowledged writes that they lack.
+async fn compare_rows(bed: &Bed) -> BTreeSet<u64> {
+    let _paused = bed.writers.pause_between_writes().await;
+    wait_for("all servers have the same rows", LIMIT, async || {
+        let mut checksums = Vec::new();
+        for (_, host) in bed.sites.hosts() {
+            checksums.push(host.try_query::<(String, u64)>("CHECKSUM TABLE app.t").await?);
+        }
+        checksums.iter().all(|it| *it == checksums[0]).then_some(()).ok_or(format!("{checksums:?}"))
+    })
+    .await;
+    missing(&bed.sites.east.hosts[0], &bed.writers.so_far().acknowledged_ids()).await.expect("the server answers")
+}
+
+/// One or two faults at a time, often during a site switchover, and in every fourth round a lost site. `LASTING=1800`
+/// runs for half an hour.
 #[test]
 #[ignore = "needs root"]
-fn chaos_on_two_sites_loses_nothing() {
+fn chaos_on_two_sites_loses_only_what_a_forced_promotion_gives_up() {
     run_alone("standby_chaos", async |sandbox| {
-        let bed = Bed::start(&sandbox, options()).await;
+        // `prestart` keeps a crashed primary down for this long while its successor waits for the standby.
+        let bed = Bed::start(&sandbox, options().set("*", "failover.catch_up_timeout", "10s")).await;
         let (mut rng, until) = (Rng::new(seed()), Instant::now() + lasting(Duration::from_secs(60)));
+        let mut given_up = BTreeSet::new();
         recover(&bed).await;
-        while Instant::now() < until {
-            let (roles, switches) = (Roles::of(&bed).await, rng.percent(50));
-            let faults: Vec<_> =
-                (0..rng.between(1, 3)).map(|_| (rng.between(0, 1000), pick(&mut rng, &FAULTS))).collect();
-            let length = Duration::from_millis(rng.between(500, 10_000));
-            println!("{faults:?} for {length:?}, during a site switchover: {switches}");
-            let injection = async {
-                for (delay, fault) in &faults {
-                    sleep(Duration::from_millis(*delay)).await;
-                    roles.inject(*fault);
+        for round in (1..).take_while(|_| Instant::now() < until) {
+            let roles = Roles::of(&bed).await;
+            let received = match round % 4 {
+                2 => {
+                    let blackout = Disaster::Blackout(rng.between(0, 70));
+                    let disaster =
+                        [Disaster::PowerOff, Disaster::ServersStop, blackout, Disaster::Fenced][round / 4 % 4];
+                    let faults =
+                        [Kind::Agent, Kind::Mysqld, Kind::Zookeeper].map(|kind| Fault::Kill(Side::Standby, kind));
+                    let fault = rng.percent(25).then(|| pick(&mut rng, &faults));
+                    println!("{disaster:?} and a forced promotion, with {fault:?}");
+                    Some(roles.force_promotion(disaster, fault).await)
                 }
-                sleep(length).await;
+                _ => {
+                    inject_at_random(&roles, &mut rng).await;
+                    None
+                }
             };
-            tokio::join!(injection, async { if switches { Some(roles.switch_sites().await) } else { None } });
             let since = Instant::now();
             let commands = recover(&bed).await;
-            println!("  recovered in {:.1?}, needed {commands:?}", since.elapsed());
+            let has_moved = bed.sites.roles().await[0].options.name == roles.sides[1].0.options.name;
+            let lost = &compare_rows(&bed).await - &given_up;
+            println!(
+                "  recovered in {:.1?}, moved: {has_moved}, lost {}, needed {commands:?}",
+                since.elapsed(),
+                lost.len()
+            );
+            if !lost.is_empty() {
+                let received = received.filter(|_| has_moved).expect("writes were lost without a forced promotion");
+                let writes = bed.writers.so_far().writes;
+                assert!(lost.is_disjoint(&received), "the standby has lost writes that it had");
+                assert!(lost.iter().all(|id| writes[id].host == roles.sides[0].1.name), "the new site has lost writes");
+                assert!(commands.contains(&"standby follow"), "the old site has dropped its writes unasked");
+            }
+            given_up.extend(lost);
         }
-        println!("{} writes were acknowledged", bed.end().await.counts().0);
+        let (mut written, probed) = bed.writers.stop().await;
+        probed.assert_one_writer();
+        println!("{} writes were acknowledged, and {} given up", written.counts().0, given_up.len());
+        written.writes.retain(|id, _| !given_up.contains(id));
+        assert_everywhere(&bed.sites, &written).await;
     });
+}
+
+async fn inject_at_random(roles: &Roles<'_>, rng: &mut Rng) {
+    let switches = rng.percent(50);
+    let faults: Vec<_> = (0..rng.between(1, 3)).map(|_| (rng.between(0, 1000), pick(rng, &FAULTS))).collect();
+    let length = Duration::from_millis(rng.between(500, 10_000));
+    println!("{faults:?} for {length:?}, during a site switchover: {switches}");
+    let injection = async {
+        for (delay, fault) in &faults {
+            sleep(Duration::from_millis(*delay)).await;
+            roles.inject(*fault);
+        }
+        sleep(length).await;
+    };
+    tokio::join!(injection, async { if switches { Some(roles.switch_sites().await) } else { None } });
 }
