@@ -4,6 +4,7 @@ use mysql_ha_topology::tls::files::Files;
 
 use crate::config::sections::{Endpoint, Tls};
 use crate::config::{Config, HostPort, Secret};
+use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Location, Target};
 
 /// Returns the TLS files configured in `section`.
@@ -18,6 +19,12 @@ pub(crate) fn own_target(config: &Config) -> Target {
         Endpoint::Tcp(address) => tcp(&address),
     };
     account(config, location, &config.mysql.user, &config.mysql.password)
+}
+
+/// The replication account `user` on a server of another site, which is never reached without TLS.
+pub(crate) fn remote_replica(config: &Config, address: &str, user: &str) -> Result<Target, MysqlError> {
+    let target = own_target(config).account_at(address, user, config.mysql.replication.password.reveal());
+    target.map(Target::encrypted).map_err(|error| MysqlError::Refused { at: address.into(), why: error.to_string() })
 }
 
 /// Returns the target for an account at `location`. TCP connections use TLS if `mysql.tls` is set.

@@ -12,7 +12,7 @@ use std::hash::RandomState;
 use std::time::Duration;
 
 use crate::config::Config;
-use crate::local_server::target::own_target;
+use crate::local_server::target::{own_target, remote_replica};
 use crate::mysql::checksum::reader::{PRIVILEGES, Reader};
 use crate::mysql::connection::{Target, literal};
 use crate::operations::{Reporter, session};
@@ -130,9 +130,8 @@ async fn open_source(config: &Config, source: &Source, is_remote: bool) -> Resul
     let target = if is_remote { target.encrypted() } else { target };
     match open(&target, source.server_uuid.as_ref()).await {
         Err(_) if source.server_uuid.is_none() => {
-            let login = &config.mysql.replication;
-            let target = target.account_at(&source.address, &login.user, login.password.reveal());
-            open(&target.map_err(|error| error.to_string())?.encrypted(), None).await
+            let target = remote_replica(config, &source.address, &config.mysql.replication.user);
+            open(&target.map_err(|error| error.to_string())?, None).await
         }
         result => result,
     }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{interval, sleep};
+use tokio::time::sleep;
 
 use crate::agent::cluster::coordination;
 use crate::agent::context::TaskContext;
 use crate::agent::shared::now;
 use crate::config::Config;
-use crate::local_server::target::own_target;
+use crate::local_server::target::remote_replica;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::peer;
 use crate::os::clock;
@@ -19,6 +19,7 @@ use mysql_ha_core::model::link::Remote;
 use mysql_ha_core::model::records::Progress;
 use mysql_ha_core::model::remote::RemoteView;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::model::time::Moment;
 
 /// The time between two reads. Changes in another cluster arrive at once.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -37,9 +38,7 @@ pub(crate) async fn watch_remote(ctx: TaskContext, mut configs: watch::Receiver<
         let (current, config) = (watched(&snapshots.borrow()), configs.borrow_and_update().clone());
         let watching = async {
             match current.as_ref().map(|(_, remote)| remote) {
-                Some(Remote::Cluster { name, zookeeper }) => {
-                    watch_cluster(&ctx, config.of_cluster(name, zookeeper)).await
-                }
+                Some(Remote::Cluster { name, zookeeper }) => watch_cluster(&ctx, &config, name, zookeeper).await,
                 Some(Remote::Server { address }) => watch_server(&ctx, &config, address).await,
                 Some(Remote::Removed) | None => {}
             }
@@ -62,44 +61,40 @@ fn store(ctx: &TaskContext, view: Result<RemoteView, String>) {
     });
 }
 
-async fn watch_cluster(ctx: &TaskContext, config: Config) {
+async fn watch_cluster(ctx: &TaskContext, config: &Config, name: &str, zookeeper: &[String]) {
+    let config = config.of_cluster(name, zookeeper);
     let session = coordination::connect(&config, false);
     let viewer = viewer::watch_cluster(&session, Tree::new(&config.zookeeper.root, &config.cluster), clock::now);
-    let (synced, mut synced_at) = watch::channel(None);
+    // The snapshot is not older than the sync at `read_at`.
+    let publish = |read_at: Option<Moment>| {
+        let snapshot = viewer.view().borrow().clone();
+        if let Some(read_at) = read_at.filter(|_| snapshot.is_usable()) {
+            store(ctx, RemoteView::of_cluster(&snapshot, read_at));
+        }
+    };
     // A watch shows changes, but only a sync shows that none was missed.
     let sync = async {
-        let mut ticks = interval(INTERVAL);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            ticks.tick().await;
-            let asked = now();
+            let (asked, pause) = (now(), sleep(INTERVAL));
             match viewer.refresh_all().await {
-                Ok(()) => drop(synced.send_replace(Some(asked))),
+                Ok(()) => publish(Some(asked)),
                 Err(_) => store(ctx, Err(session.why_down().unwrap_or("its ZooKeeper does not answer".to_owned()))),
             }
+            pause.await;
         }
     };
     let mut view = viewer.view();
-    let publish = async {
-        loop {
-            tokio::select! {
-                _ = view.changed() => {}
-                _ = synced_at.changed() => {}
-            }
-            // In this order, so that the snapshot is not older than the sync.
-            let (read_at, snapshot) = (*synced_at.borrow_and_update(), view.borrow_and_update().clone());
-            if let Some(read_at) = read_at.filter(|_| snapshot.is_usable()) {
-                store(ctx, RemoteView::of_cluster(&snapshot, read_at));
-            }
+    let changes = async {
+        while view.changed().await.is_ok() {
+            publish(ctx.shared.server.inspect(|server| server.remote.read_at));
         }
     };
-    tokio::join!(sync, publish);
+    tokio::join!(sync, changes);
 }
 
 async fn watch_server(ctx: &TaskContext, config: &Config, address: &str) {
-    let login = &config.mysql.replication;
-    let target = match own_target(config).account_at(address, &login.user, login.password.reveal()) {
-        Ok(target) => target.encrypted(),
+    let target = match remote_replica(config, address, &config.mysql.replication.user) {
+        Ok(target) => target,
         Err(error) => return store(ctx, Err(error.to_string())),
     };
     let (mut connection, mut snapshots) = (LazyConnection::new(target), ctx.snapshot.clone());

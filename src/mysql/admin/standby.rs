@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use crate::mysql::connection::error::MysqlError;
-use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT};
-use mysql_ha_core::model::gtid::GtidSet;
 
 /// Returns whether the server has no schema besides MySQL's own and the `heartbeat` schema. Any global privilege shows
 /// all of them ("SHOW DATABASES Statement" in the manual).
@@ -18,11 +16,6 @@ pub(crate) async fn is_empty(conn: &mut LazyConnection, heartbeat: &str) -> Resu
 /// Returns `@@version`.
 pub(crate) async fn donor_version(conn: &mut LazyConnection) -> Result<String, MysqlError> {
     Ok(conn.row("SELECT @@version AS version", STATEMENT_TIMEOUT).await?.text_or_empty("version"))
-}
-
-/// Returns the part of `set` that the server does not have.
-pub(crate) async fn lacks(conn: &mut LazyConnection, set: &GtidSet) -> Result<GtidSet, MysqlError> {
-    Ok(conn.gtids(STATEMENT_TIMEOUT).await?.lacks(set))
 }
 
 /// Returns the last GTID in the relay log, and the time since its original commit by this server's clock.

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{has_writer, source, update};
+use super::{has_writer, source};
 use crate::config::{Config, HostPort};
 use crate::local_server::target::own_target;
 use crate::mysql::admin::standby;
 use crate::mysql::connection::LazyConnection;
 use crate::operations::Reporter;
-use crate::operations::session::{self, Tree};
+use crate::operations::session::{self, Tree, update_topology};
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, ExitMessage, refused, usage};
 use mysql_ha_core::eligibility::{candidates::allows_promotion, feeders};
@@ -18,10 +18,11 @@ use mysql_ha_core::findings;
 use mysql_ha_core::model::link::{Link, Remote};
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{AgentRecord, Mode, RejoinProgress, Topology};
-use mysql_ha_core::model::remote::RemoteView;
+use mysql_ha_core::model::remote::{RemoteServer, RemoteView};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::report::status::LinkStatus;
 use mysql_ha_core::standby::follow::{self, Data, Sides};
+use mysql_ha_core::standby::upstream;
 
 /// How long the agents may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(45);
@@ -67,12 +68,12 @@ pub(crate) async fn follow(config: &Config, args: &Options, reporter: &dyn Repor
         true => Ok(follow::following(now, link.clone(), data, &config.name, clock::wall())),
         false => Err("the cluster has changed meanwhile; hint: try again".to_owned()),
     };
-    update(&tree, change).await?;
+    update_topology(&tree, change).await?;
     if let Some(other) = &other {
         let unknown = |(_, why): ExitMessage| {
             (Exit::Unknown, format!("this cluster is a standby, but {remote} may not know it: {why}; hint: try again"))
         };
-        update(other, |theirs| with_standby(config, theirs, &link)).await.map_err(unknown)?;
+        update_topology(other, |theirs| with_standby(config, theirs, &link)).await.map_err(unknown)?;
     }
     await_replication(&mut tree, reporter).await?;
     if let Some(other) = &mut other {
@@ -86,21 +87,21 @@ pub(crate) async fn follow(config: &Config, args: &Options, reporter: &dyn Repor
 fn remote(config: &Config, args: &Options, topology: &Topology) -> Result<Remote, String> {
     let address = |text: &str, port| HostPort::parse_or(text, port).map(|address| address.to_string());
     let zookeeper = args.zookeeper.iter().map(|host| address(host, 2181)).collect::<Result<Vec<_>, _>>()?;
+    let hint = "hint: give CLUSTER --zookeeper HOSTS, or HOST:PORT for a server without an agent";
     match &args.source {
         name if !zookeeper.is_empty() => {
             let name = name.clone().unwrap_or_else(|| config.cluster.clone());
-            let is_ours = config.zookeeper.hosts.iter().any(|host| zookeeper.contains(&host.to_string()));
-            match is_ours && name == config.cluster {
-                true => Err("that is this cluster; hint: give the source's name and ZooKeeper servers".to_owned()),
-                false => Ok(Remote::Cluster { name, zookeeper }),
-            }
+            let remote = Some(Remote::Cluster { name, zookeeper }).filter(|remote| !is_this_cluster(config, remote));
+            remote.ok_or("that is this cluster; hint: give the source's name and ZooKeeper servers".to_owned())
         }
         Some(server) => Ok(Remote::Server { address: address(server, 3306)? }),
-        None => topology.standby().map(|link| link.remote.clone()).ok_or_else(|| {
-            "the source is not named; hint: give CLUSTER --zookeeper HOSTS, or HOST:PORT for a server without an agent"
-                .to_owned()
-        }),
+        None => topology.standby().map(|link| link.remote.clone()).ok_or(format!("the source is not named; {hint}")),
     }
+}
+
+fn is_this_cluster(config: &Config, remote: &Remote) -> bool {
+    let Remote::Cluster { name, zookeeper } = remote else { return false };
+    *name == config.cluster && config.zookeeper.hosts.iter().any(|host| zookeeper.contains(&host.to_string()))
 }
 
 /// Checks both sides. Returns our side of the link, and what becomes of the data.
@@ -113,16 +114,11 @@ async fn plan(
 ) -> Result<(Link, Data), String> {
     let topology = findings::topology(own)?;
     let members: Vec<&AgentRecord> = own.agents.values().map(|node| &node.record).collect();
-    let cluster = theirs.map(|it| {
-        RemoteView::of_cluster(it, clock::now()).map_err(|why| format!("{remote}: {why}; hint: check its name"))
-    });
-    let cluster = cluster.transpose()?;
-    let address = match (&remote, &cluster) {
-        (Remote::Server { address }, _) => address.clone(),
-        (_, view) => {
-            let primary = view.as_ref().and_then(|view| view.head.as_ref()).filter(|head| head.writable);
-            primary.ok_or(format!("{remote} has no writable primary; hint: run 'status' there"))?.address.clone()
-        }
+    let cluster = theirs.map(|it| RemoteView::of_cluster(it, clock::now())).transpose();
+    let cluster = cluster.map_err(|why| format!("{remote}: {why}; hint: check its name"))?;
+    let address = match (&remote, cluster.as_ref().and_then(|view| view.head.as_ref())) {
+        (Remote::Server { address }, _) | (_, Some(RemoteServer { address, writable: true, .. })) => address.clone(),
+        _ => return Err(format!("{remote} has no writable primary; hint: run 'status' there")),
     };
     let paired = topology.standby().and_then(|link| cluster.as_ref()?.counterpart(link));
     let id = || clock::new_instance().unwrap_or_else(|_| clock::wall().0);
@@ -139,19 +135,12 @@ async fn plan(
     source::check_logins(config, &link.remote, &address, &members).await?;
     let server = source::read(config, &address).await.map_err(source::without_hint)?;
     let RemoteView { addresses, server_ids, .. } = cluster.as_ref().unwrap_or(&server);
-    if let Some(member) =
-        members.iter().find(|it| it.server.as_ref().is_some_and(|it| server_ids.contains(&it.server_id)))
-    {
-        return Err(format!(
-            "{0} has a server_id that the source uses; hint: run SET PERSIST server_id=N on {0}, with an unused N",
-            member.name
-        ));
-    }
+    upstream::shared_server_id(own, server_ids).map_or(Ok(()), Err)?;
     link.servers.clone_from(addresses);
     // Any of them may become the seed's donor.
     link.feeders = theirs.into_iter().flat_map(feeders::replicas).map(|server| server.server_uuid).collect();
-    let me =
-        findings::agent(own, &config.name)?.server.as_ref().filter(|_| topology.members.contains_key(&config.name));
+    let agent = findings::agent(own, &config.name)?;
+    let me = agent.server.as_ref().filter(|_| topology.members.contains_key(&config.name));
     let me = me.ok_or("this host is not a member; hint: run this command on one")?;
     let head = topology.primary.as_ref().and_then(|name| topology.members.get(name));
     let head = head.map_or(Ok(own_target(config)), |head| own_target(config).at(&head.address));
@@ -163,14 +152,9 @@ async fn plan(
         not_clonable: source::check_clonable(config, &address, &me.version).await.err(),
     };
     let data = follow::choose(&sides, topology, asked)?;
-    if data == Data::Replace
-        && (!allows_promotion(findings::agent(own, &config.name)?) || own.pause.present().is_some())
-    {
-        return Err(
-            "this server would clone the source, but could not lead; hint: end a pause, or use a host that can \
-                    be promoted"
-                .to_owned(),
-        );
+    if data == Data::Replace && (!allows_promotion(agent) || own.pause.present().is_some()) {
+        let hint = "end a pause, or use a host that can be promoted";
+        return Err(format!("this server would clone the source, but could not lead; hint: {hint}"));
     }
     Ok((link, data))
 }
@@ -191,15 +175,9 @@ fn check_agents(cluster: &ClusterSnapshot) -> Result<(), String> {
 /// Returns the source's `topology` with its side of our `link`.
 fn with_standby(config: &Config, topology: &Topology, link: &Link) -> Result<Topology, String> {
     let zookeeper: Vec<String> = config.zookeeper.hosts.iter().map(ToString::to_string).collect();
-    let is_ours = |remote: &Remote| match remote {
-        Remote::Cluster { name, zookeeper: hosts } => {
-            *name == config.cluster && hosts.iter().any(|it| zookeeper.contains(it))
-        }
-        _ => true,
-    };
     match &topology.link {
         Some(other) if other.standby => return Err(format!("{} is a standby itself", link.remote)),
-        Some(other) if other.id != link.id && !is_ours(&other.remote) => {
+        Some(other) if other.id != link.id && other.remote.is_cluster() && !is_this_cluster(config, &other.remote) => {
             return Err(format!(
                 "{} has a standby already, {}; hint: if that is gone, run 'standby remove' on the source",
                 link.remote, other.remote
@@ -220,17 +198,20 @@ async fn await_replication(tree: &mut Tree, reporter: &dyn Reporter) -> Result<(
         let snapshot = tree.now();
         let Some((name, agent)) = unfinished(&snapshot) else { return Ok(()) };
         let text = format!("{name}: {}", agent.detail);
-        let is_cloning = agent.rejoin.as_ref().is_some_and(|it| it.progress == RejoinProgress::Copying);
-        if is_cloning {
+        if is_cloning(agent) {
             deadline = Instant::now() + STALL_TIMEOUT;
+            if last.replace(text.clone()).as_ref() != Some(&text) {
+                reporter.note(&text);
+            }
         } else if Instant::now() > deadline {
             return Err((Exit::No, format!("this cluster is a standby, but does not replicate yet: {text}")));
         }
-        if is_cloning && last.replace(text.clone()).as_ref() != Some(&text) {
-            reporter.note(&text);
-        }
         tree.changed().await;
     }
+}
+
+fn is_cloning(agent: &AgentRecord) -> bool {
+    agent.rejoin.as_ref().is_some_and(|it| it.progress == RejoinProgress::Copying)
 }
 
 /// Returns the agent that the standby is waiting for.
@@ -245,20 +226,13 @@ fn unfinished(snapshot: &ClusterSnapshot) -> Option<(&String, &AgentRecord)> {
     };
     let members = snapshot.agents.iter().filter(|(name, _)| snapshot.planned_maintenance(name).is_none());
     let waiting = members.map(|(name, node)| (name, &node.record)).filter(|(name, agent)| !is_done(name, agent));
-    waiting.min_by_key(|(name, agent)| {
-        let is_cloning = agent.rejoin.as_ref().is_some_and(|it| it.progress == RejoinProgress::Copying);
-        (!is_cloning, link.seed.as_ref().or(topology.primary.as_ref()) != Some(name))
-    })
+    waiting.min_by_key(|(name, it)| (!is_cloning(it), link.seed.as_ref().or(topology.primary.as_ref()) != Some(name)))
 }
 
 /// Waits until the source's primary has seen the standby. It must, to enable writes after an outage.
 async fn await_source(source: &mut Tree, remote: &Remote) -> Result<(), ExitMessage> {
     let works = |snapshot: &ClusterSnapshot| LinkStatus::of(snapshot).is_some_and(|it| it.report.lag_ms.is_some());
-    if source.until(STALL_TIMEOUT, works).await {
-        return Ok(());
-    }
-    match LinkStatus::of(&source.now()).and_then(|link| link.report.problem) {
-        Some(why) => Err((Exit::No, format!("this cluster replicates, but {remote} reports: {why}"))),
-        None => Ok(()),
-    }
+    source.until(STALL_TIMEOUT, works).await;
+    let problem = LinkStatus::of(&source.now()).and_then(|it| it.report.problem.filter(|_| it.report.lag_ms.is_none()));
+    problem.map_or(Ok(()), |why| Err((Exit::No, format!("this cluster replicates, but {remote} reports: {why}"))))
 }

@@ -5,7 +5,7 @@ mod source;
 pub(crate) mod takeover;
 
 use crate::config::Config;
-use crate::operations::session::{self, update_topology as update};
+use crate::operations::session::{self, update_topology};
 use crate::os::runtime::exit::ExitMessage;
 use mysql_ha_core::model::link::{Link, Remote};
 use mysql_ha_core::model::records::Topology;
@@ -15,31 +15,30 @@ fn has_writer(snapshot: &ClusterSnapshot) -> bool {
     snapshot.agents.values().any(|agent| agent.record.server.as_ref().is_some_and(|server| server.writable))
 }
 
-/// Returns the link of an active cluster.
-fn active_link(topology: &Topology) -> Result<Link, String> {
-    match &topology.link {
-        Some(link) if !link.standby && link.remote != Remote::Removed => Ok(link.clone()),
-        Some(link) if link.standby => Err(format!(
-            "this cluster is the standby of {}; hint: to make it writable, run 'mysql-ha-agent standby switchover' or \
-             'standby promote'",
-            link.remote
+/// Changes the link of an active cluster. `edit` is told whether a server is writable, and may refuse.
+async fn edit_link(config: &Config, edit: fn(&mut Link, bool) -> Option<&'static str>) -> Result<(), ExitMessage> {
+    let tree = session::open(config).await?;
+    let change = |topology: &Topology| match topology.link.clone() {
+        Some(Link { standby: true, remote, .. }) => Err(format!(
+            "this cluster is the standby of {remote}; hint: to make it writable, run 'mysql-ha-agent standby \
+             switchover' or 'standby promote'"
         )),
+        Some(mut link) if link.remote != Remote::Removed => match edit(&mut link, has_writer(&tree.now())) {
+            Some(why) => Err(why.to_owned()),
+            None => Ok(Topology { link: Some(link), ..topology.clone() }),
+        },
         _ => Err("this cluster has no standby".to_owned()),
-    }
+    };
+    update_topology(&tree, change).await.map(drop)
 }
 
 /// Lets a cluster enable writes without an answer from its standby.
 pub(crate) async fn override_standby(config: &Config) -> Result<String, ExitMessage> {
-    let tree = session::open(config).await?;
-    let change = |topology: &Topology| {
-        let mut link = active_link(topology)?;
-        if has_writer(&tree.now()) {
-            return Err("this cluster is writable already".to_owned());
-        }
+    let edit = |link: &mut Link, is_writable: bool| {
         link.overridden = true;
-        Ok(Topology { link: Some(link), ..topology.clone() })
+        is_writable.then_some("this cluster is writable already")
     };
-    update(&tree, change).await?;
+    edit_link(config, edit).await?;
     Ok("this cluster enables writes without asking its standby, once; if that was promoted, both accept writes until \
         they reach each other\n"
         .to_owned())
@@ -47,18 +46,11 @@ pub(crate) async fn override_standby(config: &Config) -> Result<String, ExitMess
 
 /// Makes the active cluster forget its standby, or the outside server that it has replaced.
 pub(crate) async fn remove(config: &Config) -> Result<String, ExitMessage> {
-    let tree = session::open(config).await?;
-    let change = |topology: &Topology| {
-        let mut link = active_link(topology)?;
-        if !has_writer(&tree.now()) {
-            return Err(
-                "this cluster has no writable primary, and may have been replaced; hint: see 'status'".to_owned()
-            );
-        }
+    let edit = |link: &mut Link, is_writable: bool| {
         link.remote = Remote::Removed;
-        Ok(Topology { link: Some(link), ..topology.clone() })
+        (!is_writable).then_some("this cluster has no writable primary, and may have been replaced; hint: see 'status'")
     };
-    update(&tree, change).await?;
+    edit_link(config, edit).await?;
     Ok("this cluster watches no other site now; a standby that still runs keeps replicating, and its promotion would \
         not fence this cluster\n"
         .to_owned())

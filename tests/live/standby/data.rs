@@ -1,7 +1,8 @@
 //! A standby vouches only for data that it has (`docs/guides/standby.md#the-standbys-data`).
 
+use serde_json::json;
 use support::test_bed::LIMIT;
-use support::{Cluster, ClusterOptions, Host, Kind, MYSQL_PORT, Sites, run_alone, wait_for};
+use support::{Cluster, ClusterOptions, Host, Kind, MYSQL_PORT, Sites, missing, run_alone, wait_for};
 
 use super::bed::{Bed, command, command_on, follow_outside, head, options, start_empty, status};
 
@@ -62,6 +63,34 @@ fn a_filter_on_the_feeder_is_remembered_after_its_clone() {
         bed.ready().await;
         command(west, "standby switchover").await.expect_code(0);
         bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_filter_that_is_set_during_a_drill_rolls_it_back() {
+    run_alone("standby_late_filter", async |sandbox| {
+        // Runs just before the source disables writes.
+        let [asked, done] = ["asked", "done"].map(|name| sandbox.folder().join(name));
+        let hook = json!(["sh", "-c", "touch $0; until [ -e $1 ]; do sleep 0.02; done", asked, done]);
+        let bed = Bed::start(&sandbox, options().set("*", "hooks.pre_demote", hook)).await;
+        let feeder = next_feeder(&bed.sites, "").await;
+        let filter = async {
+            wait_for("the hook runs", LIMIT, async || asked.metadata().map_err(|error| error.to_string())).await;
+            let filter = "CHANGE REPLICATION FILTER REPLICATE_IGNORE_TABLE = (app.t)";
+            feeder.pause(Kind::Agent);
+            feeder.execute(&["STOP REPLICA SQL_THREAD", filter, "START REPLICA SQL_THREAD"]).await;
+            bed.writers.wait_for_acknowledged(5).await;
+            std::fs::write(&done, "").unwrap();
+        };
+        let (output, ()) = tokio::join!(command(&bed.sites.west, "standby switchover"), filter);
+        assert!(output.expect_code(1).stderr.contains(&format!("{}, which feeds the standby", feeder.name)));
+        feeder.resume(Kind::Agent);
+        is_not_ready(&bed.sites.west, &[&feeder.name, "mysql-ha-agent verify"]).await;
+        bed.writers.wait_for_acknowledged(20).await;
+        let (written, probed) = bed.writers.stop().await;
+        probed.assert_one_writer();
+        assert!(missing(head(&bed.sites.east).await, &written.acknowledged_ids()).await.unwrap().is_empty());
     });
 }
 

@@ -16,7 +16,7 @@ pub fn replicas(cluster: &ClusterSnapshot) -> Vec<RemoteServer> {
             && topology.primary.as_ref() != Some(name)
             && topology.members.get(name).is_some_and(|member| member.state == MemberState::Read)
             && candidates::why_not_promotable(cluster, topology, name, true).is_none()
-            && !verification::differs(topology, name)
+            && defect(topology, agent).is_none()
     };
     cluster.agents.values().map(|node| &node.record).filter(may_feed).filter_map(RemoteServer::of).collect()
 }
@@ -29,8 +29,9 @@ pub(crate) fn defect(topology: &Topology, agent: &AgentRecord) -> Option<&'stati
     } else if server.divergence.is_some() && !server.given.contains(&server.errant) {
         Some("had errant transactions")
     } else {
-        // A primary's data is authoritative, whatever its filters are.
-        let lacks_data = problems::lacks_data(agent) && topology.writer() != Some(name);
+        // The members may share a filter, but the other site would lack those rows. A primary has them.
+        let is_filtered = !server.filters.is_empty() || server.filtered.is_some();
+        let lacks_data = (is_filtered || problems::lacks_data(agent)) && topology.writer() != Some(name);
         (lacks_data || problems::has(agent, IneligibleKind::BinaryLog)).then_some("may have left out transactions")
     }
 }

@@ -17,21 +17,12 @@ use crate::model::records::{DurabilityMode, Progress, Role, SwitchoverRequest, T
 use crate::model::snapshot::Versioned;
 use crate::records::topology;
 
-/// A primary whose report is younger than this still runs.
-const ALIVE: Duration = Duration::from_millis(1500);
-
 /// Evidence that the leader may take over. It has executed all that the source has committed, or an operator has given
 /// up the rest.
 pub(crate) struct Takeover<'a> {
-    request: Option<&'a Versioned<SwitchoverRequest>>,
+    /// The operator's request to this cluster. An offer needs none.
+    pub(crate) request: Option<&'a Versioned<SwitchoverRequest>>,
     _approved: Approved,
-}
-
-impl<'a> Takeover<'a> {
-    /// Returns the operator's request to this cluster. An offer needs none.
-    pub(crate) fn request(&self) -> Option<&'a Versioned<SwitchoverRequest>> {
-        self.request
-    }
 }
 
 /// Checks a takeover, if the source offers one or an operator asks for it.
@@ -41,25 +32,23 @@ pub(crate) fn check<'a>(ctx: &Context<'a>, term: Term<'_>, link: &Link) -> Optio
     let approved = match request {
         Some(request) => requested(ctx, term, link, request),
         // The source has given up its writes for good, so this wait is an outage.
-        None => caught_up(ctx, link, ctx.view.server.remote.offer(link)?)
-            .and_then(|()| approved(ctx, |why| wait(&why)))
-            .map_err(|it| Outcome {
-                detail: format!("no cluster is active; {}", it.detail),
-                needs_operator: true,
-                ..it
-            }),
+        None => {
+            let is_caught_up = caught_up(ctx, link, ctx.view.server.remote.offer(link)?);
+            let detail = |it: &Outcome| format!("no cluster is active; {}", it.detail);
+            let outage = |it: Outcome| Outcome { detail: detail(&it), needs_operator: true, ..it };
+            is_caught_up.and_then(|()| approved(ctx, |why| wait(&why))).map_err(outage)
+        }
     };
     Some(approved.map(|_approved| Takeover { request, _approved }))
 }
 
 /// Checks the result of `hooks.pre_promote`.
 fn approved(ctx: &Context<'_>, vetoed: impl FnOnce(String) -> Outcome) -> Checked<Approved> {
+    let me = ctx.me();
     match pre_promote::for_takeover(ctx) {
         PrePromoteState::Approved(approved) => Ok(approved),
         PrePromoteState::Pending => Err(wait("waiting for hooks.pre_promote")),
-        PrePromoteState::Refused(why) => {
-            Err(vetoed(format!("hooks.pre_promote on {} refused the promotion: {why}", ctx.me())))
-        }
+        PrePromoteState::Refused(why) => Err(vetoed(format!("hooks.pre_promote on {me} refused the promotion: {why}"))),
     }
 }
 
@@ -79,17 +68,10 @@ fn requested(ctx: &Context<'_>, term: Term<'_>, link: &Link, node: &Versioned<Sw
     if request.epoch != term.topology.record.epoch || (link.remote.is_cluster() && !request.force) {
         return Err(refuse("the cluster has changed since the request was made".to_owned()));
     }
-    // The record of a dead primary lasts until its session expires.
-    let is_alive = remote.agent.as_ref().is_some_and(|agent| ctx.now.since(agent.first_seen) < ALIVE);
-    if is_alive && remote.head.as_ref().is_some_and(|head| head.writable) {
-        return Err(refuse(format!(
-            "{} was writable a moment ago; hint: if it has just failed, try again",
-            link.remote
-        )));
-    }
-    let since = node.first_seen;
-    let caught_up = || match remote.head.as_ref().filter(|_| remote.read_at > Some(node.first_seen)) {
-        Some(head) if head.writable && !link.remote.is_cluster() => Err(refuse(format!("{} is writable", link.remote))),
+    // Only a later report counts, because the record of a dead primary lasts until its session expires.
+    let (since, reported) = (node.first_seen, remote.agent.as_ref().map(|agent| agent.first_seen).or(remote.read_at));
+    let caught_up = || match remote.head.as_ref().filter(|_| reported > Some(since)) {
+        Some(head) if head.writable => Err(refuse(format!("{} is writable", link.remote))),
         _ if request.force && !source_must_ask(ctx, link, node) => {
             let seconds = link.grace().as_secs();
             Err(wait(&format!("waiting {seconds} s, after which {} enables no writes without asking", link.remote)))

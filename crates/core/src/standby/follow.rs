@@ -63,9 +63,7 @@ pub fn choose(sides: &Sides<'_>, topology: &Topology, asked: Option<Data>) -> Re
         Some(data) => data,
         None if is_seeding => Data::Replace,
         None if link.is_some() && !has_diverged => Data::Continue,
-        None if !is_complete => {
-            return Err(format!("a member is down, and may have more; hint: start it, or {CLONE}"));
-        }
+        None if !is_complete => return Err(format!("a member is down, and may have more; hint: start it, or {CLONE}")),
         None if has_diverged && saved.contains(&extra) => Data::Replace,
         None if has_diverged => {
             return Err(format!("its extra transactions are not all saved; hint: wait, or {CLONE}"));

@@ -6,9 +6,9 @@
 pub(crate) mod activation;
 pub mod follow;
 pub(crate) mod lag;
-pub(crate) mod report;
+pub mod report;
 pub(crate) mod seed;
 pub mod sides;
-pub(crate) mod trust;
-pub(crate) mod upstream;
+pub mod trust;
+pub mod upstream;
 pub(crate) mod witness;

@@ -8,7 +8,10 @@ use crate::durability::members::acknowledging_members;
 use crate::message::{describe_errant, plural};
 use crate::model::action::MysqlKind;
 use crate::model::facts::{Channel, IoThread};
+use crate::model::gtid::GtidSet;
 use crate::model::link::{Link, LinkReport};
+use crate::model::records::Topology;
+use crate::model::remote::RemoteView;
 use crate::model::time::milliseconds;
 use crate::recovery::errant;
 
@@ -24,32 +27,30 @@ const MAX_LAG: Duration = Duration::from_secs(1);
 /// Returns what the holder of the lease publishes. `lag` is the local server's.
 pub(crate) fn of_holder(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<LinkReport> {
     ctx.own_master()?;
-    if !link.standby {
-        return match link.remote.is_cluster() {
-            true => Some(of_standby(ctx, link)),
-            false => writes_after_cut_over(ctx, link).map(LinkReport::broken),
-        };
+    if !link.standby && link.remote.is_cluster() {
+        return Some(of_standby(ctx, link));
+    } else if !link.standby {
+        let (topology, remote) = (&ctx.topology()?.record, &ctx.view.server.remote);
+        return writes_after_cut_over(topology, &ctx.facts()?.executed, remote).map(LinkReport::broken);
     }
     let problem = problem(ctx, link);
     let obstacle = problem.clone().or_else(|| ineligible(ctx)).or_else(|| obstacle(ctx, link, lag));
     Some(LinkReport { lag_ms: lag.map(milliseconds), problem, obstacle })
 }
 
-/// Reports what the replaced outside server has committed since, or that it is writable. `read_only` does not stop an
-/// administrator.
-fn writes_after_cut_over(ctx: &Context<'_>, link: &Link) -> Option<String> {
-    let (remote, members) = (&ctx.view.server.remote, ctx.topology()?.record.members.values());
-    let head = remote.head.as_ref()?;
+/// Reports what the replaced outside server has committed beyond `executed`, or that it is writable. `read_only` does
+/// not stop an administrator.
+pub fn writes_after_cut_over(topology: &Topology, executed: &GtidSet, remote: &RemoteView) -> Option<String> {
+    let (head, name, members) = (remote.head.as_ref()?, &topology.link.as_ref()?.remote, topology.members.values());
     // As our replica, it can have a member's transactions before our own reading does.
-    let extra = members.fold(head.executed.subtract(&ctx.facts()?.executed), |set, it| set.of_others(&it.server_uuid));
+    let extra = members.fold(head.executed.subtract(executed), |set, it| set.of_others(&it.server_uuid));
     let what = match extra.count() {
         0 => (head.writable && remote.error.is_none()).then(|| "is writable again".to_owned())?,
         count => format!("has {} that this cluster lacks ({})", plural(count, "transaction"), extra.first_intervals(3)),
     };
     Some(format!(
-        "the old {} {what} after the cut-over; hint: stop whatever writes there, and repeat its writes here; hint: to \
-         stop watching it, run 'mysql-ha-agent standby remove'",
-        link.remote
+        "the old {name} {what} after the cut-over; hint: stop whatever writes there, and repeat its writes here; hint: \
+         to stop watching it, run 'mysql-ha-agent standby remove'"
     ))
 }
 
@@ -75,8 +76,7 @@ fn describe_silence(ctx: &Context<'_>, link: &Link) -> String {
 
 /// Returns why the leader does not replicate from the source, or could not follow a failover there.
 pub(crate) fn problem(ctx: &Context<'_>, link: &Link) -> Option<String> {
-    let (server, name) = (&ctx.view.server, &link.remote);
-    let remote = &server.remote;
+    let (server, remote, name) = (&ctx.view.server, &ctx.view.server.remote, &link.remote);
     if !server.errant.is_empty() {
         let saved = errant::examined(ctx).map(|examined| format!("; {}", examined.text())).unwrap_or_default();
         return Some(format!(
@@ -86,31 +86,27 @@ pub(crate) fn problem(ctx: &Context<'_>, link: &Link) -> Option<String> {
             ctx.me()
         ));
     }
-    let other = remote.counterpart(link);
     if link.final_set.is_some() && ctx.now.since(ctx.topology()?.first_seen) > MAX_REPORT_AGE {
         return Some(format!(
             "no cluster is active: {name} has not taken over after the site switchover; hint: it does once its leader \
              has caught up; if it is lost, run 'mysql-ha-agent standby promote --allow-data-loss' on the former source"
         ));
     }
-    if let Some(id) = upstream::shared_server_id(ctx) {
-        return Some(format!("both sides use the server_id {id}; hint: change it with SET PERSIST server_id"));
-    }
     if !remote.is_within(MAX_SILENCE, ctx.now) && remote.error.is_some() {
-        return Some(format!(
-            "{}; hint: if it is lost, see 'mysql-ha-agent standby promote --dry-run'",
-            describe_silence(ctx, link)
-        ));
+        let silence = describe_silence(ctx, link);
+        return Some(format!("{silence}; hint: if it is lost, see 'mysql-ha-agent standby promote --dry-run'"));
     }
-    if name.is_cluster() && remote.read_at.is_some() && other.is_none_or(|other| !other.remote.is_cluster()) {
+    let is_known = remote.counterpart(link).is_some_and(|other| other.remote.is_cluster());
+    if name.is_cluster() && remote.read_at.is_some() && !is_known {
         return Some(format!(
             "{name} does not know this standby, and would not ask it after an outage; \
              hint: run 'mysql-ha-agent standby follow'"
         ));
     }
     let failure = ctx.attempts(MysqlKind::FollowSource).failure().map(|failure| failure.why.clone());
-    let why = ctx.channel().and_then(describe_error).or(failure).filter(|_| !upstream::is_connected(ctx))?;
-    Some(format!("not replicating from {name}: {why}"))
+    let why = ctx.channel().and_then(describe_error).or(failure).filter(|_| !upstream::is_connected(ctx));
+    let why = why.map(|why| format!("not replicating from {name}: {why}"));
+    upstream::shared_server_id(&ctx.view.snapshot, &remote.server_ids).or(why)
 }
 
 fn describe_error(channel: &Channel) -> Option<String> {
@@ -140,23 +136,23 @@ pub(super) fn ineligible(ctx: &Context<'_>) -> Option<String> {
 
 /// Returns why a standby whose link has no problem could not take over without a long wait.
 fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<String> {
-    let (durability, name) = (&ctx.topology()?.record.durability, &link.remote);
-    let head = upstream::source(ctx, link).filter(|_| ctx.view.server.remote.is_within(MAX_REPORT_AGE, ctx.now));
+    let (durability, remote, name) = (&ctx.topology()?.record.durability, &ctx.view.server.remote, &link.remote);
+    let head = upstream::source(ctx, link).filter(|_| remote.is_within(MAX_REPORT_AGE, ctx.now));
     let Some((head, local)) = head.zip(link.local.as_ref()) else { return Some(format!("{name} has no primary")) };
     if !ctx.healthy() || !upstream::is_connected(ctx) {
         return Some(format!("the leader is not connected to {name}"));
     }
+    let is_handing_over = !name.is_cluster() || remote.pending(false).is_some() || remote.offer(link).is_some();
     match lag {
+        _ if !head.writable && !is_handing_over => return Some(format!("the primary of {name} is read-only")),
         // A source that has disabled writes for a site switchover writes no heartbeats.
         _ if !head.writable && ctx.facts()?.executed.contains(&head.executed) => {}
         Some(lag) if lag <= MAX_LAG => {}
         Some(lag) => return Some(format!("the standby is {:.1} s behind", lag.as_secs_f64())),
         None => return Some("the standby's lag is not known yet".to_owned()),
     }
-    let unknown_there = local.subtract(&head.executed);
-    if name.is_cluster() && !unknown_there.is_empty() {
-        let count = plural(unknown_there.count(), "transaction");
-        return Some(format!("{name} has yet to receive the GTIDs of {count} from before the link"));
+    if name.is_cluster() && !head.executed.contains(local) {
+        return Some(format!("{name} has yet to receive the GTIDs that the standby had before the link"));
     }
     let count = acknowledging_members(ctx, durability).count();
     (durability.has_sync_set() && !durability.is_enough(count)).then(|| {

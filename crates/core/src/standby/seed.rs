@@ -19,18 +19,14 @@ pub(crate) fn step(ctx: &Context<'_>, attempt: &mut Option<Attempt>) -> Option<O
         return Some(clone::waiting("waiting for the local MySQL server to respond"));
     };
     let (server, operation) = (&ctx.view.server, format!("standby-{}-{}", topology.created, topology.record.epoch));
+    let preparing = |text| clone::waiting(format!("preparing to clone: {text}"));
     if let Some(ops) = quorum::withdraw_ops(ctx) {
-        return Some(
-            clone::waiting("preparing to clone: withdrawing this server's vote").write(Purpose::Withdraw, ops),
-        );
-    }
-    if !facts.super_read_only || ctx.own_master().is_some() {
-        return Some(clone::waiting("preparing to clone: waiting until this server is read-only and has no role"));
-    }
-    if preconditions::may_receive(facts) {
-        return Some(clone::waiting("preparing to clone: stopping the IO thread").mysql(MysqlAction::StopIo));
-    }
-    if seed != ctx.me() {
+        return Some(preparing("withdrawing this server's vote").write(Purpose::Withdraw, ops));
+    } else if !facts.super_read_only || ctx.own_master().is_some() {
+        return Some(preparing("waiting until this server is read-only and has no role"));
+    } else if preconditions::may_receive(facts) {
+        return Some(preparing("stopping the IO thread").mysql(MysqlAction::StopIo));
+    } else if seed != ctx.me() {
         return Some(clone::waiting(format!("waiting for {seed} to clone {}", link.remote)));
     }
     // The request ends before `topology` shows that, and the server may have kept its UUID.

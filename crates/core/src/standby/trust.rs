@@ -4,19 +4,38 @@ use super::upstream;
 use crate::context::Context;
 use crate::eligibility::feeders;
 use crate::model::action::MysqlKind;
+use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
-use crate::model::records::Topology;
+use crate::model::records::{AgentRecord, Topology};
+use crate::model::snapshot::Versioned;
 use crate::verification;
 
 /// Returns why the leader cannot vouch for the standby's data.
-pub(super) fn doubt(topology: &Topology, leader: &str) -> Option<String> {
+pub fn doubt(topology: &Topology, leader: &str) -> Option<String> {
     let is_verified = verification::of(topology, leader).is_some_and(|record| record.at.is_some());
     let why = topology.standby()?.unverified.as_ref().filter(|_| !is_verified);
     let differing = topology.members.keys().find_map(|name| Some(verification::finding(topology, name)?.on(name)));
     let hint = "run 'mysql-ha-agent verify' on the standby";
-    differing
-        .map(String::from)
-        .or(why.map(|why| format!("the standby's data is not verified, and {why}; hint: {hint}")))
+    let unverified = why.map(|why| format!("the standby's data is not verified, and {why}; hint: {hint}"));
+    differing.map(String::from).or(unverified)
+}
+
+/// Returns the record of the agent, on either side, whose server has this UUID, and its cluster's `topology`.
+fn report<'a>(ctx: &Context<'a>, uuid: &str) -> Option<(&'a Topology, &'a Versioned<AgentRecord>)> {
+    let has_uuid = |agent: &&Versioned<AgentRecord>| agent.record.server.iter().any(|it| it.server_uuid == uuid);
+    let sides = [&ctx.view.server.remote.cluster, &ctx.view.snapshot];
+    sides.into_iter().find_map(|side| side.topology.record().zip(side.agents.values().find(has_uuid)))
+}
+
+/// Returns why a running feeder of the other side may not have passed all of `final_set` on. A defect shows only in a
+/// report that covers those transactions.
+pub(crate) fn unproven_feeder(ctx: &Context<'_>, final_set: &GtidSet) -> Option<String> {
+    ctx.view.server.remote.link.as_ref()?.feeders.iter().find_map(|uuid| {
+        let (topology, Versioned { record, .. }) = report(ctx, uuid)?;
+        let is_behind = !record.server.as_ref().filter(|server| server.healthy)?.executed.contains(final_set);
+        let why = feeders::defect(topology, record).or(is_behind.then_some("has not reported the last transactions"));
+        Some(format!("{}, which feeds the standby, {}", record.name, why?))
+    })
 }
 
 /// Returns `topology` with its feeders up to date, or `None` if they are. One that has a defect voids what was known
@@ -26,21 +45,17 @@ pub(crate) fn tracked(ctx: &Context<'_>, topology: &Topology) -> Option<Topology
     let link = next.link.as_mut().filter(|link| link.standby && remote.read_at.is_some())?;
     let source = facts.channel.as_ref().filter(|_| upstream::is_connected(ctx)).map(|channel| &channel.source_uuid);
     let (left_at, mut defect) = (ctx.attempts(MysqlKind::FollowSource).returned_at(), None);
-    let sides = [&remote.cluster, &ctx.view.snapshot].map(|it| Some((it, it.topology.record()?)));
+    let sides = [remote.cluster.topology.record(), Some(topology)];
     link.feeders.retain(|uuid| {
-        for (cluster, topology) in sides.into_iter().flatten() {
-            let reports = |name: &&String| cluster.agents[*name].record.server.iter().any(|it| it.server_uuid == *uuid);
-            if let Some((name, agent)) = cluster.agents.iter().find(|(name, _)| reports(name)) {
-                let found = feeders::defect(topology, &agent.record);
-                defect = found.map(|what| format!("{name} {what} while it fed the standby")).or(defect.take());
-                // A record is up to one heartbeat interval older than it looks.
-                let is_later = left_at.is_none_or(|at| agent.first_seen > at + agent.record.intervals.heartbeat());
-                return found.is_none() && !(source.is_some() && is_later && agent.record.reason != Reason::Starting);
-            } else if topology.members.values().any(|member| member.server_uuid == *uuid) {
-                return true;
-            }
+        if let Some((topology, Versioned { record, first_seen, .. })) = report(ctx, uuid) {
+            let found = feeders::defect(topology, record);
+            defect = found.map(|what| format!("{} {what} while it fed the standby", record.name)).or(defect.take());
+            // A record is up to one heartbeat interval older than it looks.
+            let is_later = left_at.is_none_or(|at| *first_seen > at + record.intervals.heartbeat());
+            return found.is_none() && !(source.is_some() && is_later && record.reason != Reason::Starting);
         }
-        let exists = remote.head.as_ref().is_some_and(|head| head.server_uuid == *uuid);
+        let members = sides.into_iter().flatten().flat_map(|side| side.members.values().map(|it| &it.server_uuid));
+        let exists = members.chain(remote.head.iter().map(|head| &head.server_uuid)).any(|known| known == uuid);
         defect = defect.take().or((!exists).then(|| "a server that fed it was replaced unchecked".to_owned()));
         exists
     });

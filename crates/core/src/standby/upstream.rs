@@ -1,5 +1,6 @@
 //! The leader's channel to the source.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::context::Context;
@@ -10,8 +11,9 @@ use crate::model::facts::{Channel, IoThread, ServerFacts, has_data_conflict};
 use crate::model::gtid::GtidSet;
 use crate::model::link::Link;
 use crate::model::reason::Reason;
-use crate::model::records::Role;
+use crate::model::records::{AgentRecord, Role};
 use crate::model::remote::RemoteServer;
+use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Moment;
 use crate::retry;
 
@@ -28,10 +30,12 @@ pub(crate) fn source<'a>(ctx: &Context<'a>, link: &Link) -> Option<&'a RemoteSer
     remote.head.as_ref().filter(|_| !is_standby || remote.offer(link).is_some())
 }
 
-/// Returns a `server_id` that both sides use. MySQL would silently skip that server's transactions.
-pub(crate) fn shared_server_id(ctx: &Context<'_>) -> Option<u32> {
-    let own = ctx.view.snapshot.agents.values().filter_map(|agent| agent.record.server.as_ref());
-    own.map(|server| server.server_id).find(|id| ctx.view.server.remote.server_ids.contains(id))
+/// Describes a member that has one of the other side's `server_ids`. MySQL would silently skip that server's
+/// transactions.
+pub fn shared_server_id(own: &ClusterSnapshot, server_ids: &BTreeSet<u32>) -> Option<String> {
+    let is_shared = |agent: &&AgentRecord| agent.server.iter().any(|server| server_ids.contains(&server.server_id));
+    let name = &own.agents.values().map(|node| &node.record).find(is_shared)?.name;
+    Some(format!("{name} has a server_id that the source uses; hint: run SET PERSIST server_id=UNUSED on {name}"))
 }
 
 /// Returns whether the local server replicates from the other side.
@@ -44,10 +48,9 @@ pub(super) fn is_connected(ctx: &Context<'_>) -> bool {
 pub(crate) fn follow(ctx: &Context<'_>, link: &Link) -> Option<Outcome> {
     let (facts, head, local) = (ctx.facts().filter(|_| ctx.healthy())?, source(ctx, link)?, link.local.as_ref()?);
     let (server, channel) = (&ctx.view.server, facts.channel.as_ref());
-    let is_left_alone = |it: &Channel| {
-        it.until || it.backup.is_some() || has_data_conflict(it) || (!it.sql_running && policy::paused_lease(ctx))
-    };
-    if channel.is_some_and(is_left_alone) || shared_server_id(ctx).is_some() {
+    let is_stopped = |it: &Channel| has_data_conflict(it) || (!it.sql_running && policy::paused_lease(ctx));
+    let is_left_alone = channel.is_some_and(|it| it.until || it.backup.is_some() || is_stopped(it));
+    if is_left_alone || shared_server_id(&ctx.view.snapshot, &server.remote.server_ids).is_some() {
         return None;
     }
     let (attempts, is_working) = (ctx.attempts(MysqlKind::FollowSource), is_connected(ctx));
@@ -92,10 +95,8 @@ fn relay(ctx: &Context<'_>, facts: &ServerFacts) -> Option<RemoteServer> {
         let max_lag = RELAY_LAG[usize::from(is_current(relay))];
         !is_failing && relay.lag.is_some_and(|lag| lag <= max_lag) && received.contains(&relay.purged)
     };
-    feeders::replicas(&ctx.view.server.remote.cluster)
-        .into_iter()
-        .filter(is_usable)
-        .min_by_key(|relay| !is_current(relay))
+    let replicas = feeders::replicas(&ctx.view.server.remote.cluster);
+    replicas.into_iter().filter(is_usable).min_by_key(|relay| !is_current(relay))
 }
 
 /// Returns the action that commits this server's no-ops on a source with agents, which may one day replicate from us.

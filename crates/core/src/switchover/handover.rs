@@ -11,7 +11,7 @@ use crate::model::records::{DrainRecord, Handover, Progress, Role, SwitchoverReq
 use crate::model::time::{Moment, milliseconds};
 use crate::records::ownership::released_lease;
 use crate::records::topology;
-use crate::standby::{report, sides, upstream};
+use crate::standby::{report, sides, trust, upstream};
 
 /// Evidence that the server is read-only and that its final set contains every commit.
 pub(super) struct WritesDisabled {
@@ -34,7 +34,7 @@ pub(super) fn replication_stopped(ctx: &Context<'_>, since: Moment) -> Result<Wr
     upstream::stopped(ctx, since).map(|final_set| WritesDisabled { final_set })
 }
 
-/// Evidence that the standby's leader has executed the final set, and could take over.
+/// Evidence that the standby's leader has executed the final set from sound feeders, and could take over.
 pub(super) struct StandbyCaughtUp(GtidSet);
 
 /// Returns the evidence from a report that arrived after `since`, or else what is missing.
@@ -48,7 +48,8 @@ pub(super) fn standby_caught_up(
     if !leader.is_some_and(|leader| leader.executed.contains(&final_set)) {
         return Err("the standby has not applied the last transactions".to_owned());
     }
-    ctx.link().and_then(|link| report::of_standby(ctx, link).obstacle).map_or(Ok(StandbyCaughtUp(final_set)), Err)
+    let obstacle = ctx.link().and_then(|link| report::of_standby(ctx, link).obstacle);
+    obstacle.or_else(|| trust::unproven_feeder(ctx, &final_set)).map_or(Ok(StandbyCaughtUp(final_set)), Err)
 }
 
 /// Makes this cluster the standby, and offers the writes to the other side. There is no way back but a site switchover

@@ -163,10 +163,13 @@ fn refuse(state: &mut Switchover, request: Request<'_>, why: String) -> Outcome 
         .urgent()
 }
 
-/// Returns when the local server last answered, if it is the target of a pending switchover.
+/// Returns when the local server last answered, if a pending switchover waits for its reports. A site switchover may
+/// wait for any member of the source, which can be the standby's feeder.
 pub(crate) fn target_probed_at(ctx: &Context<'_>) -> Option<Moment> {
     let (request, remote) = (ctx.view.snapshot.switchover.record(), &ctx.view.server.remote);
-    let is_named = request.is_some_and(|request| request.progress == Progress::Requested && request.to == ctx.me());
+    let may_feed = ctx.standby().is_none() && ctx.own_master().is_none();
+    let is_named =
+        request.is_some_and(|it| it.progress == Progress::Requested && (it.to == ctx.me() || (it.site && may_feed)));
     let takes_over = ctx.own_master().and(ctx.standby()).and(remote.pending(false)).is_some() && remote.error.is_none();
     ctx.topology()?.record.primary.as_ref()?;
     ctx.view.server.answered_at.max(ctx.facts_at()).filter(|_| is_named || takes_over)

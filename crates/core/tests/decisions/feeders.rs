@@ -108,7 +108,9 @@ fn replace_db8(world: &mut World) {
 type Change = fn(&mut World);
 
 /// What disqualifies db8, and whether it casts doubt on what db8 has passed on.
-const DISQUALIFICATIONS: [(Change, bool); 7] = [
+const DISQUALIFICATIONS: [(Change, bool); 8] = [
+    // All members have this filter, so it does not keep db8 from a promotion.
+    (|w| db8(w).server.as_mut().unwrap().filters = vec!["REPLICATE_IGNORE_DB=app".into()], true),
     (|w| report(db8(w), IneligibleKind::Filters), true),
     (|w| report(db8(w), IneligibleKind::BinaryLog), true),
     (|w| verify(source_topology(w), &["db8"], "app.t", true), true),
@@ -226,6 +228,12 @@ fn kept_data_is_not_ready_until_all_of_the_leaders_was_verified() {
     let other = Link::new("other".into(), Remote::Server { address: address("db7") }, 1, true);
     follow(&mut world, other, Data::Continue);
     assert!(obstacle(&mut world).contains("mysql-ha-agent verify"));
+}
+
+#[test]
+fn a_source_that_is_read_only_cannot_hand_over() {
+    let mut world = fed().with(|w| w.view.server.remote.head.as_mut().unwrap().writable = false);
+    assert!(obstacle(&mut world).contains("is read-only"));
 }
 
 #[test]

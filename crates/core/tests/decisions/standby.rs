@@ -160,6 +160,16 @@ fn no_writes_are_enabled_while_the_standby_is_being_promoted() {
 }
 
 #[test]
+fn a_forced_promotion_is_refused_by_a_later_report_of_a_writable_source() {
+    let mut world = leader().with(|w| {
+        w.view.snapshot.switchover = Node::Present(seen(promotion(), 0, Duration::from_secs(70)));
+    });
+    assert!(world.clone().step().outcome.detail.contains("is writable"));
+    world.view.server.remote.read_at = Some(NOW - Duration::from_secs(71));
+    world.assert_step(&["StopIo"]);
+}
+
+#[test]
 fn pre_promote_can_veto_every_takeover() {
     let offered = leader().with(|w| {
         sees(w, sides::offering(&link(1, false), gtids(9)));

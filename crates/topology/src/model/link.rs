@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::gtid::GtidSet;
 
 /// The other end of a link.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Remote {
     /// A cluster with agents. It has the same `zookeeper.root` and secrets.
@@ -25,6 +25,7 @@ pub enum Remote {
         address: String,
     },
     /// After `standby remove`. The generation still tells clients and a former source which side is active.
+    #[default]
     Removed,
 }
 
@@ -47,7 +48,7 @@ impl fmt::Display for Remote {
 }
 
 /// One cluster's side of a link, in its `topology`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
     /// The same on both sides.
     pub id: String,
@@ -108,23 +109,7 @@ impl Link {
     /// Returns a side that has nothing in progress.
     #[must_use]
     pub fn new(id: String, remote: Remote, generation: u32, standby: bool) -> Self {
-        Self {
-            id,
-            remote,
-            generation,
-            standby,
-            leader: None,
-            final_set: None,
-            servers: BTreeSet::new(),
-            local: Some(GtidSet::new()),
-            discarded: BTreeSet::new(),
-            seed: None,
-            unverified: None,
-            feeders: BTreeSet::new(),
-            overridden: false,
-            challenge: None,
-            grace_ms: grace_ms(),
-        }
+        Self { id, remote, generation, standby, local: Some(GtidSet::new()), grace_ms: grace_ms(), ..Self::default() }
     }
 
     /// Returns how long after its last write the active side may enable writes without asking the standby.

@@ -56,7 +56,7 @@ pub(super) fn after_handover(
 
 /// Claims the first writable epoch as the leader of a standby.
 pub(crate) fn as_standby(ctx: &Context<'_>, takeover: Takeover<'_>) -> Outcome {
-    let request = takeover.request();
+    let request = takeover.request;
     let cause = if request.is_some_and(|it| it.record.force) { Reason::Forced } else { Reason::SiteSwitchover };
     let claim = claim(ctx, &mut Election::new(ctx, cause), cause, Grounds::Takeover(takeover), request);
     claim.filter(|_| ctx.leased() && ctx.healthy()).map_or_else(incomplete, Outcome::exclusive)
