@@ -54,6 +54,11 @@ impl Outages {
         Self { rng, account_refused, next, until: None, is_stalled: false, moment: None, moments, back, count: 0 }
     }
 
+    /// Makes the ensemble unreachable.
+    pub(crate) fn begin(&mut self, until: u64) {
+        (self.until, self.is_stalled) = (Some(until), false);
+    }
+
     pub(crate) fn lasts(&self) -> bool {
         self.until.is_some()
     }

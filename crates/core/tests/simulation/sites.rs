@@ -430,18 +430,20 @@ impl Sites {
 /// Scripts. East is active, and no fault is random.
 impl Sites {
     fn script(script: impl Fn(&mut Self)) {
-        for seed in 0..3 {
-            let mut sites = Self::new(seed);
-            let outcome = catch_unwind(AssertUnwindSafe(|| {
-                sites.adopt();
-                sites.follow(1, Data::Keep);
-                sites.run_for(4_000);
-                sites.sites[1].verify();
-                sites.run_for(1_000);
-                script(&mut sites);
-            }));
-            assert!(outcome.is_ok(), "{}\nfailed with seed {seed}", sites.trace());
-        }
+        (0..3).for_each(|seed| Self::script_with(seed, &script));
+    }
+
+    fn script_with<T>(seed: u64, script: impl Fn(&mut Self) -> T) -> T {
+        let mut sites = Self::new(seed);
+        let outcome = catch_unwind(AssertUnwindSafe(|| {
+            sites.adopt();
+            sites.follow(1, Data::Keep);
+            sites.run_for(4_000);
+            sites.sites[1].verify();
+            sites.run_for(1_000);
+            script(&mut sites)
+        }));
+        outcome.unwrap_or_else(|_| panic!("{}\nfailed with seed {seed}", sites.trace()))
     }
 
     fn step(&mut self) {
@@ -515,4 +517,68 @@ fn the_source_takes_its_writes_back_from_a_standby_that_does_not_apply() {
         it.run_for(3_000);
         assert_eq!((it.active(), it.takeovers), (Some(0), 0));
     });
+}
+
+/// A fault on a host of one site, which ends at the given time.
+type Fault = fn(&mut World, usize, u64);
+
+const FAULTS: [(&str, Fault); 7] = [
+    ("the agent crashes", |site, i, until| {
+        site.crash_agent(i);
+        site.hosts[i].back.agent = Some(until);
+    }),
+    ("the agent freezes", World::freeze_agent),
+    ("mysqld crashes", |site, i, _| site.kill_mysqld(i)),
+    ("the host dies", World::host_dies),
+    ("the host is cut off", |site, i, until| {
+        site.isolate(i);
+        site.hosts[i].back.network = Some(until);
+    }),
+    ("ZooKeeper is down", |site, _, until| site.outages.begin(until)),
+    ("the sites are partitioned", |_, _, _| {}),
+];
+
+/// A step is a tick in which any agent makes a new decision. The hosts are each site's head and its first replica,
+/// which on the source is the feeder. Without `EXHAUSTIVE=full`, each step gets a fifth of the faults.
+#[test]
+fn every_fault_at_every_step_of_a_site_switchover_leaves_one_active_site() {
+    let decisions = |it: &Sites| it.sites.iter().map(|site| site.trace.len()).sum::<usize>();
+    let is_reversed = |it: &Sites| it.sites[0].servers[0].channel.as_ref().is_some_and(|channel| channel.connected);
+    let trial = |step: usize, (name, fault): (&str, Fault), site: usize, host: usize| {
+        Sites::script_with(0, |it| {
+            it.loss_allowed = false;
+            it.sites[0].ask_to_move(false);
+            for _ in 0..step {
+                let before = decisions(it);
+                it.until("the next step", |it| decisions(it) > before || is_reversed(it));
+                if decisions(it) == before {
+                    return false;
+                }
+            }
+            let until = it.t() + 6_000;
+            it.sites[site].log(host, format!("--- at step {step}, {name}"));
+            it.sites[site].faults = true;
+            fault(&mut it.sites[site], host, until);
+            it.cut_until = if name.contains("partitioned") { until } else { 0 };
+            while it.t() <= until || !it.is_healed() {
+                assert!(it.t() < END, "the sites have not recovered: {}", it.servers());
+                if it.sites[site].outages.lasts() {
+                    it.sites[site].outages(until);
+                }
+                it.step();
+                // No case may need a forced promotion.
+                if it.t() > until && it.t() % 10_000 == 0 && it.active().is_some() {
+                    it.follow_hints();
+                }
+            }
+            true
+        })
+    };
+    let cases = || FAULTS.into_iter().flat_map(|fault| [(0, 0), (0, 1), (1, 0), (1, 1)].map(|host| (fault, host)));
+    let stride = if std::env::var("EXHAUSTIVE").is_ok_and(|size| size == "full") { 1 } else { 5 };
+    let sample = |step: usize| cases().skip(step % stride).step_by(stride);
+    let runs = |step: &usize| sample(*step).all(|(fault, (site, host))| trial(*step, fault, site, host));
+    let steps = (0..).take_while(runs).count();
+    println!("{steps} steps, one in {stride} of {} faults", cases().count());
+    assert!(steps >= 10);
 }
