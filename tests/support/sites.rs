@@ -29,10 +29,20 @@ pub struct Sites {
 impl Sites {
     /// Starts the servers, but no agent. Needs namespaces.
     pub async fn start(sandbox: &Sandbox, east: ClusterOptions, west: ClusterOptions) -> Self {
+        Self::with_round_trip(sandbox, east, west, ROUND_TRIP).await
+    }
+
+    /// Like [`Self::start`], at another distance.
+    pub async fn with_round_trip(
+        sandbox: &Sandbox,
+        east: ClusterOptions,
+        west: ClusterOptions,
+        time: Duration,
+    ) -> Self {
         sandbox.require_namespaces();
         let east = Cluster::start(sandbox, ClusterOptions { name: "east".into(), ..east }).await;
         let west = Cluster::start(sandbox, ClusterOptions { name: "west".into(), first: 4, ..west }).await;
-        let relay = east.delay_routed_packets(ROUND_TRIP).await;
+        let relay = east.delay_routed_packets(time).await;
         let [one, other] = [&east, &west].map(Cluster::number);
         east.in_hub(&format!("ip rule add iif br{other} table {}", 100 + u32::from(one)));
         for cluster in [&east, &west] {

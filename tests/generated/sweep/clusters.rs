@@ -1,6 +1,7 @@
 //! The servers of a trial: one cluster, or a source and its standby.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use support::test_bed::lossless;
 use support::{Cluster, ClusterOptions, Host, Sandbox, Sites, light_mysqld};
@@ -22,7 +23,7 @@ impl Clusters {
         match has_standby {
             true => {
                 let standby = ClusterOptions { hosts: 2, ..options.clone() };
-                Self::Two(Box::new(Sites::start(sandbox, options, standby).await))
+                Self::Two(Box::new(Sites::with_round_trip(sandbox, options, standby, Duration::from_millis(1)).await))
             }
             false => Self::One(Box::new(Cluster::start(sandbox, options).await)),
         }

@@ -54,7 +54,8 @@ impl Bench<'_> {
     }
 
     /// Runs the checks after the actions have had time to show.
-    pub(super) async fn check_sites(&mut self, mut applied: Vec<Applied>, writer: Writer, outcome: &mut Outcome) {
+    pub(super) async fn check_sites(&mut self, mut applied: Vec<Applied>, writers: [Writer; 2], outcome: &mut Outcome) {
+        let [writer, next] = writers;
         let status = async |host| self.clusters.of(host).subcommand(host, &["status", "--json"]).await.json();
         let statuses = [status("db3").await, status("db5").await];
         (outcome.ready, outcome.status) = (statuses.iter().any(is_ready), describe(&statuses));
@@ -74,7 +75,7 @@ impl Bench<'_> {
             return outcome.fail(Check::Drill, Err(format!("exit code {}: {}", drill.code, drill.stderr.trim_end())));
         }
         outcome.outage = Some(since.elapsed());
-        let (next, since) = (Writer::start(self.standby(), trial::writer_options()), Instant::now());
+        let since = Instant::now();
         while next.so_far().counts().0 == 0 && since.elapsed() < NOTICE {
             sleep(Duration::from_millis(100)).await;
         }
@@ -89,9 +90,10 @@ impl Bench<'_> {
         }
         // The former source need not have the new writes, so these are left out.
         let first_new = written.writes.keys().next().copied().unwrap_or(u64::MAX);
-        let (old, new) = (self.rows("db1", first_new).await, self.rows("db4", first_new).await);
+        let former = statuses[0]["primary"].as_str().unwrap_or("db1");
+        let (old, new) = (self.rows(former, first_new).await, self.rows("db4", first_new).await);
         if old.is_err() || old != new {
-            outcome.fail(Check::Data, Err(format!("db1 has {old:?}, but db4 has {new:?}")));
+            outcome.fail(Check::Data, Err(format!("{former} has {old:?}, but db4 has {new:?}")));
         }
         written.writes.extend(writer.so_far().writes);
         drop(writer);
@@ -137,7 +139,10 @@ fn is_ready(status: &Value) -> bool {
 fn describe(statuses: &[Value; 2]) -> String {
     let side = |status: &Value| {
         let link = status["link"]["obstacle"].as_str().unwrap_or(if is_ready(status) { "ready" } else { "no link" });
-        format!("site switchover: {link} | {}", trial::describe(status))
+        // The forecast of a failover that is ready names hosts, but no cause.
+        let rest = trial::describe(status);
+        let rest = if rest.starts_with("ready: ") { rest.split_once(" | ").unwrap_or_default().1 } else { &rest };
+        format!("site switchover: {link} | {rest}")
     };
     format!("SOURCE {} || STANDBY {}", side(&statuses[0]), side(&statuses[1]))
 }

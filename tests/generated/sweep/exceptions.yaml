@@ -31,8 +31,16 @@
   reason: The action itself stops the primary, or leaves it unable to accept writes safely.
 
 - allow: schema-read-only@*
-  checks: [failover]
+  checks: [failover, drill]
   reason: An unlogged change to a replica's schemas or rows is not noticed.
+- allow: >-
+    *lock-table@source *lock-rows@source *lock-by-flush@source lock-for-export@source lock-by-pending-ddl@source
+    *xa-prepare@source
+  checks: [drill]
+  reason: As for `promote`, only the command looks for sessions that block read-only. It names them, and changes nothing.
+- allow: write-unlogged@source
+  checks: [data]
+  reason: An unlogged write stays on the source. Only `verify` finds it.
 - allow: restore-with-other-uuid@*
   checks: [cause]
   reason: The agent refuses to start with another member's server_uuid. Only its journal says why.

@@ -213,7 +213,8 @@ async fn expand(clusters: &Clusters, host: &Host, step: &str) -> String {
         step = step.replace("{reset}", if host.is_mysql_8_0().await { "MASTER" } else { "BINARY LOGS AND GTIDS" });
     }
     if step.contains("{next}") {
-        let next = "SELECT CONCAT(@@server_uuid, ':', 20 + SUBSTRING_INDEX(@@gtid_executed, '-', -1))";
+        let next = "SELECT CONCAT(@@server_uuid, ':', \
+            20 + SUBSTRING_INDEX(REGEXP_SUBSTR(@@gtid_executed, CONCAT(@@server_uuid, ':[0-9-]+')), '-', -1))";
         step = step.replace("{next}", &clusters.host("db1").value::<String>(next).await);
     }
     step

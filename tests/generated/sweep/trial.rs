@@ -9,7 +9,7 @@ use support::test_bed::LIMIT;
 use support::{Cluster, Kind, Sandbox, Writer, WriterOptions};
 use tokio::time::sleep;
 
-use super::catalog::Case;
+use super::catalog::{Case, Target};
 use super::clusters::Clusters;
 use super::session::{Session, SqlError};
 use super::steps::{self, Applied};
@@ -113,6 +113,8 @@ impl<'a> Bench<'a> {
             admin.connect().await.expect("root can log in");
         }
         let writer = Writer::start(self.clusters.source(), writer_options());
+        // Its connections are opened before the actions too.
+        let on_standby = self.clusters.standby().map(|standby| Writer::start(standby, writer_options()));
         writer.wait_for_acknowledged(2).await;
         let epoch = support::test_bed::epoch(self.clusters.source()).await;
 
@@ -123,8 +125,8 @@ impl<'a> Bench<'a> {
         }
         sleep(NOTICE).await;
         outcome.fail(Check::Primary, self.primary_is_unharmed(epoch).await);
-        match self.clusters.standby() {
-            Some(_) => self.check_sites(applied, writer, &mut outcome).await,
+        match on_standby {
+            Some(next) => self.check_sites(applied, [writer, next], &mut outcome).await,
             None => self.check_failover(applied, writer, epoch, &mut outcome).await,
         }
         if !outcome.failures.is_empty() {
@@ -314,7 +316,7 @@ fn stop(writer: Writer) -> BTreeSet<u64> {
     writer.so_far().acknowledged_ids()
 }
 
-pub(super) fn writer_options() -> WriterOptions {
+fn writer_options() -> WriterOptions {
     WriterOptions { rate: Some(5), ..WriterOptions::default() }
 }
 
@@ -354,7 +356,8 @@ pub(super) fn describe(status: &Value) -> String {
     let not_promoted = status["not_promoted"].as_object().into_iter().flatten();
     parts.extend(not_promoted.map(|(name, why)| format!("{name} is not promoted: {}", text(why))));
     let members = items(status, "members").filter(|member| member["agent"].is_object());
-    let unusual = members.filter(|member| !["primary", "following"].contains(&&*text(&member["agent"]["reason"])));
+    let unusual =
+        members.filter(|member| !["primary", "following", "standby"].contains(&&*text(&member["agent"]["reason"])));
     for member in unusual {
         let detail = text(&member["agent"]["detail"]);
         if !parts.iter().any(|part| part.contains(&detail)) {
@@ -369,6 +372,7 @@ pub(super) fn names_cause(case: &Case, status: &str) -> Result<(), String> {
     let mut words: Vec<&str> = case.action.cause.iter().map(String::as_str).collect();
     if words.is_empty() {
         words.extend(case.target.hosts());
+        words.extend((case.target == Target::Leader).then_some("leader"));
     }
     let is_named = words.iter().any(|word| status.to_lowercase().contains(&word.to_lowercase()));
     if is_named { Ok(()) } else { Err(format!("it mentions none of {words:?}")) }
