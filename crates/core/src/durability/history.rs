@@ -51,8 +51,13 @@ impl History {
         if self.last.as_ref().is_some_and(|(.., at)| ctx.facts_at() <= Some(*at)) {
             return;
         }
-        let primary = ctx.other_primary().filter(|_| facts.channels.is_empty() && !ctx.is_detached());
-        let retrieved = primary.and(ctx.channel()).map(|channel| channel.retrieved.clone()).unwrap_or_default();
+        // A standby's transactions all come from the source.
+        let primary = match ctx.standby() {
+            Some(_) => ctx.view.server.remote.head.as_ref().map(|head| head.server_uuid.clone()),
+            None => ctx.other_primary().map(|primary| primary.server_uuid.clone()),
+        };
+        let primary = primary.filter(|_| facts.channels.is_empty() && !ctx.is_detached());
+        let retrieved = primary.as_ref().and(ctx.channel()).map(|it| it.retrieved.clone()).unwrap_or_default();
         let unexplained = std::mem::take(&mut self.unexplained);
         if let Some((process, had, at)) = &self.last
             && *process == facts.incarnation
@@ -63,7 +68,7 @@ impl History {
             if let Some(primary) = primary.filter(|_| !self.retrieved.is_empty() && retrieved.contains(&self.retrieved))
             {
                 self.is_broken |= !retrieved.contains(&unexplained);
-                self.unexplained = facts.executed.of_server(&primary.server_uuid).subtract(had).subtract(&retrieved);
+                self.unexplained = facts.executed.of_server(&primary).subtract(had).subtract(&retrieved);
             }
         }
         self.retrieved = retrieved;
