@@ -32,8 +32,9 @@ impl Witness {
             }
         }
         let own = ctx.facts_at().filter(|_| ctx.may_write() && ctx.writable());
-        // A standby cannot have been replaced, so the time counts from its takeover.
-        let as_standby = ctx.connected().and(ctx.standby()).map(|_| ctx.now);
+        // The time counts from a standby's takeover. An offer may have been overruled since it was read.
+        let (remote, standby) = (&ctx.view.server.remote, ctx.connected().and(ctx.standby()));
+        let as_standby = standby.map(|link| remote.offer(link).and(remote.read_at).unwrap_or(ctx.now));
         self.writable_at = self.writable_at.max(own).max(as_standby);
     }
 

@@ -41,6 +41,8 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
     if !restarted && (fenced_for_promotion || !fenced_by_agent) {
         let text = "the primary was manually set read-only, so no server is writable; \
              hint: SET GLOBAL super_read_only=OFF, read_only=OFF";
+        // That hint could make a second writer.
+        let text = local.witness.check(ctx).map_or_else(|wait| wait.detail, |_| text.to_owned());
         let outcome = Outcome::wait(Role::Primary, Reason::ManualReadOnly, text);
         if !writes::is_published(ctx, &topology.record) {
             return Some(outcome);

@@ -82,7 +82,9 @@ fn mysqld_exited(ctx: &Context<'_>, local: &mut LocalState, Term { topology, lea
 /// Fences an unresponsive mysqld, with SIGKILL if necessary. Gives up the role once the fence is confirmed.
 fn mysqld_unresponsive(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Option<Outcome> {
     let Health::Failed { since, why } = &ctx.view.server.health else { return None };
-    if let Some(outcome) = keeps_role(ctx, term.topology, why) {
+    // A server that thaws is writable without asking the standby.
+    let may_keep = local.witness.check(ctx).is_ok() || ctx.standby().is_some();
+    if let Some(outcome) = keeps_role(ctx, term.topology, why).filter(|_| may_keep) {
         return Some(outcome);
     }
     // The fence must have completed. The variable already reads ON while the statement waits for commits.
@@ -92,7 +94,7 @@ fn mysqld_unresponsive(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) ->
     if read_only_since {
         return release(ctx, term, Reason::MysqlSilent, &format!("releasing the lease of the fenced primary: {why}"));
     }
-    if let Some(reason) = reason_not_to_fence(ctx, local, *since) {
+    if let Some(reason) = reason_not_to_fence(ctx, local, *since).filter(|_| may_keep) {
         let text = join(why, &format!("not fencing: {reason}"));
         return Some(Outcome::wait(Role::Primary, Reason::MysqlSilent, text));
     }
