@@ -22,7 +22,7 @@ use mysql_ha_core::model::remote::{RemoteServer, RemoteView};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::report::status::LinkStatus;
 use mysql_ha_core::standby::follow::{self, Data, Sides};
-use mysql_ha_core::standby::upstream;
+use mysql_ha_core::standby::{trust, upstream};
 
 /// How long the agents may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(45);
@@ -68,19 +68,18 @@ pub(crate) async fn follow(config: &Config, args: &Options, reporter: &dyn Repor
         true => Ok(follow::following(now, link.clone(), data, &config.name, clock::wall())),
         false => Err("the cluster has changed meanwhile; hint: try again".to_owned()),
     };
-    update_topology(&tree, change).await?;
+    let written = update_topology(&tree, change).await?;
     if let Some(other) = &other {
-        let unknown = |(_, why): ExitMessage| {
-            (Exit::Unknown, format!("this cluster is a standby, but {remote} may not know it: {why}; hint: try again"))
-        };
+        let state = format!("this cluster is a standby, but {remote} may not know it");
+        let unknown = |(_, why): ExitMessage| (Exit::Unknown, format!("{state}: {why}; hint: try again"));
         update_topology(other, |theirs| with_standby(config, theirs, &link)).await.map_err(unknown)?;
     }
     await_replication(&mut tree, reporter).await?;
     if let Some(other) = &mut other {
         await_source(other, remote).await?;
     }
-    let next = if data == Data::Keep { "verify' must pass before a switchover" } else { "status' shows its lag" };
-    Ok(format!("this cluster is the standby of {remote}; hint: 'mysql-ha-agent {next}\n"))
+    let next = trust::doubt(&written, &config.name).unwrap_or("hint: 'mysql-ha-agent status' shows its lag".to_owned());
+    Ok(format!("this cluster is the standby of {remote}; {next}\n"))
 }
 
 /// Returns the source that the options name, or else the present one.
@@ -149,9 +148,10 @@ async fn plan(
         own,
         source: server.head.as_ref().ok_or("the source has not answered")?,
         is_empty: standby::is_empty(&mut head, &config.heartbeat.schema).await.map_err(|error| error.to_string())?,
-        not_clonable: source::check_clonable(config, &address, &me.version).await.err(),
+        clone: source::check_clonable(config, &address, &me.version).await,
     };
     let data = follow::choose(&sides, topology, asked)?;
+    link.unverified = sides.clone.unwrap_or_default();
     if data == Data::Replace && (!allows_promotion(agent) || own.pause.present().is_some()) {
         let hint = "end a pause, or use a host that can be promoted";
         return Err(format!("this server would clone the source, but could not lead; hint: {hint}"));

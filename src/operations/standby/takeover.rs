@@ -64,9 +64,7 @@ async fn ask(
     };
     Err(match result.filter(|result| result.operation == request.operation).map(|it| (it.progress, it.detail)) {
         Some((Progress::Done, _)) => return Ok(()),
-        Some((Progress::Requested, _)) => {
-            (Exit::No, format!("nothing has moved: {from} has lost its role; hint: try again"))
-        }
+        Some((Progress::Requested, _)) => (Exit::No, format!("nothing moved: {from} lost its role; hint: try again")),
         Some((Progress::Undone, why)) => (Exit::No, format!("rolled back, and {from} stays the primary: {why}")),
         Some((_, why)) => refused(why),
         None => (Exit::Unknown, format!("outcome unknown: {from} has not answered; hint: run 'status' on both sides")),
@@ -77,10 +75,7 @@ async fn ask(
 async fn await_writes(tree: &mut Tree, leader: &str, remote: &Remote, limit: Duration) -> Result<String, ExitMessage> {
     let (primary, snapshot) = (tree.wait(limit, |it| it.topology.record()?.writer().cloned()).await, tree.now());
     if primary.is_none() && !snapshot.is_usable() {
-        return Err(session::unanswered(
-            "this cluster may have taken over",
-            "run 'mysql-ha-agent status' on both sides",
-        ));
+        return Err(session::unanswered("this cluster may have taken over", "run 'status' on both sides"));
     }
     let detail = snapshot.agents.get(leader).map_or("the agent is not running", |it| &it.record.detail);
     let text = format!(
@@ -101,10 +96,8 @@ pub(crate) async fn switchover(
     let (mut tree, link) = open(config).await?;
     let ((leader, _), remote, started) = (head(&tree)?, &link.remote, clock::now());
     if dry_run {
-        return match LinkStatus::of(&tree.now()).and_then(|link| link.report.obstacle) {
-            Some(why) => Err(refused(why)),
-            None => Ok(format!("{leader} would take over from {remote}, and nothing would be lost\n")),
-        };
+        LinkStatus::of(&tree.now()).and_then(|link| link.report.obstacle).map_or(Ok(()), |why| Err(refused(why)))?;
+        return Ok(format!("{leader} would take over from {remote}, and nothing would be lost\n"));
     }
     if let Remote::Cluster { name, zookeeper } = remote {
         let hint = |(exit, why)| (exit, format!("{remote}: {why}; hint: if it is lost, see 'standby promote --help'"));
@@ -124,7 +117,9 @@ pub(crate) async fn switchover(
     // `read_only` is ON before the last commits have ended.
     let (view, snapshot) = (source::read(config, address).await, tree.now());
     let topology = findings::topology(&snapshot).map_err(|why| (Exit::Unknown, format!("{done}, but {why}")))?;
-    match view.map(|view| report::writes_after_cut_over(topology, &topology.durability.floor, &view)) {
+    let server = snapshot.agents.get(&primary).and_then(|agent| agent.record.server.as_ref());
+    let executed = server.iter().fold(topology.durability.floor.clone(), |set, server| set.union(&server.executed));
+    match view.map(|view| report::writes_after_cut_over(topology, &executed, &view)) {
         Ok(None) => Ok(format!("{done}, and has every transaction of {address}; keep that server read-only\n")),
         Ok(Some(why)) => Err((Exit::No, format!("{done}, but {why}"))),
         Err(error) => Err((Exit::No, format!("{done}, but {}", source::without_hint(error)))),
@@ -206,10 +201,8 @@ async fn check_source_is_read_only(config: &Config, link: &Link) -> Result<Strin
                 let is_running = greets || !error.is_unanswered();
                 let why = source::without_hint(error).trim_start_matches(&format!("{address}: ")).to_owned();
                 if is_running {
-                    return Err(refused(format!(
-                        "the source may be writable at {address}: {why}; hint: fix that error, stop that server, or \
-                         block it in this host's firewall"
-                    )));
+                    let hint = "fix that error, stop that server, or block it in this host's firewall";
+                    return Err(refused(format!("the source may be writable at {address}: {why}; hint: {hint}")));
                 }
                 why
             }

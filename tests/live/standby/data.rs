@@ -4,7 +4,9 @@ use serde_json::json;
 use support::test_bed::LIMIT;
 use support::{Cluster, ClusterOptions, Host, Kind, MYSQL_PORT, Sites, missing, run_alone, wait_for};
 
-use super::bed::{Bed, command, command_on, follow_outside, head, options, start_empty, status};
+use super::bed::{
+    Bed, command, command_on, create_accounts, follow_outside, head, is_ready, options, start_empty, status,
+};
 
 /// Returns the member of the source from which the standby's leader replicates.
 async fn feeder(sites: &Sites) -> &Host {
@@ -119,6 +121,29 @@ fn a_stray_write_on_the_feeder_is_not_hidden_by_an_empty_transaction() {
         command(west, "verify").await.expect_code(0);
         command_on(east, &feeder.name, "rejoin --clone").await.expect_code(0);
         bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_clone_does_not_vouch_for_a_myisam_table() {
+    run_alone("standby_myisam", async |sandbox| {
+        let plain = ClusterOptions { hosts: 1, own_accounts: false, ..options() };
+        let sites = Sites::start(&sandbox, plain, ClusterOptions { hosts: 2, ..options() }).await;
+        let (old, west) = (sites.east.host("db1"), &sites.west);
+        old.execute(&["CREATE TABLE app.isam (id INT PRIMARY KEY) ENGINE=MyISAM", "INSERT INTO app.isam VALUES (1)"])
+            .await;
+        start_empty(west).await;
+        create_accounts(old, west).await;
+        let follow = format!("standby follow {}:{MYSQL_PORT}", old.address);
+        assert!(command(west, &follow).await.expect_code(0).stdout.contains("app.isam"));
+        is_not_ready(west, &["app.isam", "mysql-ha-agent verify"]).await;
+        assert!(command(west, "verify").await.expect_code(1).stdout.contains("InnoDB"));
+
+        old.execute(&["ALTER TABLE app.isam ENGINE=InnoDB"]).await;
+        command(west, "standby follow --clone").await.expect_code(0);
+        wait_for("the standby is ready", LIMIT, async || is_ready(west).await).await;
+        command(west, "verify").await.expect_code(0);
     });
 }
 

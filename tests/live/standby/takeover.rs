@@ -29,6 +29,21 @@ fn servers_that_stopped_while_the_sites_were_apart_stay_read_only() {
 
 #[test]
 #[ignore = "needs root"]
+fn servers_that_hung_while_the_sites_were_apart_do_not_wake_up_writable() {
+    run_alone("standby_hung", async |sandbox| {
+        let bed = Bed::start(&sandbox, options()).await;
+        let (east, west) = (&bed.sites.east, &bed.sites.west);
+        bed.sites.cut();
+        east.hosts.iter().for_each(|host| host.pause(Kind::Mysqld));
+        command(west, "standby promote --allow-data-loss").await.expect_code(0);
+        east.hosts.iter().for_each(|host| host.signal_if_running(Kind::Mysqld, rustix::process::Signal::CONT));
+        bed.writers.wait_for_acknowledged(300).await;
+        bed.writers.stop().await.1.assert_one_writer();
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_failover_during_a_zookeeper_outage_needs_no_standby() {
     run_alone("standby_apart", async |sandbox| {
         let bed = Bed::start(&sandbox, options()).await;
@@ -133,6 +148,8 @@ fn writes_on_the_old_server_after_a_cut_over_are_reported() {
         old.execute(&["INSERT INTO app.t (id) VALUES (1 << 40)"]).await;
         reports(west, &["the old server", "has 1 transaction that this cluster lacks"]).await;
         command(west, "status").await.expect_code(1);
+        old.kill(Kind::Mysqld);
+        reports(west, &["would go unnoticed", "standby remove"]).await;
         command(west, "standby remove").await.expect_code(0);
         command(west, "status").await.expect_code(0);
     });

@@ -190,7 +190,8 @@ pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Inel
     add(IneligibleKind::DiskNearlyFull, server.disk_space.as_ref().and_then(nearly_full));
     let login = server.login_refused.as_ref().map(|why| format!("MySQL refuses new connections from the agent: {why}"));
     add(IneligibleKind::LoginRefused, login);
-    let is_candidate = ctx.last_writer() != Some(ctx.me()) && !non_sync::is_local(ctx);
+    // A standby's leader has yet to become a primary.
+    let is_candidate = (ctx.last_writer() != Some(ctx.me()) || ctx.standby().is_some()) && !non_sync::is_local(ctx);
     let refusal = rehearsals::obstacle(&ctx.view.snapshot, ctx.me()).filter(|found| found.refused && is_candidate);
     add(IneligibleKind::LoginRefused, refusal.map(|found| found.why));
     add(IneligibleKind::Unobserved, unobserved(ctx));

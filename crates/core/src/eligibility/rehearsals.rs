@@ -13,7 +13,8 @@ pub(crate) struct Break {
     pub(crate) why: String,
 }
 
-fn local_obstacle(agent: &AgentRecord) -> Option<Break> {
+/// Returns why an agent could not change its own server.
+pub(crate) fn local_obstacle(agent: &AgentRecord) -> Option<Break> {
     let why = agent.server.as_ref()?.rehearsals.as_ref()?.source.obstacle.as_ref()?;
     Some(Break { refused: true, why: format!("{} could not change its role or source: {why}", agent.name) })
 }

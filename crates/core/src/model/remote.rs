@@ -104,7 +104,6 @@ impl RemoteView {
     }
 
     /// Returns whether the view is less than `age` old.
-    #[must_use]
     pub(crate) fn is_within(&self, age: Duration, now: Moment) -> bool {
         self.read_at.is_some_and(|at| now.since(at) < age)
     }

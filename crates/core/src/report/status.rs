@@ -13,7 +13,7 @@ use crate::eligibility::problems::why_stale;
 use crate::eligibility::{candidates, non_sync, policy, rehearsals};
 use crate::findings;
 use crate::flow_control;
-use crate::message::with_hint;
+use crate::message::{split_hints, with_hint};
 use crate::model::finding::Finding;
 use crate::model::gtid::GtidSet;
 use crate::model::link::{LinkReport, Remote};
@@ -180,6 +180,10 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
     let warnings = overdue_renewal(snapshot, &members)
         .into_iter()
         .chain(standby.map(|problem| format!("standby: {problem}")))
+        .chain(old_server(snapshot).and_then(|report| report.obstacle.as_deref()).map(|why| {
+            let hint = "once it is retired, run 'mysql-ha-agent standby remove'";
+            format!("writes on the old server would go unnoticed: {}; hint: {hint}", split_hints(why).0)
+        }))
         .chain(members.iter().filter_map(|member| {
             Some(format!("{}: {}", member.name, maintenance::describe(&member.name, member.maintenance.as_ref()?)))
         }))
@@ -302,6 +306,13 @@ pub(super) fn topology_problem(topology: &Topology) -> Option<Finding> {
     findings::primary(topology).err().or(topology.durability.degraded.then_some(degraded))
 }
 
+/// Returns the primary's report on the outside server that this cluster has replaced.
+fn old_server(snapshot: &ClusterSnapshot) -> Option<&LinkReport> {
+    let topology = snapshot.topology.record()?;
+    topology.link.as_ref().filter(|link| matches!(link.remote, Remote::Server { .. }))?;
+    snapshot.agents.get(topology.writer()?)?.record.link.as_ref()
+}
+
 fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String> {
     let leaderless = snapshot.topology.record().is_some_and(|topology| topology.primary.is_none());
     let no_agents = lacks_agents(snapshot) && !leaderless;
@@ -316,10 +327,7 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
     };
     let mut problems: Vec<String> =
         worst.into_iter().chain(findings::damaged_records(snapshot)).map(String::from).collect();
-    problems.extend(snapshot.topology.record().and_then(|topology| {
-        topology.link.as_ref().filter(|link| matches!(link.remote, Remote::Server { .. }))?;
-        snapshot.agents.get(topology.writer()?)?.record.link.as_ref()?.problem.clone()
-    }));
+    problems.extend(old_server(snapshot).and_then(|report| report.problem.clone()));
     problems.extend(paused(snapshot));
     problems.extend(mixed_modes(snapshot));
     problems.extend(mismatched_settings(snapshot));

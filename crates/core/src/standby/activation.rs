@@ -77,13 +77,11 @@ fn requested(ctx: &Context<'_>, term: Term<'_>, link: &Link, node: &Versioned<Sw
             Err(wait(&format!("waiting {seconds} s, after which {} enables no writes without asking", link.remote)))
         }
         _ if request.force => upstream::stopped(ctx, since).map(drop).map_err(|action| {
-            let error = ctx.channel().map(|channel| channel.sql_error.as_str()).filter(|error| !error.is_empty());
-            match error {
-                Some(error) if ctx.attempts(MysqlKind::StartApplier).since(since).has_returned() => refuse(format!(
-                    "{error}; hint: fix that, or discard the relay log with RESET REPLICA ALL on {}",
-                    ctx.me()
-                )),
-                _ => wait("applying the relay log").mysql(action).exclusive(),
+            let hint = format!("fix that, or discard the relay log with RESET REPLICA ALL on {}", ctx.me());
+            let has_retried = ctx.attempts(MysqlKind::StartApplier).since(since).has_returned();
+            match ctx.channel().filter(|channel| has_retried && !channel.sql_error.is_empty()) {
+                Some(channel) => refuse(format!("{}; hint: {hint}", channel.sql_error)),
+                None => wait("applying the relay log").mysql(action).exclusive(),
             }
         }),
         Some(head) => report::problem(ctx, link)
@@ -102,10 +100,9 @@ fn requested(ctx: &Context<'_>, term: Term<'_>, link: &Link, node: &Versioned<Sw
 /// The wait does not count from the last contact, because the source may have outlived that by any time.
 fn source_must_ask(ctx: &Context<'_>, link: &Link, node: &Versioned<SwitchoverRequest>) -> bool {
     let remote = &ctx.view.server.remote;
-    let has_said_so = remote.counterpart(link).is_some_and(|other| {
-        other.challenge.as_ref() == Some(&node.record.operation)
-            || (other.standby && remote.read_at > Some(node.first_seen))
-    });
+    let (operation, is_fresh) = (Some(&node.record.operation), remote.read_at > Some(node.first_seen));
+    let says_so = |other: &Link| other.challenge.as_ref() == operation || (other.standby && is_fresh);
+    let has_said_so = remote.counterpart(link).is_some_and(says_so);
     // The margin is for the drift of the two clocks.
     !link.remote.is_cluster() || has_said_so || ctx.now >= node.first_seen + link.grace() + link.grace() / 20
 }

@@ -28,8 +28,8 @@ pub struct Sides<'a> {
     pub source: &'a RemoteServer,
     /// Whether the cluster has no schema of an application.
     pub is_empty: bool,
-    /// Why the source cannot be cloned, with a hint.
-    pub not_clonable: Option<String>,
+    /// Why a clone of the source may lack rows, or why there can be none.
+    pub clone: Result<Option<String>, String>,
 }
 
 const CLONE: &str = "add --clone to REPLACE ALL DATA of this cluster";
@@ -68,7 +68,7 @@ pub fn choose(sides: &Sides<'_>, topology: &Topology, asked: Option<Data>) -> Re
         None if has_diverged => {
             return Err(format!("its extra transactions are not all saved; hint: wait, or {CLONE}"));
         }
-        None if sides.is_empty && sides.not_clonable.is_some() && has_logs => Data::Keep,
+        None if sides.is_empty && sides.clone.is_err() && has_logs => Data::Keep,
         None if sides.is_empty => Data::Replace,
         None => {
             return Err(format!(
@@ -79,7 +79,7 @@ pub fn choose(sides: &Sides<'_>, topology: &Topology, asked: Option<Data>) -> Re
         }
     };
     match data {
-        Data::Replace => sides.not_clonable.clone().map_or(Ok(data), Err),
+        Data::Replace => sides.clone.clone().map(|_| data),
         _ if has_logs => Ok(data),
         _ => Err(format!(
             "the source has purged binary logs that are needed ({purged}); hint: {CLONE}, or start from a newer dump"
@@ -96,7 +96,8 @@ pub fn following(topology: &Topology, mut link: Link, data: Data, seed: &str, no
     let same = before.filter(|before| before.id == link.id || before.remote == link.remote);
     match same {
         Some(same) => (link.unverified, link.feeders) = (same.unverified.clone(), same.feeders.clone()),
-        None => link.unverified = (data != Data::Replace).then(|| "it did not begin as a clone".to_owned()),
+        None if data != Data::Replace => link.unverified = Some("it did not begin as a clone".to_owned()),
+        None => {}
     }
     let verification = same.map(|_| topology.verification.clone()).unwrap_or_default();
     let topology = &Topology { verification, ..topology.clone() };

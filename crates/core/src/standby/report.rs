@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{trust, upstream};
 use crate::context::Context;
 use crate::durability::members::acknowledging_members;
+use crate::eligibility::rehearsals;
 use crate::message::{describe_errant, plural};
 use crate::model::action::MysqlKind;
 use crate::model::facts::{Channel, IoThread};
@@ -31,7 +32,8 @@ pub(crate) fn of_holder(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -
         return Some(of_standby(ctx, link));
     } else if !link.standby {
         let (topology, remote) = (&ctx.topology()?.record, &ctx.view.server.remote);
-        return writes_after_cut_over(topology, &ctx.facts()?.executed, remote).map(LinkReport::broken);
+        let problem = writes_after_cut_over(topology, &ctx.facts()?.executed, remote);
+        return Some(LinkReport { lag_ms: None, problem, obstacle: remote.error.clone() });
     }
     let problem = problem(ctx, link);
     let obstacle = problem.clone().or_else(|| ineligible(ctx)).or_else(|| obstacle(ctx, link, lag));
@@ -98,10 +100,8 @@ pub(crate) fn problem(ctx: &Context<'_>, link: &Link) -> Option<String> {
     }
     let is_known = remote.counterpart(link).is_some_and(|other| other.remote.is_cluster());
     if name.is_cluster() && remote.read_at.is_some() && !is_known {
-        return Some(format!(
-            "{name} does not know this standby, and would not ask it after an outage; \
-             hint: run 'mysql-ha-agent standby follow'"
-        ));
+        let hint = "run 'mysql-ha-agent standby follow'";
+        return Some(format!("{name} does not know this standby, and would not ask it after an outage; hint: {hint}"));
     }
     let failure = ctx.attempts(MysqlKind::FollowSource).failure().map(|failure| failure.why.clone());
     let why = ctx.channel().and_then(describe_error).or(failure).filter(|_| !upstream::is_connected(ctx));
@@ -130,7 +130,7 @@ pub(super) fn ineligible(ctx: &Context<'_>) -> Option<String> {
     let Some(server) = ctx.server_of(ctx.me()) else { return Some("the leader has not reported yet".to_owned()) };
     let filters = (!server.filters.is_empty() || server.filtered.is_some() || server.lacks_rows)
         .then(|| "it may lack rows; hint: remove any replication filter, and run 'standby follow --clone'".to_owned());
-    let why = filters.or(server.ineligible.first().map(|it| it.why.clone()));
+    let why = filters.or(server.ineligible.first().map(|it| server.blocked.as_ref().unwrap_or(&it.why).clone()));
     why.map(|why| format!("{} cannot be promoted: {why}", ctx.me())).or(trust::doubt(&ctx.topology()?.record, ctx.me()))
 }
 
@@ -139,23 +139,31 @@ fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<Str
     let (durability, remote, name) = (&ctx.topology()?.record.durability, &ctx.view.server.remote, &link.remote);
     let head = upstream::source(ctx, link).filter(|_| remote.is_within(MAX_REPORT_AGE, ctx.now));
     let Some((head, local)) = head.zip(link.local.as_ref()) else { return Some(format!("{name} has no primary")) };
-    if !ctx.healthy() || !upstream::is_connected(ctx) {
+    let Some(facts) = ctx.facts().filter(|_| ctx.healthy() && upstream::is_connected(ctx)) else {
         return Some(format!("the leader is not connected to {name}"));
+    };
+    let source = remote.agent.as_ref().map(|agent| &agent.record);
+    let filters = source.and_then(|agent| Some(&agent.server.as_ref()?.log_filters));
+    if let Some(filters) = filters.filter(|filters| !filters.is_empty() && **filters != facts.log_filters) {
+        return Some(format!("{name} does not log all writes ({}); hint: remove that filter", filters.join(", ")));
+    } else if let Some(found) = source.and_then(rehearsals::local_obstacle) {
+        return Some(found.why);
     }
+    let applier = ", in the leader's applier; hint: look for a lock or a long statement in its SHOW PROCESSLIST";
+    let cause = if facts.executed.contains(&facts.received()) { "" } else { applier };
     let is_handing_over = !name.is_cluster() || remote.pending(false).is_some() || remote.offer(link).is_some();
     match lag {
         _ if !head.writable && !is_handing_over => return Some(format!("the primary of {name} is read-only")),
         // A source that has disabled writes for a site switchover writes no heartbeats.
-        _ if !head.writable && ctx.facts()?.executed.contains(&head.executed) => {}
+        _ if !head.writable && facts.executed.contains(&head.executed) => {}
         Some(lag) if lag <= MAX_LAG => {}
-        Some(lag) => return Some(format!("the standby is {:.1} s behind", lag.as_secs_f64())),
+        Some(lag) => return Some(format!("the standby is {:.1} s behind{cause}", lag.as_secs_f64())),
         None => return Some("the standby's lag is not known yet".to_owned()),
     }
     if name.is_cluster() && !head.executed.contains(local) {
         return Some(format!("{name} has yet to receive the GTIDs that the standby had before the link"));
     }
     let count = acknowledging_members(ctx, durability).count();
-    (durability.has_sync_set() && !durability.is_enough(count)).then(|| {
-        format!("{count} of {} required replicas of the standby could acknowledge commits", durability.ack_count())
-    })
+    let why = format!("{count} of {} required replicas of the standby could acknowledge", durability.ack_count());
+    (durability.has_sync_set() && !durability.is_enough(count)).then_some(why)
 }

@@ -231,6 +231,16 @@ fn kept_data_is_not_ready_until_all_of_the_leaders_was_verified() {
 }
 
 #[test]
+fn a_source_that_does_not_log_all_writes_cannot_hand_over() {
+    let filters = vec!["binlog_ignore_db=stats".to_owned()];
+    let mut world = fed();
+    world.view.server.remote.agent.as_mut().unwrap().record.server.as_mut().unwrap().log_filters = filters.clone();
+    assert!(obstacle(&mut world).contains("binlog_ignore_db=stats"));
+    world.facts().log_filters = filters;
+    assert_eq!(obstacle(&mut world), "");
+}
+
+#[test]
 fn a_source_that_is_read_only_cannot_hand_over() {
     let mut world = fed().with(|w| w.view.server.remote.head.as_mut().unwrap().writable = false);
     assert!(obstacle(&mut world).contains("is read-only"));
