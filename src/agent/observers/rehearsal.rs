@@ -176,8 +176,9 @@ impl Round<'_> {
             return Rehearsal::Unproven("the server is unavailable".to_owned());
         }
         if let Some(login) = login {
-            // Only two replicas need recent evidence. The other pairs are prepared for the next role change.
-            let is_primary = |name: &str| self.topology.record.primary.as_deref() == Some(name);
+            // Only two replicas need recent evidence, and a standby's leader is one. The other pairs are prepared for the
+            // next role change.
+            let is_primary = |name: &str| self.topology.record.writer().is_some_and(|writer| writer == name);
             let is_regular = server.is_some() && !is_primary(name) && !is_primary(&self.config.name);
             self.log_in(name, peer, login, is_regular, previous.as_ref()).await;
         }
