@@ -38,4 +38,4 @@ groups:
 sample: >-
   set:binlog_*=ON@both set:innodb_*=ON@both set:replica_*=OFF@both flush-*@both
   set:gtid_mode=ON_PERMISSIVE@both repl-password@primary source-delay@both
-  flush-*@source set:replica_*=OFF@leader filter-client-table@feeder
+  flush-*@source filter-client-table@feeder agent-revoke-admin@leader

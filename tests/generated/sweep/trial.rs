@@ -91,7 +91,10 @@ impl<'a> Bench<'a> {
         let at_rest = self.wait_for_status(LIMIT, is_at_rest).await;
         at_rest.unwrap_or_else(|status| panic!("a new cluster is not at rest: {status}"));
         if self.clusters.standby().is_some() {
+            // A subcommand's first login takes so much processor time that it would time out beside the other clusters.
+            self.clusters.renice(-20);
             self.link().await;
+            self.clusters.renice(0);
         }
         self.history = Some(Vec::new());
     }
