@@ -96,8 +96,7 @@ pub fn following(topology: &Topology, mut link: Link, data: Data, seed: &str, no
     let same = before.filter(|before| before.id == link.id || before.remote == link.remote);
     match same {
         Some(same) => (link.unverified, link.feeders) = (same.unverified.clone(), same.feeders.clone()),
-        None if data != Data::Replace => link.unverified = Some("it did not begin as a clone".to_owned()),
-        None => {}
+        None => link.unverified = (data != Data::Replace).then(|| "it is not a clone".into()).or(link.unverified),
     }
     let verification = same.map(|_| topology.verification.clone()).unwrap_or_default();
     let topology = &Topology { verification, ..topology.clone() };

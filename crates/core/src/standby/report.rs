@@ -58,14 +58,12 @@ pub fn writes_after_cut_over(topology: &Topology, executed: &GtidSet, remote: &R
 
 /// Returns the standby's report, as the active side sees it.
 pub(crate) fn of_standby(ctx: &Context<'_>, link: &Link) -> LinkReport {
+    const HINT: &str = "run 'mysql-ha-agent standby follow' there, or 'standby remove' here";
     let remote = &ctx.view.server.remote;
     let leader = remote.agent.as_ref().filter(|agent| ctx.now.since(agent.first_seen) < MAX_REPORT_AGE);
     match (leader.and_then(|agent| agent.record.link.as_ref()), remote.counterpart(link)) {
         _ if !remote.is_within(MAX_REPORT_AGE, ctx.now) => LinkReport::broken(describe_silence(ctx, link)),
-        (_, None) => LinkReport::broken(format!(
-            "{} has no link to this cluster; hint: run 'mysql-ha-agent standby follow' there, or 'standby remove' here",
-            link.remote
-        )),
+        (_, None) => LinkReport::broken(format!("{} has no link to this cluster; hint: {HINT}", link.remote)),
         (Some(report), _) => report.clone(),
         _ => LinkReport::broken(format!("{} has no working leader; hint: run 'status' there", link.remote)),
     }

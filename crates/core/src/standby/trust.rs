@@ -6,7 +6,7 @@ use crate::eligibility::feeders;
 use crate::model::action::MysqlKind;
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, Topology};
+use crate::model::records::{AgentRecord, MemberState, Topology};
 use crate::model::snapshot::Versioned;
 use crate::verification;
 
@@ -31,7 +31,11 @@ fn report<'a>(ctx: &Context<'a>, uuid: &str) -> Option<(&'a Topology, &'a Versio
 /// report that covers those transactions.
 pub(crate) fn unproven_feeder(ctx: &Context<'_>, final_set: &GtidSet) -> Option<String> {
     ctx.view.server.remote.link.as_ref()?.feeders.iter().find_map(|uuid| {
-        let (topology, Versioned { record, .. }) = report(ctx, uuid)?;
+        let Some((topology, Versioned { record, .. })) = report(ctx, uuid) else {
+            // A member that was lost before this switchover is no longer `Read`.
+            let (name, member) = ctx.topology()?.record.members.iter().find(|(_, it)| it.server_uuid == *uuid)?;
+            return (member.state == MemberState::Read).then(|| format!("{name}, which feeds the standby, is silent"));
+        };
         let is_behind = !record.server.as_ref().filter(|server| server.healthy)?.executed.contains(final_set);
         let why = feeders::defect(topology, record).or(is_behind.then_some("has not reported the last transactions"));
         Some(format!("{}, which feeds the standby, {}", record.name, why?))
