@@ -89,8 +89,8 @@ pub fn finding(topology: &Topology, name: &str) -> Option<Finding> {
     let (other, hint) = match topology.standby() {
         Some(link) if differs(topology, primary) => (
             link.remote.to_string(),
-            "run 'mysql-ha-agent standby follow --clone' on the standby, which replaces its data; hint: first convert \
-             the source's other tables to InnoDB; hint: if the source cannot be cloned, start again from a dump (docs/guides/standby.md#from-a-dump)"
+            "run 'mysql-ha-agent standby follow --clone' on the standby, which replaces its data; hint: a clone copies \
+             only InnoDB tables, so convert any others first; hint: if the source cannot be cloned, start again from a dump (docs/guides/standby.md#from-a-dump)"
                 .to_owned(),
         ),
         Some(link) => (link.remote.to_string(), format!("run {clone} on {name}")),
