@@ -35,7 +35,7 @@ use crate::http::server::Endpoint;
 use crate::local_server::directories::trusted_directories;
 use crate::local_server::reload::reloads;
 use crate::local_server::target::own_target;
-use crate::local_server::{fingerprint, mysqld};
+use crate::local_server::{fingerprint, home, mysqld};
 use crate::os::clock;
 use crate::os::files::directory;
 use crate::os::files::lease_file::{self, LeaseFile};
@@ -60,7 +60,7 @@ const UNREGISTER_TIMEOUT: Duration = Duration::from_millis(500);
 /// # Errors
 /// The host's boot id cannot be read.
 pub fn node_config(config: &Config, instance: &str, managed: bool) -> std::io::Result<NodeConfig> {
-    Ok(configured(config, &clock::boot_id()?, home(&config.state_dir), instance, managed))
+    Ok(configured(config, &clock::boot_id()?, directory_id(&config.state_dir), instance, managed))
 }
 
 /// Builds [`NodeConfig`] from the configuration. Startup and reload both use this, so a reload cannot miss a key. The
@@ -117,7 +117,7 @@ fn reconfigured(node: &NodeConfig, config: &Config) -> NodeConfig {
 }
 
 /// Identifies the directory by device and inode, because two agents may spell its path differently.
-fn home(state_dir: &std::path::Path) -> Option<String> {
+fn directory_id(state_dir: &std::path::Path) -> Option<String> {
     use std::os::unix::fs::MetadataExt;
     let found = std::fs::metadata(state_dir).ok()?;
     Some(format!("{:x}:{:x}", found.dev(), found.ino()))
@@ -126,6 +126,11 @@ fn home(state_dir: &std::path::Path) -> Option<String> {
 /// Runs the agent until it is stopped, refuses to continue, or a task fails.
 pub async fn run(config: Config, path: &std::path::Path) -> ExitMessage {
     let panic = on_panic();
+    if let Err(why) = home::check(&config) {
+        // systemd tries again, because the network may still be starting.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        return (Exit::No, why);
+    }
     match Startup::new(config) {
         Ok(start) => start.run(panic, path).await,
         Err(end) => end,
@@ -255,6 +260,8 @@ impl Startup {
         let (starts, start_requests) = mpsc::channel(1);
         let mysql = MysqlExecutor::new(ctx.clone());
         if !observes {
+            let recorded = ctx.config.clone();
+            tokio::task::spawn_blocking(move || home::record(&recorded));
             tokio::spawn(record_disabled_events(ctx.clone()));
             tokio::spawn(record_last_seen(ctx.clone()));
             tokio::spawn(watch_errant(ctx.clone()));

@@ -306,8 +306,19 @@ pub struct InitArgs {
     pub share: Option<PathBuf>,
 
     /// Start a new cluster from a server without replicas; briefly interrupts its writes
+    ///
+    /// On a backup of another cluster, this replaces that cluster's accounts, channel, heartbeats, settings and state,
+    /// and disables the scheduled events.
     #[arg(long, help_heading = "First host")]
     pub bootstrap: bool,
+
+    /// Make this server's restored data the existing cluster's, and DISCARD ALL LATER TRANSACTIONS
+    ///
+    /// No server may be writable. It may restart mysqld. The other members then need 'rejoin --clone'.
+    ///
+    /// With --bootstrap, it only says that the server is a backup, even if it has nothing of another cluster.
+    #[arg(long, conflicts_with_all = ["clone", "share"])]
+    pub restore: bool,
 
     /// Join a cluster, with a copy of its current secrets file
     #[arg(long, value_name = "FILE", conflicts_with_all = ["cluster", "zookeeper", "tls", "bootstrap"], help_heading = "Other hosts")]
@@ -564,6 +575,7 @@ impl InitArgs {
             tls,
             share,
             bootstrap,
+            restore,
             join,
             clone,
             from,
@@ -578,6 +590,7 @@ impl InitArgs {
             tls,
             share,
             bootstrap,
+            restore,
             join,
             clone,
             from,
@@ -631,6 +644,26 @@ impl RotateArgs {
 }
 
 impl CliCommand {
+    /// Returns whether it may write to ZooKeeper or to another member, which a copy of a member must not.
+    pub(super) fn changes_the_cluster(&self) -> bool {
+        use CliCommand::*;
+        matches!(
+            self,
+            Promote(_)
+                | Handover
+                | Maintenance(_)
+                | Pause { .. }
+                | Resume
+                | Leave
+                | Rotate(_)
+                | Standby(_)
+                | Bootstrap
+                | Remove { .. }
+                | Rejoin(_)
+                | Verify(_)
+        )
+    }
+
     /// Returns which keys the subcommand requires. A client works on hosts without MySQL settings.
     pub fn program(&self) -> Program {
         match self {

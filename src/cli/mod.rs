@@ -81,6 +81,9 @@ fn block_on(cli: &Cli, command: impl Future<Output = Result<ExitCode, ExitMessag
 
 async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<ExitCode, ExitMessage> {
     let (json, path) = (cli.json, &cli.config);
+    if cli.subcommand.changes_the_cluster() {
+        session::check_not_a_copy(config)?;
+    }
     let done = |text: String| out.done(&text);
     let promoted = |result: promote::Promoted| out.show(&result, &result.text, Exit::Done);
     Ok(match &cli.subcommand {

@@ -6,9 +6,15 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 use std::time::Duration;
 
+use super::backup;
+use super::observe::LOCK_WAIT;
 use super::plan::{Action, CERT_FILE, KEY_FILE};
-use super::repair::Repairer;
+use super::repair::{self, Repairer};
+use super::verdict::POLL;
 use crate::config::Config;
+use crate::local_server::home;
+use crate::local_server::target::own_target;
+use crate::mysql::actions::events;
 use crate::mysql::admin::rotation;
 use crate::mysql::connection::Connection;
 use crate::mysql::connection::error::MysqlError;
@@ -17,6 +23,7 @@ use crate::operations::{Reporter, bootstrap, rejoin};
 use crate::os::runtime::exit::ExitMessage;
 use crate::os::systemd::systemctl::Systemctl;
 use crate::store;
+use mysql_ha_core::eligibility::problems;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::model::unit::Terminator;
 
@@ -50,6 +57,25 @@ impl Executor<'_> {
                 result.map(drop).map_err(|error| self.describe(&error))
             }
             Action::RepairAccounts => self.repairer.run(self.tree).await.map_err(|why| self.mask(why)),
+            Action::Remove(path) => match fs::remove_file(path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.to_string()),
+                _ => Ok(()),
+            },
+            Action::DiscardState => {
+                let _lock = store::StateDir::take(&self.config.state_dir).map_err(|error| error.to_string())?;
+                let failures = store::remove_all(self.config);
+                home::record(self.config);
+                failures.first().map_or(Ok(()), |error| Err(error.to_string()))
+            }
+            Action::DisableEvents(scheduler) => {
+                events::disable_all(&mut self.admin, *scheduler).await.map_err(|error| self.describe(&error))
+            }
+            Action::Reconnect => {
+                repair::reconnect(own_target(self.config)).await;
+                Ok(())
+            }
+            Action::Restart(unit) => self.restart(unit).await,
+            Action::Restore => backup::publish(self.config, &mut self.admin, self.tree).await.map_err(failed),
             Action::ReloadSystemd => systemctl.run(&["daemon-reload"]).await,
             Action::Stop([guard, agent, _]) => systemctl.run(&["stop", agent, guard]).await,
             Action::Start([guard, agent, handover]) => {
@@ -60,6 +86,11 @@ impl Executor<'_> {
             }
             Action::Bootstrap => {
                 self.await_agent().await?;
+                // It may still report the accounts that an earlier step has repaired.
+                let name = &self.config.name;
+                let has_dump =
+                    |it: &ClusterSnapshot| it.agents.get(name).is_some_and(|it| problems::dump(&it.record).is_some());
+                self.tree.until(TIMEOUT, |cluster| !has_dump(cluster)).await;
                 bootstrap::bootstrap(self.config).await.map(drop).map_err(failed)
             }
             Action::Rejoin { donor } => {
@@ -71,6 +102,23 @@ impl Executor<'_> {
                 }
             }
         }
+    }
+
+    async fn restart(&mut self, unit: &str) -> Result<(), String> {
+        // A shutdown after a large load takes longer than `Systemctl` waits.
+        Systemctl::default().run(&["restart", "--no-block", unit]).await?;
+        while Systemctl::default().property(unit, "Job").await.is_some_and(|job| !job.is_empty()) {
+            tokio::time::sleep(POLL).await;
+        }
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
+        loop {
+            match Connection::open_waiting(&self.repairer.admin, TIMEOUT, LOCK_WAIT).await {
+                Ok(admin) => break self.admin = admin,
+                Err(error) if tokio::time::Instant::now() > deadline => return Err(self.describe(&error)),
+                Err(_) => tokio::time::sleep(POLL).await,
+            }
+        }
+        Ok(())
     }
 
     async fn sql(&mut self, statements: &[String], logged: bool) -> Result<(), String> {

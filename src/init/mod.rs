@@ -5,6 +5,7 @@
 
 pub(crate) mod apply;
 pub(crate) mod authority;
+mod backup;
 pub(crate) mod layout;
 pub(crate) mod observe;
 mod options;
@@ -26,8 +27,8 @@ use self::settings::Draft;
 use self::verdict::{POLL, SETTLE_TIMEOUT};
 use crate::check::report::Report;
 use crate::config::{self, Config, HostPort};
-use crate::local_server::directories::trusted_directories;
-use crate::local_server::mysqld;
+use crate::local_server::directories::{private_directories, trusted_directories};
+use crate::local_server::{home, mysqld};
 use crate::mysql::admin::provision::Server;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT, Target};
@@ -69,8 +70,18 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
         Some(file) => observe::secrets(file).map(Some),
         None => observe::settings(&settings::secrets_path(path)),
     };
-    let (mut existing, secrets) = (observe::settings(path).map_err(usage)?, secrets.map_err(usage)?);
-    let previous = config::load(path).ok();
+    let (mut existing, mut secrets) = (observe::settings(path).map_err(usage)?, secrets.map_err(usage)?);
+    let (mut previous, mut copied) = (config::load(path).ok(), Vec::new());
+    // A copy of a whole machine has the configuration and the secrets of its origin.
+    if let Some(Err(why)) = previous.as_ref().map(home::check) {
+        if !(args.clone && args.join.is_some() || args.bootstrap && args.cluster.is_some()) {
+            return Err(refused(why));
+        }
+        (existing, previous, secrets) = (None, None, secrets.filter(|_| args.join.is_some()));
+        copied = ["secrets", "secrets.new", "ca.pem"].map(|extension| path.with_extension(extension)).into();
+        copied.push(path.clone());
+        copied.retain(|file| file.exists() && args.join.as_ref().is_none_or(|join| !is_same_file(file, join)));
+    }
     let is_corrected = match (&mut existing, &previous) {
         (Some(settings), Some(previous)) if observe::is_provisional(previous, path) => {
             settings.correct(args, path, secrets.as_ref()).map_err(usage)?
@@ -80,12 +91,12 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
     let share = args.share.as_deref().map(observe::secrets).transpose().map_err(usage)?;
     let mut draft = Draft::new(args, path, existing, secrets, share).map_err(usage)?;
     draft.exists &= !is_corrected;
-    if let Some(previous) = previous.filter(|_| draft.exists && !args.dry_run) {
+    if let Some(previous) = previous.filter(|_| draft.exists && !args.dry_run && !args.restore) {
         apply::await_rejoin(&previous, reporter).await;
     }
     let Local { config, target, mut admin, mut server, pid, unit } = inspect(args, path, &mut draft).await?;
     observe::resolve(replicas, &config, &server, !draft.exists).await.map_err(usage)?;
-    trusted_directories(&config).map_err(|(_, why)| refused(why))?;
+    private_directories(&config)?;
     let mut tree = session::open(&config).await?;
     let cluster = tree.now();
     if let Session::Connected { granted, .. } = cluster.session {
@@ -110,6 +121,17 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
         return Err((Exit::Refused, text));
     }
 
+    let host = backup::Host { args, config: &config, has_config: draft.exists, server: &server, cluster: &cluster };
+    let mut backup = host.backup(&mut admin).await?;
+    let restored = server.clone();
+    match &mut backup {
+        Some(backup) => {
+            backup.files.extend(copied);
+            server = backup.cleaned(server);
+        }
+        None => trusted_directories(&config)?,
+    }
+
     let primary = plan::primary(&cluster, &config.name);
     let ca = draft.authority.as_ref().map(|ca| ca.certificate.as_str());
     let donor = args.from.as_ref().and_then(|from| cluster.agents.get(from)).map(|node| &node.record);
@@ -132,7 +154,7 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
         server = observe::server(&mut admin).await?;
     };
     let repairer = repair::Repairer { config: &config, admin: target };
-    let repairs = if is_member { repairer.find(&cluster).await } else { Ok(Vec::new()) };
+    let repairs = if is_member && backup.is_none() { repairer.find(&cluster).await } else { Ok(Vec::new()) };
     let systemd = match unit.clone() {
         Some(unit) => Some(observe::systemd(unit, path).await),
         None => None,
@@ -146,13 +168,14 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
         is_corrected,
         tls: tls(&draft, &config, &server).map_err(|error| usage(format!("cannot issue a certificate: {error}")))?,
         server: &server,
+        backup: backup.as_ref().map(|backup| (backup, &restored)),
         accounts,
         broken: repairs.map(|all| all.into_iter().map(|repair| repair.user).collect()),
         cluster: &cluster,
         login_error,
         defaults_file: pid.and_then(observe::defaults_file),
         systemd,
-        read: &read_file,
+        read: &|path| read_file(path).filter(|_| !backup.iter().any(|it| it.files.iter().any(|file| file == path))),
     };
     let mut plan = plan::plan(&input).map_err(refused)?;
     reporter.step(&describe(&config, &server, &plan));
@@ -194,6 +217,10 @@ fn read_file(path: &Path) -> Option<String> {
     path.symlink_metadata().ok()?;
     let is_plain = path.metadata().is_ok_and(|file| file.is_file() && file.len() < 1 << 20);
     Some(if is_plain { std::fs::read_to_string(path).unwrap_or_default() } else { String::new() })
+}
+
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    one.canonicalize().ok() == other.canonicalize().ok()
 }
 
 /// The local server, and the configuration for it.
@@ -284,6 +311,7 @@ fn describe(config: &Config, server: &Server, plan: &Plan) -> String {
         Role::Primary => "will be the primary of",
         Role::Replica => "is a replica, and will join",
         Role::New => "will be a new replica in",
+        Role::Restored => "has restored data, and will be the primary of",
         Role::Member => "is a member of",
     };
     let (name, version, address) = (&config.name, server.variable("version"), &config.mysql.advertise);

@@ -11,6 +11,7 @@ pub(crate) struct Options {
     pub tls: bool,
     pub share: Option<PathBuf>,
     pub bootstrap: bool,
+    pub restore: bool,
     pub join: Option<PathBuf>,
     pub clone: bool,
     pub from: Option<String>,

@@ -278,7 +278,7 @@ impl Repairer<'_> {
 }
 
 /// Ends the other sessions of this user, which keep the roles and privileges of their login.
-async fn reconnect(target: Target) {
+pub(super) async fn reconnect(target: Target) {
     let sql = format!(
         "SELECT ID FROM information_schema.PROCESSLIST WHERE ID <> CONNECTION_ID() AND USER = {}",
         literal(target.user())

@@ -11,6 +11,7 @@ use crate::check::{agent, check};
 use crate::config::Config;
 use crate::operations::session::Tree;
 use crate::os::runtime::exit::Exit;
+use mysql_ha_core::eligibility::problems;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{Freshness, MemberState, Mode};
@@ -30,7 +31,7 @@ pub(super) async fn wait(config: &Config, path: &Path, tree: &Tree, plan: &Plan)
     // Adoption waits one session timeout for the other replicas' agents.
     let deadline = Instant::now() + config.zookeeper.session_timeout + SETTLE_TIMEOUT;
     // A replica's new agent restarts the IO thread a few times, which `check` reports as a failure.
-    let may_settle = plan.role != Role::Primary && config.failover.mode != Mode::Observe;
+    let may_settle = !matches!(plan.role, Role::Primary | Role::Restored) && config.failover.mode != Mode::Observe;
     loop {
         let is_last = !plan.has_agent || Instant::now() > deadline;
         if is_last || problem().is_none() {
@@ -50,6 +51,9 @@ fn join_problem(cluster: &ClusterSnapshot, name: &str) -> Option<String> {
         Ok(agent) => agent,
         Err(absent) => return Some(absent.into()),
     };
+    if let Some(why) = problems::dump(agent) {
+        return Some(why.to_owned());
+    }
     let has_joined = agent.server.as_ref().filter(|server| server.healthy).is_some_and(|server| {
         match cluster.topology.record() {
             // Observers adopt nothing.

@@ -5,6 +5,7 @@
 //! | [`target`] | MySQL accounts and addresses |
 //! | [`mysqld`] | finds and watches the process; creates its fence |
 //! | [`directories`] | verifies `state_dir` and `run_dir` |
+//! | [`home`] | tells this host from a copy of it |
 //! | [`fingerprint`] | shows which secrets a process has loaded |
 //! | [`reload`] | rereads the configuration on SIGHUP |
 //!
@@ -12,6 +13,7 @@
 
 pub(crate) mod directories;
 pub(crate) mod fingerprint;
+pub(crate) mod home;
 pub(crate) mod mysqld;
 pub(crate) mod reload;
 pub(crate) mod target;

@@ -177,6 +177,7 @@ pub(crate) async fn before_shutdown(config: &Config) -> String {
 async fn leave_sync_set(config: &Config) -> Result<(), String> {
     let name = config.name.as_str();
     let mut tree = session::open_briefly(config).await?;
+    session::check_own_agent(config, &tree.now()).map_err(|(_, why)| why)?;
     if tree.now().last_writer() == Some(name) {
         // This server has given up its lease, but its successor may not have claimed the role yet.
         promote::wait_for_running_switchover(&mut tree, SETTLE_TIMEOUT).await;

@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use crate::agent::cluster::coordination;
 use crate::config::Config;
+use crate::local_server::home;
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::zookeeper::viewer::Viewer;
@@ -152,6 +153,23 @@ impl Tree {
 pub(crate) fn node_config(config: &Config, subcommand: &str) -> Result<NodeConfig, ExitMessage> {
     crate::agent::run::node_config(config, subcommand, false)
         .map_err(|error| (Exit::Usage, format!("cannot inspect this host: {error}")))
+}
+
+/// Fails on a copy of a member's host.
+pub(crate) fn check_not_a_copy(config: &Config) -> Result<(), ExitMessage> {
+    home::check(config).map_err(refused)
+}
+
+/// Fails unless this host is the member that it names. The shutdown of a copy must not move its origin's role.
+pub(crate) fn check_own_agent(config: &Config, snapshot: &ClusterSnapshot) -> Result<(), ExitMessage> {
+    let node = node_config(config, "")?;
+    match snapshot.agents.get(&config.name).map(|agent| &agent.record) {
+        Some(agent) if agent.boot_id != node.boot_id || agent.home != node.home => Err(refused(format!(
+            "the agent {} runs on another host, or with another state_dir; hint: check that 'name' is unique",
+            config.name
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Builds a view from ZooKeeper alone, so that subcommands can evaluate the core's rules.

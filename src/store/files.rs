@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 
 use super::error::StoreError;
 use super::file::{RawFile, StateFile};
-use super::formats::{AgentState, Killed, Member};
+use super::formats::{AgentState, Home, Killed, Member};
 use super::import;
 use crate::config::Config;
 use mysql_ha_core::model::filtered::FilteredData;
@@ -55,6 +55,11 @@ pub fn commit_delay_floor(config: &Config) -> StateFile<u64> {
 pub fn member(state_dir: &Path) -> StateFile<Member> {
     StateFile::json(RawFile::in_state_dir(state_dir, "member.json"))
         .with_hint("remove the file to have this server adopted again")
+}
+
+/// Tells a copy of this host that the member is elsewhere.
+pub fn home(state_dir: &Path) -> StateFile<Home> {
+    StateFile::json(RawFile::in_state_dir(state_dir, "home.json"))
 }
 
 /// While this file exists, the agent does not enable writes. `fence` creates it before touching the server.
@@ -114,7 +119,6 @@ pub fn remove_all(config: &Config) -> Vec<StoreError> {
         filtered(config).purge(),
         relaxed(state_dir).purge(),
         commit_delay_floor(config).purge(),
-        member(state_dir).purge(),
         manual_fence(state_dir).purge(),
         // A leftover rejoin request or clone state would make a future agent discard the data.
         rejoin_request(state_dir).purge(),
@@ -123,6 +127,9 @@ pub fn remove_all(config: &Config) -> Vec<StoreError> {
         started_on(state_dir).purge(),
         channel_options::<()>(state_dir).purge(),
         StateFile::text(RawFile::in_run_dir(config, "lease")).purge(),
+        // These two tell an interrupted `init` that the state is another cluster's.
+        member(state_dir).purge(),
+        home(state_dir).purge(),
         StateFile::text(RawFile::in_state_dir(state_dir, LOCK)).purge(),
     ];
     failures.into_iter().flatten().collect()

@@ -61,6 +61,15 @@ pub struct Member {
     pub adopted: bool,
 }
 
+/// The host on which the agent last ran.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Home {
+    /// `mysql.advertise`.
+    pub advertise: String,
+    /// One of the host's addresses, which no other host on the network has.
+    pub ip: std::net::IpAddr,
+}
+
 /// When a mysqld incarnation went down.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Killed {

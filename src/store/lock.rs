@@ -87,7 +87,8 @@ pub fn cluster_mismatch(state_dir: &Path, cluster: &str) -> Option<String> {
         format!(
             "this server belongs to cluster '{}' ({}/member.json), but `cluster` is '{cluster}'; \
              hint: correct `cluster`, or give a second server its own `state_dir`; to move this server, run \
-             'mysql-ha-agent leave' with the old name, or remove member.json if the old cluster is gone",
+             'mysql-ha-agent leave' with the old name, or remove member.json if the old cluster is gone; hint: if \
+             this is a copy, see docs/guides/backup.md",
             member.cluster,
             state_dir.display()
         )

@@ -29,6 +29,6 @@ pub use error::StoreError;
 pub use exit_record::ExitRecord;
 pub use file::{StateFile, with_timeout};
 pub use files::*;
-pub use formats::{AgentState, FenceState, Member};
+pub use formats::{AgentState, FenceState, Home, Member};
 pub use lock::{StateDir, check_lock_file, cluster_mismatch, lock_holder};
 pub use persisted::Persisted;

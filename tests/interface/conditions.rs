@@ -44,6 +44,13 @@ const RUN: &[Block] = &[
     packaging::VERIFY_TIMER,
     packaging::BACKUP,
     packaging::RESTORE,
+    packaging::LOAD_DUMP,
+    packaging::START_COPY,
+    packaging::INIT_COPY,
+    packaging::STOP_WRITES,
+    packaging::FIND_TRANSACTION,
+    packaging::REPLAY,
+    packaging::GO_BACK,
     packaging::ROUTE,
     packaging::ROUTER_CONFIG,
 ];

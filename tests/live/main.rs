@@ -57,6 +57,7 @@ mod repairs;
 mod replaced;
 mod replicas;
 mod restarts;
+mod restores;
 mod rewinds;
 mod rotation;
 mod security;

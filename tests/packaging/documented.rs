@@ -12,6 +12,13 @@ pub(crate) const SWITCHOVER: Block = Block::sh(&["promote db2", "mysql-ha-agent 
 pub(crate) const ROLLING_RESTART: Block = Block::sh(&["for host in"]);
 pub(crate) const VERIFY_TIMER: Block = Block::sh(&["mysql-ha-verify.timer"]);
 pub(crate) const BACKUP: Block = Block::sh(&["--dump-replica"]);
-pub(crate) const RESTORE: Block = Block::sh(&["--reason restore"]);
+pub(crate) const RESTORE: Block = Block::sh(&["maintenance on --reason restore"]);
+pub(crate) const LOAD_DUMP: Block = Block::sh(&["event_scheduler=OFF; RESET"]);
+pub(crate) const START_COPY: Block = Block::sh(&["restore.cnf"]);
+pub(crate) const INIT_COPY: Block = Block::sh(&["--cluster staging"]);
+pub(crate) const STOP_WRITES: Block = Block::sh(&["mkdir binlogs"]);
+pub(crate) const FIND_TRANSACTION: Block = Block::sh(&["grep -B1"]);
+pub(crate) const REPLAY: Block = Block::sh(&["replay.sql"]);
+pub(crate) const GO_BACK: Block = Block::sh(&["init --restore #"]);
 pub(crate) const ROUTE: Block = Block::sh(&["mysql-ha-agent route"]);
 pub(crate) const ROUTER_CONFIG: Block = Block::yaml(&["zk1:2181, zk2:2181, zk3:2181"]);

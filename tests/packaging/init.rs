@@ -1,5 +1,6 @@
 //! Follows Getting started, with one container for each host.
 
+mod backup;
 mod maintenance;
 
 use std::net::TcpListener;

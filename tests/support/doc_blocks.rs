@@ -6,6 +6,7 @@ const PAGES: &[&str] = &[
     "README.md",
     "crates/client/README.md",
     "docs/guides/applications.md",
+    "docs/guides/backup.md",
     "docs/guides/getting-started.md",
     "docs/guides/maintenance.md",
     "docs/reference/mysqld-service.md",

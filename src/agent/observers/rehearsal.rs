@@ -14,6 +14,7 @@ use tracing::{info, warn};
 use crate::agent::context::TaskContext;
 use crate::agent::shared::{ServerCell, now};
 use crate::config::Config;
+use crate::mysql::admin::restored::{has_stale_login, is_loading_dump};
 use crate::mysql::admin::rotation::certificate_expiry;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, LazyConnection, Target};
@@ -88,9 +89,17 @@ async fn check_own_login(
         return;
     };
     let refused = match Connection::open(own, TIMEOUT).await {
-        Ok(_) => None,
-        Err(error) if error.is_login_refused() => Some(error),
-        Err(_) => return,
+        Ok(mut conn) => {
+            let is_stale = has_stale_login(&mut conn, TIMEOUT).await;
+            let is_loading = is_loading_dump(&mut conn, TIMEOUT).await;
+            server.update(|server| (server.has_replaced_accounts, server.is_loading_dump) = (is_stale, is_loading));
+            None
+        }
+        Err(error) => {
+            server.update(|server| (server.has_replaced_accounts, server.is_loading_dump) = (false, false));
+            let Some(error) = Some(error).filter(MysqlError::is_login_refused) else { return };
+            Some(error)
+        }
     };
     *denied_at = matches!(refused, Some(MysqlError::AccessDenied { .. })).then(|| changes.clone());
     report_own_login(server, refused.map(|error| error.to_string()));

@@ -42,6 +42,7 @@ impl RoleChanges {
             // Not failovers. `count_switchover` counts an undone switchover.
             Reason::Adopted
             | Reason::Bootstrap
+            | Reason::Restored
             | Reason::SwitchoverUndone
             | Reason::Standby
             | Reason::AwaitingStandby

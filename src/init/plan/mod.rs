@@ -3,6 +3,8 @@
 //! Every step is planned only if its result is missing. A second run therefore has no steps, and a run that was
 //! interrupted continues where it stopped.
 
+mod backup;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -15,11 +17,13 @@ use super::options::Options;
 use super::settings::{replication_user, secrets_path};
 use crate::config::{Config, Secret};
 use crate::mysql::admin::provision::{self, Server};
+use crate::mysql::admin::restored::Leftovers;
 use crate::mysql::admin::rotation::CA_FILE;
 use crate::mysql::connection::literal;
 use mysql_ha_core::eligibility::requirements::{self, Init};
 use mysql_ha_core::findings;
 use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::records::{AgentRecord, DurabilityMode, Mode};
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node};
 
@@ -46,7 +50,10 @@ pub(super) struct Input<'a> {
     /// Whether `agent_yaml` replaces that of an earlier run.
     pub is_corrected: bool,
     pub tls: Option<Tls>,
+    /// The server, without what came with a backup.
     pub server: &'a Server,
+    /// What came with a backup, and the server as it is now.
+    pub backup: Option<(&'a Backup, &'a Server)>,
     /// The state of each of [`accounts`] that exists on this server.
     pub accounts: BTreeMap<String, Account>,
     /// The users that a member has to repair, or why it must not.
@@ -59,6 +66,29 @@ pub(super) struct Input<'a> {
     /// `None` unless systemd runs mysqld.
     pub systemd: Option<Systemd>,
     pub read: Read<'a>,
+}
+
+/// Why a server with a backup is set up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// The server came from another cluster, and starts or joins this one.
+    Copy,
+    /// Its data replaces this cluster's.
+    Restore { needs_uuid: bool },
+    /// A dump has replaced the grant tables of a member.
+    Accounts,
+}
+
+/// What a server has from a backup.
+pub(super) struct Backup {
+    pub purpose: Purpose,
+    pub leftovers: Leftovers,
+    /// Whether `state_dir` describes other data.
+    pub discards_state: bool,
+    /// The other cluster's keys, certificates and secrets.
+    pub files: Vec<PathBuf>,
+    /// The cluster's transactions that the server lacks.
+    pub discarded: GtidSet,
 }
 
 pub(super) struct Tls {
@@ -101,6 +131,8 @@ pub(super) enum Role {
     Replica,
     /// It does not replicate yet.
     New,
+    /// Its data will replace the cluster's.
+    Restored,
     /// It is in the cluster's topology.
     Member,
 }
@@ -121,6 +153,16 @@ pub(super) enum Action {
     /// Loads and persists [`CERT_FILE`] and [`KEY_FILE`].
     UseCertificate,
     RepairAccounts,
+    Remove(PathBuf),
+    DiscardState,
+    /// Disables every scheduled event. With `true`, the scheduler is on afterwards.
+    DisableEvents(bool),
+    /// Ends the sessions of the agent's account.
+    Reconnect,
+    /// Restarts mysqld's unit.
+    Restart(String),
+    /// Makes this server's data the cluster's.
+    Restore,
     ReloadSystemd,
     /// Stops the first two of the guard, agent and handover units.
     Stop([String; 3]),
@@ -156,10 +198,10 @@ pub(super) fn plan(input: &Input<'_>) -> Result<Plan, String> {
     let mut plan = Plan { role: role(input)?, steps: Vec::new(), has_agent: false, next: Vec::new() };
     check_role_change(input, plan.role)?;
     check_startup_options(input)?;
-    if input.is_corrected && units(input).is_none() && input.cluster.agents.contains_key(&input.config.name) {
+    if needs_restart(input) && units(input).is_none() && input.cluster.agents.contains_key(&input.config.name) {
         return Err(
-            "the agent runs with the agent.yaml that this command would correct; hint: stop the agent and the \
-             guard, and repeat the command"
+            "the agent runs with an agent.yaml or a state that this command would replace; hint: stop the agent \
+             and the guard, and repeat the command"
                 .to_owned(),
         );
     }
@@ -171,16 +213,26 @@ pub(super) fn plan(input: &Input<'_>) -> Result<Plan, String> {
     }
     // The passwords must be on disk before any account uses them.
     plan.files(input);
+    if let Some((backup, server)) = input.backup {
+        plan.clean_up(backup, server);
+    }
     let options = plan.option_file(input);
     plan.variables(input)?;
     plan.certificate(input)?;
-    if plan.role == Role::Member {
-        let users = input.broken.clone()?.join(", ");
-        if !users.is_empty() {
-            plan.add(format!("repair the MySQL accounts {users}"), Action::RepairAccounts);
-        }
+    let broken = if plan.role == Role::Member { input.broken.clone()?.join(", ") } else { String::new() };
+    if !broken.is_empty() {
+        plan.add(format!("repair the MySQL accounts {broken}"), Action::RepairAccounts);
     }
-    plan.accounts_and_plugins(input, &options)?;
+    match input.backup.map(|(backup, _)| (backup.purpose, &backup.discarded)) {
+        Some((Purpose::Restore { needs_uuid }, discarded)) => plan.restore(input, discarded, needs_uuid),
+        Some((Purpose::Accounts, _)) => plan.add("repair the cluster's MySQL accounts", Action::RepairAccounts),
+        Some((Purpose::Copy, _)) => {
+            plan.accounts_and_plugins(input, &options)?;
+            // A session keeps the privileges of its login.
+            plan.add("end the sessions of the old accounts", Action::Reconnect);
+        }
+        None => plan.accounts_and_plugins(input, &options)?,
+    }
     plan.services(input);
     plan.next_steps(input);
     Ok(plan)
@@ -223,6 +275,9 @@ fn role(input: &Input<'_>) -> Result<Role, String> {
             config.cluster
         ));
     }
+    if input.backup.is_some_and(|(backup, _)| matches!(backup.purpose, Purpose::Restore { .. })) {
+        return findings::duplicate_name(cluster, name, uuid).map_or(Ok(Role::Restored), |taken| Err(taken.into()));
+    }
     if cluster.topology.record().and_then(|it| it.members.get(name)).is_some_and(|it| it.server_uuid == uuid) {
         return match input.is_corrected {
             true => Err("this host has joined, and its agent.yaml differs from the command; hint: correct the \
@@ -242,7 +297,8 @@ fn role(input: &Input<'_>) -> Result<Role, String> {
             _ if exists => Err("the cluster has no writable primary; hint: mysql-ha-agent status".to_owned()),
             Some((source, _)) => Err(format!(
                 "this server replicates from {source}, which has no agent; hint: run 'mysql-ha-agent init' on the \
-                 primary first, then use --join here; hint: if this is the primary, run RESET REPLICA ALL"
+                 primary first, then use --join here; hint: if this is the primary, run RESET REPLICA ALL; \
+                 hint: if it is a backup from which a new cluster starts, add --bootstrap"
             )),
             None if args.join.is_some() => {
                 Err("the primary's agent is not running; hint: run 'mysql-ha-agent init' there first".to_owned())
@@ -323,7 +379,7 @@ fn joining_role(input: &Input<'_>, primary: &AgentRecord) -> Result<Role, String
 fn check_role_change(input: &Input<'_>, role: Role) -> Result<(), String> {
     let failover = &input.config.failover;
     let bootstraps = role == Role::Primary && !is_adoptable(input.server);
-    if failover.mode == Mode::Observe && (bootstraps || role == Role::New) {
+    if failover.mode == Mode::Observe && (bootstraps || matches!(role, Role::New | Role::Restored)) {
         return Err(
             "failover.mode is observe, so the agent cannot promote, attach or clone this server; hint: set up \
              replication yourself first, or use another failover.mode"
@@ -357,6 +413,11 @@ fn check_startup_options(input: &Input<'_>) -> Result<(), String> {
 
 fn units<'a>(input: &'a Input<'_>) -> Option<&'a [String; 3]> {
     input.systemd.as_ref()?.units.as_ref()
+}
+
+/// Returns whether the agent and the guard must not go on with what they have read.
+fn needs_restart(input: &Input<'_>) -> bool {
+    input.is_corrected || input.backup.is_some_and(|(backup, _)| backup.discards_state)
 }
 
 fn unfinished_rotation(input: &Input<'_>) -> Option<Finding> {
@@ -397,8 +458,12 @@ impl Plan {
 
     fn files(&mut self, input: &Input<'_>) {
         // Stop first. After an interruption, nothing would show that they run with the old file.
-        if let Some(units) = units(input).filter(|_| input.is_corrected) {
-            self.add("stop the agent and the guard, to correct agent.yaml", Action::Stop(units.clone()));
+        if let Some(units) = units(input).filter(|_| needs_restart(input)) {
+            let why = if input.is_corrected { ", to correct agent.yaml" } else { "" };
+            self.add(format!("stop the agent and the guard{why}"), Action::Stop(units.clone()));
+        }
+        if let Some((backup, _)) = input.backup {
+            self.delete_files(input, backup);
         }
         if let Some(text) = &input.secrets {
             self.write("the secrets, for the other hosts", secrets_path(input.path), text.clone(), 0o600);
@@ -695,7 +760,7 @@ impl Plan {
             if changed {
                 self.add("systemctl daemon-reload", Action::ReloadSystemd);
             }
-            if let Some(units) = systemd.units.as_ref().filter(|_| !systemd.started || input.is_corrected) {
+            if let Some(units) = systemd.units.as_ref().filter(|_| !systemd.started || needs_restart(input)) {
                 self.add(format!("enable and start {}", units.join(", ")), Action::Start(units.clone()));
             }
             self.has_agent |= systemd.units.is_some();
@@ -744,6 +809,12 @@ impl Plan {
                 ),
                 false => format!("Copy {}{from} to {hosts}, and run there:\n  {join}", file.display()),
             });
+        }
+        if input.args.restore && !input.args.bootstrap {
+            self.next.push(format!(
+                "The other members still have the discarded data. Run on each, one at a time:\n  \
+                 mysql-ha-agent rejoin --clone{option}\nOn a standby cluster, run 'mysql-ha-agent standby follow --clone'."
+            ));
         }
         if input.args.share.is_some() && input.cluster.topology.record().is_none_or(|it| it.link.is_none()) {
             let follow = format!("mysql-ha-agent standby follow SOURCE --zookeeper HOSTS{option}");

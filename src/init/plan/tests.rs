@@ -148,6 +148,7 @@ impl Host {
             secrets: (is_new && args.join.is_none() && read(&secrets_path(path)).is_none()).then(|| text.clone()),
             tls: self.has_certificate.map(|has_certificate| Tls { ca: self.ca.to_owned(), identity, has_certificate }),
             server: &self.server,
+            backup: None,
             accounts: self.accounts.clone(),
             broken: Ok(Vec::new()),
             cluster: &self.cluster,
@@ -182,6 +183,7 @@ impl Host {
             Action::Start(_) => self.is_done = true,
             Action::Bootstrap | Action::Rejoin { .. } => *self = self.clone().with_topology(&["db1", self.name]),
             Action::Stop(_) | Action::ReloadSystemd | Action::RepairAccounts => {}
+            _ => panic!("the procedures suite covers restored servers"),
         }
     }
 

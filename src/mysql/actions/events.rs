@@ -26,16 +26,17 @@ use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOU
 /// The backup lock is released after this time, so that many events delay neither DDL nor an eviction for long.
 const BATCH_TIME: Duration = Duration::from_millis(500);
 
-/// Lists the events from other servers that a new primary takes over. Older versions say `SLAVESIDE_DISABLED`, and
-/// newer ones `REPLICA_SIDE_DISABLED`. A local event with that status was disabled manually and is excluded.
+/// Selects the events from other servers that a new primary takes over. A local event that is replica-side disabled was
+/// disabled manually and is excluded.
 ///
 /// An enabled event from another server came from a clone or backup of a primary. Enabling it again disables it on all
 /// replicas, including the old primary, where it would otherwise keep running. It also makes this server the
 /// originator, so the event is not processed twice.
-const INHERITED_EVENTS: &str = "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, DEFINER AS definer, \
-     EVENT_DEFINITION AS body, CHARACTER_SET_CLIENT AS client, COLLATION_CONNECTION AS collation \
-     FROM information_schema.EVENTS WHERE STATUS IN ('SLAVESIDE_DISABLED', 'REPLICA_SIDE_DISABLED', 'ENABLED') \
-     AND ORIGINATOR <> @@server_id";
+const INHERITED: &str = "STATUS <> 'DISABLED' AND ORIGINATOR <> @@server_id";
+
+/// Selects what [`alter`] needs.
+const EVENTS: &str = "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, DEFINER AS definer, EVENT_DEFINITION AS body, \
+     CHARACTER_SET_CLIENT AS client, COLLATION_CONNECTION AS collation FROM information_schema.EVENTS";
 
 /// Lists disabled events. Those that are not disabled manually were disabled by replication.
 const NOT_ENABLED: &str = "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, \
@@ -158,6 +159,32 @@ pub async fn enable(target: Target, schema: String) -> bool {
     true
 }
 
+/// Disables every event of a restored server, without logging. None runs meanwhile, even if the server was read-only.
+/// With `scheduler`, the event scheduler is on afterwards.
+///
+/// # Errors
+/// See [`MysqlError`]. The server may be left without `super_read_only`.
+pub(crate) async fn disable_all(admin: &mut Connection, scheduler: bool) -> Result<(), MysqlError> {
+    let state = "SELECT @@super_read_only AS read_only, @@event_scheduler = 'ON' AS is_on";
+    let state = admin.row(state, STATEMENT_TIMEOUT).await?;
+    let stop = state.is_on("is_on").then_some("SET GLOBAL event_scheduler=OFF");
+    for sql in stop.into_iter().chain(["SET SESSION sql_log_bin=0", "SET GLOBAL super_read_only=OFF"]) {
+        admin.run(sql, STATEMENT_TIMEOUT).await?;
+    }
+    for row in admin.rows(&format!("{EVENTS} WHERE STATUS <> 'DISABLED'"), STATEMENT_TIMEOUT).await? {
+        // It must not run, even if that changes its character set.
+        if !alter(admin, &row, "DISABLE").await? {
+            let (definer, name) = (account(&row.text_or_empty("definer")), qualified_name(&row));
+            admin.run(&format!("ALTER DEFINER = {definer} EVENT {name} DISABLE"), STATEMENT_TIMEOUT).await?;
+        }
+    }
+    let read_only = state.is_on("read_only").then_some("SET GLOBAL super_read_only=ON");
+    for sql in read_only.into_iter().chain(scheduler.then_some("SET GLOBAL event_scheduler=ON")) {
+        admin.run(sql, STATEMENT_TIMEOUT).await?;
+    }
+    Ok(())
+}
+
 /// Proves that commits complete. One that waited under the backup lock would keep us from unlocking the account of the
 /// replica that it waits for.
 async fn await_acknowledgement(connection: &mut Connection, schema: &str) -> Result<(), MysqlError> {
@@ -166,7 +193,7 @@ async fn await_acknowledgement(connection: &mut Connection, schema: &str) -> Res
 }
 
 async fn untried(connection: &mut Connection, tried: &BTreeSet<String>) -> Result<Vec<Row>, MysqlError> {
-    let mut events = connection.rows(INHERITED_EVENTS, STATEMENT_TIMEOUT).await?;
+    let mut events = connection.rows(&format!("{EVENTS} WHERE {INHERITED}"), STATEMENT_TIMEOUT).await?;
     events.retain(|row| !tried.contains(&qualified_name(row)));
     Ok(events)
 }

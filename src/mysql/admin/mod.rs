@@ -3,5 +3,6 @@
 pub mod grants;
 pub(crate) mod leave;
 pub(crate) mod provision;
+pub(crate) mod restored;
 pub(crate) mod rotation;
 pub(crate) mod standby;

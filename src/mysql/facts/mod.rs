@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use mysql_ha_core::eligibility::filters;
 use mysql_ha_core::model::facts::{
-    Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts, ServerFiles,
+    Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts, ServerFiles, WORKER_TABLE_DROPPED,
 };
 
 use super::connection::dialect::{Flavor, SemiSync as Generation};
@@ -31,7 +31,8 @@ pub enum Reading {
 }
 
 /// Global variables that are cheap to read.
-const GLOBALS: &str = "SELECT @@global.gtid_owned AS owned, @@global.gtid_executed AS executed, @@server_uuid AS server_uuid, @@server_id AS server_id, \
+const GLOBALS: &str = "SELECT @@global.gtid_owned AS owned, @@global.gtid_executed AS executed, \
+     @@global.gtid_purged AS purged, @@server_uuid AS server_uuid, @@server_id AS server_id, \
      @@version AS version, @@version_comment AS comment, @@global.read_only AS read_only, \
      @@global.super_read_only AND @@global.read_only AS super_read_only, @@global.offline_mode AS offline_mode, @@global.gtid_mode AS gtid_mode, \
      @@global.log_bin AS log_bin, @@global.log_replica_updates AS log_replica_updates, \
@@ -195,6 +196,7 @@ impl Reader {
             uptime,
             persisted_read_only: settings.row.is_on("restarts_closed"),
             executed,
+            purged: globals.gtids("purged", connection.at())?,
             committing: owned(&globals.text_or_empty("owned"), connection.at())?,
             channel,
             channels: extra,
@@ -411,6 +413,9 @@ async fn worker_error(
 fn applier_error(code: u32, message: &str) -> String {
     if message.is_empty() || RELAY_LOG_ERRORS.contains(&code) {
         return message.to_owned();
+    }
+    if message.contains("Table 'mysql.slave_worker_info' doesn't exist") {
+        return format!("error {code}: {WORKER_TABLE_DROPPED}");
     }
     let locates = |part: &&str| {
         ["Coordinator stopped ", "Worker ", "Could not execute "].iter().any(|start| part.starts_with(start))

@@ -86,6 +86,7 @@ pub(crate) async fn handover(config: &Config, reporter: &dyn Reporter) -> Result
 /// Plans an unattended switchover. It looks for no side effects, because a shutdown must not wait for other members.
 async fn plan_handover(config: &Config, tree: &mut Tree, limit: Duration) -> Result<Plan, ExitMessage> {
     let node = session::node_config(config, "promote")?;
+    session::check_own_agent(config, &tree.now())?;
     wait_for_running_switchover(tree, limit).await;
     let snapshot = tree.now();
     let plan = plan(&node, &snapshot, Options::default());

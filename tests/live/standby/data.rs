@@ -2,11 +2,15 @@
 
 use serde_json::json;
 use support::test_bed::LIMIT;
-use support::{Cluster, ClusterOptions, Host, Kind, MYSQL_PORT, Sites, missing, run_alone, wait_for};
+use support::{
+    Cluster, ClusterOptions, Host, Kind, MYSQL_PORT, SiteWriters, Sites, WriterOptions, missing, run_alone, wait_for,
+};
 
 use super::bed::{
-    Bed, command, command_on, create_accounts, follow_outside, head, is_ready, options, start_empty, status,
+    Bed, assert_everywhere, command, command_on, create_accounts, follow_outside, head, is_ready, options, reports,
+    start_empty, status, writer,
 };
+use crate::restores::shell;
 
 /// Returns the member of the source from which the standby's leader replicates.
 async fn feeder(sites: &Sites) -> &Host {
@@ -167,5 +171,50 @@ fn data_from_before_the_gtids_blocks_the_cut_over() {
         let report = command(west, "verify").await.expect_code(1).stdout;
         assert!(report.contains("schema app: it is missing") && report.contains("dump"), "{report}");
         assert!(command(west, "standby switchover").await.expect_code(5).stderr.contains("differs"));
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_standby_does_not_bring_back_what_a_restore_has_discarded() {
+    run_alone("standby_restore", async |sandbox| {
+        let Bed { sites, writers } = Bed::start(&sandbox, options()).await;
+        let (east, west, db1) = (&sites.east, &sites.west, sites.east.host("db1"));
+        let (written, _) = writers.stop().await;
+        shell(db1, "mysqldump --all-databases --single-transaction --set-gtid-purged=ON > backup.sql");
+        db1.execute(&["DROP TABLE app.t"]).await;
+        wait_for("the standby has lost the table", LIMIT, async || {
+            head(west).await.try_query::<u8>("SELECT 1 FROM app.t").await.err().ok_or("not yet".to_owned())
+        })
+        .await;
+        for line in ["pause", "fence"] {
+            command(east, line).await.expect_code(0);
+        }
+        for kind in [Kind::Agent, Kind::Guard] {
+            db1.stop(kind).await;
+        }
+        db1.execute(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF, super_read_only=OFF"]).await;
+        shell(db1, "mysql -e 'RESET BINARY LOGS AND GTIDS'; mysql < backup.sql");
+        let restore = "init --restore --defaults-file /dev/null";
+        command(west, restore).await.expect_code(5);
+        assert!(command(east, restore).await.expect_code(1).stderr.contains("restart mysqld"));
+        db1.stop(Kind::Mysqld).await;
+        east.start_mysqld("db1").await;
+        command(east, restore).await.expect_code(1);
+        [Kind::Guard, Kind::Agent].into_iter().for_each(|kind| db1.start(kind));
+        command(east, restore).await.expect_code(0);
+
+        reports(west, &["has diverged"]).await;
+        command(west, "standby switchover --timeout 2s").await.expect_code(5);
+        for name in ["db2", "db3"] {
+            command_on(east, name, "rejoin --clone").await.expect_code(0);
+        }
+        command(west, "standby follow --clone").await.expect_code(0);
+        let later = || WriterOptions { first_id: 1 << 50, ..writer() };
+        let bed = Bed { writers: SiteWriters::start(&sites, [later(), later()]), sites };
+        bed.ready().await;
+        command(&bed.sites.west, "standby switchover").await.expect_code(0);
+        assert_everywhere(&bed.sites, &written).await;
+        bed.end().await;
     });
 }

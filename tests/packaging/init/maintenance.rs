@@ -1,4 +1,4 @@
-//! Follows `docs/guides/maintenance.md` under systemd and writes.
+//! Follows `docs/guides/maintenance.md`, and the restore of a replica, under systemd and writes.
 
 use support::{Written, zookeeper};
 
@@ -10,7 +10,7 @@ use crate::mysqld::{none_refused, until_refused};
 const READY: &str = "mysql-ha-agent status | grep 'failover ready'";
 
 /// Starts db1 to db3 as a cluster whose primary is db1.
-fn cluster(zookeeper: &zookeeper::Server) -> [Host; 3] {
+pub(super) fn cluster(zookeeper: &zookeeper::Server) -> [Host; 3] {
     let options = |id: u8| format!("--server-id={id} --gtid-mode=ON --enforce-gtid-consistency=ON");
     let hosts = [1, 2, 3].map(|id| Host::debian(&format!("db{id}"), &options(id)));
     let [db1, replicas @ ..] = &hosts;
@@ -35,17 +35,14 @@ fn cluster(zookeeper: &zookeeper::Server) -> [Host; 3] {
 }
 
 /// Runs a documented script with the test's MySQL clients.
-fn run(host: &Host, script: &str) {
+pub(super) fn run(host: &Host, script: &str) -> String {
     let (servers, login) = (servers().display().to_string(), format!("--user=root --socket={}", host.mysql.socket));
-    let library = format!("{servers}/mysql/usr/lib/{}-linux-gnu", std::env::consts::ARCH);
-    let dump = format!("{servers}/mysql/loader/mysql --library-path {library} {servers}/mysql/usr/bin/mysqldump");
-    host.machine.shell(&format!(
-        "set -e; cd /root\nmysql() {{ {servers}/bin/mysql {login} \"$@\"; }}\n\
-         mysqldump() {{ {dump} --no-defaults {login} \"$@\"; }}\n{script}"
-    ));
+    let clients =
+        ["mysql", "mysqldump", "mysqlbinlog"].map(|it| format!("{it}() {{ {servers}/bin/{it} {login} \"$@\"; }}\n"));
+    host.machine.shell(&format!("set -e; cd /root\n{}{script}", clients.concat()))
 }
 
-fn has_rows(host: &Host, written: &Written) {
+pub(super) fn has_rows(host: &Host, written: &Written) {
     wait_for("every acknowledged write is present", || host.mysql.has_all(&host.machine, written));
 }
 

@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::eligibility::non_sync;
+use crate::eligibility::{non_sync, problems};
 use crate::findings;
 use crate::model::facts::{IoThread, ServerFacts};
 use crate::model::node_config::NodeConfig;
@@ -51,6 +51,9 @@ pub fn first(
         return Err(
             "the agent with this name is not monitoring this server; hint: check that 'name' is unique".to_owned()
         );
+    }
+    if let Some(why) = problems::dump(own) {
+        return Err(why.to_owned());
     }
     if candidate.mode == Mode::Observe {
         return Err("failover.mode is observe, so this agent cannot promote its server".to_owned());

@@ -1,6 +1,7 @@
-//! What operators request: the decisions behind `bootstrap`, `promote`, `maintenance`, `leave` and `remove`.
+//! What operators request: the decisions behind `bootstrap`, a restore, `promote`, `maintenance`, `leave` and `remove`.
 
 pub mod bootstrap;
 pub mod maintenance;
 pub mod membership;
 pub mod promote;
+pub mod restore;

@@ -3,8 +3,8 @@
 //!
 //! Replication, elections and every comparison assume that a GTID names one transaction, and that every commit has one.
 //! That ends when a running server's `gtid_executed` shrinks, when a replica gains a GTID of the primary without
-//! receiving it, or when a commit gains no GTID. No later reading can show any of these, so `topology.detached` records
-//! the servers that differ from the authoritative copy.
+//! receiving it, when a commit gains no GTID, or when the primary gains GTIDs without logging them, as from a dump. No
+//! later reading can show any of these, so `topology.detached` records the servers that differ from the authoritative copy.
 
 use super::counters::Counters;
 use super::state::SyncState;
@@ -16,7 +16,7 @@ use crate::message::incident;
 use crate::model::action::{Action, Op, Purpose};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
-use crate::model::records::{Role, Topology};
+use crate::model::records::{AgentRecord, Role, Topology};
 use crate::model::time::Moment;
 use crate::recovery::clone;
 
@@ -30,6 +30,8 @@ pub(crate) struct History {
     /// The primary's GTIDs that were new then, and not in the retrieved set. That set is read first, so they may be in
     /// the next one.
     unexplained: GtidSet,
+    /// Whether the server was writable then.
+    was_writable: bool,
     /// The history was changed manually, and `topology` does not show that yet.
     is_broken: bool,
     /// Whether the last `topology` detached this server. Deleting that record must not end it.
@@ -47,6 +49,7 @@ impl History {
             self.last = None;
             return;
         };
+        self.is_broken |= ctx.view.server.is_loading_dump && ctx.writable() && ctx.may_write();
         // Overlapping readings can arrive out of order.
         if self.last.as_ref().is_some_and(|(.., at)| ctx.facts_at() <= Some(*at)) {
             return;
@@ -63,7 +66,7 @@ impl History {
             && *process == facts.incarnation
             && !ctx.started_after(*at)
         {
-            self.is_broken |= !facts.executed.contains(had);
+            self.is_broken |= !facts.executed.contains(had) || (self.was_writable && has_loaded_dump(ctx, had));
             // Discarding the relay logs empties the retrieved set, which then proves nothing.
             if let Some(primary) = primary.filter(|_| !self.retrieved.is_empty() && retrieved.contains(&self.retrieved))
             {
@@ -71,12 +74,22 @@ impl History {
                 self.unexplained = facts.executed.of_server(&primary).subtract(had).subtract(&retrieved);
             }
         }
-        self.retrieved = retrieved;
+        (self.retrieved, self.was_writable) = (retrieved, ctx.writable() && ctx.may_write());
         // The lease shows a primary's reset even if no agent was running then.
         let published = own_watermark(ctx).filter(|_| self.last.is_none() && ctx.writable());
+        self.is_broken |= published.is_some_and(|had| !had.is_empty() && has_loaded_dump(ctx, had));
         let had = published.map_or_else(|| facts.executed.clone(), |watermark| watermark.union(&facts.executed));
         self.last = Some((facts.incarnation.clone(), had, ctx.now));
     }
+}
+
+/// Returns whether the primary, since it `had` those GTIDs, has gained others that no replica can receive.
+fn has_loaded_dump(ctx: &Context<'_>, had: &GtidSet) -> bool {
+    let Some((facts, topology)) = ctx.facts().zip(ctx.topology()) else { return false };
+    let gained = facts.purged.of_others(&facts.server_uuid).subtract(had).subtract(&topology.record.durability.floor);
+    // The operator may have loaded it into the replicas first.
+    let lacks = |agent: &AgentRecord| agent.server.as_ref().is_none_or(|server| !server.executed.contains(&gained));
+    !gained.is_empty() && (ctx.others().next().is_none() || ctx.others().any(lacks))
 }
 
 /// Returns the GTIDs that this server is known to have executed as the holder of the current lease.
@@ -128,7 +141,7 @@ pub(crate) fn on_primary(ctx: &Context<'_>, history: &mut History, sync: &mut Sy
         return Some(if ctx.writable() { outcome.act(Action::Fence(Reason::Blocked)).exclusive() } else { outcome });
     }
     (sync.degrade, sync.degraded_over) = (Counters::default(), Some(topology.version));
-    let cause = if unlogged { "commits are no longer logged" } else { "the GTID history was reset" };
+    let cause = if unlogged { "commits are no longer logged" } else { "the GTID history was reset or edited" };
     Some(record(ctx, Role::Primary, next, format!("{cause}; there is no failover until a replica is cloned again")))
 }
 

@@ -46,10 +46,17 @@ const MAX_READING_AGE: Duration = Duration::from_secs(8);
 pub(crate) const APPLIER_UNTIL: &str = "the applier has an UNTIL condition, so the agent leaves replication as it is; \
      hint: when you are done, run STOP REPLICA SQL_THREAD; START REPLICA SQL_THREAD";
 
+/// These describe [`IneligibleKind::Dump`].
+const LOADING_DUMP: &str = "a dump is being loaded with sql_log_bin=0, so no replica gets its rows; \
+     hint: let it finish before any clone";
+const REPLACED_ACCOUNTS: &str = "a dump has replaced the accounts in mysql.user, so MySQL would deny the agent after \
+     a restart; hint: run 'mysql-ha-agent init' there before any clone";
+
 /// Describes a detached server ([`crate::durability::history`]).
 pub(crate) const DETACHED: &str = "this server's GTIDs no longer match the cluster's data: the GTID history was reset \
      (RESET BINARY LOGS AND GTIDS) here or on the primary, transactions were skipped here (gtid_next, gtid_purged), \
-     the primary's binary log failed, or 'standby follow' gave up this data; \
+     a dump was loaded into the primary without logging, the primary's binary log failed, or 'init --restore' or \
+     'standby follow' gave up this data; \
      hint: run 'mysql-ha-agent rejoin --clone' here (docs/guides/recovery.md#reset-or-failed-binary-logs)";
 
 /// What the eligibility of the local server depends on, besides its latest reading.
@@ -190,6 +197,9 @@ pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Inel
     add(IneligibleKind::DiskNearlyFull, server.disk_space.as_ref().and_then(nearly_full));
     let login = server.login_refused.as_ref().map(|why| format!("MySQL refuses new connections from the agent: {why}"));
     add(IneligibleKind::LoginRefused, login);
+    let dump =
+        server.is_loading_dump.then_some(LOADING_DUMP).or(server.has_replaced_accounts.then_some(REPLACED_ACCOUNTS));
+    add(IneligibleKind::Dump, dump.map(str::to_owned));
     // A standby's leader has yet to become a primary.
     let is_candidate = (ctx.last_writer() != Some(ctx.me()) || ctx.standby().is_some()) && !non_sync::is_local(ctx);
     let refusal = rehearsals::obstacle(&ctx.view.snapshot, ctx.me()).filter(|found| found.refused && is_candidate);
@@ -372,6 +382,12 @@ pub(crate) fn cannot_vote(ctx: &Context<'_>, state: &Eligibility) -> Option<Stri
 /// Returns whether an agent reports that its server may lack data that its GTID set includes.
 pub(crate) fn lacks_data(agent: &AgentRecord) -> bool {
     has(agent, IneligibleKind::Filters)
+}
+
+/// Returns what `agent` has published about a dump in its server.
+#[must_use]
+pub fn dump(agent: &AgentRecord) -> Option<&str> {
+    Some(&agent.server.as_ref()?.ineligible.iter().find(|problem| problem.kind == IneligibleKind::Dump)?.why)
 }
 
 /// Returns whether `agent` has published a problem of this kind.

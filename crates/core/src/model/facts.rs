@@ -30,6 +30,8 @@ pub struct ServerFacts {
     pub persisted_read_only: bool,
     /// `@@gtid_executed`.
     pub executed: GtidSet,
+    /// `@@gtid_purged`, read after `executed`.
+    pub purged: GtidSet,
     /// GTIDs being committed. A commit that awaits its acknowledgement is in the binary log but not yet executed.
     pub committing: GtidSet,
     /// The default replication channel, where one is configured.
@@ -255,10 +257,15 @@ impl ServerFacts {
 /// `ER_KEY_NOT_FOUND` and `ER_DUP_ENTRY`.
 const DATA_CONFLICT_ERRORS: [u32; 2] = [1032, 1062];
 
+/// Ends [`Channel::sql_error`] if the applier has dropped the table that records its position.
+pub const WORKER_TABLE_DROPPED: &str =
+    "a full dump was loaded into the primary, and has dropped mysql.slave_worker_info";
+
 /// Returns true if the applier stopped on a data conflict, which only an operator can resolve.
 #[must_use]
 pub(crate) fn has_data_conflict(channel: &Channel) -> bool {
-    !channel.sql_running && DATA_CONFLICT_ERRORS.contains(&channel.sql_errno)
+    !channel.sql_running
+        && (DATA_CONFLICT_ERRORS.contains(&channel.sql_errno) || channel.sql_error.ends_with(WORKER_TABLE_DROPPED))
 }
 
 /// A connection that reads the binary log.

@@ -68,6 +68,10 @@ pub struct Server {
     pub events_pending: bool,
     /// Why the server refuses new logins from the agent. Existing connections may still work.
     pub login_refused: Option<String>,
+    /// The grant tables would deny the agent after a restart.
+    pub has_replaced_accounts: bool,
+    /// A session is loading a dump without logging it.
+    pub is_loading_dump: bool,
     /// The results of logging in to the other members. `None` if this agent does not rehearse.
     pub rehearsals: Option<Rehearsals>,
     /// The other side of the cluster's link, if it has one.

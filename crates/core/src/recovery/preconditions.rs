@@ -265,7 +265,7 @@ pub fn donor(ctx: &Context<'_>, from: Option<&str>, avoid: Option<&str>) -> Resu
 }
 
 /// Returns the member's record, or the reason it cannot be a donor.
-fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result<&'a AgentRecord, &'static str> {
+fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result<&'a AgentRecord, &'a str> {
     let agent = ctx.agent(name).ok_or("the agent is not registered in ZooKeeper")?;
     // MySQL would reject the address only after we had disabled `super_read_only`.
     if agent.address.starts_with('[') {
@@ -277,6 +277,9 @@ fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result
     }
     if !server.errant.is_empty() {
         return Err("the server has errant transactions");
+    }
+    if let Some(why) = problems::dump(agent) {
+        return Err(why);
     }
     // A clone would inherit the gap but not the record of it. The last writer's data is authoritative.
     if problems::lacks_data(agent) && topology.last_writer.as_deref() != Some(name) {

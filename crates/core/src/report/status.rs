@@ -9,7 +9,7 @@ use crate::admin::maintenance;
 use crate::context::Context;
 use crate::durability::eviction;
 use crate::durability::unmanaged::HINT;
-use crate::eligibility::problems::why_stale;
+use crate::eligibility::problems::{self, why_stale};
 use crate::eligibility::{candidates, non_sync, policy, rehearsals};
 use crate::findings;
 use crate::flow_control;
@@ -19,7 +19,8 @@ use crate::model::gtid::GtidSet;
 use crate::model::link::{LinkReport, Remote};
 use crate::model::reason::Reason;
 use crate::model::records::{
-    AgentRecord, HistoryRecord, Lease, Maintenance, MemberState, Mode, Progress, Role, ServerRecord, Topology,
+    AgentRecord, HistoryRecord, IneligibleKind, Lease, Maintenance, MemberState, Mode, Progress, Role, ServerRecord,
+    Topology,
 };
 use crate::model::snapshot::ClusterSnapshot;
 use crate::readiness::{self, Ages, Forecast, Readiness};
@@ -369,6 +370,7 @@ fn agent_problem(
     let message = member.message();
     let is_unwell = agent.server.as_ref().is_none_or(|server| !server.healthy || !server.errant.is_empty());
     match state {
+        _ if problems::dump(agent).is_some() => problems::dump(agent).map(str::to_owned),
         _ if NEEDS_OPERATOR.contains(&agent.reason) || agent.needs_operator => Some(message),
         _ if agent.manually_fenced => {
             Some(format!("manually fenced, not eligible until 'mysql-ha-agent unfence'; {message}"))
@@ -471,6 +473,8 @@ fn eligibility_warnings(topology: Option<&Topology>, snapshot: &ClusterSnapshot)
     let mut all = Vec::new();
     for (name, node) in snapshot.agents.iter().filter(|(name, _)| !is_silenced(snapshot, name)) {
         let ineligible = node.record.server.iter().flat_map(|server| &server.ineligible);
+        // That one is a problem.
+        let ineligible = ineligible.filter(|it| it.kind != IneligibleKind::Dump);
         all.extend(ineligible.map(|ineligible| format!("{name} has an eligibility problem: {}", ineligible.why)));
         let primary = topology.and_then(|topology| topology.primary.as_ref());
         let newer = topology.filter(|topology| topology.members.contains_key(name) && primary != Some(name));

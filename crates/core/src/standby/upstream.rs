@@ -57,7 +57,7 @@ pub(crate) fn follow(ctx: &Context<'_>, link: &Link) -> Option<Outcome> {
     let via = relay(ctx, facts).filter(|_| is_working || attempts.failure().is_none());
     let wanted = &via.as_ref().unwrap_or(head).address;
     let has_source = channel.is_some_and(|channel| channel.source == *wanted);
-    let unexplained = own_transactions(facts, head, local).subtract(&server.no_ops);
+    let unexplained = extra_transactions(facts, head, link, local).subtract(&server.no_ops);
     let needs_comparison = !server.errant.is_empty() || !unexplained.is_empty();
     let outcome = |text: String| Outcome::wait(Role::Replica, Reason::Standby, text);
     if has_source && is_working && !needs_comparison && !facts.offline_mode && !server.is_switching_secrets() {
@@ -79,9 +79,15 @@ pub(crate) fn follow(ctx: &Context<'_>, link: &Link) -> Option<Outcome> {
     attempts.is_due(retry).then(|| outcome(text).mysql(action))
 }
 
-/// Returns the GTIDs that the leader has assigned, and that the source is not known to have.
-fn own_transactions(facts: &ServerFacts, head: &RemoteServer, local: &GtidSet) -> GtidSet {
-    facts.executed.of_server(&facts.server_uuid).subtract(&head.executed).subtract(local)
+/// Returns the GTIDs that the source is not known to have, although it has not assigned them: the leader's own, or those
+/// that a restore has discarded.
+fn extra_transactions(facts: &ServerFacts, head: &RemoteServer, link: &Link, local: &GtidSet) -> GtidSet {
+    let candidates = match link.remote.is_cluster() {
+        true => facts.executed.of_others(&head.server_uuid),
+        // It may be a replica, whose newest GTIDs are another server's.
+        false => facts.executed.of_server(&facts.server_uuid),
+    };
+    candidates.subtract(&head.executed).subtract(local)
 }
 
 /// Chooses the replica of the source to replicate from. The primary sends a transaction before any replica has it, so

@@ -508,6 +508,7 @@ impl Mysqld {
             uptime: None,
             persisted_read_only: self.persisted_read_only,
             executed: self.executed.gtids(),
+            purged: GtidSet::new(),
             committing: to_gtids(&self.awaiting_acknowledgement().collect()),
             channel: self.channel.as_ref().map(|channel| Channel {
                 source: address(source(channel)),

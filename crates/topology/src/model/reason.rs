@@ -187,6 +187,8 @@ reasons! {
     Superseded = ("superseded", 72),
     /// The cluster may have been replaced while it had no writable primary, and waits for its standby to deny that.
     AwaitingStandby = ("awaiting_standby", 73),
+    /// `init --restore` replaced the cluster's data.
+    Restored = ("restored", 74),
 }
 
 impl Reason {

@@ -1160,6 +1160,8 @@ pub enum IneligibleKind {
     SemiSync,
     /// The server refuses new logins of its agent, or of the replicas that it would need.
     LoginRefused,
+    /// A dump is being loaded without logging, or has replaced the agent's account in the grant tables.
+    Dump,
     /// The agent has no recent reading of the server.
     Unobserved,
     /// A recent promotion failed to enable writes.
@@ -1198,6 +1200,7 @@ impl Ineligibility {
             IneligibleKind::NoProgress
                 | IneligibleKind::DiskNearlyFull
                 | IneligibleKind::LoginRefused
+                | IneligibleKind::Dump
                 | IneligibleKind::CannotEnableWrites
                 | IneligibleKind::SharedAddress
         )

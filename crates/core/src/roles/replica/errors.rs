@@ -5,7 +5,7 @@ use super::source;
 use super::state::Replica;
 use crate::context::Context;
 use crate::decision::Outcome;
-use crate::model::facts::{Channel, IoThread, has_data_conflict};
+use crate::model::facts::{Channel, IoThread, WORKER_TABLE_DROPPED, has_data_conflict};
 use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::retry;
@@ -31,6 +31,9 @@ pub(super) fn report(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstre
 
 /// Describes a data conflict, purged binlog or connection error on this channel.
 pub(super) fn describe(channel: &Channel, upstream: &Upstream<'_>) -> Option<String> {
+    if has_data_conflict(channel) && channel.sql_error.ends_with(WORKER_TABLE_DROPPED) {
+        return Some(format!("the applier stopped: {}; hint: run 'mysql-ha-agent rejoin --clone'", channel.sql_error));
+    }
     if has_data_conflict(channel) {
         return Some(format!(
             "the applier stopped because the data differs from the primary's: {}; \

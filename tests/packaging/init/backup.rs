@@ -1,0 +1,118 @@
+//! Follows `docs/guides/backup.md` under systemd and writes.
+
+use support::zookeeper;
+
+use super::maintenance::{cluster, has_rows, run};
+use super::{Host, with_gtids};
+use crate::documented;
+use crate::machine::wait_for;
+use crate::mysqld::{none_refused, until_refused};
+
+fn is_ready(host: &Host) {
+    let script = "mysql-ha-agent status && mysql-ha-agent status | grep 'failover ready'";
+    wait_for("failover is ready", || host.machine.attempt(script));
+    run(host, "mysql-ha-agent verify");
+}
+
+fn add_event(host: &Host) {
+    host.ask("CREATE DEFINER = app EVENT app.hourly ON SCHEDULE EVERY 1 HOUR DO DO 1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn cluster_goes_back_to_before_a_dropped_table() {
+    let zookeeper = zookeeper::Server::start().await;
+    let [db1, db2, db3] = &cluster(&zookeeper);
+    let writer = db1.mysql.start_writer().await;
+    add_event(db1);
+    // The logs have statements in a database that the backup lacks.
+    db1.ask("CREATE DATABASE old; USE old; CREATE TABLE t (id INT PRIMARY KEY); DROP DATABASE old");
+    run(db3, &documented::BACKUP.text());
+    std::fs::copy(db3.machine.path("/root/backup.sql"), db2.machine.path("/root/backup.sql")).unwrap();
+    // The logs to replay have two primaries.
+    writer.wait_for_acknowledged(20).await;
+    let first = none_refused(writer).await;
+    db1.machine.once_allowed("mysql-ha-agent promote db2");
+    let options = support::WriterOptions { first_id: 1 << 32, stops_at_error: true, ..Default::default() };
+    let writer = support::Writer::at(std::net::SocketAddrV4::new([127, 0, 0, 1].into(), db2.mysql.port), options);
+    writer.wait_for_acknowledged(20).await;
+    db2.ask("DROP TABLE app.t; CREATE TABLE app.later (id INT PRIMARY KEY)");
+    let second = until_refused(writer).await;
+
+    let (_, refusal) = db2.machine.try_shell("mysql-ha-agent init --restore; echo exit $?");
+    assert!(refusal.contains("exit 5") && refusal.contains("mysql-ha-agent fence"), "{refusal}");
+    run(db2, &documented::STOP_WRITES.text());
+    // This member misses the whole restore.
+    run(db3, "systemctl stop mysql-ha-agent mysql-ha-guard mysql");
+    let found = run(db2, &documented::FIND_TRANSACTION.text());
+    let gtid = found.split('\'').nth(1).expect("the output has a GTID");
+    let plan = run(db2, &documented::REPLAY.text().replace("UUID:NUMBER", gtid));
+    assert!(plan.contains(&format!("({gtid}-")), "{plan}");
+    for _ in 0..2 {
+        println!("{}", run(db2, &documented::GO_BACK.text()));
+    }
+    run(db3, "systemctl start mysql mysql-ha-guard mysql-ha-agent");
+    db2.ask("INSERT INTO app.t (id) VALUES (1 << 50)");
+    for host in [db1, db3] {
+        let name = host.machine.shell("hostname");
+        let is_reported = format!("mysql-ha-agent status | grep \"{name}.*no longer match\"");
+        wait_for("the member is detached", || host.machine.attempt(&is_reported));
+        println!("{}", host.machine.try_shell("mysql-ha-agent status").1);
+        assert!(!host.machine.try_shell("mysql-ha-agent rejoin").0);
+        host.machine.once_allowed("mysql-ha-agent rejoin --clone");
+    }
+    is_ready(db2);
+    run(db2, "mysql-ha-agent history | grep restored && systemctl kill --signal KILL mysql");
+    wait_for("it has failed over", || db1.machine.attempt("mysql-ha-agent history | grep mysql_down"));
+    for host in [db1, db2, db3] {
+        [&first, &second].into_iter().for_each(|written| has_rows(host, written));
+        assert_eq!(host.ask("SHOW TABLES FROM app; SELECT COUNT(*) FROM app.t WHERE id = 1 << 50"), "t\n1");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn backups_start_new_clusters() {
+    let zookeeper = zookeeper::Server::start().await;
+    let [db1, _db2, db3] = &cluster(&zookeeper);
+    add_event(db1);
+    // The new hosts' root needs this plugin, which the dump then lacks.
+    run(db3, "mysql-ha-agent maintenance on && systemctl stop mysql-ha-agent mysql-ha-guard");
+    db3.ask(
+        "SET sql_log_bin=0; SET GLOBAL super_read_only=OFF; ALTER USER root@localhost IDENTIFIED WITH \
+         caching_sha2_password BY \"\"; UNINSTALL PLUGIN auth_socket; SET GLOBAL super_read_only=ON",
+    );
+    // An adopted replica loads the clone plugin at its next start.
+    run(db3, "systemctl restart mysql && systemctl start mysql-ha-guard mysql-ha-agent");
+    db3.machine.once_allowed("mysql-ha-agent maintenance off");
+    let earlier = none_refused(db1.mysql.start_writer().await).await;
+    let options = support::WriterOptions { first_id: 1 << 32, rate: Some(20), ..Default::default() };
+    let writer = support::Writer::at(std::net::SocketAddrV4::new([127, 0, 0, 1].into(), db1.mysql.port), options);
+    let epoch = crate::epoch(&db1.machine);
+    run(db3, &documented::BACKUP.text());
+    run(db3, "install -d -o mysql /var/copies && mysql --execute \"CLONE LOCAL DATA DIRECTORY '/var/copies/one'\"");
+
+    for kind in ["dump", "directory"] {
+        let first = Host::debian("db1", &with_gtids(11));
+        let script = if kind == "dump" {
+            std::fs::copy(db3.machine.path("/root/backup.sql"), first.machine.path("/root/backup.sql")).unwrap();
+            documented::LOAD_DUMP.text()
+        } else {
+            first.machine.shell("systemctl stop mysql && rm -r /var/lib/mysql");
+            let [from, to] = [db3.machine.path("/var/copies/one"), first.machine.path("/var/lib/mysql")];
+            crate::machine::must(std::process::Command::new("cp").arg("-a").args([from, to]));
+            documented::START_COPY.text().replace("PASSWORD", "")
+        };
+        run(&first, &script);
+        first.init(&documented::INIT_COPY.text().replace("staging", kind), &zookeeper);
+        let second = Host::debian("db2", &with_gtids(12));
+        second.join(&first, &documented::BOOTSTRAP.init_commands()[1], &zookeeper);
+        is_ready(&first);
+        has_rows(&second, &earlier);
+        second.switches_over();
+        assert_eq!(second.ask("SELECT STATUS FROM information_schema.EVENTS"), "DISABLED");
+    }
+    has_rows(db3, &none_refused(writer).await);
+    assert_eq!(crate::epoch(&db1.machine), epoch);
+    is_ready(db1);
+}
