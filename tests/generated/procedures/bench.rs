@@ -125,7 +125,7 @@ impl Bench {
             self.procedure.restore(self).await;
             self.reach_readiness().await;
             self.assert_logins().await;
-            let was_asked = ["promote", "maintenance on"].iter().any(|it| self.has_run(noted, it));
+            let was_asked = ["promote", "maintenance on", "fence"].iter().any(|it| self.has_run(noted, it));
             assert!(was_asked || epoch.is_null() || self.status().await["epoch"] == epoch, "an unasked role change");
             writer.wait_for_acknowledged(1).await;
             let (written, probed) = tokio::join!(writer.stop(), probe.stop());
@@ -154,7 +154,8 @@ impl Bench {
                     assert_eq!(code, 0, "the {kind:?} on {} has exited", host.name);
                 }
                 if !host.is_running(Kind::Mysqld) && self.down.get() != Some(host.name.as_str()) {
-                    let is_expected = ["rejoin --clone", "kill mysqld"].map(|it| format!("{} {it}", host.name));
+                    let is_expected = ["rejoin --clone", "init --join FILE --clone", "kill mysqld"]
+                        .map(|it| format!("{} {it}", host.name));
                     assert!(is_expected.iter().any(|it| self.has_run(0, it)), "mysqld on {} has exited", host.name);
                     self.note(&format!("starting mysqld on {}", host.name));
                     self.cluster.may_start(&host.name).await;
@@ -212,7 +213,7 @@ impl Bench {
         if !args.starts_with("init") {
             return args.to_owned();
         }
-        if self.procedure.name != "init" {
+        if !self.procedure.name.starts_with("init") {
             return format!("{args} --defaults-file /dev/null");
         }
         let new_cluster = format!(
@@ -271,6 +272,12 @@ impl Bench {
         self.note(&format!("$ {name} kill mysqld"));
         self.down.set(Some(name));
         self.cluster.host(name).kill(Kind::Mysqld);
+    }
+
+    pub(crate) async fn restart_mysqld(&self, name: &'static str) {
+        self.keep_down(name);
+        self.cluster.start_mysqld(name).await;
+        self.down.set(None);
     }
 
     /// Waits until a replica has applied what db1 has.
@@ -337,14 +344,21 @@ impl Bench {
 
     /// Checks that none of these passwords works any longer.
     pub(crate) async fn rejects(&self, old: &Secrets) -> Result<(), String> {
+        self.rejects_accounts(old).await?;
+        ensure(old.tree.is_denied("lease").await, "the old ZooKeeper password works")
+    }
+
+    pub(crate) async fn rejects_accounts(&self, old: &Secrets) -> Result<(), String> {
         for account in &old.accounts {
             let tls = SslOpts::default().with_danger_accept_invalid_certs(true);
             match log_in(&self.cluster.hosts[0], account, Some(tls)).await {
                 Err(mysql_async::Error::Server(error)) if error.code == ACCESS_DENIED => {}
+                // MySQL offers a random plugin for an account that does not exist.
+                Err(mysql_async::Error::Driver(mysql_async::DriverError::UnknownAuthPlugin { .. })) => {}
                 other => return Err(format!("the old password of {} is not denied: {other:?}", account.0)),
             }
         }
-        ensure(old.tree.is_denied("lease").await, "the old ZooKeeper password works")
+        Ok(())
     }
 }
 

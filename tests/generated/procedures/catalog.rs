@@ -18,6 +18,10 @@ pub(crate) struct Procedure {
 #[derive(Clone, Copy, PartialEq)]
 enum Goal {
     Initialized,
+    /// db1 has the data, the accounts and the state of a former cluster, and starts a new one.
+    Copied,
+    /// db1's data has replaced the cluster's.
+    Restored,
     /// The accounts that were broken on this host, and on its replicas, work again.
     Repaired(&'static str),
     Rotated,
@@ -32,12 +36,27 @@ enum Goal {
     Removed,
 }
 
+const EVENT: &str = "CREATE EVENT app.hourly ON SCHEDULE EVERY 1 HOUR DO DO 1";
+
 pub(crate) const PROCEDURES: &[Procedure] = &[
     Procedure {
         name: "init",
         goal: Goal::Initialized,
         commands: &["db1 init NEW_CLUSTER --tls", "db2 init --join FILE", "db3 init --join FILE"],
         mistakes: &["db2 init NEW_CLUSTER --tls", "db3 init --join FILE", "db1 init --join FILE", "db1 init"],
+    },
+    Procedure {
+        name: "init-backup",
+        goal: Goal::Copied,
+        // Without systemd, the first run ends before the agent starts.
+        commands: &["db1 init NEW_CLUSTER --tls --bootstrap", "db1 init --bootstrap"],
+        mistakes: &["db1 init", "db1 init --restore", "db1 init NEW_CLUSTER --tls"],
+    },
+    Procedure {
+        name: "restore",
+        goal: Goal::Restored,
+        commands: &["db1 init --restore", "db1 init --restore"],
+        mistakes: &["db1 init", "db2 init --restore", "db2 rejoin --clone", "db1 init --bootstrap"],
     },
     Procedure {
         name: "repair",
@@ -174,7 +193,7 @@ impl Procedure {
     }
 
     pub(crate) fn starts_locked_out(&self) -> bool {
-        matches!(self.goal, Goal::Repaired(_))
+        matches!(self.goal, Goal::Repaired(_) | Goal::Copied | Goal::Restored)
     }
 
     /// Takes a new or restored cluster to where the procedure starts.
@@ -203,6 +222,36 @@ impl Procedure {
                 bench.change_locally(name, &["SET sql_log_bin=0", "ALTER USER agent IDENTIFIED BY 'x'"]).await;
                 let is_denied = |status: &Value| status["problems"].to_string().contains("denied");
                 bench.await_status("the agent is denied", is_denied).await;
+            }
+            Goal::Copied => {
+                host("db1").execute(&[EVENT]).await;
+                for name in ["db2", "db3"] {
+                    bench.await_replica(name).await;
+                }
+                bench.run("db1 pause").await.expect_code(0);
+                bench.run("db1 fence").await.expect_code(0);
+                for host in &bench.cluster.hosts {
+                    bench.stop_services(&host.name).await;
+                    host.execute(&["STOP REPLICA"]).await;
+                    host.run(&[
+                        "sh",
+                        "-c",
+                        "cd \"$0\" && rm -f agent.yaml agent.secrets agent.ca.pem",
+                        &host.folder.display().to_string(),
+                    ]);
+                }
+                // A source lists its former replicas until it next writes.
+                bench.restart_mysqld("db1").await;
+            }
+            Goal::Restored => {
+                host("db1").execute(&[EVENT]).await;
+                bench.run("db1 pause").await.expect_code(0);
+                bench.run("db1 fence").await.expect_code(0);
+                bench.stop_services("db1").await;
+                let old = ["SET sql_log_bin=0", "SET GLOBAL super_read_only=OFF", "ALTER USER agent IDENTIFIED BY 'x'"];
+                host("db1").execute(&old).await;
+                std::fs::remove_file(host("db1").data_directory().join("auto.cnf")).expect("the file exists");
+                bench.restart_mysqld("db1").await;
             }
             Goal::InService => drop(bench.run("db3 maintenance on").await.expect_code(0)),
             Goal::FailedOver => {
@@ -245,6 +294,16 @@ impl Procedure {
         let has_state = |name, state| ensure(member(name).is_some_and(|it| it["state"] == state), "a state differs");
         match self.goal {
             Goal::Initialized => has_state("db2", "READ").and(has_state("db3", "READ")),
+            Goal::Copied | Goal::Restored => {
+                let db1 = bench.cluster.host("db1");
+                has_state("db1", "READ_WRITE")?;
+                let sql = "SELECT MIN(STATUS = 'DISABLED') AND @@event_scheduler = 'ON' FROM information_schema.EVENTS";
+                ensure(db1.value(sql).await, "the event runs, or could not be enabled")?;
+                match self.goal {
+                    Goal::Copied => bench.rejects_accounts(&old[1]).await,
+                    _ => ensure(status["topology"]["reason"] == "restored", "the restore is not recorded"),
+                }
+            }
             Goal::Rotated => {
                 for (host, old) in bench.cluster.hosts.iter().zip(old) {
                     ensure(!host.folder.join("agent.secrets.new").exists(), "agent.secrets.new remains")?;
@@ -285,6 +344,14 @@ impl Procedure {
             let account =
                 ["CREATE USER repl_db3 IDENTIFIED BY 'repl-secret'", "GRANT REPLICATION SLAVE ON *.* TO repl_db3"];
             bench.cluster.writable_host().await.execute(&account).await;
+        }
+        if matches!(self.goal, Goal::Copied | Goal::Restored) {
+            bench.cluster.host("db1").execute(&["DROP EVENT app.hourly"]).await;
+        }
+        for name in ["db2", "db3"].iter().filter(|_| self.goal == Goal::Copied) {
+            let command = format!("{name} init --join FILE --clone");
+            assert!(bench.has_succeeded(&command, &bench.run(&command).await).await, "`{command}` fails");
+            bench.run(&command).await.expect_code(0);
         }
         bench.down.set(None);
         if matches!(self.goal, Goal::Left | Goal::Dissolved | Goal::Removed) {

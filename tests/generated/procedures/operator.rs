@@ -91,7 +91,15 @@ impl Bench {
             member["state"] == "READ" && has_own_account && (acknowledges || self.cluster.hosts.len() == 2)
         };
         let replicas = self.cluster.hosts.len() - 1;
-        let is_at_rest = |it: &Value| is_ready(it) && items(it, "members").filter(serves).count() == replicas;
+        // After a switchover, a replica's record may still describe its former source.
+        let is_attached = |status: &Value, member: &Value| {
+            let primary = &status["topology"]["members"][status["primary"].as_str().unwrap_or_default()];
+            let source = &member["agent"]["server"]["source"];
+            source["server_uuid"] == primary["server_uuid"] && source["io_running"] == true
+        };
+        let is_at_rest = |it: &Value| {
+            is_ready(it) && items(it, "members").filter(serves).filter(|one| is_attached(it, one)).count() == replicas
+        };
         self.follow_status_until("a cluster at rest", is_at_rest).await;
         if self.status().await["primary"] != "db1" {
             self.run("db1 promote db1").await.expect_code(0);
