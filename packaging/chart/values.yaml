@@ -26,6 +26,19 @@ mysql:
   # The time for a switchover and a clean shutdown.
   terminationGracePeriodSeconds: 300
 
+# Starts a new cluster from a backup: `dump` or `volumes`. See docs/guides/backup.md.
+restore: ""
+
+# A CronJob that dumps a replica into the volume claim NAME-backups.
+backup:
+  enabled: false
+  schedule: "0 3 * * *"
+  # The number of dumps to keep. The volume must hold one more.
+  keep: 7
+  storage: {size: 10Gi, className: ""}
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+
 # A Secret with root-password, agent-password, replication-password and zookeeper-password. Generated if empty.
 existingSecret: ""
 

@@ -8,6 +8,8 @@ x-member: &member
   image: ${MYSQL_IMAGE:-mysql:${MYSQL_VERSION:-8.4}}
   entrypoint: [/opt/mysql-ha/entrypoint, member]
   command: []
+  # `dump` or `volumes` starts a new cluster from a backup. See docs/guides/backup.md.
+  environment: {MYSQL_HA_RESTORE: "${RESTORE-}"}
   # mysqld must not be process 1, which fencing could not kill.
   init: true
   # Lets root inspect a process of the user mysql.

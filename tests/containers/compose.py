@@ -2,8 +2,9 @@
 
 import json
 import os
+import tempfile
 
-from harness import MYSQL_VERSION, TOP, Members, await_initialisation, run, spawn, wait_for
+from harness import MYSQL_VERSION, TOP, Members, add_event, assert_restored, await_initialisation, documented, rows, run, spawn, wait_for
 
 
 class Cluster(Members):
@@ -66,4 +67,40 @@ def everything_stops_and_starts(cluster):
     cluster.compose("up", "--detach")
 
 
+def shell(script, directory):
+    compose = f"docker-compose -f {TOP}/packaging/compose/compose.yaml"
+    run("bash", "-ec", script.replace("docker compose", compose), cwd=directory)
+
+
+def a_dump_starts_a_new_project(cluster):
+    add_event(cluster)
+    cluster.settle()
+    earlier = rows(cluster)
+    with tempfile.TemporaryDirectory() as directory:
+        shell(documented("entrypoint dump"), directory)
+        cluster.compose("down", "--volumes", "--timeout=0")
+        up, load = documented("RESTORE=dump").splitlines()
+        shell(up, directory)
+        shell(f"head -n -3 backup.sql > part.sql; {load.replace('backup.sql', 'part.sql')} 2>&1 | grep 'load it again'", directory)
+        shell(load, directory)
+        cluster.settle()
+        shell(f"{load} 2>&1 | grep 'has data already'", directory)
+    assert_restored(cluster, earlier)
+
+
+def a_data_directory_starts_a_new_project(cluster):
+    add_event(cluster)
+    earlier = rows(cluster)
+    if cluster.primary() == "db1":
+        cluster.agent("promote", "db3")
+    cluster.settle()
+    cluster.compose("down", "--timeout=0")
+    run("podman", "volume", "rm", *[name for name in run("podman", "volume", "ls", "--quiet").split() if name != "mysql-ha_db1"])
+    os.environ["RESTORE"] = "volumes"
+    cluster.compose("up", "--detach")
+    assert_restored(cluster, earlier)
+
+
+REPLACE_THE_CLUSTER = [a_dump_starts_a_new_project, a_data_directory_starts_a_new_project]
 CASES = [a_killed_mysqld_fails_over, a_stopped_primary_switches_over, an_empty_first_volume_is_cloned, everything_stops_and_starts]
+CASES += REPLACE_THE_CLUSTER

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import threading
 import time
@@ -36,6 +37,37 @@ def wait_for(what, condition, limit=300):
             result = error
         assert time.monotonic() < deadline, f"timed out waiting until {what}: {result}"
         time.sleep(1)
+
+
+def documented(part):
+    """Returns the only block of commands in the backup guide that contains `part`."""
+    blocks = re.findall(r"```console\n(.*?)```", (TOP / "docs/guides/backup.md").read_text(), re.S)
+    (block,) = [block for block in blocks if part in block]
+    return block
+
+
+def add_event(cluster):
+    with cluster.root(cluster.writes) as root:
+        query(root, "CREATE EVENT IF NOT EXISTS app.hourly ON SCHEDULE EVERY 1 HOUR DO DO 1")
+
+
+def rows(cluster):
+    with wait_for("root can log in", lambda: cluster.root(cluster.writes)) as root:
+        return {row for row, in query(root, "SELECT id FROM app.t")}
+
+
+def assert_restored(copy, earlier):
+    """Checks a cluster that has started from a backup with the rows `earlier`, and fails it over."""
+    copy.settle()
+    assert earlier and earlier <= rows(copy)
+    copy.agent("verify")
+    workload = Workload(copy)
+    copy.kill(copy.primary(), "mysqld *")
+    wait_for("it has failed over", lambda: copy.causes()[-1] == "mysql_down")
+    copy.settle()
+    workload.verify()
+    with copy.root(copy.writes) as root:
+        assert query(root, "SELECT STATUS, @@event_scheduler FROM information_schema.EVENTS") == (("DISABLED", "ON"),)
 
 
 def await_initialisation():

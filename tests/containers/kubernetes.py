@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 
 import node
-from harness import MYSQL_VERSION, TOP, Members, await_initialisation, query, run, wait_for
+from harness import MYSQL_VERSION, TOP, Members, add_event, assert_restored, await_initialisation, documented, query, rows, run, wait_for
 
 # One small node runs everything.
 VALUES = {
@@ -23,6 +23,8 @@ def kubectl(*arguments, **options):
 
 
 class Cluster(Members):
+    name = "orders"
+
     def install(self):
         node.start()
         kubectl("label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
@@ -38,7 +40,7 @@ class Cluster(Members):
         return kubectl("exec", member, "--", *command)
 
     def pods(self):
-        pods = json.loads(kubectl("get", "pods", "-l=app.kubernetes.io/component=mysql", "-o=json"))["items"]
+        pods = json.loads(kubectl("get", "pods", f"-l=app.kubernetes.io/component=mysql,app.kubernetes.io/instance={self.name}", "-o=json"))["items"]
         return {pod["metadata"]["name"]: pod for pod in pods}
 
     def addresses(self):
@@ -176,6 +178,65 @@ def an_empty_pod_0_does_not_lead_after_zookeeper_is_lost(cluster):
     cluster.agent("bootstrap", on="orders-1")
 
 
+class Copy(Cluster):
+    """Another release, which uses the ZooKeeper of the first."""
+
+    def __init__(self, name):
+        self.name, self.members = name, [f"{name}-{number}" for number in range(3)]
+        hosts = [f"orders-zookeeper-{number}.orders-zookeeper:2181" for number in range(3)]
+        self.values = node.write(f"{name}.yaml", {**VALUES, "zookeeper": {"hosts": hosts}, "router": {"replicas": 1}})
+
+    def check(self, earlier):
+        self.writes = (kubectl("get", f"service/{self.name}-writes", "-o=jsonpath={.spec.clusterIP}"), 3306)
+        assert_restored(self, earlier)
+        run("helm", "uninstall", self.name)
+        kubectl("delete", "pods", f"-l=app.kubernetes.io/instance={self.name}", "--now")
+
+
+def follow_guide(part):
+    script = documented(part).replace("mysql:8.4", f"localhost/mysql:{MYSQL_VERSION}").replace("packaging/", f"{TOP}/packaging/")
+    run("bash", "-ec", script.replace("keep: 7", "keep: 1").replace("helm upgrade", "helm upgrade --force-conflicts"), cwd=node.STATE)
+
+
+def a_scheduled_dump_starts_another_release(cluster):
+    add_event(cluster)
+    before, earlier = cluster.causes(), rows(cluster)
+    node.write("orders.yaml", "".join(f"{key}: {json.dumps(value)}\n" for key, value in VALUES.items()))
+    follow_guide("schedule:")
+    for job in ["first", "second"]:
+        kubectl("create", "job", job, "--from=cronjob/orders-backup")
+        kubectl("wait", "--for=condition=Complete", f"job/{job}", "--timeout=3m")
+    log = kubectl("logs", "job/second")
+    assert "dumping" in log and f"dumping {cluster.primary()}." not in log and log.count("removed") == 1, log
+    kubectl("delete", "jobs", "--all")
+    follow_guide("kind: Pod")
+    copy = Copy("staging")
+    follow_guide("restore=dump")
+    copy.check(earlier)
+    assert cluster.causes() == before
+
+
+def copied_volumes_start_another_release(cluster):
+    add_event(cluster)
+    before, earlier, primary = cluster.causes(), rows(cluster), cluster.primary()
+    volumes = json.loads(kubectl("get", "pv", "-o=json"))["items"]
+    free = [it["metadata"]["name"] for it in volumes if it["status"]["phase"] == "Available"]
+    for number, member in enumerate([next(name for name in cluster.members if name != primary), primary]):
+        source = kubectl("get", f"pvc/data-{member}", "-o=jsonpath={.spec.volumeName}")
+        mysqld = next(pid for pid, line in processes_of(member).items() if line.startswith("mysqld\0"))
+        os.kill(mysqld, signal.SIGSTOP)
+        # The agent may rename a file meanwhile.
+        run("cp", "-aT", node.STATE / source, node.STATE / free[number], check=False)
+        os.kill(mysqld, signal.SIGCONT)
+        spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}}, "volumeName": free[number]}
+        claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": f"data-copy-{number}"}, "spec": spec}
+        kubectl("create", "-f", node.write("claim.json", claim))
+    copy = Copy("copy")
+    run("helm", "install", "copy", TOP / "packaging/chart", "--values", copy.values, "--set=restore=volumes")
+    copy.check(earlier)
+    assert cluster.causes() == before
+
+
 CASES = [
     the_subcommands_work_through_exec,
     a_deleted_primary_switches_over_and_returns_with_a_new_address,
@@ -185,6 +246,8 @@ CASES = [
     the_guard_kills_a_frozen_mysqld_without_an_agent,
     an_upgrade_of_the_chart_only_switches_over,
     a_killed_pod_fails_over,
+    a_scheduled_dump_starts_another_release,
+    copied_volumes_start_another_release,
     everything_stops_and_starts,
     it_scales_to_five_and_back,
     an_empty_pod_0_does_not_lead_after_zookeeper_is_lost,

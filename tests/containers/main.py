@@ -28,6 +28,11 @@ def main(kind, *wanted):
         print(f"setup: ok, {time.monotonic() - since:.0f} s")
         for case in cases:
             since, workload = time.monotonic(), Workload(cluster)
+            if case in getattr(module, "REPLACE_THE_CLUSTER", []):
+                workload.verify()
+                case(cluster)
+                print(f"{case.__name__}: ok, {time.monotonic() - since:.0f} s")
+                continue
             case(cluster)
             cluster.settle()
             print(f"{case.__name__}: ok, {workload.verify()}, {time.monotonic() - since:.0f} s")

@@ -10,6 +10,10 @@
 - {name: run, subPath: agent, mountPath: /run/mysql-ha-agent}
 - {name: config, mountPath: /etc/mysql-ha-agent}
 {{- end }}
+{{- define "memberEnv" -}}
+- {name: MYSQL_HA_DOMAIN, value: .{{ .Release.Name }}.{{ include "domain" . }}}
+- {name: MYSQL_HA_RESTORE, value: {{ .Values.restore | default "" | quote }}}
+{{- end }}
 {{- define "setupMounts" -}}
 - {name: settings, mountPath: /etc/mysql-ha}
 - {name: options, mountPath: /etc/mysql/conf.d}
@@ -80,6 +84,9 @@ spec:
               chmod -R go-w /volumes/data/agent /volumes/run/agent
               entrypoint install /volumes/kit
               entrypoint configure
+          env:
+            - {name: MYSQL_HA_VOLUME, value: /volumes/data}
+            {{- include "memberEnv" . | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /volumes/data}
             - {name: run, mountPath: /volumes/run}
@@ -112,7 +119,7 @@ spec:
           command: [/opt/mysql-ha/entrypoint, server]
           {{- include "unprivileged" . | nindent 10 }}
           env:
-            - {name: MYSQL_HA_DOMAIN, value: .{{ .Release.Name }}.{{ include "domain" . }}}
+            {{- include "memberEnv" . | nindent 12 }}
             - {name: MYSQL_HA_ACCOUNTS, value: "{{ range until 9 }}{{ $.Release.Name }}-{{ . }} {{ end }}"}
           ports: [{name: mysql, containerPort: 3306}]
           resources: {{ toJson .Values.mysql.resources }}
