@@ -334,8 +334,8 @@ tests:
   - name: a certificate has 59 days left
     interval: 15s
     input_series:
-      - {series: 'mysql_ha_certificate_expiry_timestamp_seconds{cluster="orders",instance="db1"}', values: '5097600x40'}
-      - {series: 'mysql_ha_certificate_expiry_timestamp_seconds{cluster="orders",instance="db2"}', values: '5270400x40'}
+      - {series: 'mysql_ha_certificate_expiry_timestamp_seconds{cluster="orders",instance="db1"}', values: '1728000x40'}
+      - {series: 'mysql_ha_certificate_expiry_timestamp_seconds{cluster="orders",instance="db2"}', values: '1900800x40'}
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertname="MysqlHaCertificateExpires",alertstate="firing"})
         eval_time: 6m

@@ -206,11 +206,11 @@ groups:
           action: Enlarge the disk, or purge binary logs that every member has applied.
           runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#disk-space-is-low
       - alert: MysqlHaCertificateExpires
-        expr: mysql_ha_certificate_expiry_timestamp_seconds - time() < 60 * 86400
+        expr: mysql_ha_certificate_expiry_timestamp_seconds - time() < 21 * 86400
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The certificate of MySQL on {{ $labels.instance }} has less than 60 days left.
+          summary: The certificate of MySQL on {{ $labels.instance }} has less than 21 days left.
           action: Run mysql-ha-agent rotate --only certificates, or renew your own certificate.
           runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#certificate-expires
       - alert: MysqlHaPausedForLong

@@ -11,6 +11,7 @@ use super::cluster::coordination::{Coordination, logins};
 use super::cluster::renewal::{mirror, watch_guard};
 use super::context::TaskContext;
 use super::control_loop::ControlLoop;
+use super::effects::certificate::watch_certificate;
 use super::effects::events::record_disabled_events;
 use super::effects::executors::MysqlExecutor;
 use super::effects::fencer::{Fencer, on_panic};
@@ -274,6 +275,7 @@ impl Startup {
         let flow_control = (!observes).then(|| tokio::spawn(apply_delay(ctx.clone())));
         tokio::spawn(watch_disk_space(shared.server.clone()));
         tokio::spawn(watch_remote(ctx.clone(), configs.clone()));
+        tokio::spawn(watch_certificate(ctx.clone(), configs.clone()));
         tokio::spawn(rehearse(ctx.clone(), configs));
         tokio::spawn(Watcher::new(ctx.clone(), watermarks).run());
         tokio::spawn(mysql.clone().keep_open());

@@ -9,14 +9,11 @@ use crate::config::sections::Auth;
 use crate::config::{Config, SecretOrigin};
 use crate::local_server::directories::trusted_directories;
 use crate::local_server::target::files;
-use crate::mysql::admin::rotation::certificate_expiry;
 use crate::mysql::connection::LazyConnection;
+use crate::mysql::probe::certificate::Loaded;
 use crate::operations::session::Tree;
 use crate::os::files::private::foreign_parent;
 use mysql_ha_core::findings;
-
-/// `MysqlHaCertificateExpires` has the same threshold.
-const EXPIRY_WARNING_DAYS: i64 = 60;
 
 /// Runs the rules that need no server.
 pub(super) fn host(config: &Config, path: &Path, report: &mut Report) {
@@ -30,16 +27,13 @@ pub(super) fn host(config: &Config, path: &Path, report: &mut Report) {
 
 /// Warns before mysqld's certificate expires, if the members verify it.
 pub(super) async fn expiry(config: &Config, conn: &mut LazyConnection, report: &mut Report) {
-    let Some(expiry) = certificate_expiry(conn, QUERY_TIMEOUT).await.filter(|_| config.mysql.tls().is_some()) else {
-        return;
-    };
-    let days = (expiry.cast_signed() - jiff::Timestamp::now().as_second()).div_euclid(24 * 60 * 60);
-    let message = match days {
-        ..0 => "mysqld's certificate has expired".to_owned(),
-        days => format!("mysqld's certificate expires in {days} days"),
-    };
-    let hint = "run 'mysql-ha-agent rotate --only certificates', or renew your own certificate";
-    report.should("certificate-expiry", days >= EXPIRY_WARNING_DAYS, message, hint);
+    const RULE: &str = "certificate-expiry";
+    let Some(loaded) = Loaded::read(conn, QUERY_TIMEOUT).await.filter(|_| config.mysql.tls().is_some()) else { return };
+    let now = jiff::Timestamp::now().as_second();
+    match loaded.overdue(now) {
+        Some(finding) => report.found(RULE, Verdict::Warn, finding),
+        None => report.pass(RULE, format!("mysqld's certificate expires in {} days", (loaded.expiry() - now) / 86_400)),
+    }
 }
 
 /// Warns about world-readable files that hold secrets.

@@ -10,6 +10,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use crate::config::sections::Mysql;
+use crate::mysql::probe::certificate::Validity;
 
 /// In seconds.
 const DAY: i64 = 24 * 60 * 60;
@@ -54,14 +55,9 @@ fn set_validity(params: &mut CertificateParams, until: i64) {
     (params.not_before, params.not_after) = (at(Timestamp::now().as_second() - DAY), at(until));
 }
 
-/// Returns the Unix time at which one of our certificates expires, or `None` if that is after 2049.
+/// Returns the Unix time at which a certificate expires.
 fn expiry(certificate: &str) -> Option<i64> {
-    // The validity is a sequence of two UTCTime values of 13 bytes each.
-    let der = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
-    let validity = der.windows(32).find(|bytes| bytes.starts_with(&[0x30, 30, 0x17, 13]))?;
-    let time = std::str::from_utf8(&validity[19..31]).ok().filter(|time| time.is_ascii())?;
-    let (date, time) = time.split_at(6);
-    Some(format!("20{date}T{time}Z").parse::<Timestamp>().ok()?.as_second())
+    Validity::of_pem(certificate).map(|validity| validity.not_after)
 }
 
 /// Returns the common name of the issuer of one of our certificates. A standby's CA has the name of its source.

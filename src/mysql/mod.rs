@@ -13,7 +13,7 @@
 //! | `checksum` | digests of rows, definitions and accounts for `verify` |
 //! | [`fencing`] | makes the local server unable to commit |
 //! | [`actions`] | executes the controller's actions |
-//! | [`probe`] | health probes, the heartbeat and rehearsals |
+//! | [`probe`] | health probes, the heartbeat, rehearsals and the certificate |
 //!
 //! This module makes no decisions (see [`mysql_ha_core`]) and does not access ZooKeeper. It does not expose the MySQL
 //! client crate's types. It uses [`crate::os`] for the clock, state files and killing mysqld.

@@ -12,6 +12,7 @@ mod binlogs;
 mod blocked_appliers;
 mod busy;
 mod calm;
+mod certificates;
 mod channels;
 mod containment;
 mod crashes;

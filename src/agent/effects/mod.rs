@@ -1,5 +1,6 @@
 //! Tasks that carry out decisions: on MySQL, in ZooKeeper, on disk and through hooks and systemd.
 
+pub(crate) mod certificate;
 pub(crate) mod events;
 pub(crate) mod executors;
 pub mod fencer;

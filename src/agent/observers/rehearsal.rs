@@ -15,7 +15,6 @@ use crate::agent::context::TaskContext;
 use crate::agent::shared::{ServerCell, now};
 use crate::config::Config;
 use crate::mysql::admin::restored::{has_stale_login, is_loading_dump};
-use crate::mysql::admin::rotation::certificate_expiry;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, LazyConnection, Target};
 use crate::mysql::probe::rehearsal::{Failure, LocalServer, Login};
@@ -50,10 +49,6 @@ pub(crate) async fn rehearse(ctx: TaskContext, configs: watch::Receiver<Config>)
             denied_at = None;
         }
         let local = local.ok();
-        if local.is_some() {
-            let expiry = certificate_expiry(&mut conn, TIMEOUT).await;
-            server.update(|server| server.certificate_expiry = expiry);
-        }
         // The probes report why. Old results must not stand in for new ones.
         if std::mem::replace(&mut failed, local.is_none()) && failed {
             server.update(|server| server.rehearsals.iter_mut().for_each(|rehearsals| rehearsals.results.clear()));

@@ -2,7 +2,6 @@
 //! they belong on the primary.
 
 use std::path::Path;
-use std::time::Duration;
 
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT, Target, literal};
@@ -17,14 +16,6 @@ pub(crate) const ALLOW_REUSE: &str = "PASSWORD HISTORY 0 PASSWORD REUSE INTERVAL
 /// before the other members trust them, also not after a restart.
 pub(crate) fn file_name(rotation: &str, kind: &str) -> String {
     format!("mysql-ha-{rotation}-{kind}.pem")
-}
-
-/// Returns the Unix time at which the certificate in use expires, or `None` if there is none or the query fails.
-pub(crate) async fn certificate_expiry(conn: &mut LazyConnection, limit: Duration) -> Option<u64> {
-    const SQL: &str = "SELECT TIMESTAMPDIFF(SECOND, '1970-01-01', STR_TO_DATE(VALUE, '%b %e %H:%i:%s %Y GMT')) \
-         AS expiry FROM performance_schema.tls_channel_status \
-         WHERE CHANNEL = 'mysql_main' AND PROPERTY = 'Ssl_server_not_after'";
-    conn.row(SQL, limit).await.ok()?.number("expiry")
 }
 
 /// Loads a rotation's certificate for new connections, and persists it. Returns the data directory.

@@ -13,6 +13,7 @@
 //! Any commit counts, because those queued behind it only show `waiting for handler commit`.
 
 mod activity;
+pub(crate) mod certificate;
 pub(crate) mod rehearsal;
 
 use std::time::Duration;

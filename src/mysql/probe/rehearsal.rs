@@ -1,14 +1,12 @@
 //! Does toward another member what the IO thread would do after a failover, short of reading the binary log.
 
-use std::io::Read;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use mysql_async::SslOpts;
 use mysql_ha_topology::tls::files::Material;
-use rustix::fs::OFlags;
 
+use super::certificate::read_pem;
 use crate::mysql::admin::grants;
 use crate::mysql::connection::error::{MysqlError, code};
 use crate::mysql::connection::queries::Queries;
@@ -23,9 +21,6 @@ const ACCOUNT_CHANGES: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_a
 
 /// The privileges that only a role change uses. The probes prove the others.
 const ROLE_CHANGE: [&str; 3] = ["REPLICATION_SLAVE_ADMIN", "SYSTEM_VARIABLES_ADMIN", "CONNECTION_ADMIN"];
-
-/// The largest certificate or key file that is read.
-const MAX_PEM_BYTES: u64 = 1 << 20;
 
 /// The local server's side of a rehearsal.
 #[derive(Debug)]
@@ -129,16 +124,9 @@ impl LocalServer {
         Some(Login { tls: Some(options), checks_name: self.option("SOURCE_SSL_VERIFY_SERVER_CERT") == Some("YES") })
     }
 
-    /// Reads a file that the channel names. It may be a FIFO or a device.
+    /// Reads a file that the channel names.
     async fn pem(&self, name: &str) -> Option<String> {
-        let path = self.datadir.join(Path::new(name));
-        let read = move || {
-            let flags = OFlags::NONBLOCK.bits().cast_signed();
-            path.is_file().then_some(())?;
-            let file = std::fs::File::options().read(true).custom_flags(flags).open(path).ok()?;
-            std::io::read_to_string(file.take(MAX_PEM_BYTES)).ok()
-        };
-        tokio::task::spawn_blocking(read).await.ok()?
+        read_pem(&self.datadir.join(name)).await
     }
 }
 

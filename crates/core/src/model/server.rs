@@ -9,7 +9,7 @@ use super::fence::FenceStatus;
 use super::filtered::FilteredData;
 use super::gtid::GtidSet;
 use super::high_water_mark::HighWaterMark;
-use super::records::{DivergenceRecord, Rehearsals, Rotation, Stage};
+use super::records::{CertificateReport, DivergenceRecord, Rehearsals, Rotation, Stage};
 use super::rejoin::{CloneProgress, CloneRecord, RejoinRequest, RejoinResult};
 use super::remote::RemoteView;
 use super::results::ActionResults;
@@ -82,7 +82,9 @@ pub struct Server {
     pub fingerprints: BTreeSet<String>,
     /// The same for the guard.
     pub guard_fingerprints: BTreeSet<String>,
-    /// The Unix time at which mysqld's TLS certificate expires, if known.
+    /// What is wrong with mysqld's TLS certificate, if anything.
+    pub certificate: Option<CertificateReport>,
+    /// The Unix time at which that certificate or its CA expires, if known.
     pub certificate_expiry: Option<u64>,
     /// The mysqld process whose last heartbeat gained no GTID.
     pub unlogged_in: Option<String>,

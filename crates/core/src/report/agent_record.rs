@@ -160,6 +160,7 @@ fn server_record(
         last_seen_epoch: decision.and_then(|decision| decision.last_seen_epoch),
         last_primary_epoch: decision.and_then(|decision| decision.last_primary_epoch),
         rehearsals: server.rehearsals.clone(),
+        certificate: server.certificate.clone(),
     }
 }
 

@@ -191,6 +191,7 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
         .chain(rejoining)
         .chain(flow_control::describe(snapshot))
         .chain(in_service.iter().copied().filter_map(missing_guard))
+        .chain(members.iter().filter_map(|member| certificate(member, false)))
         .chain(partial_fast_takeover(&members))
         .chain(members.iter().filter_map(|member| unapplied_replica_keys(snapshot, member)))
         .chain(unmanaged_replicas(snapshot).map(String::from))
@@ -330,6 +331,7 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
         worst.into_iter().chain(findings::damaged_records(snapshot)).map(String::from).collect();
     problems.extend(old_server(snapshot).and_then(|report| report.problem.clone()));
     problems.extend(paused(snapshot));
+    problems.extend(members.iter().filter_map(|member| certificate(member, true)));
     problems.extend(mixed_modes(snapshot));
     problems.extend(mismatched_settings(snapshot));
     problems.extend(members.iter().filter_map(|member| invalid_source(snapshot, member)));
@@ -426,6 +428,12 @@ fn overdue_renewal(snapshot: &ClusterSnapshot, members: &[MemberStatus]) -> Opti
 fn missing_guard(member: &MemberStatus) -> Option<String> {
     let name = &member.name;
     (member.agent.as_ref()?.guard == Some(false)).then(|| findings::guard_missing(name).on(name).into())
+}
+
+/// Describes the member's certificate if it is a problem, or else if it deserves a warning.
+fn certificate(member: &MemberStatus, is_problem: bool) -> Option<String> {
+    let report = member.agent.as_ref()?.server.as_ref()?.certificate.as_ref()?;
+    (report.blocks_members == is_problem).then(|| format!("{}: {}", member.name, report.why))
 }
 
 fn invalid_source(snapshot: &ClusterSnapshot, member: &MemberStatus) -> Option<String> {

@@ -34,7 +34,7 @@ pub(super) async fn accept(client: &mut Stream, greeting: &Greeting, security: &
     client.send(&greeting.encode()).await?;
     let mut payload = client.receive_secret().await?;
     if (handshake::asked(&payload) & greeting.capabilities).contains(Capabilities::CLIENT_SSL) {
-        client.start_tls(security.accept()?).await?;
+        client.start_tls(security.accept().await?).await?;
         payload = client.receive_secret().await?;
     }
     handshake::check_features(handshake::asked(&payload) - greeting.capabilities).map_err(io::Error::other)?;

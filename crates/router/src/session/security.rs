@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use aws_lc_rs::encoding::AsDer;
 use aws_lc_rs::rsa::{self, OAEP_SHA1_MGF1SHA1};
@@ -31,7 +32,9 @@ pub struct SessionOptions {
 }
 
 pub(super) struct Security {
-    for_clients: Arc<ServerConfig>,
+    identity: Option<(PathBuf, PathBuf)>,
+    /// The configuration for clients, and the contents of the files that were last tried for it.
+    for_clients: Mutex<(Option<Identity>, Arc<ServerConfig>)>,
     rsa: rsa::OaepPrivateDecryptingKey,
     /// The RSA public key, as PEM.
     pub(super) public_key: String,
@@ -42,6 +45,12 @@ pub(super) struct Security {
 
 type Error = Box<dyn std::error::Error>;
 
+/// A certificate chain and its key, as PEM.
+type Identity = (String, Zeroizing<String>);
+
+/// A hung disk must not keep clients from logging in.
+const READ_TIMEOUT: Duration = Duration::from_millis(200);
+
 impl Security {
     pub(super) fn new(options: &SessionOptions) -> Result<Self, Error> {
         set_dumpable_behavior(DumpableBehavior::NotDumpable)
@@ -51,9 +60,8 @@ impl Security {
             tracing::warn!(event = "servers_unverified", "{risk}; hint: set mysql.tls.ca_file");
         }
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let for_clients = for_clients(Arc::clone(&provider), options.identity.as_ref()).map_err(|error| {
-            format!("route.tls: {error}; hint: use a PEM certificate and its key, readable by the router")
-        })?;
+        let identity = options.identity.as_ref().map(read_identity).transpose().map_err(unusable)?;
+        let for_clients = for_clients(identity.as_ref()).map_err(unusable)?;
         // The agent's client certificate is left out. It would satisfy REQUIRE X509 for every client.
         let ca = options.ca_file.clone().map(|file| Files::new("mysql.tls", file, None));
         ca.as_ref().map(Files::read).transpose()?;
@@ -65,7 +73,8 @@ impl Security {
         let key = rsa::PrivateDecryptingKey::generate(rsa::KeySize::Rsa2048)?;
         let public_key = pem::Pem::new("PUBLIC KEY", key.public_key().as_der()?.as_ref());
         Ok(Self {
-            for_clients: Arc::new(for_clients),
+            identity: options.identity.clone(),
+            for_clients: Mutex::new((identity, for_clients)),
             rsa: rsa::OaepPrivateDecryptingKey::new(key)?,
             public_key: pem::encode_config(&public_key, pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF)),
             ca,
@@ -77,8 +86,22 @@ impl Security {
         self.ca.is_some()
     }
 
-    pub(super) fn accept(&self) -> io::Result<Side> {
-        UnbufferedServerConnection::new(Arc::clone(&self.for_clients)).map(Side::Server).map_err(io::Error::other)
+    /// The certificate is read again, so that a renewal needs no restart.
+    pub(super) async fn accept(&self) -> io::Result<Side> {
+        let mut identity = None;
+        if let Some(paths) = self.identity.clone() {
+            let read = tokio::task::spawn_blocking(move || read_identity(&paths).ok());
+            identity = tokio::time::timeout(READ_TIMEOUT, read).await.ok().and_then(Result::ok).flatten();
+        }
+        let mut cached = crate::metrics::locked(&self.for_clients);
+        if identity.is_some() && identity != cached.0 {
+            match for_clients(identity.as_ref()).map_err(unusable) {
+                Ok(config) => cached.1 = config,
+                Err(why) => tracing::warn!(event = "tls_files", "keeping the previous certificate: {why}"),
+            }
+            cached.0 = identity;
+        }
+        UnbufferedServerConnection::new(Arc::clone(&cached.1)).map(Side::Server).map_err(io::Error::other)
     }
 
     /// `address` is `host:port`. The CA file is read again, so that a rotation needs no restart.
@@ -116,20 +139,29 @@ fn xor(bytes: &[u8], nonce: &[u8]) -> Zeroizing<Vec<u8>> {
     Zeroizing::new(bytes.iter().zip(nonce.iter().cycle()).map(|(byte, mask)| byte ^ mask).collect())
 }
 
-fn for_clients(provider: Arc<CryptoProvider>, identity: Option<&(PathBuf, PathBuf)>) -> Result<ServerConfig, Error> {
-    let in_file = |path: &PathBuf, error| format!("{}: {error}", path.display());
+fn unusable(error: Error) -> String {
+    format!("route.tls: {error}; hint: use a PEM certificate and its key, readable by the router")
+}
+
+fn read_identity((chain, key): &(PathBuf, PathBuf)) -> Result<Identity, Error> {
+    let read = |path: &PathBuf| std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()));
+    Ok((read(chain)?, Zeroizing::new(read(key)?)))
+}
+
+fn for_clients(identity: Option<&Identity>) -> Result<Arc<ServerConfig>, Error> {
     let (chain, key) = match identity {
         Some((chain, key)) => (
-            CertificateDer::pem_file_iter(chain).and_then(Iterator::collect).map_err(|error| in_file(chain, error))?,
-            PrivateKeyDer::from_pem_file(key).map_err(|error| in_file(key, error))?,
+            CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<_, _>>()?,
+            PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| format!("key_file: {error}"))?,
         ),
         None => {
             let signed = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
             (vec![signed.cert.der().clone()], PrivateKeyDer::Pkcs8(signed.signing_key.serialize_der().into()))
         }
     };
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    Ok(builder.with_no_client_auth().with_single_cert(chain, key)?)
+    Ok(Arc::new(builder.with_no_client_auth().with_single_cert(chain, key)?))
 }
 
 /// Accepts any certificate, as MySQL's clients do by default.

@@ -695,7 +695,7 @@ pub struct AgentRecord {
 /// One host's progress in a rotation of secrets (`docs/guides/tls.md#rotate-secrets`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rotation {
-    /// Names the rotation. It is not derived from any secret.
+    /// Names the rotation. With `rotate --to` it is a fingerprint of all passwords together.
     pub id: String,
     /// How far the host is.
     pub stage: Stage,
@@ -815,6 +815,18 @@ pub struct ServerRecord {
     /// Whether it could replicate from each other member. None in `observe` mode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rehearsals: Option<Rehearsals>,
+    /// What is wrong with its TLS certificate, if anything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate: Option<CertificateReport>,
+}
+
+/// A TLS certificate that expires soon, or whose replacement is unusable.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CertificateReport {
+    /// The description, with a hint.
+    pub why: String,
+    /// It has expired, and the members verify it.
+    pub blocks_members: bool,
 }
 
 /// A member's part in the rehearsals (`docs/reference/readiness.md#rehearsals`).
