@@ -466,6 +466,9 @@ pub struct Route {
     #[default(Some(Listen::Tcp(HostPort::loopback(6447))))]
     #[serde(with = "OrOff")]
     pub reads: Option<Listen>,
+    /// The listener for clients that read the binary log, or `None` for `off`.
+    #[serde(with = "OrOff")]
+    pub changes: Option<Listen>,
     /// How long a new connection is held while there is no server for it.
     #[default(Duration::from_secs(30))]
     #[serde(with = "Millis::<0, HOUR>")]

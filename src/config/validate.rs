@@ -69,7 +69,8 @@ pub(super) fn validate(config: &mut Config, file: &mut Reader<'_>, program: Prog
         timing(config, file);
         replication(config, file);
     }
-    if program == Program::Router && config.route.writes.is_none() && config.route.reads.is_none() {
+    let listeners = [&config.route.writes, &config.route.reads, &config.route.changes];
+    if program == Program::Router && listeners.iter().all(|listener| listener.is_none()) {
         file.error("route.writes", "and route.reads are both off", "enable at least one of them");
     }
     zookeeper_passwords(&mut config.zookeeper.auth, file);

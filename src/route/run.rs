@@ -116,6 +116,7 @@ fn router_options(route: &Route) -> Options {
     Options {
         writes: route.writes.as_ref().map(listen),
         reads: route.reads.as_ref().map(listen),
+        changes: route.changes.as_ref().map(listen),
         wait: route.wait,
         max_lag: route.max_lag,
         drain: route.drain,

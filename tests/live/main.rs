@@ -13,6 +13,7 @@ mod blocked_appliers;
 mod busy;
 mod calm;
 mod certificates;
+mod changes;
 mod channels;
 mod containment;
 mod crashes;

@@ -80,6 +80,7 @@
 //! - **ZooKeeper is lost.** The last snapshot stays in use, and its age is exposed. A rejected write only triggers a
 //!   refresh (`without_zookeeper_the_last_topology_stays`, `refused_write_refreshes_the_topology`).
 
+mod binlog_selector;
 mod connection;
 // Shared with the agent.
 #[doc(hidden)]
@@ -108,6 +109,7 @@ mod suspects;
 mod test_server;
 mod watcher;
 
+pub use binlog_selector::BinlogDsSelector;
 pub use connection::{Connection, Origin, Phase};
 pub use error::Error;
 pub use group::{GroupDataSource, Opening};

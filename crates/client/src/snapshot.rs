@@ -95,7 +95,7 @@ pub(super) struct Server {
     uuid: String,
     pub(super) state: DsState,
     /// The snapshot since which it has been continuously available.
-    available_since: u64,
+    pub(super) available_since: u64,
     /// The snapshot since which it has been the primary. A drain does not interrupt that. `None` for other servers.
     primary_since: Option<u64>,
     /// The snapshots of its last term as the primary that a switchover ended.

@@ -7,6 +7,7 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, select_all};
+use mysql_ha_topology::model::gtid::GtidSet;
 use mysql_ha_topology::model::records::{AgentRecord, Topology};
 use mysql_ha_topology::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use mysql_ha_topology::model::time::Moment;
@@ -169,6 +170,8 @@ struct Connectivity {
     /// Why `topology` is unreadable although ZooKeeper is connected.
     unreadable: Option<String>,
     lags: BTreeMap<String, Lag>,
+    /// What each server has applied, if lag is tracked.
+    executed: BTreeMap<String, GtidSet>,
 }
 
 /// A data source that forwards changes to its listeners.
@@ -209,6 +212,7 @@ impl ZkWatcher {
                 disconnected_since: start,
                 unreadable: None,
                 lags: BTreeMap::new(),
+                executed: BTreeMap::new(),
             };
             let cached = options.cached.clone().filter(|(last, _)| is_ours(last));
             let (cluster, viewer) = (tree.cluster().to_owned(), follow(&session, tree, now));
@@ -295,6 +299,10 @@ impl ZkWatcher {
         self.connectivity(|connectivity| {
             connectivity.lags.get(name).map(|lag| lag.at(connectivity.disconnected_since.unwrap_or_else(now)))
         })
+    }
+
+    pub(super) fn executed(&self, name: &str) -> Option<GtidSet> {
+        self.connectivity(|connectivity| connectivity.executed.get(name).cloned())
     }
 
     /// Describes the known state for an error message.
@@ -461,6 +469,8 @@ impl Site {
         state.stale_since = since(state.stale_since, cluster.is_usable() && unreadable.is_none());
         let name = |name| sites::member_name(state.site, &self.cluster, name);
         state.lags = cluster.agents.iter().filter_map(|(key, it)| Some((name(key), published_lag(it)?))).collect();
+        let servers = cluster.agents.iter().filter_map(|(key, it)| Some((name(key), it.record.server.as_ref()?)));
+        state.executed = servers.map(|(name, server)| (name, server.executed.clone())).collect();
         let before = std::mem::replace(&mut state.unreadable, unreadable.clone());
         if let Some(why) = unreadable.as_ref().filter(|_| unreadable != before) {
             let meanwhile =

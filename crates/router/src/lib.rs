@@ -13,6 +13,7 @@
 //! - While a primary drains for a switchover, its connections stay open and new ones wait.
 //! - A demoted primary gets no new statements. Pending responses are delivered within `route.drain`.
 //! - Read connections to the primary end in the same way, `route.drain` after a replica becomes available.
+//! - The port for binary log clients leads to a member of the sync set, and resets its connections when that changes.
 //! - A single active connection busy-polls for fast responses (`busy_poll`).
 //! - Without ZooKeeper, the last `topology` stays in use. With a [`TopologyCache`], it also survives a restart.
 //!

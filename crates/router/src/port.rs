@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mysql_ha_client::{DataSource, GroupDataSource, NamedDataSource};
+use mysql_ha_client::{DataSource, GroupDataSource, NamedDataSource, ZkWatcher};
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 
@@ -21,13 +21,15 @@ pub struct Options {
     pub writes: Option<Listen>,
     /// The listener for read-only connections.
     pub reads: Option<Listen>,
+    /// The listener for clients that read the binary log.
+    pub changes: Option<Listen>,
     /// How long a new connection is held while there is no server for it.
     pub wait: Duration,
     /// The lag above which a replica gets no new connections.
     pub max_lag: Option<Duration>,
     /// How long statements may keep running after a server becomes read-only.
     pub drain: Duration,
-    /// The maximum number of concurrent connections on both ports.
+    /// The maximum number of concurrent connections on all ports.
     pub max_connections: usize,
     /// Whether to send client addresses with the PROXY protocol.
     pub proxy_protocol: bool,
@@ -82,9 +84,12 @@ async fn remove_stale_socket(path: &Path) -> io::Result<()> {
 
 /// Routes each client to a server of `group`.
 pub(super) struct Port {
-    /// `writes` or `reads`.
+    /// `writes`, `reads` or `changes`.
     pub(super) name: &'static str,
     pub(super) writes: bool,
+    /// Whether it is the port for binary log clients.
+    pub(super) streams: bool,
+    pub(super) watcher: ZkWatcher,
     pub(super) listen: Listen,
     pub(super) group: GroupDataSource,
     /// Free connection slots, shared by all ports.
@@ -98,5 +103,12 @@ impl Port {
     pub(super) fn destinations(&self) -> Vec<String> {
         let names = self.group.servers().into_iter().map(|server| server.name().to_owned());
         names.filter(|name| self.group.still_gives(name)).collect()
+    }
+
+    /// Waits until a new `topology` rules out `server`.
+    pub(super) async fn withdraws(&self, server: &str) {
+        while let (true, changed) = self.watcher.observe(|| self.group.still_gives(server)) {
+            changed.await;
+        }
     }
 }

@@ -4,11 +4,12 @@ use std::future::pending;
 use std::pin::pin;
 use std::time::Duration;
 
-use mysql_ha_client::Origin;
-use tokio::time::{sleep, timeout};
+use mysql_ha_client::{NamedDataSource, Origin};
+use tokio::time::sleep;
 
 use super::busy_poll::BusyPoll;
 use super::metrics::PortMetrics;
+use super::port::Port;
 use super::socket::Socket;
 
 /// Forwards both ways until the server closes, the client aborts or the server is lost. A read connection to the
@@ -41,6 +42,26 @@ pub(super) async fn relay(client: &Socket, server: &Socket, origin: &Origin, dra
     tokio::select! {
         biased;
         () = origin.gone() => {}
-        _ = timeout(drain, responses) => {}
+        _ = responses => return,
+        () = sleep(drain) => {}
+    }
+    client.reset_on_close(true);
+}
+
+/// Forwards both ways for a binary log client, and stops at once if `port` no longer leads to the server.
+pub(super) async fn stream(client: &Socket, server: &Socket, origin: &Origin, port: &Port) {
+    // This also covers the end of the router's process.
+    client.reset_on_close(true);
+    let responses = async {
+        let _ = server.forward(client, &port.metrics.bytes_to_clients, || {}).await;
+        // A reset discards what has not been sent. A client that has got its last packet closes first.
+        sleep(port.options.drain).await;
+    };
+    tokio::select! {
+        biased;
+        () = origin.lost() => {}
+        () = port.withdraws(origin.server().name()) => {}
+        _ = client.forward(server, &port.metrics.bytes_to_servers, || {}) => {}
+        () = responses => {}
     }
 }

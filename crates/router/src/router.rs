@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use mysql_ha_client::{ActiveDsSelector, GroupDataSource, NamedDataSource, ReadingDsSelector, WatchOptions, ZkWatcher};
+use mysql_ha_client::{
+    ActiveDsSelector, BinlogDsSelector, GroupDataSource, NamedDataSource, ReadingDsSelector, WatchOptions, ZkWatcher,
+};
 use strum::VariantNames;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -25,6 +27,9 @@ use super::{proxied, relay};
 const REFUSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay after a failed `accept`. The usual cause is a lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// `route.wait` for binary log clients. Debezium stops for good when it is refused, so its own timeout decides.
+const STREAM_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The longest message, in bytes, that clients show in full.
 const MAX_MESSAGE_BYTES: usize = 500;
@@ -56,7 +61,7 @@ impl Router {
         sessions: Option<Arc<Sessions>>,
         tasks: &mut JoinSet<()>,
     ) -> Result<Self, BindError> {
-        if options.max_lag.is_some() {
+        if options.max_lag.is_some() || options.changes.is_some() {
             watching = watching.with_lag();
         }
         if let Some(cache) = &cache {
@@ -65,7 +70,10 @@ impl Router {
         let watcher = &ZkWatcher::start(watching);
         let slots = Arc::new(Semaphore::new(options.max_connections));
         let mut ports = Vec::new();
-        for (name, listen, writes) in [("writes", &options.writes, true), ("reads", &options.reads, false)] {
+        for (name, listen) in [("writes", &options.writes), ("reads", &options.reads), ("changes", &options.changes)] {
+            let (writes, streams) = (name == "writes", name == "changes");
+            // A binary log stream cannot move.
+            let sessions = sessions.clone().filter(|_| !streams);
             let Some(listen) = listen.clone() else { continue };
             let listener = Listener::bind(&listen).await.map_err(|error| {
                 let hint = if error.kind() == io::ErrorKind::NotFound {
@@ -82,10 +90,15 @@ impl Router {
             ["max_connections", "no_server"].iter().for_each(|reason| metrics.refused.with(reason, |_| ()));
             let reasons = Reason::VARIANTS.iter().filter(|_| sessions.is_some());
             reasons.for_each(|reason| metrics.sessions_closed.with(reason, |_| ()));
-            let group = if writes { primary(watcher) } else { replicas(watcher, options.max_lag, &metrics) };
+            let group = match (writes, streams) {
+                (true, _) => primary(watcher),
+                (_, true) => binlog_sources(watcher),
+                _ => replicas(watcher, options.max_lag, &metrics),
+            };
             let (group, slots) = (group.waiting_up_to(options.wait), Arc::clone(&slots));
-            let port = Arc::new(Port { name, writes, listen, group, slots, options: options.clone(), metrics });
-            tasks.spawn(Arc::clone(&port).serve(listener, sessions.clone()));
+            let (watcher, options) = (watcher.clone(), options.clone());
+            let port = Arc::new(Port { name, writes, streams, watcher, listen, group, slots, options, metrics });
+            tasks.spawn(Arc::clone(&port).serve(listener, sessions));
             ports.push(port);
         }
         if let Some(cache) = cache {
@@ -99,6 +112,10 @@ impl Router {
 
 fn primary(watcher: &ZkWatcher) -> GroupDataSource {
     GroupDataSource::new(watcher, Default::default(), ActiveDsSelector)
+}
+
+fn binlog_sources(watcher: &ZkWatcher) -> GroupDataSource {
+    GroupDataSource::new(watcher, Default::default(), BinlogDsSelector::new(watcher)).waiting_up_to(STREAM_WAIT)
 }
 
 fn replicas(watcher: &ZkWatcher, max_lag: Option<Duration>, metrics: &PortMetrics) -> GroupDataSource {
@@ -128,10 +145,11 @@ impl Port {
             return self.refuse(&client, "max_connections", 1040, &text).await;
         };
         let proxy_header = &if options.proxy_protocol { proxied::header(client.addresses()) } else { Vec::new() };
+        let own_group = self.streams.then(|| binlog_sources(&self.watcher));
         let waiting = metrics.waiting.count();
         let connect = |address| connect_until_handshake(address, proxy_header, !writes);
         let result = tokio::select! {
-            result = group.open(connect) => result,
+            result = own_group.as_ref().unwrap_or(group).open(connect) => result,
             // A client that sends data before the handshake is left for the server to reject.
             Ok(false) | Err(_) = client.wait_for_data() => return,
         };
@@ -146,7 +164,10 @@ impl Port {
             return Box::pin(session::serve(&route, client, server, origin)).await;
         }
         let _counted = metrics.open.with(origin.server().name(), |open| open.count());
-        relay::relay(&client, &server.0, &origin, options.drain, metrics).await;
+        match self.streams {
+            true => relay::stream(&client, &server.0, &origin, &self).await,
+            false => relay::relay(&client, &server.0, &origin, options.drain, metrics).await,
+        }
     }
 
     /// Sends an error instead of the handshake, best effort. MySQL rejects connections this way, so all clients show

@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{RecvFlags, Shutdown};
@@ -103,6 +104,12 @@ impl Socket {
         Ok(())
     }
 
+    /// Makes closing the socket a TCP reset, or an orderly end again. A binary log client such as Debezium takes an
+    /// orderly end for no error, and reconnects only at its next keepalive.
+    pub(super) fn reset_on_close(&self, resets: bool) {
+        let _ = rustix::net::sockopt::set_socket_linger(&self.0, resets.then_some(Duration::ZERO));
+    }
+
     /// Shuts down the write half. Ignores errors, because the socket may already be closed.
     pub(super) fn shutdown_write(&self) {
         let _ = rustix::net::shutdown(&self.0, Shutdown::Write);
@@ -111,8 +118,6 @@ impl Socket {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::UnixStream;
     use tokio::time::timeout;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::blockers::is_dump_thread;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::ActionResult;
 use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT, literal};
@@ -102,7 +103,14 @@ pub(crate) async fn routed_sessions(conn: &mut LazyConnection) -> Result<BTreeMa
 async fn awaits_router(conn: &mut LazyConnection) -> Result<bool, MysqlError> {
     // Another value might not be a valid name for a lock.
     let is_free = format!("IF(router REGEXP '^{ROUTER_PREFIX}[0-9a-f]{{16}}$', IS_FREE_LOCK(router), FALSE)");
-    let sql = format!("SELECT 1 FROM ({}) r WHERE {is_free}", select_routed("DISTINCT ATTR_VALUE AS router", "TRUE"));
+    // A session that streams the binary log cannot acknowledge, and writes nothing.
+    let takes_commands = concat!(
+        "PROCESSLIST_ID NOT IN (SELECT t.PROCESSLIST_ID FROM performance_schema.threads t WHERE ",
+        is_dump_thread!(),
+        ")"
+    );
+    let routers = select_routed("DISTINCT ATTR_VALUE AS router", takes_commands);
+    let sql = format!("SELECT 1 FROM ({routers}) r WHERE {is_free}");
     Ok(!conn.rows(&sql, STATEMENT_TIMEOUT).await?.is_empty())
 }
 

@@ -298,7 +298,11 @@ impl<'a> Session<'a> {
         }
         let is_large = command.payload.len() > LARGE_COMMAND && kind != Some(com::PREPARE);
         let can_repeat = !is_large && link.tracker.can_repeat(&command);
-        self.busy.take_if(|_| can_repeat && link.tracker.needs_no_drain(&command));
+        let is_stream = matches!(kind, Some(com::BINLOG_DUMP | com::BINLOG_DUMP_GTID));
+        self.busy.take_if(|_| is_stream || (can_repeat && link.tracker.needs_no_drain(&command)));
+        if is_stream {
+            self.client.socket.reset_on_close(true);
+        }
         let mut response = link.tracker.send(&mut command, capabilities);
         let server = &mut elsewhere.as_deref_mut().unwrap_or(&mut link.server).stream;
         server.sequence = 0;
@@ -314,6 +318,9 @@ impl<'a> Session<'a> {
             self.busy_poll.wait(&self.client.socket, &server.socket);
         }
         let refusal = forward(&mut response, server, &mut self.client, &mut link.tracker.reports, self.route).await?;
+        if is_stream {
+            self.client.socket.reset_on_close(false);
+        }
         let succeeded = response.outcome.error.is_none();
         match (elsewhere, &command.payload[..]) {
             (Some(mut server), _) => return Ok(server.quit().await?),

@@ -1,0 +1,124 @@
+//! Chooses the server for a client that reads the binary log.
+
+use std::time::Duration;
+
+use mysql_ha_topology::model::gtid::GtidSet;
+
+use super::selector::DsSelector;
+use super::snapshot::Snapshot;
+use super::source::StateDataSource;
+use super::watcher::ZkWatcher;
+
+/// Selects a server whose binary log has nothing that a failover would discard, for change data capture. The watcher
+/// needs [`WatchOptions::with_lag`](super::WatchOptions::with_lag).
+///
+/// A primary sends a transaction before any replica has acknowledged it. So while commits wait for the sync set, only
+/// its members qualify. Otherwise any replica does, or the primary if there is none. Close a connection as soon as
+/// [`DataSource::still_gives`](super::DataSource::still_gives) denies its server.
+///
+/// ```
+/// use mysql_ha_client::{BinlogDsSelector, GroupDataSource, ZkWatcher};
+///
+/// fn changes(watcher: &ZkWatcher) -> GroupDataSource {
+///     GroupDataSource::new(watcher, Default::default(), BinlogDsSelector::new(watcher))
+/// }
+/// ```
+#[derive(Debug)]
+pub struct BinlogDsSelector {
+    watcher: ZkWatcher,
+    /// What the primary had executed when this was created.
+    target: Option<GtidSet>,
+}
+
+impl BinlogDsSelector {
+    /// `watcher` must be that of the group. Create one for each connection: a lagging replica is selected once it has
+    /// applied what the primary has now.
+    #[must_use]
+    pub fn new(watcher: &ZkWatcher) -> Self {
+        let primary = watcher.snapshot().borrow().last.as_ref().and_then(|last| last.topology.primary.clone());
+        Self { watcher: watcher.clone(), target: primary.and_then(|name| watcher.executed(&name)) }
+    }
+}
+
+impl DsSelector for BinlogDsSelector {
+    fn select<'a>(&self, among: &[&'a dyn StateDataSource]) -> Option<&'a dyn StateDataSource> {
+        let snapshot = self.watcher.snapshot().borrow().clone();
+        let is_ready = |server: &&dyn StateDataSource| {
+            let executed = self.watcher.executed(server.name());
+            executed.is_some_and(|executed| has_caught_up(&snapshot, &executed, server.lag(), self.target.as_ref()))
+        };
+        let ready = among.iter().copied().filter(|server| qualifies(&snapshot, server.name())).filter(is_ready);
+        // A client's connections then share a server, and avoid a recent clone, which has no older binary logs.
+        ready.min_by_key(|server| snapshot.servers[server.name()].available_since)
+    }
+
+    fn keeps(&self, server: &dyn StateDataSource, _: &[&dyn StateDataSource]) -> bool {
+        qualifies(&self.watcher.snapshot().borrow(), server.name())
+    }
+}
+
+fn qualifies(snapshot: &Snapshot, name: &str) -> bool {
+    let Some(topology) = snapshot.last.as_ref().map(|last| &last.topology) else { return false };
+    let is_replica = |name: &String| snapshot.state(name).is_readable() && topology.writer() != Some(name);
+    let (name, durability) = (name.to_owned(), &topology.durability);
+    if durability.is_enforced() {
+        is_replica(&name) && durability.sync.contains(&name) && !durability.retiring.contains(&name)
+    } else {
+        is_replica(&name) || (snapshot.state(&name).is_readable() && !topology.members.keys().any(is_replica))
+    }
+}
+
+/// Returns whether a server has what a client can have read elsewhere before it reconnected. Debezium stops for good
+/// otherwise. The floor covers a former replica's promotion. A lag of zero spares each connection the wait for the next
+/// report, and is enough for a client that has paused for a few seconds.
+fn has_caught_up(snapshot: &Snapshot, executed: &GtidSet, lag: Option<Duration>, target: Option<&GtidSet>) -> bool {
+    snapshot.last.as_ref().is_some_and(|last| executed.contains(&last.topology.durability.floor))
+        && (lag == Some(Duration::ZERO) || target.is_some_and(|target| executed.contains(target)))
+}
+
+#[cfg(test)]
+mod tests {
+    use mysql_ha_topology::zookeeper::tree::Tree;
+    use serde_json::{Value, json};
+
+    use super::super::snapshot::Stamp;
+    use super::*;
+
+    /// db1 is the primary.
+    fn snapshot(replicas: [&str; 2], mut durability: Value) -> Snapshot {
+        let member = |state: &str| json!({"address": "", "server_uuid": "", "state": state});
+        durability["sync_replicas"] = 1.into();
+        let json = json!({
+            "format": 1, "cluster": "orders", "epoch": 1, "primary": "db1", "since": "", "reason": "adopted",
+            "members": {"db1": member("READ_WRITE"), "db2": member(replicas[0]), "db3": member(replicas[1])},
+            "last_writer": "db1", "durability": durability,
+        });
+        let topology = Tree::new("/mysql-ha", "orders").topology(json.to_string().as_bytes()).unwrap();
+        Snapshot::default().next(Stamp { created: 1, version: 1, epoch: 1, site: 0 }, &topology).0
+    }
+
+    #[test]
+    fn the_primary_qualifies_only_while_commits_wait_for_nobody() {
+        for (replicas, durability, expected) in [
+            (["READ", "READ"], json!({"mode": "lossless", "sync": ["db2", "db3"]}), "db2 db3"),
+            (["READ", "READ"], json!({"mode": "lossless", "sync": ["db3"]}), "db3"),
+            (["READ", "READ"], json!({"mode": "lossless", "sync": ["db2", "db3"], "retiring": ["db3"]}), "db2"),
+            (["NA", "NA"], json!({"mode": "lossless", "sync": ["db2", "db3"]}), ""),
+            (["NA", "NA"], json!({"mode": "lossless", "degraded": true}), "db1"),
+            (["NA", "READ"], json!({"mode": "async"}), "db3"),
+        ] {
+            let snapshot = snapshot(replicas, durability.clone());
+            let names = Vec::from_iter(["db1", "db2", "db3"].into_iter().filter(|name| qualifies(&snapshot, name)));
+            assert_eq!(names.join(" "), expected, "{replicas:?} {durability}");
+        }
+    }
+
+    #[test]
+    fn a_replica_needs_the_floor_and_either_no_lag_or_the_target() {
+        let upto = |last: u32| format!("11111111-1111-1111-1111-111111111111:1-{last}").parse::<GtidSet>().unwrap();
+        let snapshot = snapshot(["READ", "NA"], json!({"mode": "lossless", "sync": ["db2"], "floor": upto(5)}));
+        let is_ready =
+            |last, lag| has_caught_up(&snapshot, &upto(last), Some(Duration::from_secs(lag)), Some(&upto(9)));
+        assert_eq!([is_ready(4, 0), is_ready(5, 0), is_ready(8, 3), is_ready(9, 3)], [false, true, false, true]);
+    }
+}
