@@ -477,6 +477,10 @@ pub struct RotateArgs {
     #[arg(long, value_name = "FILE", conflicts_with = "finish")]
     pub join: Option<PathBuf>,
 
+    /// Both rounds, with the files agent-password, replication-password and zookeeper-password; repeat on every host until it succeeds
+    #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["only", "tls", "join", "finish", "dry_run"])]
+    pub to: Option<PathBuf>,
+
     /// Second round: switch to the new secrets; the last host revokes the old ones
     #[arg(long)]
     pub finish: bool,
@@ -638,8 +642,8 @@ impl FollowArgs {
 
 impl RotateArgs {
     pub(super) fn options(&self) -> rotate::Options {
-        let Self { only, tls, join, finish, dry_run, defaults_file } = self.clone();
-        rotate::Options { only, tls, join, finish, dry_run, defaults_file }
+        let Self { only, tls, join, to, finish, dry_run, defaults_file } = self.clone();
+        rotate::Options { only, tls, join, to, finish, dry_run, defaults_file }
     }
 }
 

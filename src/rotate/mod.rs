@@ -6,6 +6,7 @@
 //! The agents' stages (`progress`) only order the rounds. A step that takes a secret away first proves that nothing
 //! needs it, by logins and by the fingerprints of what each agent and guard has loaded.
 
+mod converge;
 mod edit;
 mod finish;
 mod host;
@@ -31,5 +32,9 @@ pub(crate) async fn rotate(
     reporter: &dyn Reporter,
 ) -> Result<String, ExitMessage> {
     let mut host = Host::open(config, path, reporter).await?;
-    if args.finish { finish::finish(&mut host, args.dry_run).await } else { prepare::prepare(&mut host, args).await }
+    match &args.to {
+        Some(directory) => converge::converge(&mut host, args, directory).await,
+        None if args.finish => finish::finish(&mut host, args.dry_run).await,
+        None => prepare::prepare(&mut host, args, None).await,
+    }
 }

@@ -7,6 +7,7 @@ pub(crate) struct Options {
     pub only: Vec<Rotated>,
     pub tls: bool,
     pub join: Option<PathBuf>,
+    pub to: Option<PathBuf>,
     pub finish: bool,
     pub dry_run: bool,
     pub defaults_file: Option<PathBuf>,

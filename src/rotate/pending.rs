@@ -7,6 +7,7 @@ use crate::config::Config;
 use crate::init::authority::{self, Identity};
 use crate::init::observe;
 use crate::init::settings::{self, CA_CERTIFICATE, CA_KEY, Settings};
+use crate::local_server::fingerprint;
 
 pub(super) const AGENT: &str = "mysql.password";
 pub(super) const REPLICATION: &str = "mysql.replication.password";
@@ -57,7 +58,36 @@ impl Pending {
 
     /// Reads the file that belongs to the configuration at `file`, if it exists.
     pub(super) fn read(file: &Path, config: &Config) -> Result<Option<Self>, String> {
-        observe::settings(&path(file))?.map(|settings| Self::of(settings, config)).transpose()
+        Self::read_file(&path(file), config)
+    }
+
+    pub(super) fn read_file(file: &Path, config: &Config) -> Result<Option<Self>, String> {
+        observe::settings(file)?.map(|settings| Self::of(settings, config)).transpose()
+    }
+
+    /// Reads the files of `--to`. The id follows from the passwords, so hosts agree on it if they have the same.
+    pub(super) fn from_files(directory: &Path, config: &Config) -> Result<Self, String> {
+        let (mut settings, mut all) = (Settings::default(), Vec::new());
+        for (key, name) in [(ZOOKEEPER, "zookeeper"), (AGENT, "agent"), (REPLICATION, "replication")] {
+            let file = directory.join(format!("{name}-password"));
+            let text = std::fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))?;
+            let password = text.lines().next().filter(|it| !it.is_empty());
+            all.push(password.ok_or_else(|| format!("{} is empty", file.display()))?.to_owned());
+            settings.set(key, password.unwrap_or_default());
+        }
+        settings.set("cluster", config.cluster.as_str());
+        settings.set("rotation.id", fingerprint::keyed(config, &all[0], &all[1], &all[2]));
+        // Another host may have other passwords in use.
+        settings.set(REPLACES, [AGENT, REPLICATION, ZOOKEEPER].join(" "));
+        settings.set(HOST, directory.display().to_string());
+        Self::of(settings, config)
+    }
+
+    /// Returns whether `config` has these passwords.
+    pub(super) fn is_in_use(&self, config: &Config) -> bool {
+        let auth = config.zookeeper.auth().map(|auth| (ZOOKEEPER, &auth.password));
+        let mysql = [(AGENT, &config.mysql.password), (REPLICATION, &config.mysql.replication.password)];
+        auth.into_iter().chain(mysql).all(|(key, used)| self.password(key) == Some(used.reveal()))
     }
 
     /// Generates secrets for the configuration at `file`. `has_ca` means that the cluster uses a CA that we created.
@@ -66,7 +96,7 @@ impl Pending {
         let is_wanted = |what: Rotated| args.only.is_empty() || is_named(what);
         if !has_ca && !args.tls && (is_named(Rotated::Ca) || is_named(Rotated::Certificates)) {
             return Err("init did not issue this cluster's certificates; hint: add --tls if it has none, or see \
-                 \"Rotate your own certificates\" in docs/guides/tls.md"
+                 \"Renew your own certificates\" in docs/guides/tls.md"
                 .to_owned());
         }
         if config.zookeeper.auth().is_none() && is_named(Rotated::Zookeeper) {

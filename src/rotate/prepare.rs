@@ -14,12 +14,17 @@ use mysql_ha_core::model::records::Stage;
 
 const HEADER: &str = "# Written by `mysql-ha-agent rotate`. Protect it like MySQL's root password.\n";
 
-/// Returns what is left for the operator.
-pub(super) async fn prepare(host: &mut Host<'_>, args: &Options) -> Result<String, ExitMessage> {
+/// Returns what is left for the operator. `wanted` has the passwords of `--to`.
+pub(super) async fn prepare(
+    host: &mut Host<'_>,
+    args: &Options,
+    wanted: Option<Pending>,
+) -> Result<String, ExitMessage> {
     let given = match &args.join {
         Some(file) => observe::secrets(file)
             .and_then(|settings| Pending::given(settings, &host.config, host.other_cluster()))
             .map(Some),
+        None if wanted.is_some() => Ok(wanted),
         None => Pending::read(&host.path, &host.config),
     };
     let given = given.map_err(usage)?;
@@ -28,6 +33,7 @@ pub(super) async fn prepare(host: &mut Host<'_>, args: &Options) -> Result<Strin
     let mut admin = LazyConnection::new(observe::administrator(&host.config, &login));
     let server = observe::server(admin.open(STATEMENT_TIMEOUT).await.map_err(observe::unreachable)?).await?;
     let pending = match given {
+        Some(pending) if args.to.is_some() => Ok(pending),
         Some(pending) if args.join.is_some() => progress.may_join(&pending.id).map(|()| pending),
         Some(pending) if args.tls && pending.authority().is_none() => {
             Err(format!("rotation {} was started without --tls; hint: finish it first", pending.id))
@@ -109,7 +115,7 @@ async fn check(host: &Host<'_>, pending: &Pending, server: &Server) -> Result<()
     if is_foreign || (pending.replaces(CA) && server.verifies_clients) {
         return Err(
             "this would replace certificates that this server's clients may rely on; hint: leave out --tls, and \
-             'ca' from --only; hint: see \"Rotate your own certificates\" in docs/guides/tls.md"
+             'ca' from --only; hint: see \"Renew your own certificates\" in docs/guides/tls.md"
                 .to_owned(),
         );
     }
@@ -130,7 +136,10 @@ async fn run(host: &mut Host<'_>, pending: &Pending, server: &Server) -> Result<
     host.done(&format!("the new secrets are in {}", file.display()));
     certificate(host, pending, server.variable("datadir"))?;
     let changes = match host.config.zookeeper.auth() {
-        Some(auth) => host.set_password(SECOND, &auth.password, pending.password(ZOOKEEPER))?,
+        Some(auth) => {
+            let new = pending.password(ZOOKEEPER).filter(|new| *new != auth.password.reveal());
+            host.set_password(SECOND, &auth.password, new)?
+        }
         None => Vec::new(),
     };
     host.advance(&pending.id, Stage::Prepared, changes).await?;

@@ -51,6 +51,11 @@ impl Progress {
         self.0.iter().find_map(|(name, own)| Some((name, own.as_ref().filter(|own| matches(name, own))?)))
     }
 
+    /// Returns whether a host has begun or finished the rotation `id`.
+    pub(super) fn has(&self, id: &str) -> bool {
+        self.find(|_, own| own.id == id).is_some()
+    }
+
     /// Returns whether a host is in the middle of a rotation other than `id`.
     pub(super) fn has_other_than(&self, id: &str) -> bool {
         self.find(|_, own| own.id != id && own.stage < Stage::Finished).is_some()
@@ -83,7 +88,7 @@ impl Progress {
     /// Refuses a file that is not from the latest rotation.
     pub(super) fn may_join(&self, id: &str) -> Result<(), String> {
         let is_open = self.find(|_, own| own.id == id && own.stage < Stage::Finished).is_some();
-        let is_latest = self.find(|_, own| own.id == id).is_some() && self.find(|_, own| own.id != id).is_none();
+        let is_latest = self.has(id) && self.find(|_, own| own.id != id).is_none();
         if is_open || is_latest {
             return Ok(());
         }
