@@ -8,8 +8,13 @@ x-member: &member
   image: ${MYSQL_IMAGE:-mysql:${MYSQL_VERSION:-8.4}}
   entrypoint: [/opt/mysql-ha/entrypoint, member]
   command: []
-  # `dump` or `volumes` starts a new cluster from a backup. See docs/guides/backup.md.
-  environment: {MYSQL_HA_RESTORE: "${RESTORE-}"}
+  environment:
+    # A new cluster gets this database and account, and runs the files in settings/initdb.
+    MYSQL_DATABASE: ${MYSQL_DATABASE-}
+    MYSQL_USER: ${MYSQL_USER-}
+    MYSQL_PASSWORD: ${MYSQL_PASSWORD-}
+    # `dump` or `volumes` starts it from a backup instead. See docs/guides/backup.md.
+    MYSQL_HA_RESTORE: ${RESTORE-}
   # mysqld must not be process 1, which fencing could not kill.
   init: true
   # Lets root inspect a process of the user mysql.
@@ -76,7 +81,7 @@ services:
     pull_policy: never
     depends_on: [install, zookeeper]
     command: [route, --config, /etc/mysql-ha/router.yaml]
-    ports: [127.0.0.1:6446:6446, 127.0.0.1:6447:6447]
+    ports: [127.0.0.1:6446:6446, 127.0.0.1:6447:6447, 127.0.0.1:6448:6448]
     volumes: [*settings]
     restart: unless-stopped
 

@@ -270,6 +270,13 @@ pub enum CliCommand {
     #[command(subcommand)]
     Config(ConfigCommand),
 
+    /// Print the zone of a Kubernetes node, for the containers' entry point
+    #[command(hide = true)]
+    NodeZone {
+        /// The node's name
+        node: String,
+    },
+
     /// Generate man pages and shell completions for packaging
     #[command(hide = true)]
     Documents {

@@ -48,6 +48,7 @@ fn start(cli: &Cli) -> Result<ExitCode, String> {
         CliCommand::Documents { folder } => {
             return Ok(documents::documents(folder).map_or_else(fail, |it| out.done(&it)));
         }
+        CliCommand::NodeZone { node } => return Ok(crate::init::node_zone(node).map_or_else(fail, |it| out.done(&it))),
         CliCommand::Init(args) => return block_on(cli, init_command(cli, args, out)),
         // The package's scripts and mysqld's unit also run on a host that is not set up.
         CliCommand::Config(_) | CliCommand::Prestart { .. } | CliCommand::Prestop | CliCommand::Preremove => {}
@@ -151,7 +152,9 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
         CliCommand::Bootstrap => done(bootstrap::bootstrap(config).await?),
         CliCommand::Remove { names } => done(remove::remove(config, names, out).await?),
         CliCommand::Rejoin(args) => done(rejoin::rejoin(config, &args.options(), out).await?),
-        CliCommand::Init(_) | CliCommand::Documents { .. } => unreachable!("these need no configuration"),
+        CliCommand::Init(_) | CliCommand::Documents { .. } | CliCommand::NodeZone { .. } => {
+            unreachable!("these need no configuration")
+        }
     })
 }
 

@@ -6,6 +6,7 @@
 pub(crate) mod apply;
 pub(crate) mod authority;
 mod backup;
+mod kubernetes;
 pub(crate) mod layout;
 pub(crate) mod observe;
 mod options;
@@ -20,6 +21,7 @@ use std::path::Path;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
+pub(crate) use self::kubernetes::node_zone;
 use self::observe::{LOCK_WAIT, unreachable};
 pub(crate) use self::options::Options;
 use self::plan::{Account, Input, Plan, Role, Tls};

@@ -2,9 +2,16 @@
 
 import json
 import os
+import shutil
 import tempfile
 
-from harness import MYSQL_VERSION, TOP, Members, add_event, assert_restored, await_initialisation, documented, rows, run, spawn, wait_for
+from harness import (
+    INITIAL_SQL, MYSQL_VERSION, TOP, WORK, Members, add_event, assert_initial_data, assert_passwords_change, assert_restored,
+    await_initialisation, documented, interrupt_initialisation, rows, run, spawn, wait_for,
+)
+
+# A copy of packaging/compose, with initial SQL.
+PROJECT = WORK / "compose"
 
 
 class Cluster(Members):
@@ -12,7 +19,7 @@ class Cluster(Members):
     writes = ("127.0.0.1", 6446)
 
     def compose(self, *arguments, **options):
-        return run("docker-compose", "-f", TOP / "packaging/compose/compose.yaml", *arguments, **options)
+        return run("docker-compose", "-f", PROJECT / "compose.yaml", *arguments, **options)
 
     def install(self):
         os.environ.update(
@@ -20,12 +27,18 @@ class Cluster(Members):
             AGENT_IMAGE="localhost/mysql-ha-agent:test",
             MYSQL_IMAGE=f"localhost/mysql:{MYSQL_VERSION}",
             ZOOKEEPER_IMAGE="localhost/zookeeper:test",
+            MYSQL_DATABASE="shop_db",
+            MYSQL_USER="shop",
         )
+        shutil.copytree(TOP / "packaging/compose", PROJECT, dirs_exist_ok=True)
+        (PROJECT / "settings/initdb").mkdir(exist_ok=True)
+        (PROJECT / "settings/initdb/runs.sql").write_text(INITIAL_SQL)
         run("podman", "rm", "--all", "--force")
         run("podman", "volume", "rm", "--all")
         spawn("podman", "podman", "system", "service", "--time=0", os.environ["DOCKER_HOST"])
         wait_for("podman listens", lambda: os.path.exists("/run/podman.sock"))
         self.compose("up", "--detach")
+        interrupt_initialisation()
 
     def execute(self, member, *command):
         return run("podman", "exec", f"mysql-ha-{member}-1", *command)
@@ -60,6 +73,8 @@ def an_empty_first_volume_is_cloned(cluster):
     cluster.compose("up", "--detach", "--no-recreate")
     await_initialisation()
     cluster.compose("restart", "--timeout=120", "db1")
+    cluster.settle()
+    assert_initial_data(cluster)
 
 
 def everything_stops_and_starts(cluster):
@@ -68,7 +83,7 @@ def everything_stops_and_starts(cluster):
 
 
 def shell(script, directory):
-    compose = f"docker-compose -f {TOP}/packaging/compose/compose.yaml"
+    compose = f"docker-compose -f {PROJECT}/compose.yaml"
     run("bash", "-ec", script.replace("docker compose", compose), cwd=directory)
 
 
@@ -101,6 +116,11 @@ def a_data_directory_starts_a_new_project(cluster):
     assert_restored(cluster, earlier)
 
 
+def all_passwords_change(cluster):
+    assert_passwords_change(cluster, lambda: shell(documented("passwords passwords", "compose"), PROJECT))
+
+
+WITHOUT_FAILED_WRITES = [all_passwords_change]
 REPLACE_THE_CLUSTER = [a_dump_starts_a_new_project, a_data_directory_starts_a_new_project]
-CASES = [a_killed_mysqld_fails_over, a_stopped_primary_switches_over, an_empty_first_volume_is_cloned, everything_stops_and_starts]
+CASES = [all_passwords_change, a_killed_mysqld_fails_over, a_stopped_primary_switches_over, an_empty_first_volume_is_cloned, everything_stops_and_starts]
 CASES += REPLACE_THE_CLUSTER

@@ -1,8 +1,10 @@
 """What the Compose and Kubernetes cases share. The oracles are the writer's log and MySQL's `super_read_only`."""
 
+import contextlib
 import json
 import os
 import re
+import signal
 import subprocess
 import threading
 import time
@@ -13,6 +15,8 @@ import pymysql
 TOP = Path(__file__).parents[2]
 WORK = TOP / "target/containers"
 MYSQL_VERSION = os.environ["MYSQL_VERSION"]
+
+INITIAL_SQL = "CREATE TABLE runs (name CHAR(20) PRIMARY KEY); SET @name = @@hostname; INSERT INTO runs VALUES (@name);"
 
 
 def run(*command, check=True, **options):
@@ -39,9 +43,9 @@ def wait_for(what, condition, limit=300):
         time.sleep(1)
 
 
-def documented(part):
-    """Returns the only block of commands in the backup guide that contains `part`."""
-    blocks = re.findall(r"```console\n(.*?)```", (TOP / "docs/guides/backup.md").read_text(), re.S)
+def documented(part, guide="backup"):
+    """Returns the only block of commands in a guide that contains `part`."""
+    blocks = re.findall(r"```console\n(.*?)```", (TOP / f"docs/guides/{guide}.md").read_text(), re.S)
     (block,) = [block for block in blocks if part in block]
     return block
 
@@ -75,10 +79,55 @@ def await_initialisation():
     wait_for("mysqld initialises", lambda: "--initialize" in run("sh", "-c", "cat /proc/[0-9]*/cmdline", check=False))
 
 
-def connect(address, user, password):
+def interrupt_initialisation():
+    """Kills one mysqld that has begun to fill an empty volume."""
+
+    def find():
+        for path in Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError, UnicodeError):
+                if "--initialize" in (path / "cmdline").read_text() and (path / "root/var/lib/mysql/mysql").exists():
+                    return int(path.name)
+
+    os.kill(wait_for("mysqld initialises", find), signal.SIGKILL)
+
+
+def assert_initial_data(cluster):
+    """Checks the application's database and account, and that the initial SQL has run once."""
+    password = cluster.secret("app-password")
+    for address in cluster.addresses().values():
+        with connect(address, "shop", password) as shop:
+            assert query(shop, "SELECT name FROM shop_db.runs") == ((cluster.members[0],),)
+
+
+def assert_passwords_change(cluster, change):
+    """Checks that `change` replaces all passwords, ends the old ones and restarts nothing."""
+    users = {"root": "root", "agent": "agent", "replication": f"repl_{cluster.members[1]}"}
+    old, before = {kind: cluster.secret(f"{kind}-password") for kind in [*users, "zookeeper"]}, cluster.causes()
+
+    def accepts(address, user, password):
+        with contextlib.suppress(pymysql.OperationalError), connect(address, user, password):
+            return True
+
+    def is_complete():
+        for kind, user in users.items():
+            for address in cluster.addresses().values():
+                assert accepts(address, user, cluster.secret(f"{kind}-password")) and not accepts(address, user, old[kind]), kind
+        assert [stage for _, stage in cluster.rotations()] == ["finished"]
+        return all(cluster.agent("check", on=member) for member in cluster.members)
+
+    change()
+    wait_for("only the new passwords work", is_complete)
+    # The old ZooKeeper password may no longer write.
+    script = """sed -E 's|password_file: [^ ,}]*zookeeper[^ ,}]*|password: "'$0'"|' /etc/mysql-ha-agent/agent.yaml > /tmp/old.yaml
+        ! mysql-ha-agent pause --config /tmp/old.yaml 2>&1"""
+    assert "auth" in cluster.execute(cluster.members[1], "bash", "-ec", script, old["zookeeper"]).lower()
+    assert cluster.causes() == before
+
+
+def connect(address, user, password, **options):
     host, port = address
     timeouts = {"connect_timeout": 2, "read_timeout": 40}
-    return pymysql.connect(host=host, port=port, user=user, password=password, autocommit=True, **timeouts)
+    return pymysql.connect(host=host, port=port, user=user, password=password, autocommit=True, **timeouts, **options)
 
 
 def query(connection, sql):
@@ -99,11 +148,19 @@ class Members:
     def primary(self):
         return self.status()["primary"]
 
+    def rotations(self):
+        """Returns the different rotations and stages that the agents report."""
+        reports = [member["agent"].get("rotation", {}) for member in self.status()["members"]]
+        return {(report.get("id"), report.get("stage")) for report in reports}
+
     def causes(self):
         return [record["cause"] for record in json.loads(self.agent("history", "--json", "--last", "500"))]
 
     def root(self, address):
-        return connect(address, "root", self.execute(self.members[1], "cat", "/run/secrets/mysql-ha/root-password").strip())
+        return connect(address, "root", self.secret("root-password"))
+
+    def secret(self, name):
+        return self.execute(self.members[1], "cat", f"/run/secrets/mysql-ha/{name}").strip()
 
     def kill(self, member, pattern):
         """Sends SIGKILL to the processes whose command line matches the shell pattern."""
@@ -173,12 +230,13 @@ class Workload:
                 self.two_writers.append(writable)
             time.sleep(0.05)
 
-    def verify(self):
+    def verify(self, may_fail=True):
         self.await_writes()
         assert self.writer.poll() is None and self.prober.is_alive()
         written = json.loads(self.writer.communicate()[0])
         self.is_running = False
         self.prober.join()
+        assert may_fail or not written["first_error"], written["first_error"]
         assert not self.two_writers, f"two writable servers: {self.two_writers}"
         addresses, acknowledged = self.cluster.addresses(), set(written["acknowledged"])
         for member in self.cluster.members:

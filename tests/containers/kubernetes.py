@@ -1,20 +1,53 @@
-"""The chart on Kubernetes, in a namespace that enforces the restricted Pod Security Standard."""
+"""The chart on Kubernetes, in a namespace with the restricted Pod Security Standard and `policies.yaml`."""
 
 import json
 import os
 import signal
+import ssl
 import time
+import urllib.request
 from pathlib import Path
 
 import node
-from harness import MYSQL_VERSION, TOP, Members, add_event, assert_restored, await_initialisation, documented, query, rows, run, wait_for
+from harness import (
+    INITIAL_SQL, MYSQL_VERSION, TOP, Members, add_event, assert_initial_data, assert_passwords_change, assert_restored,
+    await_initialisation, connect, documented, interrupt_initialisation, query, rows, run, wait_for,
+)
 
+LIMITED = {"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"memory": "2Gi"}}
+# As OpenShift would assign it. The images have no such user.
+USER = {"runAsUser": 1000650000, "runAsGroup": 0, "fsGroup": 1000650000}
+POD = {"resources": LIMITED, "podSecurityContext": USER, "priorityClassName": "database"}
 # One small node runs everything.
 VALUES = {
     "antiAffinity": "preferred",
-    "agent": {"image": {"repository": "localhost/mysql-ha-agent", "tag": "test"}},
-    "mysql": {"image": {"repository": "localhost/mysql", "tag": MYSQL_VERSION}, "resources": {"requests": {"cpu": "50m"}}},
-    "zookeeper": {"image": {"repository": "localhost/zookeeper", "tag": "test"}},
+    "global": {"imageRegistry": "localhost"},
+    "commonLabels": {"team": "shop"},
+    "auth": {"database": "shop_db", "username": "shop"},
+    "agent": {"image": {"tag": "test"}, "resources": LIMITED},
+    "mysql": {"image": {"tag": MYSQL_VERSION}, **POD},
+    "router": POD,
+    "zookeeper": {"image": {"tag": "test"}, **POD},
+    "backup": POD,
+}
+# Only for the first release.
+EXTRAS = {
+    "initdbScripts": {"1-runs.sql": INITIAL_SQL, "2-broken.sql": "SELEKT 1"},
+    "agent": {"zoneFromNode": True},
+    "mysql": {
+        "sidecars": [{
+            "name": "own", "image": "localhost/mysql-ha-agent:test", "command": ["sleep", "infinity"], "resources": LIMITED,
+            "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}, "readOnlyRootFilesystem": True},
+        }],
+        "extraVolumes": [{"name": "own", "emptyDir": {}}],
+        "extraVolumeMounts": [{"name": "own", "mountPath": "/own"}],
+        "extraEnvVars": [{"name": "RELEASE", "value": "{{ .Release.Name }}"}],
+    },
+    "service": {"reads": {"type": "NodePort", "annotations": {"purpose": "reports"}}},
+    "metrics": {
+        "enabled": True, "image": {"tag": "test"}, "resources": LIMITED,
+        "serviceMonitor": {"enabled": True}, "prometheusRule": {"enabled": True},
+    },
 }
 
 
@@ -28,12 +61,18 @@ class Cluster(Members):
     def install(self):
         node.start()
         kubectl("label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
+        kubectl("create", "-f", TOP / "tests/containers/policies.yaml")
+        kubectl("wait", "--for=condition=Established", "crd", "--all")
+        self.helm()
+        interrupt_initialisation()
+        wait_for("the broken file is named", lambda: "2-broken.sql has failed" in kubectl("logs", "orders-0"), 400)
+        EXTRAS["initdbScripts"]["2-broken.sql"] = "DO 1"
         self.helm()
         self.writes = (kubectl("get", "service/orders-writes", "-o=jsonpath={.spec.clusterIP}"), 3306)
 
     def helm(self, members=3):
         self.members = [f"orders-{number}" for number in range(members)]
-        values = ["--values", node.write("values.json", VALUES), f"--set=members={members}"]
+        values = ["--values", node.write("values.json", VALUES), "--values", node.write("extras.json", EXTRAS), f"--set=members={members}"]
         run("helm", "upgrade", "--install", "--reuse-values", "--force-conflicts", "orders", TOP / "packaging/chart", *values)
 
     def execute(self, member, *command):
@@ -77,7 +116,7 @@ def an_upgrade_of_the_chart_only_switches_over(cluster):
     before, old = cluster.causes(), {pod["metadata"]["uid"] for pod in cluster.pods().values()}
     VALUES["agent"]["image"]["tag"] = "next"
     # The later cases initialise new volumes with these.
-    VALUES["mysql"]["config"] = {"event_scheduler": False, "init_connect": "DO 1<2", "clone_max_concurrency": 7}
+    EXTRAS["mysql"]["config"] = {"event_scheduler": False, "init_connect": "DO 1<2", "clone_max_concurrency": 7}
     cluster.helm()
     kubectl("rollout", "status", "statefulset/orders", "--timeout=10m")
     assert not old & {pod["metadata"]["uid"] for pod in cluster.pods().values()}
@@ -139,6 +178,8 @@ def pod_0_returns_with_an_empty_volume(cluster):
     kubectl("delete", "pvc/data-orders-0", "pod/orders-0")
     await_initialisation()
     kubectl("delete", "pod/orders-0")
+    cluster.settle()
+    assert_initial_data(cluster)
 
 
 def stop_everything():
@@ -184,7 +225,7 @@ class Copy(Cluster):
     def __init__(self, name):
         self.name, self.members = name, [f"{name}-{number}" for number in range(3)]
         hosts = [f"orders-zookeeper-{number}.orders-zookeeper:2181" for number in range(3)]
-        self.values = node.write(f"{name}.yaml", {**VALUES, "zookeeper": {"hosts": hosts}, "router": {"replicas": 1}})
+        self.values = node.write(f"{name}.yaml", {**VALUES, "zookeeper": {"hosts": hosts}, "router": {"replicas": 1, **POD}})
 
     def check(self, earlier):
         self.writes = (kubectl("get", f"service/{self.name}-writes", "-o=jsonpath={.spec.clusterIP}"), 3306)
@@ -193,15 +234,18 @@ class Copy(Cluster):
         kubectl("delete", "pods", f"-l=app.kubernetes.io/instance={self.name}", "--now")
 
 
-def follow_guide(part):
-    script = documented(part).replace("mysql:8.4", f"localhost/mysql:{MYSQL_VERSION}").replace("packaging/", f"{TOP}/packaging/")
+def follow_guide(part, guide="backup"):
+    script = documented(part, guide).replace("mysql:8.4", f"localhost/mysql:{MYSQL_VERSION}").replace("packaging/", f"{TOP}/packaging/")
     run("bash", "-ec", script.replace("keep: 7", "keep: 1").replace("helm upgrade", "helm upgrade --force-conflicts"), cwd=node.STATE)
 
 
 def a_scheduled_dump_starts_another_release(cluster):
     add_event(cluster)
     before, earlier = cluster.causes(), rows(cluster)
-    node.write("orders.yaml", "".join(f"{key}: {json.dumps(value)}\n" for key, value in VALUES.items()))
+    values = json.loads(run("helm", "get", "values", "orders", "--output=json"))
+    node.write("orders.yaml", "".join(f"{key}: {json.dumps(value)}\n" for key, value in values.items() if key != "backup"))
+    # Neither the guide's values nor its pod have what the policies ask for.
+    kubectl("delete", "resourcequota,validatingadmissionpolicybinding", "--all")
     follow_guide("schedule:")
     for job in ["first", "second"]:
         kubectl("create", "job", job, "--from=cronjob/orders-backup")
@@ -237,12 +281,107 @@ def copied_volumes_start_another_release(cluster):
     assert cluster.causes() == before
 
 
+def the_values_take_effect(cluster):
+    assert {member["agent"]["zone"] for member in cluster.status()["members"]} == {"north"}
+    assert cluster.execute("orders-1", "sh", "-c", "touch /own/file; echo $RELEASE $(id -u)").split() == ["orders", "1000650000"]
+    service = json.loads(kubectl("get", "service/orders-reads", "-o=json"))
+    assert service["metadata"]["annotations"]["purpose"] == "reports"
+    connect((node.ADDRESS, service["spec"]["ports"][0]["nodePort"]), "app", "app-secret").close()
+    with connect((kubectl("get", "service/orders-changes", "-o=jsonpath={.spec.clusterIP}"), 3306), "app", "app-secret") as feed:
+        assert query(feed, "SELECT @@super_read_only") == ((1,),)
+    # What the Prometheus operator would scrape.
+    scraped = []
+    for monitor in json.loads(kubectl("get", "servicemonitors", "-o=json"))["items"]:
+        selector = ",".join(f"{key}={value}" for key, value in monitor["spec"]["selector"]["matchLabels"].items())
+        for part in json.loads(kubectl("get", "endpointslices", f"-l={selector}", "-o=json"))["items"]:
+            ports = [port["port"] for port in part["ports"] if port["name"] in [it["port"] for it in monitor["spec"]["endpoints"]]]
+            scraped += [f"http://{endpoint['addresses'][0]}:{port}/metrics" for endpoint in part["endpoints"] for port in ports]
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+    def has_metrics():
+        text = "".join(opener.open(url).read().decode() for url in scraped)
+        assert [text.count(f"\n{name} ") for name in ["mysql_up", "mysql_ha_epoch", "mysql_ha_router_epoch"]] == [3, 3, 2], scraped
+        return text.count("\nmysql_up 1") == 3
+
+    wait_for("all have metrics", has_metrics, 30)
+    rules = node.write("rules.json", json.loads(kubectl("get", "prometheusrule/orders", "-o=json"))["spec"])
+    run(TOP / "target/servers/bin/promtool", "check", "rules", "--lint-fatal", rules)
+
+
+def all_passwords_change(cluster):
+    before = [cluster.restarts(member) for member in cluster.members]
+    kubectl("patch", "secret/orders", "--patch", json.dumps({"stringData": {"agent-password": "it's"}}))
+    wait_for("it is refused", lambda: "agent-password must not contain" in kubectl("logs", "orders-1"))
+    kubectl("patch", "secret/orders", "--patch", json.dumps({"stringData": {"agent-password": cluster.execute(
+        "orders-1", "cat", "/var/lib/mysql-ha-agent/config/agent.mysql.password").strip()}}))
+    wait_for("it is withdrawn", lambda: cluster.secret("agent-password") != "it's")
+    assert_passwords_change(cluster, lambda: follow_guide("openssl rand", "kubernetes"))
+    assert [cluster.restarts(member) for member in cluster.members] == before
+
+
+def passwords_change_twice_during_a_rollout(cluster):
+    before = cluster.rotations()
+    follow_guide("openssl rand", "kubernetes")
+    wait_for("a rotation has begun", lambda: cluster.rotations() != before)
+    follow_guide("openssl rand", "kubernetes")
+    kubectl("rollout", "restart", "statefulset/orders")
+    kubectl("rollout", "status", "statefulset/orders", "--timeout=10m")
+    in_use = "cat /var/lib/mysql-ha-agent/config/agent.zookeeper.auth.password; ! test -e /var/lib/mysql-ha-agent/config/rotating"
+    for member in cluster.members:
+        wait_for("it uses them", lambda: cluster.execute(member, "sh", "-c", in_use).strip() == cluster.secret("zookeeper-password"))
+
+
+def a_member_with_a_new_volume_takes_part_in_the_next_change(cluster):
+    assert_passwords_change(cluster, lambda: follow_guide("openssl rand", "kubernetes"))
+
+
+def issue(name, days):
+    """Writes NAME.crt and NAME.key, signed by new-ca.crt."""
+    names = "subjectAltName=DNS:*.orders.default.svc.cluster.local"
+    run("bash", "-ec", f"""[ -e new-ca.crt ] || openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=new -days 3650 -keyout new-ca.key -out new-ca.crt
+        openssl req -newkey rsa:2048 -nodes -subj /CN={name} -keyout {name}.key |
+        openssl x509 -req -CA new-ca.crt -CAkey new-ca.key -days {days} -extfile <(echo '{names}') -out {name}.crt""", cwd=node.STATE)
+
+
+def served(cluster):
+    """Returns the common names of the servers' certificates, which new-ca.crt must verify."""
+    context = ssl.create_default_context(cafile=node.STATE / "new-ca.crt")
+    context.check_hostname, context.verify_flags, names = False, ssl.VERIFY_DEFAULT, set()
+    for address in cluster.addresses().values():
+        with connect(address, "app", "app-secret", ssl=context) as connection:
+            names.add(connection._sock.getpeercert()["subject"][0][0][1])
+    return names
+
+
+def the_ca_changes_and_its_certificate_is_renewed(cluster):
+    before = [cluster.restarts(member) for member in cluster.members], cluster.causes()
+    issue("new", 90)
+    follow_guide("new-ca.crt", "kubernetes")
+    assert served(cluster) == {"new"} and cluster.secret("ca.crt").count("BEGIN") == 1
+
+    def renew(name, days):
+        issue(name, days)
+        files = {f"tls.{kind}": (node.STATE / f"{name}.{kind}").read_text() for kind in ["crt", "key"]}
+        kubectl("patch", "secret/orders-tls", "--patch", json.dumps({"stringData": files}))
+
+    renew("expired", 0)
+    wait_for("status warns", lambda: sum("keeps its certificate" in it for it in cluster.status()["warnings"]) == 3)
+    assert served(cluster) == {"new"}
+    renew("renewed", 90)
+    wait_for("all have loaded it", lambda: served(cluster) == {"renewed"} and "certificate" not in str(cluster.status()["warnings"]))
+    assert ([cluster.restarts(member) for member in cluster.members], cluster.causes()) == before
+
+
+WITHOUT_FAILED_WRITES = [the_values_take_effect, all_passwords_change, the_ca_changes_and_its_certificate_is_renewed]
 CASES = [
+    *WITHOUT_FAILED_WRITES,
+    passwords_change_twice_during_a_rollout,
     the_subcommands_work_through_exec,
     a_deleted_primary_switches_over_and_returns_with_a_new_address,
     a_killed_agent_changes_no_role,
     a_killed_mysqld_fails_over,
     pod_0_returns_with_an_empty_volume,
+    a_member_with_a_new_volume_takes_part_in_the_next_change,
     the_guard_kills_a_frozen_mysqld_without_an_agent,
     an_upgrade_of_the_chart_only_switches_over,
     a_killed_pod_fails_over,

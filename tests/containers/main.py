@@ -6,7 +6,7 @@ import sys
 import time
 import traceback
 
-from harness import Workload, run
+from harness import Workload, assert_initial_data, run
 
 
 def main(kind, *wanted):
@@ -25,6 +25,7 @@ def main(kind, *wanted):
         cluster.install()
         cluster.settle()
         assert cluster.primary() == cluster.members[0]
+        assert_initial_data(cluster)
         print(f"setup: ok, {time.monotonic() - since:.0f} s")
         for case in cases:
             since, workload = time.monotonic(), Workload(cluster)
@@ -35,7 +36,8 @@ def main(kind, *wanted):
                 continue
             case(cluster)
             cluster.settle()
-            print(f"{case.__name__}: ok, {workload.verify()}, {time.monotonic() - since:.0f} s")
+            result = workload.verify(may_fail=case not in module.WITHOUT_FAILED_WRITES)
+            print(f"{case.__name__}: ok, {result}, {time.monotonic() - since:.0f} s")
     except Exception:
         traceback.print_exc()
         print(cluster.diagnostics())

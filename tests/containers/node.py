@@ -12,6 +12,7 @@ ADDRESS = "10.99.0.1"
 PODS = "10.99.0.0/24"
 STATE = Path("/run/kubernetes")
 IMAGES = ["localhost/mysql-ha-agent:test", "localhost/mysql-ha-agent:next", f"localhost/mysql:{MYSQL_VERSION}", "localhost/zookeeper:test"]
+IMAGES += ["localhost/prom/mysqld-exporter:test"]
 
 
 def write(name, content):
@@ -40,7 +41,7 @@ def start():
         "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}},
         "authorization": {"mode": "AlwaysAllow"},
         "clusterDNS": [ADDRESS], "clusterDomain": "cluster.local", "resolvConf": "",
-        "failSwapOn": False, "cgroupsPerQOS": False, "enforceNodeAllocatable": [],
+        "syncFrequency": "10s", "failSwapOn": False, "cgroupsPerQOS": False, "enforceNodeAllocatable": [],
         "evictionHard": {"memory.available": "1Mi"}, "imageGCHighThresholdPercent": 100,
         # Tolerates limits that cannot be raised.
         "featureGates": {"KubeletInUserNamespace": True},
@@ -53,6 +54,7 @@ def start():
     dns = ".:53 {\nbind %s\nkubernetes cluster.local {\nkubeconfig %s admin\n}\n}\n" % (ADDRESS, os.environ["KUBECONFIG"])
     spawn("coredns", "coredns", "-conf", write("Corefile", dns))
     wait_for("the node is ready", lambda: run("kubectl", "wait", "--for=condition=Ready", "node/node"))
+    run("kubectl", "label", "node/node", "topology.kubernetes.io/zone=north")
     volumes = [volume(f"volume-{number}") for number in range(24)]
     run("kubectl", "create", "-f", write("volumes.json", {"apiVersion": "v1", "kind": "List", "items": volumes}))
 
@@ -65,7 +67,7 @@ def start_control_plane():
         "kube-apiserver", "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", f"--cert-dir={STATE}/certificates",
         f"--token-auth-file={write('tokens', 'admin,admin,1,system:masters')}", f"--advertise-address={ADDRESS}",
         f"--service-account-key-file={key}", f"--service-account-signing-key-file={key}", "--service-account-issuer=tests",
-        "--service-cluster-ip-range=10.98.0.0/24", "--kubelet-preferred-address-types=InternalIP",
+        "--service-cluster-ip-range=10.98.0.0/24", "--kubelet-preferred-address-types=InternalIP", "--authorization-mode=RBAC",
     )
     config = write("kubeconfig", {
         "apiVersion": "v1", "kind": "Config", "current-context": "admin",
@@ -75,8 +77,8 @@ def start_control_plane():
     })
     os.environ.update(KUBECONFIG=str(config), KUBECACHEDIR=str(STATE / "cache"))
     wait_for("the API server is ready", lambda: run("kubectl", "get", "--raw=/readyz"))
-    for name in ["kube-controller-manager", "kube-scheduler"]:
-        spawn(name, name, f"--kubeconfig={config}", "--leader-elect=false", "--secure-port=0")
+    for name, *more in [["kube-controller-manager", f"--root-ca-file={STATE}/certificates/apiserver.crt"], ["kube-scheduler"]]:
+        spawn(name, name, f"--kubeconfig={config}", "--leader-elect=false", "--secure-port=0", *more)
     return f"--kubeconfig={config}"
 
 

@@ -8,7 +8,8 @@ use support::{Writer, WriterOptions, Written};
 
 fn print(written: &Written) {
     let gap = written.longest_gap().length().as_secs_f64();
-    println!("{}", serde_json::json!({ "acknowledged": written.acknowledged_ids(), "longest_gap": gap }));
+    let (acknowledged, error) = (written.acknowledged_ids(), written.first_error());
+    println!("{}", serde_json::json!({ "acknowledged": acknowledged, "longest_gap": gap, "first_error": error }));
 }
 
 #[tokio::main]

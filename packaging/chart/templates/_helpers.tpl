@@ -1,74 +1,145 @@
-{{/* The labels of a component. Usage: include "labels" (list $ "mysql") */}}
-{{- define "labels" -}}
+{{/* The labels that select a component's pods. Usage: include "selector" (list $ "mysql") */}}
+{{- define "selector" -}}
 app.kubernetes.io/name: mysql-ha
 app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
 app.kubernetes.io/component: {{ last . }}
+{{- end }}
+
+{{/* Usage: include "metadata" (list $ COMPONENT NAME), or with a further dict of labels, annotations and namespace */}}
+{{- define "metadata" -}}
+{{- $ := first . }}
+{{- $own := index (append . dict) 3 -}}
+name: {{ index . 2 }}
+namespace: {{ $own.namespace | default $.Release.Namespace | quote }}
+{{ include "labels" (list $ (index . 1) $own.labels $own.annotations) }}
+{{- end }}
+
+{{/* Usage: include "labels" (list $ COMPONENT LABELS ANNOTATIONS) */}}
+{{- define "labels" -}}
+{{- $ := first . }}
+{{- $standard := dict "app.kubernetes.io/managed-by" $.Release.Service -}}
+labels: {{ mergeOverwrite $standard $.Values.commonLabels (index . 2 | default dict) (include "selector" (slice . 0 2) | fromYaml) | toJson }}
+annotations: {{ mergeOverwrite dict $.Values.commonAnnotations (index . 3 | default dict) | toJson }}
 {{- end }}
 
 {{- define "domain" -}}
 {{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
-{{- define "agentImage" -}}
-{{ .Values.agent.image.repository }}:{{ .Values.agent.image.tag | default .Chart.AppVersion }}
+{{- define "passwordSecret" -}}
+{{ .Values.existingSecret | default .Release.Name }}
+{{- end }}
+
+{{- define "serviceAccount" -}}
+{{ .Values.serviceAccount.name | default (.Values.serviceAccount.create | ternary .Release.Name "default") }}
 {{- end }}
 
 {{- define "tlsSecret" -}}
 {{ .Values.tls.existingSecret | default (print .Release.Name "-tls") }}
 {{- end }}
 
-{{/* What every pod has. Usage: include "pod" (list $ UID ANTI_AFFINITY COMPONENT) */}}
+{{/* A pod template, up to its containers. Usage: include "pod" (list $ COMPONENT ANTI_AFFINITY ANNOTATIONS) */}}
 {{- define "pod" -}}
-{{- $ := first . -}}
-{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "labels" . | fromYaml)) -}}
-automountServiceAccountToken: false
-enableServiceLinks: false
-securityContext:
-  runAsNonRoot: true
-  runAsUser: {{ index . 1 }}
-  runAsGroup: {{ index . 1 }}
-  fsGroup: {{ index . 1 }}
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
-affinity:
-  podAntiAffinity:
-    {{- if eq (index . 2) "required" }}
-    requiredDuringSchedulingIgnoredDuringExecution: [{{ toJson $term }}]
-    {{- else }}
-    preferredDuringSchedulingIgnoredDuringExecution: [{weight: 100, podAffinityTerm: {{ toJson $term }}}]
+{{- $ := first . }}
+{{- $values := get $.Values (index . 1) }}
+{{- $selector := dict "matchLabels" (include "selector" (slice . 0 2) | fromYaml) }}
+{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
+{{- $apart := dict "requiredDuringSchedulingIgnoredDuringExecution" (list $term) }}
+{{- if eq (index . 2) "preferred" }}
+{{- $apart = dict "preferredDuringSchedulingIgnoredDuringExecution" (list (dict "weight" 100 "podAffinityTerm" $term)) }}
+{{- end }}
+{{- $affinity := $values.affinity | default dict }}
+{{- $zones := dict "maxSkew" 1 "topologyKey" "topology.kubernetes.io/zone" "whenUnsatisfiable" "ScheduleAnyway" -}}
+metadata: {{- include "labels" (list $ (index . 1) $values.podLabels (merge dict (index . 3) ($values.podAnnotations | default dict))) | nindent 2 }}
+spec:
+  serviceAccountName: {{ include "serviceAccount" $ }}
+  automountServiceAccountToken: {{ $.Values.serviceAccount.automountServiceAccountToken }}
+  enableServiceLinks: false
+  securityContext: {{ include "securityContext" $values.podSecurityContext }}
+  affinity: {{ set (deepCopy $affinity) "podAntiAffinity" ($affinity.podAntiAffinity | default $apart) | toJson }}
+  topologySpreadConstraints:
+    {{- range $values.topologySpreadConstraints | default (list $zones) }}
+    - {{ set (deepCopy .) "labelSelector" (.labelSelector | default $selector) | toJson }}
     {{- end }}
-topologySpreadConstraints:
-  - {maxSkew: 1, topologyKey: topology.kubernetes.io/zone, whenUnsatisfiable: ScheduleAnyway, labelSelector: {{ toJson $term.labelSelector }}}
-imagePullSecrets: {{ toJson $.Values.imagePullSecrets }}
-nodeSelector: {{ toJson $.Values.nodeSelector }}
-tolerations: {{ toJson $.Values.tolerations }}
+  {{- with concat ($.Values.global.imagePullSecrets | default list) $.Values.imagePullSecrets }}
+  imagePullSecrets:
+    {{- range . }}
+    - {{ kindIs "string" . | ternary (dict "name" .) . | toJson }}
+    {{- end }}
+  {{- end }}
+  nodeSelector: {{ $values.nodeSelector | default $.Values.nodeSelector | toJson }}
+  tolerations: {{ $values.tolerations | default $.Values.tolerations | toJson }}
+  {{- range $key := list "priorityClassName" "schedulerName" "runtimeClassName" }}
+  {{- with get $values $key }}
+  {{ $key }}: {{ quote . }}
+  {{- end }}
+  {{- end }}
 {{- end }}
 
-{{- define "unprivileged" -}}
-securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+{{- define "securityContext" -}}
+{{ eq (toString (.).enabled) "false" | ternary dict (omit (. | default dict) "enabled") | toJson }}
 {{- end }}
 
-{{/* Usage: include "claim" .Values.mysql.storage */}}
+{{/* What every container has. Usage: include "container" (list $ POD_VALUES IMAGE RESOURCES) */}}
+{{- define "container" -}}
+{{- $ := first . }}
+{{- with index . 2 }}
+{{- $name := list ($.Values.global.imageRegistry | default .registry) .repository | compact | join "/" -}}
+image: {{ $name }}{{ if .digest }}@{{ .digest }}{{ else }}:{{ .tag | default $.Chart.AppVersion }}{{ end }}
+{{- with .pullPolicy }}
+imagePullPolicy: {{ . }}
+{{- end }}
+{{- end }}
+securityContext: {{ include "securityContext" (index . 1).containerSecurityContext }}
+resources: {{ index . 3 | default dict | toJson }}
+{{- end }}
+
+{{/* A list from the values as YAML items. It is a template. Usage: include "items" (list $ LIST) */}}
+{{- define "items" -}}
+{{- with last . }}{{ tpl (toYaml .) (first $) }}{{ end }}
+{{- end }}
+
+{{/* Usage: include "envFrom" POD_VALUES */}}
+{{- define "envFrom" -}}
+envFrom:
+  {{- with .extraEnvVarsCM }}
+  - configMapRef: {name: {{ . }}}
+  {{- end }}
+  {{- with .extraEnvVarsSecret }}
+  - secretRef: {name: {{ . }}}
+  {{- end }}
+{{- end }}
+
+{{/* The spec of a volume claim. `className` is the former name of `storageClass`. Usage: include "claim" (list $ STORAGE) */}}
 {{- define "claim" -}}
-- metadata: {name: data}
-  spec:
-    accessModes: [ReadWriteOnce]
-    resources: {requests: {storage: {{ .size | quote }}}}
-    {{- with .className }}
-    storageClassName: {{ quote . }}
+{{- $storage := last . }}
+{{- $global := (first .).Values.global -}}
+accessModes: [ReadWriteOnce]
+resources: {requests: {storage: {{ quote $storage.size }}}}
+{{- with coalesce $storage.storageClass $storage.className $global.defaultStorageClass $global.storageClass }}
+storageClassName: {{ eq . "-" | ternary "" . | quote }}
+{{- end }}
+{{- end }}
+
+{{/* Usage: include "claimTemplate" (list $ STORAGE) */}}
+{{- define "claimTemplate" -}}
+- metadata:
+    name: data
+    {{- with (last .).annotations }}
+    annotations: {{ toJson . }}
     {{- end }}
+  spec: {{- include "claim" . | nindent 4 }}
 {{- end }}
 
 {{/* Usage: include "budget" (list $ "mysql") */}}
 {{- define "budget" -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata:
-  name: {{ (first .).Release.Name }}-{{ last . }}
+metadata: {{- include "metadata" (append . (print (first .).Release.Name "-" (last .))) | nindent 2 }}
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {{- include "labels" . | nindent 6 }}
+    matchLabels: {{- include "selector" . | nindent 6 }}
 {{- end }}
 
 {{/* The keys of agent.yaml that the members and the router share. */}}

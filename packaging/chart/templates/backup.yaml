@@ -1,34 +1,27 @@
-{{- if (.Values.backup).enabled }}
-{{- $labels := include "labels" (list $ "backup") }}
+{{- if .Values.backup.enabled }}
+{{- $kept := dict "annotations" (merge (dict "helm.sh/resource-policy" "keep") (.Values.backup.storage.annotations | default dict)) }}
 apiVersion: v1
 kind: PersistentVolumeClaim
-metadata:
-  name: {{ .Release.Name }}-backups
-  labels: {{- $labels | nindent 4 }}
-  annotations: {helm.sh/resource-policy: keep}
-spec: {{ (include "claim" .Values.backup.storage | fromYamlArray | first).spec | toJson }}
+metadata: {{- include "metadata" (list $ "backup" (print .Release.Name "-backups") $kept) | nindent 2 }}
+spec: {{- include "claim" (list $ .Values.backup.storage) | nindent 2 }}
 ---
 apiVersion: batch/v1
 kind: CronJob
-metadata:
-  name: {{ .Release.Name }}-backup
-  labels: {{- $labels | nindent 4 }}
+metadata: {{- include "metadata" (list $ "backup" (print .Release.Name "-backup")) | nindent 2 }}
 spec:
   schedule: {{ quote .Values.backup.schedule }}
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
       template:
-        metadata:
-          labels: {{- $labels | nindent 12 }}
-        spec:
-          {{- include "pod" (list $ 999 "preferred" "backup") | nindent 10 }}
+        {{- include "pod" (list $ "backup" "preferred" dict) | nindent 8 }}
           restartPolicy: Never
+          initContainers: {{- include "items" (list $ .Values.backup.initContainers) | nindent 12 }}
           containers:
             - name: mysqldump
-              image: {{ .Values.mysql.image.repository }}:{{ .Values.mysql.image.tag }}
-              {{- include "unprivileged" . | nindent 14 }}
-              resources: {{ toJson .Values.backup.resources }}
+              {{- include "container" (list $ .Values.backup .Values.mysql.image .Values.backup.resources) | nindent 14 }}
+              env: {{- include "items" (list $ .Values.backup.extraEnvVars) | nindent 16 }}
+              {{- include "envFrom" .Values.backup | nindent 14 }}
               command:
                 - bash
                 - -euc
@@ -53,12 +46,15 @@ spec:
               volumeMounts:
                 - {name: backups, mountPath: /backups}
                 - {name: secrets, mountPath: /secrets, readOnly: true}
+                {{- include "items" (list $ .Values.backup.extraVolumeMounts) | nindent 16 }}
+            {{- include "items" (list $ .Values.backup.sidecars) | nindent 12 }}
           volumes:
             - {name: backups, persistentVolumeClaim: {claimName: {{ .Release.Name }}-backups}}
             - name: secrets
               projected:
                 defaultMode: 288 # 0440
                 sources:
-                  - secret: {name: {{ .Values.existingSecret | default .Release.Name }}, items: [{key: root-password, path: root-password}]}
+                  - secret: {name: {{ include "passwordSecret" . }}, items: [{key: root-password, path: root-password}]}
                   {{- include "authorities" . | nindent 18 }}
+            {{- include "items" (list $ .Values.backup.extraVolumes) | nindent 12 }}
 {{- end }}

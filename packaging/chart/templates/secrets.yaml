@@ -1,15 +1,31 @@
 {{/* The secrets are generated once. Like the volumes, they outlast `helm uninstall`. */}}
+{{- $kept := dict "annotations" (dict "helm.sh/resource-policy" "keep") }}
+{{- $auth := .Values.auth }}
+{{- $given := dict "root" $auth.rootPassword "agent" "" "replication" $auth.replicationPassword "zookeeper" "" }}
+{{- if $auth.username }}{{ $_ := set $given "app" $auth.password }}{{ end }}
+{{- $old := lookup "v1" "Secret" .Release.Namespace (include "passwordSecret" .) }}
 {{- if not .Values.existingSecret }}
-{{- $old := lookup "v1" "Secret" .Release.Namespace .Release.Name }}
 apiVersion: v1
 kind: Secret
-metadata:
-  name: {{ .Release.Name }}
-  annotations: {helm.sh/resource-policy: keep}
+metadata: {{- include "metadata" (list $ "mysql" .Release.Name $kept) | nindent 2 }}
 data:
-  {{- range list "root-password" "agent-password" "replication-password" "zookeeper-password" }}
-  {{ . }}: {{ dig "data" . (randAlphaNum 32 | b64enc) $old }}
+  {{- range $kind, $password := $given }}
+  {{ $kind }}-password: {{ b64enc $password | default (dig "data" (print $kind "-password") (randAlphaNum 32 | b64enc) $old) }}
   {{- end }}
+{{- else if or $auth.password $auth.rootPassword $auth.replicationPassword }}
+{{- fail "existingSecret replaces the passwords in auth: remove them" }}
+{{- else if $old }}
+{{- range $kind, $_ := $given }}
+{{- if not (dig "data" (print $kind "-password") "" $old) }}
+{{- fail (printf "existingSecret: %s has no %s-password" $.Values.existingSecret $kind) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- with and .Values.tls.enabled .Values.tls.existingSecret (lookup "v1" "Secret" .Release.Namespace .Values.tls.existingSecret) }}
+{{- $data := .data | default dict }}
+{{- range list "ca.crt" "tls.crt" "tls.key" }}
+{{- if not (get $data .) }}{{ fail (printf "tls.existingSecret: %s has no %s" $.Values.tls.existingSecret .) }}{{ end }}
+{{- end }}
 {{- end }}
 {{- if and .Values.tls.enabled (not .Values.tls.existingSecret) }}
 {{- $old := lookup "v1" "Secret" .Release.Namespace (include "tlsSecret" .) }}
@@ -17,15 +33,13 @@ data:
 apiVersion: v1
 kind: Secret
 type: kubernetes.io/tls
-metadata:
-  name: {{ include "tlsSecret" . }}
-  annotations: {helm.sh/resource-policy: keep}
+metadata: {{- include "metadata" (list $ "mysql" (include "tlsSecret" .) $kept) | nindent 2 }}
 data:
   {{- if $old }}
   {{- toYaml $old.data | nindent 2 }}
   {{- else }}
   {{- $names := list (print "*." .Release.Name "." (include "domain" .)) "localhost" }}
-  {{- range list (print .Release.Name "-writes") (print .Release.Name "-reads") }}
+  {{- range list (print .Release.Name "-writes") (print .Release.Name "-reads") (print .Release.Name "-changes") }}
   {{- $short := print . "." $.Release.Namespace }}
   {{- $names = concat $names (list . $short (print $short ".svc") (print . "." (include "domain" $))) }}
   {{- end }}

@@ -1,10 +1,9 @@
 {{- if not .Values.zookeeper.hosts }}
 {{- $name := print .Release.Name "-zookeeper" }}
-{{- $labels := include "labels" (list $ "zookeeper") }}
+{{- $selector := include "selector" (list $ "zookeeper") }}
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  name: {{ $name }}
+metadata: {{- include "metadata" (list $ "zookeeper" $name) | nindent 2 }}
 data:
   # packaging/zoo.cfg explains the timing.
   zoo.cfg: |
@@ -25,59 +24,40 @@ data:
 ---
 apiVersion: v1
 kind: Service
-metadata:
-  name: {{ $name }}
-  labels: {{- $labels | nindent 4 }}
+metadata: {{- include "metadata" (list $ "zookeeper" $name) | nindent 2 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {{- $labels | nindent 4 }}
+  selector: {{- $selector | nindent 4 }}
   ports: [{name: client, port: 2181}]
----
-# This ensemble has no TLS, so only the release's pods may reach it.
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata:
-  name: {{ $name }}
-spec:
-  podSelector:
-    matchLabels: {{- $labels | nindent 6 }}
-  ingress:
-    - from:
-        - podSelector:
-            matchLabels: {app.kubernetes.io/name: mysql-ha, app.kubernetes.io/instance: {{ quote .Release.Name }}}
 ---
 {{ include "budget" (list $ "zookeeper") }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
-metadata:
-  name: {{ $name }}
-  labels: {{- $labels | nindent 4 }}
+metadata: {{- include "metadata" (list $ "zookeeper" $name) | nindent 2 }}
 spec:
   serviceName: {{ $name }}
   replicas: 3
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {{- $labels | nindent 6 }}
+    matchLabels: {{- $selector | nindent 6 }}
   template:
-    metadata:
-      labels: {{- $labels | nindent 8 }}
-    spec:
-      {{- include "pod" (list $ 1000 .Values.antiAffinity "zookeeper") | nindent 6 }}
+    {{- include "pod" (list $ "zookeeper" .Values.antiAffinity dict) | nindent 4 }}
+      initContainers: {{- include "items" (list $ .Values.zookeeper.initContainers) | nindent 8 }}
       containers:
         - name: zookeeper
-          image: {{ .Values.zookeeper.image.repository }}:{{ .Values.zookeeper.image.tag }}
+          {{- include "container" (list $ .Values.zookeeper .Values.zookeeper.image .Values.zookeeper.resources) | nindent 10 }}
           command:
             - bash
             - -ec
             - echo $((${HOSTNAME##*-} + 1)) > /data/myid; exec zkServer.sh start-foreground /settings/zoo.cfg
-          {{- include "unprivileged" . | nindent 10 }}
           env:
             - {name: ZK_SERVER_HEAP, value: "256"}
             # Java would keep a restarted server's old address for 30 s, and a missing one for 10 s.
             - {name: JVMFLAGS, value: -Dsun.net.inetaddr.ttl=1 -Dsun.net.inetaddr.negative.ttl=1}
-          resources: {{ toJson .Values.zookeeper.resources }}
+            {{- include "items" (list $ .Values.zookeeper.extraEnvVars) | nindent 12 }}
+          {{- include "envFrom" .Values.zookeeper | nindent 10 }}
           readinessProbe:
             exec: {command: [bash, -c, "exec 3<> /dev/tcp/127.0.0.1/2181; echo srvr >&3; grep -q ^Mode <&3"]}
             periodSeconds: 5
@@ -85,7 +65,13 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: settings, mountPath: /settings}
+            - {name: tmp, mountPath: /tmp}
+            - {name: tmp, mountPath: /logs}
+            {{- include "items" (list $ .Values.zookeeper.extraVolumeMounts) | nindent 12 }}
+        {{- include "items" (list $ .Values.zookeeper.sidecars) | nindent 8 }}
       volumes:
         - {name: settings, configMap: {name: {{ $name }}}}
-  volumeClaimTemplates: {{- include "claim" .Values.zookeeper.storage | nindent 4 }}
+        - {name: tmp, emptyDir: {}}
+        {{- include "items" (list $ .Values.zookeeper.extraVolumes) | nindent 8 }}
+  volumeClaimTemplates: {{- include "claimTemplate" (list $ .Values.zookeeper.storage) | nindent 4 }}
 {{- end }}

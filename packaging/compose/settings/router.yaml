@@ -4,4 +4,5 @@ zookeeper:
 route:
   writes: 0.0.0.0:6446
   reads: 0.0.0.0:6447
+  changes: 0.0.0.0:6448
   state_dir: /tmp/router

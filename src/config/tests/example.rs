@@ -175,3 +175,23 @@ fn example_marks_reloadable_keys() {
     }
     assert_eq!(checked, keys::all().len());
 }
+
+/// The chart refuses unknown keys, so its schema must know a new one.
+#[test]
+fn the_chart_accepts_every_key_that_it_does_not_depend_on() {
+    const SET_BY_THE_CHART: &str = "cluster name state_dir run_dir rotation. zookeeper.hosts zookeeper.auth.user \
+        zookeeper.auth.password zookeeper.auth.second_password mysql.socket mysql.host mysql.port mysql.user \
+        mysql.password mysql.advertise mysql.replication.user mysql.replication.password mysql.service_unit \
+        heartbeat.schema http.listen route.writes route.reads route.changes route.http route.state_dir";
+    let schema: serde_json::Value =
+        serde_json::from_str(include_str!("../../../packaging/chart/values.schema.json")).unwrap();
+    for key in keys::all() {
+        let (section, path) = key.strip_prefix("route.").map_or(("agent", key.as_str()), |path| ("router", path));
+        let mut names = Vec::from_iter(path.trim_end_matches(".<name>").split('.'));
+        let (last, config) = (names.pop().unwrap(), &schema["properties"][section]["properties"]["config"]);
+        let parent = names.iter().fold(config, |node, name| &node["properties"][name]);
+        let mut patterns = parent["patternProperties"].as_object().into_iter().flat_map(|it| it.keys());
+        let is_accepted = patterns.any(|pattern| pattern.split(['(', '|', ')']).any(|name| name == last));
+        assert_ne!(is_accepted, SET_BY_THE_CHART.split(' ').any(|prefix| key.starts_with(prefix)), "{key}");
+    }
+}

@@ -20,7 +20,12 @@ ALTER USER root@localhost IDENTIFIED BY '$MYSQL_ROOT_PASSWORD';
 CREATE USER root@'%' IDENTIFIED BY '$MYSQL_ROOT_PASSWORD';
 GRANT ALL ON *.* TO root@'%' WITH GRANT OPTION;
 SQL
-    for file in /docker-entrypoint-initdb.d/*.sql; do MYSQL_PWD=$MYSQL_ROOT_PASSWORD mysql -uroot < "$file"; done
+    for file in /docker-entrypoint-initdb.d/*; do
+        case $file in
+            *.sh) . "$file" ;;
+            *.sql) MYSQL_PWD=$MYSQL_ROOT_PASSWORD mysql -uroot < "$file" ;;
+        esac
+    done
     MYSQL_PWD=$MYSQL_ROOT_PASSWORD mysqladmin -uroot shutdown
 fi
 exec "$@"

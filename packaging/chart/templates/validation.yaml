@@ -1,0 +1,20 @@
+{{- /* What values.schema.json cannot say clearly. */}}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,24}$" .Release.Name) }}
+{{- fail "the release's name is a part of MySQL account names: use a letter and at most 24 of a-z, 0-9 and -" }}
+{{- end }}
+{{- range $key, $_ := .Values.mysql.config }}
+{{- $option := regexReplaceAll "^(loose_)?(skip_|disable_)?" ($key | lower | replace "-" "_") "" }}
+{{- $managed := "datadir port socket user networking server_id gtid_mode enforce_gtid_consistency log_bin log_replica_updates log_slave_updates read_only super_read_only replica_start slave_start persisted_globals_load grant_tables" }}
+{{- if or (has $option (splitList " " $managed)) (regexMatch "^rpl_semi_sync_.*_enabled$" $option) (and $.Values.tls.enabled (regexMatch "^ssl_(ca|cert|key)$" $option)) }}
+{{- fail (printf "mysql.config.%s: the chart or the agent sets this option; remove it" $key) }}
+{{- end }}
+{{- end }}
+{{- if and .Values.agent.zoneFromNode .Values.agent.config.zone }}
+{{- fail "set either agent.zoneFromNode or agent.config.zone" }}
+{{- end }}
+{{- if and .Values.auth.password (not .Values.auth.username) }}
+{{- fail "auth.password needs auth.username; root's is auth.rootPassword" }}
+{{- end }}
+{{- if or (regexMatch "^(root|agent|repl_.*|mysql_ha.*)$" .Values.auth.username) (regexMatch "^(mysql|mysql_ha|sys|information_schema|performance_schema)$" .Values.auth.database) }}
+{{- fail "auth.username and auth.database must not be names that MySQL or the agent uses" }}
+{{- end }}

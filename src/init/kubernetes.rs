@@ -1,0 +1,48 @@
+//! Reads a node's zone from the Kubernetes API. Before Kubernetes 1.35, a pod has no other way to learn it.
+
+use std::error::Error;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mysql_ha_topology::tls::files::Files;
+
+use crate::os::runtime::exit::{Exit, ExitMessage};
+
+const LABEL: &str = "topology.kubernetes.io/zone";
+/// Has the service account's `token`, and the API server's `ca.crt`.
+const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Returns the zone of `node`, with a line break.
+///
+/// # Errors
+/// The API server does not show the node, or the node has no zone.
+pub(crate) fn node_zone(node: &str) -> Result<String, ExitMessage> {
+    let failed = |why, hint| (Exit::No, format!("{why}; hint: {hint}, or turn off agent.zoneFromNode"));
+    let object = get(&format!("/api/v1/nodes/{node}")).map_err(|error| {
+        failed(format!("cannot read the node {node}: {error}"), "let this pod and its service account get nodes")
+    })?;
+    let zone = object["metadata"]["labels"][LABEL].as_str().map(|zone| format!("{zone}\n"));
+    zone.ok_or_else(|| failed(format!("the node {node} has no label {LABEL}"), "add it"))
+}
+
+fn get(path: &str) -> Result<serde_json::Value, Box<dyn Error>> {
+    let (host, port) = (std::env::var("KUBERNETES_SERVICE_HOST")?, std::env::var("KUBERNETES_SERVICE_PORT")?.parse()?);
+    let token = std::fs::read_to_string(Path::new(ACCOUNT).join("token"))?;
+    let trust = Files::new("kubernetes", Path::new(ACCOUNT).join("ca.crt"), None).read()?.client();
+    let config = Arc::new(trust.map_err(|error| format!("{error:?}"))?);
+    let socket = TcpStream::connect((host.as_str(), port))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    let mut stream = rustls::StreamOwned::new(rustls::ClientConnection::new(config, host.try_into()?)?, socket);
+    // With HTTP/1.0, the body is everything up to the end of the connection.
+    write!(stream, "GET {path} HTTP/1.0\r\nAuthorization: Bearer {}\r\n\r\n", token.trim())?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    match response.split_once("\r\n\r\n") {
+        Some((head, body)) if head.split(' ').nth(1) == Some("200") => Ok(serde_json::from_str(body)?),
+        _ => Err(response.lines().next().unwrap_or("no answer").into()),
+    }
+}
