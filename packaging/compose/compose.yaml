@@ -2,7 +2,7 @@
 name: mysql-ha
 
 x-agent: &agent
-  image: ${AGENT_IMAGE:-mysql-ha-agent:0.3.0}
+  image: ${AGENT_IMAGE:-mysql-ha-agent:0.4.0}
 
 x-member: &member
   image: ${MYSQL_IMAGE:-mysql:${MYSQL_VERSION:-8.4}}

@@ -10,7 +10,7 @@ use proc_macro::TokenStream;
 /// `git archive` replaces this placeholder with the commit (see `.gitattributes`).
 const ARCHIVED_COMMIT: &str = "$Format:%h$";
 
-/// Expands to the calling package's version and commit, such as `"0.3.0 (1a2b3c4)"`. An unknown commit is left out.
+/// Expands to the calling package's version and commit, such as `"0.4.0 (1a2b3c4)"`. An unknown commit is left out.
 #[proc_macro]
 pub fn version_with_commit(_: TokenStream) -> TokenStream {
     let archived = (!ARCHIVED_COMMIT.starts_with('$')).then(|| ARCHIVED_COMMIT.to_owned());
