@@ -484,7 +484,8 @@ pub struct RotateArgs {
     #[arg(long, value_name = "FILE", conflicts_with = "finish")]
     pub join: Option<PathBuf>,
 
-    /// Both rounds, with the files agent-password, replication-password and zookeeper-password; repeat on every host until it succeeds
+    /// Both rounds, with the files agent-password, replication-password and zookeeper-password; repeat on every
+    /// host until it succeeds
     #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["only", "tls", "join", "finish", "dry_run"])]
     pub to: Option<PathBuf>,
 

@@ -45,7 +45,7 @@ fn a_renewed_certificate_is_loaded_and_a_bad_one_is_not() {
         for (bad, why) in [
             (ca.sign_expired(&[&name]), "it is valid from"),
             (ca.sign(&["elsewhere"]), "not valid for name"),
-            (Authority::new("stranger").sign(&[&name]), "UnknownIssuer"),
+            (Authority::new("untrusted").sign(&[&name]), "UnknownIssuer"),
             (Signed { certificate: "half of it".to_owned(), ..ca.sign(&[&name]) }, "cannot be read as PEM"),
             (Signed { key: ca.sign(&[&name]).key, ..ca.sign(&[&name]) }, "Failed to set up SSL"),
         ] {

@@ -1,4 +1,5 @@
-//! mysqld's TLS certificate: when it expires, and loading a renewed one (`docs/guides/tls.md#renew-your-own-certificates`).
+//! mysqld's TLS certificate: when it expires, and loading a renewed one
+//! (`docs/guides/tls.md#renew-your-own-certificates`).
 //!
 //! mysqld reads its files only at the start and for `ALTER INSTANCE RELOAD TLS`. That statement refuses files that it
 //! cannot parse, but accepts an expired or untrusted certificate.
@@ -102,8 +103,8 @@ impl Loaded {
         let overdue = all.into_iter().filter_map(|(it, what)| Some((it.filter(|it| it.is_overdue(now))?, what)));
         let (Validity { not_after, .. }, what) = overdue.min()?;
         let hint = "renew it; for a certificate from 'init --tls', run 'mysql-ha-agent rotate'";
-        let verb = if not_after < now { "expired" } else { "expires" };
-        Some(Finding::new(format!("{what} {verb} at {}", date(not_after)), hint))
+        let state = if not_after < now { "expired" } else { "expires" };
+        Some(Finding::new(format!("{what} {state} at {}", date(not_after)), hint))
     }
 
     /// Identifies the present versions of the files. A change of permissions counts too.

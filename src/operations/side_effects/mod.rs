@@ -123,14 +123,18 @@ impl Warnings {
         for DumpThread { client: account, replica, .. } in &setup.binlog_clients {
             if replica.starts_with(account) {
                 self.add(
-                    format!("binary log client {account} reads from the primary, and may get commits that a failover discards"),
+                    format!(
+                        "binary log client {account} reads from the primary, and may get commits that a failover \
+                         discards"
+                    ),
                     "connect it to the router's route.changes port; see docs/guides/change-data-capture.md",
                 );
             } else if topology.members.values().all(|member| member.server_uuid != *replica) {
                 let client = format!("unmanaged replica {account} (server_uuid {replica})");
                 self.add(
                     format!("{client} stays on {name} after a promotion and receives nothing while {name} is down"),
-                    "run an agent on it, connect it to the router's route.changes port, or change its source in hooks.post_promote",
+                    "run an agent on it, connect it to the router's route.changes port, or change its source in \
+                     hooks.post_promote",
                 );
             }
         }
