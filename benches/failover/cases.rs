@@ -339,7 +339,7 @@ fn phases(gap: Gap, clocks: (Instant, SystemTime), history: &Value) -> Vec<(&'st
     let total: f64 = recorded.iter().map(|(_, ms)| ms).sum();
     let published: jiff::Timestamp =
         history["at"].as_str().unwrap_or_default().parse().expect("the history record has a timestamp");
-    let published = SystemTime::from(published);
+    let published = SystemTime::try_from(published).expect("the time is in range");
     let noticed = ms_between(wall(gap.from, clocks), published) - total;
     let writing = ms_between(published, wall(gap.to, clocks));
     [("noticed", noticed)].into_iter().chain(recorded).chain([("writing again", writing)]).collect()

@@ -23,7 +23,7 @@ pub(crate) fn print(cluster: &Cluster, written: &Written, gap: Gap) {
             let log = std::fs::read(host.log(kind)).unwrap_or_default();
             events.extend(String::from_utf8_lossy(&log).lines().filter_map(|line| {
                 let (at, text) = line.split_once(' ')?;
-                let at = SystemTime::from(at.parse::<jiff::Timestamp>().ok()?);
+                let at = SystemTime::try_from(at.parse::<jiff::Timestamp>().ok()?).ok()?;
                 Some((ms_between(start, at), format!("{} {label} {}", host.name, text.trim_start())))
             }));
         }

@@ -90,7 +90,7 @@ pub(super) fn paint(colours: bool, level: Level, line: String) -> String {
 /// Returns one line per row, with aligned columns.
 pub(super) fn aligned<'a>(rows: impl Iterator<Item = &'a [String]>) -> Vec<String> {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
+    table.load_style(presets::NOTHING);
     for row in rows {
         table.add_row(row.iter().map(|cell| cell.replace('\n', " ")));
     }

@@ -54,7 +54,7 @@ impl Validity {
     }
 
     fn of(certificate: &Certificate) -> Self {
-        let validity = &certificate.tbs_certificate.validity;
+        let validity = certificate.tbs_certificate().validity();
         let [not_before, not_after] =
             [validity.not_before, validity.not_after].map(|time| time.to_unix_duration().as_secs().cast_signed());
         Self { not_after, not_before }
@@ -203,8 +203,8 @@ fn parse(pem: &str) -> Vec<Certificate> {
 /// change of the CA, `roots` has another one, perhaps with the same name.
 fn first_to_expire(chain: &str, roots: &str) -> Option<Validity> {
     let (chain, roots) = (parse(chain), parse(roots));
-    let issuer = &chain.last()?.tbs_certificate.issuer;
-    let root = roots.iter().filter(|root| root.tbs_certificate.subject == *issuer).map(Validity::of).max();
+    let issuer = chain.last()?.tbs_certificate().issuer();
+    let root = roots.iter().filter(|root| root.tbs_certificate().subject() == issuer).map(Validity::of).max();
     chain[1..].iter().map(Validity::of).chain(root).min()
 }
 
