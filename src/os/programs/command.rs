@@ -119,9 +119,12 @@ pub(crate) async fn run_with_output(
         let mut group = Group::spawn_in_background(command).await?;
         let (out, err) = (group.0.stdout.take(), group.0.stderr.take());
         // Read concurrently, so that neither pipe fills up.
-        let (out, err, status) = tokio::join!(read_output(out), read_output(err), group.0.wait());
+        let (out, err) = tokio::join!(read_output(out), read_output(err));
+
+        // Reap the leader last. After that, a timeout could no longer kill the children that keep a pipe open.
+        let status = group.0.wait().await?;
         text = out + &err;
-        check_status(status?)
+        check_status(status)
     });
     let result = finished.await.unwrap_or(Err(CommandError::TimedOut(limit)));
     (result, text)
@@ -165,10 +168,24 @@ mod tests {
         // The command ends even if its output exceeds the pipe buffer and the read limit.
         let (_, text) = run_with_output(&argv(&["head", "-c", "1000000", "/dev/zero"]), long, Stdio::piped).await;
         assert_eq!(text.len() as u64, MAX_OUTPUT_BYTES);
-        // The timeout also covers an orphan that keeps the pipe open.
-        let (result, _) =
-            run_with_output(&argv(&["sh", "-c", "sleep 1000 &"]), Duration::from_millis(50), Stdio::piped).await;
+    }
+
+    #[tokio::test]
+    async fn a_timeout_kills_an_orphan_that_keeps_the_pipe_open() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("pid");
+        let script = format!("sleep 60 & echo $! > {}", file.display());
+
+        let (result, _) = run_with_output(&argv(&["sh", "-c", &script]), Duration::from_secs(2), Stdio::piped).await;
         assert!(matches!(result, Err(CommandError::TimedOut(_))), "{result:?}");
+
+        let stat = format!("/proc/{}/stat", std::fs::read_to_string(file).unwrap().trim());
+        let exited = async {
+            while std::fs::read_to_string(&stat).is_ok_and(|stat| !stat.contains(") Z")) {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(Duration::from_secs(10), exited).await.expect("the orphan is killed");
     }
 
     /// A file lease (fcntl(2)) blocks anyone who opens the file, which simulates a hung disk.
