@@ -88,26 +88,35 @@ impl Stream {
         }
     }
 
-    /// Waits until `input` begins with a whole packet of at most `limit` bytes, and returns its payload length.
-    async fn packet(&mut self, limit: usize) -> io::Result<usize> {
+    /// Waits for the header of a packet of at most `limit` bytes, and returns its payload length.
+    async fn begin_packet(&mut self, limit: usize) -> io::Result<usize> {
         let (length, sequence) = timeout(READ_TIMEOUT, self.header()).await??;
         self.sequence = sequence.wrapping_add(1);
         if length > limit {
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the packet is too large"));
         }
-        while self.input.len() < HEADER + length {
-            timeout(READ_TIMEOUT, self.fill()).await??;
-        }
         Ok(length)
     }
 
-    /// Receives a message of at most `limit` bytes, which may span packets.
+    /// Receives a message of at most `limit` bytes, which may span packets. If cancelled, a part of it is lost.
     pub(super) async fn receive(&mut self, limit: usize) -> io::Result<Vec<u8>> {
         let mut payload = Vec::new();
         loop {
-            let length = self.packet(limit - payload.len()).await?;
-            payload.extend(&self.input[HEADER..HEADER + length]);
-            self.consume(HEADER + length);
+            let length = self.begin_packet(limit - payload.len()).await?;
+            payload.reserve(length);
+
+            // Move the bytes as they arrive. Collecting the packet in `input` would take a second large buffer,
+            // which the allocator keeps after it is freed.
+            let mut missing = length;
+            while self.input.len() < HEADER + missing {
+                missing -= self.input.len() - HEADER;
+                payload.extend(&self.input[HEADER..]);
+                self.input.truncate(HEADER);
+                timeout(READ_TIMEOUT, self.fill()).await??;
+            }
+            payload.extend(&self.input[HEADER..HEADER + missing]);
+            self.consume(HEADER + missing);
+
             if length < MAX_PAYLOAD {
                 return Ok(payload);
             }
@@ -116,7 +125,11 @@ impl Stream {
 
     /// Receives a packet of a login, and wipes it from the buffer.
     pub(super) async fn receive_secret(&mut self) -> io::Result<Zeroizing<Vec<u8>>> {
-        let end = HEADER + self.packet(MAX_LOGIN_PACKET).await?;
+        let end = HEADER + self.begin_packet(MAX_LOGIN_PACKET).await?;
+        while self.input.len() < end {
+            timeout(READ_TIMEOUT, self.fill()).await??;
+        }
+
         let payload = Zeroizing::new(self.input[HEADER..end].to_vec());
         self.input[..end].zeroize();
         self.consume(end);
