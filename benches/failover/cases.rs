@@ -160,7 +160,6 @@ impl Bench {
             sysbench::prepare(cluster.host("db1"));
         }
         cluster.start_agents();
-        cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
         at_rest(&cluster, "db1").await;
         Self { cluster, primary: "db1".into(), setup }
     }

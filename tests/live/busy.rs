@@ -144,7 +144,6 @@ fn a_long_clean_shutdown_fails_over_without_a_kill() {
         options.mysqld.extend(["--mysqlx=ON".into(), "--mysqlx-socket=".into()]);
         let bed = TestBed::start(&sandbox, options).await;
         let db1 = bed.cluster.host("db1");
-        db1.start(Kind::Guard);
         db1.execute(&["CREATE TABLE app.big (id INT PRIMARY KEY)"]).await;
         // The shutdown has to roll this back.
         let _open = db1

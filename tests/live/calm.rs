@@ -19,7 +19,6 @@ fn options() -> ClusterOptions {
 async fn stays_calm(sandbox: &Sandbox, options: ClusterOptions, disturb: impl AsyncFnOnce(&Cluster)) {
     sandbox.require_namespaces();
     let cluster = Cluster::start(sandbox, options).await;
-    cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
     let bed = TestBed::with(cluster, WriterOptions { workers: 4, rate: Some(400), ..WriterOptions::default() }).await;
     let before = epoch(&bed.cluster).await;
     disturb(&bed.cluster).await;
@@ -142,7 +141,6 @@ fn hosts_are_60_ms_apart() {
         sandbox.require_namespaces();
         let cluster = Cluster::start(&sandbox, options()).await;
         let _relay = cluster.add_latency(Duration::from_millis(60)).await;
-        cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
         let bed = TestBed::with(cluster, WriterOptions { workers: 4, ..WriterOptions::default() }).await;
         let (cluster, before) = (&bed.cluster, epoch(&bed.cluster).await);
         recovered(cluster).await;
@@ -218,7 +216,6 @@ fn an_idle_cluster_aborts_no_connections() {
     run("no_aborts", async |sandbox| {
         let cluster = Cluster::start(&sandbox, options().standalone()).await;
         cluster.start_agents();
-        cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
         at_rest(&cluster, "db1").await;
         let mut sessions = Vec::new();
         for host in &cluster.hosts {

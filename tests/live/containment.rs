@@ -23,7 +23,6 @@ fn privileged_clients_of_a_replaced_primary_get_no_acknowledgement() {
         sandbox.require_namespaces();
         let bed = TestBed::start(&sandbox, lossless().default_timing().standalone()).await;
         let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
-        db1.start(Kind::Guard);
         db1.execute(&["GRANT CONNECTION_ADMIN ON *.* TO app, repl"]).await;
         let stubborn =
             Writer::start(cluster, WriterOptions { follow: Follow::Fixed("db1".into()), ..Default::default() });
@@ -57,7 +56,6 @@ fn a_restarted_agent_resumes_what_the_guard_has_contained() {
         sandbox.require_namespaces();
         let bed = TestBed::start(&sandbox, lossless().default_timing().standalone()).await;
         let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
-        db1.start(Kind::Guard);
         let before = epoch(cluster).await;
         ["db2", "db3"].into_iter().for_each(|name| cluster.freeze_host(name));
         db1.kill(Kind::Agent);

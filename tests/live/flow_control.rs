@@ -64,6 +64,7 @@ fn the_delay_is_reported_and_never_outlives_the_agent() {
         // The pause keeps db1 writable without an agent.
         cluster.subcommand("db1", &["pause"]).await.expect_code(0);
         throttles(db1).await;
+        db1.kill(Kind::Guard);
         db1.kill(Kind::Agent);
         assert!(db1.value::<u64>(DELAY).await > 500);
         db1.start(Kind::Guard);

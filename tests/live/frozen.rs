@@ -39,7 +39,7 @@ fn primary_host_frozen_and_thawed() {
 #[ignore = "needs servers"]
 fn agent_frozen_and_thawed() {
     run("agent_frozen_alone", async |sandbox| {
-        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let bed = TestBed::start(&sandbox, lossless().standalone().without_guards()).await;
         bed.cluster.host("db1").pause(Kind::Agent);
         let primary = bed.failed_over_from("db1").await;
         bed.cluster.host("db1").resume(Kind::Agent);
@@ -54,7 +54,7 @@ fn agent_frozen_and_thawed() {
 #[ignore = "needs servers"]
 fn agent_killed_and_kept_down() {
     run("agent_kept_down_alone", async |sandbox| {
-        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let bed = TestBed::start(&sandbox, lossless().standalone().without_guards()).await;
         bed.cluster.host("db1").kill(Kind::Agent);
         let primary = bed.failed_over_from("db1").await;
         let db1 = bed.cluster.host("db1");

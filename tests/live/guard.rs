@@ -7,7 +7,7 @@ use mysql_ha_agent::os::files::lease_file;
 use mysql_ha_core::model::time::Moment;
 use serde_json::Value;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed, steady_state_published, two_leases_pass};
-use support::{Cluster, ClusterOptions, Host, Kind, Sandbox, assert_nothing_lost, run, wait_for};
+use support::{Cluster, ClusterOptions, Host, Kind, assert_nothing_lost, run, wait_for};
 
 /// `fencing.budget` of [`in_time`].
 const BUDGET: Duration = Duration::from_secs(1);
@@ -21,18 +21,6 @@ pub(super) fn in_time(options: ClusterOptions) -> ClusterOptions {
 /// Like `in_time`, with a single ZooKeeper server.
 fn guard_in_time() -> ClusterOptions {
     in_time(lossless().standalone())
-}
-
-/// Starts a cluster with agents and guards, and waits until each agent sees its guard.
-pub(crate) async fn guarded(sandbox: &Sandbox, options: ClusterOptions) -> TestBed {
-    let bed = TestBed::start(sandbox, options).await;
-    for host in &bed.cluster.hosts {
-        host.start(Kind::Guard);
-    }
-    for host in &bed.cluster.hosts {
-        sees_guard(&bed.cluster, &host.name, true).await;
-    }
-    bed
 }
 
 /// Waits until the agent of `host` publishes whether a guard runs beside it.
@@ -87,7 +75,7 @@ async fn guard_fenced(host: &Host) {
 #[ignore = "needs servers"]
 fn agent_killed_and_kept_down() {
     run("agent_kept_down", async |sandbox| {
-        let bed = guarded(&sandbox, guard_in_time()).await;
+        let bed = TestBed::start(&sandbox, guard_in_time()).await;
         let db1 = bed.cluster.host("db1");
         db1.kill(Kind::Agent);
         let until = lease_of(&bed.cluster, db1);
@@ -109,7 +97,7 @@ fn agent_killed_and_kept_down() {
 fn agent_killed_on_a_host_that_is_cut_off() {
     run("agent_cut_off", async |sandbox| {
         sandbox.require_namespaces();
-        let bed = guarded(&sandbox, guard_in_time()).await;
+        let bed = TestBed::start(&sandbox, guard_in_time()).await;
         let db1 = bed.cluster.host("db1");
         let until = lease_of(&bed.cluster, db1);
         db1.kill(Kind::Agent);
@@ -128,7 +116,7 @@ fn agent_killed_on_a_host_that_is_cut_off() {
 #[ignore = "needs servers"]
 fn agent_frozen() {
     run("agent_frozen", async |sandbox| {
-        let bed = guarded(&sandbox, guard_in_time()).await;
+        let bed = TestBed::start(&sandbox, guard_in_time()).await;
         let db1 = bed.cluster.host("db1");
         db1.pause(Kind::Agent);
         let until = lease_of(&bed.cluster, db1);
@@ -148,7 +136,7 @@ fn agent_frozen() {
 #[ignore = "needs servers"]
 fn agent_frozen_and_back_before_another_takes_over() {
     run("agent_back_late", async |sandbox| {
-        let bed = guarded(&sandbox, lossless().standalone()).await;
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let db1 = bed.cluster.host("db1");
         // A commit left waiting after the replicas stop their IO threads would force a SIGKILL.
         let paused = bed.writer.pause_between_writes().await;
@@ -173,7 +161,7 @@ fn agent_frozen_and_back_before_another_takes_over() {
 fn agent_and_guard_frozen_and_thawed() {
     run("both_frozen", async |sandbox| {
         sandbox.require_namespaces();
-        let bed = guarded(&sandbox, lossless().standalone()).await;
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let db1 = bed.cluster.host("db1");
         // A commit in flight during the partition would become errant.
         let paused = bed.writer.pause_between_writes().await;
@@ -206,7 +194,7 @@ fn agent_and_guard_frozen_and_thawed() {
 fn paused_neither_agent_nor_guard_fences() {
     run("pause_guarded", async |sandbox| {
         sandbox.require_namespaces();
-        let bed = guarded(&sandbox, lossless().standalone()).await;
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let cluster = &bed.cluster;
         let before = epoch(cluster).await;
         cluster.subcommand("db2", &["pause"]).await.expect_code(0);
@@ -244,7 +232,7 @@ fn paused_neither_agent_nor_guard_fences() {
 #[ignore = "needs servers"]
 fn guard_alone_killed() {
     run("guard_killed", async |sandbox| {
-        let bed = guarded(&sandbox, lossless().standalone()).await;
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
         let before = epoch(cluster).await;
         steady_state_published(cluster, "db1", &["db2", "db3"]).await;
@@ -277,7 +265,7 @@ fn guard_alone_killed() {
 #[ignore = "needs servers"]
 fn agent_never_started_after_a_crash() {
     run("never_started", async |sandbox| {
-        let bed = guarded(&sandbox, lossless().standalone()).await;
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let db1 = bed.cluster.host("db1");
         for kind in [Kind::Agent, Kind::Guard] {
             db1.kill(kind);
@@ -306,7 +294,7 @@ fn agent_never_started_after_a_crash() {
 #[ignore = "needs servers"]
 fn agent_restarted_in_time_under_the_guard() {
     run("restarted_guarded", async |sandbox| {
-        let bed = guarded(&sandbox, lossless().standalone()).await;
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let before = epoch(&bed.cluster).await;
         let db1 = bed.cluster.host("db1");
         for _ in 0..3 {

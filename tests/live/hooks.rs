@@ -75,9 +75,6 @@ fn a_virtual_ip_moves_with_the_primary() {
         sandbox.require_namespaces();
         let bed = TestBed::start(&sandbox, with_virtual_ip()).await;
         let cluster = &bed.cluster;
-        for host in &cluster.hosts {
-            host.start(Kind::Guard);
-        }
         wait_for("db1 has the address", LIMIT, async || match holders(cluster) {
             holders if holders == ["db1"] => Ok(()),
             holders => Err(format!("{holders:?}")),

@@ -254,7 +254,6 @@ fn another_users_socket_gets_no_login() {
     run("foreign_socket", async |sandbox| {
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let db1 = bed.cluster.host("db1");
-        db1.start(Kind::Guard);
         let forged = db1.socket().with_extension("new");
         let listener = UnixListener::bind(&forged).unwrap();
         lchown(&forged, Some(65_534), None).unwrap();

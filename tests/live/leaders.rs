@@ -9,7 +9,7 @@ use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, steady_state_p
 use support::{Cluster, Kind, run};
 
 use super::crashes::votes_first_with_less;
-use super::guard::{guarded, sees_guard};
+use super::guard::sees_guard;
 
 /// The primary failure that makes the leader reach a given step.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -126,7 +126,7 @@ fn a_leader_that_dies_at_any_step_is_followed_by_the_next() {
     run("leader_dies", async |sandbox| {
         // `recover_after: 1` saves a second on each of the ten rejoins.
         let options = lossless().standalone().set("*", "log.level", "debug").set("*", "heartbeat.recover_after", 1);
-        let bed = guarded(&sandbox, options).await;
+        let bed = TestBed::start(&sandbox, options).await;
         let cluster = &bed.cluster;
         let others =
             |primary: &str| ["db1", "db2", "db3"].into_iter().filter(|name| *name != primary).collect::<Vec<_>>();

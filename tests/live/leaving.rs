@@ -80,6 +80,7 @@ fn the_last_server_leaves_nothing_behind() {
         cluster.start_agents();
         at_rest(&cluster, "db1").await;
         for host in ["db2", "db1"] {
+            cluster.host(host).stop(Kind::Guard).await;
             cluster.host(host).stop(Kind::Agent).await;
             if host == "db1" {
                 let topology = cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await;

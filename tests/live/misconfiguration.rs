@@ -312,6 +312,7 @@ fn the_clock_is_set_back_an_hour() {
         for host in &cluster.hosts {
             host.stop(Kind::Agent).await;
             host.start_with(Kind::Agent, &fake_clock);
+            host.stop(Kind::Guard).await;
             host.start_with(Kind::Guard, &fake_clock);
         }
         at_rest(cluster, "db1").await;

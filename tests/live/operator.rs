@@ -155,7 +155,6 @@ fn observers_change_nothing() {
             before.push(host.value::<String>("SELECT @@global.gtid_executed").await);
         }
         cluster.start_agents();
-        cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
         let wait_for_report = async |host: &str, part: &str| {
             wait_for(&format!("{host} reports {part}"), LIMIT, async || {
                 let agent = agent(&cluster, host).await?;

@@ -7,7 +7,7 @@ use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lasting, lossless, nothi
 use support::{Cluster, ClusterOptions, Direction, Kind, run};
 
 use super::documented;
-use super::guard::{closes, guarded, in_time, lease_of};
+use super::guard::{closes, in_time, lease_of};
 use super::operator::history;
 use super::readme::printed_sql;
 
@@ -60,7 +60,7 @@ async fn assert_outage_is_harmless(bed: TestBed, lost: impl Fn(&Cluster), back: 
 #[ignore = "needs servers"]
 fn the_whole_ensemble_killed_and_started_again() {
     run("ensemble_killed", async |sandbox| {
-        let bed = guarded(&sandbox, options()).await;
+        let bed = TestBed::start(&sandbox, options()).await;
         assert_outage_is_harmless(bed, kill_ensemble, start_ensemble).await;
     });
 }
@@ -70,7 +70,7 @@ fn the_whole_ensemble_killed_and_started_again() {
 #[ignore = "needs servers"]
 fn the_whole_ensemble_frozen() {
     run("ensemble_frozen", async |sandbox| {
-        let bed = guarded(&sandbox, options()).await;
+        let bed = TestBed::start(&sandbox, options()).await;
         let freeze = |cluster: &Cluster| cluster.members.iter().for_each(|member| member.pause(Kind::Zookeeper));
         let thaw = |cluster: &Cluster| cluster.members.iter().for_each(|member| member.resume(Kind::Zookeeper));
         assert_outage_is_harmless(bed, freeze, thaw).await;
@@ -84,7 +84,7 @@ fn the_whole_ensemble_frozen() {
 fn primary_briefly_unreachable_during_a_zookeeper_outage() {
     run("outage_and_a_moment", async |sandbox| {
         sandbox.require_namespaces();
-        let bed = guarded(&sandbox, options().standalone()).await;
+        let bed = TestBed::start(&sandbox, options().standalone()).await;
         let before = epoch(&bed.cluster).await;
         kill_ensemble(&bed.cluster);
         // Reach the interval from T − P to T after the last renewal.
@@ -110,7 +110,7 @@ fn primary_briefly_unreachable_during_a_zookeeper_outage() {
 fn the_whole_ensemble_cut_off_from_all() {
     run("ensemble_cut_off", async |sandbox| {
         sandbox.require_namespaces();
-        let bed = guarded(&sandbox, options().standalone()).await;
+        let bed = TestBed::start(&sandbox, options().standalone()).await;
         let cut = |cluster: &Cluster| cluster.hosts.iter().for_each(|host| cluster.cut_zookeeper(&host.name));
         let heal = |cluster: &Cluster| cluster.hosts.iter().for_each(|host| cluster.heal(&host.name));
         assert_outage_is_harmless(bed, cut, heal).await;
@@ -124,7 +124,7 @@ fn the_whole_ensemble_cut_off_from_all() {
 fn isolated_primary_is_fenced_by_the_others() {
     run("closed_by_others", async |sandbox| {
         sandbox.require_namespaces();
-        let bed = guarded(&sandbox, options().standalone()).await;
+        let bed = TestBed::start(&sandbox, options().standalone()).await;
         let db1 = bed.cluster.host("db1");
         let mysqld = db1.pid(Kind::Mysqld);
         bed.cluster.cut_zookeeper("db1");
@@ -164,7 +164,7 @@ fn replicas_stop_io_threads_early_for_a_dead_host() {
 fn without_ensemble_and_replicas_it_is_read_only_within_the_session_timeout() {
     run("all_gone", async |sandbox| {
         sandbox.require_namespaces();
-        let bed = guarded(&sandbox, in_time(options().standalone())).await;
+        let bed = TestBed::start(&sandbox, in_time(options().standalone())).await;
         let db1 = bed.cluster.host("db1");
         kill_ensemble(&bed.cluster);
         // Past the lease TTL, only the failsafe keeps db1 writable. Then cut off its acknowledgements too.
@@ -205,6 +205,7 @@ fn manual_writes_without_zookeeper() {
         kill_ensemble(cluster);
         closes(db1).await;
         for host in &cluster.hosts {
+            host.stop(Kind::Guard).await;
             host.stop(Kind::Agent).await;
         }
         let statements = printed_sql(documented::MANUAL_WRITES);
@@ -213,8 +214,9 @@ fn manual_writes_without_zookeeper() {
         start_ensemble(cluster);
         db1.start(Kind::Agent);
         says(cluster, "db1", "primary").await;
+        db1.start(Kind::Guard);
         for other in ["db2", "db3"] {
-            cluster.host(other).start(Kind::Agent);
+            cluster.start_agent(other);
         }
         at_rest(cluster, "db1").await;
         bed.end().await;

@@ -18,6 +18,21 @@ fn zookeeper_traffic_of_the_primary_dropped() {
     });
 }
 
+/// The guard fences at the same moment as the agent, so in the other tests it would hide an agent that does not.
+#[test]
+#[ignore = "needs root"]
+fn isolated_primary_is_fenced_without_a_guard() {
+    run("isolated_unguarded", async |sandbox| {
+        sandbox.require_namespaces();
+        let bed = TestBed::start(&sandbox, lossless().standalone().without_guards()).await;
+        bed.cluster.cut_host("db1");
+        let primary = bed.failed_over_from("db1").await;
+        bed.cluster.heal("db1");
+        bed.returns("db1", &primary).await;
+        bed.end().await;
+    });
+}
+
 /// The primary's host is isolated. Its mysqld then crashes with an unacknowledged heartbeat, and crash
 /// recovery commits that heartbeat. The server still rejoins automatically.
 #[test]

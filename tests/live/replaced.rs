@@ -129,6 +129,7 @@ fn mistyped_socket_does_not_kill_a_server_that_denies_the_login() {
         other.host("db1").execute(&["DROP USER agent"]).await;
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let db1 = bed.cluster.host("db1");
+        db1.stop(Kind::Guard).await;
         db1.stop(Kind::Agent).await;
         db1.configure("mysql.socket", other.host("db1").socket().to_str().unwrap());
         for kind in [Kind::Agent, Kind::Guard] {

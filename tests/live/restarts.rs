@@ -238,7 +238,7 @@ fn primary_agent_restarts_with_another_configuration() {
 fn agent_with_a_refused_login_fences_at_lease_expiry() {
     run("not_let_in", async |sandbox| {
         sandbox.require_namespaces();
-        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
+        let bed = TestBed::start(&sandbox, lossless().standalone().without_guards()).await;
         let db1 = bed.cluster.host("db1");
         db1.configure("mysql.password", "wrong");
         db1.stop(Kind::Agent).await;

@@ -165,7 +165,6 @@ fn secrets_are_never_exposed() {
     run("secrets", async |sandbox| {
         let bed = TestBed::start(&sandbox, three_password_sources(&sandbox)).await;
         let cluster = &bed.cluster;
-        cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
         there_and_back(&bed).await;
         nothing_secret("the process list during a clone", &rebuilt(cluster, "db3").await);
         assert_all_is_encrypted(cluster).await;

@@ -109,7 +109,6 @@ async fn start(sandbox: &Sandbox, members: usize) -> Cluster {
         host.kill(Kind::Mysqld);
     }
     cluster.start_agents();
-    cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
     cluster
 }
 

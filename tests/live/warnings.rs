@@ -95,7 +95,6 @@ fn routine_operations_log_no_warning_and_faults_do() {
     run("warnings", async |sandbox| {
         // With shorter timeouts, a busy machine or a replica that reconnects causes true warnings.
         let cluster = Cluster::start(&sandbox, rotation::options().long_lease()).await;
-        cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
         let (mut bed, mut logs) = (TestBed::of(cluster).await, Logs::default());
         let [db1, db2, db3] = ["db1", "db2", "db3"].map(|name| bed.cluster.host(name).clone());
         logs.settled(&bed.cluster, "first start", &[]).await;
@@ -169,7 +168,6 @@ fn disabling_semi_sync_after_a_switchover_logs_no_warning() {
         let options = lossless().standalone().default_timing().set("*", "heartbeat.interval", "100ms");
         let (bed, mut logs) = (TestBed::start(&sandbox, options).await, Logs::default());
         let cluster = &bed.cluster;
-        cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
         renewed(cluster, 4).await;
         logs.read(cluster);
         for target in ["db2", "db3", "db1"] {
@@ -185,7 +183,7 @@ fn disabling_semi_sync_after_a_switchover_logs_no_warning() {
 #[ignore = "needs servers"]
 fn a_replica_that_crashes_and_then_denies_the_login_is_reported_as_such() {
     run("warnings_denied", async |sandbox| {
-        let bed = super::guard::guarded(&sandbox, lossless().standalone()).await;
+        let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let (cluster, db3) = (&bed.cluster, bed.cluster.host("db3"));
         let lock = ["SET sql_log_bin=0", "SET GLOBAL super_read_only=OFF", "ALTER USER agent ACCOUNT LOCK"];
         for kind in [Kind::Agent, Kind::Guard] {

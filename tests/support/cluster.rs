@@ -126,7 +126,7 @@ impl Cluster {
         let test = name("/proc/thread-self".as_ref());
         let own = threads(std::process::id()).filter(|thread| name(&thread.path()) == test);
         let hosts = self.hosts.iter().chain(&self.members);
-        let pids = hosts.flat_map(|host| [Kind::Zookeeper, Kind::Mysqld, Kind::Agent].map(|kind| host.pid(kind)));
+        let pids = hosts.flat_map(|host| Kind::ALL.map(|kind| host.pid(kind)));
         for thread in pids.flatten().flat_map(threads).chain(own) {
             if let Some(id) = thread.file_name().to_str().and_then(|id| Pid::from_raw(id.parse().ok()?)) {
                 // The thread may have ended.
@@ -141,11 +141,20 @@ impl Cluster {
         found.unwrap_or_else(|| panic!("there is no host {name}"))
     }
 
-    /// Starts the agent of every host.
+    /// Starts the agent and the guard of every host.
     pub fn start_agents(&self) {
         for host in &self.hosts {
-            host.start(Kind::Agent);
+            self.start_agent(&host.name);
         }
+    }
+
+    /// Starts a host's agent, and its guard unless that is still running.
+    pub fn start_agent(&self, host: &str) {
+        let host = self.host(host);
+        if self.options.guards {
+            host.start_if_ended(Kind::Guard);
+        }
+        host.start(Kind::Agent);
     }
 
     /// Replaces a host with a fresh one of the same name and address. Its mysqld starts read-only.

@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use super::cluster::Cluster;
-use super::host::{Host, Kind};
+use super::host::Host;
 use super::network::FrozenDisk;
 use super::network::{Direction, End, MYSQL_PORT, Namespace, ZOOKEEPER_PORT};
 
@@ -160,8 +160,8 @@ impl Cluster {
         host.kill_all();
     }
 
-    /// Boots the host: the link, ZooKeeper, the agent if `agent` is set, then mysqld. This is the worst order, because
-    /// the agent finds no server. Waits until mysqld responds.
+    /// Boots the host: the link, ZooKeeper, the agent and its guard if `agent` is set, then mysqld. This is the worst
+    /// order, because the agent finds no server. Waits until mysqld responds.
     pub async fn start_host(&self, host: &str, agent: bool) {
         let host = self.host(host);
         if let Some(namespace) = &host.namespace {
@@ -169,7 +169,7 @@ impl Cluster {
         }
         self.start_member_of(host);
         if agent {
-            host.start(Kind::Agent);
+            self.start_agent(&host.name);
         }
         self.restart_mysqld(&host.name).await;
     }

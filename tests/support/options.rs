@@ -31,6 +31,8 @@ pub struct ClusterOptions {
     pub own_accounts: bool,
     /// Whether agents, MySQL clients and replication must use TLS. ZooKeeper's plain ports stay open for the test.
     pub secure: bool,
+    /// Whether each agent has a guard beside it, as in every installation.
+    pub guards: bool,
     /// Extra environment variables for agents, guards and subcommands.
     pub environment: Vec<(String, String)>,
     /// Whether ZooKeeper runs on one dedicated host instead of on every host ([`ClusterOptions::standalone`]).
@@ -67,6 +69,7 @@ impl Default for ClusterOptions {
             semi_sync: true,
             own_accounts: false,
             secure: false,
+            guards: true,
             environment: Vec::new(),
             standalone: false,
             zookeeper: Vec::new(),
@@ -83,6 +86,11 @@ impl ClusterOptions {
     /// need an ensemble.
     pub fn standalone(self) -> Self {
         Self { standalone: true, ..self }
+    }
+
+    /// Starts no guards. For a test of what the agents must do when the guard has failed too.
+    pub fn without_guards(self) -> Self {
+        Self { guards: false, ..self }
     }
 
     /// Uses the defaults of `heartbeat.stall_timeout`, and of the session timeout without the failsafe, which are longer.

@@ -1,4 +1,4 @@
-//! A cluster with agents, a writing client and a probe, and the checks that end every live test.
+//! A cluster with agents and guards, a writing client and a probe, and the checks that end every live test.
 
 use std::time::{Duration, Instant};
 
@@ -7,8 +7,8 @@ use mysql_ha_core::model::voting::VotingRules;
 use serde_json::Value;
 
 use crate::{
-    Cluster, ClusterOptions, Host, ReadOnlyProbe, Sandbox, Span, Writer, WriterOptions, Written, assert_nothing_lost,
-    next_heartbeat, wait_for,
+    Cluster, ClusterOptions, Host, Kind, ReadOnlyProbe, Sandbox, Span, Writer, WriterOptions, Written,
+    assert_nothing_lost, next_heartbeat, wait_for,
 };
 
 /// The test timeout. Speed is measured by the benchmarks, not here.
@@ -134,6 +134,9 @@ pub async fn at_rest(cluster: &Cluster, primary: &str) {
                 return Err(format!("{} is {state}", host.name));
             }
             let agent = cluster.tree.get(&format!("agents/{}", host.name)).await?.ok_or("an agent is missing")?;
+            if host.is_running(Kind::Guard) && agent["guard"] != true {
+                return Err(format!("the agent of {} has not seen its guard yet", host.name));
+            }
             let server = &agent["server"];
             if host.name != primary
                 && !(server["lag_ms"].is_u64() && server["source"]["io_running"] == Value::Bool(true))

@@ -47,7 +47,6 @@ impl<'a> Contender<'a> {
         let relay = if is_distant { Some(cluster.add_latency(plan.comparison.round_trip()).await) } else { None };
         if system != System::Group {
             cluster.start_agents();
-            cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
         }
         Self { system, case, plan, cluster, primary: "db1".into(), crashed: None, _relay: relay }
     }
@@ -89,7 +88,6 @@ impl<'a> Contender<'a> {
         }
         if self.case.kills_host() {
             cluster.start_host(name, true).await;
-            host.start(Kind::Guard);
         }
         cluster.comes_back(name, &self.primary, LIMIT).await;
     }

@@ -104,7 +104,6 @@ pub(crate) async fn run(stage: &Sandbox, order: Order, story: &EventLog) -> Coun
     workload::prepare(cluster.host("db1")).await;
     cluster.start_agents();
     at_rest(&cluster, "db1").await;
-    cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
     let mut plan = Plan::new(order.seed, order.hosts);
     let struck = FaultState::default();
     let sysbench_paused = AtomicBool::new(false);

@@ -38,7 +38,10 @@ const SESSION_VARIABLE: u16 = 1228;
 
 /// Surveys a cluster at rest, which is unusable afterwards.
 pub(crate) async fn survey(cluster: &Cluster, catalog: &Catalog) -> Server {
-    cluster.hosts.iter().for_each(|host| host.kill(Kind::Agent));
+    for host in &cluster.hosts {
+        host.kill(Kind::Guard);
+        host.kill(Kind::Agent);
+    }
     let on_replica: Vec<(String, Option<String>, String, String)> = cluster.host("db2").query(VARIABLES).await;
     let on_replica: BTreeMap<_, _> = on_replica.into_iter().map(|row| (row.0, row.1.unwrap_or_default())).collect();
     let primary = cluster.host("db1");

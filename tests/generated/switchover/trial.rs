@@ -67,7 +67,6 @@ impl Bench {
         let options = ClusterOptions { environment, own_accounts: true, mysqld: light_mysqld(), ..options };
         let cluster = Cluster::start(sandbox, options).await;
         cluster.start_agents();
-        cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
         let bench = Self { cluster, variant, socket };
         bench.recover().await;
         bench

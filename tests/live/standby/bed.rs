@@ -128,7 +128,6 @@ impl Bed {
         start_empty(&sites.west).await;
         at_rest(&sites.east, "db1").await;
         create_accounts(sites.east.host("db1"), &sites.west).await;
-        sites.hosts().for_each(|(_, host)| host.start(Kind::Guard));
         let writer = support::Writer::start(&sites.east, writer());
         command(&sites.west, &follow_line(&sites.east)).await.expect_code(0);
         let written = writer.stop().await;

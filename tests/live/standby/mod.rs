@@ -24,7 +24,6 @@ fn power_off(cluster: &Cluster) {
 async fn power_on(cluster: &Cluster) {
     cluster.members.iter().for_each(|host| host.start(Kind::Zookeeper));
     cluster.start_agents();
-    cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
     futures_util::future::join_all(cluster.hosts.iter().map(|host| cluster.restart_mysqld(&host.name))).await;
 }
 

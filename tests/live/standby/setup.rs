@@ -180,6 +180,7 @@ fn a_cluster_that_was_loaded_from_a_dump_follows_with_keep_data() {
 
         // The statements that mysqldump writes.
         for host in &west.hosts {
+            host.stop(Kind::Guard).await;
             host.stop(Kind::Agent).await;
         }
         for host in &west.hosts {

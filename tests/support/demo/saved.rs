@@ -89,9 +89,8 @@ pub(crate) fn end_with_front(interrupt: &Interrupt) -> std::sync::Arc<std::sync:
     staying
 }
 
-/// Starts the guards, prints example commands and releases the front. Then restarts killed processes until interrupted.
+/// Prints example commands and releases the front. Then restarts killed processes until interrupted.
 pub(crate) async fn stay(screen: &Screen, cluster: &Cluster, stage: &Sandbox, dashboard: &str) {
-    cluster.hosts.iter().for_each(|host| host.start(Kind::Guard));
     write_commands(cluster, stage.folder());
     screen.print(&commands(stage.folder(), dashboard));
     screen.print(KEPT);
