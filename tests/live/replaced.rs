@@ -4,21 +4,26 @@ use mysql_async::prelude::Queryable;
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless, says, two_leases_pass};
 use support::{Cluster, ClusterOptions, Host, Kind, assert_nothing_lost, run, wait_for};
 
-use super::accounts::kill_agents_connections;
 use super::rejoin::KeptRunning;
 
 async fn becomes_read_only(host: &Host) {
+    // A fence may close the connection that asks.
     wait_for("the new server is read-only", LIMIT, async || {
-        if host.value::<bool>("SELECT @@global.super_read_only").await { Ok(()) } else { Err("writable".to_owned()) }
+        match host.try_query::<bool>("SELECT @@global.super_read_only").await?[..] {
+            [true] => Ok(()),
+            _ => Err("writable".to_owned()),
+        }
     })
     .await;
 }
 
-/// Starts an empty server in a member's place, and waits until the other agents have fenced it.
-async fn replace_without_agent(cluster: &Cluster, name: &str) {
+/// Starts an empty server in a member's place. It runs `statements` before its link comes up, because each of the other
+/// agents then fences it, at a moment that the test cannot know.
+async fn replace_without_agent(cluster: &Cluster, name: &str, statements: &[&str]) {
     cluster.erase_host(name);
-    cluster.start_host(name, false).await;
-    becomes_read_only(cluster.host(name)).await;
+    cluster.start_mysqld(name).await;
+    cluster.host(name).execute(statements).await;
+    cluster.heal(name);
 }
 
 #[test]
@@ -41,16 +46,15 @@ fn primary_that_returns_empty_within_its_lease_is_fenced_and_cloned() {
 }
 
 #[test]
-#[ignore = "needs servers"]
+#[ignore = "needs root"]
 fn server_without_an_agent_is_fenced_and_its_writes_are_saved() {
     run("replaced_replica", async |sandbox| {
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let (cluster, db3) = (&bed.cluster, bed.cluster.host("db3"));
         let written = bed.writer.stop().await;
-        replace_without_agent(cluster, "db3").await;
-        db3.execute(&["SET GLOBAL super_read_only=OFF", "CREATE SCHEMA stray"]).await;
-        db3.start(Kind::Agent);
+        replace_without_agent(cluster, "db3", &["CREATE SCHEMA stray"]).await;
         becomes_read_only(db3).await;
+        cluster.start_agent("db3");
         says(cluster, "db3", "not_member").await;
 
         db3.stop(Kind::Agent).await;
@@ -64,15 +68,15 @@ fn server_without_an_agent_is_fenced_and_its_writes_are_saved() {
 }
 
 #[test]
-#[ignore = "needs servers"]
+#[ignore = "needs root"]
 fn hints_lead_from_a_replaced_server_with_writes_to_a_clone() {
     run("replaced_hints", async |sandbox| {
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let (cluster, db3) = (&bed.cluster, bed.cluster.host("db3"));
         let written = bed.writer.stop().await;
-        replace_without_agent(cluster, "db3").await;
-        db3.execute(&["SET GLOBAL super_read_only=OFF", "CREATE SCHEMA stray", "SET GLOBAL super_read_only=ON"]).await;
-        db3.start(Kind::Agent);
+        replace_without_agent(cluster, "db3", &["CREATE SCHEMA stray"]).await;
+        becomes_read_only(db3).await;
+        cluster.start_agent("db3");
         says(cluster, "db3", "not_member").await;
         let failed = cluster.subcommand("db3", &["rejoin"]).await.expect_code(1);
         assert!(failed.stderr.contains("rejoin --clone"), "{failed:?}");
@@ -84,16 +88,13 @@ fn hints_lead_from_a_replaced_server_with_writes_to_a_clone() {
 }
 
 #[test]
-#[ignore = "needs servers"]
+#[ignore = "needs root"]
 fn server_that_nobody_can_log_in_to_over_the_network_is_fenced() {
     run("replaced_no_login", async |sandbox| {
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let (cluster, db3) = (&bed.cluster, bed.cluster.host("db3"));
-        replace_without_agent(cluster, "db3").await;
-        let lift = "SET sql_log_bin=0, GLOBAL super_read_only=OFF";
-        db3.execute(&[lift, "RENAME USER agent TO agent@localhost"]).await;
-        kill_agents_connections(&mut db3.hold("DO 1").await).await;
-        db3.execute(&["SET GLOBAL read_only=OFF"]).await;
+        replace_without_agent(cluster, "db3", &["SET sql_log_bin=0", "RENAME USER agent TO agent@localhost"]).await;
+        assert_eq!(db3.is_writable().await, Ok(true));
         db3.start(Kind::Agent);
         becomes_read_only(db3).await;
         says(cluster, "db3", "not_member").await;
