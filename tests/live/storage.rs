@@ -117,7 +117,7 @@ fn state_dir_full() {
 fn state_dir_hangs() {
     run("state_dir_hangs", async |sandbox| {
         sandbox.require_namespaces();
-        let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
+        let cluster = Cluster::start(&sandbox, lossless().standalone().without_guards()).await;
         cluster.hosts.iter().for_each(|host| cluster.mount_state_file_system(&host.name));
         let bed = TestBed::of(cluster).await;
         let frozen: Vec<_> = bed.cluster.hosts.iter().map(|host| bed.cluster.freeze_state_disk(&host.name)).collect();
@@ -138,7 +138,7 @@ fn state_dir_hangs() {
 fn nobody_reads_the_log() {
     run("log_unread", async |sandbox| {
         sandbox.require_namespaces();
-        let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
+        let cluster = Cluster::start(&sandbox, lossless().standalone().without_guards()).await;
         let _unread: Vec<Unread> = cluster.hosts.iter().map(|host| Unread::at(&host.log(Kind::Agent))).collect();
         let bed = TestBed::of(cluster).await;
         // This outlasts the lease.
