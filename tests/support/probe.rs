@@ -31,6 +31,8 @@ const PATIENCE: Duration = Duration::from_millis(250);
 const QUESTION: &str = "SELECT NOT @@global.read_only AND NOT @@global.offline_mode, \
     (SELECT COUNT_STAR FROM performance_schema.events_statements_summary_global_by_event_name \
      WHERE EVENT_NAME = 'statement/sql/set_option')";
+/// For a server that was read-only. It forms no span, so its SET statements need not be counted, which is expensive.
+const SHORT_QUESTION: &str = "SELECT NOT @@global.read_only AND NOT @@global.offline_mode";
 
 /// The result of one probe query.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +40,7 @@ pub struct Sample {
     pub asked: Instant,
     pub answered: Instant,
     pub writable: bool,
-    /// SET statements executed up to now; `None` if `performance_schema` returned no row.
+    /// SET statements executed up to now; `None` if they were not counted.
     pub sets: Option<u64>,
     /// The connection's number. Samples from different connections cannot form a span.
     pub connection: u32,
@@ -115,8 +117,9 @@ async fn probe(host: Arc<Host>, round: Duration, stopped: watch::Receiver<bool>)
                 _ => continue,
             },
         };
+        let was_read_only = samples.last().is_some_and(|last: &Sample| !last.writable);
         let asked = Instant::now();
-        match tokio::time::timeout(PATIENCE, open.query_first::<(bool, Option<u64>), _>(QUESTION)).await {
+        match tokio::time::timeout(PATIENCE, ask(&mut open, was_read_only)).await {
             Ok(Ok(Some((writable, sets)))) => {
                 samples.push(Sample { asked, answered: Instant::now(), writable, sets, connection });
                 conn = Some(open);
@@ -126,6 +129,14 @@ async fn probe(host: Arc<Host>, round: Duration, stopped: watch::Receiver<bool>)
         }
     }
     (host.name.clone(), samples)
+}
+
+/// Returns whether the server is writable, and its count of SET statements.
+async fn ask(conn: &mut Conn, was_read_only: bool) -> mysql_async::Result<Option<(bool, Option<u64>)>> {
+    if was_read_only && conn.query_first(SHORT_QUESTION).await? == Some(false) {
+        return Ok(Some((false, None)));
+    }
+    conn.query_first(QUESTION).await
 }
 
 /// The samples collected by a probe.
