@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use support::Sandbox;
+use support::search::{number, seed};
 
 /// After this many findings, a failed cluster's files are deleted. They may be in memory.
 const MAX_KEPT: usize = 5;
@@ -27,8 +28,8 @@ impl<Job: Send> Runner<Job> {
         let cases = std::env::var("CASES").unwrap_or_default();
         let words = cases.split_whitespace().map(|word| if word == "sample" { sample } else { word });
         let filters = words.flat_map(str::split_whitespace).map(str::to_owned).collect();
-        let (seed, (queue, changed, findings)) = (number("SEED").unwrap_or(1), Default::default());
-        Self { suite, filters, seed, choose: |_| 0, queue, changed, findings }
+        let (queue, changed, findings) = Default::default();
+        Self { suite, filters, seed: seed(), choose: |_| 0, queue, changed, findings }
     }
 
     /// Runs the jobs, and those that they add. `work` starts a cluster and runs its job, which it may then replace with
@@ -83,7 +84,7 @@ impl<Job: Send> Runner<Job> {
     /// Records a finding, and prints it with the command that repeats `cases`.
     pub(crate) fn report(&self, cases: &str, text: &str) {
         let version = std::env::var("MYSQL_HA_TEST_VERSION").map(|version| format!(" --mysql {version}"));
-        let command = format!("tests/run{} {} {cases}", version.unwrap_or_default(), self.suite);
+        let command = format!("SEED={} tests/run{} {} {cases}", self.seed, version.unwrap_or_default(), self.suite);
         let finding = format!("FINDING {text}\n    repeat: {command}");
         println!("{finding}");
         lock(&self.findings).push(finding);
@@ -112,8 +113,4 @@ pub(crate) fn clusters(per_core: usize, min: usize, max: usize) -> usize {
 /// Ignores poisoning, because a panic on one cluster must not end the others.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn number<T: std::str::FromStr>(variable: &str) -> Option<T> {
-    std::env::var(variable).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{variable} is not a number")))
 }

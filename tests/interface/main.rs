@@ -12,3 +12,4 @@ mod probe;
 mod settings;
 mod state_files;
 mod state_import;
+mod tiers;

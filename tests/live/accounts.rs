@@ -5,7 +5,7 @@ use std::time::Duration;
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use support::test_bed::{LIMIT, TestBed, epoch, lossless, nothing_happened, renewed, says};
-use support::{Cluster, Kind, run, wait_for};
+use support::{Cluster, Kind, run, wait_for, wait_until_settled};
 
 /// Kills all of the agent's connections to the server.
 pub(super) async fn kill_agents_connections(root: &mut Conn) {
@@ -83,7 +83,7 @@ fn agent_password_rotated() {
         // This time the connections survive. The agent checks its login regularly.
         db1.execute(&[another]).await;
         wait_for_problem(&bed.cluster, "db1", "refuses new connections").await;
-        wait_for("status reports the login problem", LIMIT, async || {
+        wait_until_settled("status reports the login problem", LIMIT, async || {
             let status = bed.cluster.subcommand("db1", &["status", "--json"]).await;
             let reported =
                 status.stdout.lines().any(|line| line.contains("db1") && line.contains("refuses new connections"));

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use support::test_bed::{LIMIT, TestBed, lossless, renewed, says, steady_state_published};
-use support::{Cluster, Host, Kind, Sandbox, ask, run, wait_for};
+use support::{Cluster, Host, Kind, Sandbox, ask, run, wait_for, wait_until_settled};
 
 use super::large_data::wait_until;
 
@@ -41,7 +41,7 @@ async fn interrupt_catch_up(sandbox: &Sandbox) -> TestBed {
     ];
     statements.resize(statements.len() + BACKLOG - 1, "UPDATE app.u SET v = v + 1");
     db1.execute(&statements).await;
-    wait_for("status warns of the backlog", LIMIT, async || {
+    wait_until_settled("status warns of the backlog", LIMIT, async || {
         let status = bed.cluster.subcommand("db1", &["status"]).await.stdout;
         if status.contains("failover ready but possibly SLOW") { Ok(()) } else { Err(status) }
     })

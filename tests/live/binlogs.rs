@@ -3,12 +3,12 @@
 use std::time::Instant;
 
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
-use support::{Cluster, ClusterOptions, Kind, run, wait_for};
+use support::{Cluster, ClusterOptions, Kind, run, wait_until_settled};
 
 use super::rewinds::{dies_with_commits_in_flight, nothing_beyond};
 
 async fn expect_finding(cluster: &Cluster, host: &str, verdict: &str, parts: &[&str]) {
-    wait_for(&format!("the rewind verdict is {verdict} and mentions {parts:?}"), LIMIT, async || {
+    wait_until_settled(&format!("the rewind verdict is {verdict} and mentions {parts:?}"), LIMIT, async || {
         let report = cluster.subcommand(host, &["check", "--json"]).await.json();
         let mut findings = report["findings"].as_array().ok_or("no findings")?.iter();
         let finding = findings.find(|finding| finding["rule"] == "rewind").ok_or("no such rule")?;

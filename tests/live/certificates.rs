@@ -6,7 +6,7 @@ use mysql_async::{Conn, OptsBuilder, SslOpts};
 use serde_json::json;
 use support::certificates::{Authority, Signed, write};
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened};
-use support::{Cluster, ClusterOptions, Host, run, wait_for};
+use support::{Cluster, ClusterOptions, Host, run, wait_for, wait_until_settled};
 
 fn in_seconds(seconds: u64) -> SystemTime {
     SystemTime::now() + Duration::from_secs(seconds)
@@ -22,7 +22,7 @@ async fn loaded(host: &Host) -> String {
 
 /// Waits until `status` has `text` among its `problems` or `warnings`. Without text, none may be about a certificate.
 async fn status_has(cluster: &Cluster, list: &str, text: Option<&str>) {
-    wait_for(&format!("status has {text:?} in its {list}"), LIMIT, async || {
+    wait_until_settled(&format!("status has {text:?} in its {list}"), LIMIT, async || {
         let status = cluster.subcommand("db1", &["status", "--json"]).await.json();
         let is_there = status[list].to_string().contains(text.unwrap_or("certificate"));
         if is_there == text.is_some() { Ok(()) } else { Err(format!("{} {}", status["problems"], status["warnings"])) }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use support::test_bed::{LIMIT, TestBed, lossless};
-use support::{Browser, Cluster, Host, Kind, open_connection, run, wait_for};
+use support::{Browser, Cluster, Host, Kind, open_connection, run, wait_for, wait_until_settled};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use zookeeper_client::{Acls, CreateMode};
@@ -55,7 +55,7 @@ async fn shows_edges(browser: &Browser, expected: Value) {
 
 /// Waits until the page shows each problem of `status`, with its hint.
 async fn shows_the_problems_of_status(browser: &Browser, cluster: &Cluster) {
-    wait_for("the page and status have the same problems", LIMIT, async || {
+    wait_until_settled("the page and status have the same problems", LIMIT, async || {
         let status = cluster.subcommand("db2", &["status", "--json"]).await.json();
         let problems: Vec<String> = serde_json::from_value(status["problems"].clone()).expect("a list of strings");
         // The page puts each hint in its own paragraph, and shows a quoted command as code.

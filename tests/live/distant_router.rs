@@ -7,7 +7,7 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error};
 use serde_json::{Value, json};
 use support::test_bed::{LIMIT, at_rest, lossless};
-use support::{Cluster, Router, Sandbox, run, run_alone, wait_for};
+use support::{Cluster, Router, Sandbox, run, wait_for};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -210,7 +210,7 @@ fn code(error: &Error) -> Option<u16> {
 #[ignore = "needs servers"]
 fn clients_of_a_router_100_ms_from_zookeeper_see_no_error() {
     use Client::{NoAutocommit, Prepared, Reconnecting, Text, Transaction};
-    run_alone("router_100_ms", async |sandbox| {
+    run("router_100_ms", async |sandbox| {
         let clients = [Text, Prepared, Transaction, NoAutocommit, Reconnecting];
         let (errors, status) = switch_over(&sandbox, Duration::from_millis(100), 10, &clients).await;
         assert!(errors.is_empty(), "{} errors, the first is {:?}", errors.len(), errors[0]);
@@ -223,7 +223,7 @@ fn clients_of_a_router_100_ms_from_zookeeper_see_no_error() {
 #[ignore = "needs servers"]
 fn a_router_that_misses_the_drain_hides_error_1290_and_repeats_no_write() {
     use Client::{Call, NoAutocommit, Prepared, Text, Transaction};
-    run_alone("router_2_s", async |sandbox| {
+    run("router_2_s", async |sandbox| {
         let clients = [Text, Prepared, Transaction, NoAutocommit, Call];
         let (errors, _) = switch_over(&sandbox, Duration::from_secs(2), 3, &clients).await;
         for (client, error) in &errors {

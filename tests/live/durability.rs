@@ -5,7 +5,9 @@ use std::time::Duration;
 use mysql_async::prelude::Queryable;
 use serde_json::Value;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed, two_leases_pass};
-use support::{Cluster, ClusterOptions, Direction, Kind, WriterOptions, next_heartbeat, run, wait_for};
+use support::{
+    Cluster, ClusterOptions, Direction, Kind, WriterOptions, next_heartbeat, run, wait_for, wait_until_settled,
+};
 
 fn quick() -> ClusterOptions {
     lossless().standalone().set("*", "degrade.check_period", "300ms").set("*", "degrade.allow_times", 5)
@@ -67,7 +69,7 @@ fn primary_lost_while_degraded_is_awaited() {
         writes_continue(&bed).await;
         let before = epoch(&bed.cluster).await;
         bed.cluster.host("db1").kill(Kind::Mysqld);
-        wait_for("status reports which member the election waits for", LIMIT, async || {
+        wait_until_settled("status reports which member the election waits for", LIMIT, async || {
             let status = bed.cluster.subcommand("db2", &["status", "--json"]).await;
             let reported = status.code == 1 && status.stdout.contains("only the last primary (db1)");
             if reported { Ok(()) } else { Err(status.stdout) }

@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless};
-use support::{Cluster, Kind, next_heartbeat, run, wait_for};
+use support::{Cluster, Kind, next_heartbeat, run, wait_for, wait_until_settled};
 
 fn reload(cluster: &Cluster, hosts: &[&str], key: &str, value: impl Into<Value> + Clone) {
     for host in hosts {
@@ -14,7 +14,7 @@ fn reload(cluster: &Cluster, hosts: &[&str], key: &str, value: impl Into<Value> 
 /// Waits until `status` reports that `host` is configured with `asked`.
 async fn status_reports(cluster: &Cluster, host: &str, asked: &str) {
     let expected = format!("{host} {asked}");
-    wait_for(&format!("status reports '{expected}'"), LIMIT, async || {
+    wait_until_settled(&format!("status reports '{expected}'"), LIMIT, async || {
         let status = cluster.subcommand("db1", &["status", "--json"]).await;
         let reported =
             status.code == 1 && status.stdout.contains("failover.durability") && status.stdout.contains(&expected);

@@ -2,11 +2,11 @@
 
 use serde_json::json;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, says};
-use support::{Cluster, ClusterOptions, Kind, next_heartbeat, run, wait_for};
+use support::{Cluster, ClusterOptions, Kind, next_heartbeat, run, wait_for, wait_until_settled};
 
 /// Waits until `status` and `promote --dry-run` report each reason in `against`, and no candidate remains.
 async fn no_candidate_could_lead(cluster: &Cluster, against: &[(&str, &str)]) {
-    wait_for(&format!("all reasons are reported: {against:?}"), LIMIT, async || {
+    wait_until_settled(&format!("all reasons are reported: {against:?}"), LIMIT, async || {
         let status = cluster.subcommand("db3", &["--json", "status"]).await.json();
         let plan = cluster.subcommand("db3", &["promote", "--dry-run"]).await;
         let entries = plan.stdout.replace("\n  hint: ", " ");
@@ -37,7 +37,7 @@ pub(super) async fn both_warn(cluster: &Cluster, host: &str, why: &str) {
 /// `begins` is the start of an entry in the array `list` of `status --json`.
 async fn both_have(cluster: &Cluster, host: &str, list: &str, begins: &str, why: &str) {
     let candidate = format!("  {host} ");
-    wait_for(&format!("status and promote --dry-run report for {host}: {why}"), LIMIT, async || {
+    wait_until_settled(&format!("status and promote --dry-run report for {host}: {why}"), LIMIT, async || {
         let status = cluster.subcommand("db3", &["status", "--json"]).await.stdout;
         let plan = cluster.subcommand("db3", &["promote", "--dry-run"]).await.stdout;
         let json: serde_json::Value = serde_json::from_str(&status).map_err(|error| format!("{error}: {status}"))?;
@@ -60,7 +60,7 @@ async fn data_is_reported_complete(cluster: &Cluster, primary: &str) {
     assert!(too_early.stderr.contains("filters are still set"), "{too_early:?}");
     let none = "CHANGE REPLICATION FILTER REPLICATE_IGNORE_TABLE=()";
     db3.execute(&["STOP REPLICA SQL_THREAD", none, "START REPLICA SQL_THREAD"]).await;
-    wait_for("db3 stays ineligible after its filter is removed", LIMIT, async || {
+    wait_until_settled("db3 stays ineligible after its filter is removed", LIMIT, async || {
         let status = cluster.subcommand("db3", &["--json", "status"]).await.json();
         let against = &status["not_promoted"]["db3"];
         let reported = against.as_str().is_some_and(|why| why.contains("earlier replication filter"));
@@ -153,7 +153,7 @@ fn ineligible_replicas_are_not_promoted() {
         cluster.start_mysqld("db4").await;
         cluster.wait_for_topology("the last writer is the primary again", LIMIT, |it| it["primary"] == "db4").await;
         // `rejoin` is refused until another replica acknowledges again.
-        wait_for("db1 may replicate again", LIMIT, async || {
+        wait_until_settled("db1 may replicate again", LIMIT, async || {
             let done = cluster.subcommand("db1", &["rejoin"]).await;
             if done.code == 5 { Err(done.stderr) } else { Ok(done) }
         })

@@ -5,7 +5,7 @@ use std::time::Duration;
 use mysql_async::prelude::Queryable;
 use serde_json::{Value, json};
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed};
-use support::{ClusterOptions, Kind, run, wait_for};
+use support::{ClusterOptions, Kind, run, wait_for, wait_until_settled};
 
 fn own_accounts() -> ClusterOptions {
     ClusterOptions { own_accounts: true, ..lossless().standalone() }
@@ -84,7 +84,7 @@ fn a_backup_that_delays_an_eviction_is_named_and_left_running() {
         let mut backup = cluster.host("db1").hold("LOCK INSTANCE FOR BACKUP").await;
         cluster.kill_host("db3");
         let session = format!("session {} of root", backup.id());
-        wait_for("status names the backup", LIMIT, async || {
+        wait_until_settled("status names the backup", LIMIT, async || {
             let status = cluster.subcommand("db2", &["status", "--json"]).await.stdout;
             let problems = serde_json::from_str::<Value>(&status).unwrap()["problems"].to_string();
             if problems.contains(&session) && problems.contains("LOCK INSTANCE FOR BACKUP") {
@@ -112,7 +112,7 @@ fn a_dead_host_with_a_shared_account_stays_in_the_sync_set_and_is_reported() {
         cluster.kill_host("db3");
         let asked = |topology: &Value| topology["durability"]["retiring"] == json!(["db3"]);
         cluster.wait_for_topology("db3 is asked to leave", LIMIT, asked).await;
-        wait_for("status reports that the member stays in the sync set", LIMIT, async || {
+        wait_until_settled("status reports that the member stays in the sync set", LIMIT, async || {
             let status = cluster.subcommand("db1", &["status", "--json"]).await;
             let reported = status.stdout.contains("'repl' is shared with db1, db2");
             if reported { Ok(()) } else { Err(status.stdout) }

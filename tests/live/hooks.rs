@@ -2,7 +2,9 @@
 
 use serde_json::json;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless};
-use support::{Cluster, ClusterOptions, Kind, MYSQL_PORT, next_heartbeat, repository, run, wait_for};
+use support::{
+    Cluster, ClusterOptions, Kind, MYSQL_PORT, next_heartbeat, repository, run, wait_for, wait_until_settled,
+};
 
 /// An address that no test host uses.
 const VIRTUAL: &str = "10.77.0.100";
@@ -174,7 +176,7 @@ fn pre_promote_vetoes_and_the_other_hooks_run() {
         let paused = bed.writer.pause_between_writes().await;
         cluster.host("db3").kill(Kind::Mysqld);
         drop(paused);
-        wait_for("status reports the hook's veto", LIMIT, async || {
+        wait_until_settled("status reports the hook's veto", LIMIT, async || {
             let status = cluster.subcommand("db2", &["status", "--json"]).await;
             let reported = status.code == 1 && status.stdout.contains("hooks.pre_promote refused");
             if reported { Ok(()) } else { Err(status.stdout) }

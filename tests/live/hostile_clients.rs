@@ -9,7 +9,7 @@ use mysql_async::prelude::Queryable;
 use mysql_ha_core::model::gtid::GtidSet;
 use support::stalled_client::{BINLOG_DUMP, stall};
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed, says};
-use support::{Cluster, ClusterOptions, Host, Kind, ask, run, wait_for};
+use support::{Cluster, ClusterOptions, Host, Kind, ask, run, wait_for, wait_until_settled};
 use tokio::task::JoinSet;
 
 use super::large_data::wait_until;
@@ -175,7 +175,7 @@ fn events_that_a_client_holds_up_are_reported() {
         tokio::spawn(async move { waiter.query_drop("REPAIR TABLE app.held").await });
         wait_until(db2, "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE INFO LIKE 'REPAIR%')").await;
         cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
-        wait_for("status reports the events", LIMIT, async || {
+        wait_until_settled("status reports the events", LIMIT, async || {
             let status = cluster.subcommand("db3", &["status"]).await.stdout;
             if status.contains("scheduled events") { Ok(()) } else { Err(status) }
         })

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, nothing_happened, renewed};
-use support::{Cluster, ClusterOptions, Host, Kind, Response, ask, open_connection, run, wait_for};
+use support::{Cluster, ClusterOptions, Host, Kind, Response, ask, open_connection, run, wait_for, wait_until_settled};
 use tokio::io::AsyncWriteExt;
 
 use self::schema::assert_is_status;
@@ -172,7 +172,7 @@ async fn same_as_the_subcommands(cluster: &Cluster, host: &str) {
         if over_http == there { Ok(()) } else { Err(format!("{over_http} and {there}")) }
     })
     .await;
-    wait_for("the history is read again", LIMIT, async || {
+    wait_until_settled("the history is read again", LIMIT, async || {
         let over_http = ask(of_host, "/history").await?.json();
         let of_subcommand = cluster.subcommand(host, &["history", "--json"]).await.expect_code(0).json();
         if over_http == of_subcommand && of_subcommand.as_array().is_some_and(|list| !list.is_empty()) {
@@ -182,7 +182,7 @@ async fn same_as_the_subcommands(cluster: &Cluster, host: &str) {
     })
     .await;
     let (status, of_subcommand) =
-        wait_for("status over HTTP matches the subcommand and reports no problem", LIMIT, async || {
+        wait_until_settled("status over HTTP matches the subcommand and reports no problem", LIMIT, async || {
             let over_http = ask(of_host, "/status").await?.json();
             let subcommand = cluster.subcommand(host, &["status", "--json"]).await;
             let of_subcommand = subcommand.json();

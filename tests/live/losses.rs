@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use serde_json::Value;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, renewed};
-use support::{ClusterOptions, Follow, Kind, Span, Writer, WriterOptions, run, wait_for};
+use support::{ClusterOptions, Follow, Kind, Span, Writer, WriterOptions, run, wait_for, wait_until_settled};
 
 use super::frozen::THAWED;
 use super::guard::closes;
@@ -56,7 +56,7 @@ fn promotion_reports_lost_transactions() {
         })
         .await;
         // `status` omits the history if ZooKeeper stalls for half a second.
-        wait_for("status reports the lost transactions", LIMIT, async || {
+        wait_until_settled("status reports the lost transactions", LIMIT, async || {
             let status = cluster.subcommand("db2", &["--json", "status"]).await.json();
             if status["lost"] == lost.as_str() { Ok(()) } else { Err(status.to_string()) }
         })
@@ -131,7 +131,7 @@ fn replica_beyond_max_lag_is_not_promoted() {
 fn async_old_primary_is_fenced_in_time() {
     run("async_one_writer", async |sandbox| {
         sandbox.require_namespaces();
-        let bed = TestBed::start(&sandbox, asynchronous()).await;
+        let bed = TestBed::start(&sandbox, asynchronous().without_guards()).await;
         let cluster = &bed.cluster;
         let db1 = cluster.host("db1");
         cluster.cut_zookeeper("db1");

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed, steady_state_published, two_leases_pass};
-use support::{Cluster, ClusterOptions, Kind, run, wait_for};
+use support::{Cluster, ClusterOptions, Kind, run, wait_for, wait_until_settled};
 
 use super::operator::status_reports;
 
@@ -98,7 +98,7 @@ fn an_unreadable_topology_changes_nothing() {
         let good = cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("the entry exists");
         for (bad, expected) in [("not JSON", "JSON"), (r#"{"format": 99, "cluster": "live"}"#, "format")] {
             cluster.tree.put("topology", bad).await;
-            wait_for("status reports the problem", LIMIT, async || {
+            wait_until_settled("status reports the problem", LIMIT, async || {
                 let status = cluster.subcommand("db2", &["status"]).await;
                 let reported = status.stdout.contains(expected) && status.code == 1;
                 if reported { Ok(()) } else { Err(status.stdout) }

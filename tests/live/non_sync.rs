@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless, says};
-use support::{Cluster, ClusterOptions, Direction, Kind, run, wait_for};
+use support::{Cluster, ClusterOptions, Direction, Kind, run, wait_for, wait_until_settled};
 
 fn with_non_sync(hosts: u8, names: &[&str]) -> ClusterOptions {
     let options = ClusterOptions { hosts, ..lossless() }.standalone();
@@ -11,7 +11,7 @@ fn with_non_sync(hosts: u8, names: &[&str]) -> ClusterOptions {
 
 /// Waits until `status --json` satisfies `condition`.
 async fn status_shows(cluster: &Cluster, what: &str, condition: impl Fn(&Value) -> bool) {
-    wait_for(what, LIMIT, async || {
+    wait_until_settled(what, LIMIT, async || {
         let status = cluster.subcommand("db2", &["status", "--json"]).await.json();
         if condition(&status) { Ok(()) } else { Err(status.to_string()) }
     })

@@ -4,13 +4,14 @@ use serde_json::Value;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed, two_leases_pass};
 use support::{
     Cluster, ClusterOptions, Host, Kind, ReadOnlyProbe, Writer, WriterOptions, next_heartbeat, run, wait_for,
+    wait_until_settled,
 };
 
 use super::switchovers::{idle_client, wait_for_disconnect};
 
 /// Waits until `status` on `host` exits with 1 and prints all of `parts`.
 pub(super) async fn status_reports(cluster: &Cluster, host: &str, parts: &[&str]) {
-    wait_for(&format!("status on {host} reports {parts:?}"), LIMIT, async || {
+    wait_until_settled(&format!("status on {host} reports {parts:?}"), LIMIT, async || {
         let status = cluster.subcommand(host, &["status", "--json"]).await;
         match status.code == 1 && parts.iter().all(|part| status.stdout.contains(part)) {
             true => Ok(()),
@@ -44,7 +45,7 @@ pub(super) async fn history(cluster: &Cluster, epoch: u64) -> Value {
 
 /// Waits until `check` on a host gives this verdict on a rule.
 async fn check_reports(cluster: &Cluster, host: &str, rule: &str, verdict: &str) {
-    wait_for(&format!("check on {host}: {rule} is {verdict}"), LIMIT, async || {
+    wait_until_settled(&format!("check on {host}: {rule} is {verdict}"), LIMIT, async || {
         let report = cluster.subcommand(host, &["check", "--json"]).await.json();
         let mut findings = report["findings"].as_array().ok_or("no findings")?.iter();
         match findings.find(|finding| finding["rule"] == rule) {
@@ -370,7 +371,7 @@ fn manual_fence_causes_a_failover() {
         at_rest(cluster, &primary).await;
         cluster.subcommand("db2", &["promote", "db1"]).await.expect_code(5);
         cluster.subcommand("db1", &["unfence"]).await.expect_code(0);
-        wait_for("db1 is a candidate again", LIMIT, async || {
+        wait_until_settled("db1 is a candidate again", LIMIT, async || {
             match cluster.subcommand("db2", &["promote", "db1", "--dry-run"]).await {
                 done if done.code == 0 => Ok(()),
                 refused => Err(refused.stdout),

@@ -9,7 +9,7 @@ use std::process::Command;
 
 use serde_json::json;
 use support::test_bed::{LIMIT, at_rest, lossless};
-use support::{Cluster, Program, Router, repository, run_alone, sysbench, wait_for};
+use support::{Cluster, Program, Router, repository, run, sysbench, wait_for};
 
 const SWITCHOVERS: usize = 20;
 
@@ -115,7 +115,7 @@ async fn check_metrics(router: &Router) {
 fn unmodified_clients_see_no_error_in_switchovers() {
     let installed = Command::new(repository().join("tests/servers")).args(["java", "clients"]).status();
     assert!(installed.is_ok_and(|status| status.success()), "'tests/servers java clients' failed");
-    run_alone("real_clients", async |sandbox| {
+    run("real_clients", async |sandbox| {
         build_go_client(sandbox.folder());
         let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
         cluster.start_agents();

@@ -6,11 +6,11 @@ use std::time::Duration;
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use support::test_bed::{LIMIT, TestBed, lossless, renewed};
-use support::{Cluster, ClusterOptions, Host, Kind, run, wait_for};
+use support::{Cluster, ClusterOptions, Host, Kind, run, wait_until_settled};
 
 /// Waits until `status` gives this reason code, and mentions `text` anywhere.
 pub(super) async fn forecast_is(cluster: &Cluster, reason: &str, text: &str) {
-    wait_for(&format!("the forecast is {reason}: {text}"), LIMIT, async || {
+    wait_until_settled(&format!("the forecast is {reason}: {text}"), LIMIT, async || {
         let status = cluster.subcommand("db1", &["status", "--json"]).await;
         if status.json()["failover"]["reason"] == reason && status.stdout.contains(text) {
             return Ok(());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use mysql_async::prelude::Queryable;
 use serde_json::Value;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, renewed, says};
-use support::{Cluster, Host, Kind, next_heartbeat, run, wait_for};
+use support::{Cluster, Host, Kind, next_heartbeat, run, wait_for, wait_until_settled};
 use tokio::task::JoinHandle;
 
 use super::rewinds::{beyond, nothing_beyond};
@@ -168,7 +168,7 @@ fn broken_clone_is_retried() {
         let subcommand = cluster.subcommand("db3", &["rejoin", "--clone"]);
         let faults = async {
             let copies = async |from: &str| {
-                wait_for(&format!("db3 clones from {from}"), LIMIT, async || {
+                wait_until_settled(&format!("db3 clones from {from}"), LIMIT, async || {
                     let agent = agent(cluster, "db3").await?;
                     let detail = agent["detail"].as_str().unwrap_or_default();
                     let copies = detail.contains(&format!("cloning from {from} ("));

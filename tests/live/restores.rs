@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
 use support::{
     Cluster, ClusterOptions, CommandOutput, Follow, Host, Kind, Sites, Writer, WriterOptions, assert_nothing_lost,
-    light_mysqld, missing, run_alone, wait_for,
+    light_mysqld, missing, run, wait_until_settled,
 };
 
 const DUMP: &str = "mysqldump --all-databases --routines --events --single-transaction";
@@ -46,7 +46,7 @@ async fn command(cluster: &Cluster, host: &Host, line: &str) -> CommandOutput {
 }
 
 async fn await_status(cluster: &Cluster, host: &Host, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
-    wait_for(what, LIMIT, async || {
+    wait_until_settled(what, LIMIT, async || {
         let status = command(cluster, host, "status --json").await.json();
         if condition(&status) { Ok(status) } else { Err(format!("{} {}", status["problems"], status["failover"])) }
     })
@@ -136,11 +136,11 @@ async fn restore(copy: &Cluster, kind: &str, from: &Host, to: &Host) {
     }
 }
 
-/// `KINDS=dump-db1,volume-db3` selects some of the backups.
+/// `KINDS=dump-db1,volume-db3` selects some of the backups, and `DRAW` draws some.
 #[test]
 #[ignore = "needs root"]
 fn each_kind_of_backup_starts_a_cluster_beside_its_origin() {
-    run_alone("restore_copies", async |sandbox| {
+    run("restore_copies", async |sandbox| {
         let auth = options().set("*", "zookeeper.auth.user", "ha").set("*", "zookeeper.auth.password", "zk-secret");
         let mut west = ClusterOptions { replicate: false, own_accounts: false, ..options() };
         // As in the guide.
@@ -154,7 +154,7 @@ fn each_kind_of_backup_starts_a_cluster_beside_its_origin() {
         let client = WriterOptions { rate: Some(20), follow: Follow::Fixed("db1".into()), ..WriterOptions::default() };
         let writer = Writer::start(origin, client);
         let all = ["volume-db3", "volume-db1", "dump-db1", "dump-db3", "directory-db1", "directory-db3"];
-        let wanted = std::env::var("KINDS").unwrap_or_else(|_| all.join(","));
+        let wanted = std::env::var("KINDS").unwrap_or_else(|_| support::search::draw(all).join(","));
         for (name, (kind, from)) in wanted.split(',').filter_map(|it| Some((it, it.split_once('-')?))) {
             for host in &copy.hosts {
                 copy.erase_host(&host.name);
@@ -264,20 +264,20 @@ async fn load_into_the_primary(sandbox: &support::Sandbox, gtids: &str) {
 #[test]
 #[ignore = "needs servers"]
 fn an_unlogged_dump_in_the_primary_detaches_the_replicas() {
-    run_alone("restore_unlogged", async |sandbox| load_into_the_primary(&sandbox, "ON").await);
+    run("restore_unlogged", async |sandbox| load_into_the_primary(&sandbox, "ON").await);
 }
 
 #[test]
 #[ignore = "needs servers"]
 fn a_logged_dump_in_the_primary_is_reported() {
-    run_alone("restore_logged", async |sandbox| load_into_the_primary(&sandbox, "OFF").await);
+    run("restore_logged", async |sandbox| load_into_the_primary(&sandbox, "OFF").await);
 }
 
 /// Such a dump leaves no trace in the GTIDs.
 #[test]
 #[ignore = "needs servers"]
 fn a_dump_that_is_still_loading_detaches_the_replicas_and_delays_their_clones() {
-    run_alone("restore_loading", async |sandbox| {
+    run("restore_loading", async |sandbox| {
         let bed = TestBed::start(&sandbox, options()).await;
         let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
         db1.execute(&["CREATE SCHEMA shop", "CREATE TABLE shop.t (id INT PRIMARY KEY) SELECT 7 AS id"]).await;

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 use mysql_async::prelude::Queryable;
 use rustix::process::Signal;
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
-use support::{Cluster, ClusterOptions, Direction, Host, Kind, Writer, WriterOptions, run, wait_for};
+use support::{
+    Cluster, ClusterOptions, Direction, Host, Kind, Writer, WriterOptions, run, wait_for, wait_until_settled,
+};
 
 /// Ids that the writing client does not use.
 const OWN: u64 = 1 << 60;
@@ -140,7 +142,7 @@ fn in_flight_commits_are_rewound_after_a_promotion() {
         .await;
         let extra = beyond(cluster, &primary, &next).await;
         // Logging is asynchronous.
-        wait_for(&format!("status and the agent's log report {extra}"), LIMIT, async || {
+        wait_until_settled(&format!("status and the agent's log report {extra}"), LIMIT, async || {
             let status = cluster.subcommand(&next, &["status"]).await.stdout;
             let log = cluster.host(&primary).log_tail(Kind::Agent, usize::MAX);
             if status.contains(&extra) && log.contains(&extra) { Ok(()) } else { Err(format!("{status}\n{log}")) }

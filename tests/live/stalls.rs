@@ -6,7 +6,7 @@ use fixtures::rng::Rng;
 use support::test_bed::{LIMIT, at_rest, lossless, steady_state_published};
 use support::{
     Cluster, ClusterOptions, Direction, Follow, FrozenDisk, Kind, Outcome, ReadOnlyProbe, Sandbox, Span, Writer,
-    WriterOptions, assert_nothing_lost, ensemble, wait_for,
+    WriterOptions, assert_nothing_lost, ensemble, search, wait_for,
 };
 
 /// Writes must be acknowledged again this soon after a stall has ended.
@@ -50,7 +50,7 @@ impl Stall {
     /// Returns every combination, or those that `STALLS` selects, such as `Network/Primary/3500,Disk`.
     fn generate(is_pair: bool) -> Vec<Self> {
         use {Place::*, What::*};
-        let mut rng = Rng::new(std::env::var("SEED").map_or(0, |seed| seed.parse().expect("a number")));
+        let mut rng = Rng::new(search::seed());
         let filters = std::env::var("STALLS").unwrap_or_default();
         let mut stalls = Vec::new();
         for filter in filters.split(',') {
@@ -70,7 +70,7 @@ impl Stall {
             }
         }
         assert!(!stalls.is_empty(), "no stall matches STALLS={filters}");
-        stalls
+        search::draw(stalls)
     }
 
     fn hosts(self, cluster: &Cluster, primary: &str) -> Vec<String> {
@@ -203,13 +203,13 @@ async fn survive(sandbox: &Sandbox, members: usize, stalls: &[Stall]) {
 #[test]
 #[ignore = "needs root"]
 fn every_stall_of_three_members() {
-    support::run_alone("stalls_three", async |sandbox| survive(&sandbox, 3, &Stall::generate(false)).await);
+    support::run("stalls_three", async |sandbox| survive(&sandbox, 3, &Stall::generate(false)).await);
 }
 
 #[test]
 #[ignore = "needs root"]
 fn every_stall_of_a_pair() {
-    support::run_alone("stalls_pair", async |sandbox| survive(&sandbox, 2, &Stall::generate(true)).await);
+    support::run("stalls_pair", async |sandbox| survive(&sandbox, 2, &Stall::generate(true)).await);
 }
 
 #[test]
@@ -221,12 +221,12 @@ fn sample_with_three_members() {
         Stall(What::Processes, Place::Replicas, 5000),
         Stall(What::Network, Place::Primary, 7000),
     ];
-    support::run_alone("stalls_sample_three", async |sandbox| survive(&sandbox, 3, &stalls).await);
+    support::run("stalls_sample_three", async |sandbox| survive(&sandbox, 3, &stalls).await);
 }
 
 #[test]
 #[ignore = "needs root"]
 fn sample_with_a_pair() {
     let stalls = [Stall(What::Network, Place::Everywhere, 5000), Stall(What::Replication, Place::Replica, 7000)];
-    support::run_alone("stalls_sample_pair", async |sandbox| survive(&sandbox, 2, &stalls).await);
+    support::run("stalls_sample_pair", async |sandbox| survive(&sandbox, 2, &stalls).await);
 }

@@ -4,7 +4,7 @@ use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use serde_json::Value;
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless, says};
-use support::{Cluster, ClusterOptions, Host, Kind, run, run_alone, wait_for};
+use support::{Cluster, ClusterOptions, Host, Kind, run, wait_for};
 
 use super::eligibility::both_report_problem;
 
@@ -102,7 +102,7 @@ fn switchover_there_and_back() {
 #[test]
 #[ignore = "needs servers"]
 fn replica_attaches_to_the_target_before_writes_stop() {
-    run_alone("switch_early_attach", async |sandbox| {
+    run("switch_early_attach", async |sandbox| {
         let options = lossless().standalone().set("db1", "switchover.drain_timeout", "1m");
         let bed = TestBed::start(&sandbox, options).await;
         let [db1, db2] = ["db1", "db2"].map(|name| bed.cluster.host(name));

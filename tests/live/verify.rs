@@ -3,7 +3,9 @@
 use mysql_async::prelude::Queryable;
 use serde_json::{Value, json};
 use support::test_bed::{LIMIT, TestBed, at_rest, epoch, lossless};
-use support::{Cluster, ClusterOptions, CommandOutput, Kind, Sandbox, ask, next_heartbeat, run, wait_for};
+use support::{
+    Cluster, ClusterOptions, CommandOutput, Kind, Sandbox, ask, next_heartbeat, run, wait_for, wait_until_settled,
+};
 
 use crate::documented;
 use crate::rejoin::KeptRunning;
@@ -47,7 +49,7 @@ async fn clone(cluster: &Cluster, host: &str, options: &[&str]) {
 
 /// Waits until `status` has exactly these differing members, and these states.
 async fn shows(cluster: &Cluster, differing: &[&str], states: [&str; 3]) -> Value {
-    wait_for(&format!("{differing:?} differ, and the states are {states:?}"), LIMIT, async || {
+    wait_until_settled(&format!("{differing:?} differ, and the states are {states:?}"), LIMIT, async || {
         let status = cluster.subcommand("db3", &["status", "--json"]).await.json();
         let members = status["members"].as_array().expect("a list");
         let found: Vec<&Value> = members.iter().filter(|it| it["differs"] != json!([])).map(|it| &it["name"]).collect();

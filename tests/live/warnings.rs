@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rustix::process::Signal;
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless, renewed, steady_state_published};
-use support::{Cluster, Host, Kind, ask, next_heartbeat, run, wait_for};
+use support::{Cluster, Host, Kind, ask, next_heartbeat, run, wait_for, wait_until_settled};
 
 use super::rotation;
 
@@ -206,7 +206,7 @@ fn a_replica_that_crashes_and_then_denies_the_login_is_reported_as_such() {
         warns("mysqld has exited").await;
         cluster.start_mysqld("db3").await;
         warns("access denied").await;
-        wait_for("status reports the denial and nothing else", LIMIT, async || {
+        wait_until_settled("status reports the denial and nothing else", LIMIT, async || {
             let status = cluster.subcommand("db1", &["status", "--json"]).await.stdout;
             let is_false = ["has exited", "not responding", "not running"].iter().any(|text| status.contains(text));
             if status.contains("access denied") && !is_false { Ok(()) } else { Err(status) }

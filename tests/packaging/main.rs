@@ -11,7 +11,6 @@ mod mysqld;
 
 use std::path::Path;
 use std::process::Command;
-use std::sync::Mutex;
 
 use serde_json::json;
 use support::dns::Bind;
@@ -118,18 +117,20 @@ async fn installed_upgraded_under_writes_and_removed() {
     }
 }
 
-/// Puts both packages of the binary under test in `/root/VERSION`. Each version is built once.
+/// Puts both packages of the binary under test in `/root/VERSION`. Each version is built once in a run.
 fn copy_packages(machine: &Machine, version: u8) {
-    static BUILT: Mutex<Vec<u8>> = Mutex::new(Vec::new());
+    let _building = support::lock("packages");
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("packages-{version}"));
-    let mut built = BUILT.lock().unwrap();
-    if !built.contains(&version) {
+    let stamp = folder.with_extension("run");
+    let this_run = std::env::var("NEXTEST_RUN_ID").unwrap_or_else(|_| std::process::id().to_string());
+
+    if std::fs::read_to_string(&stamp).unwrap_or_default() != this_run {
         let mut build = Command::new(repository().join("packaging/build"));
-        build.args([env!("CARGO_BIN_EXE_mysql-ha-agent"), &version.to_string()]);
+        build.arg(support::binary()).arg(version.to_string());
         must(build.env("DPKG_DEB_COMPRESSOR_TYPE", "none"));
         let _ = std::fs::remove_dir_all(&folder);
         must(Command::new("cp").arg("-a").arg(repository().join("target/packages")).arg(&folder));
-        built.push(version);
+        std::fs::write(stamp, this_run).unwrap();
     }
     must(Command::new("cp").arg("-a").arg(folder).arg(machine.path(&format!("/root/{version}"))));
 }

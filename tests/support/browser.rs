@@ -7,7 +7,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use super::checks::wait_for;
-use super::cluster::{Cluster, STARTING};
+use super::cluster::{Cluster, lock_startup};
 use super::ports;
 use super::program::Program;
 use super::test_bed::LIMIT;
@@ -27,7 +27,7 @@ impl Cluster {
         let binary = std::env::split_paths(&paths).map(|path| path.join("chromium")).find(|path| path.exists());
         let binary = binary.expect("chromium is not on the PATH; hint: run 'tests/servers browser'");
         // The browser must not starve the servers of a concurrent test.
-        let _starting = STARTING.lock().await;
+        let _starting = lock_startup().await;
         let port = ports::free();
         let arguments = ["-n", "10", "chromedriver", &format!("--port={port}")];
         let driver = self.start_program("chromedriver", Path::new("nice"), &arguments);

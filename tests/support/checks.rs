@@ -9,7 +9,25 @@ use super::writer::Written;
 
 /// Polls `condition` until it returns `Ok`. Panics with its last error after `limit`, which is a test timeout and not a
 /// performance requirement.
-pub async fn wait_for<T>(what: &str, limit: Duration, mut condition: impl AsyncFnMut() -> Result<T, String>) -> T {
+pub async fn wait_for<T>(what: &str, limit: Duration, condition: impl AsyncFnMut() -> Result<T, String>) -> T {
+    poll_every(Duration::from_millis(20), what, limit, condition).await
+}
+
+/// Like [`wait_for`], for a state that lasts once it is reached. Asking less often leaves the cores to the servers.
+pub async fn wait_until_settled<T>(
+    what: &str,
+    limit: Duration,
+    condition: impl AsyncFnMut() -> Result<T, String>,
+) -> T {
+    poll_every(Duration::from_millis(150), what, limit, condition).await
+}
+
+async fn poll_every<T>(
+    interval: Duration,
+    what: &str,
+    limit: Duration,
+    mut condition: impl AsyncFnMut() -> Result<T, String>,
+) -> T {
     let since = Instant::now();
     loop {
         match condition().await {
@@ -18,7 +36,7 @@ pub async fn wait_for<T>(what: &str, limit: Duration, mut condition: impl AsyncF
                 assert!(since.elapsed() < limit, "timed out after {limit:?} waiting until: {what}. Last result: {last}")
             }
         }
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        tokio::time::sleep(interval).await;
     }
 }
 

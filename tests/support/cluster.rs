@@ -25,7 +25,9 @@ const START: Duration = Duration::from_secs(60);
 
 /// Serializes cluster startup. One startup saturates two cores for seconds, and more load could expire the sessions of
 /// a running cluster.
-pub(super) static STARTING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+pub(super) async fn lock_startup() -> std::fs::File {
+    tokio::task::spawn_blocking(|| super::lock("startup")).await.expect("the lock can be taken")
+}
 
 /// Repeats `query` until it succeeds, or returns `None` if mysqld is not running. Skipping a silent server
 /// would exempt it from the checks that end a test.
@@ -66,7 +68,7 @@ impl Cluster {
         let tree = Arc::new(Tree::new(addresses.join(","), options.node(), options.zookeeper_auth()));
         let cluster = Self { hosts, members, tree, sandbox: sandbox.clone(), options };
 
-        let starting = STARTING.lock().await;
+        let starting = lock_startup().await;
         for member in &cluster.members {
             member.start(Kind::Zookeeper);
         }
@@ -85,7 +87,7 @@ impl Cluster {
             }
             empty_directories(host);
         }
-        let _starting = STARTING.lock().await;
+        let _starting = lock_startup().await;
         self.tree.clear().await;
         self.create_servers().await;
     }

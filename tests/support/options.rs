@@ -88,6 +88,13 @@ impl ClusterOptions {
         Self { standalone: true, ..self }
     }
 
+    /// Has the agents report each decision to `socket`, and wait for an answer. Only a debug build can do that.
+    pub fn with_breakpoints(mut self, socket: &Path) -> Self {
+        self.binary = super::subcommands::cargo_binary();
+        self.environment.push(("MYSQL_HA_BREAKPOINT_SOCKET".to_owned(), socket.display().to_string()));
+        self
+    }
+
     /// Starts no guards. For a test of what the agents must do when the guard has failed too.
     pub fn without_guards(self) -> Self {
         Self { guards: false, ..self }

@@ -1,22 +1,25 @@
 //! TCP ports for the servers that tests start.
 
 use std::net::TcpListener;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::ops::Range;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 /// Stay below the ephemeral range (`net.ipv4.ip_local_port_range`, from 32768). An outgoing connection could otherwise
 /// take the port before the server binds it.
-const FIRST: u32 = 10_000;
-const MANY: u32 = 22_000;
+const PORTS: Range<u16> = 14_000..32_000;
 
-/// Returns a free port that no other test in this process gets.
+/// Returns a free port that no other test gets while this process runs.
 pub fn free() -> u16 {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    loop {
-        // Concurrent test processes start at different offsets.
-        let next = std::process::id().wrapping_mul(613).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-        let port = u16::try_from(FIRST + next % MANY).expect("below 32000");
+    for port in PORTS {
+        // The kernel keeps the name of an abstract socket unique, and releases it when the process ends.
+        let name = SocketAddr::from_abstract_name(format!("mysql-ha-test-port-{port}")).expect("the name is short");
+        let Ok(reservation) = UnixDatagram::bind_addr(&name) else { continue };
+
         if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+            std::mem::forget(reservation);
             return port;
         }
     }
+    panic!("no port in {PORTS:?} is free");
 }

@@ -1,8 +1,10 @@
 //! A test's environment: its directory, network and async runtime.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, RwLock};
+
+use rustix::fs::{FlockOperation, flock};
 
 use super::network::Network;
 use super::process::{OrphanPolicy, command};
@@ -20,25 +22,14 @@ struct Inner {
     clusters: AtomicU8,
 }
 
-/// Shared by the running tests of this process, unless one runs alone. Holds no data, so poisoning is ignored.
-static MACHINE: RwLock<()> = RwLock::new(());
-
 /// Runs a test in a new environment. Its files are removed on success, and kept after a panic until the test runs
-/// again. Use `--test-threads=2` on a small machine.
+/// again. `.config/nextest.toml` decides how many tests run at once.
 pub fn run<T: Send>(name: &str, body: impl AsyncFnOnce(Sandbox) -> T + Send) -> T {
-    let _shared = MACHINE.read();
-    run_bound(name, "target/live", OrphanPolicy::Bound, body)
-}
-
-/// Like [`run`], but no other test runs meanwhile. For a guarantee that holds only if processes are not kept waiting.
-pub fn run_alone<T: Send>(name: &str, body: impl AsyncFnOnce(Sandbox) -> T + Send) -> T {
-    let _exclusive = MACHINE.write();
     run_bound(name, "target/live", OrphanPolicy::Bound, body)
 }
 
 /// Like [`run`], but on a real disk: `tests/run` mounts a tmpfs over the usual directory.
 pub fn run_on_disk<T: Send>(name: &str, body: impl AsyncFnOnce(Sandbox) -> T + Send) -> T {
-    let _shared = MACHINE.read();
     run_bound(name, "target/live-disk", OrphanPolicy::Bound, body)
 }
 
@@ -166,6 +157,14 @@ impl Drop for Inner {
             hub.kill();
         }
     }
+}
+
+/// Waits for an exclusive lock that all test processes of this checkout share. Dropping the file releases it.
+pub fn lock(name: &str) -> std::fs::File {
+    let path = repository().join(format!("target/{name}.lock"));
+    let file = std::fs::File::create(&path).unwrap_or_else(|error| panic!("cannot create {}: {error}", path.display()));
+    rustix::io::retry_on_intr(|| flock(&file, FlockOperation::LockExclusive)).expect("the file can be locked");
+    file
 }
 
 const SOCKETS: &str = "mysql-ha-live-";

@@ -47,11 +47,13 @@ impl CommandOutput {
     }
 }
 
-/// The binary under test: `MYSQL_HA_AGENT`, or the one that Cargo built with the same profile as this program.
+/// The binary under test: `MYSQL_HA_AGENT`, or else [`cargo_binary`].
 pub fn binary() -> PathBuf {
-    if let Some(path) = std::env::var_os("MYSQL_HA_AGENT") {
-        return path.into();
-    }
+    std::env::var_os("MYSQL_HA_AGENT").map_or_else(cargo_binary, PathBuf::from)
+}
+
+/// The binary that Cargo built with the same profile as this program.
+pub(crate) fn cargo_binary() -> PathBuf {
     let program = std::env::current_exe().expect("the test binary has a path");
     let profile = program.ancestors().nth(2).expect("this program is in PROFILE/deps or PROFILE/examples");
     profile.join("mysql-ha-agent")

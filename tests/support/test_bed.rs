@@ -1,6 +1,6 @@
 //! A cluster with agents and guards, a writing client and a probe, and the checks that end every live test.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use mysql_ha_core::model::records::Topology;
 use mysql_ha_core::model::voting::VotingRules;
@@ -8,14 +8,14 @@ use serde_json::Value;
 
 use crate::{
     Cluster, ClusterOptions, Host, Kind, ReadOnlyProbe, Sandbox, Span, Writer, WriterOptions, Written,
-    assert_nothing_lost, next_heartbeat, wait_for,
+    assert_nothing_lost, next_heartbeat, wait_for, wait_until_settled,
 };
 
 /// The test timeout. Speed is measured by the benchmarks, not here.
 pub const LIMIT: Duration = Duration::from_secs(60);
 
 /// Returns how long to sustain a condition that the cluster must tolerate. `usual` must exceed every relevant timeout.
-/// `LASTING` overrides it in seconds; `tests/run --full` uses 60.
+/// `LASTING` overrides it in seconds; `tests/run --soak` uses 60.
 pub fn lasting(usual: Duration) -> Duration {
     std::env::var("LASTING").map_or(usual, |seconds| Duration::from_secs(seconds.parse().expect("a number")))
 }
@@ -42,8 +42,8 @@ impl TestBed {
 
     /// Like `start`, for a running cluster without agents.
     pub async fn of(cluster: Cluster) -> Self {
-        // Half the default rate is enough to detect lost writes.
-        Self::with(cluster, WriterOptions { rate: Some(100), ..WriterOptions::default() }).await
+        // This is enough to detect lost writes. Tests of commits in flight bring their own load.
+        Self::with(cluster, WriterOptions { rate: Some(50), ..WriterOptions::default() }).await
     }
 
     /// Like `of`, with the given writer options.
@@ -57,7 +57,7 @@ impl TestBed {
         at_rest(&cluster, "db1").await;
         let writer = Writer::start(&cluster, client);
         let probe = ReadOnlyProbe::start(&cluster);
-        writer.wait_for_acknowledged(50).await;
+        writer.wait_for_acknowledged(25).await;
         Self { cluster, writer, probe, forgiven: Vec::new(), others: Vec::new() }
     }
 
@@ -107,18 +107,13 @@ impl TestBed {
 
 /// Waits for two lease TTLs (8 s), long enough for a session to expire.
 pub async fn two_leases_pass() {
-    let since = Instant::now();
-    wait_for("two leases have passed", LIMIT, async || match since.elapsed() {
-        passed if passed > Duration::from_secs(8) => Ok(()),
-        passed => Err(format!("{passed:?}")),
-    })
-    .await;
+    tokio::time::sleep(Duration::from_secs(8)).await;
 }
 
 /// Waits until `primary` is published, all replicas have seen a heartbeat, the sync set is complete, and read-only is
 /// persisted everywhere.
 pub async fn at_rest(cluster: &Cluster, primary: &str) {
-    wait_for(&format!("{primary} is the primary and all others replicate from it"), LIMIT, async || {
+    wait_until_settled(&format!("{primary} is the primary and all others replicate from it"), LIMIT, async || {
         let topology = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
         if topology["primary"] != primary || topology["durability"]["degraded"] != false {
             return Err(topology.to_string());
@@ -155,7 +150,7 @@ pub async fn at_rest(cluster: &Cluster, primary: &str) {
 /// Waits until ZooKeeper shows `replicas` as voting sync set members, and the primary has reported an acknowledged
 /// heartbeat since. `status` and `check` read these records, which lag behind the servers.
 pub async fn steady_state_published(cluster: &Cluster, primary: &str, replicas: &[&str]) {
-    wait_for(&format!("{replicas:?} are published as voting sync set members"), LIMIT, async || {
+    wait_until_settled(&format!("{replicas:?} are published as voting sync set members"), LIMIT, async || {
         let topology = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
         let durability = serde_json::from_value::<Topology>(topology).map_err(|error| error.to_string())?.durability;
         for name in replicas {
@@ -230,7 +225,7 @@ async fn sequence(cluster: &Cluster) -> Result<u64, String> {
 /// Waits for `times` more lease renewals.
 pub async fn renewed(cluster: &Cluster, times: u64) {
     let start = wait_for("the lease can be read", LIMIT, async || sequence(cluster).await).await;
-    wait_for("the lease keeps being renewed", LIMIT, async || match sequence(cluster).await? {
+    wait_until_settled("the lease keeps being renewed", LIMIT, async || match sequence(cluster).await? {
         now if now >= start + times => Ok(()),
         now => Err(format!("at {now}, from {start}")),
     })

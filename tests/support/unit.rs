@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::checks::wait_for;
+use super::checks::wait_until_settled;
 use super::cluster::Cluster;
 use super::host::Kind;
 use super::subcommands::CommandOutput;
@@ -13,7 +13,7 @@ const HELD: Duration = Duration::from_secs(90);
 impl Cluster {
     /// Repeats `prestart` while it asks for a retry (exit code 7), as the drop-in does.
     pub async fn may_start(&self, host: &str) -> CommandOutput {
-        wait_for(&format!("mysqld of {host} may start"), HELD, async || {
+        wait_until_settled(&format!("mysqld of {host} may start"), HELD, async || {
             match self.subcommand(host, &["--json", "prestart"]).await {
                 again if again.code == 7 => Err(again.stdout),
                 done => Ok(done),
@@ -36,7 +36,7 @@ impl Cluster {
         if !self.host(old).is_running(Kind::Mysqld) {
             self.restart_mysqld(old).await;
         }
-        wait_for(&format!("{old} replicates from {primary} automatically"), limit, async || {
+        wait_until_settled(&format!("{old} replicates from {primary} automatically"), limit, async || {
             // A fence may still kill mysqld.
             if !self.host(old).is_running(Kind::Mysqld) {
                 self.restart_mysqld(old).await;

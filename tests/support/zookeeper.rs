@@ -19,7 +19,7 @@ use mysql_ha_core::model::records::{
 };
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::model::time::{Moment, Wall};
-use tokio::sync::{Mutex, MutexGuard, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::{ports, process};
@@ -27,14 +27,10 @@ use crate::{ports, process};
 /// A generous timeout. These tests do not assert on durations.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// One server at a time: the machines that run the tests have few cores.
-static TURN: Mutex<()> = Mutex::const_new(());
-
 pub struct Server {
     java: Option<Child>,
     directory: tempfile::TempDir,
     pub port: u16,
-    _turn: MutexGuard<'static, ()>,
 }
 
 impl Server {
@@ -44,7 +40,6 @@ impl Server {
 
     /// Starts a server with extra configuration lines. The closure receives the server's directory.
     pub async fn start_with(more: impl FnOnce(&std::path::Path) -> String) -> Server {
-        let turn = TURN.lock().await;
         let port = ports::free();
         let directory = tempfile::tempdir().unwrap();
         let data = directory.path().join("data");
@@ -55,20 +50,18 @@ impl Server {
             more(directory.path()),
         );
         std::fs::write(directory.path().join("zoo.cfg"), config).unwrap();
-        let mut server = Server { java: None, directory, port, _turn: turn };
+        let mut server = Server { java: None, directory, port };
         server.up();
         server
     }
 
     pub fn up(&mut self) {
-        let java = Command::new("java")
-            .args(["-Xmx96m", "-cp", "/usr/share/java/zookeeper.jar:/usr/share/java/*"])
-            .arg("org.apache.zookeeper.server.quorum.QuorumPeerMain")
+        let java = Command::new(crate::repository().join("target/servers/bin/zookeeper"))
             .arg(self.directory.path().join("zoo.cfg"))
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
-            .expect("java and ZooKeeper must be installed (Debian's package zookeeper)");
+            .expect("ZooKeeper is missing: run tests/servers first");
         self.java = Some(java);
     }
 

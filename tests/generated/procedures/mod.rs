@@ -15,11 +15,11 @@ use std::time::Instant;
 use bench::Bench;
 use catalog::{PROCEDURES, Procedure};
 use fixtures::rng::Rng;
-use support::{Kind, Sandbox};
+use support::{Kind, Sandbox, search};
 
 use crate::runner::{self, Runner, lock};
 
-/// What CI runs.
+/// What the full tier runs.
 const SAMPLE: &str = "init:again:create-user:repl_db2:kill leave:again:stop-replica maintenance-primary:again:kill \
     rotate:again:db1-rotate-tls:rename:agent.yaml:fail:then-db3-rotate-finish";
 /// The share of cases that get a cluster of their own, in percent. Starting one costs more than several cases.
@@ -82,7 +82,7 @@ fn cases(procedure: &'static Procedure, traces: &[Vec<Vec<String>>; 2]) -> Vec<C
 }
 
 /// Draws one case for each step and fault. The seed decides the host, the history and the follow-up.
-fn draw(cases: Vec<Case>, seed: u64) -> Vec<Case> {
+fn one_per_step(cases: Vec<Case>, seed: u64) -> Vec<Case> {
     let (mut groups, mut rng, mut drawn) = (BTreeMap::<_, Vec<Case>>::new(), Rng::new(seed), Vec::new());
     for case in cases {
         let args = case.procedure.commands[case.command].split_once(' ').map(|(_, args)| args);
@@ -169,7 +169,7 @@ async fn generate(runner: &Runner<Job>, bench: &Bench) {
         let exact = all.iter().find(|case| case.name() == *filter).map(|case| vec![case.clone()]);
         let selected = exact.unwrap_or_else(|| all.iter().filter(|case| case.matches(filter)).cloned().collect());
         assert!(!selected.is_empty(), "no case matches {filter}");
-        drawn.extend(draw(selected, runner.seed));
+        drawn.extend(search::draw(one_per_step(selected, runner.seed)));
     }
     println!("{}: running {} of {} cases", procedure.name, drawn.len(), all.len());
     runner.with_jobs(|jobs| jobs.extend(drawn.into_iter().map(|case| Job { procedure, case: Some(case) })));
@@ -203,7 +203,7 @@ fn interruptions_at_every_step() {
     runner.choose = choose;
     let known: Vec<&str> = PROCEDURES.iter().map(|procedure| procedure.name).collect();
     if runner.filters.is_empty() {
-        runner.filters.extend(known.iter().map(ToString::to_string));
+        runner.filters.extend(search::draw(known.iter().map(ToString::to_string)));
     }
     let names: Vec<&str> = runner.filters.iter().filter_map(|filter| filter.split(':').next()).collect();
     assert!(names.iter().all(|name| known.contains(name)), "a filter must start with one of {known:?}");

@@ -17,7 +17,7 @@ use std::sync::Mutex;
 
 use catalog::{Case, Catalog};
 use report::Report;
-use support::Sandbox;
+use support::{Sandbox, search};
 use trial::{Bench, Check, Outcome};
 
 use crate::runner::{self, Runner, lock};
@@ -69,6 +69,7 @@ fn every_statement_and_variable() {
     });
     let mut report = Report::new(&runner, catalog, &server);
     let batches = catalog.batches(report.select(catalog.cases(&server), &catalog.patterns(&runner.filters)));
+    let batches = search::draw(batches);
     let report = Mutex::new(report);
     for (has_standby, per_core) in [(false, 4), (true, 2)] {
         let batches = batches.iter().filter(|cases| cases[0].target.has_standby() == has_standby).cloned();

@@ -34,7 +34,7 @@ groups:
   - source-host@* source-port@* source-password@* stop-replica@* stop-io-thread@* reset-replica-all@*
   - source-* reset-replica@* kill-*
 
-# `tests/run sweep sample`, for CI.
+# `tests/run sweep sample`, for the full tier.
 sample: >-
   set:binlog_*=ON@both set:innodb_*=ON@both set:replica_*=OFF@both flush-*@both
   set:gtid_mode=ON_PERMISSIVE@both repl-password@primary source-delay@both

@@ -70,7 +70,7 @@ impl<'a> Report<'a> {
             assert!(cases.iter().any(|case| matches_any(filter, &case.name)), "no case matches {filter}");
         }
         cases.retain(|case| filters.is_empty() || filters.iter().any(|filter| matches_any(filter, &case.name)));
-        if statements(&cases) < before {
+        if statements(&cases) < before || support::search::draw_size().is_some() {
             self.untried.clear();
         }
         cases.retain(|case| !self.excuse(&case.name, |exception| &exception.skip));

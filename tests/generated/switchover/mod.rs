@@ -8,12 +8,12 @@ mod trial;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
-use support::{Kind, Sandbox};
+use support::{Kind, Sandbox, search};
 use trial::Bench;
 
 use crate::runner::{self, Runner, lock};
 
-/// What CI runs.
+/// What the full tier runs.
 const SAMPLE: &str = "hooks-pre-demote/freeze-target-mysqld hooks-pre-demote/kill-target-mysqld \
     waiting-for-replicas-to-attach-to-it/freeze-target-mysqld \
     handing-over-to-target/kill-primary-agent handing-over-to-target/freeze-third-agent";
@@ -60,7 +60,7 @@ impl Cases {
     fn take(&mut self, filters: &[String], variant: &str, phase: &str) -> Option<(String, Fault)> {
         self.seen.get(phase).filter(|count| **count > 1)?;
         let mut taken = None;
-        for fault in Fault::all() {
+        for fault in search::draw(Fault::all()) {
             let name = format!("{variant}/{phase}/{}", fault.name());
             if filters.is_empty() || filters.iter().any(|filter| name.contains(filter)) {
                 let injected = self.phases.entry(phase.to_owned()).or_default().entry(fault.name()).or_default();

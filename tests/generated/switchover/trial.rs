@@ -63,8 +63,8 @@ impl Bench {
             options = options.set("*", "hooks.pre_demote", ["sleep", "0.7"]).set("*", "hooks.pre_promote", ["true"]);
         }
         let socket = sandbox.sockets().join("breakpoint");
-        let environment = vec![("MYSQL_HA_BREAKPOINT_SOCKET".to_owned(), socket.display().to_string())];
-        let options = ClusterOptions { environment, own_accounts: true, mysqld: light_mysqld(), ..options };
+        let options =
+            ClusterOptions { own_accounts: true, mysqld: light_mysqld(), ..options.with_breakpoints(&socket) };
         let cluster = Cluster::start(sandbox, options).await;
         cluster.start_agents();
         let bench = Self { cluster, variant, socket };

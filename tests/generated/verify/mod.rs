@@ -10,13 +10,13 @@ use std::time::Duration;
 use case::Case;
 use mysql_async::prelude::Queryable;
 use support::test_bed::{at_rest, lossless};
-use support::{Cluster, ClusterOptions, Host, Kind, Sandbox, light_mysqld, repository, sysbench};
+use support::{Cluster, ClusterOptions, Host, Kind, Sandbox, light_mysqld, repository, search, sysbench};
 use tokio::process::Command;
 use tokio::time::sleep;
 
 use crate::runner::{Runner, lock};
 
-/// What CI runs.
+/// What the full tier runs.
 const SAMPLE: &str = "0-19";
 
 const ALL: &str = "0-359";
@@ -191,7 +191,7 @@ fn verify_agrees_with_mysqldump() {
     };
     let filters = runner.filters.iter().map(String::as_str).chain(runner.filters.is_empty().then_some(ALL));
     let work = async |sandbox: &Sandbox, left: &mut Vec<usize>| work(runner, results, sandbox, left).await;
-    runner.run(1, [filters.flat_map(numbers).collect()].into_iter(), work, |left, text| {
+    runner.run(1, [search::draw(filters.flat_map(numbers))].into_iter(), work, |left, text| {
         runner.report(&left.first().map(usize::to_string).unwrap_or_default(), &text);
         runner.with_jobs(|jobs| {
             jobs.extend(left.get(1..).filter(|rest| !rest.is_empty() && runner.findings() < 5).map(Vec::from))

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
-use support::{Cluster, Kind, Program, Router, WriterOptions, free, repository, run, run_alone, wait_for};
+use support::{Cluster, Kind, Program, Router, WriterOptions, free, repository, run, wait_for};
 
 use super::rewinds::dies_with_commits_in_flight;
 
@@ -85,7 +85,7 @@ async fn start_router(cluster: &Cluster, port: u16) -> Router {
 fn debezium_gets_exactly_the_rows_that_survive() {
     let installed = Command::new(repository().join("tests/servers")).args(["java", "debezium"]).status();
     assert!(installed.is_ok_and(|status| status.success()), "'tests/servers java debezium' failed");
-    run_alone("debezium", async |sandbox| {
+    run("debezium", async |sandbox| {
         let cluster = Cluster::start(&sandbox, lossless().standalone().set("*", "failover.cooldown", "0s")).await;
         let bed = TestBed::with(cluster, WriterOptions { rate: Some(50), ..WriterOptions::default() }).await;
         let (cluster, port) = (&bed.cluster, free());

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use support::test_bed::LIMIT;
-use support::{Cluster, Kind, free, repository, run, run_alone, wait_for};
+use support::{Cluster, Kind, free, repository, run, wait_for};
 
 use super::{count_rows, idle_cluster, switch_over, wait_for_rows};
 
@@ -71,8 +71,7 @@ async fn load(cluster: &Cluster, classpath: &str, follows: bool, pool_size: u32,
 #[test]
 #[ignore = "needs servers"]
 fn hikari_pool_sees_no_error_in_switchovers() {
-    // The announcement must reach the pool within 50 ms, which another cluster's load on two cores can prevent.
-    run_alone("drain_java", async |sandbox| {
+    run("drain_java", async |sandbox| {
         let classpath = compile(sandbox.folder(), "Load");
         let cluster = idle_cluster(&sandbox).await;
         assert_eq!(load(&cluster, &classpath, true, 16, Event::Switchovers(20)).await, (0, 0));

@@ -6,7 +6,7 @@ use serde_json::Value;
 use support::test_bed::{LIMIT, at_rest, lossless};
 use support::{
     Cluster, ClusterOptions, CommandOutput, Host, Kind, Sandbox, SiteWriters, Sites, WriterOptions, Written, ask,
-    assert_nothing_lost, light_mysqld, missing, wait_for,
+    assert_nothing_lost, light_mysqld, missing, wait_for, wait_until_settled,
 };
 use tokio::time::sleep;
 
@@ -46,7 +46,7 @@ pub(super) async fn status(host: &Host) -> Result<Value, String> {
 
 /// Waits until `status` on the first host of `cluster` has a problem or a warning with all of `parts`.
 pub(super) async fn reports(cluster: &Cluster, parts: &[&str]) {
-    wait_for(&format!("{} reports {parts:?}", cluster.options.name), LIMIT, async || {
+    wait_until_settled(&format!("{} reports {parts:?}", cluster.options.name), LIMIT, async || {
         let status = status(&cluster.hosts[0]).await?;
         let text = format!("{} {}", status["problems"], status["warnings"]);
         if parts.iter().all(|part| text.contains(part)) { Ok(()) } else { Err(text) }

@@ -3,7 +3,8 @@
 use serde_json::json;
 use support::test_bed::LIMIT;
 use support::{
-    Cluster, ClusterOptions, Host, Kind, MYSQL_PORT, SiteWriters, Sites, WriterOptions, missing, run_alone, wait_for,
+    Cluster, ClusterOptions, Host, Kind, MYSQL_PORT, SiteWriters, Sites, WriterOptions, missing, run, wait_for,
+    wait_until_settled,
 };
 
 use super::bed::{
@@ -30,7 +31,7 @@ async fn next_feeder<'a>(sites: &'a Sites, former: &str) -> &'a Host {
 
 /// Waits until a site switchover is not ready, for a reason with all of `parts`.
 async fn is_not_ready(cluster: &Cluster, parts: &[&str]) {
-    wait_for(&format!("{} is not ready: {parts:?}", cluster.options.name), LIMIT, async || {
+    wait_until_settled(&format!("{} is not ready: {parts:?}", cluster.options.name), LIMIT, async || {
         let link = &status(&cluster.hosts[0]).await?["link"];
         let why = link["obstacle"].as_str().filter(|_| link["switchover_ready"] == false).unwrap_or_default();
         if parts.iter().all(|part| why.contains(part)) { Ok(()) } else { Err(link.to_string()) }
@@ -41,7 +42,7 @@ async fn is_not_ready(cluster: &Cluster, parts: &[&str]) {
 #[test]
 #[ignore = "needs root"]
 fn a_filter_on_the_feeder_is_remembered_after_its_clone() {
-    run_alone("standby_filter", async |sandbox| {
+    run("standby_filter", async |sandbox| {
         let bed = Bed::start(&sandbox, options()).await;
         let (east, west) = (&bed.sites.east, &bed.sites.west);
         let sound = next_feeder(&bed.sites, "").await;
@@ -75,7 +76,7 @@ fn a_filter_on_the_feeder_is_remembered_after_its_clone() {
 #[test]
 #[ignore = "needs root"]
 fn a_filter_that_is_set_during_a_drill_rolls_it_back() {
-    run_alone("standby_late_filter", async |sandbox| {
+    run("standby_late_filter", async |sandbox| {
         // Runs just before the source disables writes.
         let [asked, done] = ["asked", "done"].map(|name| sandbox.folder().join(name));
         let hook = json!(["sh", "-c", "touch $0; until [ -e $1 ]; do sleep 0.02; done", asked, done]);
@@ -103,7 +104,7 @@ fn a_filter_that_is_set_during_a_drill_rolls_it_back() {
 #[test]
 #[ignore = "needs root"]
 fn a_stray_write_on_the_feeder_is_not_hidden_by_an_empty_transaction() {
-    run_alone("standby_stray", async |sandbox| {
+    run("standby_stray", async |sandbox| {
         let bed = Bed::start(&sandbox, options()).await;
         let (east, west) = (&bed.sites.east, &bed.sites.west);
         let feeder = next_feeder(&bed.sites, "").await;
@@ -131,7 +132,7 @@ fn a_stray_write_on_the_feeder_is_not_hidden_by_an_empty_transaction() {
 #[test]
 #[ignore = "needs root"]
 fn a_clone_does_not_vouch_for_a_myisam_table() {
-    run_alone("standby_myisam", async |sandbox| {
+    run("standby_myisam", async |sandbox| {
         let plain = ClusterOptions { hosts: 1, own_accounts: false, ..options() };
         let sites = Sites::start(&sandbox, plain, ClusterOptions { hosts: 2, ..options() }).await;
         let (old, west) = (sites.east.host("db1"), &sites.west);
@@ -154,7 +155,7 @@ fn a_clone_does_not_vouch_for_a_myisam_table() {
 #[test]
 #[ignore = "needs root"]
 fn data_from_before_the_gtids_blocks_the_cut_over() {
-    run_alone("standby_late_gtids", async |sandbox| {
+    run("standby_late_gtids", async |sandbox| {
         let plain = ClusterOptions { hosts: 1, own_accounts: false, ..options() };
         let sites = Sites::start(&sandbox, plain, ClusterOptions { hosts: 2, ..options() }).await;
         let (old, west) = (sites.east.host("db1"), &sites.west);
@@ -177,7 +178,7 @@ fn data_from_before_the_gtids_blocks_the_cut_over() {
 #[test]
 #[ignore = "needs root"]
 fn a_standby_does_not_bring_back_what_a_restore_has_discarded() {
-    run_alone("standby_restore", async |sandbox| {
+    run("standby_restore", async |sandbox| {
         let Bed { sites, writers } = Bed::start(&sandbox, options()).await;
         let (east, west, db1) = (&sites.east, &sites.west, sites.east.host("db1"));
         let (written, _) = writers.stop().await;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use fixtures::rng::Rng;
 use support::test_bed::{LIMIT, lasting};
-use support::{Cluster, ClusterOptions, Host, Kind, missing, run_alone, wait_for};
+use support::{Cluster, Host, Kind, missing, run, wait_for, wait_until_settled};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::UnixListener;
 use tokio::time::{sleep, timeout};
@@ -102,7 +102,7 @@ async fn recover(bed: &Bed) -> Vec<&'static str> {
     bed.sites.heal();
     bed.sites.both().into_iter().for_each(start_processes);
     let mut commands = Vec::new();
-    wait_for("both sites have recovered", LIMIT * 4, async || {
+    wait_until_settled("both sites have recovered", LIMIT * 4, async || {
         sleep(Duration::from_millis(250)).await;
         for (cluster, host) in bed.sites.hosts().filter(|(_, host)| !host.is_running(Kind::Mysqld)) {
             cluster.restart_mysqld(&host.name).await;
@@ -137,7 +137,7 @@ async fn recover(bed: &Bed) -> Vec<&'static str> {
 }
 
 fn seed() -> u64 {
-    let seed = std::env::var("SEED").map_or(1, |text| text.parse().expect("a number"));
+    let seed = support::search::seed();
     println!("SEED={seed}");
     seed
 }
@@ -191,10 +191,9 @@ fn case(step: &str, fault: Fault) -> String {
 #[test]
 #[ignore = "needs root"]
 fn a_fault_at_any_step_of_a_site_switchover_leaves_one_active_cluster() {
-    run_alone("standby_steps", async |sandbox| {
+    run("standby_steps", async |sandbox| {
         let socket = sandbox.sockets().join("breakpoint");
-        let environment = vec![("MYSQL_HA_BREAKPOINT_SOCKET".to_owned(), socket.display().to_string())];
-        let bed = Bed::start(&sandbox, ClusterOptions { environment, ..options() }).await;
+        let bed = Bed::start(&sandbox, options().with_breakpoints(&socket)).await;
         recover(&bed).await;
         // A decision that was made in only one of two switchovers is taken for an accident.
         let mut runs = [BTreeSet::new(), BTreeSet::new()];
@@ -220,6 +219,7 @@ fn a_fault_at_any_step_of_a_site_switchover_leaves_one_active_cluster() {
             let is_selected = |fault: &Fault| filters.split_whitespace().any(|it| selects(it, &case(step, *fault)));
             open.extend(FAULTS.into_iter().filter(is_selected).map(|fault| (step, fault)));
         }
+        let mut open = support::search::draw(open);
         assert!(!open.is_empty(), "no case matches {filters}");
         // Some steps occur only if an agent has to wait.
         let (count, mut misses) = (open.len(), 0);
@@ -310,7 +310,7 @@ async fn compare_rows(bed: &Bed) -> BTreeSet<u64> {
 #[test]
 #[ignore = "needs root"]
 fn chaos_on_two_sites_loses_only_what_a_forced_promotion_gives_up() {
-    run_alone("standby_chaos", async |sandbox| {
+    run("standby_chaos", async |sandbox| {
         // `prestart` keeps a crashed primary down for this long while its successor waits for the standby.
         let bed = Bed::start(&sandbox, options().set("*", "failover.catch_up_timeout", "10s")).await;
         let (mut rng, until) = (Rng::new(seed()), Instant::now() + lasting(Duration::from_secs(60)));

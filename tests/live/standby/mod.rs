@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use mysql_async::prelude::Queryable;
 use serde_json::json;
 use support::test_bed::{LIMIT, epoch, says, two_leases_pass};
-use support::{Cluster, Kind, Outcome, Span, ask, missing, run_alone, wait_for};
+use support::{Cluster, Kind, Outcome, Span, ask, missing, run, wait_for, wait_until_settled};
 
 use self::bed::{Bed, command, command_on, head, options, reports};
 use super::documented;
@@ -30,7 +30,7 @@ async fn power_on(cluster: &Cluster) {
 #[test]
 #[ignore = "needs root"]
 fn the_link_survives_role_changes_on_both_sides_and_the_standby_never_writes() {
-    run_alone("standby_link", async |sandbox| {
+    run("standby_link", async |sandbox| {
         let bed = Bed::start(&sandbox, options()).await;
         let (east, west) = (&bed.sites.east, &bed.sites.west);
         let event = "CREATE EVENT app.tick ON SCHEDULE EVERY 1 SECOND DO DELETE FROM app.t WHERE id = 0";
@@ -97,7 +97,7 @@ fn the_link_survives_role_changes_on_both_sides_and_the_standby_never_writes() {
 #[test]
 #[ignore = "needs root"]
 fn a_site_switchover_loses_nothing_and_keeps_sessions() {
-    run_alone("standby_switchover", async |sandbox| {
+    run("standby_switchover", async |sandbox| {
         let bed = Bed::start(&sandbox, options()).await;
         let (east, west) = (&bed.sites.east, &bed.sites.west);
         let event = "CREATE EVENT app.tick ON SCHEDULE EVERY 1 HOUR DO DELETE FROM app.t WHERE id = 0";
@@ -136,7 +136,7 @@ fn a_site_switchover_loses_nothing_and_keeps_sessions() {
 #[test]
 #[ignore = "needs root"]
 fn a_lost_site_returns_read_only_and_becomes_the_standby() {
-    run_alone("standby_disaster", async |sandbox| {
+    run("standby_disaster", async |sandbox| {
         // `prestart` keeps a crashed primary down for this long while its successor waits for the standby.
         let mut bed = Bed::start(&sandbox, options().set("*", "failover.catch_up_timeout", "5s")).await;
         let (east, west) = (&bed.sites.east, &bed.sites.west);
@@ -189,7 +189,7 @@ fn a_lost_site_returns_read_only_and_becomes_the_standby() {
 #[test]
 #[ignore = "needs root"]
 fn a_site_that_was_cut_off_is_fenced_at_first_contact() {
-    run_alone("standby_partition", async |sandbox| {
+    run("standby_partition", async |sandbox| {
         let bed = Bed::start(&sandbox, options()).await;
         let (east, west) = (&bed.sites.east, &bed.sites.west);
         let (old, from) = (head(east).await, Instant::now());
@@ -221,7 +221,7 @@ fn a_site_that_was_cut_off_is_fenced_at_first_contact() {
 #[test]
 #[ignore = "needs root"]
 fn a_wrong_password_and_purged_logs_are_reported_with_a_fix() {
-    run_alone("standby_errors", async |sandbox| {
+    run("standby_errors", async |sandbox| {
         let bed = Bed::start(&sandbox, options()).await;
         let (east, west) = (&bed.sites.east, &bed.sites.west);
         let leader = head(west).await;
@@ -251,7 +251,7 @@ fn a_wrong_password_and_purged_logs_are_reported_with_a_fix() {
 #[test]
 #[ignore = "needs root"]
 fn a_source_that_runs_but_cannot_be_read_blocks_a_forced_promotion() {
-    run_alone("standby_no_tls", async |sandbox| {
+    run("standby_no_tls", async |sandbox| {
         let bed = Bed::start(&sandbox, options()).await;
         let primary = head(&bed.sites.east).await;
         // The first delays every new session of a replication account, and the second ends it.
@@ -270,7 +270,7 @@ fn a_source_that_runs_but_cannot_be_read_blocks_a_forced_promotion() {
 #[test]
 #[ignore = "needs root"]
 fn a_site_that_has_lost_its_zookeeper_data_is_no_second_writer() {
-    run_alone("standby_amnesia", async |sandbox| {
+    run("standby_amnesia", async |sandbox| {
         let bed = Bed::start(&sandbox, options()).await;
         let (east, west) = (&bed.sites.east, &bed.sites.west);
         let old = head(east).await;
@@ -290,12 +290,12 @@ fn a_site_that_has_lost_its_zookeeper_data_is_no_second_writer() {
 #[test]
 #[ignore = "needs root"]
 fn a_standby_that_may_lack_rows_does_not_take_over_and_can_be_removed() {
-    run_alone("standby_remove", async |sandbox| {
+    run("standby_remove", async |sandbox| {
         let bed = Bed::start(&sandbox, options().set("*", "failover.catch_up_timeout", "5s")).await;
         let (east, west) = (&bed.sites.east, &bed.sites.west);
         let filter = "CHANGE REPLICATION FILTER REPLICATE_IGNORE_TABLE = (app.t)";
         head(west).await.execute(&["STOP REPLICA SQL_THREAD", filter, "START REPLICA SQL_THREAD"]).await;
-        wait_for("the source knows of the filter", LIMIT, async || {
+        wait_until_settled("the source knows of the filter", LIMIT, async || {
             let link = bed::status(&east.hosts[0]).await?["link"].to_string();
             if link.contains("may lack rows") { Ok(()) } else { Err(link) }
         })

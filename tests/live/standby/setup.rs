@@ -6,7 +6,7 @@ use std::sync::Arc;
 use support::test_bed::{LIMIT, at_rest};
 use support::{
     Cluster, ClusterOptions, Follow, Host, Kind, MYSQL_PORT, SiteWriters, Sites, WriterOptions, assert_nothing_lost,
-    run_alone, wait_for,
+    run, wait_for,
 };
 
 use super::bed::{
@@ -48,7 +48,7 @@ fn use_present_password(sites: &mut Sites) {
 #[test]
 #[ignore = "needs root"]
 fn init_sets_up_both_sites_with_tls_and_a_rotation_covers_them() {
-    run_alone("standby_init", async |sandbox| {
+    run("standby_init", async |sandbox| {
         let options = ClusterOptions { hosts: 2, replicate: false, own_accounts: false, ..options() };
         let mut sites = Sites::start(&sandbox, options.clone(), options).await;
         let (east, west) = (&sites.east, &sites.west);
@@ -105,7 +105,7 @@ fn init_sets_up_both_sites_with_tls_and_a_rotation_covers_them() {
 #[ignore = "needs root"]
 fn plain_mysql_8_0_migrates_into_a_cluster_on_8_4() {
     ["8.0.33", "8.4.2"].into_iter().for_each(support::install_mysql);
-    run_alone("standby_migration", async |sandbox| {
+    run("standby_migration", async |sandbox| {
         let plain = ClusterOptions { hosts: 1, own_accounts: false, version: Some("8.0.33"), ..options() };
         let sites = Sites::start(&sandbox, plain, ClusterOptions { version: Some("8.4.2"), ..options() }).await;
         let (old, west) = (sites.east.host("db1"), &sites.west);
@@ -164,7 +164,7 @@ fn plain_mysql_8_0_migrates_into_a_cluster_on_8_4() {
 #[test]
 #[ignore = "needs root"]
 fn a_cluster_that_was_loaded_from_a_dump_follows_with_keep_data() {
-    run_alone("standby_dump", async |sandbox| {
+    run("standby_dump", async |sandbox| {
         let plain = ClusterOptions { hosts: 1, own_accounts: false, ..options() };
         let sites = Sites::start(&sandbox, plain, ClusterOptions { hosts: 2, ..options() }).await;
         let (old, west) = (sites.east.host("db1"), &sites.west);
@@ -220,7 +220,7 @@ fn shell(host: &Host, version: &str, folder: &Path, script: &str) {
 #[ignore = "needs root"]
 fn the_documented_dump_moves_everything_from_8_0_to_8_4() {
     ["8.0.33", "8.4.2"].into_iter().for_each(support::install_mysql);
-    run_alone("standby_mysqldump", async |sandbox| {
+    run("standby_mysqldump", async |sandbox| {
         let plain = ClusterOptions { hosts: 1, replicate: false, own_accounts: false, ..options() };
         let mut new = ClusterOptions { hosts: 2, version: Some("8.4.2"), ..plain.clone() };
         let settings = support::doc_blocks::block_in("ini", &["mysql_native_password"]);

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use support::test_bed::{LIMIT, epoch};
-use support::{ClusterOptions, Kind, MYSQL_PORT, Sites, run_alone, wait_for};
+use support::{ClusterOptions, Kind, MYSQL_PORT, Sites, run, wait_for};
 use tokio::time::sleep;
 
 use super::bed::{Bed, command, create_accounts, head, is_ready, options, reports, start_empty, status};
@@ -12,7 +12,7 @@ use super::bed::{Bed, command, create_accounts, head, is_ready, options, reports
 #[test]
 #[ignore = "needs root"]
 fn servers_that_stopped_while_the_sites_were_apart_stay_read_only() {
-    run_alone("standby_stopped", async |sandbox| {
+    run("standby_stopped", async |sandbox| {
         let bed = Bed::start(&sandbox, options().set("*", "failover.catch_up_timeout", "5s")).await;
         let (east, west) = (&bed.sites.east, &bed.sites.west);
         bed.sites.cut();
@@ -30,7 +30,7 @@ fn servers_that_stopped_while_the_sites_were_apart_stay_read_only() {
 #[test]
 #[ignore = "needs root"]
 fn servers_that_hung_while_the_sites_were_apart_do_not_wake_up_writable() {
-    run_alone("standby_hung", async |sandbox| {
+    run("standby_hung", async |sandbox| {
         let bed = Bed::start(&sandbox, options()).await;
         let (east, west) = (&bed.sites.east, &bed.sites.west);
         bed.sites.cut();
@@ -45,7 +45,7 @@ fn servers_that_hung_while_the_sites_were_apart_do_not_wake_up_writable() {
 #[test]
 #[ignore = "needs root"]
 fn a_failover_during_a_zookeeper_outage_needs_no_standby() {
-    run_alone("standby_apart", async |sandbox| {
+    run("standby_apart", async |sandbox| {
         let bed = Bed::start(&sandbox, options()).await;
         let east = &bed.sites.east;
         bed.sites.cut();
@@ -66,7 +66,7 @@ fn a_failover_during_a_zookeeper_outage_needs_no_standby() {
 #[test]
 #[ignore = "needs root"]
 fn a_lock_on_the_leader_rolls_a_site_switchover_back() {
-    run_alone("standby_lock", async |sandbox| {
+    run("standby_lock", async |sandbox| {
         // Runs just before the source disables writes, and waits until the leader's applier is blocked.
         let [asked, locked] = ["asked", "locked"].map(|name| sandbox.folder().join(name));
         let hook = json!(["sh", "-c", "touch $0; until [ -e $1 ]; do sleep 0.02; done", asked, locked]);
@@ -99,7 +99,7 @@ fn a_lock_on_the_leader_rolls_a_site_switchover_back() {
 #[test]
 #[ignore = "needs root"]
 fn pre_promote_vetoes_a_takeover_and_a_fenced_source_does_not() {
-    run_alone("standby_veto", async |sandbox| {
+    run("standby_veto", async |sandbox| {
         let [veto, calls] = ["veto", "calls"].map(|name| sandbox.folder().join(name));
         let hook = json!(["sh", "-c", "echo $MYSQL_HA_REASON >> $1; test ! -e $0", veto, calls]);
         let bed = Bed::start(&sandbox, options().set("*", "hooks.pre_promote", hook)).await;
@@ -133,7 +133,7 @@ fn pre_promote_vetoes_a_takeover_and_a_fenced_source_does_not() {
 #[test]
 #[ignore = "needs root"]
 fn writes_on_the_old_server_after_a_cut_over_are_reported() {
-    run_alone("standby_old_server", async |sandbox| {
+    run("standby_old_server", async |sandbox| {
         let plain = ClusterOptions { hosts: 1, own_accounts: false, ..options() };
         let sites = Sites::start(&sandbox, plain, ClusterOptions { hosts: 2, ..options() }).await;
         let (old, west) = (sites.east.host("db1"), &sites.west);

@@ -4,6 +4,7 @@ import contextlib
 import difflib
 import functools
 import json
+import random
 import re
 import shutil
 import subprocess
@@ -60,12 +61,12 @@ def obstacle(path):
     return min(found, key=lambda item: item[1], default=None)
 
 
-def select(pattern, sample, required):
+def select(pattern, sample, seed, required):
     """Returns the tests as (name, text, required), and the number of files left out by reason."""
     tests, left_out = [], collections.Counter()
     configured = {re.sub(r"(-master|-client|-slave)?\.\w+$", "", path.name)
                   for path in SUITE.glob("t/*") if path.suffix != ".test"}
-    for path in sorted(SUITE.glob("t/*.test"), key=lambda path: zlib.crc32(path.name.encode())):
+    for path in sorted(SUITE.glob("t/*.test"), key=lambda path: random.Random(f"{seed} {path.name}").random()):
         if not re.search(pattern, path.stem) or len(tests) == sample:
             continue
         text, on_topic = read(path), re.match(TOPICS, path.stem)

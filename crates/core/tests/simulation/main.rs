@@ -5,7 +5,7 @@
 //! (`faults.rs`) and operator commands, including `promote --allow-data-loss`. The invariants are in `invariants.rs`
 //! and `progress.rs`.
 //!
-//! By default each test runs a small sample. `SIM_SEEDS=standard` runs 4,900 seeds in total.
+//! By default each test runs a small sample. `SIM_SEEDS=full` runs 4,900 seeds in total.
 //!
 //! `SIM_SEEDS=N` runs N seeds, starting at `SIM_FIRST` (default 0). `SIM_SEED=S` runs one seed and prints its trace.
 //! `SIM_TRACES=DIRECTORY` saves every trace, so that the decisions of two commits can be compared with `diff`.
@@ -55,7 +55,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use world::{FaultScenario, World};
 
-// The number of seeds per test with `SIM_SEEDS=standard`.
+// The number of seeds per test with `SIM_SEEDS=full`.
 const SEEDS: u64 = 2_000;
 const POWER: u64 = 500;
 const CALM: u64 = 300;
@@ -65,7 +65,7 @@ const NON_SYNC: u64 = 500;
 const MAINTENANCE: u64 = 500;
 const SITES: u64 = 200;
 
-/// Divides the standard counts when `SIM_SEEDS` is not set, to keep an unoptimised `cargo test` short.
+/// Divides the full counts when `SIM_SEEDS` is not set, to keep an unoptimised `cargo test` short.
 const SAMPLE_DIVISOR: u64 = 50;
 
 /// A smaller sample contains too few failovers for the final check in `all_hold`.
@@ -117,7 +117,7 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 /// Runs `SIM_SEED` if set, otherwise a range of seeds.
-fn run_all(scenario: FaultScenario, standard: u64) {
+fn run_all(scenario: FaultScenario, full: u64) {
     if let Some(seed) = number("SIM_SEED") {
         match (Run { seed, scenario }).run() {
             Ok((count, trace)) => println!("{trace}\n{count} promotions or outages, nothing wrong"),
@@ -127,8 +127,8 @@ fn run_all(scenario: FaultScenario, standard: u64) {
     }
     let first = number("SIM_FIRST").unwrap_or(0);
     let count = match std::env::var("SIM_SEEDS").as_deref() {
-        Ok("standard") => standard,
-        _ => number("SIM_SEEDS").unwrap_or((standard / SAMPLE_DIVISOR).max(MIN_SAMPLE)),
+        Ok("full") => full,
+        _ => number("SIM_SEEDS").unwrap_or((full / SAMPLE_DIVISOR).max(MIN_SAMPLE)),
     };
     all_hold(&(first..first + count).map(|seed| Run { seed, scenario }).collect::<Vec<_>>());
 }
