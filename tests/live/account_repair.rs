@@ -125,9 +125,11 @@ fn mistyped_password_is_refused_while_the_other_host_is_down() {
         cluster.subcommand("db2", &["maintenance", "on", "--allow-degraded"]).await.expect_code(0);
         cluster.host("db2").stop(Kind::Agent).await;
         cluster.host("db2").stop(Kind::Mysqld).await;
+        // A guard that kept running would still know the right password.
+        db1.stop(Kind::Guard).await;
         db1.stop(Kind::Agent).await;
         db1.configure("mysql.password", "mistyped");
-        db1.start(Kind::Agent);
+        cluster.start_agent("db1");
         support::wait_for("only the restarted agent is a witness", LIMIT, async || {
             let refused = init(cluster, "db1").await.expect_code(5);
             refused.stderr.contains("no other agent confirms").then_some(()).ok_or(refused.stderr)
