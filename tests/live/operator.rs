@@ -133,7 +133,7 @@ async fn both_watch(host: &Host) {
 async fn assert_only_reads(host: &Host) {
     let sql = "SELECT CONVERT(argument USING utf8mb4) FROM mysql.general_log WHERE user_host LIKE 'agent%' \
                AND command_type IN ('Query', 'Execute') \
-               AND CONVERT(argument USING utf8mb4) NOT REGEXP '^(SELECT|SHOW|SET SESSION|SET NAMES|DO) ?'";
+               AND CONVERT(argument USING utf8mb4) NOT REGEXP '^(SELECT|WITH tls AS|SHOW|SET SESSION|SET NAMES|DO) ?'";
     let statements = host.query::<(String,)>(sql).await;
     assert!(statements.is_empty(), "{}: {statements:?}", host.name);
     let agent_statements: u64 =
