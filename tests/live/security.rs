@@ -143,8 +143,8 @@ async fn rebuilt(cluster: &Cluster, host: &str) -> String {
         server.try_query::<(String,)>(sql).await?.pop().map(|(info,)| info).ok_or_else(|| "not yet".to_owned())
     });
     let supervisor = KeptRunning::start(server);
-    let (done, shown) = tokio::join!(cluster.subcommand(host, &["rejoin", "--clone"]), shown);
-    done.expect_code(0);
+    let rejoin = async { cluster.subcommand(host, &["rejoin", "--clone"]).await.expect_code(0) };
+    let (_, shown) = tokio::join!(rejoin, shown);
     drop(supervisor);
     at_rest(cluster, "db1").await;
     shown
