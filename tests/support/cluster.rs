@@ -388,10 +388,15 @@ impl Cluster {
 }
 
 /// Source, state of the IO thread, state of the applier, last error of either.
-const REPLICA_STATE: &str = "SELECT c.HOST, i.SERVICE_STATE, a.SERVICE_STATE, CONCAT(i.LAST_ERROR_MESSAGE, a.LAST_ERROR_MESSAGE) \
+/// A single-threaded applier, the default before 8.0.27, has no coordinator. Its error is in the workers' table.
+const REPLICA_STATE: &str = "SELECT c.HOST, i.SERVICE_STATE, a.SERVICE_STATE, \
+       CONCAT(i.LAST_ERROR_MESSAGE, COALESCE(o.LAST_ERROR_MESSAGE, w.LAST_ERROR_MESSAGE, '')) \
      FROM performance_schema.replication_connection_configuration c \
      JOIN performance_schema.replication_connection_status i USING (CHANNEL_NAME) \
-     JOIN performance_schema.replication_applier_status_by_coordinator a USING (CHANNEL_NAME)";
+     JOIN performance_schema.replication_applier_status a USING (CHANNEL_NAME) \
+     LEFT JOIN performance_schema.replication_applier_status_by_coordinator o USING (CHANNEL_NAME) \
+     LEFT JOIN performance_schema.replication_applier_status_by_worker w \
+       ON w.CHANNEL_NAME = c.CHANNEL_NAME AND w.WORKER_ID = 0";
 
 impl Drop for Cluster {
     fn drop(&mut self) {
