@@ -65,11 +65,11 @@ def assert_restored(copy, earlier):
     copy.settle()
     assert earlier and earlier <= rows(copy)
     copy.agent("verify")
-    workload = Workload(copy)
-    copy.kill(copy.primary(), "mysqld *")
-    wait_for("it has failed over", lambda: copy.causes()[-1] == "mysql_down")
-    copy.settle()
-    workload.verify()
+    with Workload(copy) as workload:
+        copy.kill(copy.primary(), "mysqld *")
+        wait_for("it has failed over", lambda: copy.causes()[-1] == "mysql_down")
+        copy.settle()
+        workload.verify()
     with copy.root(copy.writes) as root:
         assert query(root, "SELECT STATUS, @@event_scheduler FROM information_schema.EVENTS") == (("DISABLED", "ON"),)
 
@@ -198,6 +198,13 @@ class Workload:
         self.prober = threading.Thread(target=self.probe, daemon=True)
         self.prober.start()
         self.await_writes()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.is_running = False
+        self.writer.kill()
 
     def count_writes(self):
         print(file=self.writer.stdin, flush=True)
