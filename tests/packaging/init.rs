@@ -3,7 +3,6 @@
 mod backup;
 mod maintenance;
 
-use std::net::TcpListener;
 use std::time::Duration;
 
 use support::zookeeper;
@@ -69,7 +68,7 @@ impl Host {
 
     /// Runs a documented `init` command twice. The second run must change nothing.
     fn init(&self, command: &str, zookeeper: &zookeeper::Server) {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = support::ports::free();
         let command = command.replace("zk1,zk2,zk3", &format!("127.0.0.1:{}", zookeeper.port));
         let first = format!("{command} --set http.listen=127.0.0.1:{port}");
         if self.is_interrupted {

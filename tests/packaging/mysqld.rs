@@ -1,6 +1,6 @@
 //! A mysqld installed as a distribution would (system user, unit, `!includedir`), and writes to it.
 
-use std::net::{Ipv4Addr, SocketAddrV4, TcpListener};
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::process::Command;
 
 use support::{Writer, WriterOptions, Written};
@@ -17,7 +17,7 @@ pub(crate) struct Mysqld {
 impl Mysqld {
     /// Installs a server without starting it. `suffix` is appended to its directory names, `more` to its command line.
     pub(crate) fn install(machine: &Machine, unit: &'static str, suffix: &str, more: &str) -> Self {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = support::ports::free();
         let servers = servers();
         let (data, socket) = (format!("/var/lib/mysql{suffix}"), format!("/run/mysqld{suffix}/mysqld.sock"));
         must(Command::new("cp").arg("-a").arg(servers.join("data-template")).arg(machine.path(&data)));
