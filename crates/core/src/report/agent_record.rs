@@ -122,6 +122,7 @@ fn server_record(
         // A new primary keeps its stopped channel for a while.
         lag_ms: lag.filter(|_| !facts.writable()).map(milliseconds),
         probe_age_ms: decision.and_then(|decision| decision.target_probed_at).map(|at| milliseconds(now.since(at))),
+        reading_age_ms: server.facts.as_ref().map(|(_, at)| milliseconds(now.since(*at))),
         apply_rate: server.apply_rate.per_second(),
         commit_delay_us: Some(server.commit_delay.as_micros() as u64).filter(|delay| *delay > 0),
         replicas: facts.replicas.clone(),

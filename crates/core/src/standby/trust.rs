@@ -1,5 +1,7 @@
 //! Whether equal GTIDs mean that a standby has its source's data (`docs/internals/standby.md#the-data`).
 
+use std::time::Duration;
+
 use super::upstream;
 use crate::context::Context;
 use crate::eligibility::feeders;
@@ -8,6 +10,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, MemberState, Topology};
 use crate::model::snapshot::Versioned;
+use crate::model::time::Moment;
 use crate::verification;
 
 /// Returns why the leader cannot vouch for the standby's data.
@@ -42,6 +45,15 @@ pub(crate) fn unproven_feeder(ctx: &Context<'_>, final_set: &GtidSet) -> Option<
     })
 }
 
+/// Returns whether the agent's record shows its server as it was after `moment`. A new record can have an old reading.
+fn has_read_since(agent: &Versioned<AgentRecord>, moment: Moment) -> bool {
+    let Some(server) = &agent.record.server else { return false };
+    let reading_age = Duration::from_millis(server.reading_age_ms.unwrap_or(0));
+
+    // A record is up to one heartbeat interval older than it looks.
+    agent.first_seen > moment + reading_age + agent.record.intervals.heartbeat()
+}
+
 /// Returns `topology` with its feeders up to date, or `None` if they are. One that has a defect voids what was known
 /// about the data.
 pub(crate) fn tracked(ctx: &Context<'_>, topology: &Topology) -> Option<Topology> {
@@ -51,11 +63,11 @@ pub(crate) fn tracked(ctx: &Context<'_>, topology: &Topology) -> Option<Topology
     let (left_at, mut defect) = (ctx.attempts(MysqlKind::FollowSource).returned_at(), None);
     let sides = [remote.cluster.topology.record(), Some(topology)];
     link.feeders.retain(|uuid| {
-        if let Some((topology, Versioned { record, first_seen, .. })) = report(ctx, uuid) {
+        if let Some((topology, agent)) = report(ctx, uuid) {
+            let record = &agent.record;
             let found = feeders::defect(topology, record);
             defect = found.map(|what| format!("{} {what} while it fed the standby", record.name)).or(defect.take());
-            // A record is up to one heartbeat interval older than it looks.
-            let is_later = left_at.is_none_or(|at| *first_seen > at + record.intervals.heartbeat());
+            let is_later = left_at.is_none_or(|at| has_read_since(agent, at));
             return found.is_none() && !(source.is_some() && is_later && record.reason != Reason::Starting);
         }
         let members = sides.into_iter().flatten().flat_map(|side| side.members.values().map(|it| &it.server_uuid));

@@ -185,6 +185,19 @@ fn a_former_feeder_counts_until_it_has_reported_since() {
 }
 
 #[test]
+fn a_new_report_of_an_old_reading_does_not_clear_a_former_feeder() {
+    // The leader left db8 two seconds ago.
+    for (age_ms, taints) in [(100, false), (5_000, true)] {
+        let mut world = fed().with(|w| connect(w, "db9"));
+        db8(&mut world).server.as_mut().unwrap().reading_age_ms = Some(age_ms);
+        assert_eq!(obstacle(&mut world), "");
+
+        report(db8(&mut world), IneligibleKind::Filters);
+        assert_eq!(obstacle(&mut world).contains("verify"), taints, "{age_ms} ms");
+    }
+}
+
+#[test]
 fn a_dead_feeder_casts_no_doubt_unless_it_is_replaced() {
     let mut world = fed().with(|w| connect(w, "db9"));
     source(&mut world).agents.remove("db8");

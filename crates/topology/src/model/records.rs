@@ -744,6 +744,10 @@ pub struct ServerRecord {
     /// The time since the server last answered, in milliseconds. Only from the target of a pending switchover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe_age_ms: Option<u64>,
+    /// The time from the start of the reading to this record, in milliseconds. A stalled agent or server makes it
+    /// arbitrarily long. `None` from 0.3.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reading_age_ms: Option<u64>,
     /// Transactions applied per second (`model::backlog::ApplyRate::per_second`), if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub apply_rate: Option<u64>,
