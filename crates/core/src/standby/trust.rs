@@ -45,6 +45,17 @@ pub(crate) fn unproven_feeder(ctx: &Context<'_>, final_set: &GtidSet) -> Option<
     })
 }
 
+/// Returns a time since which the standby has had its present feeders, or `None` while the leader changes its source.
+fn source_unchanged_since(ctx: &Context<'_>) -> Option<Moment> {
+    if ctx.actions().running == Some(MysqlKind::FollowSource) {
+        return None;
+    }
+
+    // An earlier leader, or an earlier process of this agent, may have changed it at its very end.
+    let leading_since = ctx.own_master()?.first_seen;
+    ctx.attempts(MysqlKind::FollowSource).returned_at().max(Some(leading_since))
+}
+
 /// Returns whether the agent's record shows its server as it was after `moment`. A new record can have an old reading.
 fn has_read_since(agent: &Versioned<AgentRecord>, moment: Moment) -> bool {
     let Some(server) = &agent.record.server else { return false };
@@ -60,14 +71,15 @@ pub(crate) fn tracked(ctx: &Context<'_>, topology: &Topology) -> Option<Topology
     let (facts, remote, mut next) = (ctx.facts()?, &ctx.view.server.remote, topology.clone());
     let link = next.link.as_mut().filter(|link| link.standby && remote.read_at.is_some())?;
     let source = facts.channel.as_ref().filter(|_| upstream::is_connected(ctx)).map(|channel| &channel.source_uuid);
-    let (left_at, mut defect) = (ctx.attempts(MysqlKind::FollowSource).returned_at(), None);
+    let left_at = source_unchanged_since(ctx);
+    let mut defect = None;
     let sides = [remote.cluster.topology.record(), Some(topology)];
     link.feeders.retain(|uuid| {
         if let Some((topology, agent)) = report(ctx, uuid) {
             let record = &agent.record;
             let found = feeders::defect(topology, record);
             defect = found.map(|what| format!("{} {what} while it fed the standby", record.name)).or(defect.take());
-            let is_later = left_at.is_none_or(|at| has_read_since(agent, at));
+            let is_later = left_at.is_some_and(|at| has_read_since(agent, at));
             return found.is_none() && !(source.is_some() && is_later && record.reason != Reason::Starting);
         }
         let members = sides.into_iter().flatten().flat_map(|side| side.members.values().map(|it| &it.server_uuid));

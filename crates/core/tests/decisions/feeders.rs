@@ -198,6 +198,20 @@ fn a_new_report_of_an_old_reading_does_not_clear_a_former_feeder() {
 }
 
 #[test]
+fn a_report_from_before_the_leader_knows_its_source_does_not_clear_a_former_feeder() {
+    let is_changing_its_source: Change = |w| w.view.server.actions.running = Some(MysqlKind::FollowSource);
+    let has_just_started: Change = |w| {
+        let Node::Present(master) = &mut w.view.snapshot.master else { panic!("no master") };
+        master.first_seen = NOW;
+    };
+
+    for change in [is_changing_its_source, has_just_started] {
+        let mut world = fed().with(|w| connect(w, "db9")).with(change).with(settle);
+        assert!(world.topology().link.as_ref().unwrap().feeders.contains(&uuid("db8")));
+    }
+}
+
+#[test]
 fn a_dead_feeder_casts_no_doubt_unless_it_is_replaced() {
     let mut world = fed().with(|w| connect(w, "db9"));
     source(&mut world).agents.remove("db8");
