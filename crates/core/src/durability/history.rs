@@ -6,8 +6,6 @@
 //! receiving it, when a commit gains no GTID, or when the primary gains GTIDs without logging them, as from a dump. No
 //! later reading can show any of these, so `topology.detached` records the servers that differ from the authoritative copy.
 
-use std::time::Duration;
-
 use super::counters::Counters;
 use super::state::SyncState;
 use crate::context::Context;
@@ -18,12 +16,9 @@ use crate::message::incident;
 use crate::model::action::{Action, Op, Purpose};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
-use crate::model::records::{Role, Topology};
+use crate::model::records::{AgentRecord, Role, Topology};
 use crate::model::time::Moment;
 use crate::recovery::clone;
-
-/// How long the primary waits to learn whether the replicas have a dump too. Their agents may start just after its own.
-const REPORT_WAIT: Duration = Duration::from_secs(5);
 
 /// Watches `gtid_executed` within one mysqld process. A shorter history after a restart comes with older data.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -37,8 +32,6 @@ pub(crate) struct History {
     unexplained: GtidSet,
     /// Whether the server was writable then.
     was_writable: bool,
-    /// The GTIDs of a dump that the replicas may lack, and when the primary found them.
-    dump: Option<(GtidSet, Moment)>,
     /// The history was changed manually, and `topology` does not show that yet.
     is_broken: bool,
     /// Whether the last `topology` detached this server. Deleting that record must not end it.
@@ -54,7 +47,6 @@ impl History {
         let (Some(facts), Some(_), None) = (ctx.facts(), ctx.member(), &ctx.view.server.clone_record) else {
             self.is_broken &= ctx.view.server.clone_record.is_none();
             self.last = None;
-            self.dump = None;
             return;
         };
         self.is_broken |= ctx.view.server.is_loading_dump && ctx.writable() && ctx.may_write();
@@ -70,15 +62,11 @@ impl History {
         let primary = primary.filter(|_| facts.channels.is_empty() && !ctx.is_detached());
         let retrieved = primary.as_ref().and(ctx.channel()).map(|it| it.retrieved.clone()).unwrap_or_default();
         let unexplained = std::mem::take(&mut self.unexplained);
-        let mut loaded = GtidSet::new();
         if let Some((process, had, at)) = &self.last
             && *process == facts.incarnation
             && !ctx.started_after(*at)
         {
-            self.is_broken |= !facts.executed.contains(had);
-            if self.was_writable {
-                loaded = loaded_since(ctx, had);
-            }
+            self.is_broken |= !facts.executed.contains(had) || (self.was_writable && has_loaded_dump(ctx, had));
             // Discarding the relay logs empties the retrieved set, which then proves nothing.
             if let Some(primary) = primary.filter(|_| !self.retrieved.is_empty() && retrieved.contains(&self.retrieved))
             {
@@ -89,37 +77,19 @@ impl History {
         (self.retrieved, self.was_writable) = (retrieved, ctx.writable() && ctx.may_write());
         // The lease shows a primary's reset even if no agent was running then.
         let published = own_watermark(ctx).filter(|_| self.last.is_none() && ctx.writable());
-        if let Some(had) = published.filter(|had| !had.is_empty()) {
-            loaded = loaded_since(ctx, had);
-        }
-        self.compare_dump(ctx, &loaded);
+        self.is_broken |= published.is_some_and(|had| !had.is_empty() && has_loaded_dump(ctx, had));
         let had = published.map_or_else(|| facts.executed.clone(), |watermark| watermark.union(&facts.executed));
         self.last = Some((facts.incarnation.clone(), had, ctx.now));
     }
-
-    /// Breaks the history unless the operator has loaded the same dump into the replicas. `loaded` has its new GTIDs.
-    fn compare_dump(&mut self, ctx: &Context<'_>, loaded: &GtidSet) {
-        let (earlier, since) = self.dump.take().unwrap_or((GtidSet::new(), ctx.now));
-        let gtids = earlier.union(loaded);
-        if gtids.is_empty() {
-            return;
-        }
-
-        let mut reports = ctx.others().filter_map(|agent| agent.server.as_ref());
-        let is_missing = reports.any(|server| !server.executed.contains(&gtids));
-        let is_unknown = ctx.others().next().is_none() || ctx.others().any(|agent| agent.server.is_none());
-        if is_missing || (is_unknown && ctx.now.since(since) >= REPORT_WAIT) {
-            self.is_broken = true;
-        } else if is_unknown {
-            self.dump = Some((gtids, since));
-        }
-    }
 }
 
-/// Returns the GTIDs that the primary has gained since it `had` those, and that no replica can receive.
-fn loaded_since(ctx: &Context<'_>, had: &GtidSet) -> GtidSet {
-    let Some((facts, topology)) = ctx.facts().zip(ctx.topology()) else { return GtidSet::new() };
-    facts.purged.of_others(&facts.server_uuid).subtract(had).subtract(&topology.record.durability.floor)
+/// Returns whether the primary, since it `had` those GTIDs, has gained others that no replica can receive.
+fn has_loaded_dump(ctx: &Context<'_>, had: &GtidSet) -> bool {
+    let Some((facts, topology)) = ctx.facts().zip(ctx.topology()) else { return false };
+    let gained = facts.purged.of_others(&facts.server_uuid).subtract(had).subtract(&topology.record.durability.floor);
+    // The operator may have loaded it into the replicas first.
+    let lacks = |agent: &AgentRecord| agent.server.as_ref().is_none_or(|server| !server.executed.contains(&gained));
+    !gained.is_empty() && (ctx.others().next().is_none() || ctx.others().any(lacks))
 }
 
 /// Returns the GTIDs that this server is known to have executed as the holder of the current lease.

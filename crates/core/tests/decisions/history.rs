@@ -242,25 +242,6 @@ fn a_dump_in_the_primary_detaches_the_replicas_that_lack_it() {
 }
 
 #[test]
-fn a_primary_with_a_dump_waits_for_the_first_report_of_a_replica() {
-    let mut world = primary().with(|w| w.lease().watermark = gtids(9)).with(|w| gain(w, true));
-    world.agent("db3").executed = foreign();
-    let report = world.view.snapshot.agents.get_mut("db2").unwrap().record.server.take();
-    assert_ne!(world.step().rule, Rule::Detach);
-
-    let mut silent = world.clone().with(|w| w.wait(Duration::from_secs(5)));
-    assert_eq!(silent.step().rule, Rule::Detach);
-
-    world.view.snapshot.agents.get_mut("db2").unwrap().record.server = report;
-    world.wait(Duration::from_secs(1));
-    assert_eq!(world.clone().step().rule, Rule::Detach, "db2 lacks the dump");
-
-    world.agent("db2").executed = foreign();
-    world.wait(Duration::from_secs(5));
-    assert_ne!(world.step().rule, Rule::Detach);
-}
-
-#[test]
 fn a_restore_is_refused_while_a_server_may_be_writable() {
     let check = |world: &World, answers: &[(&str, bool)]| {
         let answers = answers.iter().map(|(name, is_writable)| ((*name).to_owned(), *is_writable)).collect();
