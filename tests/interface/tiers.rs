@@ -80,7 +80,7 @@ fn every_suite_is_in_the_full_tier() {
     let steps = Checkout::broken().run(&["--full", "--list"]).output.replace("--release ", "");
     let not_suites = ["support", "fixtures", "oracle", "generated", "router"];
 
-    for parent in ["tests", "tests/generated", "tests/router", "crates/core/tests"] {
+    for parent in ["tests", "tests/generated", "tests/router", "crates/core/tests", "crates/model/tests"] {
         for entry in fs::read_dir(repository().join(parent)).unwrap().flatten() {
             let name = entry.file_name().into_string().unwrap();
             let is_router_script = parent == "tests/router" && entry.path().is_file() && !name.contains('.');

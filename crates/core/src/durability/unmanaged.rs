@@ -2,7 +2,7 @@
 //!
 //! MySQL counts an acknowledgement from any replica, but an election consults only the sync set. So the primary waits
 //! for one extra acknowledgement per unmanaged replica. `docs/reference/readiness.md#unmanaged-semi-sync-replicas`
-//! lists the windows that remain; `tests/model/unmanaged.rs` is the model.
+//! lists the windows that remain; `unmanaged.rs` in `crates/model` is the model.
 //!
 //! | hazard | rule |
 //! | --- | --- |

@@ -5,7 +5,7 @@
 //! heartbeat sent at t, their IO threads were running at t. An election needs |S| − k + 1 members with stopped threads,
 //! so at least one voter stopped after t. The primary may therefore write until t + P − drift(P), and a winner waits
 //! until P after its quorum stopped. P comes from `timing::failsafe_window`, and all agents use the value in
-//! `lease` (`failsafe_window_ms`). The model check in `tests/model/failsafe.rs` shows that each of its fourteen rules
+//! `lease` (`failsafe_window_ms`). The model check in `crates/model` shows that each of its fourteen rules
 //! is needed.
 //!
 //! # Race conditions, case by case

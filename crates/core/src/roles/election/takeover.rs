@@ -6,7 +6,7 @@
 //! 3. The winner skips the wait for the old lease if the votes *revoke* it ([`is_revoked`]).
 //!
 //! Safety rests on step 3 and on the versions that the claim checks. Steps 1 and 2 only protect a healthy primary, so
-//! their timing does not matter for safety. `tests/model/takeover.rs` is the model.
+//! their timing does not matter for safety. `takeover.rs` in `crates/model` is the model.
 
 use std::time::Duration;
 
