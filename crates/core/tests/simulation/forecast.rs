@@ -193,7 +193,7 @@ fn traced<R>(seed: u64, plan: Plan, script: impl FnOnce(&mut World) -> R) -> Opt
 #[test]
 fn failover_happens_exactly_when_it_is_forecast() {
     let first = number("SIM_FIRST").unwrap_or(0);
-    let count = std::env::var("SIM_SEEDS").map_or(SEEDS, |text| text.parse().unwrap_or(10 * SEEDS));
+    let count = number("SIM_SEEDS").unwrap_or(SEEDS);
     let seeds = number("SIM_SEED").map_or(first..first + count, |seed| seed..seed + 1);
     let (mut reasons, mut failed) = (BTreeSet::new(), Vec::new());
     for seed in seeds.clone() {

@@ -5,7 +5,7 @@
 //! (`faults.rs`) and operator commands, including `promote --allow-data-loss`. The invariants are in `invariants.rs`
 //! and `progress.rs`.
 //!
-//! By default each test runs a small sample. `SIM_SEEDS=full` runs 4,900 seeds in total.
+//! By default each test runs a small sample.
 //!
 //! `SIM_SEEDS=N` runs N seeds, starting at `SIM_FIRST` (default 0). `SIM_SEED=S` runs one seed and prints its trace.
 //! `SIM_TRACES=DIRECTORY` saves every trace, so that the decisions of two commits can be compared with `diff`.
@@ -55,21 +55,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use world::{FaultScenario, World};
 
-// The number of seeds per test with `SIM_SEEDS=full`.
-const SEEDS: u64 = 2_000;
-const POWER: u64 = 500;
-const CALM: u64 = 300;
-const ZONES: u64 = 300;
-const ABSENT: u64 = 600;
-const NON_SYNC: u64 = 500;
-const MAINTENANCE: u64 = 500;
-const SITES: u64 = 200;
-
-/// Divides the full counts when `SIM_SEEDS` is not set, to keep an unoptimised `cargo test` short.
-const SAMPLE_DIVISOR: u64 = 50;
-
-/// A smaller sample contains too few failovers for the final check in `all_hold`.
-const MIN_SAMPLE: u64 = 20;
+/// The default number of seeds in a test. Fewer contain too few failovers for the final check in `all_hold`.
+const SAMPLE: u64 = 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Run {
@@ -117,7 +104,7 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 /// Runs `SIM_SEED` if set, otherwise a range of seeds.
-fn run_all(scenario: FaultScenario, full: u64) {
+fn run_all(scenario: FaultScenario, default_count: u64) {
     if let Some(seed) = number("SIM_SEED") {
         match (Run { seed, scenario }).run() {
             Ok((count, trace)) => println!("{trace}\n{count} promotions or outages, nothing wrong"),
@@ -126,10 +113,7 @@ fn run_all(scenario: FaultScenario, full: u64) {
         return;
     }
     let first = number("SIM_FIRST").unwrap_or(0);
-    let count = match std::env::var("SIM_SEEDS").as_deref() {
-        Ok("full") => full,
-        _ => number("SIM_SEEDS").unwrap_or((full / SAMPLE_DIVISOR).max(MIN_SAMPLE)),
-    };
+    let count = number("SIM_SEEDS").unwrap_or(default_count);
     all_hold(&(first..first + count).map(|seed| Run { seed, scenario }).collect::<Vec<_>>());
 }
 
@@ -164,54 +148,54 @@ fn all_hold(all: &[Run]) {
 
 #[test]
 fn invariants_hold_under_faults() {
-    run_all(FaultScenario::Mixed, SEEDS);
+    run_all(FaultScenario::Mixed, 2 * SAMPLE);
 }
 
 /// A long-absent member leaves the sync set, by an account lock if its agent cannot confirm. It must not acknowledge
 /// while evicted, whenever it returns. See `docs/internals/hazards.md#6-incomplete-eviction`.
 #[test]
 fn absent_member_is_evicted_and_readmitted() {
-    run_all(FaultScenario::Absent, ABSENT);
+    run_all(FaultScenario::Absent, SAMPLE);
 }
 
 /// ZooKeeper outages last from moments to several lease TTLs. The primary stays writable, no write waits, and no role
 /// changes (`docs/internals/protocol.md#failsafe`).
 #[test]
 fn zookeeper_outage_does_not_stop_writes() {
-    run_all(FaultScenario::Calm, CALM);
+    run_all(FaultScenario::Calm, SAMPLE);
 }
 
 /// Zones fail, mostly the primary's. Another zone takes over automatically, and no acknowledged write is lost
 /// (`docs/internals/protocol.md#zones`).
 #[test]
 fn another_zone_takes_over_from_a_lost_zone() {
-    run_all(FaultScenario::Zones, ZONES);
+    run_all(FaultScenario::Zones, SAMPLE);
 }
 
 /// A vote does not count if its incarnation may have lost acknowledged transactions
 /// (`docs/internals/hazards.md#7-relay-log-loss`). The cluster recovers automatically, even if every host lost power.
 #[test]
 fn hosts_lose_what_was_not_synced() {
-    run_all(FaultScenario::Power, POWER);
+    run_all(FaultScenario::Power, SAMPLE);
 }
 
 /// Some members are non-sync or cascade, and their settings change at run time (`docs/guides/non-sync-replicas.md`).
 /// Every cascade ends up on its source.
 #[test]
 fn invariants_hold_with_non_sync_replicas() {
-    run_all(FaultScenario::NonSync, NON_SYNC);
+    run_all(FaultScenario::NonSync, SAMPLE);
 }
 
 /// Any member enters and leaves maintenance at any time, without the subcommand's checks
 /// (`docs/guides/maintenance.md`).
 #[test]
 fn invariants_hold_with_maintenance() {
-    run_all(FaultScenario::Maintenance, MAINTENANCE);
+    run_all(FaultScenario::Maintenance, SAMPLE);
 }
 
 /// Two linked clusters, each with its own faults, and site switchovers, partitions and forced promotions
 /// (`docs/internals/standby.md`).
 #[test]
 fn two_sites_have_one_writer() {
-    run_all(FaultScenario::Sites, SITES);
+    run_all(FaultScenario::Sites, SAMPLE);
 }
