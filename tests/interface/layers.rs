@@ -68,6 +68,7 @@ const PURE_STD: &[&str] = &["cmp", "collections", "fmt", "iter", "mem", "ops", "
 /// agent or its dependencies.
 const CRATES: &[(&str, &[&str])] = &[
     ("core", &["mysql-ha-topology", "serde", "strum", "thiserror"]),
+    ("model", &[]),
     (
         "topology",
         &["rustls", "serde", "serde_json", "thiserror", "tokio", "tokio-rustls", "tracing", "zookeeper-client"],
@@ -230,7 +231,7 @@ fn crates_need_no_agent_dependency() {
     assert_eq!(fs::read_dir(&crates).unwrap().count(), CRATES.len(), "add the new crate to CRATES");
     for (name, allowed) in CRATES {
         let manifest = fs::read_to_string(crates.join(name).join("Cargo.toml")).unwrap();
-        let section = manifest.split_once("\n[dependencies]\n").unwrap().1.split_once("\n[").unwrap().0;
+        let section = manifest.split("\n[").find_map(|text| text.strip_prefix("dependencies]")).unwrap_or_default();
         let lines = section.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
         let found: Vec<&str> = lines.filter_map(|line| line.split(['.', ' ']).next()).collect();
         assert_eq!(found, *allowed, "the dependencies of crates/{name}");
