@@ -350,13 +350,14 @@ fn interrupted_clone_does_not_mislead_the_election() {
         // db1 is not rewound, because db2 may have received its commits in flight.
         cluster.rejoin_with_errant("db1", "db3", LIMIT).await;
         assert!(db2.stop(Kind::Agent).await.success());
+        db2.stop(Kind::Guard).await;
         cluster.rebuild("db2", "db3").await.expect("the clone succeeds");
         wait_for("mysqld of db2 exits after the clone", LIMIT, async || {
             if db2.is_running(Kind::Mysqld) { Err("the process is running".to_owned()) } else { Ok(()) }
         })
         .await;
         cluster.start_mysqld("db2").await;
-        db2.start(Kind::Agent);
+        cluster.start_agent("db2");
         at_rest(cluster, "db3").await;
         bed.end().await;
     });

@@ -52,8 +52,8 @@ const CLONE: Duration = Duration::from_secs(60);
 impl Cluster {
     /// Replaces the data of `host` with a clone of `primary`. mysqld then exits, and the caller must restart it.
     ///
-    /// CLONE fails under `super_read_only` (seen on 9.7), so this leaves only `read_only` set. The host's agent must be
-    /// stopped, or it would fence the server.
+    /// CLONE fails under `super_read_only` (seen on 9.7), so this leaves only `read_only` set. The host's agent and
+    /// guard must be stopped, or they would fence the server.
     pub async fn rebuild(&self, host: &str, primary: &str) -> Result<(), String> {
         use mysql_async::prelude::Queryable;
         let (host, donor) = (self.host(host), format!("{}:{MYSQL_PORT}", self.host(primary).address));
