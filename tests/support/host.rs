@@ -206,7 +206,8 @@ impl Host {
     /// Kills all processes at once, by signalling all of them before waiting for any.
     pub fn kill_all(&self) {
         let mut processes = self.processes();
-        for process in processes.iter_mut().flatten() {
+        // The agent dies before mysqld, or it could notice the exit and release its lease.
+        for process in processes.iter_mut().rev().flatten() {
             process.signal(Signal::KILL);
         }
         for process in processes.iter_mut().flatten() {
