@@ -25,8 +25,7 @@
 //! Unique (generated) states in `whole.rs`, in millions: crashes and expiries 0.56 (2.2), three epochs 0.14 (0.6), ack
 //! count 2 0.39 (1.6), relay logs 0.66 (2.9), pauses 0.43 (1.8), switchovers 0.34 (1.2), late replies 0.74 (3.3), late
 //! claims 0.69 (3.7), late votes 0.62 (3.1), late renewals 0.53 (2.4), sync set changes 0.19 (0.8), no fence 0.42
-//! (1.6). Each search in `failsafe.rs` has 0.01 to 0.17. On a shared Xeon, all tests take 68 s of CPU time, and at most
-//! 300 MB when two run at once.
+//! (1.6). Each search in `failsafe.rs` has 0.01 to 0.17. On two 2 GHz cores, all tests take about 6 minutes.
 //!
 //! These larger bounds were each run once and passed: two writes 3.1 (12.5), three epochs with a fault 2.9 (11.5), two
 //! faults 2.6 (12.4), late sync set removals 2.0 (10.3), late renewals with a lost reply 4.3 (22.4), late replies with
