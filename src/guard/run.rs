@@ -27,6 +27,7 @@ use crate::os::runtime::memory;
 use crate::os::systemd::notify::{self, Notifier};
 use crate::store::{self, ExitRecord};
 use mysql_ha_core::fencing::containment::{IfBlocked, PROOF_INTERVAL};
+use mysql_ha_core::fencing::escalation::IfUndone;
 use mysql_ha_core::fencing::guard::{Action, Answer, FenceResult, GuardInputs, GuardState, Marker, Verdict, step};
 use mysql_ha_core::fencing::tracking::{GuardReport, LeaseId};
 use mysql_ha_core::hooks::events::{Call, Event};
@@ -323,6 +324,9 @@ impl Guard {
         // Report first, so that the agent does not mistake a partial fence for a manual change or a finished one.
         self.state.fence_begins(reason, started + within);
         self.write_report();
+        // A former primary's expired deadline stays in the file until its agent removes it.
+        let was_primary = lease.is_some() || self.files.lease().is_some_and(|lease| lease.until.is_some());
+        self.fence.set_if_undone(if was_primary { IfUndone::Escalate } else { IfUndone::Repeat });
         let files = &self.files;
         // The guard cannot know of a successor, so only the agent kills a contained server.
         let report = self.fence.escalate(within, IfBlocked::Contain, || !files.is_lease_renewed(clock::now())).await;

@@ -19,7 +19,7 @@ use crate::mysql::fencing::fence::{Fence, Fenced, KEEPALIVE, Report, keepalive_t
 use crate::os::files::background_io::IO_TIMEOUT;
 use crate::store::ExitRecord;
 use mysql_ha_core::fencing::containment::{IfBlocked, PROOF_INTERVAL};
-use mysql_ha_core::fencing::escalation::{FenceStep, time_for};
+use mysql_ha_core::fencing::escalation::{FenceStep, IfUndone, time_for};
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::Mode;
 use mysql_ha_core::model::time::{Moment, in_ms};
@@ -132,6 +132,7 @@ impl Fencer {
             IfBlocked::Kill => reason != Reason::LeaseLost || deadline.get() <= until,
         };
         self.fence.set_kill_connections(self.shared.config.borrow().kill_connections);
+        self.fence.set_if_undone(if_undone(shared, until));
         let report = self.fence.escalate(budget, if_blocked, needed).await;
         self.last_fence = Some(now());
         let is_contained = report.fenced == Fenced::Contained;
@@ -170,6 +171,13 @@ impl Fencer {
             let _ = self.hooks.try_send(HookRequest::Fenced(reason));
         }
     }
+}
+
+/// A former primary may have lost its deadline already, but it gets a source only after it has been fenced.
+fn if_undone(shared: &Shared, until: Option<Moment>) -> IfUndone {
+    let has_source =
+        shared.server.inspect(|server| server.facts.as_ref().is_some_and(|(facts, _)| facts.channel.is_some()));
+    if until.is_none() && has_source { IfUndone::Repeat } else { IfUndone::Escalate }
 }
 
 fn log_fence(reason: Reason, report: &Report, step: &str, took: Duration) {

@@ -19,7 +19,7 @@ use crate::os::mysqld::process::{Mysqld, ProcessId};
 use crate::os::mysqld::shutdown::{self, Shutdown};
 use crate::os::programs::command;
 use mysql_ha_core::fencing::containment::{IfBlocked, PROOF_INTERVAL};
-use mysql_ha_core::fencing::escalation::{FenceStep, ScheduledStep, escalation};
+use mysql_ha_core::fencing::escalation::{FenceStep, IfUndone, ScheduledStep, escalation};
 
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::job::Job;
@@ -39,6 +39,9 @@ const KILL_INTERVAL: Duration = Duration::from_millis(20);
 const CLEANUP_TIMEOUT: Duration = Duration::from_millis(200);
 /// Delay before retrying after a refused connection or a killed statement.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
+/// Delay before a replica's undone fence is reported. The caller repeats it at once, and must not spin.
+const UNDONE_DELAY: Duration = Duration::from_millis(100);
+const UNDONE: &str = "another client turned super_read_only off again";
 const OFFLINE: &str = "SET GLOBAL offline_mode = ON";
 
 /// The server's state after a fence.
@@ -97,6 +100,7 @@ pub fn keepalive_timeout(remaining: Duration, uses: u32) -> Option<Duration> {
 pub struct Fence {
     spare_users: Vec<String>,
     disconnect_policy: DisconnectPolicy,
+    if_undone: IfUndone,
     /// `fencing.command`.
     command: Option<Vec<String>>,
     /// Runs the read-only statement, and returns whether it succeeded.
@@ -114,6 +118,7 @@ impl Fence {
         Self {
             spare_users,
             disconnect_policy: DisconnectPolicy::All,
+            if_undone: IfUndone::Escalate,
             command: None,
             read_only: Job::new(LazyConnection::without_lock_timeout(target.clone())),
             control_conn: LazyConnection::new(target.clone()),
@@ -131,6 +136,11 @@ impl Fence {
     /// record each fence in a file, and call [`Fence::mark`] if that fails.
     pub fn set_kill_connections(&mut self, kill_connections: bool) {
         self.disconnect_policy = DisconnectPolicy::new(kill_connections, &self.spare_users);
+    }
+
+    /// Sets what later fences do if they are undone. By default they escalate.
+    pub fn set_if_undone(&mut self, if_undone: IfUndone) {
+        self.if_undone = if_undone;
     }
 
     pub(super) fn has_command(&self) -> bool {
@@ -242,12 +252,21 @@ impl Fence {
                 (Instant::now(), escalation(budget.min(stalled * 2), mysqld.is_some(), self.has_command()));
             fenced = self.disable_writes(attempt, &steps, mysqld, if_blocked, &needed, &mut report).await;
         }
-        // Another client may have undone it. Only an explicit OFF counts, not a failed query.
-        let remaining = step_deadline(&steps, FenceStep::KillSessions).saturating_sub(attempt.elapsed());
-        if fenced == Some(Fenced::ReadOnly) && self.read_state(remaining).await.is_ok_and(|state| !state.fenced) {
-            report.problems.push("another client turned super_read_only off again".into());
-            (fenced, report.unmarked) = (None, false);
+
+        let end = attempt + step_deadline(&steps, FenceStep::KillSessions);
+        if fenced == Some(Fenced::ReadOnly) && self.is_undone(end).await {
+            report.unmarked = false;
+            if self.if_undone == IfUndone::Repeat && !self.admits_ordinary_writes().await {
+                sleep(UNDONE_DELAY).await;
+                let why = format!("{UNDONE}; hint: stop that client, and make changes on the primary");
+                return Report { fenced: Fenced::Failed(why), ..report };
+            }
+
+            report.problems.push(UNDONE.into());
+            let holds = needed() && self.restore_read_only(end, mysqld, &needed, &mut report).await;
+            fenced = holds.then_some(Fenced::ReadOnly);
         }
+
         if let Some(fenced) = fenced {
             return Report { fenced, fenced_after: Some(start.elapsed()), ..report };
         }
@@ -268,6 +287,47 @@ impl Fence {
             }
         };
         report
+    }
+
+    /// Returns whether read-only is off again. Only an explicit OFF counts, not a failed query.
+    async fn is_undone(&mut self, end: Instant) -> bool {
+        let remaining = end.saturating_duration_since(Instant::now());
+        self.read_state(remaining).await.is_ok_and(|state| !state.fenced)
+    }
+
+    /// Returns whether an account without CONNECTION_ADMIN is known to be able to write.
+    async fn admits_ordinary_writes(&mut self) -> bool {
+        const SQL: &str = "SELECT NOT (@@global.read_only OR @@global.offline_mode) AS admits";
+        self.control_conn.row(SQL, CLEANUP_TIMEOUT).await.is_ok_and(|row| row.is_on("admits"))
+    }
+
+    /// Disconnects the clients, one of which has undone read-only, and sets it again. Returns whether it then holds
+    /// until `end`. A single look would miss a client that reconnects.
+    async fn restore_read_only(
+        &mut self,
+        end: Instant,
+        mysqld: Option<&Mysqld>,
+        needed: &impl Fn() -> bool,
+        report: &mut Report,
+    ) -> bool {
+        report.fence_step = Some(FenceStep::KillSessions);
+        set_offline_mode(&mut self.control_conn, end, report).await;
+        let _ = timeout_at(end, kill_blockers(&mut self.control_conn, &self.spare_users, end, report)).await;
+
+        // A killed session still finishes the SET that it has begun.
+        sleep(KILL_INTERVAL).await;
+        if !needed() || self.await_read_only(end, end, mysqld).await != Some(true) {
+            return false;
+        }
+
+        while !self.is_undone(end).await {
+            if Instant::now() + KILL_INTERVAL * 2 >= end {
+                return true;
+            }
+            sleep(KILL_INTERVAL).await;
+        }
+        record_problem(report, format!("{UNDONE}, after the clients were disconnected"));
+        false
     }
 
     /// Sets `offline_mode` after a fence that is [`Report::unmarked`] and could not be recorded.

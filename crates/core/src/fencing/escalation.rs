@@ -50,6 +50,16 @@ impl FenceStep {
     }
 }
 
+/// What a fence does if an administrator turns `super_read_only` off again
+/// (`docs/internals/protocol.md#undone-fences`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum IfUndone {
+    /// Fail, so that the caller repeats the fence, provided that ordinary clients cannot write. This is for a replica.
+    Repeat,
+    /// Disconnect the clients and set read-only again. Kill mysqld if that is undone too.
+    Escalate,
+}
+
 /// A fencing step and its deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScheduledStep {
