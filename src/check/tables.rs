@@ -58,14 +58,15 @@ async fn in_memory(conn: &mut LazyConnection) -> Result<Vec<String>, MysqlError>
 /// Returns the large tables in which the applier must search for each row, largest first. A visible unique index on
 /// `NOT NULL` columns is as good as a primary key (manual: "Replication and Row Searches").
 async fn without_key(conn: &mut LazyConnection) -> Result<Vec<String>, MysqlError> {
-    // A condition on TABLE_ROWS would fetch the statistics of every table.
+    // A condition on TABLE_ROWS would fetch the statistics of every table. Fetching them opens the table, which has
+    // effects in other engines: a MEMORY table then never logs that a restart emptied it, so replicas keep its rows.
     const SQL: &str = "SELECT CONCAT(t.TABLE_SCHEMA, '.', t.TABLE_NAME) AS name, t.TABLE_ROWS AS size \
         FROM information_schema.TABLES t LEFT JOIN (\
             SELECT TABLE_SCHEMA, TABLE_NAME FROM information_schema.STATISTICS \
             WHERE NON_UNIQUE = 0 AND IS_VISIBLE = 'YES' GROUP BY TABLE_SCHEMA, TABLE_NAME, INDEX_NAME \
             HAVING MAX(NULLABLE = 'YES' OR COLUMN_NAME IS NULL) = 0\
         ) k USING (TABLE_SCHEMA, TABLE_NAME) \
-        WHERE k.TABLE_NAME IS NULL AND t.TABLE_TYPE = 'BASE TABLE' \
+        WHERE k.TABLE_NAME IS NULL AND t.ENGINE IN ('InnoDB', 'MyISAM') \
         AND t.TABLE_SCHEMA NOT IN ('mysql', 'performance_schema')";
     conn.run(SESSION, QUERY_TIMEOUT).await?;
     let mut rows = conn.rows(SQL, QUERY_TIMEOUT).await?;

@@ -213,3 +213,25 @@ fn check_names_large_tables_without_a_key() {
         assert_check(&cluster, "db1", &["primary-keys", "memory-tables"].map(|rule| ("warn", rule, "SHOW VIEW"))).await;
     });
 }
+
+/// Whoever first opens a MEMORY table after a restart must log that it is empty. That must be left to the application.
+#[test]
+#[ignore = "needs servers"]
+fn check_does_not_open_memory_tables() {
+    run("check_memory", async |sandbox| {
+        let options = ClusterOptions { hosts: 1, replicate: false, ..lossless().standalone() };
+        let cluster = Cluster::start(&sandbox, options).await;
+        let db1 = cluster.host("db1");
+        db1.execute(&["CREATE TABLE app.cache (id INT) ENGINE=MEMORY"]).await;
+        db1.stop(Kind::Mysqld).await;
+        cluster.start_mysqld("db1").await;
+        let executed = async || db1.value::<String>("SELECT @@gtid_executed").await;
+        let before = executed().await;
+
+        assert_check(&cluster, "db1", &[("warn", "memory-tables", "app.cache"), ("pass", "primary-keys", "")]).await;
+        assert_eq!(executed().await, before, "check caused a transaction");
+
+        db1.execute(&["SELECT * FROM app.cache"]).await;
+        assert_ne!(executed().await, before, "replicas would keep the table's rows");
+    });
+}
