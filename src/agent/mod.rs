@@ -11,6 +11,7 @@ mod breakpoint;
 pub mod cluster;
 mod context;
 mod control_loop;
+pub(crate) mod copies;
 pub mod effects;
 pub mod observers;
 pub mod reporting;

@@ -127,7 +127,7 @@ fn directory_id(state_dir: &std::path::Path) -> Option<String> {
 /// Runs the agent until it is stopped, refuses to continue, or a task fails.
 pub async fn run(config: Config, path: &std::path::Path) -> ExitMessage {
     let panic = on_panic();
-    if let Err(why) = home::check(&config) {
+    if let Err(why) = super::copies::check(&config) {
         // systemd tries again, because the network may still be starting.
         tokio::time::sleep(Duration::from_secs(2)).await;
         return (Exit::No, why);

@@ -7,7 +7,6 @@ use super::observe::unreachable;
 use super::options::Options;
 use super::plan::{Backup, Purpose};
 use crate::config::Config;
-use crate::local_server::home;
 use crate::local_server::target::own_target;
 use crate::mysql::admin::provision::Server;
 use crate::mysql::admin::restored::{self, Leftovers};
@@ -84,7 +83,7 @@ impl Host<'_> {
             let discards_state = purpose != Purpose::Accounts;
             return Ok(Some(Backup { purpose, leftovers, discards_state, files: Vec::new(), discarded }));
         }
-        let (has_moved, marker) = (home::origin(config).is_some(), self.marker());
+        let (has_moved, marker) = (session::has_copied_state(config), self.marker());
         let is_foreign = |member: &Member| !self.has_config || member.cluster != config.cluster;
         let discards_state = has_moved || marker.as_ref().is_some_and(is_foreign);
         let is_dump = login == Login::Stale || restored::has_stale_login(admin, STATEMENT_TIMEOUT).await;
@@ -116,7 +115,7 @@ impl Host<'_> {
     fn check_unused(&self, leftovers: &Leftovers, has_moved: bool, has_old_state: bool) -> Result<(), String> {
         let Self { args, config, server, cluster, .. } = *self;
         let is_managed = leftovers.has_agent && !has_moved && !cluster.agents.contains_key(&config.name);
-        Err(if home::check(config).is_err() {
+        Err(if session::check_not_a_copy(config).is_err() {
             format!(
                 "{} is the address of the host from which this one was copied; hint: change the host name, or add \
                  --set mysql.advertise=HOST:PORT",

@@ -30,7 +30,7 @@ use self::verdict::{POLL, SETTLE_TIMEOUT};
 use crate::check::report::Report;
 use crate::config::{self, Config, HostPort};
 use crate::local_server::directories::{private_directories, trusted_directories};
-use crate::local_server::{home, mysqld};
+use crate::local_server::mysqld;
 use crate::mysql::admin::provision::Server;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT, Target};
@@ -75,9 +75,9 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
     let (mut existing, mut secrets) = (observe::settings(path).map_err(usage)?, secrets.map_err(usage)?);
     let (mut previous, mut copied) = (config::load(path).ok(), Vec::new());
     // A copy of a whole machine has the configuration and the secrets of its origin.
-    if let Some(Err(why)) = previous.as_ref().map(home::check) {
+    if let Some(Err(refusal)) = previous.as_ref().map(session::check_not_a_copy) {
         if !(args.clone && args.join.is_some() || args.bootstrap && args.cluster.is_some()) {
-            return Err(refused(why));
+            return Err(refusal);
         }
         (existing, previous, secrets) = (None, None, secrets.filter(|_| args.join.is_some()));
         copied = ["secrets", "secrets.new", "ca.pem"].map(|extension| path.with_extension(extension)).into();

@@ -5,7 +5,7 @@
 //! | [`target`] | MySQL accounts and addresses |
 //! | [`mysqld`] | finds and watches the process; creates its fence |
 //! | [`directories`] | verifies `state_dir` and `run_dir` |
-//! | [`home`] | tells this host from a copy of it |
+//! | [`home`] | records the address that tells this host from a copy of it |
 //! | [`fingerprint`] | shows which secrets a process has loaded |
 //! | [`reload`] | rereads the configuration on SIGHUP |
 //!

@@ -7,8 +7,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::agent::cluster::coordination;
+use crate::agent::copies;
 use crate::config::Config;
-use crate::local_server::home;
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::zookeeper::viewer::Viewer;
@@ -157,7 +157,12 @@ pub(crate) fn node_config(config: &Config, subcommand: &str) -> Result<NodeConfi
 
 /// Fails on a copy of a member's host.
 pub(crate) fn check_not_a_copy(config: &Config) -> Result<(), ExitMessage> {
-    home::check(config).map_err(refused)
+    copies::check(config).map_err(refused)
+}
+
+/// Returns whether another host wrote `state_dir`.
+pub(crate) fn has_copied_state(config: &Config) -> bool {
+    copies::origin(config).is_some()
 }
 
 /// Fails unless this host is the member that it names. The shutdown of a copy must not move its origin's role.

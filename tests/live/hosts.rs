@@ -7,6 +7,7 @@ use support::{Cluster, ClusterOptions, Kind, next_heartbeat, run, wait_for};
 
 use super::readme::has_accounts;
 use super::rejoin::KeptRunning;
+use super::restores::shell;
 
 /// `bootstrap` creates the first primary, provided that the choice is unambiguous. Other servers join once they
 /// replicate from it.
@@ -205,5 +206,42 @@ fn replicas_with_only_read_only_are_adopted_and_keep_their_readers() {
         for mut reader in readers {
             assert_eq!(reader.query_first("SELECT @@global.super_read_only").await.unwrap(), Some(true));
         }
+    });
+}
+
+/// Debian resolves a host's own name to 127.0.1.1, so only the server at its old IP address tells whether it is a copy.
+#[test]
+#[ignore = "needs root"]
+fn host_is_a_copy_only_if_its_member_answers_at_the_old_address() {
+    run("old_address", async |sandbox| {
+        sandbox.require_namespaces();
+        let cluster = Cluster::start(&sandbox, ClusterOptions { secure: true, ..lossless().standalone() }).await;
+        cluster.start_agents();
+        at_rest(&cluster, "db1").await;
+        let db2 = cluster.host("db2");
+        let db3 = cluster.host("db3");
+        db2.kill(Kind::Agent);
+        let advertise = format!("127.0.1.1:{}", support::MYSQL_PORT);
+        db2.configure("mysql.advertise", advertise.as_str());
+
+        // db3 has db2's old address.
+        let home = json!({"advertise": advertise, "ip": db3.address});
+        shell(db2, &format!("echo '{home}' > state/home.json"));
+        cluster.subcommand("db2", &["pause"]).await.expect_code(0);
+
+        let is_refused = async |evidence: &str| {
+            let refused = cluster.subcommand("db2", &["run"]).await.expect_code(1);
+            assert!(refused.stderr.contains("is a copy of db3") && refused.stderr.contains(evidence), "{refused:?}");
+        };
+        // A copy of db3 from before a clone changed its UUID.
+        db2.configure("name", "db3");
+        is_refused("no longer leads here").await;
+
+        let marker = shell(db3, "cat state/member.json");
+        shell(db2, &format!("echo '{marker}' > state/member.json"));
+        is_refused("no longer leads here").await;
+
+        db2.configure("mysql.password", "from before a rotation");
+        is_refused("cannot identify").await;
     });
 }

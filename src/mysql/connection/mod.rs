@@ -87,6 +87,8 @@ pub struct Target {
     secrets: Arc<RwLock<Secrets>>,
     /// See [`Target::encrypted`].
     always_encrypts: bool,
+    /// See [`Target::resolved_to`].
+    ip: Option<IpAddr>,
 }
 
 #[derive(Clone)]
@@ -103,12 +105,23 @@ impl Target {
     }
 
     fn of(location: Location, user: &str, secrets: Secrets) -> Self {
-        Self { location, user: user.to_owned(), secrets: Arc::new(RwLock::new(secrets)), always_encrypts: false }
+        Self {
+            location,
+            user: user.to_owned(),
+            secrets: Arc::new(RwLock::new(secrets)),
+            always_encrypts: false,
+            ip: None,
+        }
     }
 
     /// Uses TLS even without a CA that verifies the server. That protects a password as well as the login does.
     pub(crate) fn encrypted(self) -> Self {
         Self { always_encrypts: true, ..self }
+    }
+
+    /// Connects to `ip` without asking DNS. TLS still verifies the host's name.
+    pub(crate) fn resolved_to(self, ip: IpAddr) -> Self {
+        Self { ip: Some(ip), ..self }
     }
 
     /// Enables TLS for TCP connections.
@@ -129,7 +142,7 @@ impl Target {
     }
 
     pub(crate) fn at_location(&self, location: Location) -> Self {
-        Self { location, ..self.clone() }
+        Self { location, ip: None, ..self.clone() }
     }
 
     /// Takes the password and TLS files of `other`, also in all clones and at all locations. Connections stay open.
@@ -173,6 +186,9 @@ impl Target {
     /// Resolves the host's name within `limit`, so that a resolver that is down is not taken for a silent server.
     async fn resolve(&self, limit: Duration) -> Result<Option<Vec<IpAddr>>, MysqlError> {
         let Location::Tcp { host, port } = &self.location else { return Ok(None) };
+        if let Some(ip) = self.ip {
+            return Ok(Some(vec![ip]));
+        }
         let why = match timeout(limit, lookup_host((host.as_str(), *port))).await {
             Ok(Ok(found)) => return Ok(Some(found.map(|address| address.ip()).collect())),
             Ok(Err(error)) => error.to_string(),

@@ -1,0 +1,118 @@
+//! Tells a member's host from a copy of it, by the address that [`crate::local_server::home`] has recorded.
+
+use std::net::{SocketAddr, TcpStream};
+use std::time::Duration;
+
+use tokio::runtime::Builder;
+use tokio::time::timeout;
+
+use super::cluster::coordination;
+use crate::config::Config;
+use crate::local_server::home::{is_local, own_ip, resolve};
+use crate::local_server::target::own_target;
+use crate::mysql::connection::Location;
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::peer;
+use crate::store::{self, Home};
+use mysql_ha_core::findings;
+use mysql_ha_core::model::records::Topology;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The other host that wrote `state_dir`.
+pub(crate) struct Origin {
+    /// Its `mysql.advertise`.
+    advertise: String,
+    /// Why the server at the recorded IP address could not be identified. It may then be an unrelated one.
+    unidentified: Option<String>,
+}
+
+/// Returns the host that wrote `state_dir`, if that is another one. Uses the network only if this host lacks the
+/// recorded IP address, as a restarted container does.
+pub(crate) fn origin(config: &Config) -> Option<Origin> {
+    let Home { advertise, ip } = store::home(&config.state_dir).try_read().ok()??;
+    if is_local(ip) {
+        return None;
+    }
+
+    let addresses = resolve(&advertise).unwrap_or_default();
+    if addresses.is_empty() || addresses.iter().any(|it| !it.ip().is_loopback()) {
+        return own_ip(&addresses).is_none().then_some(Origin { advertise, unidentified: None });
+    }
+
+    // The name says nothing. The member itself may have been renumbered, and another may have its old address.
+    let old = SocketAddr::new(ip, addresses.first()?.port());
+    if TcpStream::connect_timeout(&old, CONNECT_TIMEOUT).is_err() {
+        return None;
+    }
+    match in_own_runtime(member_answers_at(config, old)) {
+        Ok(false) => None,
+        Ok(true) => Some(Origin { advertise, unidentified: None }),
+        // The origin also refuses a copy that predates a password rotation.
+        Err(why) => Some(Origin { advertise, unidentified: Some(why) }),
+    }
+}
+
+/// Returns whether the server at `address` is the member that this host claims to be.
+async fn member_answers_at(config: &Config, address: SocketAddr) -> Result<bool, String> {
+    let topology = read_topology(config).await?;
+    let found = uuid_at(config, &topology, address).await?;
+
+    // A clone may have given the origin a new UUID since the copy was made.
+    let is_recorded = topology.members.get(&config.name).is_some_and(|member| member.server_uuid == found);
+    let marker = store::member(&config.state_dir).try_read().ok().flatten();
+    Ok(is_recorded || marker.is_some_and(|marker| marker.server_uuid == found))
+}
+
+async fn read_topology(config: &Config) -> Result<Topology, String> {
+    let (viewer, _writer) = coordination::open_tree(config, &coordination::connect(config, false));
+    let mut view = viewer.view();
+    // Long enough to try three servers.
+    let limit = config.zookeeper.op_timeout * 3 + CONNECT_TIMEOUT;
+    let Ok(Ok(snapshot)) = timeout(limit, view.wait_for(|snapshot| snapshot.complete)).await else {
+        return Err("ZooKeeper cannot be reached".to_owned());
+    };
+    Ok(findings::topology(&snapshot)?.clone())
+}
+
+/// Returns the `server_uuid` at `address`. TLS needs the name in the server's certificate, so this tries each member's.
+async fn uuid_at(config: &Config, topology: &Topology, address: SocketAddr) -> Result<String, String> {
+    for member in topology.members.values() {
+        let Ok(Location::Tcp { host, .. }) = Location::tcp(&member.address) else { continue };
+        let target = own_target(config).at_location(Location::Tcp { host, port: address.port() });
+        match peer::gtids(&target.resolved_to(address.ip()), CONNECT_TIMEOUT).await {
+            Ok(gtids) => return Ok(gtids.state.uuid),
+            Err(MysqlError::Tls { .. }) => {}
+            // The error's own text would name the wrong host.
+            Err(MysqlError::AccessDenied { .. }) => return Err(format!("{address} refuses the agent's login")),
+            Err(_) => return Err(format!("{address} does not answer a query")),
+        }
+    }
+    Err(format!("{address} has no member's certificate"))
+}
+
+/// Blocks on `query`. Its tasks and its ZooKeeper connection end with it.
+fn in_own_runtime(query: impl Future<Output = Result<bool, String>> + Send) -> Result<bool, String> {
+    let run = || Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?.block_on(query);
+    std::thread::scope(|scope| scope.spawn(run).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// Fails if the configuration came with a copy of another host, whose place in the cluster this one would take.
+pub(crate) fn check(config: &Config) -> Result<(), String> {
+    let Some(Origin { advertise, unidentified }) = origin(config) else { return Ok(()) };
+    if advertise != config.mysql.advertise.to_string() {
+        return Ok(());
+    }
+
+    let evidence = match unidentified {
+        None => format!("{advertise} no longer leads here"),
+        Some(why) => format!("cannot identify the server that has that address now ({why})"),
+    };
+    Err(format!(
+        "this host is a copy of {}, or has lost its IP address: {evidence}; hint: if this is the \
+         member itself, correct the network or mysql.advertise, or remove {}; hint: to start a new cluster from a \
+         copy, run 'mysql-ha-agent init --cluster NAME --zookeeper HOSTS --bootstrap'",
+        config.name,
+        store::home(&config.state_dir).path().display()
+    ))
+}
