@@ -272,3 +272,28 @@ fn another_users_socket_gets_no_login() {
         }
     });
 }
+
+/// `check` and the probes read the user variables of replicas. Those of an application can fill the host's memory.
+#[test]
+#[ignore = "needs servers"]
+fn check_does_not_copy_the_user_variables_of_clients() {
+    run("user_variables", async |sandbox| {
+        let mysqld = vec!["--optimizer-switch=subquery_to_derived=on".into()];
+        let cluster = Cluster::start(&sandbox, ClusterOptions { mysqld, ..lossless().standalone() }).await;
+        let db1 = cluster.host("db1");
+        let mut client = db1.connect(true).await.unwrap();
+        for number in 0..200 {
+            client.query_drop(format!("SET @v{number} = REPEAT('x', 1 << 20)")).await.unwrap();
+        }
+        let peak_mib = || {
+            let status = std::fs::read_to_string(format!("/proc/{}/status", db1.pid(Kind::Mysqld).unwrap())).unwrap();
+            let mut words = status.split_whitespace().skip_while(|word| *word != "VmHWM:");
+            words.nth(1).unwrap().parse::<u64>().unwrap() / 1024
+        };
+        let before = peak_mib();
+
+        let check = cluster.subcommand("db1", &["check", "--json"]).await;
+        assert!(!check.findings("primary-keys").is_empty(), "{check:?}");
+        assert!(peak_mib() < before + 100, "mysqld grew from {before} MiB to {} MiB", peak_mib());
+    });
+}
