@@ -27,6 +27,7 @@ use super::observers::last_seen::record_last_seen;
 use super::observers::no_ops::watch_no_ops;
 use super::observers::rehearsal::rehearse;
 use super::observers::remote::watch_remote;
+use super::observers::unlogged::watch_unlogged_writes;
 use super::observers::watcher::Watcher;
 use super::reporting::http;
 use super::shared::{Deadline, GuardFile, Shared, now};
@@ -276,6 +277,7 @@ impl Startup {
         tokio::spawn(watch_disk_space(shared.server.clone()));
         tokio::spawn(watch_remote(ctx.clone(), configs.clone()));
         tokio::spawn(watch_certificate(ctx.clone(), configs.clone()));
+        tokio::spawn(watch_unlogged_writes(ctx.clone()));
         tokio::spawn(rehearse(ctx.clone(), configs));
         tokio::spawn(Watcher::new(ctx.clone(), watermarks).run());
         tokio::spawn(mysql.clone().keep_open());

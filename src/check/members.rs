@@ -289,7 +289,7 @@ pub(super) async fn locked_accounts(
     }
     let message = format!("accounts locked by an eviction that the topology does not record: {}", orphaned.join(", "));
     let hint = "start the evicted member's agent; if the account then stays locked, run here while this server is the \
-        primary: SET SESSION sql_log_bin=0; ALTER USER … ACCOUNT UNLOCK";
+        primary: SET sql_log_bin:=0; ALTER USER … ACCOUNT UNLOCK";
     report.warn("locked-accounts", message, hint);
 }
 

@@ -335,6 +335,10 @@ pub struct InitArgs {
     #[arg(long, conflicts_with = "bootstrap", help_heading = "Other hosts")]
     pub clone: bool,
 
+    /// Clone even if that erases the only copy of some rows, or leaves rows out
+    #[arg(long, requires = "clone", help_heading = "Other hosts")]
+    pub allow_data_loss: bool,
+
     /// Member to clone from [default: the primary]
     #[arg(long, value_name = "NAME", requires = "clone", help_heading = "Other hosts")]
     pub from: Option<String>,
@@ -365,6 +369,16 @@ pub struct VerifyArgs {
     /// Compare only these tables and their triggers, separated by commas
     #[arg(long, alias = "tables", value_name = "SCHEMA.TABLE", value_delimiter = ',', value_parser = qualified_table)]
     pub table: Vec<String>,
+
+    /// Accept that this object differs, also in later runs; repeatable
+    ///
+    /// NAME is USER@HOST, SCHEMA, SCHEMA.OBJECT or SCHEMA.TABLE.COLUMN. Rows that differ cannot be accepted.
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    pub accept: Vec<String>,
+
+    /// Report the differences that earlier runs have accepted
+    #[arg(long)]
+    pub reset_accepted: bool,
 
     /// How long to wait for a replica that makes no progress, a locked table, or a row that keeps changing
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = nonzero_duration)]
@@ -458,6 +472,10 @@ pub struct RejoinArgs {
     /// REPLACE ALL DATA on this server with a clone, preferably of a replica
     #[arg(long)]
     pub clone: bool,
+
+    /// Clone even if that erases the only copy of some rows, or leaves rows out
+    #[arg(long, requires = "clone")]
+    pub allow_data_loss: bool,
 
     /// Confirm that this server's data is complete
     ///
@@ -560,6 +578,10 @@ pub struct FollowArgs {
     #[arg(long)]
     pub clone: bool,
 
+    /// Clone even if that erases the only copy of some rows, or leaves rows out
+    #[arg(long, conflicts_with = "keep_data")]
+    pub allow_data_loss: bool,
+
     /// Confirm that this cluster's data is a copy of the source's, such as a dump that was loaded with its GTIDs
     #[arg(long, conflicts_with = "clone")]
     pub keep_data: bool,
@@ -590,6 +612,7 @@ impl InitArgs {
             restore,
             join,
             clone,
+            allow_data_loss,
             from,
             set,
             defaults_file,
@@ -605,6 +628,7 @@ impl InitArgs {
             restore,
             join,
             clone,
+            allow_data_loss,
             from,
             set,
             defaults_file,
@@ -615,8 +639,8 @@ impl InitArgs {
 
 impl VerifyArgs {
     pub(super) fn options(&self) -> verify::Options {
-        let Self { member, schema, table, timeout } = self.clone();
-        verify::Options { members: member, paths: [schema, table].concat(), timeout }
+        let Self { member, schema, table, accept, reset_accepted, timeout } = self.clone();
+        verify::Options { members: member, paths: [schema, table].concat(), accept, reset_accepted, timeout }
     }
 }
 
@@ -636,15 +660,20 @@ impl MaintenanceArgs {
 
 impl RejoinArgs {
     pub(super) fn options(&self) -> rejoin::Options {
-        rejoin::Options { clone: self.clone, data_complete: self.data_complete, from: self.from.clone() }
+        rejoin::Options {
+            clone: self.clone,
+            allow_data_loss: self.allow_data_loss,
+            data_complete: self.data_complete,
+            from: self.from.clone(),
+        }
     }
 }
 
 impl FollowArgs {
     pub(super) fn options(&self) -> follow::Options {
-        let Self { source, zookeeper, clone, keep_data, dry_run } = self.clone();
+        let Self { source, zookeeper, clone, keep_data, allow_data_loss, dry_run } = self.clone();
         let data = clone.then_some(Data::Replace).or(keep_data.then_some(Data::Keep));
-        follow::Options { source, zookeeper, data, dry_run }
+        follow::Options { source, zookeeper, data, allow_data_loss, dry_run }
     }
 }
 

@@ -18,6 +18,7 @@ use crate::mysql::actions::events;
 use crate::mysql::admin::rotation;
 use crate::mysql::connection::Connection;
 use crate::mysql::connection::error::MysqlError;
+use crate::mysql::sessions::unlogged::{DISABLE_LOGGING, ENABLE_LOGGING};
 use crate::operations::session::{self, Tree};
 use crate::operations::{Reporter, bootstrap, rejoin};
 use crate::os::runtime::exit::ExitMessage;
@@ -93,9 +94,14 @@ impl Executor<'_> {
                 self.tree.until(TIMEOUT, |cluster| !has_dump(cluster)).await;
                 bootstrap::bootstrap(self.config).await.map(drop).map_err(failed)
             }
-            Action::Rejoin { donor } => {
+            Action::Rejoin { donor, allow_data_loss } => {
                 self.await_agent().await?;
-                let args = rejoin::Options { clone: donor.is_some(), data_complete: false, from: donor.clone() };
+                let args = rejoin::Options {
+                    clone: donor.is_some(),
+                    allow_data_loss: *allow_data_loss,
+                    data_complete: false,
+                    from: donor.clone(),
+                };
                 tokio::select! {
                     result = rejoin::rejoin(self.config, &args, self.reporter) => result.map(drop).map_err(failed),
                     never = start_after_clone(self.unit.filter(|_| args.clone)) => never,
@@ -122,8 +128,8 @@ impl Executor<'_> {
     }
 
     async fn sql(&mut self, statements: &[String], logged: bool) -> Result<(), String> {
-        let logging = format!("SET SESSION sql_log_bin={}", u8::from(logged));
-        for sql in std::iter::once(&logging).chain(statements) {
+        let logging = if logged { ENABLE_LOGGING } else { DISABLE_LOGGING };
+        for sql in std::iter::once(logging).chain(statements.iter().map(String::as_str)) {
             self.admin.run(sql, TIMEOUT).await.map_err(|error| self.describe(&error))?;
         }
         Ok(())

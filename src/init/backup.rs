@@ -12,6 +12,7 @@ use crate::mysql::admin::provision::Server;
 use crate::mysql::admin::restored::{self, Leftovers};
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT};
+use crate::mysql::sessions::unlogged;
 use crate::operations::session::{self, Tree};
 use crate::os::clock;
 use crate::os::runtime::exit::{ExitMessage, refused};
@@ -74,8 +75,10 @@ impl Host<'_> {
             () if !is_member && (is_first || args.clone) => Purpose::Copy,
             () => return Ok(None),
         };
-        if restored::is_loading_dump(admin, STATEMENT_TIMEOUT).await {
-            return Err(refused("a dump is still being loaded; hint: repeat the command when it has finished"));
+        if let Some(id) = unlogged::session_ids(admin, STATEMENT_TIMEOUT).await.unwrap_or_default().first() {
+            return Err(refused(format!(
+                "a dump may still be loading: session {id} has sql_log_bin off; hint: repeat the command when it has ended"
+            )));
         }
         let leftovers = restored::read(admin, agent.as_ref().map_or(0, Connection::id)).await.map_err(unreachable)?;
         let discarded = restore::discarded(cluster, &executed);

@@ -180,6 +180,13 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
         read: &|path| read_file(path).filter(|_| !backup.iter().any(|it| it.files.iter().any(|file| file == path))),
     };
     let mut plan = plan::plan(&input).map_err(refused)?;
+    if plan.role == Role::New
+        && args.clone
+        && let Some(donor) = donor.or(primary)
+    {
+        let cleared = observe::clone(&input, &repairer.admin, donor, ca).await.map_err(refused)?;
+        cleared.accepted_losses().inspect(|losses| reporter.note(losses));
+    }
     reporter.step(&describe(&config, &server, &plan));
 
     let (mut check, mut unfinished) = (None, None);

@@ -11,10 +11,11 @@ use mysql_ha_topology::tls::files::Files;
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::layout;
-use super::plan::{Account, Systemd, is_same_host};
+use super::plan::{Account, Input, Systemd, is_same_host};
 use super::settings::{SIGNATURE, Settings, replication_user};
 use crate::config::{Config, Secret};
 use crate::local_server::target::{account, own_target};
+use crate::mysql::admin::clone_checks;
 use crate::mysql::admin::grants;
 use crate::mysql::admin::provision::{self, Server};
 use crate::mysql::connection::error::MysqlError;
@@ -24,7 +25,10 @@ use crate::os::runtime::exit::{Exit, ExitMessage, refused};
 use crate::os::systemd::systemctl::Systemctl;
 use crate::store;
 use mysql_ha_core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_logged};
+use mysql_ha_core::findings;
 use mysql_ha_core::model::records::AgentRecord;
+use mysql_ha_core::model::rejoin::Recipient;
+use mysql_ha_core::recovery::gate::{self, Cleared, Donor};
 
 /// `lock_wait_timeout` in seconds. `super_read_only` waits for the applier's transactions.
 pub(super) const LOCK_WAIT: u64 = 10;
@@ -202,12 +206,8 @@ pub(super) async fn logins(
 ) -> Result<(), String> {
     let ca = ca.map(in_memory).transpose().map_err(|error| format!("cannot load the CA: {error}"))?;
     let try_login = async |peer: &AgentRecord, user: &str, password: &Secret, hint: String| {
-        let (name, location) = (&peer.name, Location::tcp(&peer.address).map_err(|error| error.to_string())?);
-        let mut target = account(config, location, user, password);
-        if let Some(file) = &ca {
-            target =
-                target.with_tls(Files::new("mysql.tls", format!("/proc/self/fd/{}", file.as_raw_fd()).into(), None));
-        }
+        let name = &peer.name;
+        let target = peer_target(config, peer, user, password, ca.as_ref())?;
         target.try_replica_login(None, STATEMENT_TIMEOUT).await.map_err(|error| match error {
             MysqlError::AccessDenied { .. } => format!("{name} denies access to the account {user}; hint: {hint}"),
             error => format!("cannot reach {name} at {error}; hint: check the firewall, and mysql.advertise on {name}"),
@@ -231,6 +231,38 @@ pub(crate) fn in_memory(text: &str) -> std::io::Result<std::fs::File> {
     let mut file = std::fs::File::from(memfd_create("ca", MemfdFlags::CLOEXEC)?);
     file.write_all(text.as_bytes())?;
     Ok(file)
+}
+
+/// Returns an account on another member. `ca` stands in for `mysql.tls.ca_file`, which may not be written yet.
+fn peer_target(
+    config: &Config,
+    peer: &AgentRecord,
+    user: &str,
+    password: &Secret,
+    ca: Option<&std::fs::File>,
+) -> Result<Target, String> {
+    let location = Location::tcp(&peer.address).map_err(|error| error.to_string())?;
+    let target = account(config, location, user, password);
+    let Some(file) = ca else { return Ok(target) };
+    Ok(target.with_tls(Files::new("mysql.tls", format!("/proc/self/fd/{}", file.as_raw_fd()).into(), None)))
+}
+
+/// Asks the gate whether the local server, which `admin` logs in to, may become a clone of `donor`.
+pub(super) async fn clone(
+    input: &Input<'_>,
+    admin: &Target,
+    donor: &AgentRecord,
+    ca: Option<&str>,
+) -> Result<Cleared, String> {
+    let Input { config, cluster, args, .. } = input;
+    let mut plan = gate::plan(cluster, findings::topology(cluster)?, &config.name, &Donor::of(donor));
+    plan.allow_data_loss = args.allow_data_loss;
+    // It may only have a member's name.
+    plan.recipient = Recipient::Unmanaged;
+
+    let ca = ca.map(in_memory).transpose().map_err(|error| format!("cannot load the CA: {error}"))?;
+    let donor = peer_target(config, donor, &config.mysql.user, &config.mysql.password, ca.as_ref())?;
+    clone_checks::check(&plan, admin, &donor, &config.heartbeat.schema).await.map_err(|error| error.to_string())
 }
 
 /// Returns the `--defaults-file` of the process `pid`.

@@ -14,6 +14,7 @@ pub(crate) struct Options {
     pub restore: bool,
     pub join: Option<PathBuf>,
     pub clone: bool,
+    pub allow_data_loss: bool,
     pub from: Option<String>,
     pub set: Vec<(String, String)>,
     pub defaults_file: Option<PathBuf>,

@@ -14,6 +14,7 @@ use crate::mysql::admin::rotation::ALLOW_REUSE;
 use crate::mysql::admin::{grants, provision};
 use crate::mysql::connection::error::{MysqlError, code};
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, identifier, literal};
+use crate::mysql::sessions::unlogged::{DISABLE_LOGGING, ENABLE_LOGGING};
 use crate::operations::session::Tree;
 use mysql_ha_core::model::records::AgentRecord;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
@@ -243,7 +244,7 @@ impl Repairer<'_> {
         };
         // Unlogged first. A logged account statement would block the logins of the replicas that must acknowledge it.
         let lift = if state.is_on("is_super") { "SET GLOBAL super_read_only=OFF" } else { "DO 0" };
-        let result = run(&["SET SESSION sql_log_bin=0", lift], repairs).await;
+        let result = run(&[DISABLE_LOGGING, lift], repairs).await;
         if state.is_on("is_super") {
             run(&["SET GLOBAL super_read_only=ON"], &[]).await?;
         }
@@ -251,7 +252,7 @@ impl Repairer<'_> {
         if replicates {
             // Changes nothing, but is logged, and so proves that commits are acknowledged.
             let marker = format!("DROP TABLE IF EXISTS {}.never_created", identifier(&self.config.heartbeat.schema));
-            run(&["SET SESSION sql_log_bin=1", &marker], repairs).await?;
+            run(&[ENABLE_LOGGING, &marker], repairs).await?;
         }
         let deadline = tokio::time::Instant::now() + REPLICA_TIMEOUT;
         let mut result = Ok(());

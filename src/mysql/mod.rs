@@ -9,7 +9,7 @@
 //! | [`sessions`] | blocking sessions, open transactions and connected replicas |
 //! | `replication` | the managed channel and semi-sync |
 //! | [`facts`] | reads a server's state |
-//! | [`admin`] | privileges, `init`, `rotate` and `leave` |
+//! | [`admin`] | privileges, the checks before a clone, `init`, `rotate` and `leave` |
 //! | `checksum` | digests of rows, definitions and accounts for `verify` |
 //! | [`fencing`] | makes the local server unable to commit |
 //! | [`actions`] | executes the controller's actions |

@@ -9,6 +9,8 @@ use tokio::time::Instant;
 
 use super::Reporter;
 use crate::config::Config;
+use crate::local_server::target::own_target;
+use crate::mysql::admin::clone_checks;
 use crate::operations::session::{self, Tree};
 use crate::os::clock;
 use crate::os::runtime::exit::{Exit, ExitMessage, refused};
@@ -19,7 +21,8 @@ use mysql_ha_core::model::node_config::NodeConfig;
 use mysql_ha_core::model::records::{Mode, RejoinProgress};
 use mysql_ha_core::model::rejoin::RejoinRequest;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
-use mysql_ha_core::recovery::preconditions::{PendingClone, clone_blocker, donor, rejoin_blocker};
+use mysql_ha_core::recovery::gate::Cleared;
+use mysql_ha_core::recovery::preconditions::{PendingClone, clone_plan, cluster_blocker, donor, rejoin_blocker};
 
 /// How long the agent may take to report that it has seen the request.
 const ACK_TIMEOUT: Duration = Duration::from_secs(15);
@@ -39,6 +42,7 @@ const INCOMPLETE_AFTER_CLONE: &str = "this server's data may be incomplete after
 /// The options of `rejoin`, which `docs/reference/cli.md` describes.
 pub(crate) struct Options {
     pub clone: bool,
+    pub allow_data_loss: bool,
     pub data_complete: bool,
     pub from: Option<String>,
 }
@@ -53,15 +57,32 @@ pub(crate) async fn rejoin(config: &Config, args: &Options, reporter: &dyn Repor
     let clone_unfinished =
         !matches!(store::clone_state(&config.state_dir).try_read(), Ok(None) | Err(StoreError::Io { .. }));
     let epoch = check_allowed(&node, &snapshot, args, clone_unfinished).map_err(refused)?;
+    if args.clone {
+        let cleared = check_clone(config, &node, &snapshot, args).await.map_err(refused)?;
+        cleared.accepted_losses().inspect(|losses| reporter.note(losses));
+    }
+
     let request = RejoinRequest {
         operation: clock::new_instance().map_err(host_error)?,
         clone: args.clone,
+        allow_data_loss: args.allow_data_loss,
         data_complete: args.data_complete,
         from: args.from.clone(),
         epoch: Some(epoch),
     };
     store::rejoin_request(&config.state_dir).write(&request).map_err(|error| (Exit::No, format!("{error}\n")))?;
-    wait_for_rejoin(config, &mut tree, &request, reporter).await
+    let result = wait_for_rejoin(config, &mut tree, &request, reporter).await?;
+
+    // The next command may be `verify`, which compares only recorded servers.
+    tree.until(ACK_TIMEOUT, |snapshot| !args.clone || is_recorded(snapshot, &config.name)).await;
+    Ok(result)
+}
+
+/// Returns whether `topology` has the `server_uuid` that the member's agent reports.
+fn is_recorded(snapshot: &ClusterSnapshot, name: &str) -> bool {
+    let member = snapshot.topology.record().and_then(|topology| topology.members.get(name));
+    let server = snapshot.agents.get(name).and_then(|agent| agent.record.server.as_ref());
+    member.zip(server).is_some_and(|(member, server)| member.server_uuid == server.server_uuid)
 }
 
 /// Returns the epoch for the request, or why it is refused. With `clone_unfinished`, the data cannot be trusted.
@@ -99,12 +120,12 @@ fn check_allowed(
     let view = session::view(node, snapshot);
     let ctx = Context { view: &view, now: clock::now() };
     let pending = PendingClone { operation: "asked", from: args.from.as_deref(), manual: true };
-    let blocker = if args.clone { clone_blocker } else { rejoin_blocker };
+    let blocker = if args.clone { cluster_blocker } else { rejoin_blocker };
     if let Some(why) = blocker(&ctx, &pending) {
         return Err(why);
     }
     match args.clone {
-        true => donor(&ctx, pending.from, None).map(|_| topology.epoch),
+        true => Ok(topology.epoch),
         false if clone_unfinished && server.executed.is_empty() => Err(EMPTY_AFTER_CLONE.to_owned()),
         false if clone_unfinished && !args.data_complete => Err(INCOMPLETE_AFTER_CLONE.to_owned()),
         // Errant GTIDs found before the clone refer to data that is gone.
@@ -118,6 +139,26 @@ fn check_allowed(
             server.errant
         )),
     }
+}
+
+/// Asks the gate now, so that a refusal does not cost the server its place in the sync set.
+async fn check_clone(
+    config: &Config,
+    node: &NodeConfig,
+    snapshot: &ClusterSnapshot,
+    args: &Options,
+) -> Result<Cleared, String> {
+    let view = session::view(node, snapshot);
+    let ctx = Context { view: &view, now: clock::now() };
+    let donor = donor(&ctx, args.from.as_deref(), None)?;
+
+    let dropped = findings::agent(snapshot, &node.name)?.rejoin.as_ref().is_some_and(|rejoin| rejoin.dropped);
+    let mut plan = clone_plan(&ctx, &donor, dropped);
+    plan.allow_data_loss |= args.allow_data_loss;
+
+    let recipient = own_target(config);
+    let donor = recipient.at(&donor.address).map_err(|error| error.to_string())?;
+    clone_checks::check(&plan, &recipient, &donor, &config.heartbeat.schema).await.map_err(|error| error.to_string())
 }
 
 /// Shows progress until the rejoin ends.

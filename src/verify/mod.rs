@@ -2,6 +2,7 @@
 //! (`docs/guides/verify.md`). It runs in its own process, and writes only its conclusions to `topology`.
 
 mod objects;
+mod repairs;
 pub(crate) mod report;
 mod roles;
 mod rows;
@@ -21,9 +22,9 @@ use crate::os::runtime::exit::{Exit, ExitMessage, refused, usage};
 use mysql_ha_core::model::finding::Finding;
 use mysql_ha_core::model::records::{IneligibleKind, Topology};
 use mysql_ha_core::model::time::Wall;
-use mysql_ha_core::verification::{self, Compared};
+use mysql_ha_core::verification::{self, Compared, Deviation};
 use objects::Scope;
-use report::{Gap, Report, Subject};
+use report::{Difference, Gap, Report, Subject, path_of};
 use roles::{Roles, Source};
 use servers::{Comparison, Server};
 
@@ -32,6 +33,8 @@ pub(crate) struct Options {
     pub members: Vec<String>,
     /// Each is `schema` or `schema.table`.
     pub paths: Vec<String>,
+    pub accept: Vec<String>,
+    pub reset_accepted: bool,
     pub timeout: Duration,
 }
 
@@ -40,12 +43,16 @@ pub(crate) async fn verify(config: &Config, options: Options, reporter: &dyn Rep
     let (started, (mut roles, source)) = (clock::wall(), Roles::read(config).await?);
     let members = members(&roles.topology, &options.members)?;
     let mut report = Report { source: source.name.clone(), members, ..Report::default() };
-    let servers = connect(config, &roles, &source, &mut report).await?;
+    let mut servers = connect(config, &roles, &source, &mut report).await?;
+    for id in servers[servers::SOURCE].reader.unlogged_sessions().await.unwrap_or_default() {
+        let problem = format!("session {id} on {} has sql_log_bin off, so this result may not last", source.name);
+        reporter.note(&format!("{problem}; hint: repeat 'verify' when it has ended"));
+    }
     let mut own_users: BTreeSet<String> = roles.topology.durability.accounts.values().flatten().cloned().collect();
     own_users.extend(roles.tree.now().agents.values().map(|agent| agent.record.replication_user.clone()));
     own_users.extend([config.mysql.user.clone(), "mysql_ha_agent".to_owned()]);
     let reached: Vec<String> = servers[1..].iter().map(|server| server.name.clone()).collect();
-    let scope = Scope { paths: options.paths, heartbeat: config.heartbeat.schema.clone(), own_users };
+    let scope = Scope { paths: options.paths.clone(), heartbeat: config.heartbeat.schema.clone(), own_users };
     let (timeout, secret) = (options.timeout, RandomState::new());
     let mut comparison = Comparison { servers, roles: &mut roles, report: &mut report, reporter, timeout, secret };
     let unknown = objects::compare(&mut comparison, &scope).await.unwrap_or_else(|why| {
@@ -57,22 +64,49 @@ pub(crate) async fn verify(config: &Config, options: Options, reporter: &dyn Rep
     reporter.progress("");
     // A member may have or have had what the source lacks, and nothing is known about what was not read.
     let is_unexplained = |path: &&String| {
-        let is_recorded = roles.topology.verification.values().any(|record| record.variants.contains_key(*path));
+        let mut recorded = roles.topology.verification.values().flat_map(|record| record.variants.keys());
+        let is_recorded = recorded.any(|name| path_of(name) == *path);
         !is_recorded && !report.subjects().any(|(_, subject)| subject.contains(path))
     };
     if let Some(path) = unknown.iter().find(is_unexplained) {
         let hint = "check the name; filtered schemas and system schemas are not compared";
         return Err(usage(format!("{} has no schema or table {path} to compare; hint: {hint}", source.name)));
     }
+    let skipped = accept(&mut report, &roles.topology, &options, reporter);
     report.conclude();
     if let Some(link) = roles.topology.link.as_ref().filter(|link| !link.standby && link.remote.is_cluster()) {
         report.excluded.insert(format!("the standby, {}; hint: run 'mysql-ha-agent verify' there", link.remote));
     }
-    report.findings = match record(&roles, &scope, &report, &reached, &started).await {
+    report.findings = match record(&roles, &scope, &report, &skipped, &reached, &started).await {
         Ok(now) => now.members.keys().filter_map(|name| Some(verification::finding(&now, name)?.on(name))).collect(),
         Err((_, why)) => vec![Finding::new(format!("the result was not recorded: {}", why.trim_end()), "")],
     };
     Ok(report)
+}
+
+/// Sets aside what the operator accepts, now or in an earlier run. Returns the tables that could not be compared, and
+/// that are accepted for this run.
+fn accept(report: &mut Report, topology: &Topology, options: &Options, reporter: &dyn Reporter) -> Vec<Gap> {
+    let names: Vec<String> = options.accept.iter().map(|name| name.replace('\'', "")).collect();
+    let is_named = |name: &str| names.contains(&name.replace('\'', ""));
+    let is_accepted = |difference: &mut Difference| {
+        let Some(name) = &difference.accept_as else { return false };
+        let was_accepted = verification::is_accepted(topology, &difference.member, &difference.record_name);
+        is_named(name) || (was_accepted && !options.reset_accepted)
+    };
+    report.accepted = report.differences.extract_if(.., is_accepted).collect();
+
+    let skipped: Vec<Gap> = report.not_compared.extract_if(.., |gap| is_named(&gap.subject.path)).collect();
+    for Gap { member, subject, .. } in &skipped {
+        report.excluded.insert(format!("{} on {member}, which could not be compared, by --accept", subject.object));
+    }
+
+    let accepted = report.accepted.iter().filter_map(|difference| difference.accept_as.as_ref());
+    let used: Vec<&String> = accepted.chain(skipped.iter().map(|gap| &gap.subject.path)).collect();
+    for name in names.iter().filter(|name| !used.contains(name)) {
+        reporter.note(&format!("--accept {name} matches nothing; hint: check the name; differing rows need a repair"));
+    }
+    skipped
 }
 
 /// Returns the members to compare: those that are `named`, or else all.
@@ -159,20 +193,31 @@ async fn record(
     roles: &Roles,
     scope: &Scope,
     report: &Report,
+    skipped: &[Gap],
     members: &[String],
     started: &Wall,
 ) -> Result<Topology, ExitMessage> {
     let compared = |name: &str, is_current: bool| {
-        let gaps: Vec<&Subject> =
-            report.not_compared.iter().filter(|it| it.member == name).map(|it| &it.subject).collect();
-        let mut sums = BTreeMap::<String, u64>::new();
-        for difference in report.differences.iter().filter(|it| it.member == name) {
-            *sums.entry(difference.subject.path.clone()).or_default() ^= difference.fingerprint;
+        let mut differences = BTreeMap::<String, Deviation>::new();
+        for difference in report.differences.iter().chain(&report.accepted).filter(|it| it.member == name) {
+            let new = Deviation { kind: difference.kind, id: difference.fingerprint };
+            differences.entry(difference.record_name.clone()).and_modify(|sum| *sum = sum.and(new)).or_insert(new);
         }
+
+        let names = |list: &[Difference]| -> BTreeSet<String> {
+            list.iter().filter(|it| it.member == name).map(|it| it.record_name.clone()).collect()
+        };
+        let has_gaps = report.not_compared.iter().any(|gap| gap.member == name);
+        let unread: Vec<&Gap> = report.not_compared.iter().chain(skipped).filter(|gap| gap.member == name).collect();
+        let covers = move |object: &str| {
+            let path = path_of(object);
+            scope.contains(path) && !unread.iter().any(|gap| gap.subject.contains(path))
+        };
         Compared {
-            differences: sums.into_iter().map(|(path, sum)| (path, format!("{sum:016x}"))).collect(),
-            is_complete: is_current && scope.paths.is_empty() && gaps.is_empty(),
-            covers: Box::new(move |path| scope.contains(path) && !gaps.iter().any(|gap| gap.contains(path))),
+            differences,
+            accepted: &names(&report.accepted) - &names(&report.differences),
+            is_complete: is_current && scope.paths.is_empty() && !has_gaps,
+            covers: Box::new(covers),
         }
     };
     let change = |now: &Topology| {

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use super::report::{ACCOUNTS, Subject};
+use super::repairs::{self, Presence};
+use super::report::{ACCOUNTS, Subject, part_name};
 use super::rows;
-use super::servers::{Comparison, Failure, Outcome, SOURCE};
+use super::servers::{Comparison, Failure, Mismatch, Outcome, SOURCE};
 use crate::mysql::checksum::catalog::{self, Object, SYSTEM_SCHEMAS, SYSTEM_USERS};
-use crate::mysql::checksum::reader::{Key, Query};
+use crate::mysql::checksum::reader::{Key, Query, Reader};
 use mysql_ha_core::eligibility::filters::excluding;
+use mysql_ha_core::verification::Kind;
 
 /// How often the tables are listed again.
 const MAX_LISTINGS: usize = 100;
@@ -121,7 +123,7 @@ async fn compare_new_tables(
         }
         let members = comparison.members(|member| {
             let server = &comparison.servers[member];
-            let is_reported = comparison.report.subjects().any(|(on, it)| *on == server.name && it.contains(&path));
+            let is_reported = comparison.report.has_rows_in_question(&server.name, &path);
             !is_reported && excluding(&server.filters, &schema, Some(&name)).is_none()
         });
         match rows::compare(comparison, (&schema, &name), members, "new tables").await? {
@@ -157,7 +159,7 @@ async fn definitions(
     mut members: Vec<usize>,
 ) -> Result<Vec<(Object, Vec<usize>)>, String> {
     let filters: Vec<Vec<String>> = comparison.servers.iter().map(|server| server.filters.clone()).collect();
-    let is_wanted = |member: usize, key: &Key| {
+    let is_wanted = |member: usize, key: &Key, _| {
         let object = Object::of(key);
         level.is_in(scope, &object) && level.filter(&filters[member], &object).is_none()
     };
@@ -171,18 +173,10 @@ async fn definitions(
             unusable.insert((member, key));
         }
         for mismatch in mismatches {
-            let object = Object::of(&mismatch.key);
-            let what = match (mismatch.on_source, mismatch.on_member, object.kind.as_str()) {
-                (_, None, _) => "it is missing".to_owned(),
-                (None, ..) => format!("{} does not have it", comparison.servers[SOURCE].name),
-                (.., "table") => "the definition differs, so the rows were not compared".to_owned(),
-                (.., "account") => "the password, the options or the privileges differ".to_owned(),
-                _ => "the definition differs".to_owned(),
-            };
-            if mismatch.on_member.is_none() || object.kind == "table" {
+            if mismatch.on_member.is_none() {
                 unusable.insert((member, mismatch.key.clone()));
             }
-            comparison.add_difference(member, level.subject(&object), what, &[mismatch]);
+            add_mismatch(comparison, &level, member, mismatch).await;
         }
     }
     let mut objects = Vec::new();
@@ -203,4 +197,65 @@ async fn definitions(
         objects.push((object, comparable));
     }
     Ok(objects)
+}
+
+/// Reports an object that only one side has, or whose definition differs.
+async fn add_mismatch(comparison: &mut Comparison<'_>, level: &Level<'_>, member: usize, mismatch: Mismatch) {
+    let object = Object::of(&mismatch.key);
+    let presence = match (mismatch.on_source, mismatch.on_member) {
+        (_, None) => Presence::OnlySource,
+        (None, _) => Presence::OnlyMember,
+        _ => Presence::Both,
+    };
+    let is_account = matches!(level, Level::Accounts);
+    let is_password = is_account && object.subject == catalog::PASSWORD;
+    // The account's other part reports that.
+    if is_password && presence != Presence::Both {
+        return;
+    }
+
+    let schema = if let Level::In(schema) = level { Some(*schema) } else { None };
+    let kind = kind_of(&mut comparison.servers[member].reader, &object, schema, presence).await;
+    let source = &comparison.servers[SOURCE].name;
+    let what = match presence {
+        Presence::OnlySource => "it is missing".to_owned(),
+        Presence::OnlyMember => format!("{source} does not have it"),
+        Presence::Both if is_password => "the password differs, or only its salt".to_owned(),
+        Presence::Both if is_account => "the options or the privileges differ".to_owned(),
+        Presence::Both => "the definition differs".to_owned(),
+    };
+    let hint = repairs::hint(&object, schema, presence, source, &comparison.servers[member].name);
+
+    let subject = level.subject(&object);
+    let name = match schema {
+        Some(schema) => format!("{schema}.{}", object.name),
+        None if is_account => object.name.replace('\'', ""),
+        None => object.name.clone(),
+    };
+    let record_name = match object.kind.as_str() {
+        _ if kind != Kind::Definition => subject.path.clone(),
+        "account" => part_name(&name, "account"),
+        "trigger" => part_name(&subject.path, &format!("trigger {}", object.name)),
+        _ => part_name(&subject.path, "definition"),
+    };
+
+    let read: &[Mismatch] = if kind == Kind::Definition { &[mismatch] } else { &[] };
+    let difference = comparison.add_difference(member, subject, kind, what, read);
+    difference.hint = (kind == Kind::Definition).then_some(hint);
+    difference.accept_as = Some(name);
+    difference.record_name = record_name;
+}
+
+/// Returns whether rows are affected. `reader` is the member's.
+async fn kind_of(reader: &mut Reader, object: &Object, schema: Option<&str>, presence: Presence) -> Kind {
+    let (schema, table) = match (object.kind.as_str(), schema) {
+        ("table", Some(schema)) => (schema, Some(object.name.as_str())),
+        ("schema", _) => (object.name.as_str(), None),
+        _ => return Kind::Definition,
+    };
+    match presence {
+        Presence::OnlySource => Kind::MissingRows,
+        Presence::OnlyMember if reader.has_rows(schema, table).await.unwrap_or(true) => Kind::ExtraRows,
+        Presence::OnlyMember | Presence::Both => Kind::Definition,
+    }
 }

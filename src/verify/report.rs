@@ -6,8 +6,9 @@ use serde::Serialize;
 
 use crate::os::runtime::exit::Exit;
 use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::verification::Kind;
 
-/// Stands for all accounts in `topology`.
+/// The path of every account.
 pub(super) const ACCOUNTS: &str = "(accounts)";
 
 /// How many differences the text lists.
@@ -18,7 +19,7 @@ const MAX_LISTED: usize = 50;
 pub(crate) struct Subject {
     /// Such as `table app.orders`.
     pub object: String,
-    /// Its name in `topology`, which is also the prefix of what it contains. Empty for everything.
+    /// `schema` or `schema.table`, which is also the prefix of what it contains. Empty for everything.
     #[serde(skip)]
     pub path: String,
 }
@@ -38,17 +39,66 @@ pub(crate) struct Difference {
     pub member: String,
     #[serde(flatten)]
     pub subject: Subject,
+    pub kind: Kind,
     /// How the member differs from the source.
     pub what: String,
+    /// The smallest repair, unless that is the one in the member's finding.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hint: Option<String>,
+    /// Its name for `--accept`. `None` for rows, because accepting them would hide every later loss in that table.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub accept_as: Option<String>,
     /// An SQL condition for the range of keys that has the differing rows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub range: Option<String>,
     /// A condition for each of some differing rows.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<String>,
+    /// Its name in `topology`. Anything but rows has a name of its own, so that it never hides them ([`part_name`]).
+    #[serde(skip)]
+    pub record_name: String,
     /// Equal for members that differ in the same way. It is keyed with a secret of this run.
     #[serde(skip)]
     pub fingerprint: u64,
+}
+
+impl Difference {
+    fn lines(&self) -> Vec<String> {
+        let mut lines = vec![format!("DIFFERENT on {}: {}: {}", self.member, self.subject.object, self.what)];
+        lines.extend(self.range.iter().filter(|range| *range != "TRUE").map(|range| format!("  where {range}")));
+        if !self.keys.is_empty() {
+            lines.push(format!("  for example {}", self.keys.join("; ")));
+        }
+        lines.extend(self.hint.iter().map(|hint| format!("  hint: {hint}")));
+        if let Some(name) = &self.accept_as {
+            let condition = if self.kind == Kind::Definition {
+                "if that is intended"
+            } else {
+                "only if you can afford to lose that data"
+            };
+            lines.push(format!("  hint: {condition}, run: mysql-ha-agent verify --accept {}", shell_word(name)));
+        }
+        lines
+    }
+}
+
+/// Returns a [`Difference::record_name`]. `part` is `account`, `definition`, `trigger NAME` or `column NAME`.
+pub(super) fn part_name(object: &str, part: &str) -> String {
+    format!("{object} ({part})")
+}
+
+/// Returns the [`Subject::path`] for a [`Difference::record_name`].
+pub(super) fn path_of(name: &str) -> &str {
+    if name.ends_with(" (account)") {
+        return ACCOUNTS;
+    }
+    let parts = [" (definition)", " (trigger ", " (column "].into_iter().find_map(|start| name.rsplit_once(start));
+    parts.map_or(name, |(path, _)| path)
+}
+
+fn shell_word(text: &str) -> String {
+    let is_plain = text.chars().all(|it| it.is_ascii_alphanumeric() || "_-.@%".contains(it));
+    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 /// Something that could not be compared.
@@ -80,6 +130,8 @@ pub(crate) struct Report {
     /// About as many rows, not counting tables without a key.
     pub rows: u64,
     pub differences: Vec<Difference>,
+    /// The differences that an operator has accepted. They do not count for `result`.
+    pub accepted: Vec<Difference>,
     pub not_compared: Vec<Gap>,
     /// What is meant to differ.
     pub excluded: BTreeSet<String>,
@@ -90,11 +142,20 @@ pub(crate) struct Report {
 impl Report {
     /// Returns what differs or could not be compared, each with the member.
     pub(super) fn subjects(&self) -> impl Iterator<Item = (&String, &Subject)> {
-        let differing = self.differences.iter().map(|it| (&it.member, &it.subject));
+        let differing = self.differences.iter().chain(&self.accepted).map(|it| (&it.member, &it.subject));
         differing.chain(self.not_compared.iter().map(|it| (&it.member, &it.subject)))
     }
 
+    /// Returns whether a member's rows at `path` differ, or could not be compared.
+    pub(super) fn has_rows_in_question(&self, member: &str, path: &str) -> bool {
+        let mut rows = self.differences.iter().filter(|it| it.kind != Kind::Definition);
+        rows.any(|it| it.member == member && it.subject.contains(path))
+            || self.not_compared.iter().any(|it| it.member == member && it.subject.contains(path))
+    }
+
     pub(super) fn conclude(&mut self) {
+        // The text lists only the first ones.
+        self.differences.sort_by_key(|difference| difference.kind == Kind::Definition);
         self.result = match (self.differences.is_empty(), self.not_compared.is_empty()) {
             (false, _) => Verdict::Different,
             (true, false) => Verdict::Incomplete,
@@ -115,11 +176,10 @@ impl Report {
         for Gap { member, subject, why } in &self.not_compared {
             lines.push(format!("NOT COMPARED on {member}: {}: {why}", subject.object));
         }
-        for Difference { member, subject, what, range, keys, .. } in self.differences.iter().take(MAX_LISTED) {
-            lines.push(format!("DIFFERENT on {member}: {}: {what}", subject.object));
-            lines.extend(range.iter().filter(|range| *range != "TRUE").map(|range| format!("  where {range}")));
-            lines.extend((!keys.is_empty()).then(|| format!("  for example {}", keys.join("; "))));
+        for Difference { member, subject, what, .. } in &self.accepted {
+            lines.push(format!("accepted on {member}: {}: {what}", subject.object));
         }
+        lines.extend(self.differences.iter().take(MAX_LISTED).flat_map(Difference::lines));
         if self.differences.len() > MAX_LISTED {
             lines.push(format!("{} more differences; --json lists them", self.differences.len() - MAX_LISTED));
         }

@@ -1,15 +1,17 @@
 //! Compares the rows of one table, range by range, and narrows down each range that differs.
 
+use std::collections::BTreeMap;
 use std::hash::BuildHasher;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::report::Subject;
-use super::servers::{Comparison, Failure, Outcome, SOURCE};
+use super::report::{Subject, part_name};
+use super::servers::{Comparison, Failure, Outcome, SOURCE, row_kind};
 use crate::mysql::checksum::reader::{Key, Reader};
 use crate::mysql::checksum::table::{Index, Range, Table};
 use crate::mysql::connection::error::code;
+use mysql_ha_core::verification::Kind;
 
 /// How long the source should need for one range.
 const RANGE_TIME: Duration = Duration::from_millis(100);
@@ -20,7 +22,7 @@ const RANGE_ROWS: (u64, u64) = (1000, 1_000_000);
 /// A range of at most this many rows is compared row by row.
 const FEW_ROWS: u64 = 500;
 
-/// After this many differing ranges, the rest of a table is skipped on that member.
+/// After this many differing ranges, only another kind of difference is still looked for on that member.
 const MAX_RANGES: usize = 20;
 
 /// How many keys of a differing range are shown.
@@ -62,8 +64,10 @@ struct Scan<'a> {
     next_end: Option<(Key, u64)>,
     /// The duration of a statement that does next to nothing.
     latency: Duration,
-    /// A member for each range that differs on it.
-    differing: Vec<usize>,
+    /// The only member of this scan, if its definition of the table is not the source's.
+    redefined: Option<usize>,
+    /// By member, how many ranges differ and how.
+    differing: BTreeMap<usize, (usize, Kind)>,
 }
 
 /// Compares a table on `members`. Returns whether it still exists. An error ends the whole comparison.
@@ -74,25 +78,101 @@ pub(super) async fn compare(
     progress: &str,
 ) -> Result<bool, String> {
     let subject = &Subject::new(format!("table {schema}.{name}"), format!("{schema}.{name}"));
-    let (tasks, range_rows, latency, differing) = (Vec::new(), RANGE_ROWS.0, Duration::ZERO, Vec::new());
-    let mut scan =
-        Scan { schema, name, subject, table: None, index: None, tasks, range_rows, next_end: None, latency, differing };
     comparison.report.tables += u64::from(!members.is_empty());
-    loop {
-        comparison.reporter.progress(&format!("{progress}: {schema}.{name}, {} rows so far", comparison.report.rows));
-        let step = async |comparison: &mut Comparison<'_>, members: &[usize]| scan.step(comparison, members).await;
-        if comparison.attempt(subject, &mut members, step).await? != Some(true) {
-            return Ok(scan.table.is_some() || members.is_empty());
-        }
-        let is_enough = |member: &mut usize| scan.differing.iter().filter(|it| *it == member).count() >= MAX_RANGES;
-        for member in members.extract_if(.., is_enough) {
-            let what = format!("more rows may differ; the comparison stopped after {MAX_RANGES} ranges");
-            comparison.add_difference(member, subject.clone(), what, &[]);
-        }
+
+    let step = async |it: &mut Comparison<'_>, members: &[usize]| readable(it, subject, (schema, name), members).await;
+    let members = comparison.attempt(subject, &mut members, step).await?.unwrap_or_default();
+    let (redefined, others): (Vec<usize>, Vec<usize>) = members.into_iter().partition(|member| {
+        let member = &comparison.servers[*member].name;
+        let mut definitions = comparison.report.differences.iter().filter(|it| it.kind == Kind::Definition);
+        definitions.any(|it| it.member == *member && it.subject == *subject)
+    });
+
+    let mut exists = Scan::new(schema, name, subject, None).run(comparison, others, progress).await?;
+    for member in redefined {
+        exists &= Scan::new(schema, name, subject, Some(member)).run(comparison, vec![member], progress).await?;
     }
+    Ok(exists)
 }
 
-impl Scan<'_> {
+/// Returns the `members` on which the table can be compared by reading it. A MEMORY table that a server has not opened
+/// since its start must stay so. It is empty, so it differs if the other side has rows.
+async fn readable(
+    comparison: &mut Comparison<'_>,
+    subject: &Subject,
+    (schema, name): (&str, &str),
+    members: &[usize],
+) -> Result<Vec<usize>, Failure> {
+    let is_unopened = async |_, reader: &mut Reader| reader.is_unopened(schema, name).await;
+    let (on_source, on_members) = comparison.round(members, is_unopened).await?;
+    if !on_source && !on_members.contains(&true) {
+        return Ok(members.to_vec());
+    }
+
+    // Rows that arrive meanwhile open the table on the other side, which the last round shows.
+    let (source_has_rows, have_rows) =
+        comparison.round(members, async |_, it| it.has_rows(schema, Some(name)).await).await?;
+    let (on_source, on_members) = comparison.round(members, is_unopened).await?;
+
+    let mut readable = Vec::new();
+    for (position, member) in members.iter().copied().enumerate() {
+        let (kind, empty_on) = match (on_source, on_members[position]) {
+            (false, false) => {
+                readable.push(member);
+                continue;
+            }
+            (false, true) if source_has_rows => (Kind::MissingRows, member),
+            (true, false) if have_rows[position] => (Kind::ExtraRows, SOURCE),
+            _ => continue,
+        };
+        let what = format!("a restart has emptied this MEMORY table on {}", comparison.servers[empty_on].name);
+        comparison.add_difference(member, subject.clone(), kind, what, &[]);
+    }
+    Ok(readable)
+}
+
+impl<'a> Scan<'a> {
+    fn new(schema: &'a str, name: &'a str, subject: &'a Subject, redefined: Option<usize>) -> Self {
+        Self {
+            schema,
+            name,
+            subject,
+            table: None,
+            index: None,
+            tasks: Vec::new(),
+            range_rows: RANGE_ROWS.0,
+            next_end: None,
+            latency: Duration::ZERO,
+            redefined,
+            differing: BTreeMap::new(),
+        }
+    }
+
+    /// Returns whether the table still exists.
+    async fn run(
+        mut self,
+        comparison: &mut Comparison<'_>,
+        mut members: Vec<usize>,
+        progress: &str,
+    ) -> Result<bool, String> {
+        let subject = self.subject;
+        loop {
+            let rows = comparison.report.rows;
+            comparison.reporter.progress(&format!("{progress}: {}, {rows} rows so far", subject.path));
+            let step = async |comparison: &mut Comparison<'_>, members: &[usize]| self.step(comparison, members).await;
+            if comparison.attempt(subject, &mut members, step).await? != Some(true) {
+                return Ok(self.table.is_some() || members.is_empty());
+            }
+            members.retain(|member| self.is_wanted(*member, Kind::ChangedRows));
+        }
+    }
+
+    /// Returns whether one more difference of this kind is worth finding. However many rows a member lacks, a clone must
+    /// know whether it also has one of its own.
+    fn is_wanted(&self, member: usize, kind: Kind) -> bool {
+        self.differing.get(&member).is_none_or(|(ranges, known)| *ranges < MAX_RANGES || known.and(kind) != *known)
+    }
+
     /// Runs the next task, which stays in place if it fails. Returns whether there is another.
     async fn step(&mut self, comparison: &mut Comparison<'_>, members: &[usize]) -> Result<bool, Failure> {
         let is_advancing = self.tasks.last().is_none_or(|task| matches!(task.step, Step::Advance));
@@ -133,7 +213,31 @@ impl Scan<'_> {
         let (token, started) = (format!("{:016x}", comparison.secret.hash_one("token")), Instant::now());
         let table = Table::read(&mut comparison.servers[SOURCE].reader, self.schema, self.name, &token).await;
         self.latency = started.elapsed() / 2;
-        table.map_err(|error| Failure::Mysql(SOURCE, error))
+        let Some(mut table) = table.map_err(|error| Failure::Mysql(SOURCE, error))? else { return Ok(None) };
+        let Some(member) = self.redefined else { return Ok(Some(table)) };
+
+        let own = Table::read(&mut comparison.servers[member].reader, self.schema, self.name, &token).await;
+        let Some(own) = own.map_err(|error| Failure::Mysql(member, error))? else { return Ok(None) };
+        if self.index.is_none() {
+            self.report_columns(comparison, member, &table, &own);
+        }
+        table.restrict_to(&own);
+        Ok(Some(table))
+    }
+
+    /// Reports the columns that only one side has. Their values are data too.
+    fn report_columns(&self, comparison: &mut Comparison<'_>, member: usize, source: &Table, own: &Table) {
+        for (kind, which, columns) in [
+            (Kind::MissingRows, "missing", source.columns_beyond(own)),
+            (Kind::ExtraRows, "extra", own.columns_beyond(source)),
+        ] {
+            for column in columns {
+                let what = format!("{which} column {column}");
+                let difference = comparison.add_difference(member, self.subject.clone(), kind, what, &[]);
+                difference.accept_as = Some(format!("{}.{}", self.subject.path, column.trim_matches('`')));
+                difference.record_name = part_name(&self.subject.path, &format!("column {column}"));
+            }
+        }
     }
 
     /// Divides a task's range after `rows` rows of `server`. Returns the tasks for its parts, the first one last.
@@ -210,7 +314,12 @@ impl Scan<'_> {
         }
         let counts =
             members.iter().zip(others).filter(|(_, (own, _))| own.digest.is_none() || own.digest != source.digest);
-        let counts: Vec<(u64, usize)> = counts.map(|(member, (own, _))| (own.count, *member)).collect();
+        let mut counts: Vec<(u64, usize)> = counts.map(|(member, (own, _))| (own.count, *member)).collect();
+        counts.retain(|(count, member)| match (source.count, count) {
+            (_, 0) => self.is_wanted(*member, Kind::MissingRows),
+            (0, _) => self.is_wanted(*member, Kind::ExtraRows),
+            _ => true,
+        });
         let step = match counts.iter().max().map(|most| *most.max(&(source.count, SOURCE))) {
             None => return Ok(None),
             Some((..=FEW_ROWS, _)) => Step::List,
@@ -227,7 +336,8 @@ impl Scan<'_> {
         range: &Range,
         members: &[usize],
     ) -> Result<(), Failure> {
-        let (_, outcomes) = comparison.converge(members, &table.rows(range), |_, _| true).await?;
+        let is_wanted = |member, _: &Key, kind| self.is_wanted(member, kind);
+        let (_, outcomes) = comparison.converge(members, &table.rows(range), is_wanted).await?;
         for (member, Outcome { mismatches, undecided }) in outcomes {
             if let Some(key) = undecided.first() {
                 let rows =
@@ -235,22 +345,28 @@ impl Scan<'_> {
                 let why = format!("{rows} kept changing, and never matched; hint: try again, or raise --timeout");
                 comparison.add_gap(member, self.subject.clone(), why);
             }
-            if mismatches.is_empty() {
-                continue;
-            }
-            self.differing.push(member);
+            let kinds = mismatches.iter().map(|row| row_kind(row.on_source, row.on_member));
+            let Some(kind) = kinds.reduce(Kind::and) else { continue };
             if table.index.is_none() {
                 let what = "rows differ; without a usable key, they cannot be named".to_owned();
-                comparison.add_difference(member, self.subject.clone(), what, &mismatches);
+                comparison.add_difference(member, self.subject.clone(), kind, what, &mismatches);
                 continue;
             }
             let missing = mismatches.iter().filter(|row| row.on_member.is_none()).count();
             let extra = mismatches.iter().filter(|row| row.on_source.is_none()).count();
             let what =
                 format!("rows: {missing} missing, {extra} extra, {} changed", mismatches.len() - missing - extra);
-            let difference = comparison.add_difference(member, self.subject.clone(), what, &mismatches);
+            let difference = comparison.add_difference(member, self.subject.clone(), kind, what, &mismatches);
             difference.range = Some(table.condition(range));
             difference.keys = mismatches.iter().take(EXAMPLES).map(|row| table.describe(&row.key)).collect();
+
+            let (ranges, known) = self.differing.entry(member).or_insert((0, kind));
+            *ranges += 1;
+            *known = known.and(kind);
+            if *ranges >= MAX_RANGES {
+                let what = format!("more rows may differ; the list ends after {MAX_RANGES} ranges");
+                comparison.add_difference(member, self.subject.clone(), *known, what, &[]);
+            }
         }
         Ok(())
     }

@@ -18,6 +18,7 @@ use crate::mysql::connection::error::{MysqlError, code};
 use crate::operations::Reporter;
 use mysql_ha_core::message::split_hints;
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::verification::Kind;
 
 /// The source's index in [`Comparison::servers`].
 pub(super) const SOURCE: usize = 0;
@@ -52,6 +53,15 @@ pub(super) struct Mismatch {
     pub key: Key,
     pub on_source: Option<u64>,
     pub on_member: Option<u64>,
+}
+
+/// Returns how a member differs in a row with these digests.
+pub(super) fn row_kind(on_source: Option<u64>, on_member: Option<u64>) -> Kind {
+    match (on_source, on_member) {
+        (_, None) => Kind::MissingRows,
+        (None, _) => Kind::ExtraRows,
+        _ => Kind::ChangedRows,
+    }
 }
 
 /// The result of a query on one member.
@@ -130,7 +140,7 @@ impl Comparison<'_> {
         &mut self,
         members: &[usize],
         query: &Query,
-        is_wanted: impl Fn(usize, &Key) -> bool,
+        is_wanted: impl Fn(usize, &Key, Kind) -> bool,
     ) -> Result<(Vec<Key>, BTreeMap<usize, Outcome>), Failure> {
         let (deadline, read) =
             (Instant::now() + self.timeout, async |_, reader: &mut Reader| reader.digests(query).await);
@@ -140,7 +150,8 @@ impl Comparison<'_> {
         for (member, own) in members.iter().zip(&digests) {
             for key in first.keys().chain(own.keys()).filter(|key| first.get(*key) != own.get(*key)) {
                 let mut suspect = Suspect::default();
-                if is_wanted(*member, key) && suspect.observe(values(&first, own, key)) {
+                let [on_source, on_member] = values(&first, own, key);
+                if is_wanted(*member, key, row_kind(on_source, on_member)) && suspect.observe([on_source, on_member]) {
                     suspects.entry(*member).or_default().insert(key.clone(), suspect);
                 }
             }
@@ -228,11 +239,12 @@ impl Comparison<'_> {
         self.report.not_compared.push(Gap { member, subject, why });
     }
 
-    /// Adds a difference, and returns it for the details.
+    /// Adds a difference, and returns it for the details. `mismatches` is empty if its rows were not read.
     pub(super) fn add_difference(
         &mut self,
         member: usize,
         subject: Subject,
+        kind: Kind,
         what: String,
         mismatches: &[Mismatch],
     ) -> &mut Difference {
@@ -240,8 +252,24 @@ impl Comparison<'_> {
         if !all.iter().rev().take(100).any(|other| other.member == member && other.subject == subject) {
             self.reporter.note(&format!("{member}: {} differs", subject.object));
         }
-        let fingerprint = self.secret.hash_one(mismatches.iter().map(|it| (&it.key, it.on_member)).collect::<Vec<_>>());
-        all.push(Difference { member, subject, what, range: None, keys: Vec::new(), fingerprint });
+        // Rows that were not read may differ between the members, so none of them is a copy of another.
+        let fingerprint = match (kind, mismatches) {
+            (Kind::ExtraRows | Kind::ChangedRows, []) => self.secret.hash_one((&member, &what)),
+            (_, []) => self.secret.hash_one(&what),
+            _ => mismatches.iter().map(|it| self.secret.hash_one((&it.key, it.on_member))).fold(0, u64::wrapping_add),
+        };
+        all.push(Difference {
+            record_name: subject.path.clone(),
+            member,
+            subject,
+            kind,
+            what,
+            hint: None,
+            accept_as: None,
+            range: None,
+            keys: Vec::new(),
+            fingerprint,
+        });
         all.last_mut().expect("one was just added")
     }
 }

@@ -1,5 +1,6 @@
 //! Suites that generate their cases and run them on real clusters. See `docs/internals/testing.md#generated-cases`.
 
+mod erasure;
 mod procedures;
 mod runner;
 mod sweep;

@@ -74,7 +74,14 @@ fn names_and_formats_are_stable_and_remove_all_leaves_nothing() {
     round_trip(member(dir), "member.json", r#"{"cluster":"c","server_uuid":"u","adopted":true}"#);
     let marker = "set by 'mysql-ha-agent fence', removed by 'mysql-ha-agent unfence'\n";
     round_trip(manual_fence(dir), "fenced_by_hand", marker);
-    let request = RejoinRequest { operation: "op".into(), clone: true, data_complete: false, from: None, epoch: None };
+    let request = RejoinRequest {
+        operation: "op".into(),
+        clone: true,
+        allow_data_loss: false,
+        data_complete: false,
+        from: None,
+        epoch: None,
+    };
     round_trip(rejoin_request(dir), "rejoin.json", &serde_json::to_string(&request).unwrap());
     round_trip(clone_state(dir), "copy.json", &serde_json::to_string(&CloneRecord::unknown()).unwrap());
     let start = round_trip(started_on(dir), "started_on", r#"{"path":"/b.7","id":{"inode":1,"born":2}}"#);

@@ -87,6 +87,7 @@ fn a_detached_replica_is_promoted_only_by_force() {
         assert_eq!(bed.failed_over_from("db1").await, "db2");
         cluster.start_mysqld("db1").await;
         status_reports(cluster, "db2", &["db1: this server's GTIDs no longer match"]).await;
+        assert!(cluster.subcommand("db1", &["rejoin", "--clone"]).await.expect_code(5).stderr.contains("would lose"));
         bed.probe.stop().await.assert_one_writer();
     });
 }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use mysql_async::prelude::Queryable;
 use serde_json::{Value, json};
 use support::test_bed::{LIMIT, TestBed, at_rest, lossless};
 use support::{
@@ -273,28 +274,73 @@ fn a_logged_dump_in_the_primary_is_reported() {
     run("restore_logged", async |sandbox| load_into_the_primary(&sandbox, "OFF").await);
 }
 
-/// Such a dump leaves no trace in the GTIDs.
+fn is_unverified(status: &Value) -> bool {
+    status["problems"].to_string().contains("unverified") && status["failover"]["would_be_lost"].is_null()
+}
+
+/// MySQL refuses the GTIDs of a dump from the same cluster, so its load leaves no trace in them.
+async fn load_without_gtids(sandbox: &support::Sandbox, digests: u32) -> TestBed {
+    let mut options = options().set("*", "degrade.allow_times", 0);
+    options.mysqld.push(format!("--performance-schema-digests-size={digests}"));
+    let bed = TestBed::start(sandbox, options).await;
+    let cluster = &bed.cluster;
+    let db1 = cluster.host("db1");
+    db1.execute(&["CREATE SCHEMA shop", "CREATE TABLE shop.t (id INT PRIMARY KEY) SELECT 7 AS id"]).await;
+    let dump = shell(db1, "mysqldump --single-transaction --set-gtid-purged=ON shop t | tee t.sql");
+    let before = await_status(cluster, db1, "failover is ready", is_ready).await;
+
+    // An SQL editor stops at the error, and keeps its session.
+    let (head, _) = dump.split_once("SQL_LOG_BIN= 0").expect("the dump turns logging off");
+    let mut session = db1.hold(&format!("{head}SQL_LOG_BIN= 0")).await;
+    let status = await_status(cluster, db1, "the sign is reported", is_unverified).await;
+    for key in ["members", "detached"] {
+        assert_eq!(status["topology"][key], before["topology"][key]);
+    }
+    assert_eq!(status["failover"]["ready"], true);
+    assert!(
+        command(cluster, cluster.host("db2"), "rejoin --clone").await.expect_code(5).stderr.contains("sql_log_bin")
+    );
+    command(cluster, db1, "verify").await.expect_code(0);
+    bed.writer.wait_for_acknowledged(20).await;
+    support::test_bed::renewed(cluster, 3).await;
+    command(cluster, db1, "status").await.expect_code(0);
+
+    session.query_drop("DO 'anything'").await.expect("the session is open");
+    session.disconnect().await.expect("the session ends");
+    await_status(cluster, db1, "its last statement may have written", is_unverified).await;
+    command(cluster, db1, "verify").await.expect_code(0);
+    await_status(cluster, db1, "failover is ready", is_ready).await;
+    bed
+}
+
 #[test]
 #[ignore = "needs servers"]
-fn a_dump_that_is_still_loading_detaches_the_replicas_and_delays_their_clones() {
-    run("restore_loading", async |sandbox| {
-        let bed = TestBed::start(&sandbox, options()).await;
-        let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
-        db1.execute(&["CREATE SCHEMA shop", "CREATE TABLE shop.t (id INT PRIMARY KEY) SELECT 7 AS id"]).await;
-        let dump = shell(db1, "mysqldump --single-transaction --set-gtid-purged=COMMENTED --databases shop");
-        let (head, _) = dump.split_once("CREATE DATABASE").expect("the dump creates the schema");
-        let session = db1.hold(head).await;
-        let is_reported = |status: &Value| {
-            ["a dump is being loaded", "rejoin --clone"].iter().all(|it| status["problems"].to_string().contains(it))
-        };
-        assert_eq!(await_status(cluster, db1, "the load is reported", is_reported).await["failover"]["ready"], false);
-        command(cluster, cluster.host("db2"), "rejoin --clone").await.expect_code(5);
-        drop(session);
-        await_status(cluster, db1, "the load has ended", |status| !is_reported(status)).await;
-        for name in ["db2", "db3"] {
-            command(cluster, cluster.host(name), "rejoin --clone").await.expect_code(0);
-        }
-        await_status(cluster, db1, "failover is ready", is_ready).await;
-        assert_nothing_lost(cluster, &bed.writer.stop().await).await;
+fn a_dump_without_gtids_leaves_the_data_unverified() {
+    run("restore_forced", async |sandbox| {
+        let bed = load_without_gtids(&sandbox, 1000).await;
+        let cluster = &bed.cluster;
+        let db1 = cluster.host("db1");
+        db1.execute(&["DELETE FROM shop.t"]).await;
+        db1.stop(Kind::Agent).await;
+        shell(db1, "mysql --force shop < t.sql");
+        db1.start(Kind::Agent);
+
+        await_status(cluster, db1, "the load is reported", is_unverified).await;
+        assert!(command(cluster, db1, "verify").await.expect_code(1).stdout.contains("1 missing"));
+
+        // This time a switchover follows at once.
+        db1.execute(&["TRUNCATE TABLE shop.t"]).await;
+        command(cluster, db1, "verify").await.expect_code(0);
+        shell(db1, "mysql --force shop < t.sql");
+        command(cluster, db1, "promote db2").await.expect_code(0);
+        await_status(cluster, db1, "the load is reported", is_unverified).await;
+        assert!(command(cluster, db1, "rejoin --clone").await.expect_code(5).stderr.contains("would lose data"));
+        bed.end().await;
     });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn a_dump_is_noticed_although_the_digest_table_is_full() {
+    run("restore_no_digests", async |sandbox| drop(load_without_gtids(&sandbox, 5).await.end().await));
 }

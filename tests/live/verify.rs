@@ -127,11 +127,11 @@ fn the_hint_repairs_a_primary_that_differs_from_all_replicas() {
         clone(cluster, "db1", &[]).await;
         shows(cluster, &[], ["READ", "READ_WRITE", "READ"]).await;
 
-        // This time the primary is right.
+        // This time the primary has every row, so the replicas do not outvote it.
         unlogged(cluster, "db2", "INSERT INTO shop.customers (email) VALUES ('new')").await;
         verify(cluster, "--table shop.customers").await.expect_code(1);
-        shows(cluster, &["db2"], ["READ", "READ_WRITE", "READ"]).await;
-        clone(cluster, "db1", &["--from", "db2"]).await;
+        shows(cluster, &["db1", "db3"], ["READ", "READ_WRITE", "READ"]).await;
+        clone(cluster, "db1", &[]).await;
         shows(cluster, &["db3"], ["READ", "READ_WRITE", "NA"]).await;
         unlogged(cluster, "db3", "INSERT INTO shop.customers (email) VALUES ('new')").await;
         verify(cluster, "--table shop.customers --member db3").await.expect_code(0);
@@ -259,5 +259,101 @@ fn what_cannot_be_compared_is_named_and_is_not_equal() {
         at_rest(cluster, "db2").await;
         shows(cluster, &[], ["READ", "READ_WRITE", "READ"]).await;
         bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn a_lesser_difference_hides_no_missing_rows() {
+    run("verify_weights", async |sandbox| {
+        let bed = start(&sandbox, lossless().standalone().set("db2", "failover.priority", 200)).await;
+        let cluster = &bed.cluster;
+        for name in ["db1", "db2", "db3"] {
+            unlogged(cluster, name, "CREATE USER salted IDENTIFIED BY 'same'").await;
+        }
+        for name in ["db2", "db3"] {
+            unlogged(cluster, name, "ALTER TABLE shop.customers ADD INDEX reports (name)").await;
+        }
+        unlogged(cluster, "db2", DELETE).await;
+        let found = verify(cluster, "").await.expect_code(1).stdout;
+        for part in ["run on db1: ALTER USER 'salted'@'%' IDENTIFIED BY", "--accept shop.customers", "20 missing"] {
+            assert!(found.contains(part), "{part}");
+        }
+        shows(cluster, &["db2", "db3"], ["READ_WRITE", "NA", "READ"]).await;
+
+        // The index can be accepted, but not the rows. It stays accepted after a failover.
+        verify(cluster, "--accept shop.customers").await.expect_code(1);
+        cluster.host("db1").kill(Kind::Mysqld);
+        assert_eq!(bed.failed_over_from("db1").await, "db3");
+        cluster.restart_mysqld("db1").await;
+        cluster.comes_back("db1", "db3", LIMIT).await;
+        cluster.host("db3").execute(&["ALTER USER salted IDENTIFIED BY 'same'"]).await;
+        verify(cluster, "").await.expect_code(1);
+        shows(cluster, &["db2"], ["READ", "NA", "READ_WRITE"]).await;
+        verify(cluster, "--member db1").await.expect_code(0);
+        verify(cluster, "--member db1 --reset-accepted").await.expect_code(1);
+        shows(cluster, &["db1", "db2"], ["READ", "NA", "READ_WRITE"]).await;
+        bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs servers"]
+fn looking_at_memory_tables_causes_no_gtid() {
+    run("verify_memory", async |sandbox| {
+        let bed = start(&sandbox, lossless().standalone()).await;
+        let cluster = &bed.cluster;
+        let create = |name| format!("CREATE TABLE {name} (id INT) ENGINE=MEMORY");
+        cluster.host("db1").execute(&[&create("shop.idle"), &create("app.new"), "INSERT app.new VALUES (1)"]).await;
+        cluster.host("db1").execute(&["RENAME TABLE app.new TO app.used"]).await;
+        verify(cluster, "").await.expect_code(0);
+
+        let db2 = cluster.host("db2");
+        db2.kill(Kind::Mysqld);
+        cluster.restart_mysqld("db2").await;
+        cluster.comes_back("db2", "db1", LIMIT).await;
+        verify(cluster, "--schema shop").await.expect_code(0);
+        assert!(verify(cluster, "").await.expect_code(1).stdout.contains("db2: table app.used: a restart has emptied"));
+        let refused = cluster.subcommand("db2", &["rejoin", "--clone"]).await.expect_code(5).stderr;
+        assert!(refused.contains("app.used") && !refused.contains("shop.idle"), "{refused}");
+        cluster.subcommand("db2", &["check"]).await;
+        assert!(!db2.value::<bool>("SELECT LOCATE(@@server_uuid, @@global.gtid_executed) > 0").await);
+        bed.end().await;
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_clone_that_could_not_finish_is_refused_despite_the_override() {
+    run("clone_obstacles", async |sandbox| {
+        let options = lossless().standalone().set("*", "degrade.allow_times", 0);
+        let cluster = &Cluster::start(&sandbox, ClusterOptions { small_disks: Some(600), ..options }).await;
+        cluster.start_agents();
+        at_rest(cluster, "db1").await;
+        cluster.subcommand("db3", &["maintenance", "on", "--allow-no-failover"]).await.expect_code(0);
+        let [db1, db2, db3] = ["db1", "db2", "db3"].map(|name| cluster.host(name));
+        let is_refused = async |part: &str| {
+            let output = cluster.subcommand("db3", &["rejoin", "--clone", "--from", "db1", "--allow-data-loss"]).await;
+            let message = output.expect_code(5).stderr;
+            assert!(message.contains(part), "{message}");
+        };
+
+        db1.execute(&["CREATE TABLE app.`a``b` (id INT)"]).await;
+        db1.execute(&["XA START 'x'", "INSERT app.`a``b` VALUES (1)", "XA END 'x'", "XA PREPARE 'x'"]).await;
+        // A younger one may be about to commit.
+        tokio::time::sleep(std::time::Duration::from_secs(4)).await;
+        is_refused("cannot drop app.a`b, because of the backtick; a prepared XA").await;
+
+        db3.execute(&["STOP REPLICA"]).await;
+        db1.execute(&["CREATE TABLE app.large (value LONGBLOB)", "INSERT app.large VALUES (REPEAT('x', 30000000))"])
+            .await;
+        cluster.nearly_fill_disk("db3", 10);
+        is_refused("the data directory has space for").await;
+
+        db2.pause(Kind::Mysqld);
+        let is_waiting =
+            async || db1.try_query::<u8>("SELECT 1 WHERE @@global.gtid_owned <> ''").await?.pop().ok_or(String::new());
+        wait_for("a commit waits", LIMIT, is_waiting).await;
+        is_refused("commits on the donor do not finish").await;
     });
 }

@@ -219,6 +219,7 @@ pub fn topology(epoch: u64) -> Record {
     Record::Topology(Box::new(Topology {
         link: None,
         verification: Default::default(),
+        unverified: None,
         format: Topology::FORMAT,
         cluster: "orders".into(),
         epoch,

@@ -366,8 +366,7 @@ fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>, cooldown
                 Some(0) if has_filters(ctx) => "only writes that the filters exclude would be lost".to_owned(),
                 Some(0) => "no acknowledged writes would be lost".to_owned(),
                 Some(count) => format!("about {count} transactions would be lost, as of the last reports"),
-                None => differing
-                    .map_or("the possible data loss is unknown".to_owned(), |data| format!("that would lose {data}")),
+                None => differing.unwrap_or("the possible data loss is unknown".to_owned()),
             };
             let mut text = format!("{} would be promoted automatically; {lost}", names.join(" or "));
             if let Some(downgrade) = names.iter().find_map(|name| candidates::downgrade(&ctx.view.snapshot, name)) {
@@ -421,9 +420,17 @@ fn successors<'a>(ctx: &Context<'a>, topology: &'a Topology) -> Vec<&'a str> {
     names
 }
 
-/// Describes data of the primary that a possible successor is known not to have.
+/// Describes how a possible successor may lack data of the primary although it has every transaction.
 fn differing_data(ctx: &Context<'_>, topology: &Topology) -> Option<String> {
-    successors(ctx, topology).into_iter().find_map(|name| verification::loss(topology, name))
+    let names = successors(ctx, topology);
+    if let Some(data) = names.iter().find_map(|name| verification::loss(topology, name)) {
+        return Some(format!("that would lose {data}"));
+    }
+
+    let is_unverified = names.iter().any(|name| verification::unverified::reason(topology, name).is_some());
+    // A standby is unverified against its source, whichever member leads it.
+    (is_unverified && topology.standby().is_none())
+        .then(|| "the data is unverified, so unlogged writes may be lost".to_owned())
 }
 
 /// Returns whether some of the primary's writes are deliberately not replicated.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex, mpsc};
 use tracing::{debug, info, warn};
 
-use super::rejoin::{persist_clone_done, persist_clone_start};
+use super::rejoin::{persist_clone_done, prepare_clone};
 use crate::agent::context::TaskContext;
 use crate::agent::shared::{BusyFlag, BusyGuard, now};
 use crate::mysql::actions::control::{ActionResult, Control, ControlError, Settings};
@@ -225,7 +225,7 @@ impl MysqlExecutor {
                 Ok(_lock) => control.execute(action).await,
                 Err(error) => Err(error),
             },
-            // The clone has already started. Its result is polled from the server.
+            // The clone is no longer wanted, or has already started. Its result is polled from the server.
             Ok(false) => return drop(taken),
             Err(error) => Err(error),
         };
@@ -359,8 +359,7 @@ impl MysqlExecutor {
             }
             Some(Prerequisite::CloneRecord) => {
                 let previous = control.last_clone().await?;
-                let persisted = persist_clone_start(&self.ctx, action, previous).await;
-                persisted.map_err(|error| ControlError::NotInForce(error.to_string()))
+                prepare_clone(&self.ctx, action, previous).await
             }
             _ if action.kind() == MysqlKind::EnableWrites && self.is_being_stopped(&self.ctx.incarnation()).await => {
                 Err(ControlError::BeingStopped)

@@ -13,12 +13,18 @@ use tracing::{info, warn};
 use crate::agent::context::TaskContext;
 use crate::agent::shared::now;
 use crate::mysql::actions::clone;
+use crate::mysql::actions::control::ControlError;
+use crate::mysql::admin::clone_checks;
 use crate::mysql::connection::LazyConnection;
+use crate::mysql::connection::error::MysqlError;
 use crate::store::{self, StoreError, with_timeout};
-use mysql_ha_core::model::action::MysqlAction;
+use mysql_ha_core::model::action::{Action, MysqlAction};
 use mysql_ha_core::model::filtered::FilteredData;
-use mysql_ha_core::model::rejoin::{CloneParams, CloneProgress, CloneRecord, RejoinRequest, RejoinResult};
+use mysql_ha_core::model::rejoin::{
+    CloneParams, CloneProgress, CloneRecord, CloneState, CloneStatus, RejoinRequest, RejoinResult,
+};
 use mysql_ha_core::model::server::Server;
+use mysql_ha_core::recovery::gate::{self, Cleared, Inspection};
 
 /// Polling interval for the clone's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -90,7 +96,7 @@ async fn poll_request(ctx: &TaskContext) {
 
 async fn poll_clone(ctx: &TaskContext, conn: &mut LazyConnection) {
     let incarnation = ctx.incarnation();
-    let Ok(status) = clone::status(conn, QUERY_TIMEOUT).await else { return };
+    let Ok(status) = read_clone(ctx, conn).await else { return };
     ctx.shared.server.update(|server| {
         let before = server
             .cloning
@@ -99,6 +105,22 @@ async fn poll_clone(ctx: &TaskContext, conn: &mut LazyConnection) {
         let grew = before.map_or_else(now, |before| before.grew);
         server.cloning = Some(CloneProgress { incarnation, status, grew });
     });
+}
+
+/// Reads the clone's status and, once it is complete, what it has left out.
+async fn read_clone(ctx: &TaskContext, conn: &mut LazyConnection) -> Result<CloneStatus, MysqlError> {
+    let mut status = clone::status(conn, QUERY_TIMEOUT).await?;
+    let Some(record) = ctx.shared.server.inspect(|server| server.clone_record.clone()) else { return Ok(status) };
+    if status.state != CloneState::Completed || status.began == record.before {
+        return Ok(status);
+    }
+
+    let snapshot = ctx.snapshot.borrow().clone();
+    let primary = snapshot.last_topology().and_then(|topology| topology.members.get(topology.primary.as_ref()?));
+    // A standby's seed has no primary, and knows its donor by address.
+    let address = primary.map_or(&record.donor, |primary| &primary.address);
+    status.omitted = clone_checks::omitted(conn.open(QUERY_TIMEOUT).await?, ctx.target.at(address).ok()).await?;
+    Ok(status)
 }
 
 /// Removes a finished rejoin from disk and memory. A newer request is kept.
@@ -129,23 +151,59 @@ async fn end(ctx: &TaskContext, result: RejoinResult) {
     });
 }
 
-/// Persists that a clone is about to start. Returns whether to start it, which is false for a duplicate request.
+/// Asks the gate, and persists that a clone is about to start. Returns whether to start it, which is false for a
+/// duplicate request, and for one that is no longer wanted.
 ///
 /// # Errors
-/// The state file cannot be written. The clone must not start then.
-pub(crate) async fn persist_clone_start(
+/// The gate refuses, or the state file cannot be written. The clone must not start then.
+pub(crate) async fn prepare_clone(
     ctx: &TaskContext,
     action: &MysqlAction,
     before: Option<String>,
-) -> Result<bool, StoreError> {
+) -> Result<bool, ControlError> {
     let server = &ctx.shared.server;
     let MysqlAction::Clone(params) = action else { return Ok(false) };
-    let CloneParams { donor, operation, from, attempt, dropped, .. } = params.as_ref();
+    let CloneParams { address, operation, attempt, plan, .. } = params.as_ref();
     let same_attempt = |record: &CloneRecord| record.operation == *operation && record.attempt >= *attempt;
     let already_started = server.inspect(|server| server.clone_record.as_ref().is_some_and(same_attempt));
     if already_started {
         return Ok(false);
     }
+
+    let cleared = clone_checks::check(plan, &ctx.target, &ctx.target.at(address)?, &ctx.config.heartbeat.schema).await;
+    let cleared = cleared.map_err(|error| ControlError::NotInForce(error.to_string()))?;
+
+    // The checks take time. Until the state file exists, an election may come to rely on this server.
+    if server.inspect(|server| server.clone_record.is_none()) && !is_still_wanted(ctx, operation) {
+        return Ok(false);
+    }
+    let persisted = persist_clone_start(ctx, params, before, cleared).await;
+    persisted.map(|()| true).map_err(|error| ControlError::NotInForce(error.to_string()))
+}
+
+/// Returns whether the controller's latest decision asks for this clone, and the records still allow it.
+fn is_still_wanted(ctx: &TaskContext, operation: &str) -> bool {
+    let decision = ctx.shared.decision.borrow();
+    decision.iter().flat_map(|decision| &decision.outcome.actions).any(|action| match action {
+        Action::Mysql(MysqlAction::Clone(params)) => {
+            params.operation == operation && gate::check(&params.plan, Inspection::default()).is_ok()
+        }
+        _ => false,
+    })
+}
+
+async fn persist_clone_start(
+    ctx: &TaskContext,
+    params: &CloneParams,
+    before: Option<String>,
+    cleared: Cleared,
+) -> Result<(), StoreError> {
+    let server = &ctx.shared.server;
+    let CloneParams { donor, operation, from, attempt, dropped, .. } = params;
+    if let Some(losses) = cleared.accepted_losses() {
+        warn!(event = "rejoin", operation, "{losses}");
+    }
+
     // An attempt that dropped the data also removed the UUID, so keep the recorded one.
     let server_uuid = server.inspect(|server| match &server.clone_record {
         Some(record) if *dropped => record.server_uuid.clone(),
@@ -164,7 +222,7 @@ pub(crate) async fn persist_clone_start(
     let (file, to_write) = (store::clone_state(&ctx.config.state_dir), record.clone());
     with_timeout(DISK_TIMEOUT, move || file.write(&to_write)).await?;
     server.update(|server| (server.clone_record, server.cloning) = (Some(record), None));
-    Ok(true)
+    Ok(())
 }
 
 /// Persists that the clone is complete and that the server only needs to start replicating.
@@ -172,8 +230,7 @@ pub(crate) async fn persist_clone_start(
 /// # Errors
 /// The state files cannot be written.
 pub(crate) async fn persist_clone_done(ctx: &TaskContext, operation: &str) -> Result<(), StoreError> {
-    let request =
-        RejoinRequest { operation: operation.to_owned(), clone: false, data_complete: false, from: None, epoch: None };
+    let request = RejoinRequest { operation: operation.to_owned(), ..RejoinRequest::default() };
     let (state_dir, to_write) = (ctx.config.state_dir.clone(), request.clone());
     with_timeout(DISK_TIMEOUT, move || {
         store::rejoin_request(&state_dir).write(&to_write)?;

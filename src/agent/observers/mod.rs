@@ -7,4 +7,5 @@ pub(crate) mod last_seen;
 pub(crate) mod no_ops;
 pub(crate) mod rehearsal;
 pub(crate) mod remote;
+pub(crate) mod unlogged;
 pub(crate) mod watcher;

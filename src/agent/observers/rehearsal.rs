@@ -14,7 +14,7 @@ use tracing::{info, warn};
 use crate::agent::context::TaskContext;
 use crate::agent::shared::{ServerCell, now};
 use crate::config::Config;
-use crate::mysql::admin::restored::{has_stale_login, is_loading_dump};
+use crate::mysql::admin::restored::has_stale_login;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, LazyConnection, Target};
 use crate::mysql::probe::rehearsal::{Failure, LocalServer, Login};
@@ -86,12 +86,11 @@ async fn check_own_login(
     let refused = match Connection::open(own, TIMEOUT).await {
         Ok(mut conn) => {
             let is_stale = has_stale_login(&mut conn, TIMEOUT).await;
-            let is_loading = is_loading_dump(&mut conn, TIMEOUT).await;
-            server.update(|server| (server.has_replaced_accounts, server.is_loading_dump) = (is_stale, is_loading));
+            server.update(|server| server.has_replaced_accounts = is_stale);
             None
         }
         Err(error) => {
-            server.update(|server| (server.has_replaced_accounts, server.is_loading_dump) = (false, false));
+            server.update(|server| server.has_replaced_accounts = false);
             let Some(error) = Some(error).filter(MysqlError::is_login_refused) else { return };
             Some(error)
         }

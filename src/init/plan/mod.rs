@@ -172,6 +172,7 @@ pub(super) enum Action {
     /// Runs `rejoin`, with a clone of `donor` if there is one.
     Rejoin {
         donor: Option<String>,
+        allow_data_loss: bool,
     },
 }
 
@@ -779,7 +780,7 @@ impl Plan {
                 Some(donor) => format!("REPLACE ALL DATA on this server with a clone of {donor}, and restart mysqld"),
                 None => format!("replicate from {}", primary.name),
             };
-            self.add(text, Action::Rejoin { donor });
+            self.add(text, Action::Rejoin { donor, allow_data_loss: input.args.allow_data_loss });
         }
     }
 

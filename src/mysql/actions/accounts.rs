@@ -23,6 +23,7 @@ use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
 use crate::mysql::peer;
 use crate::mysql::sessions::lock_waits::{BACKUP_LOCKS, holder};
+use crate::mysql::sessions::unlogged::DISABLE_LOGGING;
 
 /// Lists the sessions of our account that change accounts. They announce that in a user variable. A named lock would be
 /// simpler, but any client can take one.
@@ -58,7 +59,7 @@ struct Account {
 async fn session(control: &Control) -> Result<Connection, ControlError> {
     const DOING: &str = "preparing to change accounts";
     let mut session = Connection::open(control.conn.target(), STATEMENT_TIMEOUT).await.doing(DOING)?;
-    session.run("SET SESSION sql_log_bin=0, @mysql_ha_changes_accounts=1", STATEMENT_TIMEOUT).await.doing(DOING)?;
+    session.run(&format!("{DISABLE_LOGGING}, @mysql_ha_changes_accounts=1"), STATEMENT_TIMEOUT).await.doing(DOING)?;
     let deadline = Instant::now() + TURN_TIMEOUT;
     while session.rows(ACCOUNT_SESSIONS, STATEMENT_TIMEOUT).await.doing(DOING)?.len() > 1 {
         if Instant::now() >= deadline {

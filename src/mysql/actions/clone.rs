@@ -65,6 +65,7 @@ pub async fn status(conn: &mut LazyConnection, limit: Duration) -> Result<CloneS
         stage: row.text_or_empty("stage").to_ascii_lowercase(),
         bytes: row.number("bytes").unwrap_or(0),
         of: row.number("estimate").unwrap_or(0),
+        omitted: Vec::new(),
     })
 }
 

@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, UTF8, identifier, literal};
+use crate::mysql::sessions::unlogged::DISABLE_LOGGING;
 
 /// The backup lock is released after this time, so that many events delay neither DDL nor an eviction for long.
 const BATCH_TIME: Duration = Duration::from_millis(500);
@@ -168,7 +169,7 @@ pub(crate) async fn disable_all(admin: &mut Connection, scheduler: bool) -> Resu
     let state = "SELECT @@super_read_only AS read_only, @@event_scheduler = 'ON' AS is_on";
     let state = admin.row(state, STATEMENT_TIMEOUT).await?;
     let stop = state.is_on("is_on").then_some("SET GLOBAL event_scheduler=OFF");
-    for sql in stop.into_iter().chain(["SET SESSION sql_log_bin=0", "SET GLOBAL super_read_only=OFF"]) {
+    for sql in stop.into_iter().chain([DISABLE_LOGGING, "SET GLOBAL super_read_only=OFF"]) {
         admin.run(sql, STATEMENT_TIMEOUT).await?;
     }
     for row in admin.rows(&format!("{EVENTS} WHERE STATUS <> 'DISABLED'"), STATEMENT_TIMEOUT).await? {

@@ -124,20 +124,6 @@ fn is_loaded([plugin, hex, text]: &[String; 3], loaded: &str) -> bool {
     has_hash && loaded.contains(plugin)
 }
 
-/// Returns whether a session is loading a dump without logging. `mysqldump` saves `sql_log_bin` in a user variable
-/// before it turns it off. False if that cannot be read.
-pub(crate) async fn is_loading_dump(conn: &mut Connection, limit: Duration) -> bool {
-    const SESSIONS: &str = "SELECT THREAD_ID FROM performance_schema.user_variables_by_thread \
-         WHERE NOT @@read_only AND VARIABLE_NAME = 'MYSQLDUMP_TEMP_LOG_BIN'";
-    let threads: Vec<String> = conn.rows(SESSIONS, limit).await.iter().flatten().filter_map(Row::first_text).collect();
-    let sql = format!(
-        "SELECT 1 FROM performance_schema.variables_by_thread \
-         WHERE THREAD_ID IN ({}) AND VARIABLE_NAME = 'sql_log_bin' AND VARIABLE_VALUE = 'OFF'",
-        threads.join(", ")
-    );
-    !threads.is_empty() && conn.rows(&sql, limit).await.is_ok_and(|rows| !rows.is_empty())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

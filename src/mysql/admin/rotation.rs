@@ -5,6 +5,7 @@ use std::path::Path;
 
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT, Target, literal};
+use crate::mysql::sessions::unlogged::DISABLE_LOGGING;
 
 /// The CA file in the data directory. Channels name it, so its name never changes.
 pub(crate) const CA_FILE: &str = "mysql-ha-ca.pem";
@@ -28,7 +29,7 @@ pub(crate) async fn use_certificate(server: &Target, rotation: &str) -> Result<S
 pub(crate) async fn use_files(conn: &mut Connection, cert: &str, key: &str) -> Result<String, MysqlError> {
     const SQL: &str = "SELECT @@datadir AS datadir, CONCAT('ssl_ca=', QUOTE(@@ssl_ca), \
          ', ssl_cert=', QUOTE(@@ssl_cert), ', ssl_key=', QUOTE(@@ssl_key)) AS settings";
-    conn.run("SET SESSION sql_log_bin=0", STATEMENT_TIMEOUT).await?;
+    conn.run(DISABLE_LOGGING, STATEMENT_TIMEOUT).await?;
     let before = conn.row(SQL, STATEMENT_TIMEOUT).await?;
     let datadir = before.text_or_empty("datadir");
     let path = |name: &str| literal(&Path::new(&datadir).join(name).to_string_lossy());

@@ -13,11 +13,8 @@ pub(crate) async fn is_empty(conn: &mut LazyConnection, heartbeat: &str) -> Resu
     Ok(schemas.iter().filter_map(Row::first_text).all(|name| known.contains(&name.as_str())))
 }
 
-/// Returns `@@version`, and a table that a clone would leave empty ("Clone Plugin Limitations" in the manual).
-pub(crate) async fn donor(conn: &mut LazyConnection) -> Result<(String, Option<String>), MysqlError> {
-    const SQL: &str = "SELECT @@version AS version, MIN(CONCAT(TABLE_SCHEMA, '.', TABLE_NAME)) AS name \
-         FROM information_schema.TABLES WHERE ENGINE <> 'InnoDB' AND TABLE_SCHEMA NOT IN ('mysql', 'performance_schema')";
-    conn.row(SQL, STATEMENT_TIMEOUT).await.map(|row| (row.text_or_empty("version"), row.text("name")))
+pub(crate) async fn version(conn: &mut LazyConnection) -> Result<String, MysqlError> {
+    Ok(conn.row("SELECT @@version AS version", STATEMENT_TIMEOUT).await?.text_or_empty("version"))
 }
 
 /// Returns the last GTID in the relay log, and the time since its original commit by this server's clock.

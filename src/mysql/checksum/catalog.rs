@@ -23,13 +23,16 @@ const ONLY_REPLICATE: &str = "SELECT User, Host FROM mysql.user WHERE Repl_slave
      UNION SELECT User, Host FROM mysql.tables_priv UNION SELECT User, Host FROM mysql.procs_priv \
      UNION SELECT User, Host FROM mysql.global_grants UNION SELECT TO_User, TO_Host FROM mysql.role_edges)";
 
+/// The [`Object::subject`] of an account's password. That of its options and privileges is empty.
+pub(crate) const PASSWORD: &str = "password";
+
 /// What a key of these queries names.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Object {
     /// Such as `table`, `trigger` or `account`.
     pub kind: String,
     pub name: String,
-    /// A trigger's table, or else the name.
+    /// A trigger's table, a part of an account, or else the name.
     pub subject: String,
 }
 
@@ -132,14 +135,15 @@ pub(crate) fn accounts(ignored: &BTreeSet<String>, known: &BTreeSet<String>) -> 
     let is_known = format!("PRIV IN ({})", list(known));
     let tables = ["user", "db", "tables_priv", "columns_priv", "procs_priv", "proxies_priv", "default_roles"];
     let tables = tables.map(|table| (table, "", "TRUE")).into_iter();
-    let select = |(table, prefix, condition)| {
+    let select = |(table, prefix, condition), part: &str, columns: &str| {
         let account = format!("CONCAT(QUOTE({prefix}User), '@', QUOTE({prefix}Host))");
         format!(
-            "SELECT 'account', {account}, '', '{table}', t.* FROM mysql.{table} t WHERE {condition} \
+            "SELECT 'account', {account}, '{part}', '{table}', {columns} FROM mysql.{table} t WHERE {condition} \
              AND {prefix}User NOT IN ({}) AND ({prefix}User, {prefix}Host) NOT IN ({ONLY_REPLICATE})",
             list(ignored)
         )
     };
     let tables = tables.chain([("global_grants", "", is_known.as_str()), ("role_edges", "TO_", "TRUE")]);
-    Query { statements: tables.map(select).collect(), key_columns: 3 }
+    let passwords = select(("user", "", "TRUE"), PASSWORD, "authentication_string AS hash");
+    Query { statements: tables.map(|table| select(table, "", "t.*")).chain([passwords]).collect(), key_columns: 3 }
 }

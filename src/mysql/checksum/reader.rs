@@ -5,10 +5,13 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use crate::mysql::admin::grants;
+use crate::mysql::admin::tables::{self, Contents};
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::queries::Queries;
-use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target};
+use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
+use crate::mysql::sessions::unlogged;
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::rejoin::TableName;
 
 /// The global privileges without which MySQL silently hides objects or their definitions.
 pub(crate) const PRIVILEGES: [&str; 4] = ["SELECT", "SHOW VIEW", "TRIGGER", "EVENT"];
@@ -19,8 +22,8 @@ pub(crate) const MAX_STATEMENT_TIME: Duration = Duration::from_secs(10);
 /// When a server counts as silent. It has ended the statement itself long before.
 const SILENCE: Duration = Duration::from_secs(30);
 
-/// Columns of the grant tables that record when and by whom a change was applied.
-const VOLATILE: [&str; 3] = ["password_last_changed", "Timestamp", "Grantor"];
+/// Columns of the grant tables that record when and by whom a change was applied. The password is read separately.
+const IGNORED_COLUMNS: [&str; 4] = ["authentication_string", "password_last_changed", "Timestamp", "Grantor"];
 
 /// The leading columns of a result row, as bytes.
 pub(crate) type Key = Vec<Vec<u8>>;
@@ -91,7 +94,9 @@ impl Reader {
                 let mut columns = row.columns();
                 let key = columns.by_ref().take(query.key_columns).map(|(_, value)| value.unwrap_or_default().to_vec());
                 let (digest, mut hasher) = (digests.entry(key.collect()).or_default(), DefaultHasher::new());
-                columns.filter(|(name, _)| !VOLATILE.contains(&&**name)).for_each(|(_, value)| value.hash(&mut hasher));
+                columns
+                    .filter(|(name, _)| !IGNORED_COLUMNS.contains(&&**name))
+                    .for_each(|(_, value)| value.hash(&mut hasher));
                 *digest = digest.wrapping_add(hasher.finish());
             };
             self.0.map_rows(sql.as_bytes(), SILENCE, add).await?;
@@ -105,6 +110,32 @@ impl Reader {
         // `GROUP_CONCAT` cuts its result with only a warning.
         let digest = (!self.0.has_warnings()).then(|| row.text_or_empty("digest"));
         Ok(Summary { count: row.number("count").unwrap_or_default(), digest })
+    }
+
+    /// Returns the ids of the clients' sessions that have `sql_log_bin` off.
+    pub(crate) async fn unlogged_sessions(&mut self) -> Result<Vec<u64>, MysqlError> {
+        unlogged::session_ids(&mut self.0, SILENCE).await
+    }
+
+    /// Returns whether a table, or else any table of the schema, may have rows.
+    pub(crate) async fn has_rows(&mut self, schema: &str, table: Option<&str>) -> Result<bool, MysqlError> {
+        let name = table.map_or("TABLE_NAME".to_owned(), literal);
+        let condition = format!("TABLE_SCHEMA = {} AND TABLE_NAME = {name}", literal(schema));
+        for table in tables::list(&mut self.0, &condition).await? {
+            if table.contents(&mut self.0).await? == Contents::MayHaveRows {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns whether opening this table would cause a GTID ([`tables::StoredTable::is_unopened`]).
+    pub(crate) async fn is_unopened(&mut self, schema: &str, table: &str) -> Result<bool, MysqlError> {
+        let name = TableName { schema: schema.to_owned(), table: table.to_owned() };
+        match tables::find(&mut self.0, &name).await? {
+            Some(table) => table.is_unopened(&mut self.0).await,
+            None => Ok(false),
+        }
     }
 
     pub(super) async fn rows(&mut self, sql: &str) -> Result<Vec<Row>, MysqlError> {

@@ -24,6 +24,7 @@ struct Column {
     /// `DATA_TYPE`.
     kind: String,
     charset: Option<String>,
+    collation: Option<String>,
     is_nullable: bool,
 }
 
@@ -101,8 +102,9 @@ pub(crate) struct Index {
 pub(crate) struct Table {
     /// Quoted, with its schema.
     name: String,
-    /// The values of a row, as arguments of `CONCAT`.
-    row: String,
+    /// Those that are compared.
+    columns: Vec<Column>,
+    token: String,
     /// `None` if no index can divide the table into ranges.
     pub index: Option<Index>,
 }
@@ -117,13 +119,15 @@ impl Table {
     ) -> Result<Option<Self>, MysqlError> {
         let this = format!("TABLE_SCHEMA = {} AND TABLE_NAME = {}", literal(schema), literal(name));
         let sql = format!(
-            "SELECT COLUMN_NAME, DATA_TYPE, CHARACTER_SET_NAME, IS_NULLABLE FROM information_schema.COLUMNS \
+            "SELECT COLUMN_NAME, DATA_TYPE, CHARACTER_SET_NAME, COLLATION_NAME, IS_NULLABLE \
+             FROM information_schema.COLUMNS \
              WHERE {this} AND (EXTRA NOT LIKE '%VIRTUAL GENERATED%' OR ORDINAL_POSITION = 1) ORDER BY ORDINAL_POSITION"
         );
         let column = |row: &Row| Column {
             name: identifier(&row.text_or_empty("COLUMN_NAME")),
             kind: row.text_or_empty("DATA_TYPE"),
             charset: row.text("CHARACTER_SET_NAME"),
+            collation: row.text("COLLATION_NAME"),
             is_nullable: row.is_on("IS_NULLABLE"),
         };
         let columns: Vec<Column> = reader.rows(&sql).await?.iter().map(column).collect();
@@ -144,12 +148,39 @@ impl Table {
             .filter_map(|((_, name), parts)| Some(Index { name, parts: parts.into_iter().collect::<Option<_>>()? }));
         // MySQL finds a range only by a plain first column.
         let index = usable.into_iter().find(|index| index.parts[0].0.exact() == index.parts[0].0.name);
-        let values: Vec<String> =
-            columns.iter().map(|column| format!("{}, _binary'{token}'", column.hashed(token))).collect();
-        // Unlike a literal, a cast outranks the columns' character sets, so that MySQL converts nothing.
-        let row = format!("CAST('' AS BINARY), {}", values.join(", "));
         let name = format!("{}.{}", identifier(schema), identifier(name));
-        Ok((!columns.is_empty()).then_some(Self { name, row, index }))
+        Ok((!columns.is_empty()).then_some(Self { name, columns, token: token.to_owned(), index }))
+    }
+
+    /// Returns the quoted names of the columns that `other` lacks.
+    pub(crate) fn columns_beyond(&self, other: &Self) -> Vec<String> {
+        let is_own = |column: &&Column| other.columns.iter().all(|theirs| theirs.name != column.name);
+        self.columns.iter().filter(is_own).map(|column| column.name.clone()).collect()
+    }
+
+    /// Keeps only the columns and the index that a member's definition of the table has too.
+    pub(crate) fn restrict_to(&mut self, other: &Self) {
+        let own = self.columns_beyond(other);
+        self.columns.retain(|column| !own.contains(&column.name));
+        // The member may have NULL where the source cannot.
+        self.columns.iter_mut().for_each(|column| column.is_nullable = true);
+
+        let order = |index: &Index| {
+            let parts = index.parts.iter().map(|(it, down)| (it.exact(), it.is_number(), it.collation.clone(), *down));
+            (index.name.clone(), parts.collect::<Vec<_>>())
+        };
+        if self.index.as_ref().map(order) != other.index.as_ref().map(order) {
+            self.index = None;
+        }
+    }
+
+    /// Returns the values of a row, as arguments of `CONCAT`.
+    fn row(&self) -> String {
+        let token = &self.token;
+        let values: String =
+            self.columns.iter().map(|it| format!(", {}, _binary'{token}'", it.hashed(token))).collect();
+        // Unlike a literal, a cast outranks the columns' character sets, so that MySQL converts nothing.
+        format!("CAST('' AS BINARY){values}")
     }
 
     fn parts(&self) -> &[(Column, bool)] {
@@ -231,7 +262,7 @@ impl Table {
     /// Returns the statement for [`Reader::summary`]. One hash of many rows is faster than a hash of each. The rows come
     /// in the index's order, and if they do not, the caller only has to look more closely.
     pub(crate) fn summary(&self, range: &Range) -> String {
-        let digest = format!("SHA2(GROUP_CONCAT({} SEPARATOR ''), 256)", self.row);
+        let digest = format!("SHA2(GROUP_CONCAT({} SEPARATOR ''), 256)", self.row());
         format!("SELECT COUNT(*) AS count, {digest} AS digest {}", self.rows_in(range))
     }
 
@@ -239,7 +270,7 @@ impl Table {
     /// instead, so finely that most groups stay unchanged while the table is written to.
     pub(crate) fn rows(&self, range: &Range) -> Query {
         // `CONCAT` is NULL beyond `max_allowed_packet`. Such a row must never count as equal.
-        let hash = format!("SHA2(IFNULL(CONCAT({}), UUID()), 256)", self.row);
+        let hash = format!("SHA2(IFNULL(CONCAT({}), UUID()), 256)", self.row());
         let sql = match self.index {
             Some(_) => format!("SELECT {}, LEFT({hash}, 16) {}", self.key_columns(), self.rows_in(range)),
             None => format!(

@@ -301,12 +301,15 @@ pub(super) fn ssl_options(material: &Material) -> SslOpts {
 /// `init_connect` and `skip-character-set-client-handshake` override it.
 pub(super) const UTF8: &str = "NAMES utf8mb4 COLLATE utf8mb4_general_ci";
 
+/// The `wait_timeout` of our sessions, in seconds.
+pub(super) const WAIT_TIMEOUT: u32 = 1 << 24;
+
 /// Returns the statement that makes a session independent of the server's defaults.
 ///
 /// With `subquery_to_derived`, a lookup of one thread's user variables would copy those of every session.
 fn session(lock_wait: u64) -> String {
     format!(
-        "SET SESSION autocommit=1, sql_mode='', time_zone='+00:00', max_execution_time=0, wait_timeout=16777216, \
+        "SET SESSION autocommit=1, sql_mode='', time_zone='+00:00', max_execution_time=0, wait_timeout={WAIT_TIMEOUT}, \
          innodb_lock_wait_timeout=1, lock_wait_timeout={lock_wait}, sql_quote_show_create=1, \
          sql_select_limit=18446744073709551615, sql_big_selects=1, sql_safe_updates=0, completion_type='NO_CHAIN', \
          transaction_read_only=0, /*!80021 optimizer_switch='subquery_to_derived=off', */ {UTF8}"

@@ -25,6 +25,7 @@ use super::connection::{LazyConnection, Target, identifier, literal, within};
 use super::facts::{self, Reading};
 use super::fencing::containment::READ_ONLY;
 use super::sessions::blockers::{self, Session, benign_explanation};
+use crate::mysql::sessions::unlogged::DISABLE_LOGGING;
 use crate::os::clock;
 use activity::{Activity, Diagnosis};
 use mysql_ha_core::health::detector::Outcome;
@@ -169,7 +170,7 @@ async fn write_logged(conn: &mut LazyConnection, sql: &str, login: Duration) -> 
 /// Never reconnects between the two statements, because the new session would log the write.
 async fn write_unlogged(conn: &mut LazyConnection, sql: &str, login: Duration) -> Result<(), MysqlError> {
     let connection = conn.open(login).await?;
-    connection.run("SET SESSION sql_log_bin=0", login).await?;
+    connection.run(DISABLE_LOGGING, login).await?;
     connection.run(sql, WRITE_TIMEOUT).await
 }
 

@@ -5,4 +5,5 @@ pub(crate) mod drain;
 pub(super) mod dump_threads;
 pub(super) mod lock_waits;
 pub(super) mod spared;
+pub(crate) mod unlogged;
 pub(super) mod xa;

@@ -112,6 +112,11 @@ pub(crate) fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Optio
     if let Some(data) = plan.to.as_ref().and_then(|to| verification::loss(topology, to)) {
         plan.warnings.push(Finding::new(format!("this gives up {data}"), "see docs/guides/verify.md#repair"));
         plan.would_be_lost = data;
+    } else if let Some(finding) = verification::unverified::finding(snapshot)
+        && plan.to.as_ref().is_some_and(|to| verification::unverified::reason(topology, to).is_some())
+    {
+        plan.warnings.push(finding);
+        plan.would_be_lost = "any writes that were not logged".to_owned();
     }
     if plan.after_loss {
         return failover_plan::describe(plan, &ctx, topology, options.target);

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use super::{has_writer, source};
 use crate::config::{Config, HostPort};
 use crate::local_server::target::own_target;
+use crate::mysql::admin::clone_checks::{self, GateError};
 use crate::mysql::admin::standby;
 use crate::mysql::connection::LazyConnection;
 use crate::operations::Reporter;
@@ -18,8 +19,10 @@ use mysql_ha_core::findings;
 use mysql_ha_core::model::link::{Link, Remote};
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{AgentRecord, Mode, RejoinProgress, Topology};
+use mysql_ha_core::model::rejoin::{ClonePlan, Loss};
 use mysql_ha_core::model::remote::{RemoteServer, RemoteView};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
+use mysql_ha_core::recovery::gate::{self, Inspection, Refusal};
 use mysql_ha_core::report::status::LinkStatus;
 use mysql_ha_core::standby::follow::{self, Data, Sides};
 use mysql_ha_core::standby::{trust, upstream};
@@ -32,6 +35,7 @@ pub(crate) struct Options {
     pub source: Option<String>,
     pub zookeeper: Vec<String>,
     pub data: Option<Data>,
+    pub allow_data_loss: bool,
     pub dry_run: bool,
 }
 
@@ -53,7 +57,7 @@ pub(crate) async fn follow(config: &Config, args: &Options, reporter: &dyn Repor
         _ => None,
     };
     let theirs = other.as_ref().map(Tree::now);
-    let (link, data) = plan(config, &own, theirs.as_deref(), remote, args.data).await.map_err(refused)?;
+    let (link, data) = plan(config, &own, theirs.as_deref(), remote, args, reporter).await.map_err(refused)?;
     let remote = &link.remote;
     reporter.step(&match data {
         Data::Replace => format!("Plan: REPLACE ALL DATA of this cluster with a clone of {remote}, and replicate.\n"),
@@ -68,7 +72,7 @@ pub(crate) async fn follow(config: &Config, args: &Options, reporter: &dyn Repor
         true => Ok(follow::following(now, link.clone(), data, &config.name, clock::wall())),
         false => Err("the cluster has changed meanwhile; hint: try again".to_owned()),
     };
-    let written = update_topology(&tree, change).await?;
+    update_topology(&tree, change).await?;
     if let Some(other) = &other {
         let state = format!("this cluster is a standby, but {remote} may not know it");
         let unknown = |(_, why): ExitMessage| (Exit::Unknown, format!("{state}: {why}; hint: try again"));
@@ -78,7 +82,8 @@ pub(crate) async fn follow(config: &Config, args: &Options, reporter: &dyn Repor
     if let Some(other) = &mut other {
         await_source(other, remote).await?;
     }
-    let next = trust::doubt(&written, &config.name).unwrap_or("hint: 'mysql-ha-agent status' shows its lag".to_owned());
+    let doubt = tree.now().last_topology().and_then(|topology| trust::doubt(topology, &config.name));
+    let next = doubt.unwrap_or("hint: 'mysql-ha-agent status' shows its lag".to_owned());
     Ok(format!("this cluster is the standby of {remote}; {next}\n"))
 }
 
@@ -109,7 +114,8 @@ async fn plan(
     own: &ClusterSnapshot,
     theirs: Option<&ClusterSnapshot>,
     remote: Remote,
-    asked: Option<Data>,
+    args: &Options,
+    reporter: &dyn Reporter,
 ) -> Result<(Link, Data), String> {
     let topology = findings::topology(own)?;
     let members: Vec<&AgentRecord> = own.agents.values().map(|node| &node.record).collect();
@@ -150,13 +156,49 @@ async fn plan(
         is_empty: standby::is_empty(&mut head, &config.heartbeat.schema).await.map_err(|error| error.to_string())?,
         clone: source::check_clonable(config, &address, &me.version).await,
     };
-    let data = follow::choose(&sides, topology, asked)?;
-    link.unverified = sides.clone.unwrap_or_default();
+    let data = follow::choose(&sides, topology, args.data)?;
     if data == Data::Replace && (!allows_promotion(agent) || own.pause.present().is_some()) {
         let hint = "end a pause, or use a host that can be promoted";
         return Err(format!("this server would clone the source, but could not lead; hint: {hint}"));
     }
+    if data == Data::Replace {
+        link.allow_data_loss = args.allow_data_loss;
+        check_clones(config, own, &link, &address, reporter).await?;
+    }
     Ok((link, data))
+}
+
+/// Asks the gate for every member, because all of them get the data of `source`, an address.
+async fn check_clones(
+    config: &Config,
+    own: &ClusterSnapshot,
+    link: &Link,
+    source: &str,
+    reporter: &dyn Reporter,
+) -> Result<(), String> {
+    let topology = findings::topology(own)?;
+    let is_related = topology.standby().is_some_and(|before| before.id == link.id || before.remote == link.remote);
+    let at = |address: &str| own_target(config).at(address).map_err(|error| error.to_string());
+    let donor = at(source)?.encrypted();
+
+    // The override covers all members, so one answer must list all their losses.
+    let mut all = ClonePlan { allow_data_loss: link.allow_data_loss, ..ClonePlan::default() };
+    for (name, member) in &topology.members {
+        let plan = gate::plan_for_standby(own, topology, name, source, is_related);
+        if plan.losses.iter().any(|loss| matches!(loss, Loss::Unknown { .. })) {
+            all.losses.extend(plan.losses);
+            continue;
+        }
+        match clone_checks::check(&plan, &at(&member.address)?, &donor, &config.heartbeat.schema).await {
+            Ok(_) => {}
+            Err(GateError::Refused(Refusal::WouldLose(losses))) => all.losses.extend(losses),
+            Err(error) => return Err(format!("{name}: {error}")),
+        }
+    }
+
+    let cleared = gate::check(&all, Inspection::default()).map_err(|refusal| refusal.to_string())?;
+    cleared.accepted_losses().inspect(|losses| reporter.note(losses));
+    Ok(())
 }
 
 /// Fails unless every member has an agent that will honour a link.

@@ -64,16 +64,15 @@ pub(super) async fn check_logins(
     Err(format!("{remote} denies replication to {users}: the account is missing or has another password; hint: {hint}"))
 }
 
-/// Proves that a server with this `version` can clone `address`, and that its agent can log in afterwards. Returns
-/// why the clone may still lack rows.
-pub(super) async fn check_clonable(config: &Config, address: &str, version: &str) -> Result<Option<String>, String> {
+/// Proves that a server with this `version` can clone `address`, and that its agent can log in afterwards.
+pub(super) async fn check_clonable(config: &Config, address: &str, version: &str) -> Result<(), String> {
     const DUMP: &str = "set this cluster up from a dump (docs/guides/standby.md), and add --keep-data";
     let mut donor = LazyConnection::new(own_target(config).at(address).map_err(|it| it.to_string())?.encrypted());
     let hint = format!("create {} there as grants.sql does, or {DUMP}", config.mysql.user);
     let failed = |error| format!("cannot clone the source: {}; hint: {hint}", without_hint(error));
-    let (theirs, table) = standby::donor(&mut donor).await.map_err(failed)?;
+    let theirs = standby::version(&mut donor).await.map_err(failed)?;
     match series(&theirs) == series(version) {
-        true => Ok(table.map(|table| format!("a clone copies no rows of {table}, which is not an InnoDB table"))),
+        true => Ok(()),
         false => Err(format!("MySQL {version} cannot clone {theirs}; hint: {DUMP}")),
     }
 }

@@ -14,6 +14,7 @@ use super::control::settings;
 /// Starts cloning `donor` onto the server at `own`.
 pub(crate) async fn copy(own: Target, donor: &Server) -> Result<ActionResult, ControlError> {
     let begin = CloneParams {
+        plan: Default::default(),
         donor: "donor".into(),
         address: donor.address(),
         server_uuid: donor.uuid().await,

@@ -122,16 +122,17 @@ fn a_stray_write_on_the_feeder_is_not_hidden_by_an_empty_transaction() {
 
         // The source's own comparison keeps the new clone from that replica.
         command(east, "verify").await.expect_code(1);
-        command(west, "standby follow --clone").await.expect_code(0);
+        assert!(command(west, "standby follow --clone").await.expect_code(5).stderr.contains("rows in app.t"));
+        command(west, "standby follow --clone --allow-data-loss").await.expect_code(0);
         command(west, "verify").await.expect_code(0);
-        command_on(east, &feeder.name, "rejoin --clone").await.expect_code(0);
+        command_on(east, &feeder.name, "rejoin --clone --allow-data-loss").await.expect_code(0);
         bed.end().await;
     });
 }
 
 #[test]
 #[ignore = "needs root"]
-fn a_clone_does_not_vouch_for_a_myisam_table() {
+fn what_a_clone_leaves_out_stays_on_record() {
     run("standby_myisam", async |sandbox| {
         let plain = ClusterOptions { hosts: 1, own_accounts: false, ..options() };
         let sites = Sites::start(&sandbox, plain, ClusterOptions { hosts: 2, ..options() }).await;
@@ -141,9 +142,11 @@ fn a_clone_does_not_vouch_for_a_myisam_table() {
         start_empty(west).await;
         create_accounts(old, west).await;
         let follow = format!("standby follow {}:{MYSQL_PORT}", old.address);
-        assert!(command(west, &follow).await.expect_code(0).stdout.contains("app.isam"));
-        is_not_ready(west, &["app.isam", "mysql-ha-agent verify"]).await;
-        assert!(command(west, "verify").await.expect_code(1).stdout.contains("InnoDB"));
+        assert!(command(west, &follow).await.expect_code(5).stderr.contains("app.isam"));
+        assert!(command(west, &format!("{follow} --allow-data-loss")).await.expect_code(0).stdout.contains("app.isam"));
+        is_not_ready(west, &["app.isam", "standby follow --clone"]).await;
+        command(west, "verify").await.expect_code(1);
+        assert!(command(west, "standby follow --clone").await.expect_code(5).stderr.contains("ENGINE=InnoDB"));
 
         old.execute(&["ALTER TABLE app.isam ENGINE=InnoDB"]).await;
         command(west, "standby follow --clone").await.expect_code(0);

@@ -189,15 +189,7 @@ fn a_cluster_that_was_loaded_from_a_dump_follows_with_keep_data() {
             host.execute(&["SET sql_log_bin=0", "SET GLOBAL super_read_only=OFF", &gtids, insert, &restore]).await;
         }
 
-        // The primary detaches its replicas unless they have already reported the dump's GTIDs.
-        west.start_agent("db5");
-        wait_for("db5 reports the dump", LIMIT, async || {
-            let agent = west.tree.get("agents/db5").await?.ok_or("db5 has no agent")?;
-            let executed = agent["server"]["executed"].to_string();
-            if executed.contains(&dumped) { Ok(()) } else { Err(executed) }
-        })
-        .await;
-        west.start_agent("db4");
+        west.start_agents();
         at_rest(west, "db4").await;
         assert!(command(west, &follow).await.expect_code(5).stderr.contains("--keep-data"));
         command(west, &keep).await.expect_code(0);

@@ -126,6 +126,7 @@ pub fn leave(topology: &Versioned<Topology>, snapshot: &ClusterSnapshot, name: &
 fn drop_members(mut next: Topology, version: i32, snapshot: &ClusterSnapshot, names: &[String]) -> Write {
     for name in names {
         next.members.remove(name);
+        next.verification.remove(name);
         next.durability.forget(name);
     }
     let mut ops = vec![Op::set_topology(next, version)];

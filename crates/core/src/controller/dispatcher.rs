@@ -39,7 +39,8 @@ pub enum Prerequisite {
     /// [`DurableState::writable_incarnation`]. Without it, a restarted agent could not tell a restart of mysqld from
     /// an operator's `read_only`.
     WritableIncarnation,
-    /// The record of this clone attempt. Without it, a restarted agent would trust incomplete data.
+    /// The record of this clone attempt, which needs [`crate::recovery::gate::Cleared`]. Without it, a restarted agent
+    /// would trust incomplete data.
     CloneRecord,
     /// `Server::relaxed_in`, synced to disk. Without it, a restarted agent would neither restore the settings nor
     /// distrust the data after a reboot.

@@ -6,6 +6,8 @@
 //! receiving it, when a commit gains no GTID, or when the primary gains GTIDs without logging them, as from a dump. No
 //! later reading can show any of these, so `topology.detached` records the servers that differ from the authoritative copy.
 
+use std::time::Duration;
+
 use super::counters::Counters;
 use super::state::SyncState;
 use crate::context::Context;
@@ -16,9 +18,13 @@ use crate::message::incident;
 use crate::model::action::{Action, Op, Purpose};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, Role, Topology};
-use crate::model::time::Moment;
+use crate::model::records::{Role, Topology};
+use crate::model::time::{Moment, Wall};
 use crate::recovery::clone;
+use crate::verification::unverified;
+
+/// How long a former primary still reports signs of unlogged writes. Its last look comes after the role change.
+const LATE_SIGNS: Duration = Duration::from_secs(30);
 
 /// Watches `gtid_executed` within one mysqld process. A shorter history after a restart comes with older data.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -32,6 +38,10 @@ pub(crate) struct History {
     unexplained: GtidSet,
     /// Whether the server was writable then.
     was_writable: bool,
+    /// GTIDs that this primary has gained without logging, and when. They stay until every member has reported them.
+    loaded: Option<(GtidSet, Wall)>,
+    /// When this server became the primary, and when it was last seen in that role.
+    primary_term: Option<(Wall, Moment)>,
     /// The history was changed manually, and `topology` does not show that yet.
     is_broken: bool,
     /// Whether the last `topology` detached this server. Deleting that record must not end it.
@@ -43,13 +53,13 @@ impl History {
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
         let was_detached = std::mem::replace(&mut self.was_detached, ctx.is_detached());
         self.is_broken |= was_detached && ctx.topology().is_none();
+        self.track_term(ctx);
         // Resets are part of a clone, and of setting up a new server.
         let (Some(facts), Some(_), None) = (ctx.facts(), ctx.member(), &ctx.view.server.clone_record) else {
             self.is_broken &= ctx.view.server.clone_record.is_none();
             self.last = None;
             return;
         };
-        self.is_broken |= ctx.view.server.is_loading_dump && ctx.writable() && ctx.may_write();
         // Overlapping readings can arrive out of order.
         if self.last.as_ref().is_some_and(|(.., at)| ctx.facts_at() <= Some(*at)) {
             return;
@@ -61,12 +71,16 @@ impl History {
         };
         let primary = primary.filter(|_| facts.channels.is_empty() && !ctx.is_detached());
         let retrieved = primary.as_ref().and(ctx.channel()).map(|it| it.retrieved.clone()).unwrap_or_default();
+        let mut loaded = GtidSet::new();
         let unexplained = std::mem::take(&mut self.unexplained);
         if let Some((process, had, at)) = &self.last
             && *process == facts.incarnation
             && !ctx.started_after(*at)
         {
-            self.is_broken |= !facts.executed.contains(had) || (self.was_writable && has_loaded_dump(ctx, had));
+            self.is_broken |= !facts.executed.contains(had);
+            if self.was_writable {
+                loaded = unlogged_gain(ctx, had);
+            }
             // Discarding the relay logs empties the retrieved set, which then proves nothing.
             if let Some(primary) = primary.filter(|_| !self.retrieved.is_empty() && retrieved.contains(&self.retrieved))
             {
@@ -77,19 +91,64 @@ impl History {
         (self.retrieved, self.was_writable) = (retrieved, ctx.writable() && ctx.may_write());
         // The lease shows a primary's reset even if no agent was running then.
         let published = own_watermark(ctx).filter(|_| self.last.is_none() && ctx.writable());
-        self.is_broken |= published.is_some_and(|had| !had.is_empty() && has_loaded_dump(ctx, had));
+        if let Some(had) = published.filter(|had| !had.is_empty()) {
+            loaded = unlogged_gain(ctx, had);
+        }
+        self.check_loaded(ctx, &loaded);
         let had = published.map_or_else(|| facts.executed.clone(), |watermark| watermark.union(&facts.executed));
         self.last = Some((facts.incarnation.clone(), had, ctx.now));
     }
+
+    fn track_term(&mut self, ctx: &Context<'_>) {
+        if let Some(topology) = ctx.topology().filter(|node| node.record.writer().is_some_and(|name| name == ctx.me()))
+        {
+            self.primary_term = Some((topology.record.since.clone(), ctx.now));
+        }
+        self.primary_term
+            .take_if(|(_, seen)| ctx.now.since(*seen) > LATE_SIGNS || ctx.view.server.clone_record.is_some());
+    }
+
+    /// Looks for a member that lacks the GTIDs of a dump. The operator may have loaded it into all of them, so a member
+    /// without a report proves nothing.
+    fn check_loaded(&mut self, ctx: &Context<'_>, new: &GtidSet) {
+        let (earlier, mut at) = self.loaded.take().unwrap_or_default();
+        let loaded = earlier.union(new);
+        let Some(topology) = ctx.topology().map(|node| &node.record) else { return };
+        if loaded.is_empty() || ctx.last_writer() != Some(ctx.me()) {
+            return;
+        }
+        if !new.is_empty() {
+            at = ctx.view.wall.clone();
+        }
+
+        let others = topology.members.keys().filter(|name| *name != ctx.me() && !topology.is_detached(name));
+        let reports: Vec<_> = others.map(|name| ctx.server_of(name)).collect();
+        if reports.iter().flatten().any(|server| !server.executed.contains(&loaded)) {
+            self.is_broken = true;
+        } else if reports.iter().any(Option::is_none) {
+            self.loaded = Some((loaded, at));
+        }
+    }
 }
 
-/// Returns whether the primary, since it `had` those GTIDs, has gained others that no replica can receive.
-fn has_loaded_dump(ctx: &Context<'_>, had: &GtidSet) -> bool {
-    let Some((facts, topology)) = ctx.facts().zip(ctx.topology()) else { return false };
-    let gained = facts.purged.of_others(&facts.server_uuid).subtract(had).subtract(&topology.record.durability.floor);
-    // The operator may have loaded it into the replicas first.
-    let lacks = |agent: &AgentRecord| agent.server.as_ref().is_none_or(|server| !server.executed.contains(&gained));
-    !gained.is_empty() && (ctx.others().next().is_none() || ctx.others().any(lacks))
+/// Returns the GTIDs that the primary has gained since it `had` those, and that no replica can receive.
+fn unlogged_gain(ctx: &Context<'_>, had: &GtidSet) -> GtidSet {
+    let Some((facts, topology)) = ctx.facts().zip(ctx.topology()) else { return GtidSet::new() };
+    facts.purged.of_others(&facts.server_uuid).subtract(had).subtract(&topology.record.durability.floor)
+}
+
+/// Returns `topology` with the latest sign of an unlogged write on this primary or former primary,
+/// or `None` if it has that.
+pub(crate) fn unlogged_writes(ctx: &Context<'_>, history: &History, topology: &Topology) -> Option<Topology> {
+    let loaded_at = history.loaded.as_ref().map(|(_, at)| at);
+    let at = ctx.view.server.unlogged_write_at.as_ref().max(loaded_at)?;
+
+    // Earlier unlogged statements are a usual part of setting up a server.
+    let (primary_since, _) = history.primary_term.as_ref()?;
+    if at < primary_since || topology.writer().is_none() {
+        return None;
+    }
+    unverified::after_unlogged_write(topology, ctx.me(), at)
 }
 
 /// Returns the GTIDs that this server is known to have executed as the holder of the current lease.

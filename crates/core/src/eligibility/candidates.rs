@@ -48,7 +48,7 @@ pub(crate) fn yields(snapshot: &ClusterSnapshot, topology: &Topology, name: &str
         .or_else(|| yields_for_series(snapshot, topology, name))
 }
 
-/// Returns why `name` yields if `verify` has found its data to differ. It also yields to a candidate with a long
+/// Returns why `name` yields if another candidate has better data. It also yields to a candidate with a long
 /// backlog, because the right data matters more than the time. `mode` says how the promotion comes about.
 pub(crate) fn yields_for_data(
     snapshot: &ClusterSnapshot,
@@ -67,7 +67,7 @@ pub(crate) fn yields_for_data(
         snapshot.last_writer() != Some(&agent.name)
             && (agent.mode == Mode::Automatic || mode == Mode::Manual)
             && agent.server.as_ref().is_some_and(can_finish)
-            && !verification::differs(topology, &agent.name)
+            && verification::is_worse(topology, name, &agent.name)
             && why_not_chosen(snapshot, topology, &agent.name, false).is_none()
     };
     let is_outranked = snapshot.agents.values().any(|agent| is_preferred(&agent.record));
@@ -82,7 +82,7 @@ pub(crate) fn yields_for_series(snapshot: &ClusterSnapshot, topology: &Topology,
             && agent.mode == Mode::Automatic
             && agent.server.as_ref().is_some_and(|server| server.ineligible.is_empty() && catches_up(server))
             && downgrade(snapshot, &agent.name).is_none()
-            && !verification::differs(topology, &agent.name)
+            && !verification::is_worse(topology, &agent.name, name)
             && why_not_chosen(snapshot, topology, &agent.name, false).is_none()
     };
     let is_outranked = snapshot.agents.values().any(|agent| is_preferred(&agent.record));
@@ -114,7 +114,7 @@ fn yields_for_backup(snapshot: &ClusterSnapshot, topology: &Topology, name: &str
     };
     let is_preferred = |other: &String| {
         let is_replica = topology.primary.as_ref() != Some(other);
-        let is_sound = backup(other).is_none() && !verification::differs(topology, other);
+        let is_sound = backup(other).is_none() && !verification::is_worse(topology, other, name);
         is_replica && is_sound && why_not_chosen(snapshot, topology, other, false).is_none()
     };
     let problem = backup(name)?;
@@ -245,7 +245,7 @@ fn is_eligible(ctx: &Context<'_>, topology: &Topology, agent: &AgentRecord) -> b
         && allows_promotion(agent)
         && agent.mode == Mode::Automatic
         && can_vote(ctx, agent)
-        && !verification::differs(topology, &agent.name)
+        && !verification::is_worse(topology, &agent.name, ctx.me())
         && agent.server.as_ref().is_some_and(|server| server.ineligible.is_empty() && catches_up(server))
         && too_new(&ctx.view.snapshot, topology, &agent.name, ctx.last_writer()).is_none()
 }

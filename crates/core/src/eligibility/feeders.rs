@@ -24,7 +24,7 @@ pub fn replicas(cluster: &ClusterSnapshot) -> Vec<RemoteServer> {
 /// Returns why a member's data or binary log may not be the cluster's.
 pub(crate) fn defect(topology: &Topology, agent: &AgentRecord) -> Option<&'static str> {
     let (name, server) = (&agent.name, agent.server.as_ref()?);
-    if verification::differs(topology, name) || verification::loss(topology, name).is_some() {
+    if verification::rows_differ(topology, name) {
         Some("was found to differ")
     } else if server.divergence.is_some() && !server.given.contains(&server.errant) {
         Some("had errant transactions")

@@ -46,9 +46,7 @@ const MAX_READING_AGE: Duration = Duration::from_secs(8);
 pub(crate) const APPLIER_UNTIL: &str = "the applier has an UNTIL condition, so the agent leaves replication as it is; \
      hint: when you are done, run STOP REPLICA SQL_THREAD; START REPLICA SQL_THREAD";
 
-/// These describe [`IneligibleKind::Dump`].
-const LOADING_DUMP: &str = "a dump is being loaded with sql_log_bin=0, so no replica gets its rows; \
-     hint: let it finish before any clone";
+/// Describes [`IneligibleKind::Dump`].
 const REPLACED_ACCOUNTS: &str = "a dump has replaced the accounts in mysql.user, so MySQL would deny the agent after \
      a restart; hint: run 'mysql-ha-agent init' there before any clone";
 
@@ -197,9 +195,7 @@ pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Inel
     add(IneligibleKind::DiskNearlyFull, server.disk_space.as_ref().and_then(nearly_full));
     let login = server.login_refused.as_ref().map(|why| format!("MySQL refuses new connections from the agent: {why}"));
     add(IneligibleKind::LoginRefused, login);
-    let dump =
-        server.is_loading_dump.then_some(LOADING_DUMP).or(server.has_replaced_accounts.then_some(REPLACED_ACCOUNTS));
-    add(IneligibleKind::Dump, dump.map(str::to_owned));
+    add(IneligibleKind::Dump, server.has_replaced_accounts.then(|| REPLACED_ACCOUNTS.to_owned()));
     // A standby's leader has yet to become a primary.
     let is_candidate = (ctx.last_writer() != Some(ctx.me()) || ctx.standby().is_some()) && !non_sync::is_local(ctx);
     let refusal = rehearsals::obstacle(&ctx.view.snapshot, ctx.me()).filter(|found| found.refused && is_candidate);

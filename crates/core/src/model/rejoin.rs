@@ -1,8 +1,11 @@
 //! Rejoin requests and the state of a clone.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
-use super::time::Moment;
+use super::gtid::GtidSet;
+use super::time::{Moment, Wall};
 
 /// Clone attempts per request before retries become infrequent.
 pub const ATTEMPTS: u32 = 5;
@@ -21,12 +24,15 @@ pub enum Policy {
 }
 
 /// A `rejoin` request on this host, persisted in `state_dir` until it finishes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejoinRequest {
     /// The operation id.
     pub operation: String,
-    /// Clone the server regardless of its data.
+    /// Replace the server's data with a clone.
     pub clone: bool,
+    /// Do so even if that loses data ([`crate::recovery::gate`]).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_data_loss: bool,
     /// An operator declares the data complete despite a replication filter ([`crate::model::filtered`]) or a failed
     /// clone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -113,6 +119,15 @@ pub struct CloneStatus {
     pub bytes: u64,
     /// Estimated total bytes.
     pub of: u64,
+    /// Once it is complete: the tables, each `schema.name`, whose rows it has left out.
+    pub omitted: Vec<String>,
+}
+
+impl CloneStatus {
+    /// Returns the start time. The agent's sessions use UTC.
+    pub(crate) fn began_at(&self) -> Option<Wall> {
+        Some(Wall(format!("{}Z", self.began.as_ref()?.replace(' ', "T"))))
+    }
 }
 
 /// The state of a clone.
@@ -157,4 +172,81 @@ pub struct CloneParams {
     pub attempt: u32,
     /// An earlier attempt has dropped data.
     pub dropped: bool,
+    /// What the gate needs to know. The executor asks it before the attempt.
+    pub plan: ClonePlan,
+}
+
+/// What [`crate::recovery::gate`] knows about a clone before the servers are examined.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ClonePlan {
+    /// The recipient's member name.
+    pub name: String,
+    pub recipient: Recipient,
+    /// The `host:port` of the server whose rows the result must have: the primary, or a standby's source.
+    pub primary: String,
+    /// The losses that the cluster's records show.
+    pub losses: Vec<Loss>,
+    /// `--allow-data-loss`.
+    pub allow_data_loss: bool,
+}
+
+/// What is known about the data that a clone erases.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Recipient {
+    /// It came from this cluster, and the agent saves its errant transactions.
+    Member,
+    /// It may be anything.
+    #[default]
+    Unmanaged,
+    /// It has passed the gate before: an earlier attempt has dropped it, or `standby follow` has given it up.
+    Discarded,
+}
+
+/// Data that a clone would erase or leave out.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Loss {
+    /// These tables have rows outside InnoDB.
+    NotCopied(Vec<TableName>),
+    /// The donor is known to lack rows of the primary.
+    DonorIncomplete {
+        donor: String,
+        objects: Vec<String>,
+    },
+    /// Each object is `schema` or `schema.table`.
+    LastCopy {
+        member: String,
+        objects: Vec<String>,
+    },
+    UnsavedTransactions {
+        member: String,
+        gtids: GtidSet,
+    },
+    /// It may have writes that its GTIDs do not show, and that the primary lacks.
+    UnloggedWrites {
+        member: String,
+    },
+    /// The member is down, and would be erased when it returns.
+    Unknown {
+        member: String,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TableName {
+    pub schema: String,
+    pub table: String,
+}
+
+impl TableName {
+    /// Returns the name for an SQL statement.
+    pub fn quoted(&self) -> String {
+        format!("`{}`.`{}`", self.schema.replace('`', "``"), self.table.replace('`', "``"))
+    }
+}
+
+/// Writes `schema.table`.
+impl fmt::Display for TableName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.schema, self.table)
+    }
 }

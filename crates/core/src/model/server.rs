@@ -13,7 +13,7 @@ use super::records::{CertificateReport, DivergenceRecord, Rehearsals, Rotation, 
 use super::rejoin::{CloneProgress, CloneRecord, RejoinRequest, RejoinResult};
 use super::remote::RemoteView;
 use super::results::ActionResults;
-use super::time::Moment;
+use super::time::{Moment, Wall};
 use super::unit::{Start, Termination, UnitObservation};
 
 /// Our own server as last seen. Apart from `fence` and `actions`, the fields are observations that probes and
@@ -70,8 +70,8 @@ pub struct Server {
     pub login_refused: Option<String>,
     /// The grant tables would deny the agent after a restart.
     pub has_replaced_accounts: bool,
-    /// A session is loading a dump without logging it.
-    pub is_loading_dump: bool,
+    /// When a session last showed a sign of writing without the binary log.
+    pub unlogged_write_at: Option<Wall>,
     /// The results of logging in to the other members. `None` if this agent does not rehearse.
     pub rehearsals: Option<Rehearsals>,
     /// The other side of the cluster's link, if it has one.
@@ -256,12 +256,6 @@ pub struct Examined {
 }
 
 impl Examined {
-    /// Returns whether this server's data can be dropped without destroying an acknowledged write.
-    #[must_use]
-    pub(crate) fn can_be_discarded(&self) -> bool {
-        self.whole || self.verdict.unacknowledged == self.extra
-    }
-
     /// Returns the record for `agents/<name>`.
     #[must_use]
     pub(crate) fn record(&self) -> DivergenceRecord {

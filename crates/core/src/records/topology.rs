@@ -124,6 +124,10 @@ pub(crate) fn claimed(topology: &Topology, ctx: &Context<'_>, reason: Reason) ->
     next.kept_since = topology.kept_since.or(Some(topology.epoch)).filter(|_| topology.is_lossless());
     if topology.is_detached(ctx.me()) {
         next.detach_all_but(ctx.me());
+        // Its writes since this server was detached will not show as errant transactions.
+        if let Some(last_writer) = ctx.last_writer().filter(|name| *name != ctx.me()) {
+            verification::unverified::mark_unreplicated(&mut next, last_writer);
+        }
     }
     next.durability.sync.extend(evicted_by_others(topology, ctx));
     if let Some(facts) = ctx.facts() {

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::preconditions::{self, Donor};
+use super::gate::Donor;
+use super::preconditions;
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::message::{describe_errant, record_incident};
@@ -19,6 +20,7 @@ pub(crate) struct Attempt {
     pub(crate) operation: String,
     /// The attempt number, starting at 1.
     pub(crate) number: u32,
+    donor: String,
     /// When the attempt was first requested.
     pub(crate) asked: Moment,
 }
@@ -50,27 +52,55 @@ pub(crate) fn start(
     from: Option<&str>,
 ) -> Outcome {
     let attempts = ctx.attempts(MysqlKind::Clone);
-    // The action failed before writing its state file (a `state_dir` disk error).
-    if let Some(failure) = last.as_ref().and_then(|known| attempts.since(known.asked).failure()) {
-        if attempts.is_withheld() {
-            return waiting(format!("cannot clone yet: {}", failure.why));
+    let is_first = last.as_ref().is_none_or(|known| known.operation != operation);
+    if let Some(why) = refusal(ctx, last.as_ref(), operation, 1) {
+        // A request must not erase the server at some later time, when nobody is watching.
+        if ctx.view.server.rejoin.as_ref().is_some_and(|request| request.operation == operation) {
+            return give_up(operation, why);
         }
-        *last = None;
+        if attempts.is_withheld() {
+            return waiting(format!("cannot clone yet: {why}"));
+        }
     }
-    let is_first = last.is_none();
-    record_attempt(ctx, last, operation, 1);
+
+    record_attempt(ctx, last, donor, operation, 1);
     let errant = &ctx.view.server.errant;
     let lost = if errant.is_empty() { String::new() } else { format!(", including {},", describe_errant(errant)) };
-    let text = format!("dropping this server's data{lost} and cloning from {}", donor.name);
-    let outcome = waiting(text.clone()).mysql(preconditions::clone_action(donor, operation, from, 1, false)).urgent();
+    let text = format!("after a last check, dropping this server's data{lost} and cloning from {}", donor.name);
+    let action = preconditions::clone_action(ctx, donor, operation, from, 1, false);
+    let outcome = waiting(text.clone()).mysql(action).urgent();
     if is_first { record_incident(ctx, outcome, Reason::Rebuilding, text) } else { outcome }
 }
 
-/// Records when an attempt was first requested.
-pub(crate) fn record_attempt(ctx: &Context<'_>, last: &mut Option<Attempt>, operation: &str, number: u32) {
-    let known = last.as_ref().filter(|attempt| attempt.number == number && attempt.operation == operation);
-    let asked = known.map_or(ctx.now, |known| known.asked);
-    *last = Some(Attempt { operation: operation.to_owned(), number, asked });
+/// Returns why an attempt has ended before it was persisted: the gate has refused it, or `state_dir` is broken.
+pub(crate) fn refusal<'a>(ctx: &Context<'a>, last: Option<&Attempt>, operation: &str, number: u32) -> Option<&'a str> {
+    let attempt = last.filter(|attempt| attempt.number == number && attempt.operation == operation)?;
+    Some(&ctx.attempts(MysqlKind::Clone).since(attempt.asked).failure()?.why)
+}
+
+/// Returns the donor of the last attempt, if that has failed.
+pub(crate) fn failed_donor<'a>(ctx: &Context<'_>, last: Option<&'a Attempt>) -> Option<&'a str> {
+    let attempt = last?;
+    refusal(ctx, last, &attempt.operation, attempt.number).and(Some(&attempt.donor))
+}
+
+/// Records when an attempt was first requested, or requested again after a refusal.
+pub(crate) fn record_attempt(
+    ctx: &Context<'_>,
+    last: &mut Option<Attempt>,
+    donor: &Donor,
+    operation: &str,
+    number: u32,
+) {
+    let is_known = last.as_ref().is_some_and(|attempt| attempt.number == number && attempt.operation == operation);
+    if !is_known || refusal(ctx, last.as_ref(), operation, number).is_some() {
+        *last = Some(Attempt { operation: operation.to_owned(), number, donor: donor.name.clone(), asked: ctx.now });
+    }
+}
+
+/// Ends a clone that has dropped nothing.
+pub(crate) fn give_up(operation: &str, why: &str) -> Outcome {
+    finish(operation, Reason::Rebuilding, &format!("gave up, and this server's data is unchanged; {why}"))
 }
 
 pub(crate) fn waiting(text: impl Into<String>) -> Outcome {

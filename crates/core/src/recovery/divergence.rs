@@ -127,6 +127,7 @@ mod tests {
         Topology {
             link: None,
             verification: Default::default(),
+            unverified: None,
             format: 1,
             cluster: "c".into(),
             epoch: 8,

@@ -3,6 +3,7 @@
 pub(super) mod clone;
 pub mod divergence;
 pub(super) mod errant;
+pub mod gate;
 pub mod preconditions;
 pub mod restart;
 pub mod rewind;

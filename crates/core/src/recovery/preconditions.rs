@@ -28,24 +28,26 @@
 //!   before it removes the state file, then configures replication from scratch.
 //! - As a future primary, the server could reuse a discarded GTID, which a long-absent replica would skip. It therefore
 //!   gets a new `server_uuid` at the restart that ends the clone.
-//! - An automatic clone could discard the only copy of acknowledged writes. It starts only after the errant
-//!   transactions are scanned, and are either saved in full or known to be unacknowledged (`holds_only_copy`).
+//! - A clone could erase the only copy of a row, or fail after the drop. Each attempt must pass [`super::gate`], and
+//!   waits until the errant transactions have been found and saved.
 //! - The server's votes must not vouch for its old data. It gets a new incarnation ([`crate::model::high_water_mark`])
 //!   and is outside the sync set.
 
 use super::errant;
+use super::gate::{self, Donor};
 use crate::context::Context;
 use crate::eligibility::{candidates, feeders, problems};
 use crate::fencing::replaced;
 use crate::model::action::MysqlAction;
 use crate::model::facts::{Channel, IoThread, ServerFacts};
+use crate::model::link::Link;
 use crate::model::records::{AgentRecord, Member, Progress, RejoinProgress, RejoinRecord, SwitchoverRequest, Topology};
-use crate::model::rejoin::{CloneParams, CloneRecord, CloneState, Policy};
+use crate::model::rejoin::{CloneParams, ClonePlan, CloneRecord, CloneState, Policy};
 use crate::model::remote::RemoteServer;
-use crate::model::server::Server;
+use crate::model::server::{Examined, Server};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::records::topology;
-use crate::verification;
+use crate::verification::{self, unverified};
 
 /// Maximum replication lag of a clone donor, in milliseconds.
 const DONOR_LAG_MS: u64 = 30_000;
@@ -145,11 +147,23 @@ pub fn rejoin_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<S
     if ctx.own_locks().next().is_some() {
         return Some("an election is in progress".to_owned());
     }
-    holds_only_copy(ctx).filter(|_| !pending.manual)
+    None
 }
 
-/// Returns why a clone cannot start yet. The server is left unchanged meanwhile.
-pub fn clone_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<String> {
+/// Returns why the agent does not prepare a clone yet. The server is left unchanged meanwhile.
+pub(crate) fn clone_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<String> {
+    let blocker = cluster_blocker(ctx, pending).or_else(|| unexamined(ctx, pending));
+    // A request ends with the gate's refusal. The policy has nobody to tell, and waits.
+    if blocker.is_some() || pending.manual {
+        return blocker;
+    }
+
+    let plan = clone_plan(ctx, &donor(ctx, None, None).ok()?, false);
+    gate::check(&plan, gate::Inspection::default()).err().map(|refusal| refusal.to_string())
+}
+
+/// Returns why the cluster cannot do without this server for a clone.
+pub fn cluster_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<String> {
     if let Some(why) = rejoin_blocker(ctx, pending) {
         return Some(why);
     }
@@ -176,9 +190,19 @@ pub(crate) fn count_other_acknowledgers(snapshot: &ClusterSnapshot, topology: &T
     topology.durability.sync.iter().filter(acknowledges).count()
 }
 
-/// Returns why an automatic clone might destroy the only copy of an acknowledged write.
-fn holds_only_copy(ctx: &Context<'_>) -> Option<String> {
+/// Returns why the gate cannot know yet whether this server has unsaved errant transactions.
+fn unexamined(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<String> {
     let server = &ctx.view.server;
+    if server.rejoin.as_ref().is_some_and(|request| request.allow_data_loss) {
+        return None;
+    }
+
+    // The agent never compares these servers.
+    let is_unmanaged = ctx.member().is_none() && server.errant.is_empty();
+    if pending.manual && (ctx.is_detached() || is_unmanaged) {
+        return None;
+    }
+
     // The errant set may be stale. A server that lacks purged transactions has usually never been compared.
     if !topology::unpublished_gtids(ctx).is_some_and(|extra| server.errant.contains(&extra)) {
         return Some("the server has not been checked for errant transactions yet".to_owned());
@@ -186,16 +210,34 @@ fn holds_only_copy(ctx: &Context<'_>) -> Option<String> {
     if server.errant.is_empty() {
         return None;
     }
-    let Some(examined) = errant::examined(ctx).filter(|_| !server.scanning_no_ops) else {
-        return Some("the binlog scan for the errant transactions has not finished".to_owned());
+
+    // The gate reads the published record.
+    let examined = errant::examined(ctx).map(Examined::record);
+    let is_published =
+        ctx.server_of(ctx.me()).is_some_and(|it| it.errant == server.errant && it.divergence == examined);
+    (examined.is_none() || server.scanning_no_ops || !is_published)
+        .then(|| "the binlog scan for the errant transactions has not finished".to_owned())
+}
+
+/// Returns what the gate needs to know about a clone of `donor`. `dropped` says that the local data is already gone.
+pub fn clone_plan(ctx: &Context<'_>, donor: &Donor, dropped: bool) -> ClonePlan {
+    let Some(topology) = ctx.topology().map(|node| &node.record) else { return ClonePlan::default() };
+
+    // `standby follow` has passed the gate for all members.
+    let is_discarded = |link: &&Link| {
+        let member = topology.members.get(ctx.me());
+        topology.is_detached(ctx.me()) && member.is_some_and(|member| link.discarded.contains(&member.server_uuid))
     };
-    (!examined.can_be_discarded()).then(|| {
-        format!(
-            "the errant transactions may have been acknowledged and no complete copy was saved; \
-             hint: run 'rejoin --clone' on {} to discard them",
-            ctx.me()
-        )
-    })
+    let link = topology.standby().filter(is_discarded);
+    let mut plan = if dropped || link.is_some() {
+        gate::plan_for_discarded(topology, ctx.me(), donor)
+    } else {
+        gate::plan(&ctx.view.snapshot, topology, ctx.me(), donor)
+    };
+
+    let request = ctx.view.server.rejoin.as_ref();
+    plan.allow_data_loss = request.is_some_and(|it| it.allow_data_loss) || link.is_some_and(|it| it.allow_data_loss);
+    plan
 }
 
 /// Returns true if the server has data that did not come from the failed clone, usually a restored backup.
@@ -213,16 +255,9 @@ pub(crate) fn holds_other_data(server: &Server, record: &CloneRecord) -> bool {
         && !facts.executed.is_empty()
 }
 
-/// The server that a clone copies.
-pub struct Donor {
-    /// The member, or the address of a standby's feeder.
-    pub name: String,
-    address: String,
-    server_uuid: String,
-}
-
 /// Chooses a clone donor: `replica.source`, else a replica, the primary, or a non-sync replica, which may be remote.
-/// Uses `avoid` and members whose data differs only as a last resort. The seed of a standby clones a feeder.
+/// Uses `avoid` and members whose data differs or is unverified only as a last resort. The seed of a standby clones a
+/// feeder.
 ///
 /// # Errors
 /// No member qualifies. The message gives the reason for each.
@@ -250,14 +285,11 @@ pub fn donor(ctx: &Context<'_>, from: Option<&str>, avoid: Option<&str>) -> Resu
         let lag = agent.server.as_ref().and_then(|server| server.lag_ms).unwrap_or(0);
         let is_source = ctx.view.config.replica_source.as_ref() == Some(&agent.name);
         let is_primary = topology.primary.as_ref() == Some(&agent.name);
-        let is_avoided = (verification::differs(topology, &agent.name), avoid == Some(agent.name.as_str()));
-        (is_avoided, !is_source, agent.non_sync, is_primary, lag, agent.name.clone())
+        let data = (verification::weight(topology, &agent.name), unverified::reason(topology, &agent.name).is_some());
+        let is_avoided = avoid == Some(agent.name.as_str());
+        (data, is_avoided, !is_source, agent.non_sync, is_primary, lag, agent.name.clone())
     };
-    let donor = eligible.into_iter().min_by_key(key).map(|agent| Donor {
-        name: agent.name.clone(),
-        address: agent.address.clone(),
-        server_uuid: agent.server.as_ref().map(|server| server.server_uuid.clone()).unwrap_or_default(),
-    });
+    let donor = eligible.into_iter().min_by_key(key).map(Donor::of);
     donor.ok_or_else(|| match from {
         Some(from) if rejections.is_empty() => format!("{from} is not another member of the cluster"),
         _ => format!("no clone donor is available ({})", rejections.join("; ")),
@@ -309,6 +341,7 @@ fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result
 
 /// Returns the action that starts a clone attempt.
 pub(crate) fn clone_action(
+    ctx: &Context<'_>,
     donor: &Donor,
     operation: &str,
     from: Option<&str>,
@@ -323,6 +356,7 @@ pub(crate) fn clone_action(
         from: from.map(str::to_owned),
         attempt,
         dropped,
+        plan: clone_plan(ctx, donor, dropped),
     }))
 }
 

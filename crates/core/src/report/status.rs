@@ -171,7 +171,9 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
     let in_service: Vec<&MemberStatus> = members.iter().filter(|member| !is_silenced(snapshot, &member.name)).collect();
     let (rejoining, others): (Vec<&MemberStatus>, Vec<&MemberStatus>) =
         in_service.iter().copied().partition(|member| switched && is_rejoining(member));
-    let problems = problems(snapshot, &others);
+    let mut problems = problems(snapshot, &others);
+    let differing = rejoining.iter().filter_map(|it| Some(verification::finding(topology?, &it.name)?.on(&it.name)));
+    problems.extend(differing.map(String::from));
     let rejoining = rejoining
         .iter()
         .map(|member| format!("{}: rejoining as a replica after the switchover: {}", member.name, member.message()));
@@ -331,6 +333,7 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
         worst.into_iter().chain(findings::damaged_records(snapshot)).map(String::from).collect();
     problems.extend(old_server(snapshot).and_then(|report| report.problem.clone()));
     problems.extend(paused(snapshot));
+    problems.extend(verification::unverified::finding(snapshot).map(String::from));
     problems.extend(members.iter().filter_map(|member| certificate(member, true)));
     problems.extend(mixed_modes(snapshot));
     problems.extend(mismatched_settings(snapshot));

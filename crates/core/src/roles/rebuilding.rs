@@ -16,10 +16,14 @@ use crate::quorum;
 use crate::recovery::clone::{self, Attempt, START_TIMEOUT};
 use crate::recovery::{preconditions, restart};
 use crate::retry;
-use crate::verification;
+use crate::verification::{self, CompletedClone};
 
 /// A clone that stalls this long with an unhealthy donor is aborted. MySQL itself would wait for minutes.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long the gate may refuse a retry before an intact server returns to service. After the loss of a donor, commits
+/// can be blocked until the primary degrades.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The role of a server whose data a clone is replacing. It neither votes nor replicates.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -121,10 +125,19 @@ fn monitor(ctx: &Context<'_>, state: &mut Rebuilding, last: &mut Option<Attempt>
     }
 }
 
-/// Replaces what `verify` has found about the old data with what it has found about the donor's.
+/// Replaces what is known about the old data with what is known about the donor's, and what the clone left out.
 fn inherit_verification(ctx: &Context<'_>, donor: &str) -> Option<Outcome> {
     let topology = ctx.topology()?;
-    let next = verification::cloned(&topology.record, ctx.me(), &ctx.facts()?.server_uuid, donor)?;
+    let status = &ctx.view.server.cloning.as_ref()?.status;
+    let clone = CompletedClone {
+        name: ctx.me(),
+        server_uuid: &ctx.facts()?.server_uuid,
+        donor,
+        began: status.began_at()?,
+        omitted: &status.omitted,
+    };
+
+    let next = verification::cloned(&topology.record, &clone)?;
     let outcome = clone::waiting(format!("the clone from {donor} is complete; recording that"));
     Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]).urgent())
 }
@@ -189,8 +202,7 @@ fn handle_failure(
     let next = if new_request.is_some() { 1 } else { record.attempt + 1 };
     if next > ATTEMPTS {
         if !dropped {
-            let detail = format!("gave up, and this server's data is unchanged; {failure_text}");
-            return clone::finish(operation, Reason::Rebuilding, &detail);
+            return clone::give_up(operation, &failure_text);
         }
         // If the state file is unreadable, the data may be good. Only an operator may discard it.
         let unknown = record.incarnation.is_empty();
@@ -204,20 +216,29 @@ fn handle_failure(
             return await_operator(ctx, since, with_hint(&text, &hint));
         }
     }
-    let donor = match preconditions::donor(ctx, from, Some(&record.donor)) {
+    match clone::refusal(ctx, last.as_ref(), operation, next) {
+        Some(why) if !dropped && ctx.now.since(since) > REFUSAL_TIMEOUT => {
+            return clone::give_up(operation, &join(&failure_text, why));
+        }
+        Some(why) if ctx.attempts(MysqlKind::Clone).is_withheld() => {
+            return clone::waiting(join(&failure_text, &format!("cannot retry yet: {why}")));
+        }
+        _ => {}
+    }
+    let avoid = clone::failed_donor(ctx, last.as_ref()).unwrap_or(&record.donor);
+    let donor = match preconditions::donor(ctx, from, Some(avoid)) {
         Ok(donor) => donor,
         Err(reason) => return clone::waiting(join(&failure_text, &format!("waiting for a donor: {reason}"))),
     };
     if ctx.facts().is_none_or(|facts| !facts.super_read_only) {
         return clone::waiting(format!("cannot retry until this server is read-only; {failure_text}"));
     }
-    // The action can fail before it has recorded the new attempt.
     if !retry::CLONE.is_due(since, ctx.now) || ctx.attempts(MysqlKind::Clone).is_withheld() {
         return clone::waiting(format!("retrying from {} shortly; {failure_text}", donor.name));
     }
     // Attempts are numbered per request, and a new request supersedes the old one.
-    clone::record_attempt(ctx, last, operation, next);
-    let action = preconditions::clone_action(&donor, operation, from, next, dropped);
+    clone::record_attempt(ctx, last, &donor, operation, next);
+    let action = preconditions::clone_action(ctx, &donor, operation, from, next, dropped);
     clone::waiting(format!("retrying from {}; {failure_text}", donor.name)).mysql(action).urgent()
 }
 

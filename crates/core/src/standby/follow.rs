@@ -28,8 +28,8 @@ pub struct Sides<'a> {
     pub source: &'a RemoteServer,
     /// Whether the cluster has no schema of an application.
     pub is_empty: bool,
-    /// Why a clone of the source may lack rows, or why there can be none.
-    pub clone: Result<Option<String>, String>,
+    /// Why the source cannot be cloned, if so.
+    pub clone: Result<(), String>,
 }
 
 const CLONE: &str = "add --clone to REPLACE ALL DATA of this cluster";
@@ -79,7 +79,7 @@ pub fn choose(sides: &Sides<'_>, topology: &Topology, asked: Option<Data>) -> Re
         }
     };
     match data {
-        Data::Replace => sides.clone.clone().map(|_| data),
+        Data::Replace => sides.clone.clone().map(|()| data),
         _ if has_logs => Ok(data),
         _ => Err(format!(
             "the source has purged binary logs that are needed ({purged}); hint: {CLONE}, or start from a newer dump"
@@ -96,7 +96,7 @@ pub fn following(topology: &Topology, mut link: Link, data: Data, seed: &str, no
     let same = before.filter(|before| before.id == link.id || before.remote == link.remote);
     match same {
         Some(same) => (link.unverified, link.feeders) = (same.unverified.clone(), same.feeders.clone()),
-        None => link.unverified = (data != Data::Replace).then(|| "it is not a clone".into()).or(link.unverified),
+        None => link.unverified = (data != Data::Replace).then(|| "it is not a clone".into()),
     }
     let verification = same.map(|_| topology.verification.clone()).unwrap_or_default();
     let topology = &Topology { verification, ..topology.clone() };

@@ -47,7 +47,7 @@ pub(crate) fn step(ctx: &Context<'_>, attempt: &mut Option<Attempt>) -> Option<O
         let text = format!("{}; hint: fix the cause, and run 'mysql-ha-agent standby follow' again", failed.detail);
         return Some(Outcome::wait(Role::Replica, Reason::WaitingForRejoin, text));
     }
-    Some(match preconditions::donor(ctx, None, None) {
+    Some(match preconditions::donor(ctx, None, clone::failed_donor(ctx, attempt.as_ref())) {
         Ok(donor) => clone::start(ctx, attempt, &donor, &operation, None),
         Err(why) => clone::waiting(format!("cannot clone yet: {why}")),
     })

@@ -9,6 +9,7 @@ use crate::model::link::Link;
 use crate::model::reason::Reason;
 use crate::model::records::{MemberState, Role, Topology};
 use crate::model::time::Wall;
+use crate::verification::unverified;
 
 /// Returns our side after a look at the `other`. `None` if it stays as it is.
 pub fn after_reading(own: &Link, other: &Link) -> Option<Link> {
@@ -44,6 +45,12 @@ pub fn activated(own: &Link, other: Option<&Link>) -> Link {
 pub fn as_standby(topology: &Topology, link: Link, reason: Reason, since: Wall) -> Topology {
     let mut next = Topology { link: Some(link), reason, since, draining: false, ..topology.clone() };
     next.durability.stand_by();
+    // The members are compared with the source from now on.
+    if let Some(why) = next.unverified.take()
+        && next.verification.values().any(|record| record.may_have_unlogged_writes)
+    {
+        unverified::suspect(&mut next, why, None);
+    }
     if let Some(leader) = topology.primary.as_ref().and_then(|name| next.members.get_mut(name)) {
         leader.state = MemberState::Read;
     }

@@ -11,12 +11,12 @@ use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, MemberState, Topology};
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
-use crate::verification;
+use crate::verification::{self, unverified};
 
 /// Returns why the leader cannot vouch for the standby's data.
 pub fn doubt(topology: &Topology, leader: &str) -> Option<String> {
-    let is_verified = verification::of(topology, leader).is_some_and(|record| record.at.is_some());
-    let why = topology.standby()?.unverified.as_ref().filter(|_| !is_verified);
+    topology.standby()?;
+    let why = unverified::reason(topology, leader);
     let differing = topology.members.keys().find_map(|name| Some(verification::finding(topology, name)?.on(name)));
     let hint = "run 'mysql-ha-agent verify' on the standby";
     let unverified = why.map(|why| format!("the standby's data is not verified, and {why}; hint: {hint}"));
@@ -88,9 +88,17 @@ pub(crate) fn tracked(ctx: &Context<'_>, topology: &Topology) -> Option<Topology
         exists
     });
     link.feeders.extend(source.into_iter().chain([&facts.server_uuid]).filter(|uuid| !uuid.is_empty()).cloned());
-    if defect.is_some() {
-        link.unverified = defect;
-        next.verification.values_mut().for_each(|record| record.at = None);
+
+    // No feeder passes on what the source's primary has not logged.
+    let has_unlogged = |source: &Topology| {
+        let primary = source.writer().and_then(|name| verification::of(source, name));
+        primary.is_some_and(|record| record.may_have_unlogged_writes)
+    };
+    if remote.cluster.topology.record().is_some_and(has_unlogged) {
+        defect = Some("a session on the source turned off sql_log_bin (verify the source first)".to_owned());
+    }
+    if let Some(why) = defect {
+        unverified::suspect(&mut next, why, None);
     }
     (next != *topology).then_some(next)
 }

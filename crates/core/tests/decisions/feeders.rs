@@ -12,7 +12,7 @@ use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node};
 use mysql_ha_core::model::time::Wall;
 use mysql_ha_core::recovery::preconditions::donor;
 use mysql_ha_core::standby::follow::{Data, following};
-use mysql_ha_core::verification::{self, Compared};
+use mysql_ha_core::verification::{self, Compared, Deviation, Kind};
 
 use crate::standby::{leader, link};
 
@@ -64,8 +64,18 @@ fn report(agent: &mut AgentRecord, kind: IneligibleKind) {
 
 /// Records a comparison of `names`, which differ in `table` unless that is empty.
 fn verify(topology: &mut Topology, names: &[&str], table: &str, is_complete: bool) {
-    let differences = || Some((table.to_owned(), "1".to_owned())).into_iter().filter(|_| !table.is_empty()).collect();
-    let result = || Compared { differences: differences(), covers: Box::new(|_| true), is_complete };
+    let differences = || {
+        Some((table.to_owned(), Deviation { kind: Kind::ChangedRows, id: 1 }))
+            .into_iter()
+            .filter(|_| !table.is_empty())
+            .collect()
+    };
+    let result = || Compared {
+        differences: differences(),
+        accepted: Default::default(),
+        covers: Box::new(|_| true),
+        is_complete,
+    };
     *topology = verification::recorded(topology, &names.iter().map(|it| (*it, result())).collect(), &Wall::default());
 }
 

@@ -229,7 +229,6 @@ fn gain(world: &mut World, is_purged: bool) {
 fn a_dump_in_the_primary_detaches_the_replicas_that_lack_it() {
     let running = || primary().with(|w| drop(w.step()));
     assert_eq!(detached(&written(&running().with(|w| gain(w, true)).step())), ["db2", "db3"]);
-    assert_eq!(detached(&written(&running().with(|w| w.view.server.is_loading_dump = true).step())), ["db2", "db3"]);
     let mut restarted = primary().with(|w| w.lease().watermark = gtids(9)).with(|w| gain(w, true));
     assert_eq!(detached(&written(&restarted.step())), ["db2", "db3"]);
 
@@ -239,6 +238,22 @@ fn a_dump_in_the_primary_detaches_the_replicas_that_lack_it() {
     let mut everywhere = running().with(|w| ["db2", "db3"].into_iter().for_each(|it| w.agent(it).executed = foreign()));
     gain(&mut everywhere, true);
     assert_ne!(everywhere.step().rule, Rule::Detach);
+}
+
+#[test]
+fn a_replica_without_a_report_is_unverified_until_it_shows_that_it_lacks_the_dump() {
+    let mut world = primary().with(|w| drop(w.step()));
+    world.agent("db2").executed = foreign();
+    let report = world.view.snapshot.agents.get_mut("db3").unwrap().record.server.take();
+    gain(&mut world, true);
+    while world.topology().unverified.is_none() {
+        *world.topology() = super::details::next_topology(&world.step());
+    }
+    assert!(world.topology().detached.is_empty());
+
+    world.view.snapshot.agents.get_mut("db3").unwrap().record.server = report;
+    gain(&mut world, true);
+    assert!(detached(&written(&world.step())).contains(&"db3"));
 }
 
 #[test]

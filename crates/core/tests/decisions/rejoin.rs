@@ -16,6 +16,7 @@ use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::model::server::{Examined, Health, Process, Verdict};
 use mysql_ha_core::model::snapshot::Node;
 use mysql_ha_core::model::time::Wall;
+use mysql_ha_core::recovery::gate;
 use mysql_ha_core::report::agent_record::agent_record;
 
 use super::scenarios::Add;
@@ -83,7 +84,14 @@ fn a_member_that_receives_nothing_is_a_problem() {
 const SECOND: Duration = Duration::from_secs(1);
 
 fn request(clone: bool) -> RejoinRequest {
-    RejoinRequest { operation: "op".into(), clone, data_complete: false, from: None, epoch: Some(7) }
+    RejoinRequest {
+        operation: "op".into(),
+        clone,
+        allow_data_loss: false,
+        data_complete: false,
+        from: None,
+        epoch: Some(7),
+    }
 }
 
 /// db2 is ready for a requested clone. It has stopped its IO thread, published that, and left the sync set.
@@ -122,6 +130,7 @@ fn progress_in(state: CloneState) -> CloneProgress {
     CloneProgress {
         incarnation: "db2/1".into(),
         status: CloneStatus {
+            omitted: Vec::new(),
             began: Some("now".into()),
             state,
             running: state == CloneState::InProgress,
@@ -211,7 +220,9 @@ pub(crate) fn scenarios(case: Add<'_>) {
         ready().with(|world| world.view.server.rejoin.as_mut().unwrap().epoch = Some(6)),
     );
     case(Rule::MonitorClone, "rebuilding", "", "copies", cloning(CloneState::InProgress));
-    case(Rule::MonitorClone, "rebuilding", "FinishClone", "complete", cloning(CloneState::Completed));
+    case(Rule::MonitorClone, "rebuilding", "Members", "complete", cloning(CloneState::Completed));
+    let recorded = cloning(CloneState::Completed).with(|w| *w.topology() = super::details::next_topology(&w.step()));
+    case(Rule::MonitorClone, "rebuilding", "FinishClone", "complete and recorded", recorded);
     case(Rule::MonitorClone, "rebuilding", "", "broken a moment ago", cloning(CloneState::Failed));
     case(Rule::MonitorClone, "rebuilding", "Clone", "broken, and rested", retry_due(cloning(CloneState::Failed)));
     case(
@@ -417,8 +428,9 @@ fn policy_clones_only_diverged_servers() {
             }
         })
     };
-    let mut by_policy =
-        diverge(Policy::Clone, false).with(|world| world.view.server.examined = Some(examined(true, 0)));
+    let mut by_policy = diverge(Policy::Clone, false)
+        .with(|world| world.view.server.examined = Some(examined(true, 0)))
+        .with(publish_divergence);
     assert_eq!(
         by_policy.step().rule,
         Rule::Diverged,
@@ -443,9 +455,22 @@ fn examined(whole: bool, unacknowledged: u64) -> Examined {
     Examined { extra: gtids(2), verdict, copy: Some("/state/diverged/1".into()), whole, error: None, heartbeats: false }
 }
 
-/// The policy waits indefinitely for a saved copy, even after the incident has been reported.
+fn publish_divergence(world: &mut World) {
+    let record = agent_record(&world.view.config, &world.view.server, None, Default::default(), NOW).server.unwrap();
+    world.agent("db2").errant = record.errant;
+    world.agent("db2").divergence = record.divergence;
+}
+
+fn passes_the_gate(decision: &Decision) -> bool {
+    decision.outcome.actions.iter().any(|action| match action {
+        Action::Mysql(MysqlAction::Clone(params)) => gate::check(&params.plan, Default::default()).is_ok(),
+        _ => false,
+    })
+}
+
+/// Without the override, a clone needs a saved copy, even after the incident has been reported.
 #[test]
-fn policy_never_discards_the_only_copy() {
+fn only_the_override_discards_unsaved_transactions() {
     let rebuilds = |known: Option<Examined>, manual: bool, change: fn(&mut World)| {
         let mut world = ready().with(|world| {
             world.view.server.rejoin = manual.then(|| request(true));
@@ -453,13 +478,14 @@ fn policy_never_discards_the_only_copy() {
             (world.view.server.errant, world.view.server.examined) = (gtids(2), known);
         });
         change(&mut world);
+        publish_divergence(&mut world);
         // The incident waits 10 s for the scan.
         if world.view.server.examined.is_none() {
             world.step_at(NOW - SECOND * 11, |_| {});
         }
         assert!(names(&world.step()).contains(&"Incident".to_owned()), "the divergence must be reported");
         let decision = world.step();
-        (from(&decision).is_some(), decision.outcome.detail)
+        (passes_the_gate(&decision), decision.outcome.detail)
     };
     for (known, expected) in [
         (None, false),
@@ -471,7 +497,8 @@ fn policy_never_discards_the_only_copy() {
         let (begun, detail) = rebuilds(known.clone(), false, |_| {});
         assert_eq!(begun, expected, "{known:?}: {detail}");
         assert!(begun || detail.contains("rejoin.policy cannot rebuild"), "{detail}");
-        assert!(rebuilds(known, true, |_| {}).0, "a manual request needs no further report");
+        assert_eq!(rebuilds(known.clone(), true, |_| {}).0, expected);
+        assert!(rebuilds(known, true, |w| w.view.server.rejoin.as_mut().unwrap().allow_data_loss = true).0);
     }
     let since =
         |world: &mut World| world.facts().executed = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap();

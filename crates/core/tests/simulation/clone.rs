@@ -6,6 +6,7 @@ use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::rejoin::{
     CloneParams, CloneProgress, CloneRecord, CloneState, CloneStatus, RejoinRequest, RejoinResult,
 };
+use mysql_ha_core::model::server::{Examined, Verdict};
 use mysql_ha_core::model::unit::Terminator;
 
 use super::mysqld::{SITE, uuid};
@@ -33,7 +34,8 @@ impl World {
     /// Runs `rejoin`, or `rejoin --clone`.
     pub(crate) fn request_rejoin(&mut self, i: usize, clone: bool) {
         let (operation, epoch) = (format!("rejoin{}", self.t), Some(self.epoch()));
-        self.hosts[i].rejoin = Some(RejoinRequest { operation, clone, data_complete: false, from: None, epoch });
+        self.hosts[i].rejoin =
+            Some(RejoinRequest { operation, clone, allow_data_loss: false, data_complete: false, from: None, epoch });
     }
 
     /// Reads the request and, during a clone, the server's status.
@@ -46,6 +48,13 @@ impl World {
             return;
         }
         server.rejoin.clone_from(&host.rejoin);
+        // A clone waits until the errant transactions are saved.
+        if server.rejoin.is_some() && !server.errant.is_empty() {
+            let verdict = Verdict { unacknowledged: GtidSet::new(), why: "not simulated".into() };
+            let extra = server.errant.clone();
+            server.examined =
+                Some(Examined { extra, verdict, copy: None, whole: true, error: None, heartbeats: false });
+        }
         if server.clone_record.is_some() && mysqld.answers() {
             let status = mysqld.clone_job.as_ref().map(|job| job.status.clone()).unwrap_or_default();
             let unchanged = server.cloning.as_ref().filter(|before| before.status.bytes == status.bytes);
@@ -118,7 +127,14 @@ impl World {
     pub(crate) fn clean_up_clone(&mut self, i: usize, operation: &str) -> Result<(), String> {
         self.servers[i].channel = None;
         let operation = operation.to_owned();
-        let request = RejoinRequest { operation, clone: false, data_complete: false, from: None, epoch: None };
+        let request = RejoinRequest {
+            operation,
+            clone: false,
+            allow_data_loss: false,
+            data_complete: false,
+            from: None,
+            epoch: None,
+        };
         (self.hosts[i].rejoin, self.hosts[i].clone_record) = (Some(request.clone()), None);
         let server = &mut self.agents[i].server;
         (server.rejoin, server.clone_record, server.cloning) = (Some(request), None, None);

@@ -104,7 +104,12 @@ impl World {
         let Some(why) = why.filter(|_| topology.primary.as_ref().is_some_and(|name| !is_verified(name))) else {
             return;
         };
-        let equal = || Compared { differences: Default::default(), covers: Box::new(|_| true), is_complete: true };
+        let equal = || Compared {
+            differences: Default::default(),
+            accepted: Default::default(),
+            covers: Box::new(|_| true),
+            is_complete: true,
+        };
         let results = topology.members.keys().map(|name| (name.as_str(), equal())).collect();
         let next = verification::recorded(topology, &results, &Wall::default());
         self.write(Path::Topology, Record::Topology(next.into()));

@@ -74,6 +74,9 @@ pub struct Link {
     /// The `server_uuid` of each server whose data `standby follow` has given up.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub discarded: BTreeSet<String>,
+    /// That command had `--allow-data-loss`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_data_loss: bool,
     /// The member that is cloning the source. There is no leader until it has finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed: Option<String>,

@@ -361,13 +361,17 @@ pub struct Topology {
     /// What `verify` has found, by member (`core::verification`).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub verification: BTreeMap<String, Verification>,
+    /// Why a replica counts as having the primary's data only if it has been compared or cloned since. A standby has
+    /// [`Link::unverified`] instead.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unverified: Option<String>,
 }
 
-/// Maps `schema.name`, `schema` or `(accounts)` to a token that says nothing about the data. Two members differ in an
-/// object if their tokens differ, or if only one of them has a token.
+/// Maps an object to a token that reveals none of its data. Rows are named `schema.table` or `schema`, and anything else
+/// `NAME (KIND)`. Two members differ in an object if their tokens differ, or if only one of them has a token.
 pub type Variants = BTreeMap<String, String>;
 
-/// What `verify` has found on one member.
+/// What is known about the data of one member.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Verification {
@@ -379,6 +383,35 @@ pub struct Verification {
     /// Its variant of each object that differs between members, or from a standby's source.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub variants: Variants,
+    /// The objects in which an operator has accepted that it differs.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub accepted: BTreeSet<String>,
+    /// As of when a clone shows that it has the primary's data, apart from `variants`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub copied_at: Option<Wall>,
+    /// The clone that its data came from, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub clone: Option<CloneOrigin>,
+    /// It may have writes that the GTIDs do not show, and has been neither compared nor copied since.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_have_unlogged_writes: bool,
+}
+
+impl Verification {
+    /// Identifies the server from which this one descends through clones. That may be itself.
+    #[must_use]
+    pub fn origin(&self) -> &str {
+        self.clone.as_ref().map_or(&self.server_uuid, |clone| &clone.origin)
+    }
+}
+
+/// The clone that a member's data came from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CloneOrigin {
+    /// The donor's [`Verification::origin`].
+    pub origin: String,
+    /// When the clone began.
+    pub began: Wall,
 }
 
 impl Serialize for Topology {
@@ -437,6 +470,7 @@ impl Topology {
             detached: BTreeSet::new(),
             link: None,
             verification: BTreeMap::new(),
+            unverified: None,
         }
     }
 

@@ -49,8 +49,8 @@ impl Sub<Duration> for Moment {
     }
 }
 
-/// Wall-clock time as RFC 3339 text with milliseconds, for records that people read.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+/// Wall-clock time as RFC 3339 text with milliseconds, for records that people read. It is in UTC, so it sorts.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Wall(pub String);
 

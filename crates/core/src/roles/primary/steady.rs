@@ -125,7 +125,9 @@ pub(super) fn maintain_records(
             let enough_remote = zones::enough_in_other_zones(ctx, &sync.degrade);
             let next =
                 topology::members_changed(before, ctx, unreported, enough_remote, local.switchover.holds_clients());
-            next.or_else(|| sides::maintained(ctx, before)).or_else(|| trust::tracked(ctx, before))
+            next.or_else(|| history::unlogged_writes(ctx, &local.history, before))
+                .or_else(|| sides::maintained(ctx, before))
+                .or_else(|| trust::tracked(ctx, before))
         }
         None => topology::read_states_changed(before, ctx, unreported),
     };

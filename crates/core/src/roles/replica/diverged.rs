@@ -6,7 +6,7 @@ use super::state::{Comparison, Replica};
 use crate::decision::Outcome;
 use crate::findings;
 use crate::local_state::LocalState;
-use crate::message::{join, with_hint};
+use crate::message::{join, split_hints, with_hint};
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::reason::Reason;
 use crate::model::records::Role;
@@ -26,7 +26,10 @@ pub(super) fn report(server: Available<'_>, replica: &mut Replica, local: &mut L
     let blocker = preconditions::pending_clone(ctx)
         .filter(|pending| !pending.manual)
         .and_then(|pending| preconditions::clone_blocker(ctx, &pending));
-    let blocker = blocker.map(|why| format!("; rejoin.policy cannot rebuild it now: {why}")).unwrap_or_default();
+    // The command in our hint gives the blocker's own hints.
+    let blocker = blocker
+        .map(|why| format!("; rejoin.policy cannot rebuild it now: {}", split_hints(&why).0))
+        .unwrap_or_default();
     let channel = ctx.channel();
     let stopped = channel.filter(|channel| !channel.sql_running && channel.sql_errno != 0);
     let applier = stopped.map(|channel| format!("the applier stopped with error {}; ", channel.sql_errno));
@@ -34,7 +37,8 @@ pub(super) fn report(server: Available<'_>, replica: &mut Replica, local: &mut L
         &join(&summary, &format!("{}this server cannot be promoted{blocker}", applier.unwrap_or_default())),
         &finding.hint,
     );
-    let manual = ctx.view.config.rejoin == Policy::Manual;
+    // A requested clone waits for a current comparison.
+    let manual = ctx.view.config.rejoin == Policy::Manual && ctx.view.server.rejoin.is_none();
     let due = !manual && source::is_due(ctx, replica, upstream, retry::COMPARE);
     let outcome = if due {
         source::change(ctx, replica, upstream, Reason::Diverged, text)
@@ -53,7 +57,9 @@ pub(super) fn compare(server: Available<'_>, replica: &mut Replica) -> Option<Ou
     let Available { ctx, facts, upstream, .. } = server;
     // Changing the source includes its own comparison.
     let replicates = !source::needs_change(facts, upstream);
-    let extra = topology::unpublished_gtids(ctx).filter(|extra| replicates && !extra.is_empty());
+    // A requested clone needs one, but this policy does not change the source for it.
+    let is_for_clone = ctx.view.config.rejoin == Policy::Manual && ctx.view.server.rejoin.is_some();
+    let extra = topology::unpublished_gtids(ctx).filter(|extra| (replicates || is_for_clone) && !extra.is_empty());
     let Some(extra) = extra else {
         replica.compared = None;
         return None;

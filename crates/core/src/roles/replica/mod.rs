@@ -22,10 +22,10 @@ use self::state::Replica;
 use super::election::takeover;
 use crate::context::Context;
 use crate::decision::{Ruling, try_rule};
-use crate::durability::plugins;
+use crate::durability::{history, plugins};
 use crate::eligibility::non_sync;
 use crate::local_state::LocalState;
-use crate::model::action::{Action, Purpose, Write};
+use crate::model::action::{Action, Op, Purpose, Write};
 use crate::model::records::Master;
 use crate::model::rule::Rule;
 use crate::plan::Plan;
@@ -112,6 +112,14 @@ fn upkeep(ctx: &Context<'_>, local: &mut LocalState, lead: Ruling, replicating: 
     // Commits may be waiting for an urgent procedure, which needs the MySQL executor to stay free.
     if is_urgent {
         return plan.beside_procedure();
+    }
+    if let Some(topology) = ctx.topology()
+        && let Some(next) = history::unlogged_writes(ctx, &local.history, &topology.record)
+    {
+        plan.act(Action::Write(Write {
+            purpose: Purpose::Members,
+            ops: vec![Op::set_topology(next, topology.version)],
+        }));
     }
     // These restart the applier or write to a binary log, which a server that is held must not.
     if let Some(replicating) = replicating {

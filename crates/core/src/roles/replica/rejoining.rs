@@ -59,7 +59,7 @@ pub(super) fn start_clone(server: Available<'_>, local: &mut LocalState, pending
             "preparing to clone: waiting to leave the sync set (one session timeout plus two heartbeats)",
         );
     }
-    match preconditions::donor(ctx, pending.from, None) {
+    match preconditions::donor(ctx, pending.from, clone::failed_donor(ctx, local.cloning.as_ref())) {
         Err(reason) => clone::waiting(format!("cannot clone yet: {reason}")),
         Ok(donor) => clone::start(ctx, &mut local.cloning, &donor, pending.operation, pending.from),
     }

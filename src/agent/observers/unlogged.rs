@@ -1,0 +1,83 @@
+//! Watches a writable server for signs of unlogged writes, for [`mysql_ha_core::verification::unverified`].
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tracing::debug;
+
+use crate::agent::context::TaskContext;
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT};
+use crate::mysql::sessions::unlogged::{self, Counter};
+use crate::os::clock;
+use mysql_ha_core::model::time::Wall;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pause after a round is at least this many times its duration. A full digest table takes 0.1 s to read.
+const PAUSE_FACTOR: u32 = 50;
+const MAX_PAUSE: Duration = Duration::from_secs(10);
+
+/// How many sessions one round looks at.
+const SESSIONS: usize = 20;
+
+/// Runs until the program ends.
+pub(crate) async fn watch_unlogged_writes(ctx: TaskContext) {
+    let server = &ctx.shared.server;
+    let mut conn = LazyConnection::new(ctx.target.clone());
+    let mut last = Round::default();
+    let mut was_writable = false;
+    loop {
+        let started = Instant::now();
+        let is_writable = server.inspect(|server| server.facts.as_ref().is_some_and(|(facts, _)| facts.writable()));
+        // A script may load a dump and switch over at once.
+        if is_writable || was_writable {
+            match last.next(&mut conn).await {
+                Ok(sign) if server.inspect(|server| sign > server.unlogged_write_at) => {
+                    server.update(|server| server.unlogged_write_at = sign);
+                }
+                Ok(_) => {}
+                Err(error) => debug!(%error, "cannot look for unlogged writes"),
+            }
+        }
+        was_writable = is_writable;
+
+        sleep((started.elapsed() * PAUSE_FACTOR).clamp(INTERVAL, MAX_PAUSE)).await;
+    }
+}
+
+/// What the last round has seen.
+#[derive(Default)]
+struct Round {
+    counter: Counter,
+    /// The sessions with `sql_log_bin` off. They can go on writing without moving the counter.
+    sessions: Vec<u64>,
+    /// When they were listed.
+    at: Wall,
+}
+
+impl Round {
+    /// Returns the time of the latest sign.
+    async fn next(&mut self, conn: &mut LazyConnection) -> Result<Option<Wall>, MysqlError> {
+        let conn = conn.open(STATEMENT_TIMEOUT).await?;
+        let counter = unlogged::read_counter(conn, STATEMENT_TIMEOUT).await?;
+        if counter.is_reliable && counter.last_set == self.counter.last_set && self.sessions.is_empty() {
+            return Ok(counter.last_set);
+        }
+
+        let at = clock::wall();
+        let sessions = unlogged::sessions(conn, &self.sessions, SESSIONS, STATEMENT_TIMEOUT).await?;
+        let has_new_session = sessions.keys().any(|id| !self.sessions.contains(id));
+        let sign = if has_new_session && !counter.is_reliable {
+            // Its own time is rounded down, perhaps to before the last comparison.
+            Some(at.clone())
+        } else {
+            // A session may have written between our last look and its end.
+            let has_ended = self.sessions.iter().any(|id| !sessions.contains_key(id));
+            sessions.values().chain(&counter.last_set).chain(has_ended.then_some(&self.at)).max().cloned()
+        };
+
+        *self = Self { counter, sessions: sessions.into_keys().collect(), at };
+        Ok(sign)
+    }
+}

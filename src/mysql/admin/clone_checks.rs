@@ -1,0 +1,222 @@
+//! Examines the donor and the recipient of a clone, for [`gate`]. It only reads.
+//!
+//! MySQL checks versions, plugins and concurrent clones itself, before it drops anything. This covers what it would find
+//! out too late, or never.
+
+use std::path::Path;
+
+use super::tables::{self, Contents, LIST_TIMEOUT, Storage, StoredTable};
+use crate::mysql::connection::error::{MysqlError, OrEmpty};
+use crate::mysql::connection::queries::Queries;
+use crate::mysql::connection::{BadAddress, Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
+use crate::mysql::sessions::{unlogged, xa};
+use crate::os::mysqld::datadir;
+use mysql_ha_core::message::split_hints;
+use mysql_ha_core::model::rejoin::{ClonePlan, Loss, Recipient, TableName};
+use mysql_ha_core::recovery::gate::{self, Cleared, Inspection, Obstacle, Refusal};
+use mysql_ha_core::verification::MAX_OBJECTS;
+
+const OUTSIDE_INNODB: &str = "ENGINE <> 'InnoDB'";
+
+/// How long the donor's current commits get to finish, in seconds.
+const COMMIT_TIMEOUT: u32 = 5;
+
+/// Why a clone has not passed the gate.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum GateError {
+    #[error("{0}")]
+    Refused(Refusal),
+    /// The hints of these errors are about the local server.
+    #[error("cannot check the clone: {}; hint: try again, or use another donor", split_hints(&.0.to_string()).0)]
+    Mysql(#[from] MysqlError),
+    #[error(transparent)]
+    Address(#[from] BadAddress),
+}
+
+/// Examines the servers and asks the gate. `heartbeat` is `heartbeat.schema`.
+pub(crate) async fn check(
+    plan: &ClonePlan,
+    recipient: &Target,
+    donor: &Target,
+    heartbeat: &str,
+) -> Result<Cleared, GateError> {
+    let mut examiner = Examiner {
+        recipient: LazyConnection::new(recipient.clone()),
+        donor: Connection::open(donor, STATEMENT_TIMEOUT).await?,
+        primary: LazyConnection::new(donor.at(&plan.primary)?),
+        found: Inspection::default(),
+    };
+
+    examiner.donor_sessions().await?;
+    examiner.donor_tables().await?;
+    examiner.recipient_can_drop().await?;
+    examiner.recipient_tables(plan, heartbeat).await?;
+    examiner.disk_space().await?;
+    gate::check(plan, examiner.found).map_err(GateError::Refused)
+}
+
+/// Returns the tables whose rows a completed clone has left out, each `schema.name`. A table may have been filled since
+/// the gate looked, so this asks the `primary` again. If that does not answer, every table outside InnoDB counts.
+pub(crate) async fn omitted(clone: &mut Connection, primary: Option<Target>) -> Result<Vec<String>, MysqlError> {
+    let mut tables = tables::list(clone, OUTSIDE_INNODB).await?;
+    tables.retain(|table| table.storage != Storage::Nothing);
+
+    if let Some(primary) = primary
+        && let Ok(filled) = with_rows(&mut LazyConnection::new(primary), &tables).await
+    {
+        return Ok(filled.iter().map(ToString::to_string).collect());
+    }
+    Ok(tables.iter().map(|table| table.name.to_string()).collect())
+}
+
+/// Returns those of `tables` that have rows on a server.
+async fn with_rows(conn: &mut LazyConnection, tables: &[StoredTable]) -> Result<Vec<TableName>, MysqlError> {
+    let mut found = Vec::new();
+    for table in tables {
+        if !is_enough(&found) && tables::has_rows(conn.open(STATEMENT_TIMEOUT).await?, &table.name).await? {
+            found.push(table.name.clone());
+        }
+    }
+    Ok(found)
+}
+
+/// Returns whether there are more tables than a message or a record names.
+fn is_enough<T>(tables: &[T]) -> bool {
+    tables.len() > MAX_OBJECTS
+}
+
+struct Examiner {
+    recipient: LazyConnection,
+    donor: Connection,
+    /// A retry must work without a primary, so it is asked only where needed.
+    primary: LazyConnection,
+    found: Inspection,
+}
+
+impl Examiner {
+    /// Looks for clients of a writable donor that would block the clone, or write behind it.
+    async fn donor_sessions(&mut self) -> Result<(), MysqlError> {
+        let gtids = self.donor.gtids(STATEMENT_TIMEOUT).await?;
+        if gtids.state.read_only {
+            return Ok(());
+        }
+
+        let sql = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{}', {COMMIT_TIMEOUT}) AS late", gtids.committing);
+        if self.donor.row(&sql, LIST_TIMEOUT).await?.is_on("late") {
+            self.found.obstacles.push(Obstacle::CommitsBlocked);
+        }
+
+        let sessions = unlogged::session_ids(&mut self.donor, LIST_TIMEOUT).await?;
+        if !sessions.is_empty() {
+            self.found.obstacles.push(Obstacle::UnloggedSessions(sessions));
+        }
+        Ok(())
+    }
+
+    /// Looks for tables that the clone would not copy.
+    async fn donor_tables(&mut self) -> Result<(), MysqlError> {
+        let tables = tables::list(&mut self.donor, OUTSIDE_INNODB).await?;
+
+        // With a backtick in such a name, mysqld does not start after the clone (8.4.2).
+        let is_broken = |table: &&StoredTable| table.storage == Storage::Other || table.name.to_string().contains('`');
+        let broken: Vec<_> = tables.iter().filter(is_broken).take(MAX_OBJECTS + 1).map(|it| it.name.clone()).collect();
+        if !broken.is_empty() {
+            self.found.obstacles.push(Obstacle::NotClonable(broken));
+        }
+
+        // The donor may be a clone itself, and lack them already.
+        let filled = with_rows(&mut self.primary, &tables).await?;
+        if !filled.is_empty() {
+            self.found.losses.push(Loss::NotCopied(filled));
+        }
+        Ok(())
+    }
+
+    /// Looks for what would stop the clone halfway through dropping the tables.
+    async fn recipient_can_drop(&mut self) -> Result<(), MysqlError> {
+        const BACKTICKS: &str = "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME LIKE '%`%' \
+             UNION ALL SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES \
+             WHERE TABLE_TYPE = 'BASE TABLE' AND TABLE_NAME LIKE '%`%' LIMIT 100";
+        let names: Vec<_> =
+            self.recipient.rows(BACKTICKS, LIST_TIMEOUT).await?.iter().filter_map(Row::first_text).collect();
+        if !names.is_empty() {
+            self.found.obstacles.push(Obstacle::BacktickInName(names));
+        }
+
+        if xa::count_abandoned(&mut self.recipient).await? > 0 {
+            self.found.obstacles.push(Obstacle::PreparedXa);
+        }
+        Ok(())
+    }
+
+    /// Looks for rows that only the recipient has.
+    async fn recipient_tables(&mut self, plan: &ClonePlan, heartbeat: &str) -> Result<(), MysqlError> {
+        // The primary has a copy's InnoDB rows, or newer ones. It may lack the others, if it is a clone.
+        let is_copy = plan.recipient != Recipient::Unmanaged || self.is_older_copy().await?;
+        let condition =
+            if is_copy { OUTSIDE_INNODB.to_owned() } else { format!("TABLE_SCHEMA <> {}", literal(heartbeat)) };
+
+        let recipient = self.recipient.open(STATEMENT_TIMEOUT).await?;
+        let mut objects = Vec::new();
+        let mut without_files = Vec::new();
+        for table in tables::list(recipient, &condition).await? {
+            if is_enough(&objects) && table.storage == Storage::InnoDb {
+                continue;
+            }
+            match table.contents(recipient).await? {
+                Contents::FilesMissing => without_files.push(table.name),
+                Contents::MayHaveRows if plan.recipient != Recipient::Discarded => {
+                    let primary = self.primary.open(STATEMENT_TIMEOUT).await?;
+                    if !is_copy || !tables::has_rows(primary, &table.name).await? {
+                        objects.push(table.name.to_string());
+                    }
+                }
+                Contents::MayHaveRows | Contents::Empty => {}
+            }
+        }
+
+        if !without_files.is_empty() {
+            self.found.obstacles.push(Obstacle::FilesMissing(without_files));
+        }
+        if !objects.is_empty() {
+            self.found.losses.push(Loss::LastCopy { member: plan.name.clone(), objects });
+        }
+        Ok(())
+    }
+
+    /// Returns whether the recipient has GTIDs, and the primary has all of them.
+    async fn is_older_copy(&mut self) -> Result<bool, MysqlError> {
+        let executed = self.recipient.gtids(STATEMENT_TIMEOUT).await?.executed;
+        Ok(!executed.is_empty() && self.primary.gtids(STATEMENT_TIMEOUT).await?.lacks(&executed).is_empty())
+    }
+
+    /// MySQL compares the sizes only after it has dropped the data.
+    async fn disk_space(&mut self) -> Result<(), MysqlError> {
+        const SIZE: &str = "SELECT CAST(SUM(ALLOCATED_SIZE) AS UNSIGNED) AS size, @@datadir AS datadir, \
+             @@server_uuid AS uuid FROM information_schema.INNODB_TABLESPACES \
+             JOIN information_schema.INNODB_DATAFILES USING (SPACE) WHERE PATH LIKE './%'";
+        let own = self.recipient.row(SIZE, LIST_TIMEOUT).await?;
+        let Some(free) = free_space(Path::new(&own.text_or_empty("datadir")), &own.text_or_empty("uuid")) else {
+            return Ok(());
+        };
+
+        // The clone also deletes the binary logs.
+        let logs = self.recipient.rows("SHOW BINARY LOGS", LIST_TIMEOUT).await.or_empty_if(|it| it.code().is_some())?;
+        let logs: u64 = logs.iter().filter_map(|row| row.number("File_size")).sum();
+        let available = free + logs + own.number("size").unwrap_or(0);
+
+        let needed = self.donor.row(SIZE, LIST_TIMEOUT).await?.number("size").unwrap_or(0);
+        if needed > available {
+            self.found.obstacles.push(Obstacle::DiskTooSmall { needed, available });
+        }
+        Ok(())
+    }
+}
+
+/// Returns the free bytes in a data directory, or `None` if the server with this UUID runs on another host.
+fn free_space(directory: &Path, server_uuid: &str) -> Option<u64> {
+    if datadir::server_uuid(directory)? != server_uuid {
+        return None;
+    }
+    datadir::disk_space(directory).ok().map(|space| space.free)
+}
