@@ -231,7 +231,8 @@ async fn load_into_the_primary(sandbox: &support::Sandbox, gtids: &str) {
     let dump = source.folder.join("backup.sql");
     other.hosts.iter().chain(&other.members).for_each(|host| host.kill_all());
 
-    let cluster = Cluster::start(sandbox, options()).await;
+    let allow_times = if gtids == "ON" { 0 } else { 10 };
+    let cluster = Cluster::start(sandbox, options().set("*", "degrade.allow_times", allow_times)).await;
     cluster.start_agents();
     at_rest(&cluster, "db1").await;
     let db1 = cluster.host("db1");

@@ -40,6 +40,11 @@ pub(super) fn replica_record<'a>(ctx: &Context<'a>, name: &str) -> Option<&'a Ag
 
 /// Returns true if a member replicates from this server and reports that it acknowledges.
 pub(super) fn is_acknowledging(ctx: &Context<'_>, name: &str) -> bool {
+    // It is about to stop, whatever its last report says.
+    if ctx.topology().is_some_and(|topology| topology.record.is_detached(name)) {
+        return false;
+    }
+
     replica_record(ctx, name)
         .filter(|agent| topology::receives(agent))
         .and_then(|agent| agent.server.as_ref())

@@ -55,7 +55,9 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
     let on = ctx.facts()?.semi_sync.source.is_some_and(|source| source.on);
     let planned = degrades_for(ctx, durability);
     if durability.degraded {
-        if !on || (state.degrade.may_restore(policy) && planned.is_none()) {
+        if !on
+            || (state.degrade.may_restore(policy) && planned.is_none() && !replicas_are_detached(ctx, &topology.record))
+        {
             return None;
         }
         if let Some(outcome) = ack_count::confirm_degraded(state, topology) {
@@ -87,6 +89,11 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
     let incident_op = incident(ctx, Reason::Degraded, ctx.me(), text.clone());
     // Write both atomically. The counters persist until that succeeds, so a failed write is retried at once.
     Some(record_durability(topology, next, vec![incident_op], text))
+}
+
+/// Returns whether no replica can acknowledge until it has been cloned. A clone needs commits to finish.
+fn replicas_are_detached(ctx: &Context<'_>, topology: &Topology) -> bool {
+    !topology.detached.is_empty() && topology.members.keys().all(|name| name == ctx.me() || topology.is_detached(name))
 }
 
 /// Counts the other members that may still attach and acknowledge. A member without an agent cannot, because nothing
