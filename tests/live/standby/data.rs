@@ -206,6 +206,8 @@ fn a_standby_does_not_bring_back_what_a_restore_has_discarded() {
         east.start_mysqld("db1").await;
         command(east, restore).await.expect_code(1);
         [Kind::Guard, Kind::Agent].into_iter().for_each(|kind| db1.start(kind));
+        // Without systemd, `init` waits only for an agent that has registered.
+        east.wait_for_topology("db1 is the primary", LIMIT, |topology| topology["primary"] == "db1").await;
         command(east, restore).await.expect_code(0);
 
         reports(west, &["has diverged"]).await;
