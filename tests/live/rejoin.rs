@@ -165,7 +165,8 @@ fn broken_clone_is_retried() {
         let before = epoch(cluster).await;
         let (db2, db3) = (cluster.host("db2"), cluster.host("db3"));
         let supervisor = KeptRunning::start(db3);
-        let subcommand = cluster.subcommand("db3", &["rejoin", "--clone"]);
+        // Without db2, commits are blocked. The second attempt waits 20 s for the primary to degrade.
+        let subcommand = cluster.subcommand_within("db3", &["rejoin", "--clone"], LIMIT * 2);
         let faults = async {
             let copies = async |from: &str| {
                 wait_until_settled(&format!("db3 clones from {from}"), LIMIT, async || {
