@@ -26,7 +26,7 @@ use mysql_ha_core::verification::{self, Compared, Deviation};
 use objects::Scope;
 use report::{Difference, Gap, Report, Subject, path_of};
 use roles::{Roles, Source};
-use servers::{Comparison, Server};
+use servers::{Comparison, SOURCE, Server};
 
 /// The options, which `docs/reference/cli.md` describes.
 pub(crate) struct Options {
@@ -44,7 +44,8 @@ pub(crate) async fn verify(config: &Config, options: Options, reporter: &dyn Rep
     let members = members(&roles.topology, &options.members)?;
     let mut report = Report { source: source.name.clone(), members, ..Report::default() };
     let mut servers = connect(config, &roles, &source, &mut report).await?;
-    for id in servers[servers::SOURCE].reader.unlogged_sessions().await.unwrap_or_default() {
+    let unlogged = servers[SOURCE].reader.unlogged_sessions().await.unwrap_or_default();
+    for id in &unlogged {
         let problem = format!("session {id} on {} has sql_log_bin off, so this result may not last", source.name);
         reporter.note(&format!("{problem}; hint: repeat 'verify' when it has ended"));
     }
@@ -61,6 +62,7 @@ pub(crate) async fn verify(config: &Config, options: Options, reporter: &dyn Rep
         }
         Vec::new()
     });
+    report_ended_sessions(&mut comparison, &unlogged).await;
     reporter.progress("");
     // A member may have or have had what the source lacks, and nothing is known about what was not read.
     let is_unexplained = |path: &&String| {
@@ -82,6 +84,20 @@ pub(crate) async fn verify(config: &Config, options: Options, reporter: &dyn Rep
         Err((_, why)) => vec![Finding::new(format!("the result was not recorded: {}", why.trim_end()), "")],
     };
     Ok(report)
+}
+
+/// Reports the `unlogged` sessions that have ended during the comparison. The agent cannot tell when they last wrote.
+async fn report_ended_sessions(comparison: &mut Comparison<'_>, unlogged: &[u64]) {
+    if unlogged.is_empty() {
+        return;
+    }
+
+    let open = comparison.servers[SOURCE].reader.unlogged_sessions().await.unwrap_or_default();
+    let Some(id) = unlogged.iter().find(|id| !open.contains(id)) else { return };
+    for member in comparison.members(|_| true) {
+        let why = "it had sql_log_bin off, and has ended meanwhile; hint: run 'mysql-ha-agent verify' again";
+        comparison.add_gap(member, Subject::new(format!("the last writes of session {id}"), ""), why.to_owned());
+    }
 }
 
 /// Sets aside what the operator accepts, now or in an earlier run. Returns the tables that could not be compared, and

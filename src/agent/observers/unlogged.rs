@@ -27,8 +27,10 @@ pub(crate) async fn watch_unlogged_writes(ctx: TaskContext) {
     let mut conn = LazyConnection::new(ctx.target.clone());
     let mut last = Round::default();
     let mut was_writable = false;
+    let mut snapshots = ctx.snapshot.clone();
     loop {
         let started = Instant::now();
+        let version = snapshots.borrow().topology.version();
         let is_writable = server.inspect(|server| server.facts.as_ref().is_some_and(|(facts, _)| facts.writable()));
         // A script may load a dump and switch over at once.
         if is_writable || was_writable {
@@ -42,7 +44,12 @@ pub(crate) async fn watch_unlogged_writes(ctx: TaskContext) {
         }
         was_writable = is_writable;
 
-        sleep((started.elapsed() * PAUSE_FACTOR).clamp(INTERVAL, MAX_PAUSE)).await;
+        // When `verify` records its result, look at once. The end of a session voids only what began before our last look.
+        let pause = (started.elapsed() * PAUSE_FACTOR).clamp(INTERVAL, MAX_PAUSE);
+        tokio::select! {
+            () = sleep(pause) => {}
+            Ok(_) = snapshots.wait_for(|next| next.topology.version() != version), if !last.sessions.is_empty() => {}
+        }
     }
 }
 

@@ -1210,7 +1210,7 @@ pub enum IneligibleKind {
     SemiSync,
     /// The server refuses new logins of its agent, or of the replicas that it would need.
     LoginRefused,
-    /// A dump is being loaded without logging, or has replaced the agent's account in the grant tables.
+    /// A dump has replaced the agent's account in the grant tables.
     Dump,
     /// The agent has no recent reading of the server.
     Unobserved,
