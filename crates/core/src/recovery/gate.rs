@@ -180,8 +180,9 @@ fn recorded_losses(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) 
 
     let objects = verification::last_copies(topology, name);
     if !objects.is_empty() {
-        losses.push(Loss::LastCopy { member, objects });
-    } else if unverified::may_be_ahead(topology, name) {
+        losses.push(Loss::LastCopy { member: member.clone(), objects });
+    }
+    if unverified::may_be_ahead(topology, name) {
         losses.push(Loss::UnloggedWrites { member });
     }
     losses
