@@ -235,13 +235,16 @@ fn describe_obstacle(obstacle: &Obstacle) -> (String, String) {
         }
         Obstacle::BacktickInName(names) => (
             format!("MySQL's clone cannot drop {}, because of the backtick", list(names)),
-            format!("rename it on the primary; without replication, run {}", locally("RENAME TABLE …")),
+            format!("run 'maintenance on' and STOP REPLICA, and then {}", locally("RENAME TABLE …")),
         ),
         Obstacle::FilesMissing(tables) => {
             let quoted: Vec<String> = tables.iter().map(TableName::quoted).collect();
             (
                 format!("MySQL's clone cannot drop {}, whose files are missing", list(tables)),
-                format!("run {}", locally(&format!("DROP TABLE IF EXISTS {}", quoted.join(", ")))),
+                format!(
+                    "copy any remaining files, then run {}",
+                    locally(&format!("DROP TABLE IF EXISTS {}", quoted.join(", ")))
+                ),
             )
         }
         Obstacle::PreparedXa => (
@@ -309,7 +312,12 @@ fn save(member: &str, what: &str) -> String {
 fn convert(tables: &[TableName]) -> String {
     let statements: Vec<String> =
         tables.iter().map(|it| format!("ALTER TABLE {} ENGINE=InnoDB", it.quoted())).collect();
-    format!("run on the writable server: {}", statements.join("; "))
+    // After the conversion, the gate can no longer see that an earlier clone has left a table empty.
+    format!(
+        "if a member was cloned before, first run 'verify', which protects rows that it lacks{HINT}converting blocks \
+         writes to a table, and separates a MERGE table from its parts{HINT}run on the writable server: {}",
+        statements.join("; ")
+    )
 }
 
 fn locally(statement: &str) -> String {
