@@ -86,7 +86,8 @@ impl Host<'_> {
             let discards_state = purpose != Purpose::Accounts;
             return Ok(Some(Backup { purpose, leftovers, discards_state, files: Vec::new(), discarded }));
         }
-        let (has_moved, marker) = (session::has_copied_state(config), self.marker());
+        let has_moved = session::has_copied_state(config);
+        let marker = self.marker();
         let is_foreign = |member: &Member| !self.has_config || member.cluster != config.cluster;
         let discards_state = has_moved || marker.as_ref().is_some_and(is_foreign);
         let is_dump = login == Login::Stale || restored::has_stale_login(admin, STATEMENT_TIMEOUT).await;
