@@ -26,6 +26,7 @@ pub mod mysql;
 mod operations;
 #[doc(hidden)]
 pub mod os;
+mod restore;
 #[doc(hidden)]
 pub mod rewind;
 mod rotate;

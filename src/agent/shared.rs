@@ -106,8 +106,8 @@ impl ServerCell {
 fn log_data_changes(before: &Server, server: &Server) {
     if server.high_water.losses() != before.high_water.losses() {
         let effect = "its vote does not count until it catches up with the primary";
-        if server.clone_record.is_some() {
-            info!(event = "data_replaced", "a clone is replacing the server's data; {effect}");
+        if server.clone_record.is_some() || server.has_restore_file {
+            info!(event = "data_replaced", "a clone or a restore is replacing the server's data; {effect}");
         } else {
             warn!(event = "data_replaced", "the server has lost transactions (restore or reset?); {effect}");
         }

@@ -16,8 +16,8 @@
 //! any reader. It is tested with truncation at every offset, with bit flips, and on real servers. Anything unrecognized
 //! is an [`event::BinlogError`]. Only a torn final event is skipped.
 //!
-//! The parser in `mysql_common` (feature `binlog`) is unsuitable: it needs the C zstd library, loads events of any size
-//! into memory, and cannot tell a torn end from corruption.
+//! The parser in `mysql_common` (feature `binlog`) serves `restore`, which reads from running servers. It is unsuitable
+//! for files: it loads events of any size into memory, and cannot tell a torn end from corruption.
 
 pub mod event;
 pub mod extract;

@@ -94,6 +94,11 @@ impl<'a> Query<'a> {
     }
 }
 
+/// Returns whether the body of a query event has an Xid, which DDL gets if it has changed the data dictionary.
+pub(crate) fn has_ddl_xid(body: &[u8]) -> bool {
+    Query::read(body).is_some_and(|query| query.has_xid)
+}
+
 /// Returns the statement of the query event at offset `at`, followed by its checksum. `None` if there is no such event,
 /// as in an encrypted file.
 pub(crate) fn text_at(mut file: impl Read + Seek, at: u64) -> Option<String> {

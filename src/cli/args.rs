@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Command, Parser, Subcommand};
 
+use super::restore;
 use crate::config::{self, Program};
 use crate::operations::standby::follow;
 use crate::operations::{maintenance, rejoin};
@@ -96,6 +97,7 @@ const HELP_GROUPS: [(&str, &[&str]); 3] = [
             "config",
             "bootstrap",
             "rejoin",
+            "restore",
             "handover",
             "fence",
             "unfence",
@@ -217,6 +219,12 @@ pub enum CliCommand {
     /// Attach this server to the cluster as a replica
     Rejoin(RejoinArgs),
 
+    /// Take this replica back in time while the cluster keeps running
+    ///
+    /// Then copy rows to the primary and use --rejoin, or take the whole cluster back with --discard-later-writes.
+    #[command(after_help = restore::EXAMPLES)]
+    Restore(restore::RestoreArgs),
+
     /// Make this server the first primary of a new cluster
     Bootstrap,
 
@@ -319,12 +327,8 @@ pub struct InitArgs {
     #[arg(long, help_heading = "First host")]
     pub bootstrap: bool,
 
-    /// Make this server's restored data the existing cluster's, and DISCARD ALL LATER TRANSACTIONS
-    ///
-    /// No server may be writable. It may restart mysqld. The other members then need 'rejoin --clone'.
-    ///
-    /// With --bootstrap, it only says that the server is a backup, even if it has nothing of another cluster.
-    #[arg(long, conflicts_with_all = ["clone", "share"])]
+    /// With --bootstrap: this server is a restored backup, even if it has nothing of another cluster
+    #[arg(long, requires = "bootstrap", conflicts_with_all = ["clone", "share"])]
     pub restore: bool,
 
     /// Join a cluster, with a copy of its current secrets file
@@ -701,6 +705,7 @@ impl CliCommand {
                 | Bootstrap
                 | Remove { .. }
                 | Rejoin(_)
+                | Restore(_)
                 | Verify(_)
         )
     }
@@ -791,6 +796,7 @@ mod tests {
           config       Show or test the configuration
           bootstrap    Make this server the first primary of a new cluster
           rejoin       Attach this server to the cluster as a replica
+          restore      Take this replica back in time while the cluster keeps running
           handover     Switch over to the best candidate if this server is the primary
           fence        Make this server read-only, by force if necessary, and release its lease
           unfence      Make this server eligible again after a manual fence

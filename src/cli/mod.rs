@@ -5,6 +5,7 @@ mod check;
 mod documents;
 mod init;
 mod output;
+mod restore;
 mod status;
 
 use std::process::ExitCode;
@@ -152,6 +153,13 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
         CliCommand::Bootstrap => done(bootstrap::bootstrap(config).await?),
         CliCommand::Remove { names } => done(remove::remove(config, names, out).await?),
         CliCommand::Rejoin(args) => done(rejoin::rejoin(config, &args.options(), out).await?),
+        CliCommand::Restore(args) => match args.search() {
+            Some(search) => {
+                let report = crate::restore::find::find(config, &search, out).await?;
+                out.show(&report, &report.text(), Exit::Done)
+            }
+            None => done(Box::pin(crate::restore::restore(config, &args.options(), out)).await?),
+        },
         CliCommand::Init(_) | CliCommand::Documents { .. } | CliCommand::NodeZone { .. } => {
             unreachable!("these need no configuration")
         }

@@ -161,6 +161,10 @@ fn read_marker(state_dir: &std::path::Path, cluster: &str) -> Result<Marker, Sto
         Err(error @ StoreError::Io { .. }) => return Err(error),
         Ok(Some(_)) | Err(_) => return Ok(Marker::Absent),
     }
+    // The same goes for the load of a dump.
+    if store::has_restore_state(state_dir)? {
+        return Ok(Marker::Absent);
+    }
     let member = store::member(state_dir).try_read()?.filter(|member| member.adopted && member.cluster == cluster);
     Ok(member.map_or(Marker::Absent, |member| Marker::Of(member.server_uuid)))
 }

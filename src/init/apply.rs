@@ -6,11 +6,8 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 use std::time::Duration;
 
-use super::backup;
-use super::observe::LOCK_WAIT;
 use super::plan::{Action, CERT_FILE, KEY_FILE};
 use super::repair::{self, Repairer};
-use super::verdict::POLL;
 use crate::config::Config;
 use crate::local_server::home;
 use crate::local_server::target::own_target;
@@ -57,7 +54,7 @@ impl Executor<'_> {
                 let result = rotation::use_files(&mut self.admin, CERT_FILE, KEY_FILE).await;
                 result.map(drop).map_err(|error| self.describe(&error))
             }
-            Action::RepairAccounts => self.repairer.run(self.tree).await.map_err(|why| self.mask(why)),
+            Action::RepairAccounts => self.repairer.run(self.tree).await.map_err(|why| self.repairer.mask(why)),
             Action::Remove(path) => match fs::remove_file(path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.to_string()),
                 _ => Ok(()),
@@ -75,8 +72,6 @@ impl Executor<'_> {
                 repair::reconnect(own_target(self.config)).await;
                 Ok(())
             }
-            Action::Restart(unit) => self.restart(unit).await,
-            Action::Restore => backup::publish(self.config, &mut self.admin, self.tree).await.map_err(failed),
             Action::ReloadSystemd => systemctl.run(&["daemon-reload"]).await,
             Action::Stop([guard, agent, _]) => systemctl.run(&["stop", agent, guard]).await,
             Action::Start([guard, agent, handover]) => {
@@ -110,23 +105,6 @@ impl Executor<'_> {
         }
     }
 
-    async fn restart(&mut self, unit: &str) -> Result<(), String> {
-        // A shutdown after a large load takes longer than `Systemctl` waits.
-        Systemctl::default().run(&["restart", "--no-block", unit]).await?;
-        while Systemctl::default().property(unit, "Job").await.is_some_and(|job| !job.is_empty()) {
-            tokio::time::sleep(POLL).await;
-        }
-        let deadline = tokio::time::Instant::now() + TIMEOUT;
-        loop {
-            match Connection::open_waiting(&self.repairer.admin, TIMEOUT, LOCK_WAIT).await {
-                Ok(admin) => break self.admin = admin,
-                Err(error) if tokio::time::Instant::now() > deadline => return Err(self.describe(&error)),
-                Err(_) => tokio::time::sleep(POLL).await,
-            }
-        }
-        Ok(())
-    }
-
     async fn sql(&mut self, statements: &[String], logged: bool) -> Result<(), String> {
         let logging = if logged { ENABLE_LOGGING } else { DISABLE_LOGGING };
         for sql in std::iter::once(logging).chain(statements.iter().map(String::as_str)) {
@@ -142,13 +120,7 @@ impl Executor<'_> {
             _ if error.is_denied() => "; hint: use --defaults-file with an account that has ALL WITH GRANT OPTION",
             _ => "",
         };
-        self.mask(format!("{error}{hint}"))
-    }
-
-    /// MySQL may quote the statement.
-    fn mask(&self, text: String) -> String {
-        let passwords = [&self.config.mysql.password, &self.config.mysql.replication.password];
-        passwords.iter().fold(text, |text, password| text.replace(password.reveal(), "***"))
+        self.repairer.mask(format!("{error}{hint}"))
     }
 
     async fn await_agent(&mut self) -> Result<(), String> {

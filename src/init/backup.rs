@@ -1,6 +1,5 @@
 //! Recognises a server that was restored from a backup (`docs/guides/backup.md`).
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::observe::unreachable;
@@ -11,15 +10,11 @@ use crate::local_server::target::own_target;
 use crate::mysql::admin::provision::Server;
 use crate::mysql::admin::restored::{self, Leftovers};
 use crate::mysql::connection::error::MysqlError;
-use crate::mysql::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT};
+use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT};
 use crate::mysql::sessions::unlogged;
-use crate::operations::session::{self, Tree};
-use crate::os::clock;
+use crate::operations::session;
 use crate::os::runtime::exit::{ExitMessage, refused};
 use crate::store::{self, Member};
-use mysql_ha_core::admin::restore;
-use mysql_ha_core::model::action::{self, Write};
-use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node};
 
 /// The host on which `init` runs.
@@ -45,7 +40,7 @@ impl Host<'_> {
     /// Returns what the server has from a backup, or `None` if `init` must leave its data as it is.
     ///
     /// # Errors
-    /// Exit code 5 if the server, or for `--restore` the cluster, may be in use.
+    /// Exit code 5 if the server may be in use.
     pub(super) async fn backup(&self, admin: &mut Connection) -> Result<Option<Backup>, ExitMessage> {
         let Self { args, config, server, cluster, .. } = *self;
         let uuid = server.variable("server_uuid");
@@ -64,13 +59,7 @@ impl Host<'_> {
             Err(MysqlError::AccessDenied { .. }) => Login::Denied,
             Err(_) => Login::Works,
         };
-        let executed = executed(admin).await?;
         let purpose = match () {
-            () if args.restore && !args.bootstrap && !restore::is_done(cluster, &config.name, uuid, &executed) => {
-                let writable = ask_members(config, cluster, !server.is_on("read_only")).await;
-                restore::check(&session::node_config(config, "init")?, cluster, &writable).map_err(refused)?;
-                Purpose::Restore { needs_uuid: restore::needs_uuid(cluster, uuid, &executed) }
-            }
             () if is_member && login == Login::Stale => Purpose::Accounts,
             () if !is_member && (is_first || args.clone) => Purpose::Copy,
             () => return Ok(None),
@@ -81,10 +70,8 @@ impl Host<'_> {
             )));
         }
         let leftovers = restored::read(admin, agent.as_ref().map_or(0, Connection::id)).await.map_err(unreachable)?;
-        let discarded = restore::discarded(cluster, &executed);
-        if purpose != Purpose::Copy {
-            let discards_state = purpose != Purpose::Accounts;
-            return Ok(Some(Backup { purpose, leftovers, discards_state, files: Vec::new(), discarded }));
+        if purpose == Purpose::Accounts {
+            return Ok(Some(Backup { purpose, leftovers, discards_state: false, files: Vec::new() }));
         }
         let has_moved = session::has_copied_state(config);
         let marker = self.marker();
@@ -96,7 +83,7 @@ impl Host<'_> {
         }
         self.check_unused(&leftovers, has_moved, discards_state).map_err(refused)?;
         let files = issued_files(Path::new(server.variable("datadir")));
-        Ok(Some(Backup { purpose, leftovers, discards_state, files, discarded }))
+        Ok(Some(Backup { purpose, leftovers, discards_state, files }))
     }
 
     fn marker(&self) -> Option<Member> {
@@ -140,43 +127,9 @@ impl Host<'_> {
     }
 }
 
-async fn executed(admin: &mut Connection) -> Result<GtidSet, ExitMessage> {
-    let row = admin.row("SELECT @@global.gtid_executed", STATEMENT_TIMEOUT).await.map_err(unreachable)?;
-    Ok(row.first_text().and_then(|text| text.parse().ok()).unwrap_or_default())
-}
-
 /// Returns the certificates and keys that `init` or `rotate` has written.
 fn issued_files(datadir: &Path) -> Vec<PathBuf> {
     let is_issued = |name: &str| name.starts_with("mysql-ha-") && name.ends_with("pem");
     let files = datadir.read_dir().into_iter().flatten().flatten();
     files.filter(|file| is_issued(&file.file_name().to_string_lossy())).map(|file| file.path()).collect()
-}
-
-/// Returns for each member that answers whether it is writable. Its agent may be stopped.
-async fn ask_members(config: &Config, cluster: &ClusterSnapshot, is_local_writable: bool) -> BTreeMap<String, bool> {
-    let mut answers = BTreeMap::from([(config.name.clone(), is_local_writable)]);
-    let members = cluster.topology.record().into_iter().flat_map(|topology| &topology.members);
-    for (name, member) in members.filter(|(name, _)| **name != config.name) {
-        let Ok(target) = own_target(config).at(&member.address) else { continue };
-        if let Ok(row) = LazyConnection::new(target).row("SELECT @@read_only AS is_on", STATEMENT_TIMEOUT).await {
-            answers.insert(name.clone(), !row.is_on("is_on"));
-        }
-    }
-    answers
-}
-
-/// Makes the local server's data the cluster's. Checks again, because the earlier steps may have taken minutes.
-pub(super) async fn publish(config: &Config, admin: &mut Connection, tree: &Tree) -> Result<(), ExitMessage> {
-    let sql = "SELECT @@server_uuid AS uuid, @@read_only AS read_only";
-    let row = admin.row(sql, STATEMENT_TIMEOUT).await.map_err(unreachable)?;
-    let (uuid, node, cluster) = (row.text_or_empty("uuid"), session::node_config(config, "init")?, tree.now());
-    if restore::needs_uuid(&cluster, &uuid, &executed(admin).await?) {
-        return Err(refused("mysqld still has its old server_uuid; hint: restart mysqld"));
-    }
-    let writable = ask_members(config, &cluster, !row.is_on("read_only")).await;
-    let old = restore::check(&node, &cluster, &writable).map_err(refused)?;
-    let ops = restore::transaction(&node, &cluster, old, &uuid, clock::wall());
-    session::stored(tree.writer.commit(&Write { purpose: action::Purpose::Adopt, ops }).await)?;
-    let _ = tree.viewer.refresh_all().await;
-    Ok(())
 }

@@ -11,7 +11,7 @@ pub(crate) mod layout;
 pub(crate) mod observe;
 mod options;
 mod plan;
-mod repair;
+pub(crate) mod repair;
 pub(crate) mod settings;
 mod verdict;
 
@@ -101,6 +101,7 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
     private_directories(&config)?;
     let mut tree = session::open(&config).await?;
     let cluster = tree.now();
+    session::check_not_restoring(&cluster, &config.name)?;
     if let Session::Connected { granted, .. } = cluster.session {
         config.timing(granted).check().map_err(|error| usage(format!("{}; hint: {}", error.what(), error.hint())))?;
     }
@@ -320,7 +321,6 @@ fn describe(config: &Config, server: &Server, plan: &Plan) -> String {
         Role::Primary => "will be the primary of",
         Role::Replica => "is a replica, and will join",
         Role::New => "will be a new replica in",
-        Role::Restored => "has restored data, and will be the primary of",
         Role::Member => "is a member of",
     };
     let (name, version, address) = (&config.name, server.variable("version"), &config.mysql.advertise);

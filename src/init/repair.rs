@@ -44,7 +44,7 @@ pub(super) struct Repair {
     logins: BTreeMap<String, Login>,
 }
 
-pub(super) struct Repairer<'a> {
+pub(crate) struct Repairer<'a> {
     pub config: &'a Config,
     /// The administrator's account on the local server.
     pub admin: Target,
@@ -213,7 +213,7 @@ impl Repairer<'_> {
     }
 
     /// Repairs until every login works. The error may quote a password.
-    pub(super) async fn run(&self, tree: &Tree) -> Result<(), String> {
+    pub(crate) async fn run(&self, tree: &Tree) -> Result<(), String> {
         let mut result = Ok(());
         for pass in 0..=PASSES {
             let cluster = tree.now();
@@ -228,6 +228,12 @@ impl Repairer<'_> {
             result = self.apply(&cluster, &repairs).await;
         }
         Ok(())
+    }
+
+    /// Hides the passwords in an error, because MySQL may quote the statement.
+    pub(crate) fn mask(&self, text: String) -> String {
+        let passwords = [&self.config.mysql.password, &self.config.mysql.replication.password];
+        passwords.iter().fold(text, |text, password| text.replace(password.reveal(), "***"))
     }
 
     async fn apply(&self, cluster: &ClusterSnapshot, repairs: &[Repair]) -> Result<(), MysqlError> {

@@ -31,7 +31,7 @@ pub(super) async fn wait(config: &Config, path: &Path, tree: &Tree, plan: &Plan)
     // Adoption waits one session timeout for the other replicas' agents.
     let deadline = Instant::now() + config.zookeeper.session_timeout + SETTLE_TIMEOUT;
     // A replica's new agent restarts the IO thread a few times, which `check` reports as a failure.
-    let may_settle = !matches!(plan.role, Role::Primary | Role::Restored) && config.failover.mode != Mode::Observe;
+    let may_settle = plan.role != Role::Primary && config.failover.mode != Mode::Observe;
     loop {
         let is_last = !plan.has_agent || Instant::now() > deadline;
         if is_last || problem().is_none() {

@@ -4,6 +4,7 @@ use mysql_ha_topology::tls::files::Files;
 
 use crate::config::sections::{Endpoint, Tls};
 use crate::config::{Config, HostPort, Secret};
+use crate::mysql::actions::control::Settings;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Location, Target};
 
@@ -38,4 +39,16 @@ pub(crate) fn account(config: &Config, location: Location, user: &str, password:
 
 pub(crate) fn tcp(address: &HostPort) -> Location {
     Location::Tcp { host: address.host.clone(), port: address.port }
+}
+
+/// Returns the settings that replication statements need.
+pub(crate) fn control_settings(config: &Config) -> Settings {
+    let replication = &config.mysql.replication;
+    Settings {
+        schema: config.heartbeat.schema.clone(),
+        replication_user: replication.user.clone(),
+        replication_password: replication.password.reveal().to_owned(),
+        replication_tls: replication.tls,
+        spare_users: config.fencing.spare_users.clone(),
+    }
 }

@@ -13,6 +13,7 @@
 //! | `checksum` | digests of rows, definitions and accounts for `verify` |
 //! | [`fencing`] | makes the local server unable to commit |
 //! | [`actions`] | executes the controller's actions |
+//! | `restore` | reads other members' logs, and erases and replays the local server |
 //! | [`probe`] | health probes, the heartbeat, rehearsals and the certificate |
 //!
 //! This module makes no decisions (see [`mysql_ha_core`]) and does not access ZooKeeper. It does not expose the MySQL
@@ -27,4 +28,5 @@ pub mod fencing;
 pub(crate) mod peer;
 pub mod probe;
 mod replication;
+pub(crate) mod restore;
 pub mod sessions;

@@ -18,10 +18,11 @@ use crate::zookeeper::writer::Outcome;
 use mysql_ha_core::admin::maintenance::{self, Needs};
 use mysql_ha_core::admin::promote::Options;
 use mysql_ha_core::eligibility::non_sync;
+use mysql_ha_core::findings;
 use mysql_ha_core::model::action::Path;
 use mysql_ha_core::model::node_config::NodeConfig;
 use mysql_ha_core::model::reason::Reason;
-use mysql_ha_core::model::records::{Maintenance, MemberState};
+use mysql_ha_core::model::records::{Maintenance, MemberState, Restore, RestorePhase, Topology};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::readiness::{Forecast, Readiness};
 
@@ -49,21 +50,33 @@ pub(crate) struct Request<'a> {
     pub allow_degraded: bool,
 }
 
+impl Request<'_> {
+    /// Returns what the others must still provide without the member `name`.
+    pub(crate) fn needs(&self, snapshot: &ClusterSnapshot, name: &str) -> Needs {
+        // Maintenance of a replica with `replica.sync: false` makes no difference to a failover.
+        let never_counted = snapshot.maintenance_of(name).is_none()
+            && snapshot.last_writer() != Some(name)
+            && non_sync::is_outside(snapshot, name);
+        match self.allow_degraded {
+            true if maintenance::check(snapshot, name, Needs::Durability).is_err() => Needs::Commits,
+            false if !self.allow_no_failover && !never_counted => Needs::Failover,
+            _ => Needs::Durability,
+        }
+    }
+}
+
 /// Takes a member out of service. A request that does not take effect is withdrawn.
 pub(crate) async fn on(config: &Config, args: &Request<'_>, reporter: &dyn Reporter) -> Result<String, ExitMessage> {
     let name = args.name.unwrap_or(&config.name);
     let (mut tree, node) = (session::open(config).await?, session::node_config(config, "maintenance")?);
     promote::wait_for_running_switchover(&mut tree, promote::DEFAULT_TIMEOUT).await;
     let snapshot = tree.now();
+    if let Some(restore) = snapshot.restore_of(name) {
+        return Err(refused(findings::restore(name, Some(restore)).on(name)));
+    }
     let previous = snapshot.maintenance_of(name).cloned();
-    // Maintenance of a replica with `replica.sync: false` makes no difference to a failover.
     let is_primary = snapshot.last_writer() == Some(name);
-    let never_counted = previous.is_none() && !is_primary && non_sync::is_outside(&snapshot, name);
-    let needs = match args.allow_degraded {
-        true if maintenance::check(&snapshot, name, Needs::Durability).is_err() => Needs::Commits,
-        false if !args.allow_no_failover && !never_counted => Needs::Failover,
-        _ => Needs::Durability,
-    };
+    let needs = args.needs(&snapshot, name);
     let check = |snapshot: &ClusterSnapshot| check_replica(snapshot, name, needs);
     let mut done = String::new();
     if is_primary {
@@ -78,6 +91,7 @@ pub(crate) async fn on(config: &Config, args: &Request<'_>, reporter: &dyn Repor
         by: promote::asked_by(config, None),
         stopping: None,
         degrades: needs == Needs::Commits,
+        restore: None,
     };
     store(&tree, name, Some(&entry), check).await.map_err(|(exit, why)| match exit {
         Exit::Refused if !is_primary => refused(why),
@@ -139,6 +153,7 @@ pub(crate) async fn off(
     let (mut tree, node) = (session::open(config).await?, session::node_config(config, "maintenance")?);
     let is_member = |snapshot: &ClusterSnapshot| maintenance::topology_with(snapshot, name).map(drop);
     is_member(&tree.now()).map_err(refused)?;
+    abandon_restore(&tree, name).await?;
     store(&tree, name, None, is_member).await?;
     let target = tree.now().lease.record().map(|lease| lease.watermark.clone()).unwrap_or_default();
     let (mut wait, mut last_progress) = (Wait::new(timeout), Instant::now());
@@ -159,6 +174,24 @@ pub(crate) async fn off(
             return Ok(format!("{name} is in service\n{failover}\n"));
         }
     }
+}
+
+/// Leaves the end of a restore to that subcommand, as long as there is a primary. Otherwise the restored data may be
+/// all that is left. It is then detached, so that only a forced promotion chooses it.
+async fn abandon_restore(tree: &Tree, name: &str) -> Result<(), ExitMessage> {
+    let snapshot = tree.now();
+    let has_primary = snapshot.topology.record().is_some_and(|topology| topology.primary.is_some());
+    let is_cutover = |restore: &Restore| matches!(restore.phase, RestorePhase::StoppingWrites { .. });
+    if has_primary || snapshot.restore_of(name).is_none_or(is_cutover) {
+        return session::check_not_restoring(&snapshot, name);
+    }
+
+    let detach = |topology: &Topology| {
+        let mut next = topology.clone();
+        next.detached.extend(topology.members.get(name).map(|member| member.server_uuid.clone()));
+        Ok(next)
+    };
+    session::update_topology(tree, detach).await.map(drop)
 }
 
 /// Takes the local replica out of the sync set and of reads until mysqld is back, and describes the result. The
@@ -196,6 +229,7 @@ async fn leave_sync_set(config: &Config) -> Result<(), String> {
         until: clock::wall_after(SHUTDOWN_EXPIRY),
         reason: "shutdown".to_owned(),
         degrades: false,
+        restore: None,
         by: promote::asked_by(config, None),
         stopping: Some(process.map(|(mysqld, boot_id)| mysqld.incarnation(&boot_id)).unwrap_or_default()),
     };

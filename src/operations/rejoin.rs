@@ -53,6 +53,7 @@ pub(crate) async fn rejoin(config: &Config, args: &Options, reporter: &dyn Repor
     let host_error = |error: std::io::Error| (Exit::Usage, format!("cannot inspect this host: {error}\n"));
     let node = session::node_config(config, "rejoin")?;
     let snapshot = tree.now();
+    session::check_not_restoring(&snapshot, &config.name)?;
     // A corrupt state file also means an unfinished clone. After an I/O error, writing the request fails anyway.
     let clone_unfinished =
         !matches!(store::clone_state(&config.state_dir).try_read(), Ok(None) | Err(StoreError::Io { .. }));

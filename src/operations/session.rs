@@ -160,6 +160,14 @@ pub(crate) fn check_not_a_copy(config: &Config) -> Result<(), ExitMessage> {
     copies::check(config).map_err(refused)
 }
 
+/// Fails while `restore` controls the server of the member `name`.
+pub(crate) fn check_not_restoring(snapshot: &ClusterSnapshot, name: &str) -> Result<(), ExitMessage> {
+    match snapshot.restore_of(name) {
+        Some(restore) if restore.phase.owns_server() => Err(refused(findings::restore(name, Some(restore)).on(name))),
+        _ => Ok(()),
+    }
+}
+
 /// Returns whether another host wrote `state_dir`.
 pub(crate) fn has_copied_state(config: &Config) -> bool {
     copies::origin(config).is_some()

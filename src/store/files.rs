@@ -84,6 +84,21 @@ pub fn clone_state(state_dir: &Path) -> StateFile<CloneRecord> {
         .if_unreadable(|| Some(CloneRecord::unknown()), "treating this server's data as incomplete")
 }
 
+/// Exists while `restore` changes the server. The agent and the guard ignore its content, which is private to that
+/// subcommand.
+pub fn restore_state<T: Serialize + DeserializeOwned>(state_dir: &Path) -> StateFile<T> {
+    StateFile::json(RawFile::in_state_dir(state_dir, "restore.json")).with_hint("remove the file, and restart mysqld")
+}
+
+/// Returns whether [`restore_state`] exists.
+///
+/// # Errors
+/// `state_dir` cannot be read.
+pub fn has_restore_state(state_dir: &Path) -> Result<bool, StoreError> {
+    let file = restore_state::<()>(state_dir);
+    file.path().try_exists().map_err(|error| StoreError::io("read", file.path(), error))
+}
+
 /// What `prestart` needs to know about a server that is down.
 pub fn last_seen(state_dir: &Path) -> StateFile<LastSeen> {
     StateFile::json(RawFile::in_state_dir(state_dir, "server.json"))
@@ -123,6 +138,7 @@ pub fn remove_all(config: &Config) -> Vec<StoreError> {
         // A leftover rejoin request or clone state would make a future agent discard the data.
         rejoin_request(state_dir).purge(),
         clone_state(state_dir).purge(),
+        restore_state::<()>(state_dir).purge(),
         last_seen(state_dir).purge(),
         started_on(state_dir).purge(),
         channel_options::<()>(state_dir).purge(),

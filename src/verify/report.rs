@@ -9,7 +9,7 @@ use mysql_ha_core::model::finding::Finding;
 use mysql_ha_core::verification::Kind;
 
 /// The path of every account.
-pub(super) const ACCOUNTS: &str = "(accounts)";
+pub(crate) const ACCOUNTS: &str = "(accounts)";
 
 /// How many differences the text lists.
 const MAX_LISTED: usize = 50;
@@ -96,8 +96,8 @@ pub(super) fn path_of(name: &str) -> &str {
     parts.map_or(name, |(path, _)| path)
 }
 
-fn shell_word(text: &str) -> String {
-    let is_plain = text.chars().all(|it| it.is_ascii_alphanumeric() || "_-.@%".contains(it));
+pub(crate) fn shell_word(text: &str) -> String {
+    let is_plain = text.chars().all(|it| it.is_ascii_alphanumeric() || "_-.@%/".contains(it));
     if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 

@@ -30,6 +30,10 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("check", &["agent", "config", "os", "http", "local_server", "mysql", "operations", "store", "zookeeper"]),
     ("init", &["check", "config", "os", "local_server", "mysql", "operations", "store"]),
     ("rotate", &["config", "os", "init", "local_server", "mysql", "operations", "zookeeper"]),
+    (
+        "restore",
+        &["binlog", "config", "init", "local_server", "mysql", "operations", "os", "store", "verify", "zookeeper"],
+    ),
     ("verify", &["config", "os", "local_server", "mysql", "operations"]),
     (
         "cli",
@@ -41,6 +45,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "init",
             "operations",
             "os",
+            "restore",
             "rewind",
             "rotate",
             "route",
@@ -56,8 +61,8 @@ const ONLY_IN: &[(&str, &[&str])] = &[
     ("mysql_async", &["mysql", "client"]),
     ("mysql_ha_topology::zookeeper", &["zookeeper", "client"]),
     ("mysql_ha_topology::tls", &["mysql", "local_server", "init", "rotate", "client", "router"]),
-    // `mysql` and `agent` share the client's handling of driver panics, and `mysql` and `binlog` its SQL lexer.
-    ("mysql_ha_client", &["binlog", "mysql", "agent", "route", "router"]),
+    // `mysql` and `agent` share the client's handling of driver panics, and `mysql`, `binlog` and `restore` its SQL lexer.
+    ("mysql_ha_client", &["binlog", "mysql", "agent", "restore", "route", "router"]),
     ("mysql_ha_router", &["route"]),
 ];
 

@@ -7,6 +7,7 @@ const PAGES: &[&str] = &[
     "crates/client/README.md",
     "docs/guides/applications.md",
     "docs/guides/backup.md",
+    "docs/guides/restore.md",
     "docs/guides/getting-started.md",
     "docs/guides/maintenance.md",
     "docs/reference/mysqld-service.md",

@@ -107,6 +107,9 @@ impl Cluster {
 
     async fn output_of(&self, host: &str, line: &[String], stdin: Stdio, limit: Duration) -> CommandOutput {
         let mut command = tokio::process::Command::new(&line[0]);
+        // `restore` runs the `mysql` client.
+        let clients = crate::repository().join("target/servers/bin");
+        command.env("PATH", format!("{}:{}", std::env::var("PATH").unwrap_or_default(), clients.display()));
         command.envs(self.host(host).environment.iter().cloned());
         command.args(&line[1..]).stdin(stdin).kill_on_drop(true);
         let output = tokio::time::timeout(limit, command.output()).await;

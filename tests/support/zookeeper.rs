@@ -240,6 +240,7 @@ pub fn topology(epoch: u64) -> Record {
             incarnations: Default::default(),
         },
         detached: Default::default(),
+        discarded: Default::default(),
         handover: None,
         forced: None,
         kept_since: None,

@@ -118,6 +118,12 @@ impl<'a> Context<'a> {
             .is_some_and(|(member, seen)| seen.record.detached.contains(&member.server_uuid))
     }
 
+    /// Returns whether `restore` controls the local server.
+    pub(crate) fn is_restoring(&self) -> bool {
+        let restore = self.view.snapshot.restore_of(self.me());
+        self.view.server.has_restore_file || restore.is_some_and(|restore| restore.phase.owns_server())
+    }
+
     /// Returns the latest reading of the local server.
     pub fn facts(&self) -> Option<&'a ServerFacts> {
         self.view.server.facts.as_ref().map(|(facts, _)| facts)

@@ -7,7 +7,9 @@
 use super::message::describe_errant;
 use crate::model::finding::Finding;
 use crate::model::gtid::GtidSet;
-use crate::model::records::{AgentRecord, Durability, DurabilityMode, DurabilitySettings, Rotation, Stage, Topology};
+use crate::model::records::{
+    AgentRecord, Durability, DurabilityMode, DurabilitySettings, Restore, RestorePhase, Rotation, Stage, Topology,
+};
 use crate::model::snapshot::{ClusterSnapshot, Node};
 
 /// Returns the `topology` record, or why there is none.
@@ -148,4 +150,39 @@ pub fn duplicate_uuid<'a>(mut others: impl Iterator<Item = &'a AgentRecord>, uui
 pub fn duplicate_server_id<'a>(mut others: impl Iterator<Item = &'a AgentRecord>, id: u32) -> Option<Finding> {
     let name = &others.find(|agent| agent.server.as_ref().is_some_and(|server| server.server_id == id))?.name;
     Some(Finding::new(format!("{id} is also used by {name}"), "give each server its own server_id in my.cnf"))
+}
+
+/// Begins a hint to repeat a subcommand. The records do not show whether it has ended.
+pub const UNLESS_RUNNING: &str = "unless it is still running, ";
+
+/// Describes the restore on the member `name`, and its next command. `None` if only that host has a trace of it.
+pub fn restore(name: &str, restore: Option<&Restore>) -> Finding {
+    const REJOIN: &str = "mysql-ha-agent restore --rejoin";
+    const DISCARD: &str = "mysql-ha-agent restore --discard-later-writes";
+
+    let repeat = |command: &str| format!("{UNLESS_RUNNING}run '{command}' on {name}");
+    let Some(Restore { phase, command, target, .. }) = restore else {
+        return Finding::new("a restore is unfinished", repeat(REJOIN));
+    };
+
+    let repeat_or_cancel = |command| format!("{}; hint: to call it off, run '{REJOIN}' there", repeat(command));
+    match phase {
+        RestorePhase::Loading => Finding::new("restore: loading the backup", repeat_or_cancel(command)),
+        RestorePhase::RollingForward => {
+            Finding::new(format!("restore: rolling forward to {target}"), repeat_or_cancel(command))
+        }
+        RestorePhase::Ready => Finding::new(
+            format!("restored to {target}, and out of service"),
+            format!(
+                "copy the rows that you need to the primary, then run '{REJOIN}' on {name}; hint: to take the whole \
+                 cluster back instead, see what '{DISCARD} --dry-run' says there"
+            ),
+        ),
+        RestorePhase::StoppingWrites { .. } => {
+            Finding::new("restore: --discard-later-writes is unfinished", repeat_or_cancel(DISCARD))
+        }
+        RestorePhase::CatchingUp => Finding::new("restore: catching up with the primary", repeat(REJOIN)),
+        RestorePhase::Verifying => Finding::new("restore: comparing the data with the primary's", repeat(REJOIN)),
+        RestorePhase::NeedsClone => Finding::new("restore: returning to service with a clone", repeat(REJOIN)),
+    }
 }

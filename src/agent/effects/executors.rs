@@ -12,7 +12,8 @@ use tracing::{debug, info, warn};
 use super::rejoin::{persist_clone_done, prepare_clone};
 use crate::agent::context::TaskContext;
 use crate::agent::shared::{BusyFlag, BusyGuard, now};
-use crate::mysql::actions::control::{ActionResult, Control, ControlError, Settings};
+use crate::local_server::target::control_settings;
+use crate::mysql::actions::control::{ActionResult, Control, ControlError};
 use crate::mysql::facts::Reading;
 use crate::os::files::presence::{self, BeingStopped, StopFile};
 use crate::os::mysqld::datadir;
@@ -185,15 +186,8 @@ pub(crate) struct MysqlExecutor {
 
 impl MysqlExecutor {
     pub(crate) fn new(ctx: TaskContext) -> Self {
-        let (config, replication) = (&ctx.config, &ctx.config.mysql.replication);
-        let settings = Settings {
-            schema: config.heartbeat.schema.clone(),
-            replication_user: replication.user.clone(),
-            replication_password: replication.password.reveal().to_owned(),
-            replication_tls: replication.tls,
-            spare_users: config.fencing.spare_users.clone(),
-        };
-        let mut control = Control::new(ctx.target.clone(), settings);
+        let config = &ctx.config;
+        let mut control = Control::new(ctx.target.clone(), control_settings(config));
         control.preserve_channel_options(&config.state_dir, ctx.snapshot.clone());
         let stop_file = Arc::new(StopFile::at(presence::stop_path(&config.run_dir, &config.cluster, &config.name)));
         Self { busy: BusyFlag::default(), control: Arc::new(Mutex::new(control)), ctx, stop_file }

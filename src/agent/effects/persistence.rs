@@ -25,7 +25,8 @@ pub fn restore_server(config: &Config, boot_id: &str) -> ServerCell {
     });
     let files = AgentFiles::open(config, boot_id, now());
     let clone_record = store::clone_state(&config.state_dir).read();
-    ServerCell::new(Server { manually_fenced, clone_record, ..files.server(now()) }, files)
+    let has_restore_file = store::has_restore_state(&config.state_dir).unwrap_or(false);
+    ServerCell::new(Server { manually_fenced, clone_record, has_restore_file, ..files.server(now()) }, files)
 }
 
 /// Tracks the manual fence marker. `fence` makes the server read-only itself. The marker tells the agent to keep it so

@@ -51,11 +51,28 @@ pub(crate) async fn watch_rejoins(
             () = clone_poll_due => {}
             Some(result) = results.recv() => end(&ctx, result).await,
         }
+        poll_restore(&ctx).await;
         poll_request(&ctx).await;
         if ctx.shared.server.inspect(|server| server.clone_record.is_some()) {
             poll_clone(&ctx, &mut conn).await;
         }
     }
+}
+
+/// Tracks the state file of `restore`. What was known about the old data ends when it appears.
+async fn poll_restore(ctx: &TaskContext) {
+    let state_dir = ctx.config.state_dir.clone();
+    let Ok(exists) = with_timeout(DISK_TIMEOUT, move || store::has_restore_state(&state_dir)).await else { return };
+
+    let boot_id = ctx.shared.boot_id();
+    ctx.shared.server.update(|server| {
+        server.has_restore_file = exists;
+        if exists {
+            server.errant = Default::default();
+            server.filtered = None;
+            server.relaxed_in = server.relaxed_in.take().and(Some(boot_id));
+        }
+    });
 }
 
 async fn poll_request(ctx: &TaskContext) {

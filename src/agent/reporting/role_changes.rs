@@ -43,6 +43,7 @@ impl RoleChanges {
             Reason::Adopted
             | Reason::Bootstrap
             | Reason::Restored
+            | Reason::Restoring
             | Reason::SwitchoverUndone
             | Reason::Standby
             | Reason::AwaitingStandby

@@ -1,24 +1,19 @@
 //! The steps for a server that was restored from a backup. None is logged, because the other members clone it.
 
-use std::path::Path;
-
 use super::{Action, Backup, Input, PLUGINS, Plan, Purpose};
 use crate::init::authority;
 use crate::mysql::admin::provision::Server;
 use crate::mysql::admin::restored::Leftovers;
 use crate::mysql::connection::{identifier, literal};
-use mysql_ha_core::model::gtid::GtidSet;
 
 const GENERATED_TLS: &str = "SET GLOBAL ssl_ca='ca.pem', ssl_cert='server-cert.pem', ssl_key='server-key.pem'";
 
 impl Backup {
     /// Returns `server` as [`Plan::clean_up`] leaves it, for the later steps.
     pub(in crate::init) fn cleaned(&self, mut server: Server) -> Server {
-        if self.purpose != Purpose::Accounts {
+        if self.purpose == Purpose::Copy {
             server.sources.clear();
             server.expects_replicas = false;
-        }
-        if self.purpose == Purpose::Copy {
             server.accounts.retain(|account| !self.leftovers.accounts.contains(account));
             if authority::is_issued(&server.certificate) {
                 server.certificate.clear();
@@ -34,16 +29,10 @@ impl Plan {
         for file in &backup.files {
             self.add(format!("delete {} (the old cluster's)", file.display()), Action::Remove(file.clone()));
         }
-        if backup.discards_state && backup.purpose == Purpose::Copy {
-            self.discard_state(input);
+        if backup.discards_state {
+            let text = format!("discard the agent's old state in {}", input.config.state_dir.display());
+            self.add(text, Action::DiscardState);
         }
-    }
-
-    fn discard_state(&mut self, input: &Input<'_>) {
-        self.add(
-            format!("discard the agent's old state in {}", input.config.state_dir.display()),
-            Action::DiscardState,
-        );
     }
 
     /// Removes what belongs to the backup's cluster from `server`. An interrupted run is recognised by the heartbeat
@@ -55,7 +44,7 @@ impl Plan {
             let [off, on] = ["OFF", "ON"].map(|it| is_read_only.then(|| format!("SET GLOBAL super_read_only={it}")));
             off.into_iter().chain(sql.iter().cloned()).chain(on).collect()
         };
-        if purpose != Purpose::Accounts {
+        if purpose == Purpose::Copy {
             self.stop_activity(found, server);
         }
         // The table may list plugins that this server has not loaded.
@@ -66,15 +55,13 @@ impl Plan {
         if purpose == Purpose::Accounts {
             return;
         }
-        if purpose == Purpose::Copy && !found.accounts.is_empty() {
+        if !found.accounts.is_empty() {
             let accounts = found.accounts.iter().map(|(user, host)| format!("{}@{}", literal(user), literal(host)));
             let accounts = Vec::from_iter(accounts).join(", ");
             let text = format!("drop the old cluster's accounts {}", accounts.replace('\'', ""));
             self.local_sql(text, around(&[format!("DROP USER IF EXISTS {accounts}")]));
         }
-        if purpose == Purpose::Copy {
-            self.reset_settings(found, server);
-        }
+        self.reset_settings(found, server);
         for schema in &found.heartbeats {
             let sql = format!("DROP TABLE IF EXISTS {0}.heartbeat, {0}.local", identifier(schema));
             self.local_sql(format!("drop the old heartbeat tables in {schema}"), around(&[sql]));
@@ -121,29 +108,5 @@ impl Plan {
             let statements = [GENERATED_TLS, "ALTER INSTANCE RELOAD TLS NO ROLLBACK ON ERROR"].map(str::to_owned);
             self.local_sql("stop using the old cluster's certificate", statements.into());
         }
-    }
-
-    /// Makes the server's data the cluster's. Comes after the other statements, because it may restart mysqld.
-    pub(super) fn restore(&mut self, input: &Input<'_>, discarded: &GtidSet, needs_uuid: bool) {
-        self.statement("SET PERSIST super_read_only=ON".to_owned());
-        self.discard_state(input);
-        if needs_uuid {
-            let file = Path::new(input.server.variable("datadir")).join("auto.cnf");
-            self.add(format!("delete {}, for a new server_uuid", file.display()), Action::Remove(file));
-            if let Some(systemd) = &input.systemd {
-                self.add("restart mysqld", Action::Restart(systemd.unit.clone()));
-            }
-        }
-        let text = match discarded.count() {
-            0 => "make this data the cluster's, and end any pause; WARNING: it has every known transaction, so it \
-                  undoes no mistake"
-                .to_owned(),
-            count => format!(
-                "make this data the cluster's, end any pause, and DISCARD the {count} transaction(s) that it lacks \
-                 ({discarded})"
-            ),
-        };
-        self.add(text, Action::Restore);
-        self.add("repair the cluster's MySQL accounts", Action::RepairAccounts);
     }
 }

@@ -23,7 +23,6 @@ use crate::mysql::connection::literal;
 use mysql_ha_core::eligibility::requirements::{self, Init};
 use mysql_ha_core::findings;
 use mysql_ha_core::model::finding::Finding;
-use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::records::{AgentRecord, DurabilityMode, Mode};
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node};
 
@@ -73,8 +72,6 @@ pub(super) struct Input<'a> {
 pub(super) enum Purpose {
     /// The server came from another cluster, and starts or joins this one.
     Copy,
-    /// Its data replaces this cluster's.
-    Restore { needs_uuid: bool },
     /// A dump has replaced the grant tables of a member.
     Accounts,
 }
@@ -87,8 +84,6 @@ pub(super) struct Backup {
     pub discards_state: bool,
     /// The other cluster's keys, certificates and secrets.
     pub files: Vec<PathBuf>,
-    /// The cluster's transactions that the server lacks.
-    pub discarded: GtidSet,
 }
 
 pub(super) struct Tls {
@@ -131,8 +126,6 @@ pub(super) enum Role {
     Replica,
     /// It does not replicate yet.
     New,
-    /// Its data will replace the cluster's.
-    Restored,
     /// It is in the cluster's topology.
     Member,
 }
@@ -159,10 +152,6 @@ pub(super) enum Action {
     DisableEvents(bool),
     /// Ends the sessions of the agent's account.
     Reconnect,
-    /// Restarts mysqld's unit.
-    Restart(String),
-    /// Makes this server's data the cluster's.
-    Restore,
     ReloadSystemd,
     /// Stops the first two of the guard, agent and handover units.
     Stop([String; 3]),
@@ -224,10 +213,9 @@ pub(super) fn plan(input: &Input<'_>) -> Result<Plan, String> {
     if !broken.is_empty() {
         plan.add(format!("repair the MySQL accounts {broken}"), Action::RepairAccounts);
     }
-    match input.backup.map(|(backup, _)| (backup.purpose, &backup.discarded)) {
-        Some((Purpose::Restore { needs_uuid }, discarded)) => plan.restore(input, discarded, needs_uuid),
-        Some((Purpose::Accounts, _)) => plan.add("repair the cluster's MySQL accounts", Action::RepairAccounts),
-        Some((Purpose::Copy, _)) => {
+    match input.backup.map(|(backup, _)| backup.purpose) {
+        Some(Purpose::Accounts) => plan.add("repair the cluster's MySQL accounts", Action::RepairAccounts),
+        Some(Purpose::Copy) => {
             plan.accounts_and_plugins(input, &options)?;
             // A session keeps the privileges of its login.
             plan.add("end the sessions of the old accounts", Action::Reconnect);
@@ -275,9 +263,6 @@ fn role(input: &Input<'_>) -> Result<Role, String> {
              secrets file, or choose another name",
             config.cluster
         ));
-    }
-    if input.backup.is_some_and(|(backup, _)| matches!(backup.purpose, Purpose::Restore { .. })) {
-        return findings::duplicate_name(cluster, name, uuid).map_or(Ok(Role::Restored), |taken| Err(taken.into()));
     }
     if cluster.topology.record().and_then(|it| it.members.get(name)).is_some_and(|it| it.server_uuid == uuid) {
         return match input.is_corrected {
@@ -380,7 +365,7 @@ fn joining_role(input: &Input<'_>, primary: &AgentRecord) -> Result<Role, String
 fn check_role_change(input: &Input<'_>, role: Role) -> Result<(), String> {
     let failover = &input.config.failover;
     let bootstraps = role == Role::Primary && !is_adoptable(input.server);
-    if failover.mode == Mode::Observe && (bootstraps || matches!(role, Role::New | Role::Restored)) {
+    if failover.mode == Mode::Observe && (bootstraps || role == Role::New) {
         return Err(
             "failover.mode is observe, so the agent cannot promote, attach or clone this server; hint: set up \
              replication yourself first, or use another failover.mode"
@@ -810,12 +795,6 @@ impl Plan {
                 ),
                 false => format!("Copy {}{from} to {hosts}, and run there:\n  {join}", file.display()),
             });
-        }
-        if input.args.restore && !input.args.bootstrap {
-            self.next.push(format!(
-                "The other members still have the discarded data. Run on each, one at a time:\n  \
-                 mysql-ha-agent rejoin --clone{option}\nOn a standby cluster, run 'mysql-ha-agent standby follow --clone'."
-            ));
         }
         if input.args.share.is_some() && input.cluster.topology.record().is_none_or(|it| it.link.is_none()) {
             let follow = format!("mysql-ha-agent standby follow SOURCE --zookeeper HOSTS{option}");

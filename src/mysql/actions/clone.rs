@@ -12,7 +12,9 @@ use super::control::Control;
 use super::replicate;
 use crate::mysql::connection::error::{MysqlError, OrEmpty, code};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
-use crate::mysql::connection::{Connection, LazyConnection, Location, MAX_LOCK_WAIT, STATEMENT_TIMEOUT, literal};
+use crate::mysql::connection::{
+    Connection, LazyConnection, Location, MAX_LOCK_WAIT, STATEMENT_TIMEOUT, Target, literal,
+};
 use crate::mysql::replication::semisync;
 use mysql_ha_core::model::rejoin::{CloneState, CloneStatus};
 
@@ -117,6 +119,11 @@ pub(crate) async fn start(
 
 const LOADED: &str = "SELECT COUNT(*) AS loaded FROM information_schema.PLUGINS WHERE PLUGIN_NAME = 'clone' AND PLUGIN_STATUS = 'ACTIVE'";
 const INSTALL: &str = "INSTALL PLUGIN clone SONAME 'mysql_clone.so'";
+
+/// Returns whether a server has the plugin, without which it cannot receive a clone.
+pub(crate) async fn has_plugin(server: &Target) -> Result<bool, MysqlError> {
+    Ok(LazyConnection::new(server.clone()).row(LOADED, STATEMENT_TIMEOUT).await?.is_on("loaded"))
+}
 
 /// Installs the plugin on the donor if necessary. A read-only donor refuses, and needs `packaging/mysql-ha.cnf`.
 async fn load_plugin_on_donor(donor: &mut Connection) -> Result<(), ControlError> {

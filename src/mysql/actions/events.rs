@@ -20,6 +20,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use crate::mysql::connection::dialect::Version;
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, UTF8, identifier, literal};
 use crate::mysql::sessions::unlogged::DISABLE_LOGGING;
@@ -182,6 +183,16 @@ pub(crate) async fn disable_all(admin: &mut Connection, scheduler: bool) -> Resu
     let read_only = state.is_on("read_only").then_some("SET GLOBAL super_read_only=ON");
     for sql in read_only.into_iter().chain(scheduler.then_some("SET GLOBAL event_scheduler=ON")) {
         admin.run(sql, STATEMENT_TIMEOUT).await?;
+    }
+    Ok(())
+}
+
+/// Makes the events of `server_id` look as if another server had created them. The server must have another id now.
+pub(crate) async fn disown(admin: &mut Connection, server_id: &str, version: Version) -> Result<(), MysqlError> {
+    let state = if version < Version(8, 2, 0) { "DISABLE ON SLAVE" } else { "DISABLE ON REPLICA" };
+    let sql = format!("{EVENTS} WHERE STATUS <> 'DISABLED' AND ORIGINATOR = {server_id}");
+    for row in admin.rows(&sql, STATEMENT_TIMEOUT).await? {
+        alter(admin, &row, state).await?;
     }
     Ok(())
 }

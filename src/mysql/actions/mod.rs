@@ -18,7 +18,7 @@ pub(crate) mod no_ops;
 mod partial_transaction;
 mod plugins;
 mod relay_log;
-mod replicate;
+pub(super) mod replicate;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

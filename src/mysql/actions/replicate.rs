@@ -12,7 +12,7 @@ use mysql_ha_core::model::backlog::FAR;
 use mysql_ha_core::model::facts::{Channel, IoThread};
 use mysql_ha_core::model::gtid::GtidSet;
 
-use super::control::{Control, MAX_INTERVALS_IN_SQL, READING_GTIDS, applier_error};
+use super::control::{Control, MAX_INTERVALS_IN_SQL, READING_GTIDS, Settings, applier_error};
 use crate::mysql::connection::error::{MysqlError, code};
 use crate::mysql::connection::outcome::{ActionResult, ControlError, WithOperation};
 use crate::mysql::connection::queries::Queries;
@@ -300,6 +300,21 @@ impl Source {
              SOURCE_RETRY_COUNT={RETRY_COUNT}, SOURCE_HEARTBEAT_PERIOD=1{auto_position}{clauses} FOR CHANNEL {name}"
         )
     }
+}
+
+/// Returns the statement that creates a channel to `source`, where the agent has an account. `ca` is mysqld's `ssl_ca`.
+pub(crate) fn new_channel_statement(
+    source: &Target,
+    settings: &Settings,
+    ca: String,
+    options: ChannelOptions,
+) -> String {
+    let Location::Tcp { host, port } = source.location().clone() else { unreachable!("a member has a TCP address") };
+    let account = Account { user: settings.replication_user.clone(), password: settings.replication_password.clone() };
+
+    let tls = settings.replication_tls;
+    let ca = (tls == Some(true) && source.tls().is_some() && !ca.is_empty()).then_some(ca);
+    Source { host, port, account, tls, ca }.change_statement(options, true)
 }
 
 /// Returns the CA file with which mysqld should verify other servers. `None` without `mysql.tls` or `ssl_ca`.

@@ -40,19 +40,25 @@ pub(crate) async fn check(
     donor: &Target,
     heartbeat: &str,
 ) -> Result<Cleared, GateError> {
-    let mut examiner = Examiner {
-        recipient: LazyConnection::new(recipient.clone()),
-        donor: Connection::open(donor, STATEMENT_TIMEOUT).await?,
-        primary: LazyConnection::new(donor.at(&plan.primary)?),
-        found: Inspection::default(),
-    };
-
+    let mut examiner = Examiner::connect(plan, recipient, donor).await?;
     examiner.donor_sessions().await?;
     examiner.donor_tables().await?;
     examiner.recipient_can_drop().await?;
     examiner.recipient_tables(plan, heartbeat).await?;
     examiner.disk_space().await?;
     gate::check(plan, examiner.found).map_err(GateError::Refused)
+}
+
+/// Like [`check`], for a recipient that is erased without a clone. Only its own data matters then.
+pub(crate) async fn check_recipient(
+    plan: &ClonePlan,
+    recipient: &Target,
+    primary: &Target,
+    heartbeat: &str,
+) -> Result<Cleared, GateError> {
+    let mut examiner = Examiner::connect(plan, recipient, primary).await?;
+    examiner.recipient_tables(plan, heartbeat).await?;
+    gate::check(plan, Inspection { obstacles: Vec::new(), ..examiner.found }).map_err(GateError::Refused)
 }
 
 /// Returns the tables whose rows a completed clone has left out, each `schema.name`. A table may have been filled since
@@ -94,6 +100,15 @@ struct Examiner {
 }
 
 impl Examiner {
+    async fn connect(plan: &ClonePlan, recipient: &Target, donor: &Target) -> Result<Self, GateError> {
+        Ok(Self {
+            recipient: LazyConnection::new(recipient.clone()),
+            donor: Connection::open(donor, STATEMENT_TIMEOUT).await?,
+            primary: LazyConnection::new(donor.at(&plan.primary)?),
+            found: Inspection::default(),
+        })
+    }
+
     /// Looks for clients of a writable donor that would block the clone, or write behind it.
     async fn donor_sessions(&mut self) -> Result<(), MysqlError> {
         let gtids = self.donor.gtids(STATEMENT_TIMEOUT).await?;
@@ -141,6 +156,14 @@ impl Examiner {
             self.recipient.rows(BACKTICKS, LIST_TIMEOUT).await?.iter().filter_map(Row::first_text).collect();
         if !names.is_empty() {
             self.found.obstacles.push(Obstacle::BacktickInName(names));
+        }
+
+        const READ_ONLY: &str =
+            "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA_EXTENSIONS WHERE OPTIONS LIKE '%READ ONLY=1%'";
+        let names: Vec<_> =
+            self.recipient.rows(READ_ONLY, LIST_TIMEOUT).await?.iter().filter_map(Row::first_text).collect();
+        if !names.is_empty() {
+            self.found.obstacles.push(Obstacle::ReadOnlySchemas(names));
         }
 
         if xa::count_abandoned(&mut self.recipient).await? > 0 {

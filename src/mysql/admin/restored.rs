@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, Row, STATEMENT_TIMEOUT, identifier, literal};
 
@@ -39,13 +41,13 @@ pub(crate) struct Leftovers {
     pub wants_scheduler: bool,
     /// The persisted variables that name the cluster's certificates, or belong to a role.
     pub persisted: Vec<String>,
-    /// See [`reload_accounts`].
+    /// See [`AdminLogin::reload_accounts`].
     pub reload: Vec<String>,
 }
 
 /// Reads the server. The session `ours` is not that of an agent.
 pub(crate) async fn read(admin: &mut Connection, ours: u32) -> Result<Leftovers, MysqlError> {
-    let reload = reload_accounts(admin).await?;
+    let reload = AdminLogin::read(admin).await?.reload_accounts(admin).await?;
     let mut rows = async |sql: &str| admin.rows(sql, STATEMENT_TIMEOUT).await;
     let texts = |rows: Vec<Row>| rows.iter().filter_map(Row::first_text).collect::<Vec<_>>();
     let sessions = texts(rows(&format!("SELECT USER FROM information_schema.PROCESSLIST WHERE ID <> {ours}")).await?);
@@ -66,31 +68,60 @@ pub(crate) async fn read(admin: &mut Connection, ours: u32) -> Result<Leftovers,
     })
 }
 
-/// Returns the statements that put the grant tables into effect, and keep the current account as it is. They contain
-/// its password hash.
-async fn reload_accounts(admin: &mut Connection) -> Result<Vec<String>, MysqlError> {
-    let create = loaded_account(admin, STATEMENT_TIMEOUT).await?;
-    let account = create.trim_start_matches("CREATE USER ");
-    // Its roles may not be in the backup.
-    let login = account.split(" DEFAULT ROLE ").next().and_then(|it| it.split(" REQUIRE ").next()).unwrap_or(account);
-    // A plugin without a hash would expire the password.
-    let login = if login.contains("' AS ") { login.to_owned() } else { format!("{login} AS ''") };
-    let plugin = login.split(" IDENTIFIED WITH '").nth(1).and_then(|it| it.split('\'').next()).unwrap_or_default();
-    // The dump has replaced that table too, and Debian's root needs `auth_socket` after a restart.
-    let keep_plugin = format!(
-        "INSERT IGNORE INTO mysql.plugin SELECT PLUGIN_NAME, PLUGIN_LIBRARY FROM information_schema.PLUGINS \
-         WHERE PLUGIN_LIBRARY IS NOT NULL AND PLUGIN_NAME = {}",
-        literal(plugin)
-    );
-    let grants = admin.rows("SHOW GRANTS", STATEMENT_TIMEOUT).await?;
-    let exists = "SELECT 1 FROM mysql.user WHERE CONCAT(User, '@', Host) = CURRENT_USER()";
-    let mut statements = vec![format!("ALTER USER {login} PASSWORD EXPIRE DEFAULT ACCOUNT UNLOCK")];
-    if admin.rows(exists, STATEMENT_TIMEOUT).await?.is_empty() {
-        let global = grants.iter().filter_map(Row::first_text).filter(|grant| grant.contains(" ON *.* TO "));
-        statements = [format!("CREATE USER IF NOT EXISTS {login}")].into_iter().chain(global).collect();
+/// The account that is logged in. It has no `Debug`, because it contains a password hash.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct AdminLogin {
+    /// The account and its `IDENTIFIED` clause.
+    login: String,
+    /// Its global `GRANT` statements.
+    grants: Vec<String>,
+}
+
+impl AdminLogin {
+    pub(crate) async fn read(admin: &mut Connection) -> Result<Self, MysqlError> {
+        let create = loaded_account(admin, STATEMENT_TIMEOUT).await?;
+        let account = create.trim_start_matches("CREATE USER ");
+        // Its roles may not be in the backup.
+        let login =
+            account.split(" DEFAULT ROLE ").next().and_then(|it| it.split(" REQUIRE ").next()).unwrap_or(account);
+        // A plugin without a hash would expire the password.
+        let login = if login.contains("' AS ") { login.to_owned() } else { format!("{login} AS ''") };
+
+        let grants = admin.rows("SHOW GRANTS", STATEMENT_TIMEOUT).await?;
+        let grants = grants.iter().filter_map(Row::first_text).filter(|grant| grant.contains(" ON *.* TO ")).collect();
+        Ok(Self { login, grants })
     }
-    // The last is one request, so that an interruption does not leave the backup's password.
-    Ok(vec![keep_plugin, format!("FLUSH LOCAL PRIVILEGES; {}", statements.join("; "))])
+
+    /// Returns a statement that only stores this password in `mysql.user`, where a restart finds it.
+    pub(crate) fn store_password(&self) -> String {
+        let hash = self.login.split_once("' AS ").map_or("''", |(_, hash)| hash);
+        format!(
+            "UPDATE mysql.user SET plugin = {}, authentication_string = {hash} WHERE CONCAT(User, '@', Host) = CURRENT_USER()",
+            literal(self.plugin())
+        )
+    }
+
+    fn plugin(&self) -> &str {
+        self.login.split(" IDENTIFIED WITH '").nth(1).and_then(|it| it.split('\'').next()).unwrap_or_default()
+    }
+
+    /// Returns the statements that put the grant tables into effect, and keep this account as it is.
+    pub(crate) async fn reload_accounts(&self, admin: &mut Connection) -> Result<Vec<String>, MysqlError> {
+        let Self { login, grants } = self;
+        // The dump has replaced that table too, and Debian's root needs `auth_socket` after a restart.
+        let keep_plugin = format!(
+            "INSERT IGNORE INTO mysql.plugin SELECT PLUGIN_NAME, PLUGIN_LIBRARY FROM information_schema.PLUGINS \
+         WHERE PLUGIN_LIBRARY IS NOT NULL AND PLUGIN_NAME = {}",
+            literal(self.plugin())
+        );
+        let exists = "SELECT 1 FROM mysql.user WHERE CONCAT(User, '@', Host) = CURRENT_USER()";
+        let mut statements = vec![format!("ALTER USER {login} PASSWORD EXPIRE DEFAULT ACCOUNT UNLOCK")];
+        if admin.rows(exists, STATEMENT_TIMEOUT).await?.is_empty() {
+            statements = [format!("CREATE USER IF NOT EXISTS {login}")].into_iter().chain(grants.clone()).collect();
+        }
+        // The last is one request, so that an interruption does not leave the backup's password.
+        Ok(vec![keep_plugin, format!("FLUSH LOCAL PRIVILEGES; {}", statements.join("; "))])
+    }
 }
 
 /// Returns the current account as the server has loaded it, in the form of `SHOW CREATE USER`.

@@ -7,7 +7,7 @@ use crate::mysql::connection::{Connection, Row, STATEMENT_TIMEOUT, literal};
 use mysql_ha_core::model::rejoin::TableName;
 
 /// A server may have a million tables.
-pub(super) const LIST_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What the storage engine means for a clone ("Clone Plugin Limitations" in the manual, and observed on 8.4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

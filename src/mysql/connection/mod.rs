@@ -450,6 +450,11 @@ impl Connection {
         Ok(Self { id: conn.id(), conn: Some(conn), at })
     }
 
+    /// Returns the driver's connection, which must be [`Self::usable`].
+    pub(super) fn into_driver(mut self) -> Conn {
+        self.conn.take().expect("the connection is usable")
+    }
+
     /// Returns the connection id, for `KILL`.
     pub fn id(&self) -> u32 {
         self.id

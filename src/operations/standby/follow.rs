@@ -184,7 +184,7 @@ async fn check_clones(
     // The override covers all members, so one answer must list all their losses.
     let mut all = ClonePlan { allow_data_loss: link.allow_data_loss, ..ClonePlan::default() };
     for (name, member) in &topology.members {
-        let plan = gate::plan_for_standby(own, topology, name, source, is_related);
+        let plan = gate::plan_to_discard(own, topology, name, source, is_related);
         if plan.losses.iter().any(|loss| matches!(loss, Loss::Unknown { .. })) {
             all.losses.extend(plan.losses);
             continue;

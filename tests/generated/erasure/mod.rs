@@ -6,10 +6,11 @@ mod operator;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use operator::{Operator, shell};
+use operator::Operator;
 use support::test_bed::{LIMIT, at_rest, lossless};
 use support::{Cluster, ClusterOptions, Host, Kind, MYSQL_PORT, Sandbox, Sites, light_mysqld, search, wait_for};
 
+use crate::hosts::{catch_up, shell, with_units};
 use crate::runner::{Runner, clusters};
 
 /// What the full tier runs. It has every procedure, engine and difference.
@@ -80,14 +81,6 @@ async fn write(host: &Host, is_logged: bool, statements: &str) {
     services.iter().for_each(|kind| host.resume(*kind));
 }
 
-async fn catch_up(source: &Host, cluster: &Cluster) {
-    let executed: String = source.value("SELECT @@global.gtid_executed").await;
-    for host in &cluster.hosts {
-        let is_late: bool = host.value(&format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{executed}', 15)")).await;
-        assert!(!is_late, "{} does not replicate", host.name);
-    }
-}
-
 /// Returns the lines of a dump of the test's schema and account.
 fn dump(host: &Host) -> BTreeSet<String> {
     let options = "--skip-comments --skip-extended-insert --skip-lock-tables --set-gtid-purged=OFF";
@@ -113,12 +106,11 @@ async fn work(sandbox: &Sandbox, case: Case) {
 
         let operator = Operator::new(case.name(), &sites.west, sites.east.host("db1"));
         let follow = format!("standby follow {}:{MYSQL_PORT} --clone", operator.source.address);
-        return operator
-            .with_units(async {
-                operator.run("db4", &follow).await.expect_code(0);
-                trial(&operator, sites.west.host("db4"), case).await;
-            })
-            .await;
+        return with_units(operator.cluster, async {
+            operator.run("db4", &follow).await.expect_code(0);
+            trial(&operator, sites.west.host("db4"), case).await;
+        })
+        .await;
     }
 
     let policy = if case.procedure == "policy" { "clone" } else { "auto" };
@@ -126,7 +118,7 @@ async fn work(sandbox: &Sandbox, case: Case) {
     cluster.start_agents();
     at_rest(cluster, "db1").await;
     let operator = Operator::new(case.name(), cluster, cluster.host("db1"));
-    operator.with_units(trial(&operator, cluster.host("db3"), case)).await;
+    with_units(operator.cluster, trial(&operator, cluster.host("db3"), case)).await;
 }
 
 async fn trial(operator: &Operator<'_>, recipient: &Host, case: Case) {

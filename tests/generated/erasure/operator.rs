@@ -3,23 +3,15 @@
 use std::time::{Duration, Instant};
 
 use support::test_bed::LIMIT;
-use support::{Cluster, CommandOutput, Host, Kind, repository, wait_for};
+use support::{Cluster, CommandOutput, Host, wait_for};
 use tokio::time::sleep;
 
+use crate::hosts::shell;
 use crate::items;
 
 /// How long the agents get before the operator acts on `status`.
 const PATIENCE: Duration = Duration::from_secs(2);
 const MAX_REFUSALS: usize = 4;
-
-/// Runs a script in the host's folder, with MySQL's clients.
-pub(super) fn shell(host: &Host, script: &str) -> String {
-    let bin = repository().join("target/servers/bin");
-    let client =
-        |name| format!("{name}() {{ {}/{name} -uroot -S{} \"$@\"; }}\n", bin.display(), host.socket().display());
-    let script = format!("cd {}\n{}{}{script}", host.folder.display(), client("mysql"), client("mysqldump"));
-    tokio::task::block_in_place(|| host.run(&["bash", "-euc", &script]))
-}
 
 pub(super) struct Operator<'a> {
     case: String,
@@ -31,20 +23,6 @@ pub(super) struct Operator<'a> {
 impl<'a> Operator<'a> {
     pub(super) fn new(case: String, cluster: &'a Cluster, source: &'a Host) -> Self {
         Self { case, cluster, source }
-    }
-
-    /// Runs `work`, and meanwhile starts each mysqld that a clone ends, as systemd would.
-    pub(super) async fn with_units(&self, work: impl Future<Output = ()>) {
-        let units = async {
-            loop {
-                self.cluster.hosts.iter().for_each(|host| host.start_if_ended(Kind::Mysqld));
-                sleep(Duration::from_millis(200)).await;
-            }
-        };
-        tokio::select! {
-            () = Box::pin(work) => {}
-            () = units => {}
-        }
     }
 
     pub(super) async fn run(&self, host: &str, command: &str) -> CommandOutput {

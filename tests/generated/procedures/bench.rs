@@ -8,8 +8,8 @@ use mysql_ha_agent::config;
 use serde_json::Value;
 use support::test_bed::LIMIT;
 use support::{
-    Cluster, CommandOutput, Follow, Host, Kind, MYSQL_PORT, ReadOnlyProbe, Sandbox, Tree, Writer, WriterOptions,
-    assert_nothing_lost, repository,
+    Cluster, CommandOutput, Follow, Host, Kind, MYSQL_PORT, Outcome, ReadOnlyProbe, Sandbox, Tree, Writer,
+    WriterOptions, assert_nothing_lost, repository,
 };
 use tokio::time::{sleep, timeout};
 
@@ -54,6 +54,8 @@ pub(crate) struct Bench {
     pub(crate) down: Cell<Option<&'static str>>,
     /// The commands of the current run, with their output.
     pub(crate) transcript: RefCell<String>,
+    /// The time to which `restore` goes back, on both clocks.
+    pub(crate) target: Cell<Option<(Instant, jiff::Timestamp)>>,
     started: Cell<Instant>,
 }
 
@@ -61,7 +63,15 @@ impl Bench {
     pub(crate) async fn start(sandbox: &Sandbox, procedure: &'static Procedure) -> Self {
         let cluster = Cluster::start(sandbox, procedure.options()).await;
         let started = Cell::new(Instant::now());
-        Self { cluster, procedure, runs: Cell::new(0), down: Cell::new(None), transcript: RefCell::default(), started }
+        Self {
+            cluster,
+            procedure,
+            runs: Cell::new(0),
+            down: Cell::new(None),
+            transcript: RefCell::default(),
+            target: Cell::new(None),
+            started,
+        }
     }
 
     /// Runs the procedure without a fault, and returns the steps of each command.
@@ -96,6 +106,10 @@ impl Bench {
             if output.stdout.contains(" is complete.") {
                 self.rejects(&old[0]).await.unwrap_or_else(|why| panic!("`{}` claims too much: {why}", case.follow_up));
             }
+            // Until then, a server may be fenced or cloned, and accept no login.
+            if self.procedure.discards_writes() {
+                self.reach_readiness().await;
+            }
             if !self.procedure.starts_locked_out() {
                 self.assert_logins().await;
             }
@@ -125,10 +139,19 @@ impl Bench {
             self.procedure.restore(self).await;
             self.reach_readiness().await;
             self.assert_logins().await;
-            let was_asked = ["promote", "maintenance on", "fence"].iter().any(|it| self.has_run(noted, it));
+            let was_asked = ["promote", "maintenance on", "fence", "--discard-later-writes"]
+                .iter()
+                .any(|it| self.has_run(noted, it));
             assert!(was_asked || epoch.is_null() || self.status().await["epoch"] == epoch, "an unasked role change");
             writer.wait_for_acknowledged(1).await;
-            let (written, probed) = tokio::join!(writer.stop(), probe.stop());
+            let (mut written, probed) = tokio::join!(writer.stop(), probe.stop());
+            if let Some((target, _)) = self.target.get()
+                && self.procedure.discards_writes()
+            {
+                written.writes.retain(|_, write| {
+                    write.host == "db3" || matches!(write.outcome, Outcome::Acknowledged(at) if at < target)
+                });
+            }
             probed.assert_one_writer();
             assert_nothing_lost(&self.cluster, &written).await;
             self.runs.set(self.runs.get() + 1);
@@ -154,9 +177,14 @@ impl Bench {
                     assert_eq!(code, 0, "the {kind:?} on {} has exited", host.name);
                 }
                 if !host.is_running(Kind::Mysqld) && self.down.get() != Some(host.name.as_str()) {
-                    let is_expected = ["rejoin --clone", "init --join FILE --clone", "kill mysqld"]
+                    let is_expected = ["rejoin --clone", "init --join FILE --clone", "restore --rejoin", "kill mysqld"]
                         .map(|it| format!("{} {it}", host.name));
-                    assert!(is_expected.iter().any(|it| self.has_run(0, it)), "mysqld on {} has exited", host.name);
+                    let is_follower = self.procedure.discards_writes() && host.name != "db3";
+                    assert!(
+                        is_follower || is_expected.iter().any(|it| self.has_run(0, it)),
+                        "mysqld on {} has exited",
+                        host.name
+                    );
                     self.note(&format!("starting mysqld on {}", host.name));
                     self.cluster.may_start(&host.name).await;
                     self.cluster.start_mysqld(&host.name).await;
@@ -209,6 +237,13 @@ impl Bench {
                 std::fs::copy(file, &copy).expect("the file can be copied");
             }
             return format!("{} --defaults-file /dev/null", args.replace("FILE", &copy.display().to_string()));
+        }
+        if let Some((_, time)) = self.target.get()
+            && args.starts_with("restore")
+        {
+            let target = format!("--from {}/backup.sql --before {time}", cluster.hosts[0].folder.display());
+            let args = args.replace("TARGET", &target).replace(" --defaults-file /dev/null", "");
+            return format!("{args} --defaults-file /dev/null");
         }
         if !args.starts_with("init") {
             return args.to_owned();

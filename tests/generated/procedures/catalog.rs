@@ -1,12 +1,16 @@
 //! The procedures: their commands, the mistakes that may follow, and what they must achieve. No step is listed here.
 
+use std::time::Instant;
+
 use serde_json::{Value, json};
 use support::test_bed::{LIMIT, lossless};
 use support::{ClusterOptions, Kind, light_mysqld, next_heartbeat, wait_for};
 
 use super::bench::{Bench, Secrets, ensure};
+use crate::hosts::shell;
 
-/// A command is a host and its arguments. `FILE` stands for the secrets file that another host wrote.
+/// A command is a host and its arguments. `FILE` stands for the secrets file that another host wrote, and
+/// `TARGET` for a backup and a time.
 pub(crate) struct Procedure {
     pub(crate) name: &'static str,
     goal: Goal,
@@ -20,7 +24,9 @@ enum Goal {
     Initialized,
     /// db1 has the data, the accounts and the state of a former cluster, and starts a new one.
     Copied,
-    /// db1's data has replaced the cluster's.
+    /// db3 has been back in time, and is in service again.
+    Inspected,
+    /// db3's restored data has replaced the cluster's.
     Restored,
     /// The accounts that were broken on this host, and on its replicas, work again.
     Repaired(&'static str),
@@ -50,13 +56,30 @@ pub(crate) const PROCEDURES: &[Procedure] = &[
         goal: Goal::Copied,
         // Without systemd, the first run ends before the agent starts.
         commands: &["db1 init NEW_CLUSTER --tls --bootstrap", "db1 init --bootstrap"],
-        mistakes: &["db1 init", "db1 init --restore", "db1 init NEW_CLUSTER --tls"],
+        mistakes: &["db1 init", "db1 init --bootstrap --restore", "db1 init NEW_CLUSTER --tls"],
     },
     Procedure {
         name: "restore",
+        goal: Goal::Inspected,
+        commands: &["db3 restore TARGET", "db3 restore --rejoin"],
+        mistakes: &[
+            "db3 restore --rejoin",
+            "db3 maintenance off",
+            "db3 rejoin --data-complete",
+            "db3 init",
+            "db1 promote db2",
+        ],
+    },
+    Procedure {
+        name: "restore-discard",
         goal: Goal::Restored,
-        commands: &["db1 init --restore", "db1 init --restore"],
-        mistakes: &["db1 init", "db2 init --restore", "db2 rejoin --clone", "db1 init --bootstrap"],
+        commands: &["db3 restore --discard-later-writes"],
+        mistakes: &[
+            "db3 maintenance off",
+            "db2 restore --discard-later-writes",
+            "db1 promote db2",
+            "db3 restore TARGET",
+        ],
     },
     Procedure {
         name: "repair",
@@ -179,6 +202,7 @@ impl Procedure {
         let options = ClusterOptions { own_accounts, zookeeper, mysqld: light_mysqld(), ..options };
         match self.goal {
             Goal::FailedOver => options.set("*", "failover.mode", "manual"),
+            Goal::Restored => options.set("*", "degrade.allow_times", 3),
             Goal::Rejoined => options.set("db3", "rejoin.policy", "manual"),
             Goal::InMaintenance("db2") => ClusterOptions { hosts: 2, ..options.set("*", "degrade.allow_times", 2) },
             Goal::Dissolved => ClusterOptions { hosts: 2, ..options.set("*", "failover.durability", "async") },
@@ -193,7 +217,12 @@ impl Procedure {
     }
 
     pub(crate) fn starts_locked_out(&self) -> bool {
-        matches!(self.goal, Goal::Repaired(_) | Goal::Copied | Goal::Restored)
+        matches!(self.goal, Goal::Repaired(_) | Goal::Copied)
+    }
+
+    /// Whether it takes the cluster back to [`Bench::target`], with db3 as the primary.
+    pub(crate) fn discards_writes(&self) -> bool {
+        self.goal == Goal::Restored
     }
 
     /// Takes a new or restored cluster to where the procedure starts.
@@ -243,15 +272,14 @@ impl Procedure {
                 // A source lists its former replicas until it next writes.
                 bench.restart_mysqld("db1").await;
             }
-            Goal::Restored => {
-                host("db1").execute(&[EVENT]).await;
-                bench.run("db1 pause").await.expect_code(0);
-                bench.run("db1 fence").await.expect_code(0);
-                bench.stop_services("db1").await;
-                let old = ["SET sql_log_bin=0", "SET GLOBAL super_read_only=OFF", "ALTER USER agent IDENTIFIED BY 'x'"];
-                host("db1").execute(&old).await;
-                std::fs::remove_file(host("db1").data_directory().join("auto.cnf")).expect("the file exists");
-                bench.restart_mysqld("db1").await;
+            Goal::Inspected | Goal::Restored => {
+                shell(host("db1"), "mysqldump --all-databases --single-transaction > backup.sql");
+                host("db1").execute(&["CREATE TABLE app.dropped (id INT PRIMARY KEY)"]).await;
+                bench.target.set(Some((Instant::now(), jiff::Timestamp::now())));
+                host("db1").execute(&["DROP TABLE app.dropped"]).await;
+                if self.discards_writes() {
+                    bench.run("db3 restore TARGET").await.expect_code(0);
+                }
             }
             Goal::InService => drop(bench.run("db3 maintenance on").await.expect_code(0)),
             Goal::FailedOver => {
@@ -294,15 +322,21 @@ impl Procedure {
         let has_state = |name, state| ensure(member(name).is_some_and(|it| it["state"] == state), "a state differs");
         match self.goal {
             Goal::Initialized => has_state("db2", "READ").and(has_state("db3", "READ")),
-            Goal::Copied | Goal::Restored => {
+            Goal::Inspected | Goal::Restored => {
+                let sql = "SELECT @@server_id < 1 << 31 AND @@event_scheduler = 'ON' AND NOT @@log_bin_trust_function_creators";
+                ensure(bench.cluster.host("db3").try_query::<bool>(sql).await? == [true], "a setting remains")?;
+                for host in &bench.cluster.hosts {
+                    let tables = host.try_query::<String>("SHOW TABLES FROM app LIKE 'dropped'").await?;
+                    ensure(tables.is_empty() != self.discards_writes(), "a member has the wrong data")?;
+                }
+                has_state("db3", if self.discards_writes() { "READ_WRITE" } else { "READ" })
+            }
+            Goal::Copied => {
                 let db1 = bench.cluster.host("db1");
                 has_state("db1", "READ_WRITE")?;
                 let sql = "SELECT MIN(STATUS = 'DISABLED') AND @@event_scheduler = 'ON' FROM information_schema.EVENTS";
                 ensure(db1.value(sql).await, "the event runs, or could not be enabled")?;
-                match self.goal {
-                    Goal::Copied => bench.rejects_accounts(&old[1]).await,
-                    _ => ensure(status["topology"]["reason"] == "restored", "the restore is not recorded"),
-                }
+                bench.rejects_accounts(&old[1]).await
             }
             Goal::Rotated => {
                 for (host, old) in bench.cluster.hosts.iter().zip(old) {
@@ -345,7 +379,10 @@ impl Procedure {
                 ["CREATE USER repl_db3 IDENTIFIED BY 'repl-secret'", "GRANT REPLICATION SLAVE ON *.* TO repl_db3"];
             bench.cluster.writable_host().await.execute(&account).await;
         }
-        if matches!(self.goal, Goal::Copied | Goal::Restored) {
+        if self.discards_writes() {
+            bench.cluster.host("db3").execute(&["DROP TABLE app.dropped"]).await;
+        }
+        if self.goal == Goal::Copied {
             bench.cluster.host("db1").execute(&["DROP EVENT app.hourly"]).await;
         }
         for name in ["db2", "db3"].iter().filter(|_| self.goal == Goal::Copied) {

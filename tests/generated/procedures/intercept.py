@@ -32,7 +32,7 @@ WRITE_CALLS = ["write", "pwrite64", "writev", "sendto", "sendmsg", "ftruncate", 
 SIGNAL_CALLS = ["kill", "pidfd_send_signal"]
 
 # Every other statement or request counts as a side effect.
-SQL_READS = re.compile(r"\(?(SELECT|SHOW|WITH|DO)\b|SET (?!PASSWORD|DEFAULT ROLE|.*\b(GLOBAL|PERSIST))", re.I)
+SQL_READS = re.compile(r"\(?(SELECT|SHOW|WITH|DO|XA RECOVER)\b|SET (?!PASSWORD|DEFAULT ROLE|.*\b(GLOBAL|PERSIST))", re.I)
 ZOOKEEPER_READS = {-11, 0, 3, 4, 6, 8, 9, 11, 12, 17, 18, 22, 100, 101, 103, 104, 105, 106, 107}
 ZOOKEEPER_WRITES = {1: "create", 2: "delete", 5: "set", 7: "acl", 14: "multi", 15: "create"}
 
@@ -97,6 +97,10 @@ class Call:
         target = os.readlink(f"{self.process}/fd/{self.args[0]}")
         if target.startswith("socket:"):
             return next(filter(None, (self.request(*buffer) for buffer in self.buffers())), None)
+        if target.startswith("pipe:") and self.args[0] > 2 and self.name == "write":
+            # Two points in the load of a dump: at the accounts, and at the rows.
+            table = re.search(rb"DROP TABLE IF EXISTS `(user|t)`", self.read(*self.args[1:3]))
+            return table and f"load {table[1].decode()}"
         return self.args[0] > 2 and re.match("/(?!dev/|proc/|memfd:)", target) and f"write {file_name(target)}"
 
     def path_effect(self, verb, *positions):
@@ -126,6 +130,7 @@ class Call:
             sql = " ".join(query[1].decode(errors="replace").split())
             # Passwords, addresses, paths and ids differ between runs.
             sql = re.sub(r"'((?:[^'\\]|\\.)*)'", lambda it: it[0] if re.fullmatch(r"[\w%]{,15}", it[1]) else "?", sql)
+            sql = re.sub(r"(KILL |server_id=(?=\d{10}))\d+", r"\1N", sql)
             return not SQL_READS.match(sql) and f"sql {sql}"
         if length >= 12 and int.from_bytes(data[:4], "big") == length - 4:
             request_id, code = struct.unpack(">ii", data[4:12])

@@ -21,7 +21,7 @@ use crate::runner::{self, Runner, lock};
 
 /// What the full tier runs.
 const SAMPLE: &str = "init:again:create-user:repl_db2:kill leave:again:stop-replica maintenance-primary:again:kill \
-    rotate:again:db1-rotate-tls:rename:agent.yaml:fail:then-db3-rotate-finish";
+    restore:again:load-user:kill:then-db3-restore-rejoin rotate:again:db1-rotate-tls:rename:agent.yaml:fail:then-db3-rotate-finish";
 /// The share of cases that get a cluster of their own, in percent. Starting one costs more than several cases.
 const FRESH: u64 = 10;
 

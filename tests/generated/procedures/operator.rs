@@ -138,7 +138,7 @@ fn hosts_in(text: &str) -> Vec<&str> {
 fn commands_in(message: &str, here: &str, primary: &str) -> Vec<String> {
     let mut parts = message.split("hint: ");
     let (problem, mut commands) = (parts.next().unwrap_or_default(), Vec::new());
-    for hint in parts.filter(|hint| !hint.starts_with("or ")) {
+    for hint in parts.filter(|hint| !hint.starts_with("or ") && !hint.starts_with("to call it off")) {
         let hint = hint.lines().next().and_then(|line| line.split(", or ").next()).unwrap_or_default();
         let pieces: Vec<&str> = hint.split('\'').collect();
         for (at, piece) in pieces.iter().enumerate() {

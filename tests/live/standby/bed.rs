@@ -25,7 +25,7 @@ pub(super) async fn command(cluster: &Cluster, line: &str) -> CommandOutput {
 
 pub(super) async fn command_on(cluster: &Cluster, host: &str, line: &str) -> CommandOutput {
     let units = async {
-        while line.contains("follow") || line.contains("--clone") {
+        while line.contains("follow") || line.contains("--clone") || line.contains("--discard") {
             cluster.hosts.iter().for_each(|host| host.start_if_ended(Kind::Mysqld));
             sleep(Duration::from_millis(200)).await;
         }

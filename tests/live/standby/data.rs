@@ -191,30 +191,13 @@ fn a_standby_does_not_bring_back_what_a_restore_has_discarded() {
             head(west).await.try_query::<u8>("SELECT 1 FROM app.t").await.err().ok_or("not yet".to_owned())
         })
         .await;
-        for line in ["pause", "fence"] {
-            command(east, line).await.expect_code(0);
-        }
-        for kind in [Kind::Agent, Kind::Guard] {
-            db1.stop(kind).await;
-        }
-        db1.execute(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF, super_read_only=OFF"]).await;
-        shell(db1, "mysql -e 'RESET BINARY LOGS AND GTIDS'; mysql < backup.sql");
-        let restore = "init --restore --defaults-file /dev/null";
-        command(west, restore).await.expect_code(5);
-        assert!(command(east, restore).await.expect_code(1).stderr.contains("restart mysqld"));
-        db1.stop(Kind::Mysqld).await;
-        east.start_mysqld("db1").await;
-        command(east, restore).await.expect_code(1);
-        [Kind::Guard, Kind::Agent].into_iter().for_each(|kind| db1.start(kind));
-        // Without systemd, `init` waits only for an agent that has registered.
-        east.wait_for_topology("db1 is the primary", LIMIT, |topology| topology["primary"] == "db1").await;
-        command(east, restore).await.expect_code(0);
+        let load =
+            format!("restore --from {}/backup.sql --backup-only --defaults-file /dev/null", db1.folder.display());
+        command_on(east, "db2", &load).await.expect_code(0);
+        command_on(east, "db2", "restore --discard-later-writes --defaults-file /dev/null").await.expect_code(0);
 
         reports(west, &["has diverged"]).await;
         command(west, "standby switchover --timeout 2s").await.expect_code(5);
-        for name in ["db2", "db3"] {
-            command_on(east, name, "rejoin --clone").await.expect_code(0);
-        }
         command(west, "standby follow --clone").await.expect_code(0);
         let later = || WriterOptions { first_id: 1 << 50, ..writer() };
         let bed = Bed { writers: SiteWriters::start(&sites, [later(), later()]), sites };

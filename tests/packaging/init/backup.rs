@@ -1,4 +1,4 @@
-//! Follows `docs/guides/backup.md` under systemd and writes.
+//! Follows `docs/guides/backup.md` and `docs/guides/restore.md` under systemd and writes.
 
 use support::zookeeper;
 
@@ -16,6 +16,39 @@ fn is_ready(host: &Host) {
 
 fn add_event(host: &Host) {
     host.ask("CREATE DEFINER = app EVENT app.hourly ON SCHEDULE EVERY 1 HOUR DO DO 1");
+}
+
+/// Returns the GTID of the first transaction of this kind.
+fn find_mistake(host: &Host, table: &str, kind: &str) -> String {
+    let found =
+        run(host, &documented::FIND_MISTAKE.text().replace("shop.orders", table).replace("14:00", "2020-01-01"));
+    let line = found.lines().find(|line| line.contains(kind)).unwrap_or_else(|| panic!("{found}"));
+    line.split(' ').next().unwrap().to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn rows_are_copied_back_from_a_physical_backup() {
+    let zookeeper = zookeeper::Server::start().await;
+    let [db1, _db2, db3] = &cluster(&zookeeper);
+    run(db1, "install -d -o mysql /var/copies && mysql --execute \"CLONE LOCAL DATA DIRECTORY '/var/copies/one'\"");
+    let paths = [db1.machine.path("/var/copies/one"), db3.machine.path("/root/backup")];
+    crate::machine::must(std::process::Command::new("cp").arg("-a").args(paths));
+
+    let writer = db1.mysql.start_writer().await;
+    db1.ask(
+        "CREATE SCHEMA shop; USE shop; CREATE TABLE orders (id INT PRIMARY KEY, total INT); \
+         INSERT INTO orders VALUES (1, 10); UPDATE orders SET total = 0; INSERT INTO orders VALUES (2, 20)",
+    );
+    run(db3, &documented::RESTORE_FILES.text().replace("UUID:NUMBER", &find_mistake(db3, "shop.orders", "UPDATE")));
+    run(db3, &documented::COPY_ROWS.text());
+    std::fs::copy(db3.machine.path("/root/rows.sql"), db1.machine.path("/root/rows.sql")).unwrap();
+    run(db1, &documented::MERGE_ROWS.text());
+    run(db3, &documented::REJOIN_RESTORED.text());
+
+    has_rows(db3, &none_refused(writer).await);
+    assert_eq!(db3.ask("SELECT total FROM shop.orders ORDER BY id"), "10\n20");
+    is_ready(db1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -39,28 +72,31 @@ async fn cluster_goes_back_to_before_a_dropped_table() {
     db2.ask("DROP TABLE app.t; CREATE TABLE app.later (id INT PRIMARY KEY)");
     let second = until_refused(writer).await;
 
-    let (_, refusal) = db2.machine.try_shell("mysql-ha-agent init --restore; echo exit $?");
-    assert!(refusal.contains("exit 5") && refusal.contains("mysql-ha-agent fence"), "{refusal}");
-    run(db2, &documented::STOP_WRITES.text());
-    // This member misses the whole restore.
-    run(db3, "systemctl stop mysql-ha-agent mysql-ha-guard mysql");
-    let found = run(db2, &documented::FIND_TRANSACTION.text());
-    let gtid = found.split('\'').nth(1).expect("the output has a GTID");
-    let plan = run(db2, &documented::REPLAY.text().replace("UUID:NUMBER", gtid));
-    assert!(plan.contains(&format!("({gtid}-")), "{plan}");
+    let restore = documented::RESTORE_BEFORE.text().replace("UUID:NUMBER", &find_mistake(db1, "app.t", "DROP"));
+    let (_, refusal) = db2.machine.try_shell(&format!("({restore}) || echo exit $?"));
+    assert!(refusal.contains("exit 5") && refusal.contains("on a replica"), "{refusal}");
+
+    // db2 has written the discarded transactions, so it needs a new server_uuid.
+    db1.machine.once_allowed("mysql-ha-agent promote db1");
+    is_ready(db1);
+    println!("{}", run(db2, &restore));
+
+    // An adopted replica loads the clone plugin at its next start. This one misses the whole restore instead.
+    let go_back = documented::GO_BACK.text();
+    let (_, refusal) = db2.machine.try_shell(&format!("({go_back}) || echo exit $?"));
+    assert!(refusal.contains("exit 5") && refusal.contains("clone plugin"), "{refusal}");
+    run(db3, "systemctl stop mysql-ha-agent mysql-ha-guard");
     for _ in 0..2 {
-        println!("{}", run(db2, &documented::GO_BACK.text()));
+        println!("{}", run(db2, &format!("{} --allow-degraded", go_back.trim_end())));
     }
-    run(db3, "systemctl start mysql mysql-ha-guard mysql-ha-agent");
+    run(db3, "systemctl restart mysql && systemctl start mysql-ha-guard mysql-ha-agent");
+    wait_for("db3 is detached", || db3.machine.attempt("mysql-ha-agent status | grep 'db3.*no longer match'"));
+    assert_eq!(db3.ask("SHOW TABLES FROM app"), "later");
+    assert!(!db3.machine.try_shell("mysql-ha-agent rejoin").0);
+    db3.machine.once_allowed("mysql-ha-agent rejoin --clone");
+
     db2.ask("INSERT INTO app.t (id) VALUES (1 << 50)");
-    for host in [db1, db3] {
-        let name = host.machine.shell("hostname");
-        let is_reported = format!("mysql-ha-agent status | grep \"{name}.*no longer match\"");
-        wait_for("the member is detached", || host.machine.attempt(&is_reported));
-        println!("{}", host.machine.try_shell("mysql-ha-agent status").1);
-        assert!(!host.machine.try_shell("mysql-ha-agent rejoin").0);
-        host.machine.once_allowed("mysql-ha-agent rejoin --clone");
-    }
+    assert_eq!(db2.ask("SELECT STATUS FROM information_schema.EVENTS"), "ENABLED");
     is_ready(db2);
     run(db2, "mysql-ha-agent history | grep restored && systemctl kill --signal KILL mysql");
     wait_for("it has failed over", || db1.machine.attempt("mysql-ha-agent history | grep mysql_down"));

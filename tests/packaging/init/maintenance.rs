@@ -39,7 +39,7 @@ pub(super) fn run(host: &Host, script: &str) -> String {
     let (servers, login) = (servers().display().to_string(), format!("--user=root --socket={}", host.mysql.socket));
     let clients =
         ["mysql", "mysqldump", "mysqlbinlog"].map(|it| format!("{it}() {{ {servers}/bin/{it} {login} \"$@\"; }}\n"));
-    host.machine.shell(&format!("set -e; cd /root\n{}{script}", clients.concat()))
+    host.machine.shell(&format!("set -e; cd /root; PATH=$PATH:{servers}/bin\n{}{script}", clients.concat()))
 }
 
 pub(super) fn has_rows(host: &Host, written: &Written) {
@@ -107,9 +107,8 @@ async fn backup_from_before_a_rotation_is_restored() {
     for host in [db2, db1, db3] {
         run(host, "mysql-ha-agent rotate --finish");
     }
-    let restore = documented::RESTORE.text();
-    run(db3, &format!("({restore}) 2>&1 | tail -n 5 | grep \"run 'mysql-ha-agent init'\""));
-    run(db3, "mysql-ha-agent init");
+    run(db3, "mysql-ha-agent restore --from backup.sql --backup-only");
+    run(db3, &documented::RESTORE.text());
     has_rows(db3, &none_refused(writer).await);
     run(db3, "mysql-ha-agent promote db3");
 }

@@ -22,6 +22,9 @@ use crate::verification;
 
 /// Describes a member's maintenance, with a hint.
 pub(crate) fn describe(name: &str, entry: &Maintenance) -> String {
+    if entry.restore.is_some() {
+        return findings::restore(name, entry.restore.as_ref()).into();
+    }
     if entry.stopping.is_some() {
         return format!("out of service since its shutdown at {}; it returns when mysqld is back", entry.at.0);
     }
@@ -121,7 +124,7 @@ pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(),
         return Err(format!(
             "commits would block without {name}: {remaining} of {} required replicas would remain \
              (failover.sync_replicas); hint: add or repair a replica, end another member's maintenance, or do without \
-             semi-sync and failover with 'maintenance on --allow-degraded'{first}",
+             semi-sync and failover by adding --allow-degraded{first}",
             durability.ack_count()
         ));
     }

@@ -1,106 +1,250 @@
-//! Makes one server's restored data the cluster's, for `init --restore` (`docs/internals/hazards.md#38-discarded-transactions-return`).
+//! The rules of `restore` (`docs/guides/restore.md`, `docs/internals/hazards.md#38-discarded-transactions-return`).
+//!
+//! The subcommand does the work, and records its phase in the member's maintenance entry. The agents leave that server
+//! alone, and stop the writes when it asks for that.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::time::Duration;
 
+use super::maintenance;
+use crate::context::Context;
+use crate::decision::Outcome;
+use crate::durability::acks;
+use crate::eligibility::non_sync;
 use crate::findings;
-use crate::model::action::{Op, Path};
+use crate::model::action::{Op, Path, Purpose, Record};
+use crate::model::finding::Finding;
 use crate::model::gtid::GtidSet;
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
-use crate::model::records::{Durability, DurabilityMode, MemberState, Topology};
-use crate::model::snapshot::ClusterSnapshot;
+use crate::model::records::{
+    Durability, DurabilityMode, IneligibleKind, Lease, Maintenance, MemberState, Mode, Restore, RestorePhase, Role,
+    ServerRecord, Topology,
+};
+use crate::model::snapshot::{ClusterSnapshot, Versioned};
 use crate::model::time::Wall;
+use crate::model::voting::VotingRules;
+use crate::quorum;
 use crate::records::topology::new_member;
 
-const FENCE: &str = "hint: run 'mysql-ha-agent pause', and 'mysql-ha-agent fence' on the primary";
+/// How long the agents keep the writes stopped for a subcommand that may have died.
+pub const WRITE_STOP_LIMIT: Duration = Duration::from_secs(15);
 
-/// Returns whether the cluster's data is already that of the server `uuid`, which has `executed`.
-#[must_use]
-pub fn is_done(snapshot: &ClusterSnapshot, name: &str, uuid: &str, executed: &GtidSet) -> bool {
-    let is_ours = |topology: &Topology| topology.members.get(name).is_some_and(|member| member.server_uuid == uuid);
-    snapshot.topology.record().is_some_and(|topology| topology.reason == Reason::Restored && is_ours(topology))
-        && snapshot.last_writer() == Some(name)
-        && snapshot.lease.record().is_none_or(|lease| executed.contains(&lease.watermark))
-}
+/// Keeps a server that is being restored out of replication and elections.
+pub(crate) fn suspend(ctx: &Context<'_>) -> Option<Outcome> {
+    if !ctx.is_restoring() {
+        return None;
+    }
 
-/// Returns the cluster's known transactions that a server with `executed` lacks.
-#[must_use]
-pub fn discarded(snapshot: &ClusterSnapshot, executed: &GtidSet) -> GtidSet {
-    let watermark = snapshot.lease.record().map(|lease| lease.watermark.clone()).unwrap_or_default();
-    let servers = snapshot.agents.values().filter_map(|agent| agent.record.server.as_ref());
-    servers.fold(watermark, |all, server| all.union(&server.received())).subtract(executed)
-}
+    // Restored files may have semi-sync enabled.
+    if let Some(outcome) = acks::disable(ctx) {
+        return Some(outcome);
+    }
 
-/// Returns whether the server `uuid`, which has `executed`, could give discarded GTIDs to other transactions.
-#[must_use]
-pub fn needs_uuid(snapshot: &ClusterSnapshot, uuid: &str, executed: &GtidSet) -> bool {
-    snapshot.topology.record().is_some_and(|topology| has_used(topology, uuid))
-        || !executed.union(&discarded(snapshot, executed)).of_server(uuid).is_empty()
-}
-
-fn has_used(topology: &Topology, uuid: &str) -> bool {
-    topology.detached.contains(uuid) || topology.members.values().any(|member| member.server_uuid == uuid)
-}
-
-/// Returns the `topology` to replace. `writable` has the answer of each server that could be asked.
-///
-/// # Errors
-/// Why the data must not be replaced now, with a hint.
-pub fn check<'a>(
-    node: &NodeConfig,
-    snapshot: &'a ClusterSnapshot,
-    writable: &BTreeMap<String, bool>,
-) -> Result<&'a Topology, String> {
-    let (topology, me) = (findings::topology(snapshot)?, &node.name);
-    let agents = snapshot.agents.values().map(|agent| &agent.record);
-    let reported = agents.filter(|agent| agent.server.as_ref().is_some_and(|it| it.writable)).map(|agent| &agent.name);
-    let asked = writable.iter().filter(|(_, is_writable)| **is_writable).map(|(name, _)| name);
-    // Without the lease, the next primary waits for a whole TTL. That does not end a pause.
-    let paused = snapshot.lease.record().filter(|lease| lease.paused.is_some() && !lease.released);
-    Err(if topology.standby().is_some() {
-        "this cluster is a standby; hint: restore its source, or run 'mysql-ha-agent standby promote' first".to_owned()
-    } else if let Some(master) = snapshot.master.record() {
-        format!("{} has the primary role; {FENCE}", master.name)
-    } else if let Some(name) = reported.chain(asked).next() {
-        format!("{name} is writable; hint: run SET GLOBAL read_only=ON there if it has the restored data; {FENCE}")
-    } else if let Some(lease) = paused.filter(|lease| !writable.contains_key(&lease.name)) {
-        format!("{} may be writable; {FENCE}; hint: if that host is gone, delete the cluster's lease znode", lease.name)
-    } else if node.priority == 0 || node.non_sync {
-        format!("{me} cannot be promoted; hint: check its failover.priority and replica.sync")
-    } else {
-        return Ok(topology);
+    let finding = findings::restore(ctx.me(), ctx.view.snapshot.restore_of(ctx.me()));
+    let outcome = Outcome::wait(Role::Replica, Reason::Restoring, finding.to_string());
+    Some(match quorum::withdraw_ops(ctx) {
+        Some(ops) => outcome.write(Purpose::Withdraw, ops),
+        None => outcome,
     })
 }
 
-/// Returns the transaction after which only the server `uuid` can be elected, and all others need a clone.
+/// Returns the member for whose restore no server may be writable now. The election after the time limit starts a new
+/// epoch, so a request stops the writes only once.
+pub(crate) fn stops_writes<'a>(ctx: &Context<'a>) -> Option<&'a String> {
+    let entries = ctx.view.snapshot.maintenance.present()?;
+    if ctx.now.since(entries.first_seen) >= WRITE_STOP_LIMIT {
+        return None;
+    }
+
+    let phase = RestorePhase::StoppingWrites { epoch: ctx.topology()?.record.epoch };
+    entries.record.keys().find(|name| ctx.view.snapshot.restore_of(name).is_some_and(|it| it.phase == phase))
+}
+
+/// Holds back the election while a restore has stopped the writes.
+pub(crate) fn await_new_data(ctx: &Context<'_>) -> Option<Outcome> {
+    let name = stops_writes(ctx)?;
+    let text = format!("writes are stopped, for at most {} s, by the restore on {name}", WRITE_STOP_LIMIT.as_secs());
+    Some(Outcome::wait(Role::Replica, Reason::Restoring, text))
+}
+
+/// Checks that the member `name` is a replica, and that all agents know what a restore is.
+///
+/// # Errors
+/// What stands in the way, with a hint.
+pub fn check_replica(snapshot: &ClusterSnapshot, name: &str) -> Result<(), Finding> {
+    let topology = findings::topology(snapshot)?;
+    if findings::primary(topology)? == name {
+        return Err(Finding::new(format!("{name} is the {}", topology.title()), "run this command on a replica"));
+    }
+    if !topology.members.contains_key(name) {
+        return Err(Finding::new(format!("{name} is not a member"), "run this command on a replica"));
+    }
+
+    let own = findings::agent(snapshot, name)?;
+    for (other, agent) in &snapshot.agents {
+        if agent.record.agent_version != own.agent_version {
+            return Err(Finding::new(
+                format!("the agents on {name} and {other} differ in version"),
+                "upgrade them all",
+            ));
+        }
+        if agent.record.mode == Mode::Observe && topology.members.contains_key(other) {
+            return Err(Finding::new(format!("failover.mode is observe on {other}"), "use another mode"));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the transaction that records a phase of the restore on `name`, whose server is `uuid`.
+///
+/// It also detaches the server. However the restore is lost, nothing then relies on its data.
+///
+/// # Errors
+/// The member is not out of service.
+pub fn record(snapshot: &ClusterSnapshot, name: &str, uuid: &str, restore: Restore) -> Result<Vec<Op>, Finding> {
+    let in_service = || Finding::new(format!("{name} is no longer in maintenance"), "see 'mysql-ha-agent status'");
+    let entry = snapshot.planned_maintenance(name).ok_or_else(in_service)?;
+    if !non_sync::is_outside(snapshot, name) || snapshot.last_writer() == Some(name) {
+        return Err(in_service());
+    }
+
+    let old = snapshot.topology.present().ok_or_else(in_service)?;
+    let mut next = old.record.clone();
+    uuid.clone_into(&mut next.members.get_mut(name).ok_or_else(in_service)?.server_uuid);
+    next.detached.insert(uuid.to_owned());
+    next.discarded.remove(uuid);
+
+    // Without a dump, a comparison may have found rows that exist nowhere else. The clone's gate must know.
+    if restore.dump.is_some() || restore.phase != RestorePhase::NeedsClone {
+        next.verification.remove(name);
+    }
+
+    // A needless write would invalidate the votes of an election.
+    let topology =
+        if next == old.record { Op::Check(Path::Topology, old.version) } else { Op::set_topology(next, old.version) };
+    let entry = Maintenance { until: None, restore: Some(restore), ..entry.clone() };
+    Ok(vec![maintenance::set(snapshot, name, Some(entry)), topology])
+}
+
+/// Evidence that the restored server is fit to be the primary. Only [`check_promotable`] builds it.
+pub struct Promotable<'a>(&'a ServerRecord);
+
+/// Checks that the local server, which has `executed`, would be elected once its data is the cluster's.
+///
+/// # Errors
+/// What stands in the way, with a hint.
+pub fn check_promotable<'a>(
+    node: &NodeConfig,
+    snapshot: &'a ClusterSnapshot,
+    executed: &GtidSet,
+) -> Result<Promotable<'a>, Finding> {
+    let name = &node.name;
+    let agent = findings::agent(snapshot, name)?;
+    let recorded = findings::topology(snapshot)?.members.get(name);
+    let is_current = |server: &&ServerRecord| {
+        let is_recorded = recorded.is_some_and(|member| member.server_uuid == server.server_uuid);
+        is_recorded && server.healthy && !server.writable && server.received() == *executed && !agent.login_denied
+    };
+    let Some(server) = agent.server.as_ref().filter(is_current) else {
+        return Err(Finding::new(format!("the agent on {name} does not report the restored server"), "see its log"));
+    };
+
+    // A detached server reports `Filters`.
+    let ends_with_restore = [IneligibleKind::Filters, IneligibleKind::NoProgress, IneligibleKind::DiskNearlyFull];
+    match server.ineligible.iter().find(|problem| !ends_with_restore.contains(&problem.kind)) {
+        Some(problem) => Err(Finding::new(format!("{name} cannot be promoted: {}", problem.why), "")),
+        None => Ok(Promotable(server)),
+    }
+}
+
+/// Checks that the operator's settings allow the local server to replace the primary.
+///
+/// # Errors
+/// What stands in the way, with a hint.
+pub fn check_policy(node: &NodeConfig, snapshot: &ClusterSnapshot) -> Result<(), Finding> {
+    let name = &node.name;
+    if findings::topology(snapshot)?.standby().is_some() {
+        return Err(Finding::new("this cluster is a standby", "restore its source"));
+    }
+    if snapshot.pause.present().is_some() {
+        return Err(Finding::new("failover is paused", "mysql-ha-agent resume"));
+    }
+
+    let agent = findings::agent(snapshot, name)?;
+    if agent.manually_fenced {
+        return Err(Finding::new(format!("{name} is manually fenced"), "mysql-ha-agent unfence"));
+    }
+    if node.priority == 0 || node.non_sync {
+        let hint = "set its failover.priority above 0 and replica.sync to true, and reload its agent";
+        return Err(Finding::new(format!("{name} cannot be promoted"), hint));
+    }
+    Ok(())
+}
+
+/// Evidence that the primary is read-only and has released its lease. Only [`writes_stopped`] builds it.
+pub struct WritesStopped<'a> {
+    snapshot: &'a ClusterSnapshot,
+    topology: &'a Versioned<Topology>,
+    lease: &'a Versioned<Lease>,
+}
+
+/// Returns the evidence that nothing has been writable since the primary of `epoch` stepped down.
+pub fn writes_stopped(snapshot: &ClusterSnapshot, epoch: u64) -> Option<WritesStopped<'_>> {
+    let topology = snapshot.topology.present()?;
+    let lease = snapshot.lease.present()?;
+
+    let is_vacant = topology.record.epoch == epoch && topology.record.primary.is_none();
+    let is_released = lease.record.epoch == epoch && lease.record.released;
+    (is_vacant && is_released).then_some(WritesStopped { snapshot, topology, lease })
+}
+
+/// Returns the transaction after which only the local server can be elected. The servers in
+/// `recipients`, each a `server_uuid`, then clone it. The others stay detached. `lost` goes into the history.
 ///
 /// # Panics
-/// If `uuid` is a member's, or was detached.
+/// If the server could give the GTIDs of discarded transactions to new ones.
 #[must_use]
-pub fn transaction(node: &NodeConfig, snapshot: &ClusterSnapshot, old: &Topology, uuid: &str, now: Wall) -> Vec<Op> {
-    assert!(!has_used(old, uuid), "the restored server must have a new server_uuid");
+pub fn replace_data(
+    node: &NodeConfig,
+    stopped: &WritesStopped<'_>,
+    Promotable(server): &Promotable<'_>,
+    lost: GtidSet,
+    recipients: BTreeSet<String>,
+    now: Wall,
+) -> Vec<Op> {
+    let old = &stopped.topology.record;
+    let uuid = &server.server_uuid;
+    assert!(lost.of_server(uuid).is_empty(), "invariant: discarded GTIDs are never used again");
+
     let mut members = old.members.clone();
     members.values_mut().for_each(|member| member.state = MemberState::Na);
-    let detached = members.values().map(|member| &member.server_uuid).chain(&old.detached).cloned().collect();
     members.insert(node.name.clone(), new_member(&node.address, uuid, MemberState::Na));
+
     let degraded = node.durability == DurabilityMode::Lossless;
-    let durability = Durability { degraded, ..Durability::without_members(node.durability_settings()) };
+    let mut durability = Durability { degraded, ..Durability::without_members(node.durability_settings()) };
+    // Its vote counts although it has lost transactions.
+    durability.record_own_incarnation(&node.name, server.incarnation.clone(), true);
+
     let epoch = old.epoch + 1;
-    let next = Topology {
+    let mut next = Topology {
         primary: None,
         // No rewind may reach across this epoch.
         forced: Some(epoch),
-        detached,
+        lost,
+        detached: old.detached.clone(),
         filters: old.filters.clone(),
         link: old.link.clone(),
         ..Topology::initial(&old.cluster, epoch, &node.name, now, Reason::Restored, members, durability)
     };
-    // The lease's watermark has the discarded transactions. A pause or maintenance would prevent the promotion.
-    let obsolete = [
-        (Path::Lease, snapshot.lease.version()),
-        (Path::Pause, snapshot.pause.version()),
-        (Path::Maintenance, snapshot.maintenance_of(&node.name).and(snapshot.maintenance.version())),
-    ];
-    let deletions = obsolete.into_iter().filter_map(|(path, version)| Some(Op::Delete(path, version?)));
-    deletions.chain([Op::set_topology(next, snapshot.topology.version().unwrap_or_default())]).collect()
+    next.detach_all_but(&node.name);
+    next.discarded = recipients;
+
+    // The old watermark has the discarded transactions. The lease stays released, so the promotion need not wait.
+    let lease = Lease { watermark: GtidSet::new(), paused: None, ..stopped.lease.record.clone() };
+    vec![
+        Op::Set(Path::Lease, Record::Lease(lease), stopped.lease.version),
+        maintenance::set(stopped.snapshot, &node.name, None),
+        Op::set_topology(next, stopped.topology.version),
+    ]
 }

@@ -8,7 +8,7 @@ mod safety;
 
 use std::time::Duration;
 
-use super::admin::maintenance;
+use super::admin::{maintenance, restore};
 use super::context::{Context, Term, failsafe_deadline};
 use super::decision::{Decision, Lag, Outcome, Ruling, try_rule};
 use super::durability::{acks, history, unmanaged};
@@ -209,6 +209,7 @@ impl Controller {
         if let Some(record) = &ctx.view.server.clone_record {
             return Some(state.become_rebuilding().step(ctx, local, record));
         }
+        try_rule!(Rule::Restoring, restore::suspend(ctx));
         try_rule!(Rule::Seed, seed::step(ctx, &mut local.cloning));
         try_rule!(Rule::Detach, history::detach_self(ctx, &mut local.history));
         try_rule!(Rule::EndMaintenance, maintenance::end(ctx, Role::Replica));
@@ -304,6 +305,7 @@ fn step_without_primary(ctx: &Context<'_>, state: &mut State, local: &mut LocalS
         state.become_replica();
         return Some(outcome.by(Rule::Paused));
     }
+    try_rule!(Rule::AwaitRestore, restore::await_new_data(ctx));
     try_rule!(Rule::AwaitRenewal, vacancy::await_renewal(ctx, &local.receiver));
     if let Some(handover) = source::pending_handover(ctx, &local.switchover) {
         return Some(source::await_handover(ctx, state.become_replica(), local, handover).by(Rule::AwaitHandover));

@@ -114,9 +114,10 @@ pub(super) fn writable_without_lease(
     // `offline_mode` is not enough: CONNECTION_ADMIN accounts can still write, and commits waiting for semi-sync block
     // read-only until the fence escalates. Ignore a previous incarnation's facts, or we could kill a starting mysqld.
     let read_only = ctx.reading_is_stale() || ctx.facts().is_none_or(|facts| facts.super_read_only);
-    // Our own actions briefly disable `super_read_only` but keep `read_only`.
+    // Our own actions disable `super_read_only` but keep `read_only`.
     let lifts = clone::may_clear_super_read_only(ctx, local.cloning.as_ref())
-        || plugins::is_loading(ctx, local.loading.as_ref());
+        || plugins::is_loading(ctx, local.loading.as_ref())
+        || ctx.is_restoring();
     let lifted = lifts && ctx.facts().is_some_and(|facts| facts.read_only);
     if !managed || read_only || ctx.may_write() || lifted || containment::is_waiting(ctx, local.may_still_commit(ctx)) {
         return None;

@@ -13,7 +13,7 @@ use super::state::SyncState;
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::eligibility::policy;
-use crate::eligibility::problems::DETACHED;
+use crate::eligibility::problems;
 use crate::message::incident;
 use crate::model::action::{Action, Op, Purpose};
 use crate::model::gtid::GtidSet;
@@ -54,9 +54,10 @@ impl History {
         let was_detached = std::mem::replace(&mut self.was_detached, ctx.is_detached());
         self.is_broken |= was_detached && ctx.topology().is_none();
         self.track_term(ctx);
-        // Resets are part of a clone, and of setting up a new server.
-        let (Some(facts), Some(_), None) = (ctx.facts(), ctx.member(), &ctx.view.server.clone_record) else {
-            self.is_broken &= ctx.view.server.clone_record.is_none();
+        // Resets are part of a clone, of a restore, and of setting up a new server.
+        let is_replacing_data = ctx.view.server.clone_record.is_some() || ctx.is_restoring();
+        let (Some(facts), Some(_), false) = (ctx.facts(), ctx.member(), is_replacing_data) else {
+            self.is_broken &= !is_replacing_data;
             self.last = None;
             return;
         };
@@ -104,8 +105,9 @@ impl History {
         {
             self.primary_term = Some((topology.record.since.clone(), ctx.now));
         }
-        self.primary_term
-            .take_if(|(_, seen)| ctx.now.since(*seen) > LATE_SIGNS || ctx.view.server.clone_record.is_some());
+        self.primary_term.take_if(|(_, seen)| {
+            ctx.now.since(*seen) > LATE_SIGNS || ctx.view.server.clone_record.is_some() || ctx.is_restoring()
+        });
     }
 
     /// Looks for a member that lacks the GTIDs of a dump. The operator may have loaded it into all of them, so a member
@@ -234,10 +236,11 @@ pub(crate) fn on_replica(ctx: &Context<'_>) -> Option<Outcome> {
     } else if request.is_some_and(|request| request.data_complete || request.epoch.is_none()) {
         let mut next = topology.record.clone();
         next.detached.remove(&ctx.member()?.server_uuid);
+        next.discarded.remove(&ctx.member()?.server_uuid);
         let outcome = Outcome::wait(Role::Replica, Reason::Repointing, "the data is complete again");
         return Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]));
     } else {
-        DETACHED.to_owned()
+        problems::describe_detached(ctx).to_owned()
     };
     let finished = request.map(|request| clone::finish(&request.operation, Reason::ReplicationBroken, &text));
     finished.or(Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text)))

@@ -134,6 +134,9 @@ pub fn why_not_promotable(
             topology.members.keys().cloned().collect::<Vec<_>>().join(", ")
         ));
     };
+    if let Some(restore) = snapshot.restore_of(to) {
+        return Some(findings::restore(to, Some(restore)).on(to).into());
+    }
     if snapshot.maintenance_of(to).is_some() {
         return Some(format!("{to} {}; hint: mysql-ha-agent maintenance off {to}", non_sync::cause(snapshot, to)));
     }

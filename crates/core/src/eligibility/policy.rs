@@ -191,7 +191,7 @@ pub(crate) fn cooldown_left(ctx: &Context<'_>, epochs: &Epochs) -> Option<Durati
     // The cooldown guards against faults that move with the primary role. Skip it after a manual fence, and if the
     // primary served few or no writes: it could not enable them, or failed before it was published.
     let unpublished = ctx.last_writer() != topology.last_writer.as_deref();
-    let given_up = matches!(topology.reason, Reason::ManualFence | Reason::CannotEnableWrites);
+    let given_up = matches!(topology.reason, Reason::ManualFence | Reason::Restoring | Reason::CannotEnableWrites);
     let exempt = topology.primary.is_none() && (unpublished || given_up);
     let left = (writable.at + ctx.view.config.cooldown).until(ctx.now);
     (writable.failover && !exempt && !left.is_zero()).then_some(left)

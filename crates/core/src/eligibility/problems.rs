@@ -53,9 +53,19 @@ const REPLACED_ACCOUNTS: &str = "a dump has replaced the accounts in mysql.user,
 /// Describes a detached server ([`crate::durability::history`]).
 pub(crate) const DETACHED: &str = "this server's GTIDs no longer match the cluster's data: the GTID history was reset \
      (RESET BINARY LOGS AND GTIDS) here or on the primary, transactions were skipped here (gtid_next, gtid_purged), \
-     a dump was loaded into the primary without logging, the primary's binary log failed, or 'init --restore' or \
+     a dump was loaded into the primary without logging, the primary's binary log failed, or 'restore' or \
      'standby follow' gave up this data; \
      hint: run 'mysql-ha-agent rejoin --clone' here (docs/guides/recovery.md#reset-or-failed-binary-logs)";
+
+/// Describes the local server, which is detached.
+pub(crate) fn describe_detached(ctx: &Context<'_>) -> &'static str {
+    let recorded = ctx.topology().zip(ctx.member());
+    if recorded.is_some_and(|(topology, member)| topology.record.discarded.contains(&member.server_uuid)) {
+        return "the cluster has gone back in time, and the members are cloned one after another; \
+             hint: if none is cloning, run 'mysql-ha-agent rejoin --clone' here";
+    }
+    DETACHED
+}
 
 /// What the eligibility of the local server depends on, besides its latest reading.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -72,6 +82,11 @@ impl Eligibility {
     /// Processes the latest reading and snapshot.
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
         self.progress.observe(ctx);
+        if ctx.is_restoring() {
+            self.skipped = GtidSet::new();
+            return;
+        }
+
         let Some(facts) = ctx.facts() else { return };
         self.skipped = find_gap(ctx).unwrap_or_default().union(&self.skipped).subtract(&facts.executed);
         // A forced promotion may have given them up.
@@ -231,9 +246,14 @@ fn missing_data(ctx: &Context<'_>, state: &Eligibility, facts: &ServerFacts) -> 
 
 /// Returns why any table may lack rows, so that the server must not be read from either.
 pub(crate) fn missing_rows(ctx: &Context<'_>, state: &Eligibility) -> Option<String> {
+    if ctx.view.snapshot.restore_of(ctx.me()).is_some() {
+        return Some("this server is being restored".to_owned());
+    }
+
     let unflushed = "data may be missing because the host restarted while it applied a backlog without flushing; \
          hint: run 'mysql-ha-agent rejoin --clone' (without a primary, see docs/reference/readiness.md#backlogs)";
-    let known = ctx.is_detached().then_some(DETACHED).or(flushing::was_interrupted(ctx).then_some(unflushed));
+    let known =
+        ctx.is_detached().then(|| describe_detached(ctx)).or(flushing::was_interrupted(ctx).then_some(unflushed));
     known.map(str::to_owned).or_else(|| state.skipped_transactions())
 }
 

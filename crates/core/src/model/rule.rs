@@ -78,6 +78,8 @@ rules! {
     PrimaryUnresponsive,
     /// Primary, manually fenced: fence, then release.
     PrimaryManuallyFenced,
+    /// Primary, a restore is about to replace the data: fence, then release.
+    StopWritesForRestore,
     /// Primary, restarted with older data: release.
     PrimaryLostData,
     /// GTID history reset or edited, or commits not logged: record which servers are detached.
@@ -142,6 +144,10 @@ rules! {
     StartAfterClone,
     /// Clone running or failed: monitor or retry it, and do not vote.
     MonitorClone,
+    /// `restore` controls the server: do not replicate or vote.
+    Restoring,
+    /// No primary, a restore has stopped the writes: do not elect one yet.
+    AwaitRestore,
     /// No primary, lease paused: keep the current roles.
     Paused,
     /// No primary, just reconnected: wait for a renewal.

@@ -107,6 +107,8 @@ pub struct Server {
     pub rejoin: Option<RejoinRequest>,
     /// A clone that has started. While it is set, the local data must not be relied on.
     pub clone_record: Option<CloneRecord>,
+    /// Whether `restore` is changing the server, or was interrupted in that. This is known without ZooKeeper.
+    pub has_restore_file: bool,
     /// The server's clone status. Read only while `clone_record` is set.
     pub cloning: Option<CloneProgress>,
     /// The result of the last `rejoin` request.

@@ -142,6 +142,7 @@ mod tests {
             kept_since: Some(5),
             filters: Vec::new(),
             detached: Default::default(),
+            discarded: Default::default(),
             draining: false,
             lost: GtidSet::new(),
         }

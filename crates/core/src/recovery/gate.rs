@@ -45,6 +45,8 @@ pub enum Obstacle {
     BacktickInName(Vec<String>),
     /// Nor can it drop these tables, whose files an earlier clone has left out.
     FilesMissing(Vec<TableName>),
+    /// Nor the tables of these schemas, which are `READ ONLY`.
+    ReadOnlySchemas(Vec<String>),
     /// A prepared XA transaction on the recipient would block the clone halfway through dropping the tables.
     PreparedXa,
     /// In bytes. `available` includes what the clone frees.
@@ -127,9 +129,9 @@ pub(crate) fn plan_for_discarded(topology: &Topology, name: &str, donor: &Donor)
     }
 }
 
-/// Like [`plan`], for one member of a cluster whose data `standby follow` replaces with that of `source`, an address.
-/// `is_related` says that the cluster is already a standby of that source.
-pub fn plan_for_standby(
+/// Like [`plan`], for a member whose data `standby follow` or `restore` gives up for that of `source`, an address.
+/// `is_related` says that both have the same origin.
+pub fn plan_to_discard(
     snapshot: &ClusterSnapshot,
     topology: &Topology,
     name: &str,
@@ -154,6 +156,14 @@ pub fn plan_for_standby(
         losses,
         allow_data_loss: false,
     }
+}
+
+/// Returns the loss of those `extra` transactions of the member `name` that its agent has not found.
+pub fn unnoticed_transactions(snapshot: &ClusterSnapshot, name: &str, extra: &GtidSet) -> Option<Loss> {
+    let found = server(snapshot, name).map(|server| server.errant.union(&server.no_ops)).unwrap_or_default();
+    let gtids = extra.subtract(&found);
+    let is_detached = snapshot.topology.record().is_some_and(|topology| topology.is_detached(name));
+    (!gtids.is_empty() && !is_detached).then(|| Loss::UnsavedTransactions { member: name.to_owned(), gtids })
 }
 
 fn server<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Option<&'a ServerRecord> {
@@ -199,22 +209,30 @@ fn unsaved_transactions(server: &ServerRecord) -> GtidSet {
     }
 }
 
-/// Writes the problems, and then their hints.
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const OVERRIDE: &str = "add --allow-data-loss to the clone's command once you have saved that data, or to lose it; \
-             afterwards, copy the saved rows that you need to the primary";
+        f.write_str(&self.describe("clone"))
+    }
+}
+
+impl Refusal {
+    /// Returns the problems, and then their hints. `operation` names what would erase the server.
+    pub fn describe(&self, operation: &str) -> String {
+        let overriding = format!(
+            "add --allow-data-loss to the {operation}'s command once you have saved that data, or to lose it; \
+             afterwards, copy the saved rows that you need to the primary"
+        );
         let (title, problems, hints): (_, Vec<String>, Vec<String>) = match self {
             Self::CannotComplete(obstacles) => {
                 let (problems, hints) = obstacles.iter().map(describe_obstacle).unzip();
-                ("the clone could not be completed", problems, hints)
+                ("could not be completed", problems, hints)
             }
             Self::WouldLose(losses) => {
-                let hints = losses.iter().map(loss_hint).chain([OVERRIDE.to_owned()]);
-                ("the clone would lose data", losses.iter().map(describe_loss).collect(), hints.collect())
+                let hints = losses.iter().map(loss_hint).chain([overriding]);
+                ("would lose data", losses.iter().map(describe_loss).collect(), hints.collect())
             }
         };
-        write!(f, "{title}: {}{HINT}{}", problems.join("; "), hints.join(HINT))
+        format!("the {operation} {title}: {}{HINT}{}", problems.join("; "), hints.join(HINT))
     }
 }
 
@@ -247,6 +265,10 @@ fn describe_obstacle(obstacle: &Obstacle) -> (String, String) {
                 ),
             )
         }
+        Obstacle::ReadOnlySchemas(names) => (
+            format!("MySQL's clone cannot drop the read-only schema {}", list(names)),
+            format!("run {}", locally("ALTER SCHEMA … READ ONLY=0")),
+        ),
         Obstacle::PreparedXa => (
             "a prepared XA transaction on the recipient would block it".to_owned(),
             format!("try again when XA RECOVER lists none; without replication, run {}", locally("XA ROLLBACK …")),

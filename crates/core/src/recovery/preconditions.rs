@@ -40,8 +40,7 @@ use crate::eligibility::{candidates, feeders, problems};
 use crate::fencing::replaced;
 use crate::model::action::MysqlAction;
 use crate::model::facts::{Channel, IoThread, ServerFacts};
-use crate::model::link::Link;
-use crate::model::records::{AgentRecord, Member, Progress, RejoinProgress, RejoinRecord, SwitchoverRequest, Topology};
+use crate::model::records::{AgentRecord, Progress, RejoinProgress, RejoinRecord, SwitchoverRequest, Topology};
 use crate::model::rejoin::{CloneParams, ClonePlan, CloneRecord, CloneState, Policy};
 use crate::model::remote::RemoteServer;
 use crate::model::server::{Examined, Server};
@@ -67,16 +66,35 @@ const POLICY_OPERATION: &str = "policy";
 /// The operation id of the clones that follow a standby's seed ([`crate::standby`]).
 const STANDBY_OPERATION: &str = "standby";
 
-/// Returns whether `standby follow` has given up this server's data, and it is its turn. A donor serves one clone at a
-/// time. A server that has given up waits for `rejoin --clone`.
-fn is_next_to_be_reseeded(ctx: &Context<'_>) -> bool {
-    let Some((topology, link)) = ctx.topology().map(|node| &node.record).zip(ctx.standby()) else { return false };
-    let is_waiting = |(name, member): &(&String, &Member)| {
-        let has_failed = |it: &RejoinRecord| it.operation == STANDBY_OPERATION && it.progress == RejoinProgress::Failed;
+/// The operation id of the clones that follow `restore --discard-later-writes`.
+const RESTORE_OPERATION: &str = "restore";
+
+/// Returns the operation that has given up the data of the member `name`, if it still has that data.
+fn discarded_by(topology: &Topology, name: &str) -> Option<&'static str> {
+    if !topology.is_detached(name) {
+        return None;
+    }
+
+    let uuid = &topology.members.get(name)?.server_uuid;
+    match topology.standby() {
+        Some(link) => link.discarded.contains(uuid).then_some(STANDBY_OPERATION),
+        None => topology.discarded.contains(uuid).then_some(RESTORE_OPERATION),
+    }
+}
+
+/// Returns the operation that has given up this server's data, if it is its turn. A donor serves one clone at a time.
+/// A server that has given up waits for `rejoin --clone`.
+fn due_reseed(ctx: &Context<'_>) -> Option<&'static str> {
+    let topology = &ctx.topology()?.record;
+    let operation = discarded_by(topology, ctx.me())?;
+
+    let has_failed = |it: &RejoinRecord| it.operation == operation && it.progress == RejoinProgress::Failed;
+    let is_waiting = |name: &&String| {
         let is_willing = ctx.agent(name).is_some_and(|agent| !agent.rejoin.as_ref().is_some_and(has_failed));
-        is_willing && link.discarded.contains(&member.server_uuid) && topology.is_detached(name)
+        is_willing && discarded_by(topology, name).is_some()
     };
-    ctx.is_detached() && topology.members.iter().find(is_waiting).is_some_and(|(name, _)| name == ctx.me())
+    let next = topology.members.keys().find(is_waiting)?;
+    (ctx.is_detached() && next == ctx.me()).then_some(operation)
 }
 
 /// Returns the clone that an operator or `rejoin.policy` calls for, if any.
@@ -86,8 +104,8 @@ pub(crate) fn pending_clone<'a>(ctx: &Context<'a>) -> Option<PendingClone<'a>> {
         let from = request.from.as_deref();
         return request.clone.then_some(PendingClone { operation: &request.operation, from, manual: true });
     }
-    if is_next_to_be_reseeded(ctx) {
-        return Some(PendingClone { operation: STANDBY_OPERATION, from: None, manual: true });
+    if let Some(operation) = due_reseed(ctx) {
+        return Some(PendingClone { operation, from: None, manual: true });
     }
     // The primary may still have the logs that `replica.source` has purged.
     let is_relayed = |channel: &Channel| {
@@ -223,20 +241,17 @@ fn unexamined(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<String> {
 pub fn clone_plan(ctx: &Context<'_>, donor: &Donor, dropped: bool) -> ClonePlan {
     let Some(topology) = ctx.topology().map(|node| &node.record) else { return ClonePlan::default() };
 
-    // `standby follow` has passed the gate for all members.
-    let is_discarded = |link: &&Link| {
-        let member = topology.members.get(ctx.me());
-        topology.is_detached(ctx.me()) && member.is_some_and(|member| link.discarded.contains(&member.server_uuid))
-    };
-    let link = topology.standby().filter(is_discarded);
-    let mut plan = if dropped || link.is_some() {
+    // `standby follow` or `restore` has passed the gate for all members.
+    let is_discarded = discarded_by(topology, ctx.me()).is_some();
+    let mut plan = if dropped || is_discarded {
         gate::plan_for_discarded(topology, ctx.me(), donor)
     } else {
         gate::plan(&ctx.view.snapshot, topology, ctx.me(), donor)
     };
 
     let request = ctx.view.server.rejoin.as_ref();
-    plan.allow_data_loss = request.is_some_and(|it| it.allow_data_loss) || link.is_some_and(|it| it.allow_data_loss);
+    let link_allows_loss = is_discarded && topology.standby().is_some_and(|link| link.allow_data_loss);
+    plan.allow_data_loss = request.is_some_and(|it| it.allow_data_loss) || link_allows_loss;
     plan
 }
 

@@ -107,6 +107,7 @@ fn server_record(
 ) -> ServerRecord {
     let may_acknowledge = decision.is_some_and(|decision| decision.may_acknowledge);
     let exited = matches!(server.process, Process::Exited { .. });
+    let is_replacing_data = server.clone_record.is_some() || server.has_restore_file;
     ServerRecord {
         server_uuid: facts.server_uuid.clone(),
         server_id: facts.server_id,
@@ -114,7 +115,7 @@ fn server_record(
         healthy: server.health.is_up(),
         // Keep reporting writable (and acknowledging) until proven otherwise, even just after a restart. During a clone
         // only administrators can write, and their writes are dropped too.
-        writable: facts.writable() && !exited && !(server.clone_record.is_some() && facts.read_only),
+        writable: facts.writable() && !exited && !(is_replacing_data && facts.read_only),
         read_only: facts.read_only,
         executed: facts.executed.clone(),
         retrieved: facts.channel.as_ref().map(|channel| channel.retrieved.clone()).unwrap_or_default(),

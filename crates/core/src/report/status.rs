@@ -590,6 +590,11 @@ impl Status {
         let Some(record) = newest.filter(|record| record.epoch == self.epoch && !record.lost.is_empty()) else {
             return self;
         };
+        // An operator has chosen that, and they were saved.
+        if record.cause == Reason::Restored {
+            return self;
+        }
+
         self.lost = record.lost.clone();
         self.warnings.push(format!(
             "the promotion in epoch {} lost {} transactions that {} had executed: {}",

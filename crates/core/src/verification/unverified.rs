@@ -46,6 +46,16 @@ pub fn finding(snapshot: &ClusterSnapshot) -> Option<Finding> {
     Some(Finding::new(problem, "run 'mysql-ha-agent verify' once that session has ended"))
 }
 
+/// Returns why the logs may lack writes since `time`. A comparison or a clone from before then shows that they do not,
+/// because a later suspicion would have voided it.
+pub fn unlogged_since<'a>(topology: &'a Topology, time: Option<&Wall>) -> Option<&'a str> {
+    let mut known = topology.verification.values().flat_map(|record| record.at.iter().chain(&record.copied_at));
+    if known.any(|at| Some(at) <= time) {
+        return None;
+    }
+    topology.unverified.as_deref()
+}
+
 /// Records a suspicion. It voids what was known before `since`, or everything without one.
 pub(crate) fn suspect(topology: &mut Topology, why: String, since: Option<&Wall>) {
     match topology.link.as_mut().filter(|link| link.standby) {

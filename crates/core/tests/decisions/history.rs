@@ -1,12 +1,11 @@
-//! Resets of the GTID history, dumps, restores and rehearsals.
+//! Resets of the GTID history, dumps and rehearsals.
 
 use std::time::Duration;
 
-use fixtures::world::{T, World, gtids, names, primary, replica, uuid, vacant, voted, write};
-use mysql_ha_core::admin::restore;
+use fixtures::world::{T, World, gtids, names, primary, replica, uuid, voted, write};
 use mysql_ha_core::context::Context;
 use mysql_ha_core::decision::Decision;
-use mysql_ha_core::model::action::{Op, Path, Record};
+use mysql_ha_core::model::action::{Op, Record};
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::records::{DurabilityMode, IneligibleKind, Rehearsal, Rehearsals, Topology};
 use mysql_ha_core::model::rule::Rule;
@@ -254,34 +253,4 @@ fn a_replica_without_a_report_is_unverified_until_it_shows_that_it_lacks_the_dum
     world.view.snapshot.agents.get_mut("db3").unwrap().record.server = report;
     gain(&mut world, true);
     assert!(detached(&written(&world.step())).contains(&"db3"));
-}
-
-#[test]
-fn a_restore_is_refused_while_a_server_may_be_writable() {
-    let check = |world: &World, answers: &[(&str, bool)]| {
-        let answers = answers.iter().map(|(name, is_writable)| ((*name).to_owned(), *is_writable)).collect();
-        restore::check(&world.view.config, &world.view.snapshot, &answers).map(drop)
-    };
-    assert!(check(&replica(), &[]).unwrap_err().contains("db1 has the primary role"));
-    let mut world = vacant();
-    world.view.snapshot.agents.remove("db1");
-    assert_eq!(check(&world, &[("db3", false)]), Ok(()));
-    assert!(check(&world, &[("db3", true)]).unwrap_err().contains("db3 is writable"));
-    (world.lease().released, world.lease().paused) = (false, Some("pause".into()));
-    assert!(check(&world, &[]).unwrap_err().contains("db1 may be writable"));
-    assert_eq!(check(&world, &[("db1", false)]), Ok(()));
-}
-
-#[test]
-fn after_a_restore_no_other_member_counts() {
-    let mut world = vacant();
-    let (node, snapshot, old) = (world.view.config.clone(), world.view.snapshot.clone(), world.topology().clone());
-    assert!(restore::needs_uuid(&snapshot, &uuid("db2"), &GtidSet::new()));
-    assert!(restore::needs_uuid(&snapshot, "3e11fa47-71ca-11e1-9e33-c80aa9429562", &foreign()), "a removed primary");
-    let new = "99999999-9999-9999-9999-999999999999";
-    assert!(!restore::needs_uuid(&snapshot, new, &gtids(1)));
-    let ops = restore::transaction(&node, &snapshot, &old, new, Default::default());
-    let [Op::Delete(Path::Lease, _), Op::Set(_, Record::Topology(next), _)] = &ops[..] else { panic!("{ops:?}") };
-    assert_eq!((detached(next), next.last_writer.as_deref()), (vec!["db1", "db3"], Some("db2")));
-    assert!(next.durability.sync.is_empty() && next.durability.floor.is_empty() && !next.has_kept_all_since(old.epoch));
 }

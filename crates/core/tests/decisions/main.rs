@@ -29,6 +29,7 @@ mod readiness;
 mod rejoin;
 mod repair;
 mod restart;
+mod restore;
 mod rotation;
 mod round_trips;
 mod scenarios;

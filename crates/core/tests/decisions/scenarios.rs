@@ -82,6 +82,7 @@ fn build() -> Vec<Scenario> {
     super::rejoin::scenarios(&mut case);
     super::takeover::scenarios(&mut case);
     super::non_sync::scenarios(&mut case);
+    super::restore::scenarios(&mut case);
     super::maintenance::scenarios(&mut case);
     all
 }

@@ -187,8 +187,10 @@ reasons! {
     Superseded = ("superseded", 72),
     /// The cluster may have been replaced while it had no writable primary, and waits for its standby to deny that.
     AwaitingStandby = ("awaiting_standby", 73),
-    /// `init --restore` replaced the cluster's data.
+    /// `restore` replaced the cluster's data.
     Restored = ("restored", 74),
+    /// `restore` is working on this server, or has stopped the writes.
+    Restoring = ("restoring", 75),
 }
 
 impl Reason {
@@ -211,6 +213,8 @@ impl Reason {
                 | Self::AwaitingStandby
                 | Self::SiteSwitchover
                 | Self::Superseded
+                | Self::Restored
+                | Self::Restoring
         )
     }
 }

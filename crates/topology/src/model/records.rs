@@ -355,6 +355,9 @@ pub struct Topology {
     /// (`docs/internals/hazards.md#28-broken-gtid-history`).
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub detached: BTreeSet<String>,
+    /// Those of `detached` whose data `restore` has given up. They are cloned automatically.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub discarded: BTreeSet<String>,
     /// The link to this cluster's source or standby, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<Link>,
@@ -468,6 +471,7 @@ impl Topology {
             lost: GtidSet::new(),
             filters: Vec::new(),
             detached: BTreeSet::new(),
+            discarded: BTreeSet::new(),
             link: None,
             verification: BTreeMap::new(),
             unverified: None,
@@ -506,6 +510,8 @@ impl Topology {
 
     /// Makes this member's history the cluster's.
     pub fn detach_all_but(&mut self, name: &str) {
+        // Their data was given up in favour of another history.
+        self.discarded.clear();
         self.detached.extend(self.members.values().map(|member| member.server_uuid.clone()));
         self.detached.retain(|uuid| self.members.get(name).is_none_or(|member| member.server_uuid != *uuid));
     }
@@ -1184,6 +1190,64 @@ pub struct Maintenance {
     /// The primary degrades at once if too few other replicas acknowledge (`--allow-degraded`).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub degrades: bool,
+    /// The restore for which the member is out of service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore: Option<Restore>,
+}
+
+/// The progress of `restore` on one member (`docs/guides/restore.md`).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restore {
+    /// What the subcommand is doing, or was doing when it ended.
+    #[serde(flatten)]
+    pub phase: RestorePhase,
+    /// The command line that continues the load and the replay.
+    pub command: String,
+    /// The point to which the data goes back, as text.
+    pub target: String,
+    /// The server's `gtid_executed` at that point.
+    pub gtids: GtidSet,
+    /// When the backup's last transaction was committed, if that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_at: Option<Wall>,
+    /// The CRC-32 of the dump, if one is loaded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dump: Option<u32>,
+    /// Some of the cluster's objects that the dump lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub omitted: Vec<String>,
+}
+
+/// The phase of a [`Restore`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "phase", rename_all = "snake_case")]
+pub enum RestorePhase {
+    /// The data is incomplete, whatever its GTIDs say.
+    #[default]
+    Loading,
+    /// The server replays the logs up to the target.
+    RollingForward,
+    /// It is at the target, and the operator chooses what follows.
+    Ready,
+    /// Its data is about to become the cluster's.
+    StoppingWrites {
+        /// The epoch whose primary must step down.
+        epoch: u64,
+    },
+    /// It replays the logs up to the present.
+    CatchingUp,
+    /// It replicates again, and is compared with the primary.
+    Verifying,
+    /// Its data cannot return to service.
+    NeedsClone,
+}
+
+impl RestorePhase {
+    /// Returns true if the subcommand controls the server, and its agent must leave it alone.
+    #[must_use]
+    pub fn owns_server(self) -> bool {
+        !matches!(self, Self::Verifying | Self::NeedsClone)
+    }
 }
 
 /// The kind of an eligibility problem.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::records::{AgentRecord, Lease, Maintenance, Master, Pause, SwitchoverRequest, Topology, Vote};
+use super::records::{AgentRecord, Lease, Maintenance, Master, Pause, Restore, SwitchoverRequest, Topology, Vote};
 use super::time::Moment;
 
 /// ZooKeeper as last seen.
@@ -83,6 +83,12 @@ impl ClusterSnapshot {
     #[must_use]
     pub fn planned_maintenance(&self, name: &str) -> Option<&Maintenance> {
         self.maintenance_of(name).filter(|entry| entry.stopping.is_none())
+    }
+
+    /// Returns the restore that is under way on a member.
+    #[must_use]
+    pub fn restore_of(&self, name: &str) -> Option<&Restore> {
+        self.maintenance_of(name)?.restore.as_ref()
     }
 
     /// Returns the node of agent `name` if session `id` owns it.

@@ -76,7 +76,8 @@ impl Promotion {
             old_lease: OldLease::new(ctx, term, from, claim),
             received: claim.map(|claim| claim.received.clone()).unwrap_or_default(),
             expected: claim.map_or(&topology.lost, |claim| &claim.expected).clone(),
-            heartbeat: newest_heartbeat(ctx),
+            // Restored data has the heartbeat of its target.
+            heartbeat: if topology.reason == Reason::Restored { None } else { newest_heartbeat(ctx) },
             durations: election.map(|election| election.durations(ctx.now)).unwrap_or_default(),
         }
     }
@@ -265,7 +266,7 @@ pub(crate) fn record_history(
     };
     let text =
         format!("became {} of epoch {} in {:.0} ms", topology.record.title(), record.epoch, record.phases.total());
-    let lost = (!record.lost.is_empty()).then(|| {
+    let lost = (!record.lost.is_empty() && record.cause != Reason::Restored).then(|| {
         let old = record.from.as_deref().unwrap_or("the old primary");
         let detail = format!(
             "epoch {} lacks {} that {old} had executed: {}; any executed after its last lease renewal will be \

@@ -1,5 +1,6 @@
-//! Gives up the lease when the server has failed or was manually fenced.
+//! Gives up the lease when the server has failed, or an operator wants its writes stopped.
 
+use crate::admin::restore;
 use crate::context::{Context, Term};
 use crate::decision::{Outcome, Ruling, try_rule};
 use crate::durability::history;
@@ -23,6 +24,7 @@ pub(super) fn step(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) ->
     try_rule!(Rule::PrimaryExited, mysqld_exited(ctx, local, term));
     try_rule!(Rule::PrimaryUnresponsive, mysqld_unresponsive(ctx, local, term));
     try_rule!(Rule::PrimaryManuallyFenced, manually_fenced(ctx, local, term));
+    try_rule!(Rule::StopWritesForRestore, for_restore(ctx, local, term));
     try_rule!(Rule::PrimaryLostData, lost_data(ctx, local, term));
     None
 }
@@ -123,6 +125,17 @@ fn manually_fenced(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) ->
     }
     local.switchover.active = None;
     release(ctx, term, Reason::ManualFence, "manually fenced and read-only; releasing the lease")
+}
+
+/// Releases the lease, so that a restore can replace the cluster's data.
+fn for_restore(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Option<Outcome> {
+    let name = restore::stops_writes(ctx)?;
+    if !is_fenced(ctx) {
+        return Some(fence(Reason::Restoring, &format!("disabling writes for the restore on {name}")));
+    }
+
+    local.switchover.active = None;
+    release(ctx, term, Reason::Restoring, &format!("releasing the lease for the restore on {name}"))
 }
 
 /// The primary has failed but keeps its role. If mysqld has exited, `topology` stops naming it

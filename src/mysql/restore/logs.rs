@@ -1,0 +1,297 @@
+//! Reads a member's binary logs as a replica would, so encrypted and compressed logs need nothing special.
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use jiff::Timestamp;
+use mysql_async::binlog::events::{Event, EventData, GtidEvent, RowsEventData};
+use mysql_async::binlog::{BinlogChecksumAlg, BinlogVersion, EventType};
+use mysql_async::{BinlogStream, BinlogStreamRequest};
+use mysql_ha_client::driver;
+
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT, Target, literal, within};
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::rejoin::TableName;
+
+/// Timeout for one event, which can have a gigabyte.
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
+/// The offset of a file's first event.
+const FIRST_EVENT: u64 = 4;
+
+/// A server's binary logs at one moment.
+pub(crate) struct Logs {
+    target: Target,
+    pub executed: GtidSet,
+    /// What it has executed, and has in no log.
+    pub purged: GtidSet,
+    /// The oldest comes first.
+    files: Vec<String>,
+}
+
+/// A place between two transactions.
+#[derive(Debug, Clone)]
+pub(crate) struct Position {
+    file: String,
+    offset: u64,
+}
+
+impl Logs {
+    /// Lists the logs of `target`, to which `conn` is connected.
+    pub(crate) async fn list(conn: &mut Connection, target: Target) -> Result<Self, MysqlError> {
+        let sql = "SELECT @@global.gtid_executed AS executed, @@global.gtid_purged AS purged";
+        let row = conn.row(sql, STATEMENT_TIMEOUT).await?;
+        let files = conn.rows("SHOW BINARY LOGS", READ_TIMEOUT).await?;
+        Ok(Self {
+            target,
+            executed: row.gtids("executed", conn.at())?,
+            purged: row.gtids("purged", conn.at())?,
+            files: files.iter().map(|file| file.text_or_empty("Log_name")).collect(),
+        })
+    }
+
+    /// Returns the start of the file with the last transaction of `known`, or else of the oldest file.
+    pub(crate) async fn position_after(&self, known: &GtidSet) -> Result<Position, MysqlError> {
+        let mut conn = Connection::open(&self.target, STATEMENT_TIMEOUT).await?;
+        for file in self.files.iter().rev() {
+            let earlier = gtids_before(&mut conn, file).await?.union(&self.purged);
+            if earlier.is_empty() || (known.contains(&earlier) && earlier != *known) {
+                return Ok(start_of(file));
+            }
+        }
+        Ok(self.oldest())
+    }
+
+    /// Returns a position before which every transaction is older than `time`, or else the oldest one with a GTID.
+    pub(crate) async fn position_at(&self, time: Timestamp) -> Result<Position, MysqlError> {
+        // The server refuses to send files from before `gtid_mode` was ON.
+        let mut conn = Connection::open(&self.target, STATEMENT_TIMEOUT).await?;
+        for file in self.files.iter().rev() {
+            let first = self.read(&start_of(file)).await?.next_transaction().await?;
+            if first.is_some_and(|first| first.committed < time) || gtids_before(&mut conn, file).await?.is_empty() {
+                return Ok(start_of(file));
+            }
+        }
+        Ok(self.oldest())
+    }
+
+    fn oldest(&self) -> Position {
+        start_of(self.files.first().map_or("", String::as_str))
+    }
+
+    /// Reads from `start` to the end of [`Self::executed`].
+    pub(crate) async fn read(&self, start: &Position) -> Result<Reader<'_>, MysqlError> {
+        let conn = Connection::open(&self.target, STATEMENT_TIMEOUT).await?;
+        let at = conn.at().to_owned();
+
+        // The server id 0 displaces no replica.
+        let request =
+            BinlogStreamRequest::new(0).with_non_blocking().with_filename(start.file.as_bytes()).with_pos(start.offset);
+        let stream = timed(&at, conn.into_driver().get_binlog_stream(request)).await?;
+
+        let first = self.files.iter().position(|file| *file == start.file).unwrap_or(self.files.len());
+        Ok(Reader {
+            stream,
+            at,
+            executed: &self.executed,
+            files: self.files[first..].iter(),
+            position: start.clone(),
+            place: Place::BetweenTransactions,
+        })
+    }
+}
+
+/// Reads a file's second event, `Previous_gtids`.
+async fn gtids_before(conn: &mut Connection, file: &str) -> Result<GtidSet, MysqlError> {
+    let sql = format!("SHOW BINLOG EVENTS IN {} LIMIT 1, 1", literal(file));
+    conn.row(&sql, READ_TIMEOUT).await?.gtids("Info", conn.at())
+}
+
+fn start_of(file: &str) -> Position {
+    Position { file: file.to_owned(), offset: FIRST_EVENT }
+}
+
+async fn timed<T>(at: &str, call: impl Future<Output = mysql_async::Result<T>>) -> Result<T, MysqlError> {
+    let call = async { driver::contained(call).await.map_err(|error| MysqlError::of(error, at, false)) };
+    within(READ_TIMEOUT, at, call).await
+}
+
+/// The contents of a GTID event.
+#[derive(Debug, Clone)]
+pub(crate) struct Transaction {
+    pub gtid: GtidSet,
+    /// By the clock of the primary that has committed it.
+    pub committed: Timestamp,
+    /// Its size in the log.
+    pub bytes: u64,
+}
+
+/// What an event is to its file.
+pub(crate) enum Part {
+    /// The format description, without which the following events cannot be read.
+    FileHeader,
+    /// The first event of a transaction.
+    Start(Transaction),
+    /// A further event of that transaction.
+    Body,
+    /// An event that was unpacked from the last one of [`Self::Body`].
+    Unpacked,
+}
+
+/// One event.
+pub(crate) struct Entry {
+    pub part: Part,
+    event: Event,
+}
+
+/// A logged SQL statement.
+pub(crate) struct Statement<'a> {
+    /// The session's default schema.
+    pub schema: String,
+    pub text: String,
+    /// The event without its header.
+    pub body: &'a [u8],
+}
+
+/// The contents of a row event.
+pub(crate) struct Rows {
+    /// `INSERT`, `UPDATE` or `DELETE`.
+    pub kind: &'static str,
+    /// `None` if they cannot be decoded.
+    pub count: Option<u64>,
+}
+
+impl Entry {
+    /// Writes the event as it is in a binary log.
+    pub(crate) fn write(&self, file: impl Write) -> io::Result<()> {
+        self.event.write(BinlogVersion::Version4, file)
+    }
+
+    pub(crate) fn statement(&self) -> Option<Statement<'_>> {
+        let Ok(Some(EventData::QueryEvent(query))) = self.event.read_data() else { return None };
+        Some(Statement {
+            schema: query.schema().into_owned(),
+            text: query.query().into_owned(),
+            body: self.event.data(),
+        })
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Place {
+    BetweenTransactions,
+    InTransaction,
+    InCompressedTransaction,
+}
+
+/// See [`Logs::read`].
+pub(crate) struct Reader<'a> {
+    stream: BinlogStream,
+    at: String,
+    executed: &'a GtidSet,
+    /// The files whose headers are yet to come.
+    files: std::slice::Iter<'a, String>,
+    position: Position,
+    place: Place,
+}
+
+impl Reader<'_> {
+    /// Returns a position from which another reader would miss nothing that this one has not returned.
+    pub(crate) fn position(&self) -> Position {
+        self.position.clone()
+    }
+
+    /// Returns the next event, or `None` at the end.
+    ///
+    /// # Errors
+    /// Also if the event is corrupt.
+    pub(crate) async fn next(&mut self) -> Result<Option<Entry>, MysqlError> {
+        while let Some(event) = timed(&self.at, async { self.stream.next().await.transpose() }).await? {
+            let part = match (event.header().event_type(), self.place) {
+                (Ok(EventType::FORMAT_DESCRIPTION_EVENT), _) => {
+                    let Some(file) = self.files.next() else { break };
+                    self.position = start_of(file);
+                    return Ok(Some(Entry { part: Part::FileHeader, event }));
+                }
+                (Ok(EventType::GTID_EVENT | EventType::GTID_TAGGED_LOG_EVENT), _) => {
+                    let transaction = transaction(&event).ok_or_else(|| self.corrupt())?;
+                    if !self.executed.contains(&transaction.gtid) {
+                        break;
+                    }
+                    self.position.offset = event.header().log_pos().wrapping_sub(event.header().event_size()).into();
+                    self.place = Place::InTransaction;
+                    Part::Start(transaction)
+                }
+                (Ok(EventType::ROTATE_EVENT | EventType::STOP_EVENT), _) | (_, Place::BetweenTransactions) => {
+                    self.place = Place::BetweenTransactions;
+                    continue;
+                }
+                (Ok(EventType::TRANSACTION_PAYLOAD_EVENT), _) => {
+                    self.place = Place::InCompressedTransaction;
+                    Part::Body
+                }
+                (_, Place::InTransaction) => Part::Body,
+                (_, Place::InCompressedTransaction) => return Ok(Some(Entry { part: Part::Unpacked, event })),
+            };
+
+            let computed = event.calc_checksum(BinlogChecksumAlg::BINLOG_CHECKSUM_ALG_CRC32);
+            if event.checksum().is_some_and(|stored| u32::from_le_bytes(stored) != computed) {
+                return Err(self.corrupt());
+            }
+            return Ok(Some(Entry { part, event }));
+        }
+        Ok(None)
+    }
+
+    async fn next_transaction(&mut self) -> Result<Option<Transaction>, MysqlError> {
+        while let Some(entry) = self.next().await? {
+            if let Part::Start(transaction) = entry.part {
+                return Ok(Some(transaction));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the rows of `table` that the latest entry changes, if any.
+    pub(crate) async fn rows(&self, entry: &Entry, table: &TableName) -> Option<Rows> {
+        let Ok(Some(EventData::RowsEvent(rows))) = entry.event.read_data() else { return None };
+        let map = self.stream.get_tme(rows.table_id())?;
+        if map.database_name() != table.schema || map.table_name() != table.table {
+            return None;
+        }
+
+        let kind = match rows {
+            RowsEventData::WriteRowsEvent(_) | RowsEventData::WriteRowsEventV1(_) => "INSERT",
+            RowsEventData::DeleteRowsEvent(_) | RowsEventData::DeleteRowsEventV1(_) => "DELETE",
+            _ => "UPDATE",
+        };
+        let count = async { Ok(rows.rows(map).try_fold(0, |count, row| row.map(|_| count + 1))?) };
+        Some(Rows { kind, count: driver::contained(count).await.ok() })
+    }
+
+    fn corrupt(&self) -> MysqlError {
+        /// `ER_BINLOG_READ_EVENT_CHECKSUM_FAILURE`.
+        const CODE: u16 = 1744;
+        let message = format!("{} is corrupt after position {}", self.position.file, self.position.offset);
+        MysqlError::Server { at: self.at.clone(), code: CODE, message }
+    }
+}
+
+fn transaction(event: &Event) -> Option<Transaction> {
+    let start: GtidEvent = event.read_event().ok()?;
+    let hex = format!("{:032x}", u128::from_be_bytes(start.sid()));
+    let uuid = [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-");
+    let tag = start.tag().map(|tag| format!(":{}", tag.as_str())).unwrap_or_default();
+
+    // A transaction from MySQL 5.7 has only the time of this server's commit.
+    let microseconds = match start.original_commit_timestamp() {
+        0 => start.immediate_commit_timestamp(),
+        original => original,
+    };
+    Some(Transaction {
+        gtid: format!("{uuid}{tag}:{}", start.gno()).parse().ok()?,
+        committed: Timestamp::from_microsecond(microseconds.try_into().ok()?).ok()?,
+        bytes: start.tx_length(),
+    })
+}

@@ -1,0 +1,5 @@
+//! The statements of `restore`.
+
+pub(crate) mod logs;
+pub(crate) mod objects;
+pub(crate) mod server;

@@ -1,0 +1,269 @@
+//! The server that is being restored, through an administrator's account. Nothing here is logged.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+use std::path::Path;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::objects::{self, Object, SYSTEM_SCHEMAS};
+use crate::mysql::actions::control::{ControlError, Settings};
+use crate::mysql::actions::{events, replicate};
+use crate::mysql::admin::restored::AdminLogin;
+use crate::mysql::connection::dialect::Version;
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::outcome::WithOperation;
+use crate::mysql::connection::queries::Queries;
+use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, identifier, literal};
+use crate::mysql::facts;
+use crate::mysql::replication::channel_options::ChannelOptions;
+use crate::mysql::replication::{channel, semisync};
+use crate::mysql::sessions::unlogged::DISABLE_LOGGING;
+use crate::store;
+use mysql_ha_core::model::facts::Channel;
+use mysql_ha_core::model::gtid::GtidSet;
+
+/// The channel that replays the logs.
+const CHANNEL: &str = "mysql_ha_restore";
+/// Dropping a large schema, or rolling back a large transaction, can take long.
+const TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// What a restore overrides on the server, and must put back even after an interruption.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Original {
+    /// Each global variable, with its value in SQL.
+    variables: BTreeMap<String, String>,
+    pub login: AdminLogin,
+}
+
+pub(crate) struct Server {
+    conn: LazyConnection,
+}
+
+impl Server {
+    /// Connects on first use.
+    pub(crate) fn new(admin: Target) -> Self {
+        Self { conn: LazyConnection::without_lock_timeout(admin) }
+    }
+
+    pub(crate) fn admin(&self) -> &Target {
+        self.conn.target()
+    }
+
+    /// Returns the connection, which does not log even if it is a new one.
+    async fn session(&mut self) -> Result<&mut Connection, MysqlError> {
+        self.conn.run(&format!("{DISABLE_LOGGING}, foreign_key_checks=0"), STATEMENT_TIMEOUT).await?;
+        self.conn.open(STATEMENT_TIMEOUT).await
+    }
+
+    async fn run(&mut self, sql: &str) -> Result<(), MysqlError> {
+        self.session().await?.run(sql, TIMEOUT).await
+    }
+
+    pub(crate) async fn variable(&mut self, name: &str) -> Result<String, MysqlError> {
+        let row = self.conn.row(&format!("SELECT @@global.{name}"), STATEMENT_TIMEOUT).await?;
+        Ok(row.first_text().unwrap_or_default())
+    }
+
+    pub(crate) async fn version(&mut self) -> Result<Version, MysqlError> {
+        Ok(Version::parse(&self.variable("version").await?).unwrap_or(Version::OLDEST))
+    }
+
+    pub(crate) async fn executed(&mut self) -> Result<GtidSet, MysqlError> {
+        Ok(self.conn.gtids(TIMEOUT).await?.executed)
+    }
+
+    /// Returns the replication channels.
+    pub(crate) async fn channels(&mut self) -> Result<Vec<Channel>, MysqlError> {
+        let rows = self.conn.rows("SHOW REPLICA STATUS", TIMEOUT).await?;
+        rows.iter().map(|row| facts::channel(row, &self.conn.address())).collect()
+    }
+
+    /// Reads what [`Self::isolate`] and a dump would change. `saved` is the result of an interrupted run.
+    pub(crate) async fn original(&mut self, saved: Option<Original>) -> Result<Original, MysqlError> {
+        // It may have had another administrator, or have left the grant tables unreadable.
+        let login = AdminLogin::read(self.session().await?).await;
+        if let Some(saved) = saved {
+            return Ok(Original { login: login.unwrap_or(saved.login), variables: saved.variables });
+        }
+
+        let mut variables = BTreeMap::new();
+        for name in ["server_id", "event_scheduler", "log_bin_trust_function_creators", "innodb_stats_auto_recalc"] {
+            variables.insert(name.to_owned(), self.variable(name).await?);
+        }
+        // Such a scheduler cannot be changed.
+        variables.retain(|_, value| value != "DISABLED");
+        Ok(Original { variables, login: login? })
+    }
+
+    /// Saves the options of this member's own channel, from which the agent later creates it again.
+    pub(crate) async fn save_channel(&mut self, user: &str, state_dir: &Path) -> Result<(), ControlError> {
+        const DOING: &str = "reading the channel options";
+        let channels = self.conn.rows("SHOW REPLICA STATUS", TIMEOUT).await.doing(DOING)?;
+        let own = channels.iter().find(|row| channel::name(row) != CHANNEL && row.text_or_empty("Source_User") == user);
+
+        let Some(options) = ChannelOptions::read(&mut self.conn, own).await.doing(DOING)? else { return Ok(()) };
+        store::channel_options(state_dir).write(&options).map_err(|error| ControlError::NotInForce(error.to_string()))
+    }
+
+    /// Stops everything else that could change the data or hold a lock. Spares the sessions of `agent_user`.
+    ///
+    /// The server gets an unused `server_id`, or replication would skip the transactions that it has once written.
+    pub(crate) async fn isolate(&mut self, original: &Original, agent_user: &str) -> Result<(), ControlError> {
+        const DOING: &str = "preparing the server";
+        if original.variables.contains_key("event_scheduler") {
+            self.run("SET GLOBAL event_scheduler=OFF").await.doing(DOING)?;
+        }
+        self.disconnect_clients(agent_user).await.doing(DOING)?;
+        self.remove_channels().await.doing(DOING)?;
+        semisync::set_replica(&mut self.conn, false).await?;
+        semisync::disable_source(&mut self.conn).await?;
+
+        let server_id = (RandomState::new().hash_one(CHANNEL) >> 33) | (1 << 31);
+        let sql = format!(
+            "SET GLOBAL read_only=ON, offline_mode=OFF, log_bin_trust_function_creators=ON, server_id={server_id}"
+        );
+        self.run(&sql).await.doing(DOING)
+    }
+
+    /// Undoes [`Self::isolate`], except that the server has no channel.
+    pub(crate) async fn reset_settings(&mut self, original: &Original) -> Result<(), MysqlError> {
+        self.remove_channels().await?;
+        self.run("SET PERSIST super_read_only=ON").await?;
+        for (name, value) in &original.variables {
+            self.run(&format!("SET GLOBAL {name}={value}")).await?;
+        }
+        Ok(())
+    }
+
+    async fn disconnect_clients(&mut self, agent_user: &str) -> Result<(), MysqlError> {
+        let sql = format!(
+            "SELECT ID FROM information_schema.PROCESSLIST WHERE ID <> CONNECTION_ID() \
+             AND USER NOT IN ({}, 'system user', 'event_scheduler')",
+            literal(agent_user)
+        );
+        let sessions = self.conn.rows(&sql, STATEMENT_TIMEOUT).await?;
+        self.conn.kill(sessions.iter().filter_map(|row| row.number("ID")).collect()).await
+    }
+
+    pub(crate) async fn remove_channels(&mut self) -> Result<(), MysqlError> {
+        self.run("STOP REPLICA").await?;
+        self.run("RESET REPLICA ALL").await
+    }
+
+    /// Lets administrators write. `read_only` stays on.
+    async fn allow_changes(&mut self) -> Result<(), MysqlError> {
+        self.run("SET GLOBAL super_read_only=OFF").await
+    }
+
+    /// Drops all user schemas, the binary logs and the GTIDs.
+    pub(crate) async fn erase(&mut self) -> Result<(), MysqlError> {
+        self.allow_changes().await?;
+        for xid in self.prepared_transactions().await? {
+            self.run(&format!("XA ROLLBACK {xid}")).await?;
+        }
+
+        let sql =
+            format!("SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME NOT IN {SYSTEM_SCHEMAS}");
+        for schema in self.conn.rows(&sql, TIMEOUT).await?.iter().filter_map(Row::first_text) {
+            self.run(&format!("ALTER SCHEMA {} READ ONLY=0", identifier(&schema))).await?;
+            self.run(&format!("DROP DATABASE IF EXISTS {}", identifier(&schema))).await?;
+        }
+        self.reset_logs().await
+    }
+
+    /// Drops a general tablespace, if it exists. A dump neither drops nor creates those.
+    pub(crate) async fn drop_tablespace(&mut self, name: &str) -> Result<(), MysqlError> {
+        let sql = format!(
+            "SELECT 1 FROM information_schema.INNODB_TABLESPACES WHERE SPACE_TYPE = 'General' AND NAME = {}",
+            literal(name)
+        );
+        if self.conn.rows(&sql, TIMEOUT).await?.is_empty() {
+            return Ok(());
+        }
+        self.run(&format!("DROP TABLESPACE {}", identifier(name))).await
+    }
+
+    /// See [`objects::list`].
+    pub(crate) async fn objects(&mut self, heartbeat: &str) -> Result<Vec<Object>, MysqlError> {
+        objects::list(self.session().await?, heartbeat).await
+    }
+
+    /// Returns the id of each prepared XA transaction, in SQL.
+    pub(crate) async fn prepared_transactions(&mut self) -> Result<Vec<String>, MysqlError> {
+        let xid = |row: &Row| {
+            let data = row.text("data")?;
+            let length = usize::try_from(row.number("gtrid_length")?).ok()?;
+            let (global, branch) = data.strip_prefix("0x")?.split_at_checked(length * 2)?;
+            Some(format!("X'{global}', X'{branch}', {}", row.number("formatID")?))
+        };
+        Ok(self.conn.rows("XA RECOVER CONVERT XID", TIMEOUT).await?.iter().filter_map(xid).collect())
+    }
+
+    async fn reset_logs(&mut self) -> Result<(), MysqlError> {
+        let is_old = self.version().await? < Version(8, 2, 0);
+        self.run(if is_old { "RESET MASTER" } else { "RESET BINARY LOGS AND GTIDS" }).await
+    }
+
+    /// Makes a loaded dump with these `gtids` effective and durable.
+    pub(crate) async fn finish_load(&mut self, original: &Original, gtids: &GtidSet) -> Result<(), MysqlError> {
+        // A row for a plugin that only the dump's server has loaded would keep the agent from installing it.
+        self.run(
+            "DELETE FROM mysql.plugin WHERE BINARY name NOT IN (SELECT BINARY PLUGIN_NAME FROM information_schema.PLUGINS)",
+        )
+        .await?;
+        self.keep_login(original).await?;
+
+        self.reset_logs().await?;
+        self.run(&format!("SET GLOBAL gtid_purged='{gtids}'")).await?;
+        self.run("FLUSH LOCAL TABLES").await?;
+        self.run("FLUSH LOCAL ENGINE LOGS").await
+    }
+
+    /// Puts the grant tables into effect, with the administrator's present password.
+    pub(crate) async fn keep_login(&mut self, original: &Original) -> Result<(), MysqlError> {
+        self.allow_changes().await?;
+        for sql in original.login.reload_accounts(self.session().await?).await? {
+            self.run(&sql).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes the events that this server has once owned look inherited, so that its promotion enables them.
+    pub(crate) async fn disown_events(&mut self, original: &Original) -> Result<(), MysqlError> {
+        let Some(server_id) = original.variables.get("server_id") else { return Ok(()) };
+        let version = self.version().await?;
+        self.allow_changes().await?;
+        events::disown(self.session().await?, server_id, version).await
+    }
+
+    /// Replicates from `source` until the first transaction of `stop`.
+    pub(crate) async fn start_replay(
+        &mut self,
+        source: &Target,
+        settings: &Settings,
+        state_dir: &Path,
+        stop: &GtidSet,
+    ) -> Result<(), MysqlError> {
+        let mut options: ChannelOptions = store::channel_options(state_dir).read().unwrap_or_default();
+        CHANNEL.clone_into(&mut options.name);
+        options.set("SOURCE_DELAY", "0");
+        let ca = self.variable("ssl_ca").await?;
+
+        self.run("SET GLOBAL super_read_only=ON").await?;
+        self.remove_channels().await?;
+        self.run(&replicate::new_channel_statement(source, settings, ca, options)).await?;
+        self.run(&format!("START REPLICA UNTIL SQL_BEFORE_GTIDS='{stop}' FOR CHANNEL '{CHANNEL}'")).await
+    }
+
+    /// Stops the IO thread, which would fill the disk with everything after the target.
+    pub(crate) async fn stop_receiving(&mut self) -> Result<(), MysqlError> {
+        self.run("STOP REPLICA IO_THREAD").await
+    }
+
+    /// Asks mysqld's supervisor for a restart. Fails without one.
+    pub(crate) async fn restart(&mut self) -> Result<(), MysqlError> {
+        self.run("RESTART").await
+    }
+}

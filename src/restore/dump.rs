@@ -1,0 +1,281 @@
+//! Reads the output of `mysqldump`, which may be compressed with gzip or zstd.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Seek};
+use std::path::{Path, PathBuf};
+
+use flate2::bufread::MultiGzDecoder;
+
+use super::ddl::KINDS;
+use super::words::leading_identifier;
+use crate::mysql::connection::dialect::Version;
+use crate::mysql::restore::objects::Object;
+use mysql_ha_core::model::gtid::GtidSet;
+
+const BUFFER_BYTES: usize = 1 << 20;
+/// Only the start of a line of rows matters.
+const ROWS_PREFIX_BYTES: usize = 100;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DumpError {
+    #[error("cannot open {}: {error}; hint: check --from", path.display())]
+    Open { path: PathBuf, error: io::Error },
+    #[error("--from must be a regular file, because the dump is checked before it is loaded")]
+    NotAFile,
+    #[error("the backup is damaged or incomplete: {0}; hint: copy it again, or use another one")]
+    Unreadable(#[from] io::Error),
+    #[error("the backup does not begin as mysqldump's output does; hint: decompress it, unless it is gzip or zstd")]
+    NotADump,
+    #[error("the backup is incomplete: it lacks the last lines of a dump; hint: copy it again, or use another one")]
+    Truncated,
+    #[error("the backup does not say which transactions it has; hint: use a dump with --set-gtid-purged=ON")]
+    NoGtids,
+    #[error(
+        "the backup has only a part of the server; hint: use a dump with --all-databases and all rows; \
+         hint: to get rows from this one, load it into a server outside the cluster"
+    )]
+    Partial,
+    #[error("the backup lacks CREATE DATABASE or DROP TABLE statements; hint: use a dump with mysqldump's defaults")]
+    NoDefinitions,
+    #[error("the backup has a line that cannot be loaded into a member ({0}); hint: remove that line")]
+    Unloadable(String),
+    #[error("the backup has changed since it was checked")]
+    Changed,
+}
+
+/// A dump that is known to be whole.
+pub(super) struct Dump {
+    file: File,
+    pub contents: Contents,
+    /// The CRC-32 of its SQL text.
+    pub checksum: u32,
+}
+
+/// What a dump says about itself.
+#[derive(Debug, Default)]
+pub(super) struct Contents {
+    pub gtids: GtidSet,
+    pub objects: BTreeSet<Object>,
+    pub server_version: Option<Version>,
+    tool_version: Option<Version>,
+    has_log_position: bool,
+}
+
+impl Contents {
+    /// Before 8.0.32, `--single-transaction` read the GTIDs without a lock (bug #105761). A log position needs one.
+    pub(super) fn may_have_wrong_gtids(&self) -> bool {
+        self.tool_version.is_some_and(|version| version < Version(8, 0, 32)) && !self.has_log_position
+    }
+}
+
+impl Dump {
+    /// Reads the whole file. `progress` gets the percentage.
+    pub(super) fn check(path: &Path, progress: impl Fn(u64)) -> Result<Self, DumpError> {
+        let cannot_open = |error| DumpError::Open { path: path.to_owned(), error };
+        if !path.metadata().map_err(cannot_open)?.is_file() {
+            return Err(DumpError::NotAFile);
+        }
+
+        let file = File::open(path).map_err(cannot_open)?;
+        let mut scanner = Scanner::default();
+        let checksum = read_lines(&file, progress, |line| scanner.read(line))?;
+        Ok(Self { file, contents: scanner.finish()?, checksum })
+    }
+
+    /// Passes each line of the SQL text to `visit`.
+    pub(super) fn read<E: From<DumpError>>(
+        &self,
+        progress: impl Fn(u64),
+        visit: impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        if read_lines(&self.file, progress, visit)? != self.checksum {
+            return Err(DumpError::Changed.into());
+        }
+        Ok(())
+    }
+}
+
+/// Returns the checksum of the lines.
+fn read_lines<E: From<DumpError>>(
+    file: &File,
+    progress: impl Fn(u64),
+    mut visit: impl FnMut(&[u8]) -> Result<(), E>,
+) -> Result<u32, E> {
+    let mut text = BufReader::with_capacity(BUFFER_BYTES, decompressed(file).map_err(DumpError::from)?);
+    let mut hasher = crc32fast::Hasher::new();
+    let mut line = Vec::new();
+    let mut unreported = BUFFER_BYTES;
+
+    while text.read_until(b'\n', &mut line).map_err(DumpError::from)? > 0 {
+        unreported += line.len();
+        if unreported >= BUFFER_BYTES {
+            progress(percent_read(file).unwrap_or(0));
+            unreported = 0;
+        }
+
+        hasher.update(&line);
+        visit(&line)?;
+        line.clear();
+    }
+    Ok(hasher.finalize())
+}
+
+fn percent_read(mut file: &File) -> io::Result<u64> {
+    Ok(file.stream_position()? * 100 / file.metadata()?.len().max(1))
+}
+
+fn decompressed(mut file: &File) -> io::Result<Box<dyn Read + '_>> {
+    file.rewind()?;
+    let mut raw = BufReader::new(file);
+    Ok(match raw.fill_buf()? {
+        [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(raw)),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50, 0x2a, 0x4d, 0x18, ..] => Box::new(zstd::Decoder::with_buffer(raw)?),
+        _ => Box::new(raw),
+    })
+}
+
+/// Reads a dump by the beginnings of its lines. mysqldump escapes the line breaks in rows.
+#[derive(Default)]
+struct Scanner {
+    contents: Contents,
+    last_line: String,
+    schema: String,
+    /// The statement that sets `gtid_purged`, as far as it has been read. It has a line for each UUID.
+    gtid_statement: String,
+    has_accounts: bool,
+    creates_schemas: bool,
+    drops_tables: bool,
+}
+
+impl Scanner {
+    fn read(&mut self, line: &[u8]) -> Result<(), DumpError> {
+        let has_rows = line.starts_with(b"INSERT ") || line.starts_with(b"REPLACE ");
+        let length = if has_rows { line.len().min(ROWS_PREFIX_BYTES) } else { line.len() };
+        let line = String::from_utf8_lossy(&line[..length]);
+        let line = line.trim_end();
+        let begins = |starts: &[&str]| starts.iter().any(|start| line.starts_with(start));
+
+        if line.is_empty() {
+            return Ok(());
+        }
+        if self.last_line.is_empty() && !begins(&["--", "/*"]) {
+            return Err(DumpError::NotADump);
+        }
+        if self.last_line == "--" && begins(&["-- WHERE: "]) {
+            return Err(DumpError::Partial);
+        }
+        if begins(&[
+            "mysqldump: ",
+            "Warning: ",
+            "START SLAVE;",
+            "START REPLICA;",
+            "/*!40000 DROP DATABASE IF EXISTS `mysql`",
+        ]) {
+            return Err(DumpError::Unloadable(line.to_owned()));
+        }
+
+        self.creates_schemas |= begins(&["CREATE DATABASE "]);
+        self.drops_tables |= line == "DROP TABLE IF EXISTS `user`;";
+
+        let is_in_gtids = !self.gtid_statement.is_empty() && !self.gtid_statement.contains(';');
+        if is_in_gtids || begins(&["SET @@GLOBAL.GTID_PURGED=", "/* SET @@GLOBAL.GTID_PURGED="]) {
+            self.gtid_statement.push_str(line);
+        } else if has_rows {
+            self.has_accounts |= self.schema == "mysql" && line.contains(" INTO `user` ");
+        } else if begins(&["CREATE ", "/*!50001 VIEW ", "/*!50003 CREATE", "/*!50106 CREATE"]) {
+            self.read_definition(line);
+        } else if begins(&["CHANGE ", "-- CHANGE "]) {
+            self.contents.has_log_position = true;
+        } else if let Some(schema) = line.strip_prefix("USE ").filter(|name| name.starts_with('`')) {
+            self.schema = leading_identifier(schema);
+        } else if let Some(version) = line.strip_prefix("-- Server version\t") {
+            self.contents.server_version = Version::parse(version);
+        } else if let Some(version) = line.strip_prefix("-- MySQL dump 10.13  Distrib ") {
+            self.contents.tool_version = version.split(',').next().and_then(Version::parse);
+        }
+
+        line.clone_into(&mut self.last_line);
+        Ok(())
+    }
+
+    fn read_definition(&mut self, line: &str) {
+        for kind in KINDS {
+            if let Some((_, rest)) = line.split_once(&format!(" {kind} ")) {
+                let name = leading_identifier(rest.trim_start_matches("IF NOT EXISTS ").trim_start_matches('"'));
+                self.contents.objects.insert(Object { kind: kind.to_owned(), schema: self.schema.clone(), name });
+            }
+        }
+    }
+
+    fn finish(mut self) -> Result<Contents, DumpError> {
+        // The second is the last line with --skip-comments.
+        let endings = ["-- Dump completed", "/*!40111 SET SQL_NOTES=@OLD_SQL_NOTES */;"];
+        if !endings.iter().any(|ending| self.last_line.starts_with(ending)) {
+            return Err(DumpError::Truncated);
+        }
+        if !self.has_accounts {
+            return Err(DumpError::Partial);
+        }
+        if !self.creates_schemas || !self.drops_tables {
+            return Err(DumpError::NoDefinitions);
+        }
+
+        let quoted = self.gtid_statement.rsplit('\'').nth(1).ok_or(DumpError::NoGtids)?;
+        self.contents.gtids = quoted.trim_start_matches('+').parse().map_err(|_| DumpError::NoGtids)?;
+        Ok(self.contents)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    const DUMP: &str = "-- MySQL dump 10.13  Distrib 8.0.30, for Linux (x86_64)
+-- Server version\t8.0.33
+SET @@GLOBAL.GTID_PURGED=/*!80000 '+'*/ '11111111-1111-1111-1111-111111111111:1-5,
+22222222-2222-2222-2222-222222222222:1-2';
+CREATE DATABASE `mysql`;
+USE `mysql`;
+DROP TABLE IF EXISTS `user`;
+INSERT INTO `user` VALUES ('localhost','root');
+USE `app`;
+CREATE TABLE `orders` (
+CREATE DEFINER=`root`@`localhost` PROCEDURE `pay`()
+-- Dump completed
+";
+
+    fn check(bytes: &[u8]) -> Result<Dump, DumpError> {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        file.write_all(bytes).unwrap();
+        Dump::check(file.path(), |_| {})
+    }
+
+    #[test]
+    fn only_a_whole_file_passes() {
+        let mut gzip = flate2::write::GzEncoder::new(Vec::new(), Default::default());
+        gzip.write_all(DUMP.as_bytes()).unwrap();
+
+        for bytes in [DUMP.trim_end().into(), gzip.finish().unwrap(), zstd::encode_all(DUMP.as_bytes(), 0).unwrap()] {
+            let contents = check(&bytes).unwrap().contents;
+            let objects: Vec<String> = contents.objects.iter().map(ToString::to_string).collect();
+            assert_eq!(objects, ["procedure app.pay", "table app.orders"]);
+            assert_eq!(contents.gtids.count(), 7);
+            assert!(contents.may_have_wrong_gtids());
+
+            for length in 0..bytes.len() {
+                assert!(check(&bytes[..length]).is_err(), "{length} bytes");
+            }
+        }
+    }
+
+    #[test]
+    fn a_dump_needs_gtids_and_the_whole_server() {
+        let without = |text| check(DUMP.replace(text, "").as_bytes()).err();
+        assert!(matches!(without("GTID_PURGED"), Some(DumpError::NoGtids)));
+        assert!(matches!(without("USE `mysql`;"), Some(DumpError::Partial)));
+        assert!(matches!(without("DROP TABLE"), Some(DumpError::NoDefinitions)));
+    }
+}

@@ -1,0 +1,237 @@
+//! `restore --find`: lists the transactions that touched a table.
+
+use std::collections::BTreeSet;
+
+use jiff::{SignedDuration, Timestamp};
+use serde::Serialize;
+
+use super::error::RestoreError;
+use super::sources::{Source, Sources};
+use super::target::show_time;
+use super::words::mentions;
+use crate::config::Config;
+use crate::mysql::restore::logs::{Part, Statement, Transaction};
+use crate::operations::{Reporter, session};
+use crate::os::runtime::exit::{ExitMessage, usage};
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::rejoin::TableName;
+
+/// The span without `--since`.
+const DEFAULT_SPAN: SignedDuration = SignedDuration::from_hours(1);
+/// Commit times are out of order by as much as the clocks of two primaries differ.
+const CLOCK_SKEW: SignedDuration = SignedDuration::from_secs(10);
+
+pub(crate) struct Options {
+    pub table: TableName,
+    pub since: Option<Timestamp>,
+    pub until: Option<Timestamp>,
+    /// Of more transactions, the largest are listed.
+    pub limit: usize,
+}
+
+/// The JSON form of `restore --find --json`.
+#[derive(Serialize)]
+pub(crate) struct Report {
+    table: String,
+    /// The member whose logs were read.
+    source: String,
+    since: String,
+    until: String,
+    /// How many transactions touched the table.
+    total: usize,
+    transactions: Vec<Match>,
+}
+
+#[derive(Serialize)]
+struct Match {
+    gtid: String,
+    time: String,
+    /// Such as `UPDATE` or `DROP`.
+    kinds: BTreeSet<&'static str>,
+    /// The rows that it changed in this table. `None` if the log does not say, as for DDL.
+    rows: Option<u64>,
+    /// The size of the whole transaction in the log.
+    bytes: u64,
+    /// Its place among the matches.
+    #[serde(skip)]
+    number: usize,
+}
+
+/// Reads the logs. It changes nothing.
+pub(crate) async fn find(config: &Config, options: &Options, reporter: &dyn Reporter) -> Result<Report, ExitMessage> {
+    let until = options.until.unwrap_or_else(Timestamp::now);
+    let since = options.since.unwrap_or_else(|| until.checked_sub(DEFAULT_SPAN).unwrap_or(Timestamp::MIN));
+    if since > until {
+        let problem = format!("--since {} is after {}", show_time(since), show_time(until));
+        return Err(usage(format!("{problem}; hint: add the date, and check this host's time zone")));
+    }
+
+    let tree = session::open(config).await?;
+    let sources = Sources::read(config, &tree.now()).await.map_err(RestoreError::before_changes)?;
+    let result = Search { options, since, until, reporter }.run(&sources).await;
+    reporter.progress("");
+    result.map_err(RestoreError::before_changes)
+}
+
+struct Search<'a> {
+    options: &'a Options,
+    since: Timestamp,
+    until: Timestamp,
+    reporter: &'a dyn Reporter,
+}
+
+impl Search<'_> {
+    async fn run(&self, sources: &Sources) -> Result<Report, RestoreError> {
+        let source = sources.most_complete(&GtidSet::new());
+        let mut report = Report {
+            table: self.options.table.to_string(),
+            source: source.name.clone(),
+            since: show_time(self.since),
+            until: show_time(self.until),
+            total: 0,
+            transactions: Vec::new(),
+        };
+
+        self.read(source, &GtidSet::new(), &mut report).await?;
+
+        // The member with the oldest logs may still be applying the mistake.
+        if !source.logs.executed.contains(&sources.present) {
+            let current = &sources.all[0];
+            self.read(current, &source.logs.executed, &mut report).await?;
+            report.source = format!("{} and {}", source.name, current.name);
+        }
+        report.keep_largest(self.options.limit);
+        Ok(report)
+    }
+
+    /// Adds the matches in the logs of `source`, except for the transactions that were `seen` elsewhere.
+    async fn read(&self, source: &Source, seen: &GtidSet, report: &mut Report) -> Result<(), RestoreError> {
+        let Options { table, limit, .. } = self.options;
+        let is_wanted =
+            |it: &&Transaction| (self.since..=self.until).contains(&it.committed) && !seen.contains(&it.gtid);
+
+        let mut reader = source.logs.read(&source.logs.position_at(self.since).await?).await?;
+        let mut current: Option<Transaction> = None;
+        while let Some(entry) = reader.next().await? {
+            if let Part::Start(next) = entry.part {
+                self.report_progress(source, seen, current.as_ref(), &next);
+                if next.committed.duration_since(self.until) > CLOCK_SKEW {
+                    break;
+                }
+                if report.transactions.len() / 2 > *limit {
+                    report.keep_largest(*limit);
+                }
+                current = Some(next);
+                continue;
+            }
+
+            let Some(transaction) = current.as_ref().filter(is_wanted) else {
+                continue;
+            };
+            if let Some(rows) = reader.rows(&entry, table).await {
+                report.add(transaction, rows.kind, rows.count);
+            } else if let Some(kind) = entry.statement().and_then(|statement| effect(&statement, table)) {
+                report.add(transaction, kind, None);
+            }
+        }
+        Ok(())
+    }
+
+    fn report_progress(&self, source: &Source, seen: &GtidSet, last: Option<&Transaction>, next: &Transaction) {
+        let name = &source.name;
+        if last.is_none() && next.committed > self.since && !source.continues(seen) {
+            self.reporter.note(&format!("warning: the logs of {name} begin only at {}", show_time(next.committed)));
+        }
+        if last.is_some_and(|last| last.committed.as_second() != next.committed.as_second()) {
+            self.reporter.progress(&format!("reading the logs of {name}: {}", show_time(next.committed)));
+        }
+    }
+}
+
+/// Returns the kind of a statement that names `table`, or drops its schema.
+fn effect(statement: &Statement, table: &TableName) -> Option<&'static str> {
+    const KINDS: [&str; 9] = ["ALTER", "CREATE", "DELETE", "DROP", "INSERT", "RENAME", "REPLACE", "TRUNCATE", "UPDATE"];
+    let Statement { schema, text, .. } = statement;
+    let mut words = text.split(|it: char| !it.is_alphanumeric()).filter(|word| !word.is_empty());
+    let kind = words.find_map(|word| KINDS.into_iter().find(|kind| word.eq_ignore_ascii_case(kind)))?;
+
+    let object = words.next().unwrap_or_default().to_uppercase();
+    let drops_schema = kind == "DROP" && (object == "DATABASE" || object == "SCHEMA");
+    let is_in_schema = *schema == table.schema || mentions(text, &table.schema);
+    (is_in_schema && (drops_schema || mentions(text, &table.table))).then_some(kind)
+}
+
+impl Report {
+    fn add(&mut self, transaction: &Transaction, kind: &'static str, rows: Option<u64>) {
+        let gtid = transaction.gtid.to_string();
+        if let Some(last) = self.transactions.last_mut().filter(|last| last.gtid == gtid) {
+            last.kinds.insert(kind);
+            last.rows = last.rows.zip(rows).map(|(earlier, more)| earlier + more);
+            return;
+        }
+
+        self.total += 1;
+        let time = show_time(transaction.committed);
+        self.transactions.push(Match {
+            gtid,
+            time,
+            kinds: [kind].into(),
+            rows,
+            bytes: transaction.bytes,
+            number: self.total,
+        });
+    }
+
+    /// Keeps the likeliest mistakes: DDL, then those with the most rows, then anything but an `INSERT`, then the latest.
+    fn keep_largest(&mut self, limit: usize) {
+        let rank = |it: &Match| (it.rows.unwrap_or(u64::MAX), it.kinds.iter().any(|kind| *kind != "INSERT"), it.number);
+        self.transactions.sort_by_key(|it| std::cmp::Reverse(rank(it)));
+        self.transactions.truncate(limit);
+        self.transactions.sort_by_key(|it| it.number);
+    }
+
+    pub(crate) fn text(&self) -> String {
+        let Self { table, source, since, until, total, transactions } = self;
+        let summary =
+            format!("{total} transaction(s) touched {table} from {since} to {until}, in the logs of {source}");
+        let Some(width) = transactions.iter().map(|it| it.gtid.len()).max() else {
+            return format!(
+                "{summary}; hint: check the name, or give an earlier --since; hint: for a cascading delete or update, \
+                 look for the parent table\n"
+            );
+        };
+
+        let mut text = format!("{:width$}  {:32}  {:13}  {:>9}  {:>11}\n", "GTID", "TIME", "KIND", "ROWS", "BYTES");
+        for Match { gtid, time, kinds, rows, bytes, .. } in transactions {
+            let kinds = Vec::from_iter(kinds.iter().copied()).join(",");
+            let rows = rows.map_or("-".to_owned(), |rows| rows.to_string());
+            text += &format!("{gtid:width$}  {time:32}  {kinds:13}  {rows:>9}  {bytes:>11}\n");
+        }
+
+        text += &format!("\n{summary}\n");
+        if *total > transactions.len() {
+            text += "only the largest are listed; hint: to see others, narrow the span or raise --limit
+";
+        }
+        text + "To go back, run 'mysql-ha-agent restore --from FILE --before GTID' on a replica.\n"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_statement_touches_the_tables_that_it_names() {
+        let table = TableName { schema: "app".into(), table: "orders".into() };
+        let effect = |schema: &str, text: &str| {
+            effect(&Statement { schema: schema.into(), text: text.into(), body: &[] }, &table)
+        };
+
+        assert_eq!(effect("app", "/* ticket 7 */ truncate orders"), Some("TRUNCATE"));
+        assert_eq!(effect("", "ALTER TABLE `app`.`orders` DROP COLUMN total"), Some("ALTER"));
+        assert_eq!(effect("app", "drop database app"), Some("DROP"));
+        assert_eq!(effect("other", "DROP TABLE orders"), None);
+        assert_eq!(effect("app", "BEGIN"), None);
+    }
+}

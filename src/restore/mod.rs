@@ -1,0 +1,56 @@
+//! `restore`: takes one replica back in time while the cluster keeps running (`docs/guides/restore.md`).
+//!
+//! | Module | Purpose |
+//! | --- | --- |
+//! | [`find`] | lists the transactions that touched a table |
+//! | `plan` | proves that the backup and the logs lead to the target |
+//! | `load` | takes the replica out of service, and brings it to the target |
+//! | `rejoin` | returns it to service |
+//! | `discard` | makes its data the cluster's |
+//!
+//! Each step is recorded in ZooKeeper before it begins, and can be repeated. [`mysql_ha_core::admin::restore`] has
+//! what the agents do meanwhile.
+
+mod archive;
+mod client;
+mod ddl;
+mod discard;
+mod dump;
+mod error;
+pub(crate) mod find;
+mod load;
+mod options;
+mod plan;
+mod rejoin;
+mod replay;
+mod restorer;
+mod scan;
+mod sources;
+pub(crate) mod target;
+mod words;
+
+pub(crate) use self::options::{Options, Step};
+use self::restorer::Restorer;
+use crate::config::Config;
+use crate::operations::Reporter;
+use crate::os::runtime::exit::ExitMessage;
+
+/// Runs one step of a restore, and describes the result.
+///
+/// # Errors
+/// Exit code 1 once anything has changed. With any other code, nothing has.
+pub(crate) async fn restore(
+    config: &Config,
+    options: &Options,
+    reporter: &dyn Reporter,
+) -> Result<String, ExitMessage> {
+    let mut restorer = Restorer::open(config, options, reporter).await?;
+    let result = match &options.step {
+        Step::Load { dump, target } => load::run(&mut restorer, dump.as_deref(), target).await,
+        Step::Rejoin { clone } => rejoin::run(&mut restorer, *clone).await,
+        Step::DiscardLaterWrites => discard::run(&mut restorer).await,
+    };
+
+    reporter.progress("");
+    result.map_err(|error| restorer.explain(error))
+}

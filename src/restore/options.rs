@@ -1,0 +1,26 @@
+//! The options of `restore`, which `docs/reference/cli.md` describes.
+
+use std::path::PathBuf;
+
+use super::target::Target;
+
+pub(crate) struct Options {
+    pub step: Step,
+    pub allow_degraded: bool,
+    pub allow_no_failover: bool,
+    pub allow_data_loss: bool,
+    pub defaults_file: Option<PathBuf>,
+    pub dry_run: bool,
+}
+
+pub(crate) enum Step {
+    /// Without a `dump`, the server's own data is the backup.
+    Load {
+        dump: Option<PathBuf>,
+        target: Target,
+    },
+    Rejoin {
+        clone: bool,
+    },
+    DiscardLaterWrites,
+}

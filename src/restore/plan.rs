@@ -1,0 +1,306 @@
+//! Proves that a backup and another member's logs lead to the target. It changes nothing.
+
+use std::path::Path;
+
+use super::client;
+use super::dump::Dump;
+use super::error::RestoreError;
+use super::restorer::Restorer;
+use super::scan::{self, Scan};
+use super::sources::{Source, Sources};
+use super::target::Target;
+use crate::mysql::actions::clone;
+use crate::mysql::admin::clone_checks::{self, GateError};
+use crate::mysql::admin::grants;
+use crate::mysql::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT};
+use crate::mysql::restore::objects::{self, Object};
+use mysql_ha_core::admin::restore;
+use mysql_ha_core::findings;
+use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::records::{IneligibleKind, RejoinProgress, RestorePhase};
+use mysql_ha_core::recovery::gate;
+
+/// How many omitted objects are named.
+const MAX_NAMED: usize = 5;
+
+/// The result of [`prove`].
+pub(super) struct Plan {
+    pub dump: Option<Dump>,
+    /// The transactions in the backup.
+    pub backup: GtidSet,
+    pub scan: Scan,
+    /// The member whose logs were checked.
+    pub source: String,
+    /// See `Restore::omitted`.
+    pub omitted: Vec<String>,
+}
+
+/// Makes all checks. Without a `dump`, the server's own data is the backup.
+pub(super) async fn prove(
+    restorer: &mut Restorer<'_>,
+    dump: Option<&Path>,
+    target: &Target,
+) -> Result<Plan, RestoreError> {
+    check_server(restorer).await?;
+    let dump = match dump {
+        Some(path) => Some(check_dump(restorer, path).await?),
+        None => None,
+    };
+    let backup = match &dump {
+        Some(dump) => dump.contents.gtids.clone(),
+        None => check_own_data(restorer).await?,
+    };
+
+    if restorer.recorded().is_some() && dump.is_none() && matches!(target, Target::Gtid(gtid) if backup.contains(gtid))
+    {
+        let problem = format!("{} is already past that transaction", restorer.name());
+        return Err(RestoreError::obstacle(problem, "name the dump again with --from"));
+    }
+
+    // The objects are listed first, so that the logs have the creation of each.
+    let absent = match &dump {
+        Some(dump) => absent_from(restorer, dump).await?,
+        None => Vec::new(),
+    };
+    let sources = Sources::read(restorer.config, &restorer.cluster()).await?;
+    let source = match target {
+        Target::Backup => sources.most_complete(&backup),
+        _ => choose_source(restorer.name(), &sources, &backup)?,
+    };
+
+    let scan = scan::scan(source, &backup, target, absent, restorer.reporter).await?;
+    if dump.is_some() {
+        check_replay(restorer, &scan)?;
+    }
+
+    let omitted: Vec<String> = scan.omitted.iter().take(MAX_NAMED).map(ToString::to_string).collect();
+    check_omitted(restorer, &omitted)?;
+    warn_of_missing_plugins(restorer, &sources).await;
+    Ok(Plan { dump, backup, scan, source: source.name.clone(), omitted })
+}
+
+/// An adopted replica gets the clone plugin at its next start. That is best done while all members are in service.
+async fn warn_of_missing_plugins(restorer: &Restorer<'_>, sources: &Sources) {
+    for Source { name, target, .. } in &sources.all {
+        if matches!(clone::has_plugin(target).await, Ok(false)) {
+            let purpose =
+                if name == restorer.name() { "to recover from a bad backup" } else { "to take the whole cluster back" };
+            restorer.reporter.note(&format!(
+                "warning: {name} has not loaded the clone plugin, which is needed {purpose}; \
+                 hint: it does so when its mysqld next starts with mysql-ha.cnf"
+            ));
+        }
+    }
+}
+
+/// Fails for statements that cannot be replayed on top of a dump.
+fn check_replay(restorer: &Restorer<'_>, scan: &Scan) -> Result<(), Finding> {
+    if let Some(xid) = &scan.open_xa {
+        let problem = format!("the dump lacks an XA transaction that was prepared when it was taken ({xid})");
+        return Err(Finding::new(problem, "use another backup"));
+    }
+
+    // Our login must exist throughout.
+    let user = restorer.server.admin().user();
+    let is_new = |object: &Object| object.kind == "USER" && object.name == user;
+    if user != "root" && scan.created.iter().any(is_new) {
+        let hint = "use --defaults-file with an administrator who is in the backup, such as root";
+        return Err(Finding::new(format!("the account {user} is newer than the backup"), hint));
+    }
+    Ok(())
+}
+
+/// Checks that this member can replay the whole history, and that the administrator may do all that takes.
+async fn check_server(restorer: &mut Restorer<'_>) -> Result<(), RestoreError> {
+    const PRIVILEGES: [&str; 8] =
+        ["SUPER", "SYSTEM_USER", "XA_RECOVER_ADMIN", "RELOAD", "CREATE USER", "CREATE", "DROP", "INSERT"];
+
+    let cluster = restorer.cluster();
+    let name = restorer.name();
+    restore::check_replica(&cluster, name)?;
+
+    let rejoin = findings::agent(&cluster, name)?.rejoin.as_ref();
+    if rejoin.is_some_and(|it| matches!(it.progress, RejoinProgress::Asked | RejoinProgress::Copying) || it.dropped) {
+        return Err(RestoreError::obstacle(
+            format!("{name} has an unfinished rejoin or clone"),
+            "see 'mysql-ha-agent status'",
+        ));
+    }
+
+    let shared = &findings::topology(&cluster)?.filters;
+    let channels = restorer.server.channels().await?;
+    if channels.len() > 1 || channels.iter().any(|channel| channel.filters != *shared) {
+        let problem = format!("{name} has replication filters or channels of its own");
+        return Err(RestoreError::obstacle(problem, "run this command on another replica"));
+    }
+
+    // An interrupted load may have left the grant tables unreadable.
+    if restorer.has_state_file()? {
+        return Ok(());
+    }
+    let admin = restorer.server.admin();
+    let grants = grants::of_session(&mut LazyConnection::new(admin.clone()), STATEMENT_TIMEOUT).await?;
+    if let Some(missing) = PRIVILEGES.iter().find(|privilege| !grants.has(privilege)) {
+        let hint = "use --defaults-file with an account that has ALL WITH GRANT OPTION";
+        return Err(RestoreError::obstacle(format!("the account {} lacks {missing}", admin.user()), hint));
+    }
+    Ok(())
+}
+
+async fn check_dump(restorer: &mut Restorer<'_>, path: &Path) -> Result<Dump, RestoreError> {
+    let reporter = restorer.reporter;
+    let dump = Dump::check(path, |percent| reporter.progress(&format!("checking the backup: {percent} %")))?;
+
+    let own = restorer.server.version().await?;
+    if let Some(other) = dump.contents.server_version.filter(|other| other.0 != own.0 || other.1 != own.1) {
+        let problem = format!("the backup is from MySQL {other}, whose system tables do not fit {own}");
+        return Err(RestoreError::obstacle(problem, "use a backup from after the upgrade"));
+    }
+    if dump.contents.server_version.is_none() {
+        reporter.note("warning: the backup has no comments, so it does not show its MySQL version, or a --where");
+    }
+    if dump.contents.may_have_wrong_gtids() {
+        reporter.note(
+            "warning: the backup's GTIDs may not match its rows, unless the server was idle; \
+             hint: take dumps with mysqldump 8.0.32 or later, or with --source-data=2",
+        );
+    }
+
+    let uuid = restorer.server_uuid().await?;
+    client::check(restorer.server.admin(), &uuid)?;
+    check_erasable(restorer).await?;
+    Ok(dump)
+}
+
+/// Asks the gate whether this server has data that exists nowhere else.
+async fn check_erasable(restorer: &mut Restorer<'_>) -> Result<(), RestoreError> {
+    let is_recorded = restorer.is_recorded_server().await?;
+    if is_recorded && restorer.recorded().is_some() {
+        return Ok(());
+    }
+
+    let cluster = restorer.cluster();
+    let topology = findings::topology(&cluster)?;
+    let primary = findings::primary(topology)?;
+    let member = &topology.members[primary];
+    let mut plan = gate::plan_to_discard(&cluster, topology, restorer.name(), &member.address, is_recorded);
+    plan.allow_data_loss = restorer.options.allow_data_loss;
+
+    // An agent in maintenance does not look for errant transactions.
+    let executed = restorer.server.executed().await?;
+    let primary = Source::read(restorer.config, primary, member, &executed).await?;
+    plan.losses.extend(gate::unnoticed_transactions(
+        &cluster,
+        restorer.name(),
+        &executed.subtract(&primary.logs.executed),
+    ));
+
+    let heartbeat = &restorer.config.heartbeat.schema;
+    let cleared = match clone_checks::check_recipient(&plan, restorer.server.admin(), &primary.target, heartbeat).await
+    {
+        Err(GateError::Refused(refusal)) => return Err(RestoreError::obstacle(refusal.describe("restore"), "")),
+        result => result?,
+    };
+    if let Some(losses) = cleared.accepted_losses() {
+        restorer.reporter.note(&losses);
+    }
+    Ok(())
+}
+
+/// Returns the GTIDs of a server that has a physical backup, or that an earlier restore has left at some point.
+async fn check_own_data(restorer: &mut Restorer<'_>) -> Result<GtidSet, RestoreError> {
+    const HINT: &str = "name a dump with --from; hint: for a physical backup, see docs/guides/restore.md";
+    let name = restorer.name();
+    let recorded = restorer.recorded();
+
+    let is_ours = recorded.as_ref().is_some_and(|restore| restore.phase.owns_server());
+    let is_applying = restorer.server.channels().await?.iter().any(|channel| channel.sql_running);
+    if !restorer.is_out_of_service() || (is_applying && !is_ours) {
+        return Err(RestoreError::obstacle(
+            format!("{name} is in service or replicating, and no backup was named"),
+            HINT,
+        ));
+    }
+
+    let cluster = restorer.cluster();
+    let mut problems = findings::agent(&cluster, name)?.server.iter().flat_map(|server| &server.ineligible);
+    let was_incomplete = match recorded {
+        Some(restore) => matches!(restore.phase, RestorePhase::Loading | RestorePhase::NeedsClone),
+        None => restorer.has_state_file()? || problems.any(|problem| problem.kind == IneligibleKind::Filters),
+    };
+    if was_incomplete && restorer.is_recorded_server().await? {
+        return Err(RestoreError::obstacle(format!("the data on {name} is incomplete"), HINT));
+    }
+
+    let executed = restorer.server.executed().await?;
+    if executed.is_empty() {
+        return Err(RestoreError::obstacle(format!("{name} has no GTIDs"), HINT));
+    }
+
+    // The member's own data may end in a clone.
+    if restorer.is_recorded_server().await? {
+        check_erasable(restorer).await?;
+    }
+    Ok(executed)
+}
+
+/// Returns the primary's objects that the dump does not define.
+async fn absent_from(restorer: &Restorer<'_>, dump: &Dump) -> Result<Vec<Object>, RestoreError> {
+    let primary = Source::primary(restorer.config, &restorer.cluster()).await?;
+    let mut conn = Connection::open(&primary.target, STATEMENT_TIMEOUT).await?;
+
+    let mut objects = objects::list(&mut conn, &restorer.config.heartbeat.schema).await?;
+    objects.retain(|object| !dump.contents.objects.contains(object));
+    Ok(objects)
+}
+
+/// Fails if the backup lacks objects, unless the operator accepts that.
+pub(super) fn check_omitted(restorer: &Restorer<'_>, omitted: &[String]) -> Result<(), Finding> {
+    if omitted.is_empty() {
+        return Ok(());
+    }
+
+    let problem =
+        format!("the cluster has objects that neither the backup nor the logs create, such as {}", omitted.join(", "));
+    if !restorer.options.allow_data_loss {
+        let hint =
+            "use a dump with --all-databases --routines --events; hint: to go on without them, add --allow-data-loss";
+        return Err(Finding::new(problem, hint));
+    }
+    restorer.reporter.note(&format!("warning: {problem}"));
+    Ok(())
+}
+
+/// Returns another member whose logs begin no later than the `backup` ends.
+fn choose_source<'a>(own: &str, sources: &'a Sources, backup: &GtidSet) -> Result<&'a Source, Finding> {
+    const BACKUP_ONLY: &str = "to load only the backup, use --backup-only instead of --before";
+
+    let foreign = backup.subtract(&sources.present);
+    if !foreign.is_empty() {
+        let problem = format!(
+            "the backup has transactions that this cluster lacks ({}): it is another cluster's, or they were discarded",
+            foreign.first_intervals(3)
+        );
+        return Err(Finding::new(problem, format!("use another backup; hint: {BACKUP_ONLY}")));
+    }
+
+    let complete: Vec<&Source> = sources.all.iter().filter(|source| source.continues(backup)).collect();
+    if let Some(source) = complete.iter().find(|source| source.name != own) {
+        return Ok(source);
+    }
+    if !complete.is_empty() {
+        return Err(Finding::new(
+            format!("only {own} has the binary logs since the backup, and a restore would erase them"),
+            format!("run this command on another replica; hint: in a pair, run 'mysql-ha-agent promote {own}' first"),
+        ));
+    }
+
+    let gap =
+        |source: &Source| format!("{} lacks {}", source.name, source.logs.purged.subtract(backup).first_intervals(3));
+    let gaps: Vec<String> = sources.all.iter().map(gap).collect();
+    Err(Finding::new(
+        format!("there is a gap between the backup and the binary logs: {}", gaps.join("; ")),
+        format!("use a newer backup, or start a member that has older logs; hint: {BACKUP_ONLY}"),
+    ))
+}

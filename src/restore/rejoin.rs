@@ -1,0 +1,201 @@
+//! `restore --rejoin`: returns this replica to service, from any phase.
+//!
+//! No check of a backup shows that it has every row. So restored data serves again only after a comparison.
+
+use std::time::Duration;
+
+use super::error::RestoreError;
+use super::replay;
+use super::restorer::{MAINTENANCE_REASON, MAINTENANCE_TIMEOUT, Restorer};
+use super::sources::Source;
+use crate::operations::{maintenance, rejoin};
+use crate::store;
+use crate::verify::{self, report::ACCOUNTS};
+use mysql_ha_core::admin::restore::check_replica;
+use mysql_ha_core::findings;
+use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::{Restore, RestorePhase};
+
+/// The default of `verify --timeout`.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// With `clone`, it does not try to catch up.
+pub(super) async fn run(restorer: &mut Restorer<'_>, clone: bool) -> Result<String, RestoreError> {
+    let name = restorer.name();
+    let restore = match restorer.recorded() {
+        Some(restore) => restore,
+        // ZooKeeper has lost the record, so nothing is known about the data.
+        None if restorer.has_state_file()? => Restore::default(),
+        None => return without_restore(restorer).await,
+    };
+
+    let has_stopped_writes = matches!(restore.phase, RestorePhase::StoppingWrites { .. });
+    if !has_stopped_writes {
+        check_replica(&restorer.cluster(), name)?;
+    }
+
+    let is_incomplete =
+        matches!(restore.phase, RestorePhase::Loading | RestorePhase::NeedsClone) || !restore.omitted.is_empty();
+    let needs_clone = clone || is_incomplete;
+    let step = if needs_clone {
+        format!("REPLACE the data of {name} with a clone, which restarts its mysqld")
+    } else {
+        format!("replay all later transactions on {name}, and compare it with the primary; if it differs, clone it")
+    };
+    let summary = format!("{name} will have the cluster's present data again. The restored data is not kept.");
+    if let Some(dry_run) = restorer.begin(&summary, &[step, format!("return {name} to service")]) {
+        return Ok(dry_run);
+    }
+
+    if has_stopped_writes {
+        restorer.record(&restore, RestorePhase::Ready).await?;
+        restorer.wait_for(|cluster| check_replica(cluster, name)).await?;
+    }
+    restorer.take_out_of_service().await?;
+
+    if !needs_clone {
+        match by_replay(restorer, &restore).await {
+            Err(RestoreError::Mismatch(finding)) => restorer.say(&format!("{name} needs a clone: {}", finding.problem)),
+            result => return result,
+        }
+    }
+    by_clone(restorer, &restore).await
+}
+
+/// Handles a restore that was interrupted before it was recorded, or after it had ended.
+async fn without_restore(restorer: &mut Restorer<'_>) -> Result<String, RestoreError> {
+    let name = restorer.name();
+    let cluster = restorer.cluster();
+
+    if cluster.maintenance_of(name).is_some_and(|entry| entry.reason == MAINTENANCE_REASON) {
+        return match restorer.begin("The restore has not changed any data.", &[format!("return {name} to service")]) {
+            Some(dry_run) => Ok(dry_run),
+            None => end_maintenance(restorer).await,
+        };
+    }
+
+    restorer.check_no_other_restore()?;
+    Ok(format!(
+        "no restore is under way on {name}
+"
+    ))
+}
+
+/// Catches up, compares, and ends the restore.
+///
+/// # Errors
+/// [`RestoreError::Mismatch`] if only a clone can do that.
+pub(super) async fn by_replay(restorer: &mut Restorer<'_>, restore: &Restore) -> Result<String, RestoreError> {
+    if restore.phase != RestorePhase::Verifying {
+        catch_up(restorer, restore).await?;
+        restorer.record(restore, RestorePhase::Verifying).await?;
+    }
+
+    await_agent(restorer).await?;
+    let options = rejoin::Options { clone: false, allow_data_loss: false, data_complete: true, from: None };
+    rejoin::rejoin(restorer.config, &options, restorer.reporter).await?;
+    restorer.say(&format!("{} replicates again", restorer.name()));
+
+    let compared = compare(restorer).await;
+    if matches!(compared, Err(RestoreError::Mismatch(_))) {
+        restorer.record(restore, RestorePhase::NeedsClone).await?;
+    }
+    compared?;
+    end_maintenance(restorer).await
+}
+
+/// The agent could not do this: the primary may lack the logs, and they may have this server's `server_id`.
+async fn catch_up(restorer: &mut Restorer<'_>, restore: &Restore) -> Result<(), RestoreError> {
+    restorer.record(restore, RestorePhase::CatchingUp).await?;
+    let original = restorer.acquire_server().await?;
+
+    let present = Source::primary(restorer.config, &restorer.cluster()).await?.logs.executed;
+    replay::roll_forward(restorer, &present).await?;
+    restorer.release_server(&original).await
+}
+
+async fn compare(restorer: &Restorer<'_>) -> Result<(), RestoreError> {
+    let name = restorer.name();
+    let options = verify::Options {
+        members: vec![name.to_owned()],
+        paths: Vec::new(),
+        accept: Vec::new(),
+        reset_accepted: false,
+        timeout: VERIFY_TIMEOUT,
+    };
+    let not_compared = |why: &str| {
+        let hint =
+            "to do without, run 'mysql-ha-agent restore --rejoin --clone', or trust the backup with 'maintenance off'";
+        RestoreError::obstacle(format!("{name} could not be compared: {}", why.trim_end()), hint)
+    };
+    let report =
+        verify::verify(restorer.config, options, restorer.reporter).await.map_err(|(_, why)| not_compared(&why))?;
+
+    // Hosts may have logins of their own. `status` reports those.
+    if let Some(difference) = report.differences.iter().find(|difference| difference.subject.path != ACCOUNTS) {
+        let problem = format!("{} differs from the primary's: {}", difference.subject.object, difference.what);
+        return Err(RestoreError::Mismatch(Finding::new(problem, "check how the backup was taken")));
+    }
+    if let Some(gap) = report.not_compared.first() {
+        return Err(not_compared(&format!("{}: {}", gap.subject.object, gap.why)));
+    }
+
+    restorer.say(&format!("{name} has the primary's data, in {} table(s)", report.tables));
+    Ok(())
+}
+
+async fn by_clone(restorer: &mut Restorer<'_>, restore: &Restore) -> Result<String, RestoreError> {
+    if restore.phase != RestorePhase::NeedsClone {
+        restorer.record(restore, RestorePhase::NeedsClone).await?;
+    }
+    if restorer.has_state_file()? {
+        let original = restorer.acquire_server().await?;
+        restorer.release_server(&original).await?;
+    }
+    await_agent(restorer).await?;
+
+    // The clone of an interrupted run may be complete.
+    let _ = restorer.tree.viewer.refresh_all().await;
+    if findings::topology(&restorer.cluster())?.is_detached(restorer.name()) && !is_replicating(restorer) {
+        let allow_data_loss = restorer.options.allow_data_loss;
+        let options = rejoin::Options { clone: true, allow_data_loss, data_complete: false, from: None };
+        rejoin::rejoin(restorer.config, &options, restorer.reporter).await?;
+    }
+    end_maintenance(restorer).await
+}
+
+/// Returns whether a clone with a new `server_uuid` replicates, which `topology` does not show yet.
+fn is_replicating(restorer: &Restorer<'_>) -> bool {
+    let cluster = restorer.cluster();
+    let server = cluster.agents.get(restorer.name()).and_then(|agent| agent.record.server.as_ref());
+    server.zip(cluster.topology.record()).is_some_and(|(server, topology)| {
+        !topology.detached.contains(&server.server_uuid) && server.source.as_ref().is_some_and(|it| it.io_running)
+    })
+}
+
+/// Waits until the agent manages the server again, and has finished the request of an interrupted run.
+async fn await_agent(restorer: &mut Restorer<'_>) -> Result<(), RestoreError> {
+    if let Some(request) = store::rejoin_request(&restorer.config.state_dir).try_read()? {
+        // If it has failed, the caller makes a new one.
+        let _ = rejoin::wait_for_rejoin(restorer.config, &mut restorer.tree, &request, restorer.reporter).await;
+    }
+
+    let name = restorer.name();
+    let executed = restorer.server.executed().await?;
+    restorer
+        .wait_for(|cluster| {
+            let agent = findings::agent(cluster, name)?;
+            let is_current =
+                agent.server.as_ref().is_some_and(|it| it.healthy && !it.writable && it.executed.contains(&executed));
+            if agent.reason == Reason::Restoring || !is_current {
+                return Err(Finding::new("the agent does not manage the server again", "see its log"));
+            }
+            Ok(())
+        })
+        .await
+}
+
+async fn end_maintenance(restorer: &Restorer<'_>) -> Result<String, RestoreError> {
+    Ok(maintenance::off(restorer.config, None, MAINTENANCE_TIMEOUT, restorer.reporter).await?)
+}

@@ -1,0 +1,97 @@
+//! Rolls the local server forward by replication.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::error::RestoreError;
+use super::restorer::Restorer;
+use super::sources::{Source, Sources};
+use crate::local_server::target::control_settings;
+use mysql_ha_core::findings;
+use mysql_ha_core::model::facts::IoThread;
+use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::gtid::GtidSet;
+
+const POLL: Duration = Duration::from_millis(100);
+/// How long the IO thread may be without its source.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Applies the transactions of `goal`, and no others. A source that fails midway is replaced.
+///
+/// # Errors
+/// [`RestoreError::Mismatch`] if the logs are gone, or do not fit the data.
+pub(super) async fn roll_forward(restorer: &mut Restorer<'_>, goal: &GtidSet) -> Result<(), RestoreError> {
+    let mut tried = Vec::new();
+    let mut failure = None;
+    loop {
+        let executed = restorer.server.executed().await?;
+        let extra = executed.subtract(goal);
+        if !extra.is_empty() {
+            return Err(mismatch(format!("the server has other transactions ({})", extra.first_intervals(3))));
+        }
+        if executed == *goal {
+            return Ok(());
+        }
+
+        // A failover may be under way.
+        restorer.wait_for(|cluster| findings::primary(findings::topology(cluster)?).map(drop)).await?;
+        let sources = Sources::read(restorer.config, &restorer.cluster()).await?;
+        let is_useful = |source: &&Source| source.continues(&executed) && !tried.contains(&source.name);
+        let Some(source) = sources.all.iter().find(is_useful) else {
+            return Err(failure.unwrap_or_else(|| mismatch("no reachable member has the binary logs".to_owned())));
+        };
+
+        tried.push(source.name.clone());
+        failure = replay_from(restorer, source, goal).await.err();
+        restorer.server.remove_channels().await?;
+    }
+}
+
+/// Applies as much of `goal` as `source` has.
+async fn replay_from(restorer: &mut Restorer<'_>, source: &Source, goal: &GtidSet) -> Result<(), RestoreError> {
+    let cluster = restorer.cluster();
+    let members = findings::topology(&cluster)?.members.values();
+    let possible =
+        members.fold(source.logs.executed.clone(), |all, member| all.union(&GtidSet::all_of(&member.server_uuid)));
+
+    let config = restorer.config;
+    let wanted = goal.intersection(&source.logs.executed);
+    let server = &mut restorer.server;
+    server.start_replay(&source.target, &control_settings(config), &config.state_dir, &possible.subtract(goal)).await?;
+
+    let name = &source.name;
+    let mut connected_at = Instant::now();
+    loop {
+        // In this order, so that a stopped applier has committed all that it will.
+        let channel = server.channels().await?.pop();
+        let missing = wanted.subtract(&server.executed().await?);
+        if missing.is_empty() {
+            return Ok(());
+        }
+
+        let channel = channel.ok_or_else(|| Finding::new("another client has removed the replication channel", ""))?;
+        if !channel.sql_running {
+            let problem =
+                format!("the applier has stopped before {}: {}", missing.first_intervals(1), channel.sql_error);
+            return Err(if channel.sql_errno == 0 { RestoreError::obstacle(problem, "") } else { mismatch(problem) });
+        }
+
+        let has_received_all = channel.retrieved.contains(&missing);
+        if has_received_all && channel.io != IoThread::No {
+            server.stop_receiving().await?;
+        }
+        if has_received_all || channel.io == IoThread::Yes {
+            connected_at = Instant::now();
+        } else if connected_at.elapsed() > CONNECT_TIMEOUT {
+            return Err(RestoreError::obstacle(format!("cannot replicate from {name}: {}", channel.io_error), ""));
+        }
+
+        restorer.reporter.progress(&format!("rolling forward from {name}: {} transactions to go", missing.count()));
+        sleep(POLL).await;
+    }
+}
+
+fn mismatch(problem: String) -> RestoreError {
+    RestoreError::Mismatch(Finding::new(problem, ""))
+}

@@ -1,0 +1,287 @@
+//! What all steps of a restore share: the local server, and the records in ZooKeeper and in `state_dir`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::error::RestoreError;
+use super::options::Options;
+use crate::config::Config;
+use crate::init::observe;
+use crate::init::repair::Repairer;
+use crate::mysql::connection::error::MysqlError;
+use crate::mysql::restore::server::{Original, Server};
+use crate::operations::session::{self, Tree};
+use crate::operations::{Reporter, maintenance};
+use crate::os::runtime::exit::{Exit, ExitMessage, refused, usage};
+use crate::store::{self, StateDir, StateFile, StoreError};
+use crate::zookeeper::writer::Outcome;
+use mysql_ha_core::admin::maintenance::{self as rules, Needs};
+use mysql_ha_core::admin::restore;
+use mysql_ha_core::findings;
+use mysql_ha_core::model::action::{Op, Purpose, Write};
+use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::{Restore, RestorePhase};
+use mysql_ha_core::model::snapshot::ClusterSnapshot;
+
+/// How long the agents get to act on a record.
+pub(super) const AGENT_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a member gets to leave the service, or to return.
+pub(super) const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(300);
+/// The reason of the maintenance that a restore begins with.
+pub(super) const MAINTENANCE_REASON: &str = "restore";
+/// How often a change of the records is tried. The agents write them too.
+const ATTEMPTS: usize = 5;
+
+pub(super) struct Restorer<'a> {
+    pub config: &'a Config,
+    pub options: &'a Options,
+    pub reporter: &'a dyn Reporter,
+    pub tree: Tree,
+    pub server: Server,
+    has_begun: bool,
+    /// Keeps a second subcommand on this host out.
+    _lock: StateDir,
+}
+
+impl<'a> Restorer<'a> {
+    pub(super) async fn open(
+        config: &'a Config,
+        options: &'a Options,
+        reporter: &'a dyn Reporter,
+    ) -> Result<Self, ExitMessage> {
+        let tree = session::open(config).await?;
+        session::check_own_agent(config, &tree.now())?;
+
+        let lock = StateDir::take(&config.state_dir.join("restore")).map_err(|error| match error {
+            StoreError::InUse { .. } => {
+                refused("another 'restore' is running on this host; hint: wait for it, or end it")
+            }
+            error => usage(error.to_string()),
+        })?;
+
+        let login = observe::login(options.defaults_file.as_deref()).map_err(usage)?;
+        let mut server = Server::new(observe::administrator(config, &login));
+        match server.version().await {
+            Err(error @ MysqlError::AccessDenied { .. }) if tree.now().planned_maintenance(&config.name).is_some() => {
+                let (exit, text) = observe::unreachable(error);
+                return Err((exit, format!("{text}; hint: restored data may have an earlier password")));
+            }
+            result => result.map_err(observe::unreachable)?,
+        };
+        Ok(Self { config, options, reporter, tree, server, has_begun: false, _lock: lock })
+    }
+
+    pub(super) fn name(&self) -> &'a str {
+        &self.config.name
+    }
+
+    pub(super) fn cluster(&self) -> Arc<ClusterSnapshot> {
+        self.tree.now()
+    }
+
+    /// Returns this member's restore.
+    pub(super) fn recorded(&self) -> Option<Restore> {
+        self.cluster().restore_of(self.name()).cloned()
+    }
+
+    /// Fails if the operator is on the wrong host.
+    pub(super) fn check_no_other_restore(&self) -> Result<(), Finding> {
+        let cluster = self.cluster();
+        let mut entries = cluster.maintenance.record().into_iter().flatten();
+        match entries.find(|(_, entry)| entry.restore.is_some()) {
+            Some((other, _)) if self.recorded().is_none() => Err(Finding::new(
+                format!("a restore is under way on {other}"),
+                "run this command there; hint: if that host is lost, remove it from the cluster",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) async fn server_uuid(&mut self) -> Result<String, RestoreError> {
+        Ok(self.server.variable("server_uuid").await?)
+    }
+
+    /// Returns whether the server is the one in `topology`, and not one whose files were replaced.
+    pub(super) async fn is_recorded_server(&mut self) -> Result<bool, RestoreError> {
+        let uuid = self.server_uuid().await?;
+        let cluster = self.cluster();
+        Ok(findings::topology(&cluster)?.members.get(self.name()).is_some_and(|member| member.server_uuid == uuid))
+    }
+
+    /// Shows the plan. Returns the result of a dry run, or `None` if the changes begin now.
+    pub(super) fn begin(&mut self, summary: &str, steps: &[String]) -> Option<String> {
+        let steps: String = (1..).zip(steps).map(|(number, step)| format!("{number:>4}. {step}\n")).collect();
+        let plan = format!("{summary}\n\nPlan:\n{steps}\n");
+        if self.options.dry_run {
+            return Some(format!("{plan}Dry run: nothing was changed.\n"));
+        }
+
+        self.say(plan.strip_suffix('\n').unwrap_or(&plan));
+        self.has_begun = true;
+        None
+    }
+
+    /// Reports a step.
+    pub(super) fn say(&self, text: &str) {
+        self.reporter.progress("");
+        self.reporter.step(&format!("{text}\n"));
+    }
+
+    /// Returns the subcommand's result after `error`.
+    pub(super) fn explain(&self, error: RestoreError) -> ExitMessage {
+        if !self.has_begun {
+            return error.before_changes();
+        }
+
+        let hint = match self.recorded() {
+            Some(restore) => findings::restore(self.name(), Some(&restore)).hint,
+            None => "see 'mysql-ha-agent status'".to_owned(),
+        };
+        (Exit::No, format!("{error}; hint: {}", hint.trim_start_matches(findings::UNLESS_RUNNING)))
+    }
+
+    fn maintenance_request(&self) -> maintenance::Request<'static> {
+        maintenance::Request {
+            name: None,
+            timeout: MAINTENANCE_TIMEOUT,
+            length: None,
+            reason: Some(MAINTENANCE_REASON),
+            allow_newer: false,
+            allow_no_failover: self.options.allow_no_failover,
+            allow_degraded: self.options.allow_degraded,
+        }
+    }
+
+    pub(super) fn is_out_of_service(&self) -> bool {
+        let cluster = self.cluster();
+        let Some(entry) = cluster.planned_maintenance(self.name()) else { return false };
+        entry.restore.is_some() || rules::why_not_out(&cluster, self.name()).is_none()
+    }
+
+    /// Checks that the cluster can do without this member, and describes that step. `None` if it already does.
+    pub(super) fn plan_absence(&self) -> Result<Option<String>, RestoreError> {
+        if self.is_out_of_service() {
+            return Ok(None);
+        }
+
+        let cluster = self.cluster();
+        let name = self.name();
+        let needs = self.maintenance_request().needs(&cluster, name);
+        rules::check(&cluster, name, needs).map_err(|why| RestoreError::obstacle(why, ""))?;
+
+        let cost = if needs == Needs::Commits {
+            "; until it is back, commits wait for NO replica, and there is NO failover"
+        } else if rules::check(&cluster, name, Needs::Failover).is_err() {
+            "; until it is back, there is NO failover"
+        } else {
+            ""
+        };
+        Ok(Some(format!("take {name} out of service{cost}")))
+    }
+
+    pub(super) async fn take_out_of_service(&mut self) -> Result<(), RestoreError> {
+        if self.is_out_of_service() {
+            return Ok(());
+        }
+
+        // `maintenance on` would switch over.
+        restore::check_replica(&self.cluster(), self.name())?;
+        maintenance::on(self.config, &self.maintenance_request(), self.reporter).await?;
+        let _ = self.tree.viewer.refresh_all().await;
+        self.say(&format!("{} is out of service", self.name()));
+
+        exit_on_interrupt();
+        Ok(())
+    }
+
+    /// Records that `restore` enters `phase`.
+    pub(super) async fn record(&mut self, restore: &Restore, phase: RestorePhase) -> Result<(), RestoreError> {
+        let uuid = self.server_uuid().await?;
+        self.commit(|cluster| restore::record(cluster, self.name(), &uuid, Restore { phase, ..restore.clone() })).await
+    }
+
+    /// Commits the transaction that `change` builds from the latest records.
+    pub(super) async fn commit(
+        &self,
+        change: impl Fn(&ClusterSnapshot) -> Result<Vec<Op>, Finding>,
+    ) -> Result<(), RestoreError> {
+        let mut attempt = 1;
+        loop {
+            let write = Write { purpose: Purpose::Maintenance, ops: change(&self.cluster())? };
+            let outcome = self.tree.writer.commit(&write).await;
+            let _ = self.tree.viewer.refresh_all().await;
+            if attempt == ATTEMPTS || !matches!(outcome, Outcome::Rejected { .. }) {
+                return Ok(session::stored(outcome)?);
+            }
+            attempt += 1;
+        }
+    }
+
+    /// Waits for a `condition` that depends on an agent.
+    pub(super) async fn wait_for(
+        &mut self,
+        condition: impl Fn(&ClusterSnapshot) -> Result<(), Finding>,
+    ) -> Result<(), RestoreError> {
+        if !self.tree.until(AGENT_TIMEOUT, |cluster| condition(cluster).is_ok()).await {
+            condition(&self.cluster())?;
+        }
+        Ok(())
+    }
+
+    fn state_file(&self) -> StateFile<Original> {
+        store::restore_state(&self.config.state_dir)
+    }
+
+    /// Returns whether an earlier [`Self::acquire_server`] has not been undone.
+    pub(super) fn has_state_file(&self) -> Result<bool, RestoreError> {
+        Ok(store::has_restore_state(&self.config.state_dir)?)
+    }
+
+    /// Takes the server over from its agent and its guard. The restore must be on record.
+    pub(super) async fn acquire_server(&mut self) -> Result<Original, RestoreError> {
+        let original = self.server.original(self.state_file().try_read()?).await?;
+        self.state_file().write(&original)?;
+
+        let name = self.name();
+        self.wait_for(|cluster| {
+            let agent = findings::agent(cluster, name)?;
+            if agent.reason != Reason::Restoring {
+                return Err(Finding::new(format!("the agent has not seen the restore: {}", agent.detail), ""));
+            }
+            Ok(())
+        })
+        .await?;
+
+        let mysql = &self.config.mysql;
+        self.server.save_channel(&mysql.replication.user, &self.config.state_dir).await?;
+        self.server.isolate(&original, &mysql.user).await?;
+        Ok(original)
+    }
+
+    /// Undoes [`Self::acquire_server`].
+    pub(super) async fn release_server(&mut self, original: &Original) -> Result<(), RestoreError> {
+        self.repair_accounts().await;
+        self.server.reset_settings(original).await?;
+        self.state_file().remove()?;
+        Ok(())
+    }
+
+    /// Gives the cluster's own accounts their present passwords, which may be newer than the data.
+    pub(super) async fn repair_accounts(&self) {
+        let repairer = Repairer { config: self.config, admin: self.server.admin().clone() };
+        if let Err(why) = repairer.run(&self.tree).await {
+            self.reporter.note(&format!("warning: cannot repair the cluster's accounts: {}", repairer.mask(why)));
+        }
+    }
+}
+
+/// Makes Ctrl-C end the process again, even during a blocking call. Waiting for it once has disabled that for good.
+pub(super) fn exit_on_interrupt() {
+    tokio::spawn(async {
+        if tokio::signal::ctrl_c().await.is_ok() {
+            eprintln!("\ninterrupted\nhint: 'mysql-ha-agent status' shows how to go on");
+            std::process::exit(Exit::No.code().into());
+        }
+    });
+}
