@@ -3,6 +3,7 @@
 mod erasure;
 mod hosts;
 mod procedures;
+mod restore;
 mod runner;
 mod sweep;
 mod switchover;

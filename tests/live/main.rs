@@ -71,6 +71,7 @@ mod state_files;
 mod storage;
 mod switchovers;
 mod takeover;
+mod undo;
 mod undone_fences;
 mod units;
 mod unmanaged;

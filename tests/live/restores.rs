@@ -11,9 +11,9 @@ use support::{
     light_mysqld, missing, run, wait_until_settled,
 };
 
-const DUMP: &str = "mysqldump --all-databases --routines --events --single-transaction";
+pub(super) const DUMP: &str = "mysqldump --all-databases --routines --events --single-transaction";
 
-fn options() -> ClusterOptions {
+pub(super) fn options() -> ClusterOptions {
     ClusterOptions { own_accounts: true, mysqld: light_mysqld(), ..lossless().standalone().long_lease() }
 }
 
@@ -27,9 +27,9 @@ pub(super) fn shell(host: &Host, script: &str) -> String {
 }
 
 /// Runs a subcommand, and starts mysqld again if a clone ends it.
-async fn command(cluster: &Cluster, host: &Host, line: &str) -> CommandOutput {
+pub(super) async fn command(cluster: &Cluster, host: &Host, line: &str) -> CommandOutput {
     let unit = async {
-        while line.contains("--clone") {
+        while line.contains("--clone") || line.contains("--rejoin") {
             host.start_if_ended(Kind::Mysqld);
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
