@@ -38,6 +38,8 @@ use mysql_ha_core::verification::unverified;
 const RESTART_TIMEOUT: Duration = Duration::from_secs(1800);
 /// How long the subcommand waits for the other members while none of them is cloning.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
+/// It leaves the rest of [`rules::WRITE_STOP_LIMIT`] for the archive.
+const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(restorer: &mut Restorer<'_>) -> Result<String, RestoreError> {
@@ -306,11 +308,14 @@ impl Cutover {
         recipients: &BTreeSet<String>,
     ) -> Result<(), RestoreError> {
         let Self { epoch, primary, mut archive, position, path } = self;
-        let not_stopped =
-            || Finding::new(format!("{primary} has not stepped down, or another primary was elected"), "");
+        let not_stopped = || Finding::new("a primary was elected meanwhile", "repeat the command");
 
         restorer.record(restore, RestorePhase::StoppingWrites { epoch }).await?;
-        restorer.wait_for(|cluster| rules::writes_stopped(cluster, epoch).map(drop).ok_or_else(not_stopped)).await?;
+        if !restorer.tree.until(STEP_DOWN_TIMEOUT, |cluster| rules::writes_stopped(cluster, epoch).is_some()).await {
+            let cluster = restorer.cluster();
+            let problem = format!("{primary} has not stepped down: {}", findings::agent(&cluster, &primary)?.detail);
+            return Err(RestoreError::obstacle(problem, "repeat the command when nothing blocks it"));
+        }
         restorer.say("the writes are stopped");
 
         let cluster = restorer.cluster();

@@ -1,5 +1,6 @@
 //! `restore` with faulty backups and unusual servers. `tests/generated/restore` has the ordinary histories.
 
+use mysql_async::prelude::Queryable;
 use support::test_bed::{LIMIT, TestBed, at_rest};
 use support::{Cluster, CommandOutput, Kind, run};
 
@@ -132,6 +133,29 @@ fn a_lagging_replica_hides_no_mistake_and_loses_no_row() {
         assert!(restore(cluster, "--rejoin").await.expect_code(1).stderr.contains("only copy"));
         assert_eq!(db3.query::<u8>("SELECT id FROM app.audit").await, [2]);
         restore(cluster, "--rejoin --allow-data-loss").await.expect_code(0);
+        assert_eq!(bed.end().await.1.first_error(), None);
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn going_back_spares_a_primary_that_cannot_step_down() {
+    run("undo_blocked", async |sandbox| {
+        let bed = TestBed::start(&sandbox, options()).await;
+        let cluster = &bed.cluster;
+        let db1 = cluster.host("db1");
+
+        write(cluster, "CREATE TABLE app.audit (id INT PRIMARY KEY)").await;
+        shell(db1, &format!("touch login; {DUMP} > whole"));
+        restore(cluster, "--from @whole --backup-only").await.expect_code(0);
+
+        let mut holder = db1.hold("LOCK TABLES app.audit WRITE").await;
+        let stderr = restore(cluster, "--discard-later-writes").await.expect_code(1).stderr;
+        assert!(stderr.contains("db1 has not stepped down") && stderr.contains("called off"), "{stderr}");
+        holder.query_drop("UNLOCK TABLES").await.expect("the session has survived");
+
+        restore(cluster, "--cancel").await.expect_code(0);
+        at_rest(cluster, "db1").await;
         assert_eq!(bed.end().await.1.first_error(), None);
     });
 }

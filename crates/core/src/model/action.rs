@@ -244,7 +244,7 @@ pub enum MysqlAction {
         /// The timeout for one attempt.
         limit: Duration,
     },
-    /// Disable writes for a switchover within `limit`, or leave the server unchanged.
+    /// Disable writes for a switchover or a restore within `limit`, or leave the server unchanged.
     DisableWrites {
         /// How long to wait for read-only to take effect.
         limit: Duration,

@@ -78,7 +78,7 @@ rules! {
     PrimaryUnresponsive,
     /// Primary, manually fenced: fence, then release.
     PrimaryManuallyFenced,
-    /// Primary, a restore is about to replace the data: fence, then release.
+    /// Primary, a restore is about to replace the data: disable writes, then release.
     StopWritesForRestore,
     /// Primary, restarted with older data: release.
     PrimaryLostData,

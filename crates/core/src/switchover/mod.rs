@@ -46,7 +46,7 @@ const DRAIN_SLICE: Duration = Duration::from_millis(100);
 const ATTACH_TIME: Duration = Duration::from_millis(500);
 
 /// How long one attempt to disable writes may block them.
-const DISABLE_WRITES_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const DISABLE_WRITES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Time limit from starting to disable writes until the target's claim. The target has already caught up.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);

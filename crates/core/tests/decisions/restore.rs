@@ -39,12 +39,12 @@ pub(crate) fn scenarios(case: Add<'_>) {
     });
 
     let asked = || primary().with(|w| stop_writes(w, Duration::ZERO));
-    case(Rule::StopWritesForRestore, "restoring", "Fence", "a restore stops the writes", asked());
+    case(Rule::StopWritesForRestore, "restoring", "DisableWrites", "a restore stops the writes without force", asked());
     case(Rule::StopWritesForRestore, "restoring", "Release", "and then gets the lease released", {
         asked().with(|w| {
             w.facts().read_only = true;
             w.facts().super_read_only = true;
-            w.restore_fence(Reason::Restoring);
+            w.restore_fence(Reason::Switchover);
         })
     });
     case(

@@ -64,6 +64,8 @@ pub(super) fn maintain_server(
     // There are no facts if the agent could never log in (see `after_restart`).
     let Some(facts) = ctx.facts().filter(|_| ctx.accepts_writes()) else { return };
     local.writable_incarnation = Some(facts.incarnation.clone());
+    // A restore may have been called off after the release.
+    local.switchover.demoted_at = None;
     if let Some(since) = local.failsafe_since.take_if(|_| ctx.leased()) {
         let length = ctx.now.since(since).as_secs_f64();
         let detail = format!("ZooKeeper was unavailable; the failsafe kept the primary writable for {length:.1} s");

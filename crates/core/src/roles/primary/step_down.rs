@@ -7,7 +7,7 @@ use crate::durability::history;
 use crate::eligibility::policy;
 use crate::local_state::LocalState;
 use crate::message::join;
-use crate::model::action::{Action, Op, Purpose};
+use crate::model::action::{Action, MysqlAction, MysqlKind, Op, Purpose};
 use crate::model::reason::Reason;
 use crate::model::records::{Role, Topology};
 use crate::model::rule::Rule;
@@ -18,6 +18,8 @@ use crate::readiness;
 use crate::records::ownership::release_ops;
 use crate::records::topology;
 use crate::recovery::restart;
+use crate::retry;
+use crate::switchover::DISABLE_WRITES_TIMEOUT;
 
 /// Handles a holder of the lease whose server has failed or was manually fenced.
 pub(super) fn step(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Option<Ruling> {
@@ -127,14 +129,24 @@ fn manually_fenced(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) ->
     release(ctx, term, Reason::ManualFence, "manually fenced and read-only; releasing the lease")
 }
 
-/// Releases the lease, so that a restore can replace the cluster's data.
+/// Releases the lease, so that a restore can replace the cluster's data. Writes are disabled as in a switchover. A fence
+/// could kill the server, whose last transactions have yet to be saved.
 fn for_restore(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Option<Outcome> {
     let name = restore::stops_writes(ctx)?;
     if !is_fenced(ctx) {
-        return Some(fence(Reason::Restoring, &format!("disabling writes for the restore on {name}")));
+        let attempts = ctx.attempts(MysqlKind::DisableWrites);
+        let why = attempts.failure().map(|failure| format!(": {}", failure.why)).unwrap_or_default();
+        let text = format!("disabling writes for the restore on {name}{why}");
+
+        let outcome = Outcome::wait(Role::Primary, Reason::Restoring, text).urgent();
+        if !attempts.is_due(retry::every(DISABLE_WRITES_TIMEOUT * 2)) {
+            return Some(outcome);
+        }
+        return Some(outcome.mysql(MysqlAction::DisableWrites { limit: DISABLE_WRITES_TIMEOUT }));
     }
 
     local.switchover.active = None;
+    local.switchover.demoted_at = ctx.view.config.kill_connections.then_some(ctx.now);
     release(ctx, term, Reason::Restoring, &format!("releasing the lease for the restore on {name}"))
 }
 
