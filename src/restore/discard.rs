@@ -101,9 +101,11 @@ pub(super) async fn run(restorer: &mut Restorer<'_>) -> Result<String, RestoreEr
     exit_on_interrupt();
 
     if let Err(error) = result {
+        restorer.tree.until(STEP_DOWN_TIMEOUT, ClusterSnapshot::is_usable).await;
+
         // This write and an unanswered one of the cutover exclude each other.
         if restorer.record(&restore, RestorePhase::Ready).await.is_ok() {
-            restorer.reporter.note("called off: the cluster keeps its data, and the writes resume");
+            restorer.reporter.note("called off: the cluster goes on with its present data");
         }
         if !has_replaced_data(&restorer.cluster(), name) {
             return Err(error);

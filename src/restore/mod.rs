@@ -38,7 +38,7 @@ use crate::os::runtime::exit::ExitMessage;
 /// Runs one step of a restore, and describes the result.
 ///
 /// # Errors
-/// Exit code 1 once anything has changed. With any other code, nothing has.
+/// Exit code 1 or 6 once the plan has begun. With any other code, no data has changed.
 pub(crate) async fn restore(
     config: &Config,
     options: &Options,

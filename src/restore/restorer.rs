@@ -138,7 +138,8 @@ impl<'a> Restorer<'a> {
             Some(restore) => findings::restore(self.name(), Some(&restore)).hint,
             None => "see 'mysql-ha-agent status'".to_owned(),
         };
-        (Exit::No, format!("{error}; hint: {}", hint.trim_start_matches(findings::UNLESS_RUNNING)))
+        let exit = if matches!(error, RestoreError::Operation((Exit::Unknown, _))) { Exit::Unknown } else { Exit::No };
+        (exit, format!("{error}; hint: {}", hint.trim_start_matches(findings::UNLESS_RUNNING)))
     }
 
     fn maintenance_request(&self) -> maintenance::Request<'static> {
