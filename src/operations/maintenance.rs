@@ -22,7 +22,7 @@ use mysql_ha_core::findings;
 use mysql_ha_core::model::action::Path;
 use mysql_ha_core::model::node_config::NodeConfig;
 use mysql_ha_core::model::reason::Reason;
-use mysql_ha_core::model::records::{Maintenance, MemberState, Restore, RestorePhase, Topology};
+use mysql_ha_core::model::records::{Maintenance, MemberState, Topology};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::readiness::{Forecast, Readiness};
 
@@ -176,14 +176,17 @@ pub(crate) async fn off(
     }
 }
 
-/// Leaves the end of a restore to that subcommand, as long as there is a primary. Otherwise the restored data may be
-/// all that is left. It is then detached, so that only a forced promotion chooses it.
+/// Leaves the end of a restore to that subcommand, as long as another server runs. Otherwise the restored data may be
+/// all that is left. Without a primary it is detached, so that only a forced promotion chooses it.
 async fn abandon_restore(tree: &Tree, name: &str) -> Result<(), ExitMessage> {
     let snapshot = tree.now();
     let has_primary = snapshot.topology.record().is_some_and(|topology| topology.primary.is_some());
-    let is_cutover = |restore: &Restore| matches!(restore.phase, RestorePhase::StoppingWrites { .. });
-    if has_primary || snapshot.restore_of(name).is_none_or(is_cutover) {
-        return session::check_not_restoring(&snapshot, name);
+    let mut others = snapshot.agents.values().filter(|agent| agent.record.name != name);
+    if has_primary || others.any(|agent| agent.record.server.as_ref().is_some_and(|server| server.healthy)) {
+        session::check_not_restoring(&snapshot, name)?;
+    }
+    if has_primary || snapshot.restore_of(name).is_none() {
+        return Ok(());
     }
 
     let detach = |topology: &Topology| {
