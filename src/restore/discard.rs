@@ -106,6 +106,7 @@ pub(super) async fn run(restorer: &mut Restorer<'_>) -> Result<String, RestoreEr
         // This write and an unanswered one of the cutover exclude each other.
         if restorer.record(&restore, RestorePhase::Ready).await.is_ok() {
             restorer.reporter.note("called off: the cluster goes on with its present data");
+            return Err(RestoreError::obstacle(error, ""));
         }
         if !has_replaced_data(&restorer.cluster(), name) {
             return Err(error);
