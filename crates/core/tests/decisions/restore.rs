@@ -39,7 +39,13 @@ pub(crate) fn scenarios(case: Add<'_>) {
     });
 
     let asked = || primary().with(|w| stop_writes(w, Duration::ZERO));
-    case(Rule::StopWritesForRestore, "restoring", "DisableWrites", "a restore stops the writes without force", asked());
+    case(
+        Rule::StopWritesForRestore,
+        "restoring",
+        "DisableWrites Members",
+        "a restore stops the writes without force",
+        asked(),
+    );
     case(Rule::StopWritesForRestore, "restoring", "Release", "and then gets the lease released", {
         asked().with(|w| {
             w.facts().read_only = true;
