@@ -125,6 +125,8 @@ fn has_replaced_data(cluster: &ClusterSnapshot, name: &str) -> bool {
 async fn check_restored(restorer: &mut Restorer<'_>) -> Result<Restore, RestoreError> {
     let name = restorer.name();
     restorer.check_no_other_restore()?;
+    rules::check_policy(&session::node_config(restorer.config, "restore")?, &restorer.cluster())?;
+
     let Some(restore) = restorer.recorded() else {
         let hint = "run 'mysql-ha-agent restore --from FILE --before TIME' on a replica, and then this command there";
         return Err(RestoreError::obstacle(format!("{name} has no restored data"), hint));
@@ -143,7 +145,6 @@ async fn check_restored(restorer: &mut Restorer<'_>) -> Result<Restore, RestoreE
 
     let cluster = restorer.cluster();
     rules::check_replica(&cluster, name)?;
-    rules::check_policy(&session::node_config(restorer.config, "restore")?, &cluster)?;
     check_at_target(restorer, &restore).await?;
 
     let must_not_degrade =

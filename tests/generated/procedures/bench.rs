@@ -179,9 +179,11 @@ impl Bench {
                 if !host.is_running(Kind::Mysqld) && self.down.get() != Some(host.name.as_str()) {
                     let is_expected = ["rejoin --clone", "init --join FILE --clone", "restore --rejoin", "kill mysqld"]
                         .map(|it| format!("{} {it}", host.name));
-                    let is_follower = self.procedure.discards_writes() && host.name != "db3";
+                    // A clone ends with an exit code, and a fence with a signal.
+                    let has_shut_down = host.exit_status(Kind::Mysqld).is_some_and(|status| status.code().is_some());
+                    let is_cloned = has_shut_down && self.procedure.discards_writes() && host.name != "db3";
                     assert!(
-                        is_follower || is_expected.iter().any(|it| self.has_run(0, it)),
+                        is_cloned || is_expected.iter().any(|it| self.has_run(0, it)),
                         "mysqld on {} has exited",
                         host.name
                     );

@@ -193,8 +193,10 @@ fn a_standby_does_not_bring_back_what_a_restore_has_discarded() {
         .await;
         let load =
             format!("restore --from {}/backup.sql --backup-only --defaults-file /dev/null", db1.folder.display());
+        let discard = "restore --discard-later-writes --defaults-file /dev/null";
+        assert!(command(west, discard).await.expect_code(5).stderr.contains("is a standby"));
         command_on(east, "db2", &load).await.expect_code(0);
-        command_on(east, "db2", "restore --discard-later-writes --defaults-file /dev/null").await.expect_code(0);
+        command_on(east, "db2", discard).await.expect_code(0);
 
         reports(west, &["has diverged"]).await;
         command(west, "standby switchover --timeout 2s").await.expect_code(5);

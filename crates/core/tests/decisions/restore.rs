@@ -5,6 +5,7 @@ use std::time::Duration;
 use fixtures::world::{World, primary, replica, seen, uuid, vacant};
 use mysql_ha_core::admin::restore::{self, WRITE_STOP_LIMIT};
 use mysql_ha_core::model::action::{Op, Path, Record};
+use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{Maintenance, Restore, RestorePhase};
 use mysql_ha_core::model::rule::Rule;
@@ -120,4 +121,18 @@ fn after_a_restore_no_other_member_counts() {
     let mut undone = next.clone();
     undone.detach_all_but("db1");
     assert!(undone.discarded.is_empty());
+}
+
+#[test]
+#[should_panic(expected = "discarded GTIDs are never used again")]
+fn a_server_that_wrote_discarded_transactions_needs_a_new_uuid() {
+    let mut world = vacant();
+    let epoch = world.topology().epoch;
+    let view = &world.view;
+    let stopped = restore::writes_stopped(&view.snapshot, epoch).unwrap();
+    let executed = view.snapshot.agents["db2"].record.server.as_ref().unwrap().received();
+    let server = restore::check_promotable(&view.config, &view.snapshot, &executed).unwrap();
+
+    let lost = GtidSet::all_of(&uuid("db2"));
+    let _ = restore::replace_data(&view.config, &stopped, &server, lost, [].into(), Default::default());
 }
