@@ -125,8 +125,7 @@ async fn compare(restorer: &Restorer<'_>) -> Result<(), RestoreError> {
         timeout: VERIFY_TIMEOUT,
     };
     let not_compared = |why: &str| {
-        let hint =
-            "to do without, run 'mysql-ha-agent restore --rejoin --clone', or trust the backup with 'maintenance off'";
+        let hint = "to replace its data instead, run 'mysql-ha-agent restore --rejoin --clone'";
         RestoreError::obstacle(format!("{name} could not be compared: {}", why.trim_end()), hint)
     };
     let report =

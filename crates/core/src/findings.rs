@@ -174,8 +174,9 @@ pub fn restore(name: &str, restore: Option<&Restore>) -> Finding {
         RestorePhase::Ready => Finding::new(
             format!("restored to {target}, and out of service"),
             format!(
-                "copy the rows that you need to the primary, then run '{REJOIN}' on {name}; hint: to take the whole \
-                 cluster back instead, see what '{DISCARD} --dry-run' says there"
+                "copy the rows that you need to the primary, then run '{REJOIN}' on {name}, which gives up the \
+                 restored data; hint: to take the whole cluster \
+                 back instead, see what '{DISCARD} --dry-run' says there"
             ),
         ),
         RestorePhase::StoppingWrites { .. } => {
