@@ -26,7 +26,7 @@ pub(super) fn effects(statement: &Statement) -> Vec<Effect> {
 
 fn parse(text: &str, schema: &str, has_changed_something: bool) -> Option<Vec<Effect>> {
     let mut tokens = Tokens { rest: split(text).into_iter().peekable(), schema };
-    let verb = tokens.keyword(&["CREATE", "DROP", "RENAME", "ALTER"])?;
+    let operation = tokens.keyword(&["CREATE", "DROP", "RENAME", "ALTER"])?;
     let kind = tokens.skip_to(&[KINDS.as_slice(), &OTHER_KINDS].concat())?;
 
     // MySQL logs these even if they do nothing.
@@ -40,7 +40,7 @@ fn parse(text: &str, schema: &str, has_changed_something: bool) -> Option<Vec<Ef
     let mut effects = Vec::new();
     loop {
         let object = tokens.object(kind)?;
-        match (verb, kind) {
+        match (operation, kind) {
             ("CREATE", _) => return Some(vec![Effect::Creates(object)]),
             ("DROP", _) => effects.push(Effect::Drops(object)),
             ("ALTER", "TABLE" | "EVENT") => {

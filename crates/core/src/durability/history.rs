@@ -55,12 +55,16 @@ impl History {
         self.is_broken |= was_detached && ctx.topology().is_none();
         self.track_term(ctx);
         // Resets are part of a clone, of a restore, and of setting up a new server.
-        let is_replacing_data = ctx.view.server.clone_record.is_some() || ctx.is_restoring();
-        let (Some(facts), Some(_), false) = (ctx.facts(), ctx.member(), is_replacing_data) else {
-            self.is_broken &= !is_replacing_data;
+        if ctx.view.server.clone_record.is_some() || ctx.is_restoring() {
+            self.is_broken = false;
+            self.last = None;
+            return;
+        }
+        let Some(facts) = ctx.member().and(ctx.facts()) else {
             self.last = None;
             return;
         };
+
         // Overlapping readings can arrive out of order.
         if self.last.as_ref().is_some_and(|(.., at)| ctx.facts_at() <= Some(*at)) {
             return;
