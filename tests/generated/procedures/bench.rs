@@ -21,6 +21,7 @@ pub(crate) const SETTLE: Duration = Duration::from_secs(8);
 /// The exit code of a command that `intercept.py` has killed.
 const KILLED: i32 = 137;
 const ACCESS_DENIED: u16 = 1045;
+const PLUGIN_NOT_LOADED: u16 = 1524;
 const ACCOUNT_LOCKED: u16 = 3118;
 
 pub(crate) fn ensure(holds: bool, otherwise: &str) -> Result<(), String> {
@@ -392,6 +393,7 @@ impl Bench {
                 Err(mysql_async::Error::Server(error)) if error.code == ACCESS_DENIED => {}
                 // MySQL offers a random plugin for an account that does not exist.
                 Err(mysql_async::Error::Driver(mysql_async::DriverError::UnknownAuthPlugin { .. })) => {}
+                Err(mysql_async::Error::Server(error)) if error.code == PLUGIN_NOT_LOADED => {}
                 other => return Err(format!("the old password of {} is not denied: {other:?}", account.0)),
             }
         }
