@@ -125,7 +125,7 @@ pub(crate) async fn end_login_delays(conn: &mut LazyConnection) -> Result<Action
 async fn forget_failed_logins(session: &mut LazyConnection) -> Result<(), MysqlError> {
     // Matches the plugin and the component.
     const THRESHOLDS: &str = "SHOW GLOBAL VARIABLES LIKE '%connection_control_failed_connections_threshold'";
-    const DELAYED: &str = "SELECT ID AS id FROM performance_schema.processlist WHERE STATE LIKE '%connection_control%'";
+    const DELAYED: &str = "SELECT ID AS id FROM information_schema.PROCESSLIST WHERE STATE LIKE '%connection_control%'";
     for name in session.rows(THRESHOLDS, STATEMENT_TIMEOUT).await?.iter().filter_map(Row::first_text) {
         let deadline = Instant::now() + KILL_TIMEOUT;
         // A failed login counts when its delay ends, so the last reset must come after all of them.
@@ -249,8 +249,9 @@ fn sql_list(users: &BTreeSet<String>) -> String {
 /// user name yet. It is killed too if it stays unnamed beyond a grace period.
 async fn kill_connections(session: &mut Connection, users: &BTreeSet<String>) -> Result<(), ControlError> {
     const DOING: &str = "killing the connections of a replication account";
+    // On 8.4.2, `performance_schema.processlist` omits the logins in progress.
     let sql = format!(
-        "SELECT ID AS id, USER IN ({}) AS of_users FROM performance_schema.processlist \
+        "SELECT ID AS id, USER IN ({}) AS of_users FROM information_schema.PROCESSLIST \
          WHERE ID <> CONNECTION_ID() AND (USER IN ({0}) OR USER IS NULL OR USER = 'unauthenticated user')",
         sql_list(users)
     );

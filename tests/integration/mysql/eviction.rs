@@ -160,7 +160,7 @@ async fn eviction_waits_for_logins_in_progress() {
     let mut greeting = [0; 16];
     entering.read_exact(&mut greeting).await.unwrap();
     let nameless =
-        "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE USER = 'unauthenticated user' OR USER IS NULL)";
+        "EXISTS (SELECT 1 FROM information_schema.PROCESSLIST WHERE USER = 'unauthenticated user' OR USER IS NULL)";
     server.until(nameless).await;
     let began = std::time::Instant::now();
     evicted(&server, &["repl"]).await.unwrap();

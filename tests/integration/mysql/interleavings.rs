@@ -233,7 +233,8 @@ async fn probe_while_an_account_statement_waits(server: &Server) -> Outcome {
     let mut creates = Connection::open(&root, LONG).await.unwrap();
     let account = tokio::spawn(async move { creates.run("CREATE USER waits@localhost", LONG * 10).await });
     let mut count = async |state: &str| {
-        let of = format!("SELECT COUNT(*) AS n FROM performance_schema.processlist WHERE STATE LIKE '{state}%'");
+        let of =
+            format!("SELECT COUNT(*) AS n FROM performance_schema.threads WHERE PROCESSLIST_STATE LIKE '{state}%'");
         observer.row(&of, LONG).await.unwrap().number("n")
     };
     while count(WAITS).await != Some(1) {
