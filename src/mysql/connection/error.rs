@@ -63,6 +63,10 @@ pub enum MysqlError {
 
 /// MySQL error numbers (mysqld_error.h).
 pub(crate) mod code {
+    /// ER_SPECIFIC_ACCESS_DENIED_ERROR.
+    pub(crate) const PRIVILEGE_NEEDED: u16 = 1227;
+    /// ER_PLUGIN_IS_NOT_LOADED.
+    pub(crate) const PLUGIN_NOT_LOADED: u16 = 1524;
     pub(crate) const NO_SUCH_DATABASE: u16 = 1049;
     pub(crate) const PARSE_ERROR: u16 = 1064;
     pub(crate) const NO_SUCH_THREAD: u16 = 1094;
@@ -104,6 +108,11 @@ impl MysqlError {
     pub(crate) fn of(error: Error, at: &str, connecting: bool) -> Self {
         let at = at.to_owned();
         match error {
+            // On 8.4, the auth plugin that MySQL chooses for a missing account may not be loaded.
+            Error::Server(error) if connecting && error.code == code::PLUGIN_NOT_LOADED => {
+                let message = "the account does not exist, or its authentication plugin is not loaded".to_owned();
+                Self::AccessDenied { at, message }
+            }
             // A real server sends at most MYSQL_ERRMSG_SIZE bytes.
             Error::Server(error) => {
                 Self::of_server(at, error.code, format!("{:.512}", error.message).replace(char::is_control, " "))
@@ -157,7 +166,7 @@ impl MysqlError {
 
     /// Whether the account lacks a privilege: for a schema, a table, a column, a statement or a routine.
     pub fn is_denied(&self) -> bool {
-        matches!(self.code(), Some(1044 | 1142 | 1143 | 1227 | 1370))
+        matches!(self.code(), Some(1044 | 1142 | 1143 | code::PRIVILEGE_NEEDED | 1370))
     }
 
     /// Whether the statement gave up on a lock that another session holds.
