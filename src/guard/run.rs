@@ -283,7 +283,7 @@ impl Guard {
         let remaining = start.map_or(Duration::MAX, |start| start.until(now));
         // Observe mode must only read, and the rehearsal includes a `KILL`.
         let should_rehearse = self.footprint == Footprint::Settled && !self.observe;
-        // Timeouts to allow for: the probe, one per connection, and five for a rehearsal.
+        // Timeouts to allow for: the probe, two for the pings, and five for a rehearsal.
         let uses = if should_rehearse { 8 } else { 3 };
         let Some(limit) = keepalive_timeout(remaining, uses).filter(|_| now.since(self.last_keepalive) >= KEEPALIVE)
         else {
@@ -301,6 +301,7 @@ impl Guard {
         // Only update the state. The next cycle decides.
         let _ = step(&mut self.state, &inputs, clock::now());
         if !unreachable {
+            self.fence.set_has_lease(start.is_some() && !self.observe);
             // The next attempt reopens a failed connection.
             let open = self.fence.keep_open(limit).await.is_ok();
             if open && should_rehearse && self.fence.rehearse(limit).await.is_ok() {

@@ -206,7 +206,9 @@ fn has_lease(shared: &Shared, deadline: &Deadline) -> bool {
 /// Sleeps, then pings the fencing connections. Reconnecting would take longer than the fence itself.
 async fn keep_open(shared: &Shared, fence: &mut Fence, deadline: &Deadline) {
     sleep(KEEPALIVE).await;
-    // Split the time between the two connections.
+    fence.set_has_lease(deadline.get().is_some());
+
+    // The pings take two turns.
     if let Some(limit) = keepalive_timeout(time_before_fence(shared, deadline), 2)
         && let Err(error) = fence.keep_open(limit).await
     {

@@ -2,54 +2,145 @@
 //!
 //! | Who | Is stopped by |
 //! | --- | --- |
-//! | ordinary clients and replicas | `offline_mode` |
-//! | a new write by an account with CONNECTION_ADMIN | the pending read-only statement, which it queues behind |
-//! | such an account's commit or open transaction | `KILL`, which closes the socket even if the thread cannot end |
+//! | a new write, whatever its account | the pending read-only statement, which it queues behind |
+//! | a commit that needs an acknowledgement | the election, which leaves too few replicas to give one |
+//! | any other commit, or an open transaction | `KILL`, which closes the socket even if the thread cannot end |
+//! | ordinary readers, and replicas | `offline_mode` |
 //!
-//! The proof writes nothing and needs no temporary table on disk, because the disk may be what hangs.
+//! [`Inspection`] is the proof. It reads only `performance_schema`, in memory, because the disk may be what hangs.
+//! [`disconnect`] and [`go_offline`] run on another connection, because `offline_mode` takes long on a busy server
+//! (`docs/internals/hazards.md#40-busy-containment`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::mysql::connection::LazyConnection;
-use crate::mysql::connection::error::MysqlError;
+use crate::mysql::connection::dialect::SemiSync;
+use crate::mysql::connection::error::{MysqlError, OrEmpty, code};
 use crate::mysql::connection::queries::Queries;
+use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT};
+use crate::mysql::replication::semisync::INFINITE_TIMEOUT;
 use crate::mysql::sessions::blockers::{self, Session};
 
 /// The local fence's statement. No other part of the agent spells it this way.
 pub(crate) const READ_ONLY: &str = "SET GLOBAL super_read_only = ON";
 
-/// Disconnects every client that could still commit. Returns what blocks read-only if the server is contained, and
-/// `None` if it is not.
-pub(super) async fn prove(conn: &mut LazyConnection, limit: Duration) -> Result<Option<String>, MysqlError> {
-    let is_offline = conn.is_on("offline_mode", limit).await?;
-    let sessions = blockers::sessions(conn, limit).await?;
-    let is_barrier = |session: &&Session| session.agent_statement == READ_ONLY && session.waits_for_read_lock();
-    let Some(barrier) = sessions.iter().find(is_barrier).filter(|_| is_offline) else { return Ok(None) };
-    let may_write = |session: &&Session| match session.user == conn.target().user() {
-        // A killed heartbeat would keep its row lock, and hide that it awaits an acknowledgement.
-        true => {
-            session.may_write
-                && !["REPLACE INTO `", "SET GLOBAL "].iter().any(|own| session.agent_statement.starts_with(own))
-        }
+/// Lists the running statements whose client has been disconnected. MySQL lists a socket until it closes it, even with
+/// the instrument off (8.0 to 9.7). A missing socket proves nothing if the list is limited, or lacks our own.
+const DISCONNECTED: &str = "SELECT PROCESSLIST_ID AS id FROM performance_schema.threads USE INDEX () \
+     WHERE CONNECTION_TYPE IS NOT NULL AND PROCESSLIST_COMMAND <> 'Sleep' \
+     AND THREAD_ID NOT IN (SELECT /*+ SUBQUERY(MATERIALIZATION) */ IFNULL(THREAD_ID, 0) \
+      FROM performance_schema.socket_instances USE INDEX ()) \
+     AND @@global.performance_schema_max_socket_instances < 0 \
+     AND EXISTS (SELECT 1 FROM performance_schema.socket_instances WHERE THREAD_ID = PS_CURRENT_THREAD_ID())";
+
+/// The state of a server on which the read-only statement is pending.
+pub(super) struct Inspection {
+    pub(super) is_offline: bool,
+    /// The connected sessions that could commit.
+    pub(super) writers: Vec<u64>,
+    /// The connected sessions that are held up by the read-only statement, or by semi-sync.
+    pub(super) held: Vec<u64>,
+    /// What blocks read-only, for the log.
+    pub(super) blockers: String,
+}
+
+impl Inspection {
+    /// Returns `None` if no read-only statement is pending. The sessions in `killed` are known to be disconnected.
+    pub(super) async fn read(
+        conn: &mut LazyConnection,
+        killed: &BTreeSet<u64>,
+        limit: Duration,
+    ) -> Result<Option<Self>, MysqlError> {
+        let is_offline = conn.is_on("offline_mode", limit).await?;
+        let mut sessions = blockers::active_sessions(conn, limit).await?;
+        let Some(barrier) = sessions.iter().find(|session| is_barrier(session)) else { return Ok(None) };
+
         // If the barrier's own lock is not listed, the instrument is off, and any session may be writing.
-        false => session.may_write || !barrier.may_write,
-    };
-    let clients = sessions.iter().filter(|session| !session.is_system);
-    let mut writers: BTreeSet<u64> = clients.filter(may_write).map(|session| session.id).collect();
-    // Thousands of disconnected commits may be waiting. Only this list marks them.
-    let listed = conn.rows("SHOW PROCESSLIST", limit).await?;
-    for id in listed.iter().filter(|row| row.text_or_empty("Command") == "Killed").filter_map(|row| row.number("Id")) {
-        writers.remove(&id);
+        let lists_locks = barrier.may_write;
+        if !lists_locks {
+            sessions = blockers::sessions(conn, limit).await?;
+        }
+
+        // Until then, killing a session again is faster than this query.
+        let rows = if is_offline { conn.rows(DISCONNECTED, limit).await? } else { Vec::new() };
+        let disconnected: BTreeSet<u64> = rows.iter().filter_map(|row| row.number("id")).collect();
+
+        let commits_need_acks = sessions.iter().any(Session::is_committing) && never_falls_back(conn, limit).await?;
+
+        let blockers = blockers::describe(&sessions);
+        let mut inspection = Self { is_offline, writers: Vec::new(), held: Vec::new(), blockers };
+        for session in &sessions {
+            if is_spared(session) || killed.contains(&session.id) || disconnected.contains(&session.id) {
+                continue;
+            }
+
+            if commits_need_acks && session.is_committing() {
+                inspection.held.push(session.id);
+            } else if session.holds_write_lock || (!lists_locks && session.user != conn.target().user()) {
+                inspection.writers.push(session.id);
+            } else if session.may_write {
+                inspection.held.push(session.id);
+            }
+        }
+        Ok(Some(inspection))
     }
-    conn.kill(writers.into_iter().collect()).await?;
-    Ok(Some(blockers::describe(&sessions)))
+}
+
+/// Returns whether semi-sync is on, and set to wait for ever (`docs/internals/hazards.md#9-semi-sync-fallback`).
+async fn never_falls_back(conn: &mut LazyConnection, limit: Duration) -> Result<bool, MysqlError> {
+    for generation in [SemiSync::New, SemiSync::Old] {
+        let prefix = generation.source();
+        let sql = format!(
+            "SELECT @@global.{prefix}_enabled AND @@global.{prefix}_timeout >= {INFINITE_TIMEOUT} \
+             AND @@global.{prefix}_wait_no_{} AND @@global.binlog_error_action = 'ABORT_SERVER' AS waits",
+            generation.replica_term()
+        );
+
+        match conn.row(&sql, limit).await {
+            Err(error) if error.code() == Some(code::UNKNOWN_VARIABLE) => {}
+            row => return Ok(row?.is_on("waits")),
+        }
+    }
+    Ok(false)
+}
+
+fn is_barrier(session: &Session) -> bool {
+    session.agent_statement == READ_ONLY && session.waits_for_read_lock()
+}
+
+/// A killed heartbeat would keep its row lock, and hide that it awaits an acknowledgement.
+fn is_spared(session: &Session) -> bool {
+    session.is_system || ["REPLACE INTO `", "SET GLOBAL "].iter().any(|own| session.agent_statement.starts_with(own))
+}
+
+/// Kills the sessions, and returns them.
+pub(super) async fn disconnect(conn: &mut LazyConnection, sessions: Vec<u64>) -> Result<Vec<u64>, MysqlError> {
+    const KILLS_PER_REQUEST: usize = 50;
+
+    for ids in sessions.chunks(KILLS_PER_REQUEST) {
+        let statements: Vec<String> = ids.iter().map(|id| format!("KILL {id}")).collect();
+        match conn.run(&statements.join("; "), STATEMENT_TIMEOUT).await {
+            // An error skips the rest of the request.
+            Err(error) if error.is_missing_session() => conn.kill(ids.to_vec()).await?,
+            result => result?,
+        }
+    }
+    Ok(sessions)
+}
+
+/// Sets `offline_mode`, unless the other fence has. It refuses logins at once, and returns when all clients are gone.
+pub(super) async fn go_offline(conn: &mut LazyConnection) -> Result<(), MysqlError> {
+    // The invalid value 2 has no effect.
+    const SQL: &str = "SET GLOBAL offline_mode = IF(@@global.offline_mode, 2, 1)";
+
+    let result = conn.run(SQL, Duration::from_secs(60)).await;
+    result.or_empty_if(|error| error.code() == Some(code::WRONG_VALUE))
 }
 
 /// Cancels the pending read-only statements of all local fences, including those of processes that have ended. They
 /// would block every write, and then take effect. Returns whether there were any.
 pub(crate) async fn cancel_read_only(conn: &mut LazyConnection, limit: Duration) -> Result<bool, MysqlError> {
-    let mut pending = blockers::sessions(conn, limit).await?;
+    let mut pending = blockers::active_sessions(conn, limit).await?;
     pending.retain(|session| session.agent_statement == READ_ONLY);
     for session in &pending {
         match conn.run(&format!("KILL QUERY {}", session.id), limit).await {

@@ -1,12 +1,14 @@
 //! Fences the local server within a time budget. [`mysql_ha_core::fencing::escalation`] defines the escalation steps.
 //!
-//! The fence keeps two dedicated connections open ([`Fence::keep_open`]), because connecting takes 25 ms and logins can
+//! The fence keeps three dedicated connections open ([`Fence::keep_open`]), because connecting takes 25 ms and logins can
 //! hang behind blocked commits (`docs/internals/hazards.md#16-stuck-commits`). One runs the read-only statement, which
-//! may block, and stays pending for as long as the server is contained. The other inspects, kills and verifies.
+//! may block, and stays pending for as long as the server is contained. The second inspects, kills and verifies. The
+//! third disconnects the clients of a server that is to be contained.
 //!
 //! Fencing never disables semi-sync, because unacknowledged commits would return OK
 //! (`docs/internals/hazards.md#10-released-commits`).
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::containment::{self, READ_ONLY};
+use super::containment::{self, Inspection, READ_ONLY};
 use crate::os::mysqld::process::{Mysqld, ProcessId};
 use crate::os::mysqld::shutdown::{self, Shutdown};
 use crate::os::programs::command;
@@ -24,7 +26,7 @@ use mysql_ha_core::fencing::escalation::{FenceStep, IfUndone, ScheduledStep, esc
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::job::Job;
 use crate::mysql::connection::queries::{Queries, State};
-use crate::mysql::connection::{LazyConnection, Location, MAX_LOCK_WAIT, Target};
+use crate::mysql::connection::{LazyConnection, Location, MAX_LOCK_WAIT, Target, within};
 use crate::mysql::sessions::blockers::{self, Session};
 use crate::mysql::sessions::spared::{DisconnectPolicy, is_exempt};
 use crate::mysql::sessions::xa;
@@ -105,6 +107,12 @@ pub struct Fence {
     command: Option<Vec<String>>,
     /// Runs the read-only statement, and returns whether it succeeded.
     read_only: Job<LazyConnection, bool>,
+    /// Disconnects clients for a containment, and returns their sessions.
+    disconnect: Job<LazyConnection, Result<Vec<u64>, MysqlError>>,
+    /// The sessions that it has returned since the fence began.
+    disconnected: BTreeSet<u64>,
+    /// See [`Fence::set_has_lease`].
+    has_lease: bool,
     /// Inspects, kills and verifies.
     pub(super) control_conn: LazyConnection,
     /// The current mysqld process, if known.
@@ -121,6 +129,9 @@ impl Fence {
             if_undone: IfUndone::Escalate,
             command: None,
             read_only: Job::new(LazyConnection::without_lock_timeout(target.clone())),
+            disconnect: Job::new(LazyConnection::new(target.clone())),
+            disconnected: BTreeSet::new(),
+            has_lease: false,
             control_conn: LazyConnection::new(target.clone()),
             mysqld,
         }
@@ -143,21 +154,39 @@ impl Fence {
         self.if_undone = if_undone;
     }
 
+    /// With a lease, [`Fence::keep_open`] takes the connections out of the general log. Their statements would wait for
+    /// its disk.
+    pub fn set_has_lease(&mut self, has_lease: bool) {
+        self.has_lease = has_lease;
+    }
+
     pub(super) fn has_command(&self) -> bool {
         self.command.is_some()
     }
 
-    /// Pings both connections, opening them if necessary. Call it regularly while idle.
+    /// Pings the connections, opening them if necessary. Call it regularly while idle.
     ///
     /// # Errors
     /// See [`MysqlError`]. A fence would then have to connect first.
     pub async fn keep_open(&mut self, limit: Duration) -> Result<(), MysqlError> {
         let _ = self.is_read_only_pending().await;
-        if let Some(mut conn) = self.read_only.idle() {
-            conn.retarget(self.control_conn.target().clone());
-            conn.run("DO 1", limit).await?;
+        let _ = self.collect_disconnected(Duration::ZERO).await;
+
+        let ping = if self.has_lease { "SET SESSION sql_log_off = ON" } else { "DO 1" };
+        let target = self.control_conn.target();
+        let (read_only, disconnect) = tokio::join!(
+            ping_if_idle(&self.read_only, target, ping, limit),
+            ping_if_idle(&self.disconnect, target, ping, limit)
+        );
+        self.control_conn.run(ping, limit).await.and(read_only).and(disconnect).or_empty_if(MysqlError::is_denied)
+    }
+
+    /// Takes the result of the last disconnect, if that ends within `limit`.
+    async fn collect_disconnected(&mut self, limit: Duration) -> Result<(), MysqlError> {
+        if let Some(result) = self.disconnect.result(limit).await {
+            self.disconnected.extend(result?);
         }
-        self.control_conn.run("DO 1", limit).await
+        Ok(())
     }
 
     /// Returns whether the statement of an earlier fence is still waiting. Discards its result otherwise.
@@ -173,7 +202,7 @@ impl Fence {
     /// See [`MysqlError`]. The caller should retry.
     pub async fn rehearse(&mut self, limit: Duration) -> Result<(), MysqlError> {
         self.read_state(limit).await?;
-        self.control_conn.run("SHOW PROCESSLIST", limit).await?;
+        Inspection::read(&mut self.control_conn, &self.disconnected, limit).await?;
         let sessions = blockers::sessions(&mut self.control_conn, limit).await?;
         let _ = blockers::describe(&sessions);
         self.control_conn.run("KILL 0", limit).await.or_empty_if(|error| error.code().is_some())?;
@@ -209,8 +238,8 @@ impl Fence {
     pub async fn escalate(&mut self, budget: Duration, if_blocked: IfBlocked, needed: impl Fn() -> bool) -> Report {
         let mut report = Report::new();
         if if_blocked == IfBlocked::Contain && self.is_read_only_pending().await {
-            if self.prove_containment(Instant::now() + budget, &mut report).await {
-                return Report { fenced: Fenced::Contained, fenced_after: Some(Duration::ZERO), ..report };
+            if let Some(fenced) = self.contain(Instant::now() + budget, &needed, &mut report).await {
+                return Report { fenced, fenced_after: Some(Duration::ZERO), ..report };
             }
             // The lease may have ended the containment.
             if !needed() {
@@ -218,6 +247,10 @@ impl Fence {
                 return report;
             }
         }
+        // A restarted mysqld uses the same session ids again.
+        self.disconnect.abort();
+        self.disconnected.clear();
+
         // Pin the process. A restarted mysqld has super_read_only persisted and must not be killed by this fence.
         let mysqld = self.mysqld.borrow().clone();
         let exited = mysqld.as_deref().is_some_and(Mysqld::has_exited);
@@ -405,22 +438,79 @@ impl Fence {
     async fn withdraw(&mut self, report: &mut Report) {
         report.fenced = Fenced::Withdrawn;
         self.read_only.abort();
+        self.disconnect.abort();
         if let Err(error) = containment::cancel_read_only(&mut self.control_conn, CLEANUP_TIMEOUT).await {
             record_problem(report, format!("cannot cancel SET GLOBAL super_read_only: {error}"));
         }
+
+        // If it took effect first, it must not look like an operator's change.
+        sleep(KILL_INTERVAL).await;
+        if self.read_state(CLEANUP_TIMEOUT).await.is_ok_and(|state| state.read_only) {
+            let _ = timeout(CLEANUP_TIMEOUT, containment::go_offline(&mut self.control_conn)).await;
+        }
     }
 
-    /// Returns whether the server is proven to be contained by `end`.
-    async fn prove_containment(&mut self, end: Instant, report: &mut Report) -> bool {
-        let proof = containment::prove(&mut self.control_conn, end.saturating_duration_since(Instant::now()));
-        let (is_proven, text) = match timeout_at(end, proof).await {
-            Ok(Ok(Some(blockers))) => (true, blockers),
-            Ok(Ok(None)) => (false, "not contained: offline_mode is off, or read-only is not pending".to_owned()),
-            Ok(Err(error)) => (false, format!("cannot prove containment: {error}")),
-            Err(_) => (false, "cannot prove containment: no response in time".to_owned()),
+    /// Disconnects the clients that could commit, and then the others. Returns `None` unless the server is proven to be
+    /// contained or read-only by `end`.
+    async fn contain(&mut self, end: Instant, needed: &impl Fn() -> bool, report: &mut Report) -> Option<Fenced> {
+        let inspection = self.disconnect_writers(end, report).await?;
+        if inspection.is_offline {
+            self.disconnect.start(|mut conn| async move { containment::disconnect(&mut conn, inspection.held).await });
+            return Some(Fenced::Contained);
+        }
+
+        // The killed sessions may have been the only blockers. The wait also lets the other fence finish its proof,
+        // which thousands of ending sessions would slow down.
+        let wait = PROOF_INTERVAL.min(end.saturating_duration_since(Instant::now()));
+        let fenced = match self.read_only.result(wait).await {
+            Some(true) => Fenced::ReadOnly,
+            None if needed() => Fenced::Contained,
+            _ => return None,
         };
-        record_problem(report, text);
-        is_proven
+
+        self.disconnect.start(|mut conn| async move { containment::go_offline(&mut conn).await.map(|()| Vec::new()) });
+        if let Err(error) = self.collect_disconnected(end.saturating_duration_since(Instant::now())).await {
+            record_problem(report, format!("setting offline_mode: {error}"));
+        }
+        Some(fenced)
+    }
+
+    /// Returns the last inspection once none of its writers is connected. `None` if that is not proven by `end`.
+    async fn disconnect_writers(&mut self, end: Instant, report: &mut Report) -> Option<Inspection> {
+        while Instant::now() < end {
+            let inspection = self.inspect(end, report).await?;
+
+            let mut limit = Duration::ZERO;
+            if !inspection.writers.is_empty() {
+                let writers = inspection.writers.clone();
+                self.disconnect.start(|mut conn| async move { containment::disconnect(&mut conn, writers).await });
+                limit = PROOF_INTERVAL.min(end.saturating_duration_since(Instant::now()));
+            }
+            if let Err(error) = self.collect_disconnected(limit).await {
+                record_problem(report, format!("cannot disconnect the clients: {error}"));
+                return None;
+            }
+
+            let can_go_offline = inspection.is_offline || !self.disconnect.is_pending();
+            if can_go_offline && inspection.writers.iter().all(|id| self.disconnected.contains(id)) {
+                return Some(inspection);
+            }
+        }
+        None
+    }
+
+    /// Returns `None` if read-only is not pending, or the server does not say so by `end`.
+    async fn inspect(&mut self, end: Instant, report: &mut Report) -> Option<Inspection> {
+        let limit = end.saturating_duration_since(Instant::now());
+        let at = self.control_conn.address();
+
+        match within(limit, &at, Inspection::read(&mut self.control_conn, &self.disconnected, limit)).await {
+            Ok(inspection) => inspection.inspect(|found| record_problem(report, found.blockers.clone())),
+            Err(error) => {
+                record_problem(report, format!("cannot prove containment: {error}"));
+                None
+            }
+        }
     }
 
     /// Runs the first three steps within their deadlines. Returns `None` unless the server is read-only or contained.
@@ -440,13 +530,21 @@ impl Fence {
         report.fence_step = Some(FenceStep::ReadOnly);
         let _ = self.is_read_only_pending().await;
         let mut read_only = self.await_read_only(read_only_deadline, end, mysqld).await;
+        if read_only.is_none() && if_blocked == IfBlocked::Contain {
+            report.fence_step = Some(FenceStep::KillSessions);
+            let fenced = if needed() { self.contain(end, needed, report).await } else { None };
+            if fenced.is_some() || !needed() {
+                return fenced;
+            }
+        }
+
         let (now, limit) = (Instant::now(), offline_deadline - read_only_deadline);
         let Self { spare_users, disconnect_policy, control_conn, .. } = self;
         report.unmarked = read_only == Some(true)
             && disconnect_policy.without_offline(control_conn, spare_users, now + limit / 2).await;
         // Normally also after read-only succeeded, so that clients reconnect to the new primary.
         if read_only != Some(false) && !report.unmarked {
-            set_offline_mode(control_conn, now + limit, report).await;
+            set_offline_mode(control_conn, (now + limit).min(end), report).await;
         }
         if read_only.is_none() {
             report.fence_step = Some(FenceStep::Offline);
@@ -460,12 +558,10 @@ impl Fence {
             if !needed() {
                 return None;
             }
-            if if_blocked == IfBlocked::Contain && self.prove_containment(end, report).await {
-                // Usually the killed sessions were the blockers.
-                return match self.await_read_only((Instant::now() + PROOF_INTERVAL).min(end), end, mysqld).await {
-                    Some(read_only) => read_only.then_some(Fenced::ReadOnly),
-                    None => Some(Fenced::Contained),
-                };
+            if if_blocked == IfBlocked::Contain
+                && let Some(fenced) = self.contain(end, needed, report).await
+            {
+                return Some(fenced);
             }
             let _ = timeout_at(end, kill_blockers(&mut self.control_conn, &self.spare_users, end, report)).await;
             read_only = self.await_read_only((Instant::now() + KILL_INTERVAL).min(end), end, mysqld).await;
@@ -502,6 +598,17 @@ impl Fence {
             () = exited => Some(false),
         }
     }
+}
+
+async fn ping_if_idle<T: Send + 'static>(
+    job: &Job<LazyConnection, T>,
+    target: &Target,
+    ping: &str,
+    limit: Duration,
+) -> Result<(), MysqlError> {
+    let Some(mut conn) = job.idle() else { return Ok(()) };
+    conn.retarget(target.clone());
+    conn.run(ping, limit).await
 }
 
 /// Adds up the time for which this process does not run, as on a paused VM.

@@ -30,6 +30,8 @@ pub struct Session {
     pub holds_lock: bool,
     /// Holds or awaits a metadata lock that a write needs. A transaction keeps those on its tables until it ends.
     pub may_write: bool,
+    /// Holds such a lock.
+    pub holds_write_lock: bool,
     /// The beginning of its statement, if the session is the agent's. Empty otherwise.
     pub agent_statement: String,
     /// It appears to run an account statement. Only messages may depend on this.
@@ -129,24 +131,48 @@ pub(super) use is_dump_thread;
 
 /// Lists all other sessions. Reads only `performance_schema`, so their locks cannot block it.
 pub async fn sessions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<Session>, MysqlError> {
+    list(conn, "TRUE", limit).await
+}
+
+/// Like [`sessions`], without those that are idle and have not written. A pool can have thousands of them.
+pub(crate) async fn active_sessions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<Session>, MysqlError> {
+    list(conn, &format!("t.PROCESSLIST_COMMAND <> 'Sleep' OR {}", has_lock(WRITE_LOCK)), limit).await
+}
+
+/// SQL that tests whether the metadata lock `l` is one that a write needs.
+const WRITE_LOCK: &str = "(l.OBJECT_TYPE IN ('GLOBAL', 'COMMIT') \
+     OR (l.OBJECT_TYPE = 'TABLE' AND l.LOCK_TYPE NOT IN ('SHARED', 'SHARED_HIGH_PRIO', 'SHARED_READ', 'SHARED_READ_ONLY')))";
+
+/// Returns SQL that tests whether the thread `t` has a metadata lock `l` which meets `condition`.
+fn has_lock(condition: &str) -> String {
+    format!(
+        "t.THREAD_ID IN (SELECT /*+ SUBQUERY(MATERIALIZATION) */ l.OWNER_THREAD_ID \
+         FROM performance_schema.metadata_locks l USE INDEX () WHERE {condition})"
+    )
+}
+
+/// Lists the other sessions whose thread `t` meets the SQL `condition`.
+async fn list(conn: &mut LazyConnection, condition: &str, limit: Duration) -> Result<Vec<Session>, MysqlError> {
+    let holds_lock = has_lock("l.LOCK_STATUS = 'GRANTED' AND l.OBJECT_TYPE IN ('GLOBAL', 'COMMIT')");
+    let may_write = has_lock(WRITE_LOCK);
+    let holds_write_lock = has_lock(&format!("l.LOCK_STATUS = 'GRANTED' AND {WRITE_LOCK}"));
+    let is_dump_thread = is_dump_thread!();
+
     // Each index lookup in performance_schema scans the table, which is quadratic in a join. A hash join is linear.
-    let sql = concat!(
-        "SELECT p.ID = CONNECTION_ID() AS own, p.ID AS id, p.USER AS user, p.STATE AS state, \
+    // With the default buffer, it would spill to disk. MySQL allocates only what it needs.
+    let sql = format!(
+        "SELECT /*+ SET_VAR(join_buffer_size = 256M) */ \
+         p.ID = CONNECTION_ID() AS own, p.ID AS id, p.USER AS user, p.STATE AS state, \
          p.TIME AS seconds, LEFT(p.INFO, 120) AS statement, t.THREAD_ID AS thread, \
          t.NAME LIKE 'thread/sql/slave%' OR t.NAME LIKE 'thread/sql/replica%' AS replicates, \
-         t.THREAD_ID IN (SELECT l.OWNER_THREAD_ID FROM performance_schema.metadata_locks l USE INDEX () \
-         WHERE l.LOCK_STATUS = 'GRANTED' AND l.OBJECT_TYPE IN ('GLOBAL', 'COMMIT')) AS holds_lock, \
-         t.THREAD_ID IN (SELECT l.OWNER_THREAD_ID FROM performance_schema.metadata_locks l USE INDEX () \
-         WHERE l.OBJECT_TYPE IN ('GLOBAL', 'COMMIT') OR (l.OBJECT_TYPE = 'TABLE' \
-         AND l.LOCK_TYPE NOT IN ('SHARED', 'SHARED_HIGH_PRIO', 'SHARED_READ'))) AS may_write, \
+         {holds_lock} AS holds_lock, {may_write} AS may_write, {holds_write_lock} AS holds_write_lock, \
          p.USER IN ('system user', 'event_scheduler', 'unauthenticated user') \
-         OR (p.COMMAND = 'Daemon' AND t.CONNECTION_TYPE IS NULL) OR ",
-        is_dump_thread!(),
-        " AS is_system FROM performance_schema.processlist p USE INDEX () \
-         JOIN performance_schema.threads t USE INDEX () ON t.PROCESSLIST_ID = p.ID"
+         OR (p.COMMAND = 'Daemon' AND t.CONNECTION_TYPE IS NULL) OR {is_dump_thread} AS is_system \
+         FROM performance_schema.processlist p USE INDEX () \
+         JOIN performance_schema.threads t USE INDEX () ON t.PROCESSLIST_ID = p.ID WHERE {condition}"
     );
     let (own, others): (Vec<Row>, Vec<Row>) =
-        conn.rows(sql, limit).await?.into_iter().partition(|row| row.is_on("own"));
+        conn.rows(&sql, limit).await?.into_iter().partition(|row| row.is_on("own"));
     // Mistaking this for an empty list could let unacknowledged commits return OK
     // (`docs/internals/hazards.md#8-clean-shutdown`, `docs/internals/hazards.md#10-released-commits`).
     if own.is_empty() {
@@ -182,6 +208,7 @@ fn session(row: &Row, agent_user: &str) -> Session {
         state: row.text_or_empty("state"),
         holds_lock: row.is_on("holds_lock"),
         may_write: row.is_on("may_write"),
+        holds_write_lock: row.is_on("holds_write_lock"),
         seconds: row.number("seconds").unwrap_or(0),
         changes_accounts: is_account_statement(&statement),
         agent_statement: if user == agent_user { statement } else { String::new() },

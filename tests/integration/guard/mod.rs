@@ -258,10 +258,10 @@ async fn the_password_is_rotated() {
     bench.configure("rotated");
     guard.signal("HUP");
     guard.wait_for_log("event=\"reloaded\"").await;
-    // Wait for both connections first. On a busy machine, one may have timed out.
-    bench.server.until("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER = 'agent') = 2").await;
+    // Wait for all connections first. On a busy machine, one may have timed out.
+    bench.server.until("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER = 'agent') = 3").await;
     bench.server.kill_sessions_of("agent").await;
-    bench.server.until("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER = 'agent') = 2").await;
+    bench.server.until("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER = 'agent') = 3").await;
     let until = now() + LEASE;
     lease.write(Some(until)).unwrap();
     let (last_open, _) = bench.closes().await;

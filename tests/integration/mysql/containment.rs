@@ -125,3 +125,24 @@ async fn a_pause_of_the_host_during_the_fence_kills_nothing() {
     };
     tokio::join!(assert_contains(&mut fence), pause);
 }
+
+/// A statement that is logged waits for the disk. See `docs/internals/hazards.md#40-busy-containment`.
+#[tokio::test]
+#[ignore = "needs servers"]
+async fn a_fence_writes_to_no_query_log() {
+    let (server, _commit) = blocked().await;
+    let mut fence = fence_of(&server, true).await;
+    fence.set_has_lease(true);
+    fence.keep_open(LONG).await.unwrap();
+
+    let log_all =
+        "SET GLOBAL log_output = 'TABLE', general_log = 1, slow_query_log = 1, log_queries_not_using_indexes = 1";
+    server.root_runs(&[log_all]).await;
+    assert_contains(&mut fence).await;
+    assert_contains(&mut fence).await;
+
+    for log in ["general_log", "slow_log"] {
+        let count = format!("(SELECT COUNT(*) FROM mysql.{log} WHERE user_host LIKE 'agent%')");
+        assert_eq!(server.value(&count).await, "0", "{log}");
+    }
+}

@@ -4,8 +4,8 @@
 //!    time to be acknowledged.
 //! 2. `offline_mode=ON` (45%) disconnects waiting clients *without an OK* and refuses new ones, while the read-only
 //!    statement keeps waiting. It normally takes 2 ms, after which their locks are released.
-//! 3. `KILL` (70%) repeatedly ends the sessions that still block. Their rollbacks need some time. The fence
-//!    may end here, if it proves that the server is [contained](super::containment).
+//! 3. `KILL` (70%) repeatedly ends the sessions that still block. Their rollbacks need some time. A fence that may
+//!    end in [containment](super::containment) kills the writers before step 2, and does not wait for that step.
 //! 4. `fencing.command` (85%) runs if configured.
 //! 5. SIGKILL (100%) follows if mysqld still runs. The remaining time is for confirming its exit.
 //!

@@ -1,8 +1,8 @@
 //! Model checks of containment (`docs/internals/protocol.md#containment`).
 //!
 //! The other models have a primary that is read-only when its lease ends. This one has the sessions that can prevent
-//! that: an ordinary client and one with CONNECTION_ADMIN, each with one transaction. The replica may have that privilege
-//! too. There is no time: the lease passes on at any moment after the fence has first succeeded.
+//! that: two clients with one transaction each, which `offline_mode` does not stop. It stops the replica, unless that has
+//! CONNECTION_ADMIN. There is no time: the lease passes on at any moment after the fence has first succeeded.
 
 use stateright::{Checker, Model, Property};
 
@@ -11,14 +11,13 @@ const NOTHING_LOST: &str = "the new primary has every write that a replica had t
 const NO_HARM: &str = "mysqld is killed only after a promotion";
 const RESUMES: &str = "a contained primary acknowledges a write again";
 
-const ADMIN: usize = 1;
-
 /// The safeguards. Each has a test without it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Rule {
-    /// `containment::prove`: the read-only statement is pending.
+    /// `containment::Inspection`: the read-only statement is pending.
     Barrier,
-    /// `containment::prove`: no client with a commit or an open transaction is connected.
+    /// `containment::Inspection`: no client with an open transaction, or a commit that needs no acknowledgement, is
+    /// connected.
     NoWriters,
     /// `resume::after_outage`: no other epoch has begun.
     SameEpoch,
@@ -108,7 +107,8 @@ impl Scope {
     fn client(&self, world: &mut World, step: Step) -> Option<()> {
         match (step, &*world) {
             (Step::Write(i), World { barrier: false, read_only: false, .. }) if world.clients[i] == Client::Idle => {
-                (i == ADMIN || !world.offline).then(|| world.clients[i] = Client::Open)
+                world.clients[i] = Client::Open;
+                Some(())
             }
             (Step::Commit(i), World { read_only: false, .. }) if world.clients[i] == Client::Open => {
                 world.clients[i] = Client::Committing { connected: true };
@@ -147,7 +147,7 @@ impl Model for Scope {
 
     fn actions(&self, _: &World, steps: &mut Vec<Step>) {
         use Step::*;
-        steps.extend([0, ADMIN].into_iter().flat_map(|i| [Write(i), Commit(i), Complete(i), Disconnect(i)]));
+        steps.extend([0, 1].into_iter().flat_map(|i| [Write(i), Commit(i), Complete(i), Disconnect(i)]));
         steps.extend([LeaseEnds, PlaceBarrier, LoseBarrier, BecomeReadOnly, GoOffline, Prove, Resume, Kill]);
         steps.extend([Vote, Replicate, Promote]);
     }
@@ -156,10 +156,9 @@ impl Model for Scope {
         let mut world = before.clone();
         let is_fencing = matches!(world.fence, Fence::UnderWay | Fence::Holds);
         let is_blocked = world.clients.iter().any(|client| matches!(client, Client::Committing { .. }));
-        let has_writer =
-            world.clients.iter().any(|it| matches!(it, Client::Open | Client::Committing { connected: true }));
-        let is_contained =
-            world.offline && (world.barrier || !self.has(Rule::Barrier)) && (!has_writer || !self.has(Rule::NoWriters));
+        let has_writer = world.clients.contains(&Client::Open)
+            || (!self.needs_ack && world.clients.contains(&Client::Committing { connected: true }));
+        let is_contained = (world.barrier || !self.has(Rule::Barrier)) && (!has_writer || !self.has(Rule::NoWriters));
         match step {
             Step::Write(_) | Step::Commit(_) | Step::Complete(_) if world.fence != Fence::Killed => {
                 self.client(&mut world, step)?;
@@ -169,10 +168,8 @@ impl Model for Scope {
             Step::PlaceBarrier if is_fencing && !world.read_only => world.barrier = true,
             Step::LoseBarrier if self.loses_barrier => world.barrier = false,
             Step::BecomeReadOnly if world.barrier && !is_blocked => (world.barrier, world.read_only) = (false, true),
-            Step::GoOffline if is_fencing => {
-                world.offline = true;
-                disconnect(&mut world.clients[0]);
-            }
+            // On a busy server, it disconnects a client only much later.
+            Step::GoOffline if is_fencing => world.offline = true,
             Step::Prove if is_fencing && (is_contained || world.read_only) => world.fence = Fence::Holds,
             Step::Resume if world.fence == Fence::Holds && (world.promoted.is_none() || !self.has(Rule::SameEpoch)) => {
                 world.vote = world.vote.filter(|_| !self.has(Rule::InvalidatesVotes));
