@@ -59,6 +59,29 @@ tests:
               action: Find it with mysql-ha-agent status. Disable semi-sync on it, or run an agent there.
               runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#unmanaged-semi-sync-replica
 
+  - name: clients are refused, and commits are slow
+    interval: 15s
+    input_series:
+      - {series: 'mysql_ha_logins_failing{cluster="orders",instance="db1"}', values: '1x20'}
+      - {series: 'mysql_ha_commits_slow{cluster="orders",instance="db1"}', values: '1x20'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: MysqlHaLoginsFailing
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: orders, instance: db1}
+            exp_annotations:
+              summary: New clients cannot log in to db1.
+              action: Run mysql-ha-agent status, and see who holds the connections with SHOW PROCESSLIST.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#logins-fail
+      - eval_time: 3m
+        alertname: MysqlHaCommitsSlow
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: orders, instance: db1}
+            exp_annotations:
+              summary: Commits on db1 keep taking more than 300 ms.
+              action: Check the disk's latency, the server's load, and the network to the replicas.
+              runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#commits-are-slow
+
   - name: no primary, two primaries
     interval: 15s
     input_series:

@@ -133,6 +133,7 @@ impl ReplicaSet {
                 sql_running: true,
                 retrieved: server.executed.clone(),
                 read_position: server.executed.count(),
+                io_state: Default::default(),
                 row_operations: 0,
                 auto_position: true,
                 delay: Duration::ZERO,

@@ -57,6 +57,14 @@ groups:
           summary: Writes on {{ $labels.instance }} are blocked or slow.
           action: Run mysql-ha-agent status to see whether a lock, a replica or load is the cause.
           runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#writes-hang
+      - alert: MysqlHaLoginsFailing
+        expr: mysql_ha_logins_failing == 1 unless on (cluster, instance) member:mysql_ha_maintenance:active
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: New clients cannot log in to {{ $labels.instance }}.
+          action: Run mysql-ha-agent status, and see who holds the connections with SHOW PROCESSLIST.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#logins-fail
       - alert: MysqlHaErrantTransactions
         expr: mysql_ha_errant_transactions > 0 unless on (cluster, instance) member:mysql_ha_maintenance:active
         for: 1m
@@ -75,6 +83,14 @@ groups:
           runbook: /usr/share/doc/mysql-ha-agent/docs/guides/verify.md#repair
 
       # Warning
+      - alert: MysqlHaCommitsSlow
+        expr: mysql_ha_commits_slow == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Commits on {{ $labels.instance }} keep taking more than 300 ms.
+          action: Check the disk's latency, the server's load, and the network to the replicas.
+          runbook: /usr/share/doc/mysql-ha-agent/docs/guides/troubleshooting.md#commits-are-slow
       - alert: MysqlHaVerifyOverdue
         # Two weekly runs. It stays silent for a server that has never been verified.
         expr: time() - mysql_ha_last_verified_timestamp_seconds > 15 * 86400

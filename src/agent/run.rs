@@ -12,6 +12,7 @@ use super::cluster::renewal::{mirror, watch_guard};
 use super::context::TaskContext;
 use super::control_loop::ControlLoop;
 use super::effects::certificate::watch_certificate;
+use super::effects::connections::watch_connections;
 use super::effects::events::record_disabled_events;
 use super::effects::executors::MysqlExecutor;
 use super::effects::fencer::{Fencer, on_panic};
@@ -274,6 +275,7 @@ impl Startup {
             tokio::spawn(watch_no_ops(ctx.clone(), requests));
         }
         let flow_control = (!observes).then(|| tokio::spawn(apply_delay(ctx.clone())));
+        tokio::spawn(watch_connections(ctx.clone()));
         tokio::spawn(watch_disk_space(shared.server.clone()));
         tokio::spawn(watch_remote(ctx.clone(), configs.clone()));
         tokio::spawn(watch_certificate(ctx.clone(), configs.clone()));

@@ -467,6 +467,7 @@ mod tests {
             sql_running: false,
             retrieved: GtidSet::new(),
             read_position: 0,
+            io_state: Default::default(),
             row_operations: 0,
             auto_position: true,
             delay: Duration::ZERO,

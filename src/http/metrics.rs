@@ -46,6 +46,7 @@ impl Default for Metrics {
             Reason::AgentLost,
             Reason::FastTakeover,
             Reason::LeaseLost,
+            Reason::UnstableLease,
             Reason::CannotEnableWrites,
             Reason::ManualPromotion,
             Reason::Forced,
@@ -139,6 +140,13 @@ fn server_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
     scrape.gauge("replication_lag_seconds", help, check.lag().map(|lag| lag.as_secs_f64()));
     let help = "The delay that flow control imposes on this server's commits.";
     scrape.gauge("flow_control_delay_seconds", help, Some(server.commit_delay.as_secs_f64()));
+    let logins_fail = server.service.connections.is_bad() || server.service.logins.is_bad();
+    scrape.gauge("logins_failing", "Whether new logins keep being refused or timing out.", Some(logins_fail));
+    scrape.gauge(
+        "commits_slow",
+        "Whether this primary's commits keep taking long.",
+        Some(server.service.commits.is_bad()),
+    );
     let errant = server.facts.as_ref().map(|_| server.errant.count() as f64);
     scrape.gauge("errant_transactions", "Transactions on this server that the primary lacks.", errant);
     let (free, size) = server.disk_space.as_ref().map(|disk| (disk.free as f64, disk.total as f64)).unzip();

@@ -11,36 +11,62 @@
 //!
 //! A [rehearsal](super::probe::rehearsal) is different: it logs in as the IO thread would, and parses no result.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures_util::future::select_all;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::{TcpStream, lookup_host};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::error::{MysqlError, OrEmpty, code};
 use super::connection::outcome::{ControlError, WithOperation};
 use super::connection::queries::{Gtids, Queries};
 use super::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT, Target, identifier, within};
+use mysql_ha_core::model::action::Tries;
 use mysql_ha_core::model::remote::{RemoteServer, RemoteView};
 use mysql_ha_core::model::time::Moment;
 
+/// The number of connections that [`Tries`] calls several. If a quarter of the packets are lost, two in three fail.
+const SEVERAL: u32 = 12;
+
 /// See `MysqlAction::Reach`. Does not wait for a login, because a hung login would be inconclusive.
-pub(super) async fn reach(target: &Target, limit: Duration, greeting: bool) -> Result<(), ControlError> {
+pub(super) async fn reach(target: &Target, limit: Duration, greeting: bool, tries: Tries) -> Result<(), ControlError> {
     let at = target.location().to_string();
     // A resolver failure says nothing about the primary, and hits all replicas at once.
     let Ok(Ok(resolved)) = timeout(limit, lookup_host(&at)).await else { return Ok(()) };
     let resolved: Vec<_> = resolved.collect();
-    let connect = async {
-        let refused = |error: std::io::Error| MysqlError::Refused { at: at.clone(), why: error.to_string() };
-        let stream = TcpStream::connect(&resolved[..]).await.map_err(refused)?;
-        if greeting { stream.readable().await.map_err(refused) } else { Ok(()) }
-    };
-    within(limit, &at, connect).await.doing("checking that the host is reachable")?;
+    let connect = |delay| connect_after(delay, &resolved, &at, greeting);
+
+    let overlapping = if tries == Tries::AnyOfSeveral { SEVERAL } else { 1 };
+    let attempts = (0..overlapping).map(|number| Box::pin(connect(limit * number / overlapping)));
+    let mut result = within(limit, &at, async { select_all(attempts).await.0 }).await;
+    let has_connected = result.is_ok();
+
+    if tries == Tries::AllOfSeveral {
+        for _ in 1..SEVERAL / 2 {
+            if result.is_ok() {
+                result = within(limit, &at, connect(Duration::ZERO)).await;
+            }
+        }
+    }
+
     // MySQL counts a connection without a login towards `max_connect_errors`, and eventually blocks this host. A login
     // resets the count ("DNS Lookups and the Host Cache" in the manual).
-    let target = target.clone();
-    tokio::spawn(async move { Connection::open(&target, STATEMENT_TIMEOUT).await.map(drop) });
-    Ok(())
+    if has_connected {
+        let target = target.clone();
+        tokio::spawn(async move { Connection::open(&target, STATEMENT_TIMEOUT).await.map(drop) });
+    }
+    result.doing("checking that the host is reachable")
+}
+
+/// Opens a TCP connection after `delay`, and closes it again. `at` names the server in an error.
+async fn connect_after(delay: Duration, addresses: &[SocketAddr], at: &str, greeting: bool) -> Result<(), MysqlError> {
+    sleep(delay).await;
+
+    let refused = |error: std::io::Error| MysqlError::Refused { at: at.to_owned(), why: error.to_string() };
+    let stream = TcpStream::connect(addresses).await.map_err(refused)?;
+    if greeting { stream.readable().await.map_err(refused) } else { Ok(()) }
 }
 
 /// Returns whether `address` sends anything within `limit`. A running mysqld speaks first, with its greeting or an

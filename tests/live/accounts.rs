@@ -140,7 +140,7 @@ fn primary_runs_out_of_connections() {
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let before = epoch(&bed.cluster).await;
         let db1 = bed.cluster.host("db1");
-        db1.execute(&["SET GLOBAL max_connections = 20"]).await;
+        db1.execute(&["SET GLOBAL max_connections = 25"]).await;
         let mut taken: Vec<Conn> = Vec::new();
         let mut root = db1.hold("DO 1").await;
         let fill = async |taken: &mut Vec<Conn>| {

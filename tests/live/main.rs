@@ -15,6 +15,7 @@ mod calm;
 mod certificates;
 mod changes;
 mod channels;
+mod combined_faults;
 mod containment;
 mod crashes;
 mod dashboard;

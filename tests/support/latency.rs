@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::checks::wait_for;
 use super::cluster::Cluster;
+use super::host::Host;
 use super::program::Program;
 use super::sandbox::repository;
 
@@ -16,17 +17,22 @@ impl Cluster {
     /// Needs namespaces and `/dev/net/tun`.
     pub async fn add_latency(&self, round_trip: Duration) -> Program {
         let relay = self.delay_routed_packets(round_trip).await;
-        let gateway = self.sandbox.network().own_address(self.number()).to_string();
         for host in &self.hosts {
             for peer in self.hosts.iter().filter(|peer| peer.name != host.name) {
-                host.run(&["ip", "route", "add", &peer.address.to_string(), "via", &gateway]);
+                self.route_through_hub(host, peer);
             }
         }
         relay
     }
 
+    /// Sends the packets of one direction through the hub.
+    pub fn route_through_hub(&self, from: &Host, to: &Host) {
+        let gateway = self.sandbox.network().own_address(self.number()).to_string();
+        from.run(&["ip", "route", "add", &to.address.to_string(), "via", &gateway]);
+    }
+
     /// Delays the packets that this cluster's hosts send through the hub, by half of `round_trip`.
-    pub(super) async fn delay_routed_packets(&self, round_trip: Duration) -> Program {
+    pub async fn delay_routed_packets(&self, round_trip: Duration) -> Program {
         let number = self.number();
         let (device, table) = (format!("delay{number}"), 100 + u32::from(number));
         let script = repository().join("tests/support/delay.py").display().to_string();

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 
 use super::cluster::Cluster;
 use super::network::MYSQL_PORT;
-use super::writer_connection::{Answer, Endpoint, Order, WriterConnection};
+use super::writer_connection::{Answer, Endpoint, Order, Pool, WriterConnection};
 
 /// Where the writer finds the primary.
 #[derive(Clone, Debug)]
@@ -108,12 +108,28 @@ impl Writer {
             Follow::Fixed(host) => vec![fixed(host)],
             Follow::All => cluster.hosts.iter().map(|host| fixed(&host.name)).collect(),
         };
-        let endpoints = cluster.hosts.iter().map(|host| Endpoint {
-            name: host.name.clone(),
-            address: SocketAddrV4::new(host.address, MYSQL_PORT),
-            secure: host.secure,
-        });
-        Self::spawn(&endpoints.collect::<Vec<_>>(), &topologies, &options)
+        Self::spawn(&endpoints(cluster), &topologies, &options)
+    }
+
+    /// Sends `rate` writes a second to every host, however many are still waiting. Each takes an idle connection, or
+    /// opens another, as the requests of a web application do.
+    pub fn arriving(cluster: &Cluster, rate: u32) -> Self {
+        let mut writer = Self::spawn(&[], &[], &WriterOptions::default());
+        for endpoint in endpoints(cluster) {
+            let mut pool = Pool::new(endpoint, &writer.log);
+            let gate = Arc::clone(&writer.gate);
+            let stopped = writer.stop.subscribe();
+
+            writer.workers.spawn(async move {
+                let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
+                while !*stopped.borrow() {
+                    ticks.tick().await;
+                    let open = Arc::clone(&gate).read_owned().await;
+                    pool.send(Order { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), reply: oneshot::channel().0, open });
+                }
+            });
+        }
+        writer
     }
 
     /// Starts writing to one server or proxy, without TLS. Ignores `options.follow`.
@@ -181,6 +197,15 @@ impl Writer {
         }
         Written { ended, ..self.so_far() }
     }
+}
+
+fn endpoints(cluster: &Cluster) -> Vec<Endpoint> {
+    let endpoints = cluster.hosts.iter().map(|host| Endpoint {
+        name: host.name.clone(),
+        address: SocketAddrV4::new(host.address, MYSQL_PORT),
+        secure: host.secure,
+    });
+    endpoints.collect()
 }
 
 /// Returns a topology whose primary never changes.
@@ -312,6 +337,12 @@ impl Written {
 
     /// Returns the longest gap between the first acknowledgement after `since` and the writer's stop.
     pub fn longest_gap_since(&self, since: Instant) -> Gap {
+        let longest = self.gaps_since(since).into_iter().max_by_key(|gap| gap.length());
+        longest.unwrap_or(Gap { from: since.min(self.ended), to: self.ended })
+    }
+
+    /// Returns the gaps between the first acknowledgement after `since` and the writer's stop, in order.
+    pub fn gaps_since(&self, since: Instant) -> Vec<Gap> {
         let acknowledged = self.writes.values().filter_map(|write| match write.outcome {
             Outcome::Acknowledged(at) => Some(at),
             _ => None,
@@ -320,8 +351,7 @@ impl Written {
         // Include the end, or a writer that never recovered would show no gap.
         times.push(self.ended);
         times.sort();
-        let gaps = times.windows(2).map(|pair| Gap { from: pair[0], to: pair[1] });
-        gaps.max_by_key(|gap| gap.length()).unwrap_or(Gap { from: since.min(self.ended), to: self.ended })
+        times.windows(2).map(|pair| Gap { from: pair[0], to: pair[1] }).collect()
     }
 
     /// Returns the gap that ended with the first acknowledgement from `host` after `since`.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use tokio::sync::{OwnedRwLockReadGuard, mpsc, oneshot};
+use tokio::task::JoinSet;
 
 use super::sql::connect_app;
 use super::writer::{Log, Outcome, Write, WriterOptions, entries};
@@ -58,6 +59,42 @@ impl WriterConnection {
     /// Queues a write. Returns false if another is still queued.
     pub(super) fn send(&self, order: Order) -> bool {
         self.0.try_send(order).is_ok()
+    }
+}
+
+/// As many connections to one server as its writes need.
+pub(super) struct Pool {
+    endpoint: Endpoint,
+    log: Log,
+    idle: Vec<Conn>,
+    busy: JoinSet<Option<Conn>>,
+}
+
+impl Pool {
+    const MAX_IDLE: usize = 10;
+
+    pub(super) fn new(endpoint: Endpoint, log: &Log) -> Self {
+        Self { endpoint, log: log.clone(), idle: Vec::new(), busy: JoinSet::new() }
+    }
+
+    /// Starts a write, without waiting for earlier ones.
+    pub(super) fn send(&mut self, order: Order) {
+        while let Some(returned) = self.busy.try_join_next() {
+            self.idle.extend(returned.expect("a write does not panic"));
+        }
+        self.idle.truncate(Self::MAX_IDLE);
+
+        let mut task = Task {
+            endpoint: self.endpoint.clone(),
+            log: self.log.clone(),
+            options: WriterOptions::default(),
+            conn: self.idle.pop(),
+            has_stopped: false,
+        };
+        self.busy.spawn(async move {
+            task.write(order).await;
+            task.conn
+        });
     }
 }
 

@@ -9,7 +9,7 @@ use crate::model::facts::ServerFacts;
 use crate::model::gtid::GtidSet;
 use crate::model::link::LinkReport;
 use crate::model::reason::Reason;
-use crate::model::records::{Freshness, Ineligibility, PrePromoteRecord, Report, Role};
+use crate::model::records::{Freshness, Ineligibility, IoStall, PrePromoteRecord, Report, Role};
 use crate::model::rule::Rule;
 use crate::model::time::Moment;
 use crate::model::view::LocalLease;
@@ -213,6 +213,8 @@ pub struct Decision {
     pub lacks_rows: bool,
     /// See `ServerRecord::receives_nothing`.
     pub receives_nothing: bool,
+    /// See `ServerRecord::io_stall`.
+    pub io_stall: Option<IoStall>,
     /// See `ServerRecord::freshness`.
     pub freshness: Freshness,
     /// The `pre_promote` result for a switchover, or `None` if the hook is not configured.

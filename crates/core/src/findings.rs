@@ -8,8 +8,10 @@ use super::message::describe_errant;
 use crate::model::finding::Finding;
 use crate::model::gtid::GtidSet;
 use crate::model::records::{
-    AgentRecord, Durability, DurabilityMode, DurabilitySettings, Restore, RestorePhase, Rotation, Stage, Topology,
+    AgentRecord, Durability, DurabilityMode, DurabilitySettings, IoStall, Restore, RestorePhase, Rotation,
+    ServerRecord, Stage, Topology,
 };
+use crate::model::service::SLOW_COMMIT;
 use crate::model::snapshot::{ClusterSnapshot, Node};
 
 /// Returns the `topology` record, or why there is none.
@@ -66,6 +68,46 @@ pub fn damaged_records(snapshot: &ClusterSnapshot) -> impl Iterator<Item = Findi
         };
         Finding::new(format!("cannot read the {path} znode: {why}"), hint)
     })
+}
+
+/// Describes what keeps the clients of a running server from logging in, or from committing in reasonable time.
+pub fn poor_service(server: &ServerRecord) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    if !server.healthy {
+        return findings;
+    }
+
+    if server.refuses_connections {
+        findings.push(Finding::new(
+            "new clients are refused: too many connections (error 1040), or no thread or file descriptor is left",
+            "see who holds them with SHOW PROCESSLIST, then shrink that pool or raise max_connections",
+        ));
+    }
+    if server.logins_hang {
+        findings
+            .push(Finding::new("new logins time out", "check the server's load, and SHOW PROCESSLIST for ACL locks"));
+    }
+    if server.commits_slow {
+        findings.push(Finding::new(
+            format!("commits are slow: they keep taking more than {} ms", SLOW_COMMIT.as_millis()),
+            "check the disk's latency (iostat -x), the server's load, and the network to the replicas",
+        ));
+    }
+    findings
+}
+
+/// Describes a running IO thread that makes no progress.
+pub(crate) fn io_stall(stall: IoStall) -> Finding {
+    match stall {
+        IoStall::Disk => Finding::new(
+            "the IO thread cannot write its relay log, so this replica cannot vote",
+            "check whether the disk is full or hangs; MySQL notices free space within a minute",
+        ),
+        IoStall::Source => Finding::new(
+            "the IO thread receives nothing although the primary is ahead",
+            "check the network to its source, and relay_log_space_limit",
+        ),
+    }
 }
 
 /// Describes a missing guard on `host`.

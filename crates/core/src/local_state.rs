@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::context::Context;
+use super::durability::counters::Counters;
 use super::durability::history::History;
 use super::durability::plugins::Loading;
 use super::durability::unmanaged::Tracker;
@@ -43,6 +44,8 @@ pub(crate) struct LocalState {
     pub(crate) pause: Option<PauseTerm>,
     /// When this primary entered the failsafe. Cleared once its lease is valid again.
     pub(crate) failsafe_since: Option<Moment>,
+    /// The count towards degrading, while commits wait. It outlasts the role, which a lost lease interrupts.
+    pub(crate) missed_acks: Option<Counters>,
     /// The IO thread.
     pub(crate) receiver: Receiver,
     /// Problems that one reading does not show.
@@ -127,6 +130,9 @@ impl LocalState {
         self.pause = policy::acknowledge(ctx, self.pause.as_ref());
         failsafe::observe(ctx, &mut self.failsafe_since);
         failsafe::observe_receiver(ctx, &mut self.receiver);
+        if ctx.others_master().is_some() || ctx.exited() {
+            self.missed_acks = None;
+        }
         self.eligibility.observe(ctx);
         self.freshness.observe(ctx);
         self.history.observe(ctx);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::context::Context;
-use super::eligibility::{candidates, filters, no_ops, non_sync, policy, problems, rehearsals};
+use super::eligibility::{candidates, filters, no_ops, non_sync, policy, problems, rehearsals, stalls};
 use super::quorum::{self, Lock, Ranking};
 use super::records::topology;
 use crate::model::backlog::Backlog;
@@ -187,6 +187,9 @@ fn missing_proof(ctx: &Context<'_>) -> Option<(Readiness, String)> {
         let hint = "check SHOW REPLICA STATUS on each replica for a stopped IO thread or IGNORE_SERVER_IDS";
         return Some((Readiness::Unproven, format!("{why}, except {primary}; hint: {hint}")));
     }
+    if let Some(name) = stalled_voter(ctx, topology, primary) {
+        return Some((Readiness::Unproven, format!("a failover needs the vote of {name}, whose IO thread is stalled")));
+    }
     let (snapshot, candidates) = (&ctx.view.snapshot, automatic_candidates(ctx, topology, primary));
     // Any of them may win.
     for agent in &candidates {
@@ -208,6 +211,15 @@ fn missing_proof(ctx: &Context<'_>) -> Option<(Readiness, String)> {
     let text = "every candidate refuses new logins of its agent; hint: mysql-ha-agent check";
     let refuses_logins = |agent: &&AgentRecord| problems::has(agent, IneligibleKind::LoginRefused);
     candidates.iter().all(refuses_logins).then(|| (Readiness::LoginRefused, text.to_owned()))
+}
+
+/// Returns a stalled member of the sync set, if the others are no quorum. Its IO thread may not stop.
+fn stalled_voter<'a>(ctx: &Context<'_>, topology: &'a Topology, primary: &str) -> Option<&'a String> {
+    let name = topology.durability.sync.iter().find(|name| ctx.agent(name).is_some_and(stalls::is_stalled))?;
+
+    let mut others = voters(ctx, Some(primary), false);
+    others.retain(|agent| !stalls::is_stalled(agent));
+    quorum::check_current(ctx, &ExpectedVotes::of(others).locks()).is_err().then_some(name)
 }
 
 fn is_manual(ctx: &Context<'_>, name: &str) -> bool {
@@ -447,7 +459,8 @@ pub(super) fn candidates<'a>(ctx: &Context<'a>, topology: &'a Topology, primary:
     };
     // A deposed primary's last record remains until its session expires.
     let is_read_only = |agent: &&AgentRecord| agent.server.as_ref().is_some_and(|server| !server.writable);
-    topology.members.keys().filter(eligible).filter_map(|name| ctx.agent(name)).filter(is_read_only).collect()
+    let agents = topology.members.keys().filter(eligible).filter_map(|name| ctx.agent(name));
+    agents.filter(is_read_only).filter(|agent| !stalls::cannot_write(agent)).collect()
 }
 
 /// Returns `topology` as an election sees it: without a primary, whose MySQL version therefore holds no candidate back.

@@ -77,7 +77,7 @@ fn after_failure(failure: &Failure) -> Option<Retry> {
     use MysqlKind as Kind;
     Some(match failure.kind {
         // Writes are down meanwhile. This only keeps an immediate failure from repeating 300 times a second.
-        Kind::EnableWrites => every(Duration::from_millis(100)),
+        Kind::EnableWrites | Kind::StopIo => every(Duration::from_millis(100)),
         // Durability, a claim or a rejoin waits for these.
         Kind::AwaitAcknowledgements | Kind::RestoreFlushing | Kind::ReconcileHeartbeats => every(secs(1)),
         // Nothing was attempted, because a backup is running.

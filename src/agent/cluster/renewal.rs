@@ -18,6 +18,7 @@ use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::registration::{Registration, RegistrationError};
 use crate::zookeeper::writer::Writer;
 use mysql_ha_core::decision::Decision;
+use mysql_ha_core::fencing::containment;
 use mysql_ha_core::findings;
 use mysql_ha_core::lease::{Renewal, Schedule, Trigger, Wanted, writable_until};
 use mysql_ha_core::model::records::AgentRecord;
@@ -139,6 +140,12 @@ impl RenewalTask {
     async fn renew_or_publish(&mut self) -> Renewal {
         let record = self.record();
         self.ensure_registered(&record).await;
+
+        let snapshot = self.snapshot.borrow().clone();
+        if self.shared.server.inspect(|server| containment::withholds_renewal(server, &snapshot)) {
+            return Renewal::NotDone { why: "the server is fenced, and ZooKeeper cannot be read".to_owned() };
+        }
+
         let decision = self.shared.decision.borrow().clone();
         let topology = self.snapshot.borrow().topology.present().map(|node| (node.record.epoch, node.version));
         let wanted = Wanted { topology, ..decision.as_deref().map_or_else(Wanted::default, Decision::wanted) };

@@ -1,6 +1,7 @@
 //! Tasks that carry out decisions: on MySQL, in ZooKeeper, on disk and through hooks and systemd.
 
 pub(crate) mod certificate;
+pub(crate) mod connections;
 pub(crate) mod events;
 pub(crate) mod executors;
 pub mod fencer;

@@ -13,7 +13,7 @@ use crate::os::mysqld::datadir;
 use mysql_ha_core::model::facts::ServerFiles;
 use mysql_ha_core::model::server::{DiskSpace, Health};
 
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval while the server is slow. The failure detector then needs to know whether the disk is full.
 const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -83,7 +83,10 @@ async fn check_own_login(
     else {
         return;
     };
-    let refused = match Connection::open(own, TIMEOUT).await {
+    let login = Connection::open(own, TIMEOUT).await;
+    server.update(|server| server.service.logins.record(matches!(login, Err(MysqlError::Timeout { .. }))));
+
+    let refused = match login {
         Ok(mut conn) => {
             let is_stale = has_stale_login(&mut conn, TIMEOUT).await;
             server.update(|server| server.has_replaced_accounts = is_stale);

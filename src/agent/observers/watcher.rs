@@ -19,14 +19,13 @@ use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::node_config::NodeConfig;
 use mysql_ha_core::model::records::Role;
 use mysql_ha_core::model::server::Health;
+use mysql_ha_core::model::service::Window;
 use mysql_ha_core::model::time::Moment;
 use mysql_ha_core::report::status::is_silenced;
 use mysql_ha_core::switchover::TARGET_PROBE_INTERVAL;
 
 /// The shortest heartbeat interval that `degrade.check_period` can cause.
 const MIN_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
-/// A disk with fewer free bytes is full: InnoDB grows its files by extents of this size.
-const DISK_FULL_BYTES: u64 = 1 << 20;
 
 /// The probe loop.
 pub(crate) struct Watcher {
@@ -138,6 +137,11 @@ impl Watcher {
         self.ctx.shared.server.update(|server| {
             server.unacknowledged = probe.unacknowledged;
             server.login_denied = matches!(probe.outcome, Outcome::Refused { login_denied: true, .. });
+            if heartbeat_row.is_none() {
+                server.service.commits = Window::default();
+            } else if let Some(took) = probe.commit_time {
+                server.service.record_commit(took, server.commit_delay);
+            }
             if probe.unlogged {
                 server.unlogged_in = Some(incarnation);
             }
@@ -162,7 +166,7 @@ impl Watcher {
         match &outcome {
             Outcome::Stalled { why } | Outcome::Rejected { why } => {
                 match self.ctx.shared.server.inspect(|server| server.disk_space.clone()) {
-                    Some(disk) if disk.total > 0 && disk.free < DISK_FULL_BYTES => {
+                    Some(disk) if disk.is_full() => {
                         Outcome::Failure { why: format!("the disk under {} is full: {why}", disk.path) }
                     }
                     _ => outcome,
@@ -308,6 +312,7 @@ mod tests {
             last_primary_epoch: None,
             lacks_rows: false,
             receives_nothing: false,
+            io_stall: None,
             freshness: Default::default(),
             ineligible: Vec::new(),
             pre_promote_result: None,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use mysql_ha_core::model::facts::{Channel, IoThread};
+use mysql_ha_core::model::facts::{Channel, IoState, IoThread};
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
@@ -199,6 +199,12 @@ impl Control {
     /// Runs a replication statement on the managed channel only. Does nothing if there is none.
     pub(super) async fn run_on_channel(&mut self, statement: &str, doing: &'static str) -> Result<(), ControlError> {
         let Some(status) = self.replica_status().await? else { return Ok(()) };
+
+        // The statement would wait too, and each attempt would leave another session behind.
+        if facts::io_state(&status) == IoState::AwaitingDiskSpace && !statement.ends_with("SQL_THREAD") {
+            return Err(ControlError::NotInForce("the IO thread is waiting for disk space; hint: free some".into()));
+        }
+
         let sql = format!("{statement} FOR CHANNEL {}", literal(&channel::name(&status)));
         self.run(&sql, doing).await
     }

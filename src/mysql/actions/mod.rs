@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use mysql_ha_core::model::action::MysqlAction;
+use mysql_ha_core::model::action::{MysqlAction, Tries};
 
 use super::connection::error::MysqlError;
 use super::connection::outcome::{ActionResult, ControlError, WithOperation};
@@ -109,7 +109,7 @@ impl Control {
             MysqlAction::Compare { address, server_uuid } => replicate::compare(self, address, server_uuid).await,
             MysqlAction::ReplicateFromTarget { address, server_uuid, final_set, acknowledge } => {
                 // A rollback could not get the IO thread back from a frozen target.
-                peer::reach(&self.at(address)?, replicate::REACH_TIMEOUT, true).await?;
+                peer::reach(&self.at(address)?, replicate::REACH_TIMEOUT, true, Tries::One).await?;
                 replicate::replicate(
                     self,
                     address,
@@ -147,8 +147,8 @@ impl Control {
             MysqlAction::FenceRemote { address, server_uuid, limit, acknowledged } => {
                 peer::fence(&self.at(address)?, server_uuid, *limit, *acknowledged).await.map(|()| ActionResult::Done)
             }
-            MysqlAction::Reach { address, limit, greeting } => {
-                peer::reach(&self.at(address)?, *limit, *greeting).await.map(|()| ActionResult::Done)
+            MysqlAction::Reach { address, limit, greeting, tries } => {
+                peer::reach(&self.at(address)?, *limit, *greeting, *tries).await.map(|()| ActionResult::Done)
             }
             MysqlAction::FlushBinaryLog => {
                 binlog::rotate(&mut self.conn, binlog::IDLE_ROTATE_BYTES).await.map(|()| ActionResult::Done)

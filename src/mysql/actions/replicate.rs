@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use mysql_ha_core::model::action::Tries;
 use mysql_ha_core::model::backlog::FAR;
 use mysql_ha_core::model::facts::{Channel, IoThread};
 use mysql_ha_core::model::gtid::GtidSet;
@@ -117,7 +118,7 @@ pub(crate) async fn replicate(
     // The comparison reached only the primary. Do not leave the current source for one behind a firewall, or for a
     // frozen one: an IO thread that waits for the greeting cannot be stopped until `replica_net_timeout`.
     if source != address && control.channel().await?.is_none_or(|channel| channel.source != source) {
-        peer::reach(&control.at(source)?, REACH_TIMEOUT, true).await?;
+        peer::reach(&control.at(source)?, REACH_TIMEOUT, true, Tries::One).await?;
     }
     let was_source = semisync::check_no_waiting_commits(&mut control.conn).await?;
     ensure_source(control, source, replication_account(control), route).await?;

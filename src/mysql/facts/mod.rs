@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 
 use mysql_ha_core::eligibility::filters;
 use mysql_ha_core::model::facts::{
-    Channel, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts, ServerFiles, WORKER_TABLE_DROPPED,
+    Channel, IoState, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts, ServerFiles,
+    WORKER_TABLE_DROPPED,
 };
 
 use super::connection::dialect::{Flavor, SemiSync as Generation};
@@ -220,6 +221,7 @@ impl Reader {
             heartbeat_age: table.and_then(|table| table.age),
             heartbeat_table: table.is_some(),
             semi_sync,
+            on_last_ack_connection: is_on_last_ack_connection(connection, semi_sync, limit).await?,
         };
         self.settings = Some(settings);
         Ok(Reading::Facts(Box::new(facts)))
@@ -442,6 +444,7 @@ pub(crate) fn channel(row: &Row, at: &str) -> Result<Channel, MysqlError> {
             "No" => IoThread::No,
             _ => IoThread::Connecting,
         },
+        io_state: io_state(row),
         sql_running: row.text_or_empty("Replica_SQL_Running") == "Yes",
         retrieved: row.gtids("Retrieved_Gtid_Set", at)?,
         read_position: row.number("Read_Source_Log_Pos").unwrap_or(0),
@@ -455,6 +458,29 @@ pub(crate) fn channel(row: &Row, at: &str) -> Result<Channel, MysqlError> {
         sql_error: applier_error(sql_errno, &row.lossy_text("Last_SQL_Error")),
         sql_errno,
     })
+}
+
+/// Parses `Replica_IO_State` in a row of `SHOW REPLICA STATUS`.
+pub(crate) fn io_state(row: &Row) -> IoState {
+    match row.text_or_empty("Replica_IO_State").as_str() {
+        "Waiting for disk space" => IoState::AwaitingDiskSpace,
+        state if state.starts_with("Queueing ") => IoState::Writing,
+        _ => IoState::Other,
+    }
+}
+
+/// Reads [`ServerFacts::on_last_ack_connection`]. The thread's state must be read after `semi_sync`.
+async fn is_on_last_ack_connection(
+    connection: &mut Connection,
+    semi_sync: SemiSync,
+    limit: Duration,
+) -> Result<bool, MysqlError> {
+    if semi_sync.replica != Some(SemiSyncReplica { enabled: false, active: true }) {
+        return Ok(false);
+    }
+
+    let channels = connection.rows("SHOW REPLICA STATUS", limit).await?;
+    Ok(matches!(&channels[..], [only] if io_state(only) == IoState::AwaitingDiskSpace))
 }
 
 /// Reads [`Channel::row_operations`] from the table I/O instrument, which is enabled by default.

@@ -42,7 +42,7 @@ pub(super) async fn read(conn: &mut LazyConnection, diagnose: bool, limit: Durat
         return Ok(Activity { logs, diagnosis: None });
     }
     let disk_full = conn.rows(DISK_FULL, limit).await.is_ok_and(|rows| !rows.is_empty());
-    let sessions = match blockers::sessions(conn, limit).await {
+    let sessions = match blockers::active_sessions(conn, limit).await {
         Err(error) if error.is_lock_wait() => return Err(error),
         sessions => sessions,
     };

@@ -11,6 +11,8 @@
 //! | anything else | slow or stalled, see [`WriteProgress`] |
 //!
 //! Any commit counts, because those queued behind it only show `waiting for handler commit`.
+//!
+//! A heartbeat that is rejected, or waits for a lock, never gets to its commit. The clients' commits then take its place.
 
 mod activity;
 pub(crate) mod certificate;
@@ -67,17 +69,27 @@ pub struct ProbeResult {
     pub facts: Option<(ServerFacts, Moment)>,
     /// Why the server is unsupported, if it is.
     pub unsupported: Option<String>,
-    /// The send time of the heartbeat that is waiting for an acknowledgement, if any.
+    /// Since when a commit has been waiting for an acknowledgement, if one is.
     pub unacknowledged: Option<Moment>,
     /// The heartbeat that completed, if any.
     pub heartbeat: Option<Heartbeat>,
+    /// How long the write of a heartbeat took, if one has returned.
+    pub commit_time: Option<Duration>,
     /// A heartbeat has returned without a GTID, although no filter excludes it.
     pub unlogged: bool,
 }
 
 impl From<Outcome> for ProbeResult {
     fn from(outcome: Outcome) -> Self {
-        Self { outcome, facts: None, unsupported: None, unacknowledged: None, heartbeat: None, unlogged: false }
+        Self {
+            outcome,
+            facts: None,
+            unsupported: None,
+            unacknowledged: None,
+            heartbeat: None,
+            commit_time: None,
+            unlogged: false,
+        }
     }
 }
 
@@ -92,7 +104,7 @@ pub struct Prober {
     liveness: Job<LazyConnection, Result<(), MysqlError>>,
     reader: Job<FactReader, Result<(Reading, Moment), MysqlError>>,
     monitor: Job<LazyConnection, Result<Activity, MysqlError>>,
-    heartbeat: Job<LazyConnection, Result<(), MysqlError>>,
+    heartbeat: Job<LazyConnection, Result<Duration, MysqlError>>,
     /// Writes unlogged, to tell a hung engine from a missing acknowledgement.
     local: Job<LazyConnection, Result<(), MysqlError>>,
     /// The latest facts and when they were requested.
@@ -101,8 +113,10 @@ pub struct Prober {
     diagnosis: Option<Diagnosis>,
     /// A lock kept the monitor from reading during the current probe.
     monitor_is_locked: bool,
-    /// The current probe has found that the heartbeat waits for an acknowledgement.
-    is_unacknowledged: bool,
+    /// See [`ProbeResult::unacknowledged`].
+    unacknowledged: Option<Moment>,
+    /// See [`ProbeResult::commit_time`].
+    commit_time: Option<Duration>,
     progress: WriteProgress,
     /// The heartbeat in flight, with the ack count that was in force when it was sent.
     in_flight: Heartbeat,
@@ -189,7 +203,8 @@ impl Prober {
             facts: None,
             diagnosis: None,
             monitor_is_locked: false,
-            is_unacknowledged: false,
+            unacknowledged: None,
+            commit_time: None,
             progress: WriteProgress::default(),
             in_flight: Heartbeat::default(),
             sequence: 0,
@@ -234,15 +249,40 @@ impl Prober {
             (Outcome::Success, Some(error)) => self.without_facts(&error, writing),
             (outcome, _) => outcome,
         };
+        let outcome = if beat.is_some() { self.with_clients_commits(outcome, limit).await } else { outcome };
         let outcome = self.apply_progress(outcome);
         ProbeResult {
-            unacknowledged: std::mem::take(&mut self.is_unacknowledged).then_some(self.in_flight.sent),
+            unacknowledged: self.unacknowledged.take(),
+            commit_time: self.commit_time.take(),
             outcome,
             facts,
             unsupported: None,
             heartbeat,
             unlogged: std::mem::take(&mut self.unlogged),
         }
+    }
+
+    /// Judges the server by its clients' commits, if the heartbeat has not got as far as its own.
+    async fn with_clients_commits(&mut self, outcome: Outcome, limit: Duration) -> Outcome {
+        let is_judged = matches!(outcome, Outcome::Failure { .. } | Outcome::Stalled { .. } | Outcome::Slow { .. });
+        if is_judged || self.commit_time.is_some() || self.unacknowledged.is_some() {
+            return outcome;
+        }
+
+        let Ok(sessions) = self.sessions(limit).await else { return outcome };
+        let stuck = sessions.iter().filter(|session| session.is_committing() && session.is_long_blocker());
+        let Some(seconds) = stuck.map(|session| session.seconds).max() else { return outcome };
+
+        if !sessions.iter().any(Session::waits_for_ack) {
+            return Outcome::Stalled { why: "the clients' commits are waiting".to_owned() };
+        }
+
+        // A statement's time includes its work before the commit.
+        if self.progress.has_advanced() {
+            return outcome;
+        }
+        self.unacknowledged = Some(clock::now() - Duration::from_secs(seconds));
+        Outcome::Blocked { by: blockers::describe_ack_wait(&sessions) }
     }
 
     /// Runs the three reads and returns the facts. The outer error means that none of them was answered.
@@ -335,7 +375,11 @@ impl Prober {
             beat.epoch,
             self.sequence
         );
-        self.heartbeat.start(move |mut conn| async move { write_logged(&mut conn, &sql, limit * LOGIN_PROBES).await });
+        self.heartbeat.start(move |mut conn| async move {
+            let sent = clock::now();
+            write_logged(&mut conn, &sql, limit * LOGIN_PROBES).await?;
+            Ok(clock::now().since(sent))
+        });
     }
 
     /// Keeps the idle connection open, so that a promotion needs no new login. The password may have expired by then.
@@ -348,7 +392,10 @@ impl Prober {
 
     async fn await_heartbeat(&mut self, limit: Duration) -> (Outcome, Option<Heartbeat>) {
         match self.heartbeat.result(limit).await {
-            Some(Ok(())) => (Outcome::Success, self.confirm_heartbeat(limit).await),
+            Some(Ok(took)) => {
+                self.commit_time = Some(took);
+                (Outcome::Success, self.confirm_heartbeat(limit).await)
+            }
             Some(Err(error)) => (write_error_outcome(&error), None),
             None => (self.diagnose_wait(limit).await, None),
         }
@@ -429,7 +476,7 @@ impl Prober {
             Some(Err(error)) if is_storage_error(&error) => Outcome::Failure { why: format!("writes fail: {error}") },
             // Neither success nor any other error implicates the storage engine.
             Some(_) => {
-                self.is_unacknowledged = true;
+                self.unacknowledged = Some(self.in_flight.sent);
                 Outcome::Blocked { by: no_acknowledgement }
             }
             None => {

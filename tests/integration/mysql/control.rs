@@ -8,7 +8,7 @@ use mysql_ha_agent::mysql::actions::events::record_disabled;
 use mysql_ha_agent::mysql::admin::grants;
 use mysql_ha_agent::mysql::connection::{Connection, LazyConnection, Target};
 use mysql_ha_agent::os::clock;
-use mysql_ha_core::model::action::{ActionError, MysqlAction};
+use mysql_ha_core::model::action::{ActionError, MysqlAction, Tries};
 use mysql_ha_core::model::gtid::GtidSet;
 use mysql_ha_core::model::time::Moment;
 use support::mysqld::{LONG, Server, until};
@@ -498,7 +498,8 @@ async fn privileges_include_active_roles() {
 #[ignore = "needs servers"]
 async fn reachability_does_not_depend_on_a_login() {
     let server = Server::start().await;
-    let reach = |address: String| MysqlAction::Reach { address, limit: LONG, greeting: true };
+    let reach =
+        |address: String| MysqlAction::Reach { address, limit: LONG, greeting: true, tries: Tries::AllOfSeveral };
     server.root_runs(&["ALTER USER agent ACCOUNT LOCK"]).await;
     assert_eq!(act(&server, reach(server.address())).await.unwrap(), ActionResult::Done);
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
@@ -514,7 +515,12 @@ async fn frozen_server_is_reachable_unless_a_greeting_is_required() {
     let server = Server::start().await;
     let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = frozen.local_addr().unwrap().to_string();
-    let reach = |greeting| MysqlAction::Reach { address: address.clone(), limit: Duration::from_secs(1), greeting };
+    let reach = |greeting| MysqlAction::Reach {
+        address: address.clone(),
+        limit: Duration::from_secs(1),
+        greeting,
+        tries: Tries::AnyOfSeveral,
+    };
     assert_eq!(act(&server, reach(false)).await.unwrap(), ActionResult::Done);
     act(&server, reach(true)).await.unwrap_err();
 }

@@ -267,6 +267,7 @@ impl Controller {
             ineligible: problems::local_problems(ctx, &self.local.eligibility),
             lacks_rows: problems::missing_rows(ctx, &self.local.eligibility).is_some(),
             receives_nothing: self.local.eligibility.progress.receives_nothing(),
+            io_stall: self.local.eligibility.progress.io_stall(),
             freshness: self.local.freshness.get(),
             unmanaged: unmanaged::report(ctx),
             pre_promote_result: pre_promote::record(ctx),

@@ -59,7 +59,9 @@ impl Counters {
         let since = *self.since.get_or_insert(now);
         // An acknowledgement resets the failures immediately, even if its heartbeat was sent in an earlier period.
         let was_acknowledged = acks.acknowledged > self.last_counted;
-        if !degraded && was_acknowledged {
+        // So does a client's commit, because the heartbeat may be failing.
+        let has_committed = self.executed.back().is_some_and(|(_, set)| acks.executed.count() > set.count());
+        if !degraded && (was_acknowledged || (has_committed && acks.missing.is_none())) {
             self.failures = 0;
         }
         if now.since(since) < policy.period {

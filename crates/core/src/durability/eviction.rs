@@ -1,4 +1,5 @@
-//! Evicts a sync set member whose agent is gone, by locking its dedicated replication account.
+//! Evicts a sync set member whose agent is gone or whose server is stalled, by locking its dedicated replication
+//! account.
 //!
 //! A dead host never confirms that it has stopped acknowledging, and a partitioned or suspended one may acknowledge the
 //! next commit. While it stays in the sync set, an election needs its vote. The primary therefore locks all of the
@@ -41,7 +42,7 @@ use super::members::{
 };
 use crate::context::Context;
 use crate::decision::Outcome;
-use crate::eligibility::policy;
+use crate::eligibility::{policy, stalls};
 use crate::message::{incident, join};
 use crate::model::action::{MysqlAction, MysqlKind, Op, Path};
 use crate::model::reason::Reason;
@@ -54,8 +55,8 @@ use crate::retry;
 /// The primary's progress in evicting members. It lasts for one term.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Evictions {
-    /// Sync set members without an agent, and since when.
-    absent: BTreeMap<String, Moment>,
+    /// Sync set members that do not confirm their removal, and since when.
+    silent: BTreeMap<String, Moment>,
     eviction: Option<Eviction>,
     /// The epoch and start time of the search for evictions that `topology` does not record.
     lock_search: Option<(u64, Moment)>,
@@ -145,7 +146,12 @@ pub(crate) fn dedicated_accounts<'a>(
     Err(format!("the replication account {} is shared with {}", quote_users(users), sharing.join(", ")))
 }
 
-/// Returns a retiring member to evict, and its dedicated accounts. Its agent must have been gone for a lease TTL, and
+/// Returns whether a member has no agent, or is stalled and has been asked to stop acknowledging.
+fn is_silent(ctx: &Context<'_>, durability: &Durability, name: &String) -> bool {
+    ctx.agent(name).is_none_or(|agent| stalls::is_stalled(agent) && durability.retiring.contains(name))
+}
+
+/// Returns a retiring member to evict, and its dedicated accounts. It must have been silent for a lease TTL, and
 /// enough others must acknowledge.
 fn member_to_evict<'a>(
     ctx: &Context<'a>,
@@ -155,16 +161,16 @@ fn member_to_evict<'a>(
     let (_, session_timeout) = ctx.connected()?;
     let durability = &topology.durability;
     let agents = &ctx.view.snapshot.agents;
-    ctx.track(&mut state.absent, durability.sync.iter().filter(|name| !agents.contains_key(*name)));
+    ctx.track(&mut state.silent, durability.sync.iter().filter(|name| is_silent(ctx, durability, name)));
     if !durability.is_enforced() || policy::paused_lease(ctx) || ctx.view.snapshot.pause.present().is_some() {
         return None;
     }
-    let absent_too_long =
-        |name: &&String| state.absent.get(*name).is_some_and(|since| ctx.now.since(*since) > session_timeout);
+    let silent_too_long =
+        |name: &&String| state.silent.get(*name).is_some_and(|since| ctx.now.since(*since) > session_timeout);
     let enough_without = |name: &&String| {
         durability.is_enough(acknowledging_members(ctx, durability).filter(|other| other != name).count())
     };
-    let mut retiring = durability.retiring.iter().filter(absent_too_long).filter(enough_without);
+    let mut retiring = durability.retiring.iter().filter(silent_too_long).filter(enough_without);
     retiring.find_map(|name| Some((name, dedicated_accounts(topology, agents, name).ok()?)))
 }
 
@@ -193,7 +199,7 @@ pub(crate) fn evict(ctx: &Context<'_>, state: &mut Evictions) -> Option<Outcome>
         return remove_evicted(ctx, state, topology, name, users, change.ended);
     }
     let text = format!(
-        "evicting {name}, whose agent is absent: locking account {} and closing its connections",
+        "evicting {name}, which does not confirm its removal: locking account {} and closing its connections",
         quote_users(users)
     );
     Some(Outcome::wait(Role::Primary, Reason::Evicted, text).mysql(action))
@@ -228,7 +234,7 @@ fn remove_evicted(
     // Keep its accounts, because the next primary must evict it too.
     next.floor = watermark.clone();
     let text = format!(
-        "{name} was evicted from the sync set: its replication account {} is locked on {} until its agent returns",
+        "{name} was evicted from the sync set: its replication account {} is locked on {} until that member is back",
         quote_users(users),
         ctx.me()
     );

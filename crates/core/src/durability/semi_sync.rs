@@ -12,7 +12,7 @@ use super::unmanaged::Tracker;
 use super::{ack_count, settings};
 use crate::context::Context;
 use crate::decision::Outcome;
-use crate::eligibility::rehearsals;
+use crate::eligibility::{rehearsals, stalls};
 use crate::message::incident;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::gtid::GtidSet;
@@ -25,7 +25,8 @@ use crate::retry;
 /// How long after a promotion a replica that reports a problem may still attach. It retries every second.
 const ATTACH_TIMEOUT: Duration = Duration::from_millis(1500);
 
-pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState) {
+/// Updates the counters. `missed` carries their failures over to this server's next term.
+pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState, missed: &mut Option<Counters>) {
     let (Some(topology), Some(facts)) = (as_lossless_primary(ctx), ctx.facts()) else { return };
     let durability = &topology.record.durability;
     let server = &ctx.view.server;
@@ -43,7 +44,16 @@ pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState) {
         };
         durability.is_enough(acknowledging_members(ctx, durability).filter(has_received).count())
     };
+
+    if let Some(earlier) = missed.take() {
+        state.degrade = earlier;
+    }
     state.degrade.observe(ctx.view.config.degrade, durability.degraded, acks, received, ctx.now);
+
+    let (failures, _) = state.degrade.consecutive();
+    if (failures > 0 || server.unacknowledged.is_some()) && !durability.degraded {
+        *missed = Some(state.degrade.clone());
+    }
 }
 
 /// Degrades after too many consecutive missed acknowledgements, or at once if a promotion or a maintenance leaves too
@@ -108,7 +118,7 @@ fn running_replicas(ctx: &Context<'_>, topology: &Topology, promoted_at: Moment)
                 || rehearsals::between(agent, ctx.me()).is_some_and(|found| found.refused))
     };
     let is_lost = |agent: &AgentRecord, server: &ServerRecord| {
-        let is_stuck = rehearsals::has_diverged(server) || is_refused(agent, server);
+        let is_stuck = rehearsals::has_diverged(server) || is_refused(agent, server) || stalls::cannot_attach(agent);
         !server.healthy || is_deposed(server) || rehearsals::is_excluded(topology, agent) || (is_late && is_stuck)
     };
     let agents = rehearsals::allowed_replicas(&ctx.view.snapshot, ctx.me()).into_iter();

@@ -18,7 +18,10 @@
 //!   them. The heartbeat's watermark becomes the floor.
 //! - The dump thread of r's last semi-sync connection outlives it, and would count as an unmanaged replica. The raised
 //!   ack count would block commits. → The primary kills that thread, and removes r only once it is gone.
-//! - A member without an agent cannot confirm. → It stays in S, unless it has a dedicated replication account and is
+//! - An IO thread that waits for disk space cannot be restarted (`docs/internals/hazards.md#42-stuck-io-thread`). → r
+//!   confirms that its next connection will not acknowledge, and the primary ends the present one.
+//! - A member without an agent, or with a hung server, cannot confirm.
+//!   → It stays in S, unless it has a dedicated replication account and is
 //!   evicted ([`crate::durability::eviction`]).
 //! - A member's host crashes, loses acknowledged transactions, and votes without them
 //!   (`docs/internals/hazards.md#7-relay-log-loss`). → S records each member's incarnation, and a vote from another one
@@ -41,7 +44,7 @@ use super::state::{NewIncarnation, SyncState};
 use super::zones;
 use crate::context::Context;
 use crate::decision::Outcome;
-use crate::eligibility::{non_sync, problems};
+use crate::eligibility::{non_sync, problems, stalls};
 use crate::model::action::{MysqlAction, MysqlKind, Op, Path};
 use crate::model::facts::ack_senders;
 use crate::model::reason::Reason;
@@ -63,8 +66,10 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     // Require actual receiving, or a disconnected member would flap in and out of `retiring`. An evicted member is
     // exempt, because its account is unlocked only after it counts again.
     let locked = |name: &str| durability.is_locked_at(name, ctx.me());
-    let receives =
-        |name: &str| replica_record(ctx, name).is_some_and(|agent| locked(name) || topology::receives(agent));
+    let receives = |name: &str| {
+        replica_record(ctx, name)
+            .is_some_and(|agent| topology::receives(agent) || (locked(name) && !stalls::is_stalled(agent)))
+    };
     // A filtered replica cannot supply all that it acknowledged (`eligibility`). Others may return even while degraded,
     // since restoring semi-sync needs them.
     let lacks_data = |name: &str| ctx.agent(name).is_some_and(problems::lacks_data);
@@ -142,7 +147,8 @@ pub(crate) fn remove(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
         durability.retiring.iter().filter(|name| durability.is_enforced() || leaves_degraded(ctx, name)).find_map(
             |name| {
                 let agent = ctx.view.snapshot.agents.get(name)?;
-                (!agent.record.server.as_ref()?.acknowledges).then_some((name, agent))
+                let server = agent.record.server.as_ref()?;
+                (!server.acknowledges || server.on_last_ack_connection).then_some((name, agent))
             },
         );
     let Some((name, agent)) = confirmed else {
@@ -162,6 +168,11 @@ pub(crate) fn remove(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     let mut next = durability.clone();
     next.forget(name);
     if durability.is_enforced() {
+        // The member's last connection may have acknowledged that heartbeat.
+        if ctx.view.server.heartbeat.as_ref()?.ack_senders.contains(&uuid) {
+            return None;
+        }
+
         // The heartbeat counts only if semi-sync was enforced throughout
         // (`docs/internals/hazards.md#9-semi-sync-fallback`).
         let is_enforced = ctx.facts()?.semi_sync.waits_for(durability.ack_count());

@@ -2,6 +2,7 @@
 //! switchovers and the readiness report all use these functions.
 
 use super::problems::{self, Eligibility};
+use super::stalls;
 use super::{non_sync, policy};
 use crate::context::Context;
 use crate::findings;
@@ -193,13 +194,14 @@ pub(crate) fn can_vote(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
     // The last writer's data is authoritative, whatever its filters are.
     let complete = !problems::lacks_data(agent) || ctx.last_writer() == Some(&agent.name);
     let is_detached = ctx.topology().is_some_and(|topology| topology.record.is_detached(&agent.name));
-    usable && complete && !is_detached && agent.mode != Mode::Observe
+    usable && complete && !stalls::waits_for_disk(agent) && !is_detached && agent.mode != Mode::Observe
 }
 
 /// Returns why this server votes with priority 0, or `None` if it may lead.
 pub(crate) fn deprioritized(ctx: &Context<'_>, state: &Eligibility) -> Option<String> {
-    // The last writer may resume its role, since that changes nothing, unless it just failed to enable writes.
-    if ctx.last_writer() == Some(ctx.me()) && problems::write_enable_failed(ctx, state).is_none() {
+    // The last writer may resume its role, since that changes nothing, unless it has just failed in that role.
+    let has_failed = problems::write_enable_failed(ctx, state).is_some() || state.renewals.is_unstable();
+    if ctx.last_writer() == Some(ctx.me()) && !has_failed {
         return None;
     }
     if non_sync::is_local(ctx) {

@@ -9,3 +9,4 @@ pub mod policy;
 pub mod problems;
 pub(crate) mod rehearsals;
 pub mod requirements;
+pub(crate) mod stalls;

@@ -22,11 +22,12 @@ use super::{filters, non_sync, rehearsals};
 use crate::context::Context;
 use crate::findings;
 use crate::flushing;
+use crate::health::renewals::Renewals;
 use crate::message::plural;
-use crate::model::facts::{Channel, IoThread, ServerFacts};
+use crate::model::facts::{Channel, IoState, IoThread, ServerFacts};
 use crate::model::finding::Finding;
 use crate::model::gtid::GtidSet;
-use crate::model::records::{AgentRecord, DurabilityMode, Ineligibility, IneligibleKind};
+use crate::model::records::{AgentRecord, DurabilityMode, Ineligibility, IneligibleKind, IoStall};
 use crate::model::server::DiskSpace;
 use crate::model::time::Moment;
 
@@ -45,6 +46,10 @@ const MAX_READING_AGE: Duration = Duration::from_secs(8);
 /// Describes [`IneligibleKind::ApplierUntil`].
 pub(crate) const APPLIER_UNTIL: &str = "the applier has an UNTIL condition, so the agent leaves replication as it is; \
      hint: when you are done, run STOP REPLICA SQL_THREAD; START REPLICA SQL_THREAD";
+
+/// Describes [`IneligibleKind::UnstableLease`].
+const UNSTABLE_LEASE: &str = "the agent has kept losing its lease in the last minute, while others reached ZooKeeper; \
+     hint: check this host's network for packet loss or delay";
 
 /// Describes [`IneligibleKind::Dump`].
 const REPLACED_ACCOUNTS: &str = "a dump has replaced the accounts in mysql.user, so MySQL would deny the agent after \
@@ -71,6 +76,7 @@ pub(crate) fn describe_detached(ctx: &Context<'_>) -> &'static str {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Eligibility {
     pub(crate) progress: ReplicationProgress,
+    pub(crate) renewals: Renewals,
     /// When and why a promotion last failed to enable writes.
     pub(crate) write_enable_failure: Option<(Moment, String)>,
     /// The transactions that replication has skipped. A gap shows only while this server is ahead of the floor or the
@@ -82,6 +88,7 @@ impl Eligibility {
     /// Processes the latest reading and snapshot.
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
         self.progress.observe(ctx);
+        self.renewals.observe(ctx);
         if ctx.is_restoring() {
             self.skipped = GtidSet::new();
             return;
@@ -125,6 +132,9 @@ pub(crate) struct ReplicationProgress {
     receiver_stalled_since: Option<Moment>,
     /// Since when the primary has been ahead and no transaction has arrived. The IO thread may still be reading.
     behind_since: Option<Moment>,
+    /// Since when the IO thread has been writing the same event.
+    writing_since: Option<Moment>,
+    awaits_disk_space: bool,
 }
 
 impl ReplicationProgress {
@@ -152,11 +162,27 @@ impl ReplicationProgress {
             since(applies && current.1 < current.0 && applier_idle, self.applier_stalled_since);
         self.receiver_stalled_since = since(receives && receiver_idle, self.receiver_stalled_since);
         self.behind_since = since(primary_is_ahead && current.0 == previous.0, self.behind_since);
+
+        let io_state = channel.map_or(IoState::Other, |channel| channel.io_state);
+        self.writing_since = since(io_state == IoState::Writing && receiver_idle, self.writing_since);
+        self.awaits_disk_space = io_state == IoState::AwaitingDiskSpace;
+    }
+
+    /// See `ServerRecord::io_stall`.
+    pub(crate) fn io_stall(&self) -> Option<IoStall> {
+        if self.awaits_disk_space || self.has_lasted(self.writing_since) {
+            return Some(IoStall::Disk);
+        }
+        self.has_lasted(self.receiver_stalled_since).then_some(IoStall::Source)
+    }
+
+    fn has_lasted(&self, since: Option<Moment>) -> bool {
+        since.zip(self.read).is_some_and(|(since, read_at)| read_at >= since + RECEIVE_TIME)
     }
 
     /// See `ServerRecord::receives_nothing`.
     pub(crate) fn receives_nothing(&self) -> bool {
-        self.behind_since.zip(self.read).is_some_and(|(since, read_at)| read_at >= since + RECEIVE_TIME)
+        self.has_lasted(self.behind_since)
     }
 
     /// Returns whether the running applier has been stalled with a backlog for at least `duration`.
@@ -205,6 +231,7 @@ pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Inel
     add(IneligibleKind::ApplierUntil, channel.filter(|channel| channel.until).map(|_| APPLIER_UNTIL.to_owned()));
     add(IneligibleKind::SemiSync, semi_sync_unavailable(ctx, facts));
     add(IneligibleKind::CannotEnableWrites, write_enable_failed(ctx, state));
+    add(IneligibleKind::UnstableLease, state.renewals.is_unstable().then(|| UNSTABLE_LEASE.to_owned()));
     add(IneligibleKind::NoProgress, no_progress(ctx, &state.progress));
     add(IneligibleKind::NoProgress, stopped_for_backup(ctx));
     add(IneligibleKind::DiskNearlyFull, server.disk_space.as_ref().and_then(nearly_full));

@@ -1,7 +1,7 @@
 //! Whether the replicas could attach to a new primary, according to the rehearsals that their agents publish
 //! (`docs/reference/readiness.md#rehearsals`).
 
-use super::non_sync;
+use super::{non_sync, stalls};
 use crate::model::records::{AgentRecord, IneligibleKind, Rehearsal, ServerRecord, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 
@@ -72,6 +72,7 @@ pub(crate) fn possible_replicas<'a>(snapshot: &'a ClusterSnapshot, source: &str)
     let is_usable = |server: &ServerRecord| server.healthy && !has_diverged(server);
     let mut replicas = allowed_replicas(snapshot, source);
     replicas.retain(|agent| !is_excluded(topology, agent) && agent.server.as_ref().is_some_and(is_usable));
+    replicas.retain(|agent| !stalls::cannot_attach(agent));
     replicas
 }
 

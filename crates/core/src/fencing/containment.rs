@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use crate::context::Context;
 use crate::model::reason::Reason;
+use crate::model::server::Server;
+use crate::model::snapshot::ClusterSnapshot;
 
 /// The pause between two proofs that a server is still contained.
 pub const PROOF_INTERVAL: Duration = Duration::from_millis(100);
@@ -25,13 +27,21 @@ pub enum IfBlocked {
 /// mysqld, and that no fence has completed since.
 pub(crate) fn if_blocked(ctx: &Context<'_>, may_still_commit: bool, reason: Reason) -> IfBlocked {
     // These fences make way for another server, and the release needs this one to be read-only or dead.
-    let gives_up_role = matches!(reason, Reason::MysqlSilent | Reason::ManualFence | Reason::ManualReadOnly);
+    let gives_up_role =
+        matches!(reason, Reason::MysqlSilent | Reason::UnstableLease | Reason::ManualFence | Reason::ManualReadOnly);
     if gives_up_role || !may_resume(ctx, may_still_commit) { IfBlocked::Kill } else { IfBlocked::Contain }
 }
 
 /// Returns whether the server is contained, and may yet take the role back.
 pub(crate) fn is_waiting(ctx: &Context<'_>, may_still_commit: bool) -> bool {
     ctx.view.server.fence.contained().is_some() && may_resume(ctx, may_still_commit)
+}
+
+/// Returns whether the server is fenced, and its agent cannot read what it needs to resume. Over a slow link, renewals
+/// may still get through. They would only keep the others from taking over.
+pub fn withholds_renewal(server: &Server, snapshot: &ClusterSnapshot) -> bool {
+    let is_offline = server.facts.as_ref().is_some_and(|(facts, _)| facts.offline_mode);
+    !snapshot.complete && (is_offline || server.fence.contained().is_some() || server.fence.is_complete())
 }
 
 /// Returns false if the server is known to have lost the role.

@@ -80,6 +80,8 @@ pub(crate) struct Receiver {
     pub(crate) reachability: Option<ReachabilityChecks>,
     /// When a primary that those checks had found unreachable last answered again.
     pub(crate) primary_returned: Option<Moment>,
+    /// When such a check last failed although transactions kept arriving, as on a slow link.
+    pub(crate) false_alarm: Option<Moment>,
 }
 
 /// Tracks when the received set last grew, on the local clock. Growth shows that the primary is alive.
@@ -200,6 +202,15 @@ pub(crate) fn observe_receiver(ctx: &Context<'_>, receiver: &mut Receiver) {
         receiver.growth.observe(|| facts.received(), *at);
     }
     record_io_stopped(ctx, &mut receiver.io_stop);
+
+    if let Some(failure) = ctx.attempts(MysqlKind::Reach).failure()
+        && receiver
+            .growth
+            .grew()
+            .is_some_and(|grew| grew > failure.at && grew.since(failure.at) < Duration::from_secs(1))
+    {
+        receiver.false_alarm = Some(failure.at);
+    }
 }
 
 fn record_io_stopped(ctx: &Context<'_>, io_stop: &mut IoStop) {

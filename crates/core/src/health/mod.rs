@@ -2,4 +2,5 @@
 
 pub mod detector;
 pub(crate) mod freshness;
+pub(crate) mod renewals;
 pub mod write_progress;

@@ -96,6 +96,16 @@ pub struct Demotion {
     pub to_address: String,
 }
 
+/// How many connections a [`MysqlAction::Reach`] tries. On a link that loses packets, one says little.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Tries {
+    One,
+    /// Several, within the one timeout, until one is answered. A failure shows that the host is gone.
+    AnyOfSeveral,
+    /// Several in a row, each with the timeout. A success shows that the link is good.
+    AllOfSeveral,
+}
+
 /// An action on a MySQL server. Only one runs at a time.
 #[derive(Debug, Clone, PartialEq, strum::EnumDiscriminants)]
 #[strum_discriminants(
@@ -271,6 +281,7 @@ pub enum MysqlAction {
         limit: Duration,
         /// Whether mysqld must also send its greeting. The kernel accepts connections for a frozen process.
         greeting: bool,
+        tries: Tries,
     },
     /// Rotate the binary log if the current file is large, because each connecting replica scans it from the start.
     FlushBinaryLog,

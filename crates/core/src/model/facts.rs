@@ -72,6 +72,9 @@ pub struct ServerFacts {
     pub heartbeat_table: bool,
     /// Semi-synchronous replication, both sides.
     pub semi_sync: SemiSync,
+    /// Replica-side semi-sync is disabled, and the IO thread was seen waiting for disk space afterwards. Its next
+    /// connection will not acknowledge (`docs/internals/hazards.md#42-stuck-io-thread`).
+    pub on_last_ack_connection: bool,
 }
 
 impl ServerFacts {
@@ -139,6 +142,8 @@ pub struct Channel {
     pub source_uuid: String,
     /// `Replica_IO_Running`.
     pub io: IoThread,
+    /// `Replica_IO_State`.
+    pub io_state: IoState,
     /// `Replica_SQL_Running`.
     pub sql_running: bool,
     /// `Retrieved_Gtid_Set`.
@@ -177,6 +182,17 @@ impl Channel {
     pub(crate) fn is_purged(&self) -> bool {
         self.io == IoThread::No && self.io_error.contains("error 1236") && self.io_error.contains("purged")
     }
+}
+
+/// What the IO thread does ("Replication I/O (Receiver) Thread States" in the manual).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum IoState {
+    /// It writes an event to the relay log.
+    Writing,
+    /// That write has found the disk full.
+    AwaitingDiskSpace,
+    #[default]
+    Other,
 }
 
 /// `Replica_IO_Running`.

@@ -16,6 +16,7 @@ pub mod remote;
 pub mod results;
 pub mod rule;
 pub mod server;
+pub mod service;
 pub mod timing;
 pub mod unit;
 pub mod view;

@@ -13,6 +13,7 @@ use super::records::{CertificateReport, DivergenceRecord, Rehearsals, Rotation, 
 use super::rejoin::{CloneProgress, CloneRecord, RejoinRequest, RejoinResult};
 use super::remote::RemoteView;
 use super::results::ActionResults;
+use super::service::Service;
 use super::time::{Moment, Wall};
 use super::unit::{Start, Termination, UnitObservation};
 
@@ -26,6 +27,8 @@ pub struct Server {
     pub actions: ActionResults,
     /// The failure detector's verdict.
     pub health: Health,
+    /// What clients have recently got from the server.
+    pub service: Service,
     /// The server denied the login of the last probe.
     pub login_denied: bool,
     /// The process behind the socket.
@@ -99,7 +102,7 @@ pub struct Server {
     /// The heartbeats before it, newest first and without GTID sets. The failsafe relies on them while the ack count
     /// is being raised for an unmanaged replica.
     pub earlier_heartbeats: Vec<Heartbeat>,
-    /// The send time of the heartbeat that still awaits its acknowledgement, if any.
+    /// Since when the heartbeat, or a client's commit in its place, has awaited an acknowledgement.
     pub unacknowledged: Option<Moment>,
     /// The `fence` subcommand has left its marker in `state_dir`.
     pub manually_fenced: bool,
@@ -125,6 +128,11 @@ impl Server {
     /// Returns whether the replication channel has yet to get the secrets of a rotation.
     pub(crate) fn is_switching_secrets(&self) -> bool {
         self.rotation.as_ref().is_some_and(|rotation| rotation.stage == Stage::Switching)
+    }
+
+    /// Returns whether commits wait for replicas that may have to log in first.
+    pub fn needs_replicas(&self) -> bool {
+        self.unacknowledged.is_some() || self.fence.contained().is_some()
     }
 
     /// Records a heartbeat that has returned.
@@ -237,6 +245,13 @@ pub struct DiskSpace {
     pub free: u64,
     /// Total space in bytes.
     pub total: u64,
+}
+
+impl DiskSpace {
+    /// Returns whether less is free than the extent by which InnoDB grows its files.
+    pub fn is_full(&self) -> bool {
+        self.total > 0 && self.free < 1 << 20
+    }
 }
 
 /// The result of examining and saving errant transactions.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::context::Context;
-use crate::eligibility::{filters, no_ops, non_sync, problems};
+use crate::eligibility::{filters, no_ops, non_sync, problems, stalls};
 use crate::model::gtid::GtidSet;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, DurabilityMode, Handover, Member, MemberState, Mode, Topology};
@@ -413,9 +413,11 @@ fn lacks_rows(agent: &AgentRecord) -> bool {
     agent.reason == Reason::Rebuilding || agent.server.as_ref().is_some_and(|server| server.lacks_rows)
 }
 
-/// Returns whether the IO thread of an agent's server is running.
+/// Returns whether the IO thread of an agent's server is running, and is not stalled.
 pub fn receives(agent: &AgentRecord) -> bool {
-    agent.server.as_ref().and_then(|server| server.source.as_ref()).is_some_and(|source| source.io_running)
+    let is_running =
+        agent.server.as_ref().and_then(|server| server.source.as_ref()).is_some_and(|source| source.io_running);
+    is_running && !stalls::is_stalled(agent)
 }
 
 fn replica_member(ctx: &Context<'_>, agent: &AgentRecord, primary_uuid: &str) -> Option<Member> {

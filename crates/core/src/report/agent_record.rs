@@ -9,7 +9,7 @@ use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Freshness, RejoinProgress, RejoinRecord, Role, ServerRecord, SourceRecord};
 use crate::model::results::Enabling;
-use crate::model::server::{Examined, Health, Process, Server};
+use crate::model::server::{DiskSpace, Examined, Health, Process, Server};
 use crate::model::time::{Moment, Wall, milliseconds};
 
 /// Returns the agent's record for the latest observation and decision.
@@ -106,6 +106,7 @@ fn server_record(
     now: Moment,
 ) -> ServerRecord {
     let may_acknowledge = decision.is_some_and(|decision| decision.may_acknowledge);
+    let may_enable_acks = may_acknowledge || server.actions.enabling != Enabling::No;
     let exited = matches!(server.process, Process::Exited { .. });
     let is_replacing_data = server.clone_record.is_some() || server.has_restore_file;
     ServerRecord {
@@ -139,8 +140,7 @@ fn server_record(
             false => GtidSet::new(),
         },
         // Once `skip_replica_start` is persisted, mysqld restarts with replication stopped.
-        acknowledges: !(exited && facts.persisted_read_only)
-            && (may_acknowledge || server.actions.enabling != Enabling::No || facts.semi_sync.may_acknowledge()),
+        acknowledges: !(exited && facts.persisted_read_only) && (may_enable_acks || facts.semi_sync.may_acknowledge()),
         acknowledging: !exited && facts.semi_sync.replica.is_some_and(|replica| replica.active),
         unmanaged_semi_sync: decision.and_then(|decision| decision.unmanaged.clone()),
         errant: server.errant.clone(),
@@ -154,6 +154,12 @@ fn server_record(
         filtered: server.filtered.as_ref().map(|filtered| filtered.filters.clone()),
         lacks_rows: decision.is_some_and(|decision| decision.lacks_rows),
         receives_nothing: decision.is_some_and(|decision| decision.receives_nothing),
+        io_stall: if exited { None } else { decision.and_then(|decision| decision.io_stall) },
+        on_last_ack_connection: facts.on_last_ack_connection && !may_enable_acks,
+        disk_full: server.disk_space.as_ref().is_some_and(DiskSpace::is_full),
+        refuses_connections: server.service.connections.is_bad(),
+        logins_hang: server.service.logins.is_bad(),
+        commits_slow: server.service.commits.is_bad(),
         freshness: decision.map_or(Freshness::Behind, |decision| decision.freshness),
         ineligible: decision.map(|decision| decision.ineligible.clone()).unwrap_or_default(),
         divergence: examined(server).map(Examined::record),

@@ -143,6 +143,20 @@ pub struct MemberStatus {
 }
 
 impl MemberStatus {
+    fn server(&self) -> Option<&ServerRecord> {
+        self.agent.as_ref()?.server.as_ref()
+    }
+
+    fn is_writable(&self) -> bool {
+        self.server().is_some_and(|server| server.writable)
+    }
+
+    /// These are problems on the primary, and warnings on a replica.
+    fn poor_service(&self) -> Vec<String> {
+        let found = self.server().map(findings::poor_service).unwrap_or_default();
+        found.into_iter().map(|finding| finding.on(&self.name).into()).collect()
+    }
+
     /// Returns the agent's status message, with its age if it is stale.
     pub fn message(&self) -> String {
         let detail = self.agent.as_ref().map_or("-", |agent| &agent.detail);
@@ -191,6 +205,7 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
             Some(format!("{}: {}", member.name, maintenance::describe(&member.name, member.maintenance.as_ref()?)))
         }))
         .chain(rejoining)
+        .chain(in_service.iter().filter(|member| !member.is_writable()).flat_map(|member| member.poor_service()))
         .chain(flow_control::describe(snapshot))
         .chain(in_service.iter().copied().filter_map(missing_guard))
         .chain(members.iter().filter_map(|member| certificate(member, false)))
@@ -352,6 +367,13 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
             }
             (Err(absent), None) => (!no_agents).then(|| absent.on(name).into()),
         });
+
+        if member.is_writable() {
+            problems.extend(member.poor_service());
+        }
+        if let Some(stall) = member.server().and_then(|server| server.io_stall) {
+            problems.push(findings::io_stall(stall).on(name).into());
+        }
     }
     problems
 }

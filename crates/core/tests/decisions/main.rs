@@ -17,6 +17,7 @@ mod failsafe;
 mod feeders;
 mod fences;
 mod flow_control;
+mod gray;
 mod history;
 mod hooks;
 mod large_transactions;

@@ -497,6 +497,7 @@ impl Mysqld {
         };
         let source = |channel: &Replication| shift(channel.source, self.id / SITE * SITE);
         ServerFacts {
+            on_last_ack_connection: false,
             server_uuid: uuid(self.id),
             server_id: u32::try_from(self.id + 1).unwrap(),
             version: "9.7.0".into(),
@@ -518,6 +519,7 @@ impl Mysqld {
                 sql_running: channel.sql,
                 retrieved: self.retrieved.gtids(),
                 read_position: self.received_bytes,
+                io_state: Default::default(),
                 row_operations: if self.relay.is_empty() { 0 } else { self.applied_bytes / ROW_BYTES },
                 auto_position: true,
                 delay: Duration::ZERO,

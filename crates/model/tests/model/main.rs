@@ -8,6 +8,7 @@
 //! - `each_rule.rs`: searches with one rule disabled. `--nocapture` prints the counterexamples.
 //! - `unmanaged.rs`: a fourth, unmanaged semi-sync replica.
 //! - `failsafe.rs`: the failsafe and the conditions under which it is safe.
+//! - `stuck_thread.rs`: a member that leaves the sync set while its disk is full, in a separate model.
 //! - `containment.rs`: a primary whose commits block read-only, in a separate model without time.
 //! - `takeover.rs`: fast takeover, in a separate model without time.
 //!
@@ -60,6 +61,7 @@ mod role;
 mod rules;
 mod search;
 mod step;
+mod stuck_thread;
 mod symmetry;
 mod sync_set;
 mod takeover;

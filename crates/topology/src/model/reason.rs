@@ -191,6 +191,8 @@ reasons! {
     Restored = ("restored", 74),
     /// `restore` is working on this server, or has stopped the writes.
     Restoring = ("restoring", 75),
+    /// The primary kept losing its lease while other members reached ZooKeeper.
+    UnstableLease = ("unstable_lease", 76),
 }
 
 impl Reason {

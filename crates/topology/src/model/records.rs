@@ -836,6 +836,24 @@ pub struct ServerRecord {
     /// It has received no transaction for several seconds, although the lease's watermark was ahead all that time.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub receives_nothing: bool,
+    /// Why its IO thread makes no progress although it is running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub io_stall: Option<IoStall>,
+    /// Only the IO thread's present connection can still acknowledge (`docs/internals/hazards.md#42-stuck-io-thread`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub on_last_ack_connection: bool,
+    /// One of its disks is full.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disk_full: bool,
+    /// It keeps turning clients away, for lack of connections.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_connections: bool,
+    /// New logins keep timing out.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub logins_hang: bool,
+    /// Its heartbeats keep taking long.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub commits_slow: bool,
     /// Whether its data keeps up with the primary's. A 0.2.0 agent's server counts as caught up.
     #[serde(default)]
     pub freshness: Freshness,
@@ -862,6 +880,17 @@ pub struct ServerRecord {
     /// What is wrong with its TLS certificate, if anything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<CertificateReport>,
+}
+
+/// What a running IO thread has been waiting for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum IoStall {
+    /// The relay log's disk. MySQL cannot stop such a thread, so the member cannot vote.
+    Disk,
+    /// Transactions that the primary has committed. Also a cause from a newer agent version.
+    #[serde(other)]
+    Source,
 }
 
 /// A TLS certificate that expires soon, or whose replacement is unusable.
@@ -1281,6 +1310,8 @@ pub enum IneligibleKind {
     /// A recent promotion failed to enable writes.
     #[serde(rename = "cannot_open")]
     CannotEnableWrites,
+    /// The agent has kept losing its lease.
+    UnstableLease,
     /// `mysql.advertise` points to another server.
     Address,
     /// Another server has the same address.
@@ -1316,6 +1347,7 @@ impl Ineligibility {
                 | IneligibleKind::LoginRefused
                 | IneligibleKind::Dump
                 | IneligibleKind::CannotEnableWrites
+                | IneligibleKind::UnstableLease
                 | IneligibleKind::SharedAddress
         )
     }

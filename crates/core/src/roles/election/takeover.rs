@@ -15,7 +15,7 @@ use crate::decision::{Outcome, Ruling, try_rule};
 use crate::eligibility::{candidates, non_sync, policy};
 use crate::local_state::LocalState;
 use crate::message::incident;
-use crate::model::action::{MysqlAction, MysqlKind, Op, Path, Purpose};
+use crate::model::action::{MysqlAction, MysqlKind, Op, Path, Purpose, Tries};
 use crate::model::reason::Reason;
 use crate::model::records::{Lease, Role};
 use crate::model::rule::Rule;
@@ -123,7 +123,7 @@ fn check(ctx: &Context<'_>, checks: &mut Checks, primary: &str) -> Option<Outcom
     checks.asked.get_or_insert(ctx.now);
     let text = format!("the lease renewal of {primary} is overdue; checking that it is reachable");
     // A saturated server may be slow to greet, and must not be deposed.
-    let reach = MysqlAction::Reach { address, limit: CONNECT_TIMEOUT, greeting: false };
+    let reach = MysqlAction::Reach { address, limit: CONNECT_TIMEOUT, greeting: false, tries: Tries::AnyOfSeveral };
     Some(Outcome::wait(Role::Replica, Reason::Replicating, text).mysql(reach).urgent().routine())
 }
 

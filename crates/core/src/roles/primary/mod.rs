@@ -68,6 +68,7 @@ impl Primary {
     fn upkeep<'a>(&mut self, ctx: &'a Context<'a>, local: &mut LocalState, term: Term<'_>, lead: Ruling) -> Plan<'a> {
         let mut plan = Plan::new(ctx, lead);
         plan.add(Rule::WithdrawWinningVote, steady::withdraw_vote(ctx));
+        semi_sync::count_acks(ctx, &mut self.sync, &mut local.missed_acks);
         self.keep_commits_durable(ctx, &mut local.unmanaged, &mut plan);
         self.maintain_sync_set(ctx, &mut plan);
         steady::maintain_records(ctx, local, term, Some(&self.sync), &mut plan);
@@ -81,7 +82,6 @@ impl Primary {
     fn keep_commits_durable(&mut self, ctx: &Context<'_>, tracker: &mut Tracker, plan: &mut Plan<'_>) {
         let sync = &mut self.sync;
         plan.add(Rule::Readmit, eviction::readmit(ctx));
-        semi_sync::count_acks(ctx, sync);
         plan.add(Rule::ChangeDurability, settings::change_mode(ctx, sync, tracker));
         plan.add(Rule::ChangeAckCount, settings::change_ack_count(ctx, sync, tracker));
         plan.add(Rule::Degrade, semi_sync::degrade(ctx, sync));

@@ -83,16 +83,15 @@ pub(super) fn maintain_server(
 /// Returns true if a stopped channel to another member or the former source can be removed. Any other channel belongs
 /// to the operator.
 fn has_leftover_channel(ctx: &Context<'_>, topology: &Topology, facts: &ServerFacts) -> bool {
-    // Wait for a replica to connect. Deleting and syncing files would delay the first acknowledgement.
-    !facts.replicas.is_empty()
-        && facts.channel.as_ref().is_some_and(|channel| {
-            // After a takeover the replicas are connected at once, while enabling the events holds the backup lock.
-            let is_settled = !ctx.attempts(MysqlKind::EnableWrites).returned_within(Duration::from_secs(2));
-            let is_linked =
-                is_settled && topology.link.as_ref().is_some_and(|link| link.servers.contains(&channel.source));
-            let is_ours = is_linked || topology.members.values().any(|member| member.address == channel.source);
-            channel.io == IoThread::No && is_ours
-        })
+    let Some(channel) = facts.channel.as_ref().filter(|channel| channel.io == IoThread::No) else { return false };
+
+    // Deleting and syncing files would delay the first acknowledgement, and enabling the events holds the backup lock.
+    let is_settled = !ctx.attempts(MysqlKind::EnableWrites).returned_within(Duration::from_secs(2));
+    if topology.members.values().any(|member| member.address == channel.source) {
+        // The executor must stay free for degrading.
+        return !facts.replicas.is_empty() || (is_settled && ctx.view.server.unacknowledged.is_none());
+    }
+    is_settled && topology.link.as_ref().is_some_and(|link| link.servers.contains(&channel.source))
 }
 
 /// Removes an expired pause. The primary that acknowledged it, or its successor, does this.

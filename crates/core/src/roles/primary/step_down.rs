@@ -1,10 +1,12 @@
 //! Gives up the lease when the server has failed, or an operator wants its writes stopped.
 
+use std::time::Duration;
+
 use crate::admin::restore;
 use crate::context::{Context, Term};
 use crate::decision::{Outcome, Ruling, try_rule};
 use crate::durability::history;
-use crate::eligibility::policy;
+use crate::eligibility::{policy, rehearsals};
 use crate::local_state::LocalState;
 use crate::message::join;
 use crate::model::action::{Action, MysqlAction, MysqlKind, Op, Purpose};
@@ -28,7 +30,45 @@ pub(super) fn step(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) ->
     try_rule!(Rule::PrimaryManuallyFenced, manually_fenced(ctx, local, term));
     try_rule!(Rule::StopWritesForRestore, for_restore(ctx, local, term));
     try_rule!(Rule::PrimaryLostData, lost_data(ctx, local, term));
+    try_rule!(Rule::PrimaryUnstable, unstable_lease(ctx, local, term));
     None
+}
+
+/// Gives up the role instead of resuming once more (`docs/internals/protocol.md#unstable-lease`).
+fn unstable_lease(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Option<Outcome> {
+    if !local.eligibility.renewals.is_unstable() || local.switchover.is_disabling_writes() || ctx.standby().is_some() {
+        return None;
+    }
+
+    // A primary that serves its clients is left alone.
+    let server = &ctx.view.server;
+    let is_interrupted = server.fence.is_active() || ctx.facts()?.offline_mode || server.unacknowledged.is_some();
+    if !is_interrupted || !has_successor(ctx, local, &term.topology.record) {
+        return None;
+    }
+
+    let why = "this primary keeps losing its lease";
+    if !is_fenced(ctx) {
+        return Some(fence(Reason::UnstableLease, &format!("{why}; fencing it for a failover")));
+    }
+    release(ctx, term, Reason::UnstableLease, &format!("{why}; giving up the role"))
+}
+
+/// Returns whether another server would be promoted at once, and would have enough replicas without this one.
+fn has_successor(ctx: &Context<'_>, local: &LocalState, topology: &Topology) -> bool {
+    const ACCEPTABLE_BACKLOG: Duration = Duration::from_secs(5);
+
+    let durability = &topology.durability;
+    let replicas = rehearsals::possible_replicas(&ctx.view.snapshot, ctx.me());
+    let working = replicas.iter().filter(|agent| durability.sync.contains(&agent.name)).count();
+    let is_enough = working == durability.sync.len() && durability.is_enough(working.saturating_sub(1));
+    if topology.is_lossless() && !is_enough {
+        return false;
+    }
+
+    let cooldown = policy::cooldown_left(ctx, &local.epochs);
+    policy::failover_blocker(ctx).is_none()
+        && readiness::failover_obstacle(ctx, ctx.now - ACCEPTABLE_BACKLOG, cooldown).is_none()
 }
 
 /// Gives up the role if mysqld is back without transactions that it had. It would assign their GTIDs again.

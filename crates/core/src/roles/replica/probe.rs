@@ -11,7 +11,7 @@ use crate::decision::Outcome;
 use crate::eligibility::policy::{self, Epochs};
 use crate::fencing::failsafe::{ReachabilityChecks, Receiver};
 use crate::local_state::LocalState;
-use crate::model::action::{MysqlAction, MysqlKind};
+use crate::model::action::{MysqlAction, MysqlKind, Tries};
 use crate::model::facts::IoThread;
 use crate::model::reason::Reason;
 use crate::model::records::{Lease, Role};
@@ -26,6 +26,10 @@ pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Interval and timeout of the checks for a primary's return while its lease runs out. The vote waits for the last one.
 const RETURN_INTERVAL: Duration = Duration::from_millis(100);
+
+/// For this long after a false alarm, the IO thread is stopped only after a silence of this many heartbeats.
+const FALSE_ALARM_MEMORY: Duration = Duration::from_secs(15);
+const SILENCE_AFTER_FALSE_ALARM: u32 = 5;
 
 /// Like [`check_primary`], but without a ZooKeeper session. If the dead host also ran the ZooKeeper leader, electing a
 /// new one can take the whole lease TTL.
@@ -121,6 +125,8 @@ fn probe_state(ctx: &Context<'_>, receiver: &mut Receiver) -> Option<ProbeState>
         return Some(ProbeState::Unreachable);
     }
     let (silence, misses) = if would_have_seen_renewal(ctx) { (1, 1) } else { (2, 2) };
+    let had_false_alarm = receiver.false_alarm.is_some_and(|at| ctx.now.since(at) < FALSE_ALARM_MEMORY);
+    let silence = if had_false_alarm { SILENCE_AFTER_FALSE_ALARM } else { silence };
     let next_check = |at: Moment, missed| {
         if ctx.now < at + PROBE_INTERVAL { ProbeState::Idle } else { ProbeState::Due { missed } }
     };
@@ -168,7 +174,7 @@ fn while_stopped(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalStat
     }
     // A frozen host accepts connections too.
     let address = ctx.topology()?.record.members.get(name)?.address.clone();
-    Some(stopped_early(name).mysql(MysqlAction::Reach { address, limit, greeting: true }))
+    Some(stopped_early(name).mysql(MysqlAction::Reach { address, limit, greeting: true, tries: Tries::One }))
 }
 
 /// Adds a reachability check of this member's host to `outcome`.
@@ -176,7 +182,7 @@ fn reach(ctx: &Context<'_>, name: &str, outcome: Outcome) -> Option<Outcome> {
     let address = ctx.topology()?.record.members.get(name)?.address.clone();
     // A slow greeting alone may come from load. With a silent agent too, the whole host is probably frozen.
     let greeting = is_overdue(ctx, ctx.lease_node()?);
-    Some(outcome.mysql(MysqlAction::Reach { address, limit: CONNECT_TIMEOUT, greeting }))
+    Some(outcome.mysql(MysqlAction::Reach { address, limit: CONNECT_TIMEOUT, greeting, tries: Tries::AnyOfSeveral }))
 }
 
 /// Returns true if we have been connected for long enough to see a renewal, and have seen none. We may have had to

@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::decision::Outcome;
 use crate::durability::acks;
 use crate::fencing::failsafe::Growth;
-use crate::model::action::{MysqlAction, MysqlKind};
+use crate::model::action::{MysqlAction, MysqlKind, Tries};
 use crate::model::facts::IoThread;
 use crate::model::reason::Reason;
 use crate::model::records::{Master, Role};
@@ -47,7 +47,9 @@ pub(super) fn reconnect(
             None => {
                 let (address, limit) = (primary.address.clone(), CONNECT_TIMEOUT);
                 let text = format!("nothing arrives from {}; checking that it is reachable", primary.name);
-                return Some(outcome(text).mysql(MysqlAction::Reach { address, limit, greeting: true }).routine());
+                // Over a link that still loses packets, a login takes longer than the next retransmission.
+                let reach = MysqlAction::Reach { address, limit, greeting: true, tries: Tries::AllOfSeveral };
+                return Some(outcome(text).mysql(reach).routine());
             }
             Some(Ok(_)) if was_down || !is_connected || has_reconnected => Phase::Reconnecting { since: ctx.now },
             Some(result) => Phase::Checking { due: ctx.now + PROBE_INTERVAL, was_down: was_down || result.is_err() },

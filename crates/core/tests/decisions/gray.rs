@@ -1,0 +1,113 @@
+//! Members that half work: a stalled replica, and a primary that keeps losing its lease.
+
+use std::time::Duration;
+
+use fixtures::world::{NOW, T, World, beat_at, names, primary, uuid};
+use mysql_ha_core::context::Context;
+use mysql_ha_core::model::reason::Reason;
+use mysql_ha_core::model::records::IoStall;
+use mysql_ha_core::model::rule::Rule;
+use mysql_ha_core::readiness::{Readiness, failover};
+
+use super::scenarios::Add;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The primary renews its lease after each of `gaps`. Meanwhile, each other agent publishes `reports` times.
+fn renewed_after(gaps: &[Duration], reports: i32) -> World {
+    let mut world = primary();
+    world.step();
+    for gap in gaps {
+        world.wait(*gap);
+        for agent in world.view.snapshot.agents.values_mut() {
+            agent.version += reports;
+            agent.first_seen = world.now;
+        }
+        world.step();
+    }
+    world
+}
+
+fn contained(world: &mut World) {
+    world.facts().offline_mode = true;
+}
+
+/// db3's disk is full, and the primary has asked it to leave.
+fn retiring() -> World {
+    primary().with(|w| {
+        w.agent("db3").io_stall = Some(IoStall::Disk);
+        w.topology().durability.retiring = vec!["db3".into()];
+    })
+}
+
+pub(crate) fn scenarios(case: Add<'_>) {
+    let unstable = || renewed_after(&[T / 2, T], 10);
+    case(Rule::SteadyPrimary, "primary", "", "the lease is unstable, but commits succeed", unstable());
+    case(Rule::PrimaryUnstable, "unstable_lease", "Fence", "unstable, and contained", unstable().with(contained));
+    case(Rule::PrimaryUnstable, "unstable_lease", "Release", "unstable, and read-only", {
+        unstable().with(|w| w.view.server.fence_returned(Reason::UnstableLease, w.now))
+    });
+
+    for (name, world) in [
+        ("the lease was lost once", renewed_after(&[T], 10)),
+        ("renewals were only late", renewed_after(&[T / 2, T / 2], 10)),
+        ("all agents lost ZooKeeper twice", renewed_after(&[T, T], 1)),
+        ("unstable, in a pair", unstable().with(|w| w.topology().durability.forget("db3"))),
+        ("unstable, without a quorum", unstable().with(|w| w.agent("db3").io_stall = Some(IoStall::Disk))),
+    ] {
+        case(Rule::PrimaryReadOnly, "opening", "EnableWrites", name, world.with(contained));
+    }
+}
+
+#[test]
+fn a_stalled_replica_is_not_counted_on() {
+    for (stall, readiness) in [(IoStall::Disk, Readiness::NoQuorum), (IoStall::Source, Readiness::Unproven)] {
+        let mut world = primary().with(|w| w.agent("db3").io_stall = Some(stall));
+        assert_eq!(failover(&Context { view: &world.view, now: NOW }, false), readiness);
+
+        world.step();
+        world.wait(T + SECOND);
+        assert_eq!(world.step().rule, Rule::RetireMember);
+    }
+}
+
+/// See `docs/internals/hazards.md#42-stuck-io-thread`.
+#[test]
+fn a_stuck_replica_leaves_after_a_heartbeat_that_it_cannot_have_acknowledged() {
+    let mut world = retiring().with(|w| w.agent("db3").on_last_ack_connection = true);
+    world.step();
+
+    let mut heartbeat = beat_at(NOW + SECOND);
+    heartbeat.ack_senders.insert(uuid("db3"));
+    world.view.server.heartbeat = Some(heartbeat);
+    assert_eq!(world.step().rule, Rule::SteadyPrimary);
+
+    world.view.server.heartbeat = Some(beat_at(NOW + SECOND));
+    assert_eq!(world.step().rule, Rule::RemoveRetiredMember);
+}
+
+#[test]
+fn a_stalled_replica_that_does_not_confirm_is_evicted() {
+    let mut world = retiring();
+    world.step();
+    world.wait(T + SECOND);
+
+    let recorded = world.step();
+    world.commit(&recorded);
+    assert_eq!(names(&world.step()), ["Evict"]);
+}
+
+#[test]
+fn losing_the_role_for_a_moment_does_not_reset_the_count_towards_degrading() {
+    let mut world = primary().with(|w| w.view.server.unacknowledged = Some(NOW));
+    let policy = world.view.config.degrade;
+
+    for _ in 0..=policy.times.unwrap() {
+        world.step();
+        world.wait(policy.period);
+        // Another agent has cleared `primary`, so this one publishes itself again.
+        assert_eq!(world.step_at(world.now, |w| w.topology().primary = None).rule, Rule::Publish);
+        assert_eq!(world.step().rule, Rule::RecordHistory);
+    }
+    assert_eq!(world.step().rule, Rule::Degrade);
+}
