@@ -1,6 +1,7 @@
 //! Suites that generate their cases and run them on real clusters. See `docs/internals/testing.md#generated-cases`.
 
 mod erasure;
+mod gray;
 mod hosts;
 mod procedures;
 mod restore;
