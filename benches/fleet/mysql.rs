@@ -134,6 +134,7 @@ impl ReplicaSet {
                 retrieved: server.executed.clone(),
                 read_position: server.executed.count(),
                 io_state: Default::default(),
+                retries_slowly: false,
                 row_operations: 0,
                 auto_position: true,
                 delay: Duration::ZERO,

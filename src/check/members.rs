@@ -468,6 +468,7 @@ mod tests {
             retrieved: GtidSet::new(),
             read_position: 0,
             io_state: Default::default(),
+            retries_slowly: false,
             row_operations: 0,
             auto_position: true,
             delay: Duration::ZERO,

@@ -93,3 +93,30 @@ fn a_pair_survives_the_loss_of_its_replica_together_with_zookeeper() {
         bed.end().await;
     });
 }
+
+/// The replicas have received every waiting commit, so only their login is missing.
+#[test]
+#[ignore = "needs root"]
+fn replicas_with_a_long_retry_interval_return_after_a_containment() {
+    run("contained_slow_retry", async |sandbox| {
+        sandbox.require_namespaces();
+        let options = lossless().default_timing().standalone().set("*", "degrade.allow_times", 0);
+        let cluster = Cluster::start(&sandbox, options).await;
+        for replica in &cluster.hosts[1..] {
+            let change = "CHANGE REPLICATION SOURCE TO SOURCE_CONNECT_RETRY = 3600";
+            replica.execute(&["STOP REPLICA", change, "START REPLICA"]).await;
+        }
+        let bed = TestBed::of(cluster).await;
+        let replicas = &bed.cluster.hosts[1..];
+
+        bed.cluster.members[0].pause(Kind::Zookeeper);
+        replicas.iter().for_each(|replica| replica.pause(Kind::Mysqld));
+        is_contained(bed.cluster.host("db1"), Kind::Agent).await;
+
+        replicas.iter().for_each(|replica| replica.resume(Kind::Mysqld));
+        bed.cluster.members[0].resume(Kind::Zookeeper);
+        bed.writer.wait_for_acknowledged(20).await;
+        at_rest(&bed.cluster, "db1").await;
+        bed.end().await;
+    });
+}

@@ -520,6 +520,7 @@ impl Mysqld {
                 retrieved: self.retrieved.gtids(),
                 read_position: self.received_bytes,
                 io_state: Default::default(),
+                retries_slowly: false,
                 row_operations: if self.relay.is_empty() { 0 } else { self.applied_bytes / ROW_BYTES },
                 auto_position: true,
                 delay: Duration::ZERO,

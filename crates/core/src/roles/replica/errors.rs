@@ -18,15 +18,28 @@ pub(super) fn report(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstre
     let durability = &ctx.topology()?.record.durability;
     if channel.io != IoThread::Yes && durability.is_locked_at(ctx.me(), upstream.name) {
         text = format!(
-            "this replica was evicted while its agent was down; waiting for {} to unlock its account: {text}",
+            "this replica was evicted while its agent was down or its server stalled; waiting for {} to unlock its account: {text}",
             upstream.name
         );
     }
     let retry_due = source::is_due(ctx, replica, upstream, retry::RECONNECT);
-    if channel.sql_running && (channel.is_refused() || channel.is_purged()) && retry_due {
+    let may_help = channel.is_refused() || channel.is_purged() || waits_needlessly(ctx, channel, upstream);
+    if channel.sql_running && may_help && retry_due {
         return Some(source::change(ctx, replica, upstream, Reason::ReplicationBroken, text));
     }
     Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text))
+}
+
+/// Returns whether an adopted channel sleeps until its next attempt, although only a fence has kept it out, or commits
+/// wait for it. Configuring the channel also shortens that interval, so this happens once.
+fn waits_needlessly(ctx: &Context<'_>, channel: &Channel, upstream: &Upstream<'_>) -> bool {
+    if !channel.retries_slowly || channel.io != IoThread::Connecting {
+        return false;
+    }
+
+    let Some(source) = ctx.server_of(upstream.name) else { return false };
+    let was_fenced_out = source.writable && channel.io_error.contains("offline mode");
+    was_fenced_out || !source.unacknowledged.is_empty()
 }
 
 /// Describes a data conflict, purged binlog or connection error on this channel.
