@@ -77,7 +77,12 @@ pub fn poor_service(server: &ServerRecord) -> Vec<Finding> {
         return findings;
     }
 
-    if server.refuses_connections {
+    if server.refuses_connections && !server.unacknowledged.is_empty() {
+        findings.push(Finding::new(
+            "new clients are refused: too many connections (error 1040 or 1203) while commits wait for a replica",
+            "restore a replica; until then, the agent lowers max_user_connections to keep connections free for it",
+        ));
+    } else if server.refuses_connections {
         findings.push(Finding::new(
             "new clients are refused: too many connections (error 1040), or no thread or file descriptor is left",
             "see who holds them with SHOW PROCESSLIST, then shrink that pool or raise max_connections",

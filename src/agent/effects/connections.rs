@@ -31,7 +31,10 @@ pub(crate) async fn watch_connections(ctx: TaskContext) {
 
         let is_admitting = connections.is_nearly_full() && ctx.shared.server.inspect(Server::needs_replicas);
         if is_admitting && !was_admitting {
-            warn!(event = "admitting_replicas", "commits wait on a full server; adding connections for the replicas");
+            warn!(
+                event = "admitting_replicas",
+                "commits wait on a full server; changing max_connections and max_user_connections until a replica is in"
+            );
         }
         was_admitting = is_admitting;
 
