@@ -108,6 +108,8 @@ impl Load {
 /// What the clients and the operator have seen of a fault that ended.
 struct Observed {
     readings: Vec<Value>,
+    /// Whether the first primary was still running when the fault ended.
+    has_survived: bool,
     longest_gap: Duration,
     /// How long ZooKeeper's own election has outlasted the fault.
     without_zookeeper: Duration,
@@ -132,6 +134,7 @@ async fn observe(cluster: &Cluster, load: &Load, case: Case) -> Observed {
     load.writer.wait_for_acknowledged(5).await;
     let injection = Injection::begin(cluster, case).await;
     let readings = endure(cluster, case).await;
+    let has_survived = cluster.host("db1").is_running(Kind::Mysqld);
     injection.end();
 
     // A primary that has lost its lease cannot know that it is the only writer until ZooKeeper has a leader again.
@@ -147,6 +150,7 @@ async fn observe(cluster: &Cluster, load: &Load, case: Case) -> Observed {
     let last_gap = written.gaps_since(before).into_iter().rfind(|gap| gap.length() > Duration::from_secs(1));
     Observed {
         readings,
+        has_survived,
         longest_gap: written.longest_gap_since(before).length(),
         without_zookeeper: ended - healed,
         resumed_after: last_gap.map_or(Duration::ZERO, |gap| gap.to.saturating_duration_since(ended)),
@@ -225,7 +229,7 @@ async fn heal(sandbox: &Sandbox, case: Case, findings: &mut Vec<String>) {
     // The failover that follows would hide such a kill from the last check.
     let stalls_all =
         case.place == Place::All && matches!(case.fault, Fault::Outage | Fault::HungDisk | Fault::FullDisk);
-    if stalls_all && !managed.host("db1").is_running(Kind::Mysqld) {
+    if stalls_all && !ours.has_survived {
         findings.push("the primary was killed, although no other server could be promoted".to_owned());
     }
 
