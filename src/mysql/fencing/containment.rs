@@ -25,7 +25,7 @@ use crate::mysql::sessions::blockers::{self, Session};
 pub(crate) const READ_ONLY: &str = "SET GLOBAL super_read_only = ON";
 
 /// Lists the running statements whose client has been disconnected. MySQL lists a socket until it closes it, even with
-/// the instrument off (8.0 to 9.7). A missing socket proves nothing if the list is limited, or lacks our own.
+/// the instrument off (observed on 8.4.2). A missing socket proves nothing if the list is limited, or lacks our own.
 const DISCONNECTED: &str = "SELECT PROCESSLIST_ID AS id FROM performance_schema.threads USE INDEX () \
      WHERE CONNECTION_TYPE IS NOT NULL AND PROCESSLIST_COMMAND <> 'Sleep' \
      AND THREAD_ID NOT IN (SELECT /*+ SUBQUERY(MATERIALIZATION) */ IFNULL(THREAD_ID, 0) \
@@ -61,7 +61,7 @@ impl Inspection {
             sessions = blockers::sessions(conn, limit).await?;
         }
 
-        // Until then, killing a session again is faster than this query.
+        // A second KILL is cheap, unless `offline_mode` delays it.
         let rows = if is_offline { conn.rows(DISCONNECTED, limit).await? } else { Vec::new() };
         let disconnected: BTreeSet<u64> = rows.iter().filter_map(|row| row.number("id")).collect();
 
