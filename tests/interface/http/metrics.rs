@@ -19,7 +19,7 @@ use mysql_ha_core::readiness::Readiness;
 use super::{AgentFixture, tool};
 
 /// The stable metric names (`docs/reference/metrics.md`).
-const NAMES: [&str; 33] = [
+const NAMES: [&str; 35] = [
     "standby",
     "standby_lag_seconds",
     "site_switchover_ready",
@@ -39,6 +39,8 @@ const NAMES: [&str; 33] = [
     "failover_ready",
     "estimated_failover_seconds",
     "flow_control_delay_seconds",
+    "logins_failing",
+    "commits_slow",
     "sync_replicas_connected",
     "unmanaged_semi_sync_replicas",
     "guard_up",
