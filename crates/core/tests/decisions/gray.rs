@@ -5,7 +5,7 @@ use std::time::Duration;
 use fixtures::world::{NOW, T, World, beat_at, names, primary, uuid};
 use mysql_ha_core::context::Context;
 use mysql_ha_core::model::reason::Reason;
-use mysql_ha_core::model::records::IoStall;
+use mysql_ha_core::model::records::{DurabilityMode, IoStall};
 use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::readiness::{Readiness, failover};
 
@@ -57,6 +57,13 @@ pub(crate) fn scenarios(case: Add<'_>) {
     ] {
         case(Rule::PrimaryReadOnly, "opening", "EnableWrites", name, world.with(contained));
     }
+}
+
+#[test]
+fn an_asynchronous_primary_keeps_its_role_despite_an_unstable_lease() {
+    let mut world = renewed_after(&[T / 2, T], 10).with(contained);
+    world.topology().durability.mode = DurabilityMode::Async;
+    assert_eq!(world.step().rule, Rule::PrimaryReadOnly);
 }
 
 #[test]

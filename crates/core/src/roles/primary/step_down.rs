@@ -58,11 +58,16 @@ fn unstable_lease(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Opti
 fn has_successor(ctx: &Context<'_>, local: &LocalState, topology: &Topology) -> bool {
     const ACCEPTABLE_BACKLOG: Duration = Duration::from_secs(5);
 
+    // Over a bad link, asynchronous replicas lack acknowledged writes.
+    if !topology.is_lossless() {
+        return false;
+    }
+
     let durability = &topology.durability;
     let replicas = rehearsals::possible_replicas(&ctx.view.snapshot, ctx.me());
     let working = replicas.iter().filter(|agent| durability.sync.contains(&agent.name)).count();
     let is_enough = working == durability.sync.len() && durability.is_enough(working.saturating_sub(1));
-    if topology.is_lossless() && !is_enough {
+    if !is_enough {
         return false;
     }
 
