@@ -80,7 +80,7 @@ pub fn poor_service(server: &ServerRecord) -> Vec<Finding> {
     if server.refuses_connections && !server.unacknowledged.is_empty() {
         findings.push(Finding::new(
             "new clients are refused: too many connections (error 1040 or 1203) while commits wait for a replica",
-            "restore a replica; until then, the agent lowers max_user_connections to keep connections free for it",
+            "check the replicas and their network; until one is back, the agent lowers max_user_connections",
         ));
     } else if server.refuses_connections {
         findings.push(Finding::new(
