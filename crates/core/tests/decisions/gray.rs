@@ -5,7 +5,7 @@ use std::time::Duration;
 use fixtures::world::{NOW, T, World, beat_at, names, primary, uuid};
 use mysql_ha_core::context::Context;
 use mysql_ha_core::model::reason::Reason;
-use mysql_ha_core::model::records::{DurabilityMode, IoStall};
+use mysql_ha_core::model::records::{DurabilityMode, IoStall, Rehearsal, Rehearsals};
 use mysql_ha_core::model::rule::Rule;
 use mysql_ha_core::readiness::{Readiness, failover};
 
@@ -63,6 +63,14 @@ pub(crate) fn scenarios(case: Add<'_>) {
 fn an_asynchronous_primary_keeps_its_role_despite_an_unstable_lease() {
     let mut world = renewed_after(&[T / 2, T], 10).with(contained);
     world.topology().durability.mode = DurabilityMode::Async;
+    assert_eq!(world.step().rule, Rule::PrimaryReadOnly);
+}
+
+#[test]
+fn an_unstable_primary_keeps_its_role_if_the_successor_would_refuse_its_replica() {
+    let mut world = renewed_after(&[T / 2, T], 10).with(contained);
+    let results = [("db2".to_owned(), Rehearsal::Refused("denied".into()))].into();
+    world.agent("db3").rehearsals = Some(Rehearsals { results, ..Rehearsals::default() });
     assert_eq!(world.step().rule, Rule::PrimaryReadOnly);
 }
 

@@ -71,6 +71,12 @@ fn has_successor(ctx: &Context<'_>, local: &LocalState, topology: &Topology) -> 
         return false;
     }
 
+    // Only a refusal counts. The channels to this server fail anyway while it is contained.
+    let mut obstacles = replicas.iter().filter_map(|agent| rehearsals::obstacle(&ctx.view.snapshot, &agent.name));
+    if obstacles.any(|obstacle| obstacle.refused) {
+        return false;
+    }
+
     let cooldown = policy::cooldown_left(ctx, &local.epochs);
     policy::failover_blocker(ctx).is_none()
         && readiness::failover_obstacle(ctx, ctx.now - ACCEPTABLE_BACKLOG, cooldown).is_none()
