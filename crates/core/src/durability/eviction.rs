@@ -347,9 +347,8 @@ pub(crate) fn describe_members(
     };
     let locked = durability.evicted.iter().filter(is_evicted).map(|(name, locked_on)| {
         let locked_on = locked_on.iter().cloned().collect::<Vec<_>>().join(", ");
-        let text = format!(
-            "evicted from the sync set: its replication account is locked on {locked_on} until its agent returns"
-        );
+        let text =
+            format!("evicted from the sync set: its replication account is locked on {locked_on} until it recovers");
         (name.clone(), text)
     });
     let absent = |name: &&String| durability.has_sync_set() && !agents.contains_key(*name);
