@@ -49,15 +49,28 @@ async fn load(host: &Host, millions: u64) {
     .to_vec();
     statements.extend((0..millions * 10).map(|batch| insert(batch * 100_000)));
     statements.extend(
-        ["DROP TABLE app.numbers", "ANALYZE TABLE app.big", "ALTER INSTANCE ENABLE INNODB REDO_LOG"].map(str::to_owned),
+        [
+            "DROP TABLE app.numbers",
+            "ANALYZE TABLE app.big",
+            "ALTER INSTANCE ENABLE INNODB REDO_LOG",
+        ]
+        .map(str::to_owned),
     );
     statements.push(format!("SET GLOBAL super_read_only = {}", host.name != "db1"));
-    host.execute(&statements.iter().map(String::as_str).collect::<Vec<_>>()).await;
+    host.execute(&statements.iter().map(String::as_str).collect::<Vec<_>>())
+        .await;
 }
 
 /// Runs a command line to its end, and prints a row of the table.
 async fn measure(cluster: &Cluster, name: &str, line: &[String], first_id: u64) {
-    let writer = Writer::start(cluster, WriterOptions { workers: 2, first_id, ..WriterOptions::default() });
+    let writer = Writer::start(
+        cluster,
+        WriterOptions {
+            workers: 2,
+            first_id,
+            ..WriterOptions::default()
+        },
+    );
     writer.wait_for_acknowledged(20).await;
     let (started, mut peak_kb) = (Instant::now(), 0);
     let mut program = cluster.start_program(
@@ -67,7 +80,9 @@ async fn measure(cluster: &Cluster, name: &str, line: &[String], first_id: u64) 
     );
     while program.is_running() {
         let status = std::fs::read_to_string(format!("/proc/{}/status", program.pid())).unwrap_or_default();
-        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok());
+        let peak = status
+            .lines()
+            .find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok());
         peak_kb = peak.unwrap_or(peak_kb);
         sleep(Duration::from_millis(50)).await;
     }
@@ -76,9 +91,17 @@ async fn measure(cluster: &Cluster, name: &str, line: &[String], first_id: u64) 
         Outcome::Acknowledged(at) => (at - write.sent).as_secs_f64() * 1000.0,
         outcome => panic!("a write has ended with {outcome:?}"),
     };
-    let mut latencies: Vec<f64> = written.writes.values().filter(|write| write.sent > started).map(latency).collect();
+    let mut latencies: Vec<f64> = written
+        .writes
+        .values()
+        .filter(|write| write.sent > started)
+        .map(latency)
+        .collect();
     let [median, p99, max] = [0.5, 0.99, 1.0].map(|share| percentile(&mut latencies, share));
-    println!("| {name} | {seconds:.1} | {} | {median:.1} | {p99:.1} | {max:.0} |", peak_kb / 1000);
+    println!(
+        "| {name} | {seconds:.1} | {} | {median:.1} | {p99:.1} | {max:.0} |",
+        peak_kb / 1000
+    );
     eprint!("{}", program.log());
 }
 
@@ -86,16 +109,33 @@ fn main() {
     let options = Options::parse();
     support::install_mysql("8.0.33");
     support::run_on_disk("verify", async |sandbox| {
-        let mysqld = vec!["--innodb-buffer-pool-size=512M".to_owned(), "--innodb-redo-log-capacity=256M".to_owned()];
+        let mysqld = vec![
+            "--innodb-buffer-pool-size=512M".to_owned(),
+            "--innodb-redo-log-capacity=256M".to_owned(),
+        ];
         let defaults = lossless().standalone().long_lease();
-        let cluster = &Cluster::start(&sandbox, ClusterOptions { version: Some("8.0.33"), mysqld, ..defaults }).await;
+        let cluster = &Cluster::start(
+            &sandbox,
+            ClusterOptions {
+                version: Some("8.0.33"),
+                mysqld,
+                ..defaults
+            },
+        )
+        .await;
         let primary = cluster.host("db1");
         join_all(cluster.hosts.iter().map(|host| load(host, options.millions))).await;
-        primary.execute(&["CREATE USER pt IDENTIFIED WITH mysql_native_password", "GRANT ALL ON *.* TO pt"]).await;
+        primary
+            .execute(&[
+                "CREATE USER pt IDENTIFIED WITH mysql_native_password",
+                "GRANT ALL ON *.* TO pt",
+            ])
+            .await;
         cluster.start_agents();
         at_rest(cluster, "db1").await;
-        let size: u64 =
-            primary.value("SELECT DATA_LENGTH FROM information_schema.TABLES WHERE TABLE_NAME = 'big'").await;
+        let size: u64 = primary
+            .value("SELECT DATA_LENGTH FROM information_schema.TABLES WHERE TABLE_NAME = 'big'")
+            .await;
         println!("{} MB on each server\n", size / 1_000_000);
         println!(
             "| Tool | Seconds | Peak MB | Commit median, ms | p99 | Max |\n| --- | ---: | ---: | ---: | ---: | ---: |"

@@ -19,8 +19,9 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 /// Measures the client's write gap `runs` times, and prints the result.
 pub(crate) fn measure(runs: u32) {
     eprintln!("the agent is {}", support::binary().display());
-    let mut gaps: Vec<f64> =
-        (0..runs).map(|_| support::run_on_disk("bench_backlog", async |sandbox| run(&sandbox).await)).collect();
+    let mut gaps: Vec<f64> = (0..runs)
+        .map(|_| support::run_on_disk("bench_backlog", async |sandbox| run(&sandbox).await))
+        .collect();
     let [median, max] = [0.5, 1.0].map(|share| percentile(&mut gaps, share));
     println!("\n| mysqld killed with a backlog, {runs} runs, ms | median | max |\n| --- | ---: | ---: |");
     println!("| **client's write gap** | {median:.0} | {max:.0} |");
@@ -28,20 +29,35 @@ pub(crate) fn measure(runs: u32) {
 
 /// Returns the gap in ms. Panics on a lost write or a second writer.
 async fn run(sandbox: &Sandbox) -> f64 {
-    let mut options = lossless().standalone().default_timing().set("db3", "failover.priority", 1);
-    options.mysqld = ["--innodb-buffer-pool-size=128M", "--loose-innodb-redo-log-capacity=100M"].map(Into::into).into();
+    let mut options = lossless()
+        .standalone()
+        .default_timing()
+        .set("db3", "failover.priority", 1);
+    options.mysqld = [
+        "--innodb-buffer-pool-size=128M",
+        "--loose-innodb-redo-log-capacity=100M",
+    ]
+    .map(Into::into)
+    .into();
     let bed = TestBed::start(sandbox, options).await;
     let (primary, replicas) = bed.cluster.hosts.split_first().expect("there are hosts");
     // This only shortens the setup.
-    primary.execute(&["SET GLOBAL sync_binlog = 0, GLOBAL innodb_flush_log_at_trx_commit = 2"]).await;
+    primary
+        .execute(&["SET GLOBAL sync_binlog = 0, GLOBAL innodb_flush_log_at_trx_commit = 2"])
+        .await;
     sysbench::prepare(primary);
     let prepared: String = primary.value("SELECT @@global.gtid_executed").await;
     let mut locks = Vec::new();
     for replica in replicas {
-        replica.execute(&[&format!("DO WAIT_FOR_EXECUTED_GTID_SET('{prepared}')")]).await;
+        replica
+            .execute(&[&format!("DO WAIT_FOR_EXECUTED_GTID_SET('{prepared}')")])
+            .await;
         locks.push(replica.hold("LOCK TABLES app.sbtest1 READ, app.sbtest2 READ").await);
     }
-    sysbench::run(primary, &format!("oltp_write_only --threads=16 --time=0 --events={TRANSACTIONS}"));
+    sysbench::run(
+        primary,
+        &format!("oltp_write_only --threads=16 --time=0 --events={TRANSACTIONS}"),
+    );
     // Unlike the backlog, the dirty pages that the setup leaves are not part of the case.
     primary.run(&["sync"]);
     lower_priority(bed.cluster.host("db3"));
@@ -56,7 +72,11 @@ async fn run(sandbox: &Sandbox) -> f64 {
     let history = wait_for("the failover is recorded", TIMEOUT, async || {
         // Polling would take CPU time from the appliers.
         tokio::time::sleep(Duration::from_millis(500)).await;
-        bed.cluster.tree.get("history/2").await?.ok_or_else(|| "there is no record".to_owned())
+        bed.cluster
+            .tree
+            .get("history/2")
+            .await?
+            .ok_or_else(|| "there is no record".to_owned())
     })
     .await;
     let (_, written) = bed.end().await;
@@ -70,6 +90,9 @@ fn lower_priority(host: &Host) {
         let pid = host.pid(kind).expect("the process runs");
         // Each thread has its own priority. The status is ignored, because a thread may have ended meanwhile.
         let script = format!("renice -n 19 -p $(ls /proc/{pid}/task)");
-        Command::new("sh").args(["-c", &script]).output().expect("sh can be started");
+        Command::new("sh")
+            .args(["-c", &script])
+            .output()
+            .expect("sh can be started");
     }
 }

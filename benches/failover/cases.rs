@@ -42,8 +42,15 @@ impl Setup {
     pub(crate) fn apply(&self, mut options: ClusterOptions) -> ClusterOptions {
         options.mysqld.extend_from_slice(&self.mysqld);
         options.zookeeper.extend_from_slice(&self.zookeeper);
-        let options = self.set.iter().fold(options, |options, (key, value)| options.set("*", key, value.clone()));
-        if self.timeline { timeline::verbose(options) } else { options }
+        let options = self
+            .set
+            .iter()
+            .fold(options, |options, (key, value)| options.set("*", key, value.clone()));
+        if self.timeline {
+            timeline::verbose(options)
+        } else {
+            options
+        }
     }
 }
 
@@ -131,11 +138,19 @@ pub(crate) struct Run {
 impl fmt::Display for Run {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [library, router] = self.applications;
-        write!(out, "gap {:.0} ms, through the library {library:.0}, through the router {router:.0}", self.gap)?;
+        write!(
+            out,
+            "gap {:.0} ms, through the library {library:.0}, through the router {router:.0}",
+            self.gap
+        )?;
         for (name, ms) in &self.phases {
             write!(out, ", {name} {ms:.0}")?;
         }
-        write!(out, "; refused {}, lost {}, two writers {}", self.refused, self.lost, self.overlap)
+        write!(
+            out,
+            "; refused {}, lost {}, two writers {}",
+            self.refused, self.lost, self.overlap
+        )
     }
 }
 
@@ -153,7 +168,12 @@ impl Bench {
         // The applications retry an insert whose outcome is unknown. The crashed primary may have that row too, and
         // `heal` keeps its errant transactions.
         let mysqld = vec!["--replica-exec-mode=IDEMPOTENT".into()];
-        let options = ClusterOptions { name: "bench".into(), hosts, mysqld, ..lossless().default_timing() };
+        let options = ClusterOptions {
+            name: "bench".into(),
+            hosts,
+            mysqld,
+            ..lossless().default_timing()
+        };
         let options = if hosts < 3 { options.standalone() } else { options };
         let cluster = Cluster::start(sandbox, setup.apply(options)).await;
         if setup.sysbench.is_some() {
@@ -161,7 +181,11 @@ impl Bench {
         }
         cluster.start_agents();
         at_rest(&cluster, "db1").await;
-        Self { cluster, primary: "db1".into(), setup }
+        Self {
+            cluster,
+            primary: "db1".into(),
+            setup,
+        }
     }
 
     /// Injects the fault, measures the gap and restores the cluster.
@@ -198,11 +222,20 @@ impl Bench {
         let gap = handover_gap(&written, &self.primary, &next).unwrap_or(longest);
         let history = self.history(before + 1).await;
         let new_primary = self.cluster.host(&next);
-        let lost = missing(new_primary, &written.acknowledged_ids()).await.map_or(usize::MAX, |ids| ids.len());
+        let lost = missing(new_primary, &written.acknowledged_ids())
+            .await
+            .map_or(usize::MAX, |ids| ids.len());
         let refused = applications[1].refused();
         let applications = applications.map(|progress| ms(longest_pause(&progress.answers(), around)));
         let phases = phases(gap, clocks, &history);
-        let run = Run { gap: ms(longest.length()), applications, refused, phases, lost, overlap };
+        let run = Run {
+            gap: ms(longest.length()),
+            applications,
+            refused,
+            phases,
+            lost,
+            overlap,
+        };
         if self.setup.timeline {
             timeline::print(&self.cluster, &written, gap);
         }
@@ -226,7 +259,10 @@ impl Bench {
             _ => return,
         };
         if wanted != self.primary {
-            self.cluster.subcommand(&wanted, &["promote", &wanted]).await.expect_code(0);
+            self.cluster
+                .subcommand(&wanted, &["promote", &wanted])
+                .await
+                .expect_code(0);
             at_rest(&self.cluster, &wanted).await;
             self.primary = wanted;
         }
@@ -255,14 +291,21 @@ impl Bench {
 
     async fn next_primary(&self, before: u64) -> String {
         let changed = |topology: &Value| topology["primary"].is_string() && topology["epoch"].as_u64() > Some(before);
-        let topology = self.cluster.wait_for_topology("a new epoch has a primary", LIMIT, changed).await;
+        let topology = self
+            .cluster
+            .wait_for_topology("a new epoch has a primary", LIMIT, changed)
+            .await;
         topology["primary"].as_str().unwrap_or_default().to_owned()
     }
 
     async fn history(&self, epoch: u64) -> Value {
         let node = format!("history/{epoch}");
         wait_for("the role change is recorded", LIMIT, async || {
-            self.cluster.tree.get(&node).await?.ok_or_else(|| format!("there is no {node}"))
+            self.cluster
+                .tree
+                .get(&node)
+                .await?
+                .ok_or_else(|| format!("there is no {node}"))
         })
         .await
     }
@@ -293,7 +336,10 @@ impl Bench {
             // Fencing has killed mysqld.
             Case::Frozen => {}
         }
-        if matches!(case, Case::Frozen | Case::Agent | Case::Unwatched | Case::Zookeeper | Case::Cable) {
+        if matches!(
+            case,
+            Case::Frozen | Case::Agent | Case::Unwatched | Case::Zookeeper | Case::Cable
+        ) {
             self.cluster.rejoin_with_errant(old, &self.primary, LIMIT).await;
         }
         at_rest(&self.cluster, &self.primary).await;
@@ -305,21 +351,36 @@ fn handover_gap(written: &Written, old: &str, new: &str) -> Option<Gap> {
     let times = |host: &str| -> Vec<Instant> {
         let host_writes = written.writes.values().filter(|write| write.host == host);
         host_writes
-            .filter_map(|write| if let Outcome::Acknowledged(at) = write.outcome { Some(at) } else { None })
+            .filter_map(|write| {
+                if let Outcome::Acknowledged(at) = write.outcome {
+                    Some(at)
+                } else {
+                    None
+                }
+            })
             .collect()
     };
-    Some(Gap { from: times(old).into_iter().max()?, to: times(new).into_iter().min()? })
+    Some(Gap {
+        from: times(old).into_iter().max()?,
+        to: times(new).into_iter().min()?,
+    })
 }
 
 /// Sleeps for a random time, so that faults do not align with heartbeats or renewals.
 pub(crate) async fn random_phase() {
-    let nanos = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().subsec_nanos();
+    let nanos = SystemTime::now()
+        .duration_since(SystemTime::UNIX_EPOCH)
+        .unwrap_or_default()
+        .subsec_nanos();
     tokio::time::sleep(Duration::from_micros(u64::from(nanos) % 1_000_000)).await;
 }
 
 /// Returns the longest gap between responses that ends at or after `since`.
 fn longest_pause(answers: &[Instant], since: Instant) -> Duration {
-    let pauses = answers.windows(2).filter(|pair| pair[1] >= since).map(|pair| pair[1] - pair[0]);
+    let pauses = answers
+        .windows(2)
+        .filter(|pair| pair[1] >= since)
+        .map(|pair| pair[1] - pair[0]);
     pauses.max().unwrap_or_default()
 }
 
@@ -333,13 +394,22 @@ fn wall(instant: Instant, clocks: (Instant, SystemTime)) -> SystemTime {
 
 /// Splits the gap into the phases described in [`crate`].
 fn phases(gap: Gap, clocks: (Instant, SystemTime), history: &Value) -> Vec<(&'static str, f64)> {
-    let recorded: Vec<(&'static str, f64)> =
-        RECORDED.into_iter().map(|name| (name, history["phases"][name].as_f64().unwrap_or(f64::NAN))).collect();
+    let recorded: Vec<(&'static str, f64)> = RECORDED
+        .into_iter()
+        .map(|name| (name, history["phases"][name].as_f64().unwrap_or(f64::NAN)))
+        .collect();
     let total: f64 = recorded.iter().map(|(_, ms)| ms).sum();
-    let published: jiff::Timestamp =
-        history["at"].as_str().unwrap_or_default().parse().expect("the history record has a timestamp");
+    let published: jiff::Timestamp = history["at"]
+        .as_str()
+        .unwrap_or_default()
+        .parse()
+        .expect("the history record has a timestamp");
     let published = SystemTime::try_from(published).expect("the time is in range");
     let noticed = ms_between(wall(gap.from, clocks), published) - total;
     let writing = ms_between(published, wall(gap.to, clocks));
-    [("noticed", noticed)].into_iter().chain(recorded).chain([("writing again", writing)]).collect()
+    [("noticed", noticed)]
+        .into_iter()
+        .chain(recorded)
+        .chain([("writing again", writing)])
+        .collect()
 }

@@ -57,7 +57,12 @@ struct Options {
 fn main() -> ExitCode {
     let options = Options::parse();
     if options.compare {
-        return Plan { comparison: options.comparison, setup: options.setup, runs: options.runs }.measure();
+        return Plan {
+            comparison: options.comparison,
+            setup: options.setup,
+            runs: options.runs,
+        }
+        .measure();
     }
     if options.backlog {
         backlog::measure(options.runs);
@@ -70,7 +75,10 @@ fn main() -> ExitCode {
             let rest = rest::measure(&bench.cluster).await;
             table::print_rest(&rest);
         }
-        for case in Case::ALL.into_iter().filter(|case| options.only.is_none_or(|only| only == *case)) {
+        for case in Case::ALL
+            .into_iter()
+            .filter(|case| options.only.is_none_or(|only| only == *case))
+        {
             let mut runs = Vec::new();
             for number in 1..=options.runs {
                 let run = bench.run(case).await;

@@ -13,15 +13,24 @@ fn row(name: &str, mut values: Vec<f64>) {
 /// Prints the gap and its phases.
 pub(crate) fn print_case(case: Case, runs: &[Run]) {
     let Some(first) = runs.first() else { return };
-    println!("\n| {case}, {} runs, ms | median | p90 | max |\n| --- | ---: | ---: | ---: |", runs.len());
+    println!(
+        "\n| {case}, {} runs, ms | median | p90 | max |\n| --- | ---: | ---: | ---: |",
+        runs.len()
+    );
     row("**client's write gap**", runs.iter().map(|run| run.gap).collect());
     for (at, name) in ["the client library", "the router"].into_iter().enumerate() {
-        row(&format!("the same through {name}"), runs.iter().map(|run| run.applications[at]).collect());
+        row(
+            &format!("the same through {name}"),
+            runs.iter().map(|run| run.applications[at]).collect(),
+        );
         let longer = runs.iter().map(|run| run.applications[at] - run.gap).collect();
         row(&format!("added by {name}"), longer);
     }
     for (at, (name, _)) in first.phases.iter().enumerate() {
-        row(&name.replace('_', " "), runs.iter().map(|run| run.phases[at].1).collect());
+        row(
+            &name.replace('_', " "),
+            runs.iter().map(|run| run.phases[at].1).collect(),
+        );
     }
     let refused: u64 = runs.iter().map(|run| run.refused).sum();
     println!("\nServer errors seen through the router: {refused}.");
@@ -41,7 +50,12 @@ pub(crate) fn print_rest(rest: &Rest) {
         let role = if at == 0 { "primary" } else { "replica" };
         #[allow(clippy::cast_precision_loss, reason = "for people")]
         let [mb, guard] = [agent.resident_kb, agent.guard_kb].map(|kb| kb as f64 / 1024.0);
-        println!("| {} ({role}) | {mb:.1} | {:.2} | {} | {guard:.1} |", agent.name, agent.cpu * 100.0, agent.renewals);
+        println!(
+            "| {} ({role}) | {mb:.1} | {:.2} | {} | {guard:.1} |",
+            agent.name,
+            agent.cpu * 100.0,
+            agent.renewals
+        );
     }
     let renewals: u64 = rest.agents.iter().map(|agent| agent.renewals).sum();
     println!(

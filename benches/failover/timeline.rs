@@ -24,7 +24,10 @@ pub(crate) fn print(cluster: &Cluster, written: &Written, gap: Gap) {
             events.extend(String::from_utf8_lossy(&log).lines().filter_map(|line| {
                 let (at, text) = line.split_once(' ')?;
                 let at = SystemTime::try_from(at.parse::<jiff::Timestamp>().ok()?).ok()?;
-                Some((ms_between(start, at), format!("{} {label} {}", host.name, text.trim_start())))
+                Some((
+                    ms_between(start, at),
+                    format!("{} {label} {}", host.name, text.trim_start()),
+                ))
             }));
         }
     }
@@ -32,7 +35,10 @@ pub(crate) fn print(cluster: &Cluster, written: &Written, gap: Gap) {
         let text = |outcome: &str| format!("{} client write {id} {outcome}", write.host);
         match write.outcome {
             Outcome::Acknowledged(at) => {
-                events.push((offset(at), text(&format!("acknowledged after {:.1} ms", ms(at - write.sent)))));
+                events.push((
+                    offset(at),
+                    text(&format!("acknowledged after {:.1} ms", ms(at - write.sent))),
+                ));
             }
             Outcome::Unknown => events.push((offset(write.sent), text("sent, with an unknown outcome"))),
             Outcome::Failed => {}

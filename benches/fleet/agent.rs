@@ -93,7 +93,10 @@ impl Agent {
     pub(crate) fn crash_mysqld(&self) {
         self.mysql().servers[self.host].down = true;
         self.shared.server.update(|server| {
-            server.health = Health::Failed { since: now(), why: "mysqld has exited".into() };
+            server.health = Health::Failed {
+                since: now(),
+                why: "mysqld has exited".into(),
+            };
             server.process = Process::Exited { at: now() };
         });
     }
@@ -122,7 +125,10 @@ impl Agent {
         let (mut copied_snapshot, mut copied_server) = (self.snapshot.clone(), server.clone());
         copied_snapshot.mark_changed();
         loop {
-            let busy = Busy { mysql: mysql_busy.is_set(), zookeeper: coordination.executor.busy.is_set() };
+            let busy = Busy {
+                mysql: mysql_busy.is_set(),
+                zookeeper: coordination.executor.busy.is_set(),
+            };
             if copied_snapshot.has_changed().unwrap_or(false) {
                 view.snapshot = copied_snapshot.borrow_and_update().as_ref().clone();
             }
@@ -136,7 +142,10 @@ impl Agent {
                     Command::Write(write) => coordination.executor.start(write),
                     Command::Archive(write) => drop(coordination.archive.try_send(write)),
                     Command::Mysql { id, action, .. } => {
-                        let execution = self.shared.server.update(|server| Execution::start(server, id, action, now()));
+                        let execution = self
+                            .shared
+                            .server
+                            .update(|server| Execution::start(server, id, action, now()));
                         tokio::spawn(self.clone().execute(execution, mysql_busy.take()));
                     }
                     Command::Fence(reason, _) => self.fence(reason),
@@ -166,8 +175,16 @@ impl Agent {
         sleep(ACTION_TIME).await;
         let mut mysql = self.mysql();
         let result = mysql.execute(self.host, execution.action());
-        let result = result.map_err(|why| ActionError { why, touched: false, may_still_act: false });
-        let read = ReadBack { sent: now(), facts: Some(mysql.facts(self.host)), fence_report: None };
+        let result = result.map_err(|why| ActionError {
+            why,
+            touched: false,
+            may_still_act: false,
+        });
+        let read = ReadBack {
+            sent: now(),
+            facts: Some(mysql.facts(self.host)),
+            fence_report: None,
+        };
         self.shared.server.update(|server| {
             if let Ok(result) = &result {
                 execution.confirm(server, result, now());
@@ -200,7 +217,12 @@ impl Agent {
                 return;
             }
             let (sent, facts) = (now(), mysql.facts(self.host));
-            let decision = self.shared.decision.borrow().clone().filter(|decision| decision.heartbeat_write);
+            let decision = self
+                .shared
+                .decision
+                .borrow()
+                .clone()
+                .filter(|decision| decision.heartbeat_write);
             let heartbeat = decision.filter(|_| mysql.commit(self.host)).map(|decision| Heartbeat {
                 sent,
                 executed: facts.executed.clone(),
@@ -222,7 +244,11 @@ impl Agent {
     async fn time_renewals(mut self) {
         while self.lease.changed().await.is_ok() {
             let latency = self.renewal_sent().map(|sent| now().since(sent).as_secs_f64() * 1000.0);
-            self.measurements.renewals.lock().expect("no holder has panicked").extend(latency);
+            self.measurements
+                .renewals
+                .lock()
+                .expect("no holder has panicked")
+                .extend(latency);
         }
     }
 }

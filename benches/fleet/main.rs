@@ -81,27 +81,47 @@ async fn main() {
     let (crashed, killed) = (0..count / 3, count / 3..count / 3 * 2);
     let mut ensemble = Ensemble::start(env!("CARGO_TARGET_TMPDIR").as_ref()).await;
     // Shutting this runtime down ends its agents without closing their sessions.
-    let doomed: Runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
-    let fleet = Fleet::start(&options, &ensemble, |cluster, host| match host == 0 && killed.contains(&cluster) {
-        true => doomed.handle().clone(),
-        false => Handle::current(),
+    let doomed: Runtime = Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .expect("a runtime");
+    let fleet = Fleet::start(&options, &ensemble, |cluster, host| {
+        match host == 0 && killed.contains(&cluster) {
+            true => doomed.handle().clone(),
+            false => Handle::current(),
+        }
     })
     .await;
 
     println!("{count} clusters of {HOSTS} agents on three ZooKeeper members. MySQL is simulated.\n");
-    fleet.measure_idle(&ensemble, Duration::from_secs(options.seconds)).await;
+    fleet
+        .measure_idle(&ensemble, Duration::from_secs(options.seconds))
+        .await;
     println!(
         "\n| Fault | Recovery median, ms | Slowest, ms | Renewal p99, ms | Other role changes | Fenced primaries |\n\
          | --- | ---: | ---: | ---: | ---: | ---: |"
     );
-    let crash = || fleet.clusters[crashed.clone()].iter().for_each(|cluster| cluster.agents[0].crash_mysqld());
-    fleet.measure_fault(&format!("{} mysqld crashes", crashed.len()), crashed.clone(), crash).await;
+    let crash = || {
+        fleet.clusters[crashed.clone()]
+            .iter()
+            .for_each(|cluster| cluster.agents[0].crash_mysqld())
+    };
+    fleet
+        .measure_fault(&format!("{} mysqld crashes", crashed.len()), crashed.clone(), crash)
+        .await;
     let kill = || {
         doomed.shutdown_background();
-        fleet.clusters[killed.clone()].iter().for_each(|cluster| cluster.agents[0].mysql().servers[0].down = true);
+        fleet.clusters[killed.clone()]
+            .iter()
+            .for_each(|cluster| cluster.agents[0].mysql().servers[0].down = true);
     };
-    fleet.measure_fault(&format!("{} dead hosts", killed.len()), killed.clone(), kill).await;
-    fleet.measure_fault("ZooKeeper's leader killed", 0..0, || ensemble.kill_leader()).await;
+    fleet
+        .measure_fault(&format!("{} dead hosts", killed.len()), killed.clone(), kill)
+        .await;
+    fleet
+        .measure_fault("ZooKeeper's leader killed", 0..0, || ensemble.kill_leader())
+        .await;
     drop(ensemble);
     // Dropping the runtimes would stop the ZooKeeper clients while tasks wait on their watches.
     std::process::exit(0);
@@ -131,7 +151,10 @@ fn agent_config(options: &Options, ensemble: &Ensemble, cluster: usize, host: us
 impl Fleet {
     /// Starts every cluster, and waits until it can fail over. `runtime` places an agent by its cluster and host.
     async fn start(options: &Options, ensemble: &Ensemble, runtime: impl Fn(usize, usize) -> Handle) -> Self {
-        let mut fleet = Self { clusters: Vec::new(), measurements: Arc::default() };
+        let mut fleet = Self {
+            clusters: Vec::new(),
+            measurements: Arc::default(),
+        };
         for cluster in 0..usize::from(options.clusters) {
             let (mysql, mut agents) = (Arc::new(Mutex::new(ReplicaSet::new())), Vec::new());
             for host in 0..HOSTS {
@@ -152,21 +175,43 @@ impl Fleet {
 
     async fn measure_idle(&self, ensemble: &Ensemble, length: Duration) {
         sleep(AFTERMATH).await;
-        let (before, own_cpu, started) = (ensemble.counters(), support::cpu_time(std::process::id()), Instant::now());
+        let (before, own_cpu, started) = (
+            ensemble.counters(),
+            support::cpu_time(std::process::id()),
+            Instant::now(),
+        );
         self.take_renewals();
         sleep(length).await;
-        let (after, mut renewals, seconds) =
-            (ensemble.counters(), self.take_renewals(), started.elapsed().as_secs_f64());
+        let (after, mut renewals, seconds) = (
+            ensemble.counters(),
+            self.take_renewals(),
+            started.elapsed().as_secs_f64(),
+        );
         let rate = |count: u64| count as f64 / seconds;
         let percent = |cpu: Duration| cpu.as_secs_f64() / seconds * 100.0;
         let [median, p99, max] = [0.5, 0.99, 1.0].map(|share| percentile(&mut renewals, share));
         println!("| At rest, {seconds:.0} s | |\n| --- | ---: |");
-        println!("| Requests/s, with pings | {:.0} |", rate(after.requests - before.requests));
+        println!(
+            "| Requests/s, with pings | {:.0} |",
+            rate(after.requests - before.requests)
+        );
         println!("| Writes/s | {:.0} |", rate(after.writes - before.writes));
-        println!("| Transaction log, kB/s per member | {:.0} |", rate(after.log_bytes - before.log_bytes) / 1000.0);
-        println!("| Data, MB | {:.1} |", ensemble.each("zk_approximate_data_size")[0] as f64 / 1e6);
-        println!("| Connections per member | {:?} |", ensemble.each("zk_num_alive_connections"));
-        println!("| CPU of the three members, % of a core | {:.0} |", percent(after.cpu - before.cpu));
+        println!(
+            "| Transaction log, kB/s per member | {:.0} |",
+            rate(after.log_bytes - before.log_bytes) / 1000.0
+        );
+        println!(
+            "| Data, MB | {:.1} |",
+            ensemble.each("zk_approximate_data_size")[0] as f64 / 1e6
+        );
+        println!(
+            "| Connections per member | {:?} |",
+            ensemble.each("zk_num_alive_connections")
+        );
+        println!(
+            "| CPU of the three members, % of a core | {:.0} |",
+            percent(after.cpu - before.cpu)
+        );
         println!(
             "| CPU of the agents, % of a core | {:.0} |",
             percent(support::cpu_time(std::process::id()) - own_cpu)
@@ -177,18 +222,30 @@ impl Fleet {
     /// Injects a fault that ends db1 in the `failed` clusters, and waits until they commit on a new primary. If none
     /// fails, it waits until every primary renews its lease again.
     async fn measure_fault(&self, title: &str, failed: Range<usize>, inject: impl FnOnce()) {
-        let epochs = || self.clusters.iter().map(|cluster| cluster.topology().map(|it| it.epoch)).collect::<Vec<_>>();
+        let epochs = || {
+            self.clusters
+                .iter()
+                .map(|cluster| cluster.topology().map(|it| it.epoch))
+                .collect::<Vec<_>>()
+        };
         let before = epochs();
         self.take_renewals();
         inject();
         let injected = clock::now();
         let mut times = match failed.is_empty() {
-            true => self.times_until(0..self.clusters.len(), |cluster| cluster.renewed_since(injected)).await,
+            true => {
+                self.times_until(0..self.clusters.len(), |cluster| cluster.renewed_since(injected))
+                    .await
+            }
             false => self.times_until(failed.clone(), Cluster::has_failed_over).await,
         };
         sleep(AFTERMATH).await;
         let expected = |cluster: usize| before[cluster].map(|epoch| epoch + u64::from(failed.contains(&cluster)));
-        let others = epochs().into_iter().enumerate().filter(|(cluster, epoch)| *epoch != expected(*cluster)).count();
+        let others = epochs()
+            .into_iter()
+            .enumerate()
+            .filter(|(cluster, epoch)| *epoch != expected(*cluster))
+            .count();
         let [median, slowest] = [0.5, 1.0].map(|share| percentile(&mut times, share));
         let p99 = percentile(&mut self.take_renewals(), 0.99);
         let fences = self.measurements.fences.swap(0, Ordering::Relaxed);
@@ -199,7 +256,11 @@ impl Fleet {
     async fn times_until(&self, clusters: Range<usize>, condition: impl Fn(&Cluster) -> bool) -> Vec<f64> {
         let (started, mut times, mut waiting) = (Instant::now(), Vec::new(), Vec::from_iter(clusters.clone()));
         while let Some(&first) = waiting.first() {
-            assert!(started.elapsed() < LIMIT, "cluster {first} is stuck: {:#?}", self.clusters[first].states());
+            assert!(
+                started.elapsed() < LIMIT,
+                "cluster {first} is stuck: {:#?}",
+                self.clusters[first].states()
+            );
             sleep(POLL_INTERVAL).await;
             waiting.retain(|cluster| !condition(&self.clusters[*cluster]));
             times.resize(clusters.len() - waiting.len(), started.elapsed().as_secs_f64() * 1000.0);
@@ -219,7 +280,8 @@ impl Cluster {
     }
 
     fn is_protected(&self) -> bool {
-        self.topology().is_some_and(|topology| !topology.durability.degraded && topology.durability.sync.len() == 2)
+        self.topology()
+            .is_some_and(|topology| !topology.durability.degraded && topology.durability.sync.len() == 2)
     }
 
     /// Returns whether a client of the published primary gets a commit acknowledged, and that primary is not db1.
@@ -229,7 +291,9 @@ impl Cluster {
     }
 
     fn renewed_since(&self, since: Moment) -> bool {
-        self.agents.iter().any(|agent| agent.renewal_sent().is_some_and(|sent| sent > since))
+        self.agents
+            .iter()
+            .any(|agent| agent.renewal_sent().is_some_and(|sent| sent > since))
     }
 
     /// Gives the tree as many incidents as an old cluster has.
@@ -242,7 +306,13 @@ impl Cluster {
             detail: "lost the primary of epoch 1".into(),
         };
         let ops = vec![Op::Create(Path::NewIncident, Record::Incident(incident)); MAX_INCIDENTS];
-        self.agents[0].writer.commit(&Write { purpose: Purpose::Incident, ops }).await;
+        self.agents[0]
+            .writer
+            .commit(&Write {
+                purpose: Purpose::Incident,
+                ops,
+            })
+            .await;
     }
 
     fn states(&self) -> Vec<Option<String>> {

@@ -49,10 +49,22 @@ impl ReplicaSet {
         let earlier = (HOSTS..HOSTS + EARLIER_PRIMARIES).map(|host| (uuid(host), 1, 1_000_000_000));
         let executed = GtidSet::of_intervals(earlier).expect("the intervals are valid");
         let servers = std::array::from_fn(|host| {
-            let base = Server { executed: executed.clone(), ..Server::default() };
+            let base = Server {
+                executed: executed.clone(),
+                ..Server::default()
+            };
             match host {
-                0 => Server { writable: true, ack_count: 1, ..base },
-                _ => Server { source: Some(0), io_running: true, acknowledges: true, ..base },
+                0 => Server {
+                    writable: true,
+                    ack_count: 1,
+                    ..base
+                },
+                _ => Server {
+                    source: Some(0),
+                    io_running: true,
+                    acknowledges: true,
+                    ..base
+                },
             }
         });
         Self { servers }
@@ -60,7 +72,10 @@ impl ReplicaSet {
 
     /// Commits a transaction. Returns false if the server is read-only or too few replicas acknowledge.
     pub(crate) fn commit(&mut self, host: usize) -> bool {
-        let acknowledgements = self.replicas(host).filter(|replica| self.servers[*replica].acknowledges).count();
+        let acknowledgements = self
+            .replicas(host)
+            .filter(|replica| self.servers[*replica].acknowledges)
+            .count();
         let server = &mut self.servers[host];
         if server.down || !server.writable || acknowledgements < server.ack_count as usize {
             return false;
@@ -74,7 +89,9 @@ impl ReplicaSet {
 
     /// Executes an action. An error means that the other server is down.
     pub(crate) fn execute(&mut self, host: usize, action: &MysqlAction) -> Result<ActionResult, String> {
-        let peer = action.peer().and_then(|peer| (0..HOSTS).find(|host| address(*host) == peer));
+        let peer = action
+            .peer()
+            .and_then(|peer| (0..HOSTS).find(|host| address(*host) == peer));
         if peer.is_some_and(|peer| self.servers[peer].down) {
             return Err("connection refused".to_owned());
         }
@@ -97,7 +114,11 @@ impl ReplicaSet {
             | MysqlAction::Evict { .. }
             | MysqlAction::Readmit { .. }
             | MysqlAction::FlushBinaryLog => {}
-            MysqlAction::FindLocked => return Ok(ActionResult::Locked { members: Default::default() }),
+            MysqlAction::FindLocked => {
+                return Ok(ActionResult::Locked {
+                    members: Default::default(),
+                });
+            }
             MysqlAction::FenceRemote { .. } => self.servers[peer.expect("a member")].writable = false,
             _ => return Err(format!("{} is not simulated", action.kind().name())),
         }
@@ -107,7 +128,9 @@ impl ReplicaSet {
 
     pub(crate) fn facts(&self, host: usize) -> ServerFacts {
         let server = &self.servers[host];
-        let connected = server.source.is_some_and(|source| self.replicas(source).any(|replica| replica == host));
+        let connected = server
+            .source
+            .is_some_and(|source| self.replicas(source).any(|replica| replica == host));
         let dump_thread = |replica: usize| DumpThread {
             connection: replica as u64,
             replica: uuid(replica),
@@ -153,7 +176,11 @@ impl ReplicaSet {
             heartbeat_age: Some(Duration::ZERO),
             heartbeat_table: true,
             semi_sync: SemiSync {
-                source: Some(SemiSyncSource { on: server.ack_count > 0, count: server.ack_count.max(1), strict: true }),
+                source: Some(SemiSyncSource {
+                    on: server.ack_count > 0,
+                    count: server.ack_count.max(1),
+                    strict: true,
+                }),
                 replica: Some(SemiSyncReplica {
                     enabled: server.acknowledges,
                     active: server.acknowledges && connected,

@@ -46,12 +46,24 @@ struct Found {
 fn main() {
     let _ = raise_open_files(2 * CONNECTIONS as u64);
     // Cargo adds `--bench`.
-    let chosen: Vec<String> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
-    assert!(chosen.iter().all(|part| PARTS.contains(&part.as_str())), "the parts are {PARTS:?}");
-    for part in PARTS.into_iter().filter(|part| chosen.is_empty() || chosen.iter().any(|name| name == part)) {
+    let chosen: Vec<String> = std::env::args()
+        .skip(1)
+        .filter(|argument| argument != "--bench")
+        .collect();
+    assert!(
+        chosen.iter().all(|part| PARTS.contains(&part.as_str())),
+        "the parts are {PARTS:?}"
+    );
+    for part in PARTS
+        .into_iter()
+        .filter(|part| chosen.is_empty() || chosen.iter().any(|name| name == part))
+    {
         // Each part starts its own processes, so that it does not inherit memory from another.
         support::run("router", async |sandbox| {
-            let mysqld = vec![format!("--max-connections={CONNECTIONS}"), "--open-files-limit=20000".into()];
+            let mysqld = vec![
+                format!("--max-connections={CONNECTIONS}"),
+                "--open-files-limit=20000".into(),
+            ];
             if part == "pause" {
                 return pause::run(&sandbox, mysqld).await;
             }

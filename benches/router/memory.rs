@@ -19,7 +19,11 @@ pub(crate) async fn idle(manual: &ManualTopology, ways: &[Way]) {
     for way in ways {
         let Some(pid) = way.pid() else { continue };
         let before = resident_kb(pid);
-        let sessions: Vec<Conn> = stream::iter(0..IDLE).map(|_| way.connect()).buffer_unordered(50).collect().await;
+        let sessions: Vec<Conn> = stream::iter(0..IDLE)
+            .map(|_| way.connect())
+            .buffer_unordered(50)
+            .collect()
+            .await;
         println!("| {} | {:.1} | {:.1} |", way.name, mb(before), mb(resident_kb(pid)));
         assert_eq!(sessions.len(), IDLE);
         drop(sessions);
@@ -62,7 +66,10 @@ async fn read_result(conn: &mut Conn, row_bytes: usize) {
 /// Returns the highest resident size since the process started.
 fn peak_kb(pid: u32) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the process is running");
-    let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a process has a peak size");
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix("VmHWM:"))
+        .expect("a process has a peak size");
     line.trim().trim_end_matches(" kB").parse().expect("a size is a number")
 }
 
@@ -74,8 +81,14 @@ fn mb(kb: u64) -> f64 {
 async fn all_gone(manual: &ManualTopology) {
     wait_for("idle connections are closed", LIMIT, async || {
         let db1 = manual.cluster.host("db1");
-        let count = db1.try_query::<(u64,)>("SELECT COUNT(*) FROM performance_schema.processlist").await?;
-        if count[0].0 < 100 { Ok(()) } else { Err(format!("{count:?}")) }
+        let count = db1
+            .try_query::<(u64,)>("SELECT COUNT(*) FROM performance_schema.processlist")
+            .await?;
+        if count[0].0 < 100 {
+            Ok(())
+        } else {
+            Err(format!("{count:?}"))
+        }
     })
     .await;
 }

@@ -37,9 +37,17 @@ enum Session {
 impl Session {
     /// Inserts one row. Only a direct client may reconnect and retry.
     async fn write(&mut self) {
-        let insert = || format!("INSERT INTO t (id) VALUES ({})", NEXT_ID.fetch_add(1, Ordering::Relaxed));
+        let insert = || {
+            format!(
+                "INSERT INTO t (id) VALUES ({})",
+                NEXT_ID.fetch_add(1, Ordering::Relaxed)
+            )
+        };
         match self {
-            Self::Routed(conn) => conn.query_drop(insert()).await.expect("no write through the router fails"),
+            Self::Routed(conn) => conn
+                .query_drop(insert())
+                .await
+                .expect("no write through the router fails"),
             Self::Direct(source, conn) => {
                 while !(conn.is_good() && conn.query_drop(insert()).await.is_ok()) {
                     *conn = source.get_connection().await.expect("there is a primary");
@@ -65,12 +73,26 @@ impl Session {
 
 /// Alternates the routes while the primary role rotates over three hosts, and prints the pauses.
 pub(crate) async fn run(sandbox: &Sandbox, mysqld: Vec<String>) {
-    let cluster = Cluster::start(sandbox, ClusterOptions { mysqld, ..lossless().default_timing() }).await;
+    let cluster = Cluster::start(
+        sandbox,
+        ClusterOptions {
+            mysqld,
+            ..lossless().default_timing()
+        },
+    )
+    .await;
     cluster.start_agents();
     at_rest(&cluster, "db1").await;
     let router = cluster.start_router(json!({"keep_sessions": true, "max_connections": 2 * SESSIONS}));
-    wait_for("the router is ready", LIMIT, async || router.writes().await.map_err(|error| error.to_string())).await;
-    let source = Arc::new(GroupDataSource::new(&ZkWatcher::start(options(&cluster)), app(), ActiveDsSelector));
+    wait_for("the router is ready", LIMIT, async || {
+        router.writes().await.map_err(|error| error.to_string())
+    })
+    .await;
+    let source = Arc::new(GroupDataSource::new(
+        &ZkWatcher::start(options(&cluster)),
+        app(),
+        ActiveDsSelector,
+    ));
     let mut routes = [("direct", None), ("router", Some(&router))].map(|route| (route, Vec::new(), Vec::new()));
     for round in 0..2 * ROUNDS {
         let ((name, router), medians, longest) = &mut routes[round % 2];
@@ -100,19 +122,30 @@ async fn switchover(
 ) -> (Vec<f64>, Duration) {
     let open = async |_| match router {
         Some(router) => Session::Routed(router.writes().await.expect("the router accepts the login")),
-        None => Session::Direct(Arc::clone(source), source.get_connection().await.expect("there is a primary")),
+        None => Session::Direct(
+            Arc::clone(source),
+            source.get_connection().await.expect("there is a primary"),
+        ),
     };
     let mut idle: Vec<Session> = stream::iter(0..SESSIONS).map(open).buffer_unordered(20).collect().await;
     let moved_before = moved(router).await.expect("the router has metrics");
-    let (from, stop) = (Instant::now() + Duration::from_secs(2), Arc::new(AtomicBool::new(false)));
-    let busy: JoinSet<f64> = idle.drain(..BUSY).map(|session| session.slowest_write(from, Arc::clone(&stop))).collect();
+    let (from, stop) = (
+        Instant::now() + Duration::from_secs(2),
+        Arc::new(AtomicBool::new(false)),
+    );
+    let busy: JoinSet<f64> = idle
+        .drain(..BUSY)
+        .map(|session| session.slowest_write(from, Arc::clone(&stop)))
+        .collect();
     tokio::time::sleep_until(from.into()).await;
     let answer = cluster.subcommand(target, &["promote", target]).await;
     assert_eq!(answer.code, 0, "{}{}", answer.stdout, answer.stderr);
     at_rest(cluster, target).await;
-    wait_for("all sessions have moved", LIMIT, async || match moved(router).await? - moved_before {
-        count if router.is_some() && count < SESSIONS => Err(format!("{count} have")),
-        _ => Ok(()),
+    wait_for("all sessions have moved", LIMIT, async || {
+        match moved(router).await? - moved_before {
+            count if router.is_some() && count < SESSIONS => Err(format!("{count} have")),
+            _ => Ok(()),
+        }
     })
     .await;
     stop.store(true, Ordering::Relaxed);
@@ -123,6 +156,10 @@ async fn switchover(
 async fn moved(router: Option<&Router>) -> Result<usize, String> {
     let Some(router) = router else { return Ok(0) };
     let metrics = router.ask("/metrics").await?.body;
-    let lines = metrics.lines().filter(|line| !line.starts_with('#') && line.contains("router_sessions_moved_total"));
-    Ok(lines.filter_map(|line| line.rsplit(' ').next()?.parse::<usize>().ok()).sum())
+    let lines = metrics
+        .lines()
+        .filter(|line| !line.starts_with('#') && line.contains("router_sessions_moved_total"));
+    Ok(lines
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<usize>().ok())
+        .sum())
 }

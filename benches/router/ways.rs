@@ -27,7 +27,9 @@ enum Through {
 impl Way {
     /// Starts all routes and waits until they accept connections.
     pub(crate) async fn all(manual: &ManualTopology, folder: &Path, connections: usize) -> Vec<Self> {
-        let fetched = Command::new(repository().join("tests/servers")).args(["tools", "mysqlrouter"]).status();
+        let fetched = Command::new(repository().join("tests/servers"))
+            .args(["tools", "mysqlrouter"])
+            .status();
         assert!(fetched.is_ok_and(|status| status.success()), "tests/servers failed");
         let db1 = format!("{}:{MYSQL_PORT}", manual.cluster.host("db1").address);
         let route = |name, keep_sessions: bool| {
@@ -45,13 +47,19 @@ impl Way {
             },
             route("`mysql-ha-agent route`", false),
             route("`mysql-ha-agent route` with `keep_sessions`", true),
-            Self { tls: true, ..route("`mysql-ha-agent route` with `keep_sessions`, TLS on both sides", true) },
+            Self {
+                tls: true,
+                ..route("`mysql-ha-agent route` with `keep_sessions`, TLS on both sides", true)
+            },
             haproxy(manual, folder, &db1, connections),
             mysqlrouter(manual, folder, &db1, connections),
         ];
         for way in &all {
             wait_for(&format!("{} leads to mysqld", way.name), LIMIT, async || {
-                Conn::new(way.options()).await.map(drop).map_err(|error| error.to_string())
+                Conn::new(way.options())
+                    .await
+                    .map(drop)
+                    .map_err(|error| error.to_string())
             })
             .await;
         }
@@ -59,16 +67,30 @@ impl Way {
     }
 
     fn local(name: &'static str, port: u16, through: Through) -> Self {
-        Self { name, tls: false, host: "127.0.0.1".into(), port, through }
+        Self {
+            name,
+            tls: false,
+            host: "127.0.0.1".into(),
+            port,
+            through,
+        }
     }
 
     fn options(&self) -> mysql_async::OptsBuilder {
-        let tls = self.tls.then(|| SslOpts::default().with_danger_accept_invalid_certs(true));
-        app().ip_or_hostname(self.host.clone()).tcp_port(self.port).prefer_socket(false).ssl_opts(tls)
+        let tls = self
+            .tls
+            .then(|| SslOpts::default().with_danger_accept_invalid_certs(true));
+        app()
+            .ip_or_hostname(self.host.clone())
+            .tcp_port(self.port)
+            .prefer_socket(false)
+            .ssl_opts(tls)
     }
 
     pub(crate) async fn connect(&self) -> Conn {
-        Conn::new(self.options()).await.unwrap_or_else(|error| panic!("{}: {error}", self.name))
+        Conn::new(self.options())
+            .await
+            .unwrap_or_else(|error| panic!("{}: {error}", self.name))
     }
 
     /// Returns the proxy's process id.
@@ -87,7 +109,11 @@ fn haproxy(manual: &ManualTopology, folder: &Path, server: &str, connections: us
         "global\n maxconn {connections}\ndefaults\n mode tcp\n timeout connect 5s\n timeout client 1h\n timeout server 1h\n\
          listen compared\n bind 127.0.0.1:{port}\n server db1 {server}\n"
     );
-    Way::local("HAProxy, TCP mode", port, start(manual, folder, "haproxy", &["-db", "-f"], &text))
+    Way::local(
+        "HAProxy, TCP mode",
+        port,
+        start(manual, folder, "haproxy", &["-db", "-f"], &text),
+    )
 }
 
 /// Starts MySQL Router. Like the other proxies, it passes TLS and authentication through.
@@ -100,7 +126,11 @@ fn mysqlrouter(manual: &ManualTopology, folder: &Path, server: &str, connections
          max_total_connections={connections}\n[logger]\nlevel=WARNING\n[routing:compared]\nbind_address=127.0.0.1\nbind_port={port}\n\
          destinations={server}\nrouting_strategy=first-available\nprotocol=classic\nclient_ssl_mode=PASSTHROUGH\nserver_ssl_mode=AS_CLIENT\n"
     );
-    Way::local("MySQL Router", port, start(manual, folder, "mysqlrouter", &["-c"], &text))
+    Way::local(
+        "MySQL Router",
+        port,
+        start(manual, folder, "mysqlrouter", &["-c"], &text),
+    )
 }
 
 /// Writes `text` to a configuration file and starts the program with that file as its last argument.

@@ -17,9 +17,14 @@ pub fn version_with_commit(_: TokenStream) -> TokenStream {
     let commit = git(&["rev-parse", "--short", "HEAD"]).or(archived);
     let suffix = commit.map(|commit| format!(" ({commit})")).unwrap_or_default();
     // Cargo recompiles the caller when a file that it includes changes.
-    let includes: Vec<String> =
-        head_files().iter().map(|file| format!("const _: &[u8] = include_bytes!({file:?});")).collect();
-    let code = format!("{{ {} concat!(env!(\"CARGO_PKG_VERSION\"), {suffix:?}) }}", includes.concat());
+    let includes: Vec<String> = head_files()
+        .iter()
+        .map(|file| format!("const _: &[u8] = include_bytes!({file:?});"))
+        .collect();
+    let code = format!(
+        "{{ {} concat!(env!(\"CARGO_PKG_VERSION\"), {suffix:?}) }}",
+        includes.concat()
+    );
     code.parse().expect("the expansion is valid Rust")
 }
 
@@ -35,6 +40,14 @@ fn head_files() -> Vec<String> {
 fn git(args: &[&str]) -> Option<String> {
     // Name the repository, or a tarball that is unpacked inside another one would get that one's commit.
     let repository = Path::new(&std::env::var_os("CARGO_MANIFEST_DIR")?).join(".git");
-    let output = Command::new("git").arg("--git-dir").arg(repository).args(args).output().ok()?;
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    let output = Command::new("git")
+        .arg("--git-dir")
+        .arg(repository)
+        .args(args)
+        .output()
+        .ok()?;
+    output
+        .status
+        .success()
+        .then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -11,7 +11,9 @@ use mysql_ha_core::decision::Decision;
 
 /// Sends a changed decision to the test's socket before it is executed, and waits until the test disconnects.
 pub(super) async fn report(name: &str, last: &watch::Sender<Option<Arc<Decision>>>, next: &Decision) {
-    let Some(socket) = std::env::var_os("MYSQL_HA_BREAKPOINT_SOCKET") else { return };
+    let Some(socket) = std::env::var_os("MYSQL_HA_BREAKPOINT_SOCKET") else {
+        return;
+    };
     let describe = |decision: &Decision| format!("{name} {} {}\n", decision.rule.name(), decision.outcome.detail);
     let is_new = !next.outcome.routine && last.borrow().as_deref().map(describe) != Some(describe(next));
     if is_new && let Ok(mut test) = UnixStream::connect(socket).await {

@@ -62,7 +62,10 @@ impl ControlLoop {
         let (mut changes, mut log, mut notifier) =
             (RoleChanges::default(), DecisionLog::default(), Notifier::default());
         loop {
-            let busy = Busy { mysql: self.mysql.busy.is_set(), zookeeper: self.zookeeper.busy.is_set() };
+            let busy = Busy {
+                mysql: self.mysql.busy.is_set(),
+                zookeeper: self.zookeeper.busy.is_set(),
+            };
             let (view, at) = (self.view(), now());
             self.inherit_filters(&view);
             let step = self.dispatcher.step(&view, busy, at);
@@ -77,7 +80,12 @@ impl ControlLoop {
             self.set_failsafe_deadline(step.decision.acknowledged_until);
             // A hook that a command starts takes its environment from this snapshot.
             let cooldown = self.dispatcher.cooldown_end(&view, at);
-            let cycle = Arc::new(LoopSnapshot { view, decision: step.decision.clone(), at, cooldown });
+            let cycle = Arc::new(LoopSnapshot {
+                view,
+                decision: step.decision.clone(),
+                at,
+                cooldown,
+            });
             self.snapshots.send_replace(Some(cycle.clone()));
             let view = &cycle.view;
             if let Err(refusal) = step.commands.into_iter().try_for_each(|command| self.execute(command)) {
@@ -116,9 +124,15 @@ impl ControlLoop {
 
     fn mark_managed(&self, view: &View, server_uuid: String) {
         if view.server.managed_uuid.as_ref() != Some(&server_uuid) {
-            self.shared.server.update(|server| server.managed_uuid = Some(server_uuid.clone()));
+            self.shared
+                .server
+                .update(|server| server.managed_uuid = Some(server_uuid.clone()));
         }
-        let member = Member { cluster: view.config.cluster.clone(), server_uuid, adopted: true };
+        let member = Member {
+            cluster: view.config.cluster.clone(),
+            server_uuid,
+            adopted: true,
+        };
         self.shared.server.files().member.set(Some(member));
     }
 
@@ -134,7 +148,8 @@ impl ControlLoop {
 
     fn set_failsafe_deadline(&self, until: Option<Moment>) {
         self.deadline.acknowledged(until);
-        self.acknowledged.send_if_modified(|before| std::mem::replace(before, until) != until);
+        self.acknowledged
+            .send_if_modified(|before| std::mem::replace(before, until) != until);
     }
 
     /// Never blocks. A full queue of size one means that the same request is already pending. An error ends the loop.

@@ -37,7 +37,10 @@ pub(crate) fn origin(config: &Config) -> Option<Origin> {
 
     let addresses = resolve(&advertise).unwrap_or_default();
     if addresses.is_empty() || addresses.iter().any(|it| !it.ip().is_loopback()) {
-        return own_ip(&addresses).is_none().then_some(Origin { advertise, unidentified: None });
+        return own_ip(&addresses).is_none().then_some(Origin {
+            advertise,
+            unidentified: None,
+        });
     }
 
     // The name says nothing. The member itself may have been renumbered, and another may have its old address.
@@ -47,9 +50,15 @@ pub(crate) fn origin(config: &Config) -> Option<Origin> {
     }
     match in_own_runtime(member_answers_at(config, old)) {
         Ok(false) => None,
-        Ok(true) => Some(Origin { advertise, unidentified: None }),
+        Ok(true) => Some(Origin {
+            advertise,
+            unidentified: None,
+        }),
         // The origin also refuses a copy that predates a password rotation.
-        Err(why) => Some(Origin { advertise, unidentified: Some(why) }),
+        Err(why) => Some(Origin {
+            advertise,
+            unidentified: Some(why),
+        }),
     }
 }
 
@@ -59,7 +68,10 @@ async fn member_answers_at(config: &Config, address: SocketAddr) -> Result<bool,
     let found = uuid_at(config, &topology, address).await?;
 
     // A clone may have given the origin a new UUID since the copy was made.
-    let is_recorded = topology.members.get(&config.name).is_some_and(|member| member.server_uuid == found);
+    let is_recorded = topology
+        .members
+        .get(&config.name)
+        .is_some_and(|member| member.server_uuid == found);
     let marker = store::member(&config.state_dir).try_read().ok().flatten();
     Ok(is_recorded || marker.is_some_and(|marker| marker.server_uuid == found))
 }
@@ -78,8 +90,13 @@ async fn read_topology(config: &Config) -> Result<Topology, String> {
 /// Returns the `server_uuid` at `address`. TLS needs the name in the server's certificate, so this tries each member's.
 async fn uuid_at(config: &Config, topology: &Topology, address: SocketAddr) -> Result<String, String> {
     for member in topology.members.values() {
-        let Ok(Location::Tcp { host, .. }) = Location::tcp(&member.address) else { continue };
-        let target = own_target(config).at_location(Location::Tcp { host, port: address.port() });
+        let Ok(Location::Tcp { host, .. }) = Location::tcp(&member.address) else {
+            continue;
+        };
+        let target = own_target(config).at_location(Location::Tcp {
+            host,
+            port: address.port(),
+        });
         match peer::gtids(&target.resolved_to(address.ip()), CONNECT_TIMEOUT).await {
             Ok(gtids) => return Ok(gtids.state.uuid),
             Err(MysqlError::Tls { .. }) => {}
@@ -93,13 +110,25 @@ async fn uuid_at(config: &Config, topology: &Topology, address: SocketAddr) -> R
 
 /// Blocks on `query`. Its tasks and its ZooKeeper connection end with it.
 fn in_own_runtime(query: impl Future<Output = Result<bool, String>> + Send) -> Result<bool, String> {
-    let run = || Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?.block_on(query);
+    let run = || {
+        Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(|error| error.to_string())?
+            .block_on(query)
+    };
     std::thread::scope(|scope| scope.spawn(run).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// Fails if the configuration came with a copy of another host, whose place in the cluster this one would take.
 pub(crate) fn check(config: &Config) -> Result<(), String> {
-    let Some(Origin { advertise, unidentified }) = origin(config) else { return Ok(()) };
+    let Some(Origin {
+        advertise,
+        unidentified,
+    }) = origin(config)
+    else {
+        return Ok(());
+    };
     if advertise != config.mysql.advertise.to_string() {
         return Ok(());
     }

@@ -63,7 +63,13 @@ const UNREGISTER_TIMEOUT: Duration = Duration::from_millis(500);
 /// # Errors
 /// The host's boot id cannot be read.
 pub fn node_config(config: &Config, instance: &str, managed: bool) -> std::io::Result<NodeConfig> {
-    Ok(configured(config, &clock::boot_id()?, directory_id(&config.state_dir), instance, managed))
+    Ok(configured(
+        config,
+        &clock::boot_id()?,
+        directory_id(&config.state_dir),
+        instance,
+        managed,
+    ))
 }
 
 /// Builds [`NodeConfig`] from the configuration. Startup and reload both use this, so a reload cannot miss a key. The
@@ -192,11 +198,23 @@ impl Startup {
             warn!(event = "lease_file", %error, "cannot open the lease file; an agent restart will fence the server");
             None
         });
-        Ok(Self { config, node, lease_file, inherited, predecessor })
+        Ok(Self {
+            config,
+            node,
+            lease_file,
+            inherited,
+            predecessor,
+        })
     }
 
     async fn run(self, panic: super::effects::fencer::PanicFlag, path: &std::path::Path) -> ExitMessage {
-        let Startup { config, node, lease_file, inherited, predecessor } = self;
+        let Startup {
+            config,
+            node,
+            lease_file,
+            inherited,
+            predecessor,
+        } = self;
         // `observe` mode must persist nothing that a later run in another mode would rely on.
         let observes = node.mode == Mode::Observe;
         let boot_id = node.boot_id.clone();
@@ -206,18 +224,35 @@ impl Startup {
         let server = restore_server(&config, &boot_id);
         tokio::spawn(persist_high_water_mark(server.clone()));
         let state_changes = directory::changes(config.state_dir.clone());
-        tokio::spawn(watch_fence_marker(config.state_dir.clone(), state_changes.clone(), server.clone()));
+        tokio::spawn(watch_fence_marker(
+            config.state_dir.clone(),
+            state_changes.clone(),
+            server.clone(),
+        ));
         let guard_path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
         let guard = GuardFile::new(guard_path.clone(), &boot_id);
         let metrics = Arc::default();
         let (classify, unclassified) = mpsc::channel(4);
         let unclassified = (!observes).then_some(unclassified);
-        let shared = Shared { config: node_receiver, server, decision, watermark, guard, metrics, classify };
+        let shared = Shared {
+            config: node_receiver,
+            server,
+            decision,
+            watermark,
+            guard,
+            metrics,
+            classify,
+        };
         let (fatal, mut ended) = mpsc::channel::<ExitMessage>(4);
         let (guards, guard) = watch::channel(None);
         tokio::spawn(watch_guard(guard_path, guards, shared.server.clone()));
-        let Coordination { executor: zookeeper, archive, renew, history, name } =
-            Coordination::start(&config, &shared, predecessor, guard.clone(), fatal.clone());
+        let Coordination {
+            executor: zookeeper,
+            archive,
+            renew,
+            history,
+            name,
+        } = Coordination::start(&config, &shared, predecessor, guard.clone(), fatal.clone());
         let ctx = TaskContext {
             config: Arc::new(config.clone()),
             shared: shared.clone(),
@@ -248,7 +283,13 @@ impl Startup {
         let (mirrored, lease) = watch::channel(None);
         let (acknowledged, acknowledgements) = watch::channel(None);
         tokio::spawn(mirror(zookeeper.keeper.lease(), acknowledgements, lease_file, mirrored));
-        tokio::spawn(Addresses { ctx: ctx.clone(), last_cycle: last_cycle.clone() }.run());
+        tokio::spawn(
+            Addresses {
+                ctx: ctx.clone(),
+                last_cycle: last_cycle.clone(),
+            }
+            .run(),
+        );
         let listen = http::start(&ctx, last_cycle, guard, history);
         if let Err(error) = crate::os::runtime::memory::lock() {
             warn!(
@@ -284,7 +325,14 @@ impl Startup {
         tokio::spawn(Watcher::new(ctx.clone(), watermarks).run());
         tokio::spawn(mysql.clone().keep_open());
         let writer = zookeeper.writer.clone();
-        let reloader = Reloader { node, hooks: commands, listen, rehearsed, writer, mysql: mysql.clone() };
+        let reloader = Reloader {
+            node,
+            hooks: commands,
+            listen,
+            rehearsed,
+            writer,
+            mysql: mysql.clone(),
+        };
         let control_loop = ControlLoop {
             shared: shared.clone(),
             snapshot: zookeeper.viewer.view(),
@@ -349,7 +397,13 @@ fn inherited_lease(path: &std::path::Path, boot_id: &str) -> Option<LocalLease> 
     })?;
     let until = state.until.filter(|until| state.boot_id == boot_id && *until > now())?;
     // The file has no epoch. The core compares epochs only once `topology` is known, and then uses `master`.
-    Some(LocalLease { epoch: 0, until, writes_enabled: true, inherited: true, failsafe_window: Duration::ZERO })
+    Some(LocalLease {
+        epoch: 0,
+        until,
+        writes_enabled: true,
+        inherited: true,
+        failsafe_window: Duration::ZERO,
+    })
 }
 
 /// Returns the instance that last held this agent's lease in this boot, if the unlocked lease file proves it dead. The
@@ -368,7 +422,11 @@ fn stopped(shared: &Shared, lease: Option<Duration>) -> ExitMessage {
     notify::stopping();
     match lease {
         Some(left) if shared.is_paused() && left > LONG_PAUSE => {
-            info!(event = "stopped", "stopping the primary's agent in a pause; its lease lasts {}", lasting(left));
+            info!(
+                event = "stopped",
+                "stopping the primary's agent in a pause; its lease lasts {}",
+                lasting(left)
+            );
         }
         _ if shared.role() == Role::Primary && shared.config.borrow().mode != Mode::Observe => warn!(
             event = "stopped",
@@ -395,13 +453,21 @@ impl Reloader {
     async fn run(self, mut config: Config, path: std::path::PathBuf) -> ExitMessage {
         let mut reloads = reloads(path);
         let fingerprints = fingerprint::of_agent(&config);
-        self.mysql.ctx.shared.server.update(|server| server.fingerprints = fingerprints);
+        self.mysql
+            .ctx
+            .shared
+            .server
+            .update(|server| server.fingerprints = fingerprints);
         if config.rotation().is_some() {
             self.rotate(&config).await;
         }
         while let Some(next) = reloads.recv().await {
             let changes = config.reload_differences(&next);
-            info!(event = "reloaded", applied = changes.applied.join(","), "configuration reloaded");
+            info!(
+                event = "reloaded",
+                applied = changes.applied.join(","),
+                "configuration reloaded"
+            );
             if !changes.needs_restart.is_empty() {
                 let keys = changes.needs_restart.join(",");
                 warn!(event = "needs_restart", keys, "some changed keys require a restart");
@@ -410,7 +476,8 @@ impl Reloader {
             config = config.reloaded(&next);
             // Hooks first: a promotion that requests `pre_promote` must find its command.
             self.hooks.send_replace(config.hooks.clone());
-            self.node.send_modify(|node| *node = Arc::new(reconfigured(node, &config)));
+            self.node
+                .send_modify(|node| *node = Arc::new(reconfigured(node, &config)));
             http::listen_at(&self.listen, &config);
             if config.rotation() != rotation {
                 self.rotate(&config).await;
@@ -431,7 +498,9 @@ impl Reloader {
         self.writer.set_logins(logins(config));
         self.rehearsed.send_replace(config.clone());
         let loaded = (config.rotation(), fingerprint::of_agent(config));
-        ctx.shared.server.update(|server| (server.rotation, server.fingerprints) = loaded);
+        ctx.shared
+            .server
+            .update(|server| (server.rotation, server.fingerprints) = loaded);
     }
 }
 
@@ -450,7 +519,11 @@ mod tests {
                      mysql: {user: agent, password: a, advertise: 'db1:3306', \
                      replication: {user: repl, password: b}}\n";
         let read = |more: &str| {
-            let failover = if more.contains("failover: {") { "" } else { "failover: {durability: lossless}\n" };
+            let failover = if more.contains("failover: {") {
+                ""
+            } else {
+                "failover: {durability: lossless}\n"
+            };
             crate::config::parse(&format!("{least}{failover}{more}"), "agent.yaml", &|_| None).unwrap()
         };
         let before = read("");
@@ -475,7 +548,11 @@ mod tests {
         ] {
             let next = read(more);
             let applied = reconfigured(&running, &before.reloaded(&next));
-            assert_eq!(before.reload_differences(&next).needs_restart, Vec::<String>::new(), "{more}");
+            assert_eq!(
+                before.reload_differences(&next).needs_restart,
+                Vec::<String>::new(),
+                "{more}"
+            );
             assert_ne!(applied, running, "{more} is not applied");
             assert_eq!(applied, node_config(&next, "instance", true).unwrap(), "{more}");
         }
@@ -500,7 +577,10 @@ mod tests {
     fn expired_lease_or_one_from_another_boot_is_not_inherited() {
         let folder = tempfile::tempdir().unwrap();
         let path = LeaseFile::path_in(folder.path(), "orders", "db1");
-        assert_eq!((inherited_lease(&path, "boot"), predecessor(&path, "boot")), (None, None));
+        assert_eq!(
+            (inherited_lease(&path, "boot"), predecessor(&path, "boot")),
+            (None, None)
+        );
         let mut file = LeaseFile::open(&path, "boot", "one").unwrap();
         let until = now() + std::time::Duration::from_secs(60);
         file.write(Some(until)).unwrap();

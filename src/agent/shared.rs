@@ -38,7 +38,10 @@ pub struct ServerCell {
 impl ServerCell {
     /// Creates the cell. Later changes are persisted in `files`.
     pub fn new(server: Server, files: AgentFiles) -> Self {
-        Self { sender: watch::Sender::new(server), files }
+        Self {
+            sender: watch::Sender::new(server),
+            files,
+        }
     }
 
     /// Returns the agent's state files.
@@ -55,7 +58,10 @@ impl ServerCell {
     /// fenced, because a restarted agent that cannot log in still inherits the lease.
     pub fn may_be_writable(&self) -> bool {
         let server = self.sender.borrow();
-        server.facts.as_ref().map_or(!server.fence.is_complete(), |(facts, _)| !facts.super_read_only)
+        server
+            .facts
+            .as_ref()
+            .map_or(!server.fence.is_complete(), |(facts, _)| !facts.super_read_only)
     }
 
     /// Returns whether we fenced the server.
@@ -107,9 +113,15 @@ fn log_data_changes(before: &Server, server: &Server) {
     if server.high_water.losses() != before.high_water.losses() {
         let effect = "its vote does not count until it catches up with the primary";
         if server.clone_record.is_some() || server.has_restore_file {
-            info!(event = "data_replaced", "a clone or a restore is replacing the server's data; {effect}");
+            info!(
+                event = "data_replaced",
+                "a clone or a restore is replacing the server's data; {effect}"
+            );
         } else {
-            warn!(event = "data_replaced", "the server has lost transactions (restore or reset?); {effect}");
+            warn!(
+                event = "data_replaced",
+                "the server has lost transactions (restore or reset?); {effect}"
+            );
         }
     }
     match &server.filtered {
@@ -165,7 +177,10 @@ pub struct Deadline {
 impl Deadline {
     /// Wraps the lease deadline that the renewal task updates.
     pub fn new(lease: Arc<AtomicU64>) -> Self {
-        Self { lease, acknowledged: Arc::default() }
+        Self {
+            lease,
+            acknowledged: Arc::default(),
+        }
     }
 
     /// Returns the later deadline, or `None` without a lease.
@@ -176,7 +191,8 @@ impl Deadline {
 
     /// Sets the failsafe deadline.
     pub fn acknowledged(&self, until: Option<Moment>) {
-        self.acknowledged.store(until.map_or(0, |until| until.0), Ordering::Release);
+        self.acknowledged
+            .store(until.map_or(0, |until| until.0), Ordering::Release);
     }
 }
 
@@ -191,13 +207,23 @@ pub struct GuardFile {
 impl GuardFile {
     /// Creates a reader that ignores reports from other boots.
     pub fn new(path: PathBuf, boot_id: &str) -> Self {
-        Self { path, boot_id: boot_id.to_owned(), reading: Arc::default() }
+        Self {
+            path,
+            boot_id: boot_id.to_owned(),
+            reading: Arc::default(),
+        }
     }
 
     /// Returns the guard's last report.
     pub(super) async fn report(&self) -> Option<GuardReport> {
         let path = self.path.clone();
-        let line = self.reading.lock().await.run(move || presence::line(&path)).await.flatten()?;
+        let line = self
+            .reading
+            .lock()
+            .await
+            .run(move || presence::line(&path))
+            .await
+            .flatten()?;
         Some(GuardReport::parse(&line, &self.boot_id))
     }
 }
@@ -209,17 +235,27 @@ impl Shared {
 
     /// Returns the role of the current decision.
     pub(super) fn role(&self) -> Role {
-        self.decision.borrow().as_ref().map_or(Role::Unknown, |decision| decision.outcome.role)
+        self.decision
+            .borrow()
+            .as_ref()
+            .map_or(Role::Unknown, |decision| decision.outcome.role)
     }
 
     /// Returns whether this primary has acknowledged a pause.
     pub(super) fn is_paused(&self) -> bool {
-        self.decision.borrow().as_ref().is_some_and(|decision| decision.pause.is_some())
+        self.decision
+            .borrow()
+            .as_ref()
+            .is_some_and(|decision| decision.pause.is_some())
     }
 
     /// Returns the epoch for which heartbeats are written, if this is a writable primary.
     pub(super) fn heartbeat_epoch(&self) -> Option<u64> {
-        self.decision.borrow().as_ref().filter(|decision| decision.heartbeat_write).map(|decision| decision.epoch)
+        self.decision
+            .borrow()
+            .as_ref()
+            .filter(|decision| decision.heartbeat_write)
+            .map(|decision| decision.epoch)
     }
 
     /// Does the I/O that must precede `Server::take_reading`. Classifies what a read-only server has logged, and returns
@@ -232,7 +268,11 @@ impl Shared {
             let _ = tokio::time::timeout(CLASSIFY_TIMEOUT, classified).await;
         }
         let matters = facts.super_read_only && !self.server.is_fenced();
-        if matters { self.guard.report().await?.fence_report } else { None }
+        if matters {
+            self.guard.report().await?.fence_report
+        } else {
+            None
+        }
     }
 }
 
@@ -251,7 +291,10 @@ impl BusyFlag {
 
     /// Claims the idle executor.
     pub fn take(&self) -> BusyGuard {
-        assert!(!self.flag.swap(true, Ordering::AcqRel), "invariant: an executor runs one action at a time");
+        assert!(
+            !self.flag.swap(true, Ordering::AcqRel),
+            "invariant: an executor runs one action at a time"
+        );
         BusyGuard(self.clone())
     }
 

@@ -120,5 +120,8 @@ pub(super) fn read_body(reader: &mut impl Read, length: u64, limit: usize) -> io
 }
 
 pub(super) fn read_u32(bytes: &[u8], at: usize) -> u32 {
-    bytes.get(at..at + 4).and_then(|part| part.try_into().ok()).map_or(0, u32::from_le_bytes)
+    bytes
+        .get(at..at + 4)
+        .and_then(|part| part.try_into().ok())
+        .map_or(0, u32::from_le_bytes)
 }

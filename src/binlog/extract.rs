@@ -57,7 +57,11 @@ pub fn read_preamble(file: impl Read, length: u64) -> Result<Preamble, BinlogErr
 fn parse_preamble(events: &mut Events<impl Read>) -> Result<Preamble, BinlogError> {
     let head = head::read_any(events)?;
     let (event, previous) = head::read_previous_gtids(events, &head)?;
-    Ok(Preamble { at_start: head.at_start, previous, head: event.end() })
+    Ok(Preamble {
+        at_start: head.at_start,
+        previous,
+        head: event.end(),
+    })
 }
 
 /// Finds up to `max_count` of the `wanted` transactions. `schema` is the heartbeat schema.
@@ -73,7 +77,12 @@ pub fn read(
 ) -> Result<ScanResult, BinlogError> {
     let mut events = Events::open(file, length)?;
     parse_preamble(&mut events)?;
-    let mut result = ScanResult { wanted: Vec::new(), suffix: GtidSet::new(), closed: false, truncated: false };
+    let mut result = ScanResult {
+        wanted: Vec::new(),
+        suffix: GtidSet::new(),
+        closed: false,
+        truncated: false,
+    };
     let (mut current, mut changes): (Option<Extent>, _) = (None, Changes::Nothing);
     while let Some(event) = events.read_next()? {
         result.closed = matches!(event.kind, kind::STOP | kind::ROTATE);
@@ -85,7 +94,13 @@ pub fn read(
                 let gtid = origin::parse_gtid(&event).ok_or(event.malformed("invalid GTID"))?;
                 let wanted = wanted.contains(&gtid);
                 changes = Changes::Nothing.and(&event, schema);
-                current = Some(Extent { at: event.at, end: event.end(), gtid, wanted, heartbeat: false });
+                current = Some(Extent {
+                    at: event.at,
+                    end: event.end(),
+                    gtid,
+                    wanted,
+                    heartbeat: false,
+                });
             }
             // An anonymous transaction cannot be wanted, so it breaks the suffix.
             kind::ANONYMOUS_GTID => result.suffix = GtidSet::new(),

@@ -42,14 +42,23 @@ pub fn read(file: impl Read, length: u64) -> Result<Head, BinlogError> {
 /// Like `read`, but leaves `events` at the second event.
 pub(super) fn read_checksummed(events: &mut Events<impl Read>) -> Result<Head, BinlogError> {
     let head = read_any(events)?;
-    if head.checksums { Ok(head) } else { Err(BinlogError::NoChecksums) }
+    if head.checksums {
+        Ok(head)
+    } else {
+        Err(BinlogError::NoChecksums)
+    }
 }
 
 /// Like `read_checksummed`, but accepts a file without checksums. For callers that only copy and never truncate.
 pub(super) fn read_any(events: &mut Events<impl Read>) -> Result<Head, BinlogError> {
     // This event has a checksum even with `binlog_checksum=NONE`.
-    let event = events.read_next()?.filter(|event| event.kind == kind::FORMAT_DESCRIPTION);
-    let head = parse(&event.ok_or(BinlogError::Malformed { at: 4, why: "the format description event is missing" })?)?;
+    let event = events
+        .read_next()?
+        .filter(|event| event.kind == kind::FORMAT_DESCRIPTION);
+    let head = parse(&event.ok_or(BinlogError::Malformed {
+        at: 4,
+        why: "the format description event is missing",
+    })?)?;
     if !head.checksums {
         events.disable_checksums();
     }
@@ -61,8 +70,13 @@ pub(super) fn read_previous_gtids(
     events: &mut Events<impl Read>,
     head: &Head,
 ) -> Result<(Event, GtidSet), BinlogError> {
-    let event = events.read_next()?.filter(|event| event.kind == kind::PREVIOUS_GTIDS && !event.truncated);
-    let event = event.ok_or(BinlogError::Malformed { at: head.end, why: "the Previous_gtids event is missing" })?;
+    let event = events
+        .read_next()?
+        .filter(|event| event.kind == kind::PREVIOUS_GTIDS && !event.truncated);
+    let event = event.ok_or(BinlogError::Malformed {
+        at: head.end,
+        why: "the Previous_gtids event is missing",
+    })?;
     let gtids =
         origin::parse_previous_gtids(&event.body).ok_or(event.malformed("cannot parse the Previous_gtids event"))?;
     Ok((event, gtids))

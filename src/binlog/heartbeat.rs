@@ -68,7 +68,11 @@ mod tests {
         let agent_values = "'3e11fa47-71ca-11e1-9e33-c80aa9429562', 'db1', 7, 1, UTC_TIMESTAMP(6)";
         assert!(statement("`mysql_ha`.heartbeat", agent_values));
         assert!(!statement("`app`.heartbeat", agent_values));
-        for values in ["'u', app.pay(5), 7, 1, UTC_TIMESTAMP(6)", "'u', 'db1', 7, (SELECT 1), UTC_TIMESTAMP(6)", "1"] {
+        for values in [
+            "'u', app.pay(5), 7, 1, UTC_TIMESTAMP(6)",
+            "'u', 'db1', 7, (SELECT 1), UTC_TIMESTAMP(6)",
+            "1",
+        ] {
             assert!(!statement("`mysql_ha`.heartbeat", values), "{values}");
         }
     }

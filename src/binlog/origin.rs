@@ -12,7 +12,10 @@ pub(super) fn parse_gtid(event: &Event) -> Option<GtidSet> {
     match event.kind {
         kind::GTID => {
             // Flags, UUID, number.
-            let (uuid, number) = (array::<16>(&event.body, 1)?, u64::from_le_bytes(array(&event.body, 17)?));
+            let (uuid, number) = (
+                array::<16>(&event.body, 1)?,
+                u64::from_le_bytes(array(&event.body, 17)?),
+            );
             GtidSet::of_intervals([(format_uuid(&uuid), number, number)])
         }
         kind::GTID_TAGGED => parse_tagged(&event.body),
@@ -31,7 +34,11 @@ pub(super) fn parse_previous_gtids(body: &[u8]) -> Option<GtidSet> {
     let mut entries = Vec::new();
     for _ in 0..count {
         let uuid = reader.bytes::<16>()?;
-        let origin = if with_tags { reader.origin(&uuid)? } else { format_uuid(&uuid) };
+        let origin = if with_tags {
+            reader.origin(&uuid)?
+        } else {
+            format_uuid(&uuid)
+        };
         for _ in 0..u64::from_le_bytes(reader.bytes()?) {
             let (from, end) = (u64::from_le_bytes(reader.bytes()?), u64::from_le_bytes(reader.bytes()?));
             entries.push(format!("{origin}:{from}-{}", end.checked_sub(1)?));
@@ -87,10 +94,16 @@ impl Reader<'_> {
 
     /// Reads a tag. Returns `uuid:tag`, or only the UUID if the tag is empty.
     fn origin(&mut self, uuid: &[u8; 16]) -> Option<String> {
-        let length = usize::try_from(self.number()?).ok().filter(|length| *length <= MAX_TAG)?;
+        let length = usize::try_from(self.number()?)
+            .ok()
+            .filter(|length| *length <= MAX_TAG)?;
         let tag = std::str::from_utf8(self.body.get(self.at..self.at.checked_add(length)?)?).ok()?;
         self.at += length;
-        Some(if tag.is_empty() { format_uuid(uuid) } else { format!("{}:{tag}", format_uuid(uuid)) })
+        Some(if tag.is_empty() {
+            format_uuid(uuid)
+        } else {
+            format!("{}:{tag}", format_uuid(uuid))
+        })
     }
 }
 
@@ -101,5 +114,7 @@ pub(super) fn array<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> 
 /// A UUID as MySQL writes it.
 pub(super) fn format_uuid(uuid: &[u8; 16]) -> String {
     let hex: Vec<String> = uuid.iter().map(|byte| format!("{byte:02x}")).collect();
-    [&hex[..4], &hex[4..6], &hex[6..8], &hex[8..10], &hex[10..]].map(|part| part.concat()).join("-")
+    [&hex[..4], &hex[4..6], &hex[6..8], &hex[8..10], &hex[10..]]
+        .map(|part| part.concat())
+        .join("-")
 }

@@ -48,7 +48,14 @@ pub(super) fn unpack(mut body: &mut dyn Read, at: u64, length: u64, visit: Visit
         remaining -= size;
         let (body, truncated) = read_body(&mut events, size - HEADER as u64, MAX_BODY_BYTES)?;
         let flags = u16::from_le_bytes([header[17], header[18]]);
-        visit(&Event { at, kind: header[4], length, flags, body, truncated })?;
+        visit(&Event {
+            at,
+            kind: header[4],
+            length,
+            flags,
+            body,
+            truncated,
+        })?;
     }
     if events.read(&mut [0])? > 0 {
         return Err(malformed("the compressed transaction is longer than its header says"));
@@ -65,7 +72,12 @@ fn packed_integer(reader: &mut dyn Read) -> io::Result<u64> {
         252 => 2,
         253 => 3,
         254 => 8,
-        _ => return Err(io::Error::new(io::ErrorKind::InvalidData, "invalid length-encoded integer")),
+        _ => {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "invalid length-encoded integer",
+            ));
+        }
     };
     reader.read_exact(&mut bytes[..width])?;
     Ok(u64::from_le_bytes(bytes))

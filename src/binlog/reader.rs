@@ -34,7 +34,12 @@ impl<R: Read> Events<R> {
         }
         file.read_exact(&mut magic)?;
         match magic {
-            MAGIC => Ok(Self { file, at: MAGIC.len() as u64, length, checksums: true }),
+            MAGIC => Ok(Self {
+                file,
+                at: MAGIC.len() as u64,
+                length,
+                checksums: true,
+            }),
             ENCRYPTED => Err(BinlogError::Encrypted),
             _ => Err(BinlogError::NotBinlog),
         }
@@ -82,7 +87,10 @@ impl<R: Read> Events<R> {
             header[17] &= !1;
         }
         hasher.update(&header);
-        let mut reader = Hashing { reader: &mut self.file, hasher: &mut hasher };
+        let mut reader = Hashing {
+            reader: &mut self.file,
+            hasher: &mut hasher,
+        };
         let (body, truncated) = match (kind, visit) {
             (kind::TRANSACTION_PAYLOAD, Some(visit)) => {
                 let mut body = reader.take(length - frame);
@@ -103,7 +111,14 @@ impl<R: Read> Events<R> {
             }
         }
         self.at += length;
-        Ok(Some(Event { at, kind, length, flags, body, truncated }))
+        Ok(Some(Event {
+            at,
+            kind,
+            length,
+            flags,
+            body,
+            truncated,
+        }))
     }
 }
 

@@ -28,8 +28,10 @@ pub(super) struct Query<'a> {
 fn is_atomic_ddl(first: &str, second: &str) -> bool {
     matches!(
         (first, second),
-        ("CREATE" | "ALTER" | "DROP", "TABLE" | "USER" | "VIEW" | "PROCEDURE" | "FUNCTION" | "EVENT")
-            | ("CREATE" | "DROP", "INDEX" | "ROLE" | "TRIGGER")
+        (
+            "CREATE" | "ALTER" | "DROP",
+            "TABLE" | "USER" | "VIEW" | "PROCEDURE" | "FUNCTION" | "EVENT"
+        ) | ("CREATE" | "DROP", "INDEX" | "ROLE" | "TRIGGER")
             | ("CREATE" | "ALTER", "ALGORITHM" | "DEFINER" | "SQL")
             | ("CREATE", "UNIQUE" | "FULLTEXT" | "SPATIAL" | "OR")
             | ("ALTER", "DATABASE" | "SCHEMA")
@@ -73,12 +75,16 @@ impl<'a> Query<'a> {
     /// Returns whether this is `COMMIT` or `ROLLBACK`, which end changes to non-transactional tables.
     pub(super) fn ends_transaction(&self) -> bool {
         // Match exactly: `ROLLBACK TO` a savepoint does not end the transaction.
-        [&b"COMMIT"[..], b"ROLLBACK"].iter().any(|word| self.text.eq_ignore_ascii_case(word))
+        [&b"COMMIT"[..], b"ROLLBACK"]
+            .iter()
+            .any(|word| self.text.eq_ignore_ascii_case(word))
     }
 
     /// Returns why the engine cannot roll back this DDL, or `None` if it can.
     pub(super) fn rewind_refusal(&self) -> Option<String> {
-        let Some(keywords) = keywords(self.text) else { return Some("an unrecognized statement".into()) };
+        let Some(keywords) = keywords(self.text) else {
+            return Some("an unrecognized statement".into());
+        };
         let name = keywords.join(" ");
         if self.failed {
             return Some(format!("a failed statement ('{name} …')"));
@@ -89,7 +95,9 @@ impl<'a> Query<'a> {
         let (first, second) = name.split_once(' ').unwrap_or((name.as_str(), ""));
         let known = is_atomic_ddl(first, second);
         // These add or remove files non-transactionally. A false match only causes a refusal.
-        let touches_files = ["TABLESPACE", "MYISAM"].into_iter().any(|word| contains(self.text, word));
+        let touches_files = ["TABLESPACE", "MYISAM"]
+            .into_iter()
+            .any(|word| contains(self.text, word));
         (!known || touches_files).then(|| format!("a statement that may have non-transactional effects ('{name} …')"))
     }
 }
@@ -103,17 +111,22 @@ pub(crate) fn has_ddl_xid(body: &[u8]) -> bool {
 /// as in an encrypted file.
 pub(crate) fn text_at(mut file: impl Read + Seek, at: u64) -> Option<String> {
     let (mut header, mut body) = ([0; HEADER], Vec::new());
-    file.seek(SeekFrom::Start(at)).and_then(|_| file.read_exact(&mut header)).ok()?;
+    file.seek(SeekFrom::Start(at))
+        .and_then(|_| file.read_exact(&mut header))
+        .ok()?;
     let length = u64::from(read_u32(&header, 9));
     if header[4] != kind::QUERY || u64::from(read_u32(&header, 13)) != at + length {
         return None;
     }
-    file.take(length.checked_sub(HEADER as u64)?).read_to_end(&mut body).ok()?;
+    file.take(length.checked_sub(HEADER as u64)?)
+        .read_to_end(&mut body)
+        .ok()?;
     Some(String::from_utf8_lossy(Query::read(&body)?.text).into_owned())
 }
 
 fn contains(text: &[u8], word: &str) -> bool {
-    text.windows(word.len()).any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
+    text.windows(word.len())
+        .any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
 }
 
 /// Returns whether `Q_DDL_LOGGED_WITH_XID` is present, or `None` for an unknown variable (`statement_events.cpp`).
@@ -159,7 +172,16 @@ mod tests {
 
     fn query(variables: &[u8], text: &str) -> Vec<u8> {
         let length = u16::try_from(variables.len()).unwrap().to_le_bytes();
-        [&[0; 8], &[3][..], &[0, 0], &length, variables, b"app\0", text.as_bytes()].concat()
+        [
+            &[0; 8],
+            &[3][..],
+            &[0, 0],
+            &length,
+            variables,
+            b"app\0",
+            text.as_bytes(),
+        ]
+        .concat()
     }
 
     /// Abridged status variables of DDL on 9.7: flags, SQL mode, catalog, character sets, schemas, Xid.
@@ -217,7 +239,11 @@ mod tests {
 
     #[test]
     fn recognizes_transaction_boundaries() {
-        for text in ["BEGIN", "XA START X'61',X'',1", "CREATE TABLE `t` (\n  `id` int\n) START TRANSACTION"] {
+        for text in [
+            "BEGIN",
+            "XA START X'61',X'',1",
+            "CREATE TABLE `t` (\n  `id` int\n) START TRANSACTION",
+        ] {
             assert!(Query::read(&query(&[], text)).unwrap().starts_transaction(), "{text}");
         }
         let commit = query(&[], "COMMIT");

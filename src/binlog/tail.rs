@@ -32,13 +32,26 @@ pub fn read(
         return Err(header.malformed("tagged GTIDs in the Previous_gtids event are not supported"));
     }
     let head = header.end();
-    let mut reader = TailReader { executed, origin: None, open: None, transactions: Vec::new(), complete_end: head };
+    let mut reader = TailReader {
+        executed,
+        origin: None,
+        open: None,
+        transactions: Vec::new(),
+        complete_end: head,
+    };
     loop {
         // Only a transaction that may be cut needs to be decompressed.
         let unpack = reader.open.as_ref().is_some_and(|open| open.missing && !open.in_body);
-        let mut visit =
-            |event: &Event| if cancelled() { Err(BinlogError::Cancelled) } else { reader.feed_compressed(event) };
-        let Some(event) = events.read_unpacking(if unpack { Some(&mut visit) } else { None })? else { break };
+        let mut visit = |event: &Event| {
+            if cancelled() {
+                Err(BinlogError::Cancelled)
+            } else {
+                reader.feed_compressed(event)
+            }
+        };
+        let Some(event) = events.read_unpacking(if unpack { Some(&mut visit) } else { None })? else {
+            break;
+        };
         if !unpack || event.kind != kind::TRANSACTION_PAYLOAD {
             reader.feed(&event)?;
         } else if reader.open.is_some() {
@@ -48,7 +61,13 @@ pub fn read(
             return Err(BinlogError::Cancelled);
         }
     }
-    Ok(Tail { previous, head, transactions: reader.transactions, whole: reader.complete_end, length })
+    Ok(Tail {
+        previous,
+        head,
+        transactions: reader.transactions,
+        whole: reader.complete_end,
+        length,
+    })
 }
 
 struct TailReader<'a> {
@@ -81,9 +100,11 @@ impl TailReader<'_> {
             kind::GTID_TAGGED => Err(event.malformed("tagged GTIDs are not supported")),
             kind::ANONYMOUS_GTID => Err(event.malformed("the transaction has no GTID")),
             kind::QUERY | kind::XID | kind::XA_PREPARE | kind::TRANSACTION_PAYLOAD => self.statement(event),
-            within if kind::WITHIN.contains(&within) => {
-                self.open.as_ref().map(|_| ()).ok_or(event.malformed("the event is outside a transaction"))
-            }
+            within if kind::WITHIN.contains(&within) => self
+                .open
+                .as_ref()
+                .map(|_| ())
+                .ok_or(event.malformed("the event is outside a transaction")),
             kind => Err(BinlogError::Unknown { at: event.at, kind }),
         }
     }
@@ -114,12 +135,20 @@ impl TailReader<'_> {
             false => GtidSet::new(),
         };
         self.origin = Some(origin);
-        self.open = Some(OpenTransaction { at: event.at, gtid, missing, in_body: false });
+        self.open = Some(OpenTransaction {
+            at: event.at,
+            gtid,
+            missing,
+            in_body: false,
+        });
         Ok(())
     }
 
     fn statement(&mut self, event: &Event) -> Result<(), BinlogError> {
-        let open = self.open.as_mut().ok_or(event.malformed("the event is outside a transaction"))?;
+        let open = self
+            .open
+            .as_mut()
+            .ok_or(event.malformed("the event is outside a transaction"))?;
         let ending = match event.kind {
             kind::XID | kind::XA_PREPARE if !open.in_body => {
                 return Err(event.malformed("XID or XA PREPARE without an open transaction"));
@@ -153,14 +182,21 @@ impl TailReader<'_> {
 
     fn end(&mut self, event: &Event, ending: Ending) -> Result<(), BinlogError> {
         self.complete_end = event.end();
-        let Some(OpenTransaction { at, gtid, missing, .. }) = self.open.take() else { return Ok(()) };
+        let Some(OpenTransaction { at, gtid, missing, .. }) = self.open.take() else {
+            return Ok(());
+        };
         if gtid.is_empty() {
             return Ok(());
         }
         if self.transactions.len() >= MAX_TRANSACTIONS {
             return Err(BinlogError::TooMany(MAX_TRANSACTIONS));
         }
-        self.transactions.push(Transaction { at, gtid, missing, ending });
+        self.transactions.push(Transaction {
+            at,
+            gtid,
+            missing,
+            ending,
+        });
         Ok(())
     }
 }

@@ -53,9 +53,15 @@ fn parses_the_whole_file() {
         .iter()
         .map(|transaction| (transaction.at, transaction.ending.clone(), transaction.missing))
         .collect();
-    let expected =
-        [(ENDS[0], Ending::Xid, true), (ENDS[1], Ending::Definition, true), (ENDS[2], Ending::XaPrepare, true)];
-    assert_eq!((actual, tail.whole, tail.head), (expected.to_vec(), ENDS[3], head.end + 31));
+    let expected = [
+        (ENDS[0], Ending::Xid, true),
+        (ENDS[1], Ending::Definition, true),
+        (ENDS[2], Ending::XaPrepare, true),
+    ];
+    assert_eq!(
+        (actual, tail.whole, tail.head),
+        (expected.to_vec(), ENDS[3], head.end + 31)
+    );
     assert_eq!(decide(&tail, &set(1..=4)).unwrap().gtids, set(5..=7));
     assert!(read(FILE, &set(1..=7)).unwrap().transactions.is_empty());
 }
@@ -68,11 +74,17 @@ fn truncated_file_is_cut_at_the_same_offset_or_not_at_all() {
         let at = length as u64;
         match read(&FILE[..length], &executed).map(|tail| decide(&tail, &executed)) {
             Ok(Ok(cut)) => {
-                assert!(at >= ENDS[1] && cut.at == ENDS[0] && cut.whole <= at, "{length}: {cut:?}");
+                assert!(
+                    at >= ENDS[1] && cut.at == ENDS[0] && cut.whole <= at,
+                    "{length}: {cut:?}"
+                );
                 assert!(ENDS[1..].contains(&cut.whole), "{length}: {cut:?}");
             }
             Ok(Err(refusal)) => {
-                assert!(at < ENDS[1] && refusal.rule == RewindRule::NothingMissing, "{length}: {refusal:?}")
+                assert!(
+                    at < ENDS[1] && refusal.rule == RewindRule::NothingMissing,
+                    "{length}: {refusal:?}"
+                )
             }
             // Too short for the header events.
             Err(error) => assert!(at < 158, "{length}: {error}"),
@@ -98,7 +110,10 @@ fn a_file_without_checksums_or_with_an_unknown_event_is_refused() {
     assert!(matches!(read(&bytes, &set(1..=4)), Err(BinlogError::NoChecksums)));
     let mut bytes = FILE.to_vec();
     rewrite(&mut bytes, 1330, |event| event[4] = 99);
-    assert!(matches!(read(&bytes, &set(1..=4)), Err(BinlogError::Unknown { at: 1330, kind: 99 })));
+    assert!(matches!(
+        read(&bytes, &set(1..=4)),
+        Err(BinlogError::Unknown { at: 1330, kind: 99 })
+    ));
     // Encrypted files have a different magic number.
     let mut bytes = FILE.to_vec();
     bytes[0] = 0xfd;
@@ -122,7 +137,18 @@ fn insert_events() -> (usize, Vec<Vec<u8>>) {
 fn with_event(at: usize, kind: u8, body: &[u8]) -> Vec<u8> {
     let length = 19 + body.len() as u32 + 4;
     let (size, end) = (length.to_le_bytes(), (at as u32 + length).to_le_bytes());
-    let mut bytes = [&FILE[..at], &[0; 4], &[kind], &[0; 4], &size, &end, &[0; 2], body, &[0; 4]].concat();
+    let mut bytes = [
+        &FILE[..at],
+        &[0; 4],
+        &[kind],
+        &[0; 4],
+        &size,
+        &end,
+        &[0; 2],
+        body,
+        &[0; 4],
+    ]
+    .concat();
     rewrite(&mut bytes, at, |_| {});
     bytes
 }
@@ -133,14 +159,25 @@ fn a_payload_must_hold_exactly_one_intact_transaction() {
     let file = |events: &[u8]| {
         let frame = ruzstd::encoding::compress_to_vec(events, ruzstd::encoding::CompressionLevel::Fastest);
         let size = (events.len() as u16).to_le_bytes();
-        with_event(at, kind::TRANSACTION_PAYLOAD, &[&[2, 1, 0, 3, 3, 252][..], &size, &[0], &frame].concat())
+        with_event(
+            at,
+            kind::TRANSACTION_PAYLOAD,
+            &[&[2, 1, 0, 3, 3, 252][..], &size, &[0], &frame].concat(),
+        )
     };
     let (complete, executed) = (events.concat(), set(1..=4));
     let bytes = file(&complete);
     let cut = decide(&read(&bytes, &executed).unwrap(), &executed).unwrap();
     assert_eq!((cut.at, cut.whole, cut.gtids), (ENDS[0], bytes.len() as u64, set([5])));
-    for invalid in [events[..events.len() - 1].concat(), events[1..].concat(), complete.repeat(2)] {
-        assert!(matches!(read(&file(&invalid), &executed), Err(BinlogError::Malformed { .. })));
+    for invalid in [
+        events[..events.len() - 1].concat(),
+        events[1..].concat(),
+        complete.repeat(2),
+    ] {
+        assert!(matches!(
+            read(&file(&invalid), &executed),
+            Err(BinlogError::Malformed { .. })
+        ));
     }
     for (at, bit) in (at..bytes.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
         let mut corrupt = bytes.clone();

@@ -29,7 +29,10 @@ pub(crate) fn problem(config: &Config, snapshot: Option<&ClusterSnapshot>) -> Op
         (Some(false), _) | (None, Some(false)) => "the agent is not running",
         _ => return None,
     };
-    Some(Finding::new(problem, "read journalctl -u 'mysql-ha-agent*', then start or restart the agent"))
+    Some(Finding::new(
+        problem,
+        "read journalctl -u 'mysql-ha-agent*', then start or restart the agent",
+    ))
 }
 
 /// Returns `None` if the agent has never run, or this user cannot read `state_dir`. Does not try that directory's
@@ -53,14 +56,22 @@ mod tests {
         let mut config = crate::config::tests::config_with("");
         (config.name, config.state_dir, config.run_dir) = ("db1".into(), dir.path().into(), dir.path().into());
         let mut cluster = switched("following");
-        assert!(problem(&config, Some(&cluster)).is_some(), "the record is from another boot");
+        assert!(
+            problem(&config, Some(&cluster)).is_some(),
+            "the record is from another boot"
+        );
         cluster.agents.get_mut("db1").unwrap().record.boot_id = clock::boot_id().unwrap();
         assert_eq!(problem(&config, Some(&cluster)), None);
         assert!(problem(&config, Some(&ClusterSnapshot::default())).is_some());
         // Above the kernel's limit.
         std::fs::write(dir.path().join("lock"), "99999999").unwrap();
         for snapshot in [Some(&cluster), None] {
-            assert!(problem(&config, snapshot).unwrap().problem.starts_with("the agent is not running"));
+            assert!(
+                problem(&config, snapshot)
+                    .unwrap()
+                    .problem
+                    .starts_with("the agent is not running")
+            );
         }
     }
 }

@@ -29,9 +29,14 @@ pub(super) async fn clock(config: &Config, report: &mut Report, snapshot: &Clust
 async fn compare(config: &Config, address: &str) -> Option<i64> {
     // Connect first. A slow login between the readings would hide the skew.
     let mut local = Connection::open(&own_target(config), QUERY_TIMEOUT).await.ok()?;
-    let mut other = Connection::open(&own_target(config).at(address).ok()?, QUERY_TIMEOUT).await.ok()?;
-    let (before, remote, after) =
-        (read_clock(&mut local).await?, read_clock(&mut other).await?, read_clock(&mut local).await?);
+    let mut other = Connection::open(&own_target(config).at(address).ok()?, QUERY_TIMEOUT)
+        .await
+        .ok()?;
+    let (before, remote, after) = (
+        read_clock(&mut local).await?,
+        read_clock(&mut other).await?,
+        read_clock(&mut local).await?,
+    );
     Some(offset(before, remote, after))
 }
 
@@ -66,7 +71,11 @@ fn report_skew(report: &mut Report, offsets: &[(String, i64)]) {
     let hint = "run chrony or systemd-timesyncd on all hosts, and verify with 'timedatectl'";
     match skewed.join(", ").as_str() {
         "" => report.pass("clock", format!("the clocks of {} servers agree", offsets.len() + 1)),
-        skewed => report.warn("clock", format!("clock skew makes replication lag inaccurate: {skewed}"), hint),
+        skewed => report.warn(
+            "clock",
+            format!("clock skew makes replication lag inaccurate: {skewed}"),
+            hint,
+        ),
     }
 }
 
@@ -91,15 +100,20 @@ mod tests {
     #[test]
     fn reports_a_skew_of_one_second() {
         let finding_for = |offsets: &[(&str, i64)]| {
-            let offsets: Vec<(String, i64)> =
-                offsets.iter().map(|(name, ahead)| ((*name).to_owned(), *ahead)).collect();
+            let offsets: Vec<(String, i64)> = offsets
+                .iter()
+                .map(|(name, ahead)| ((*name).to_owned(), *ahead))
+                .collect();
             let mut report = Report::default();
             report_skew(&mut report, &offsets);
             report.findings.pop().map(|finding| (finding.verdict, finding.message))
         };
         assert_eq!(finding_for(&[]), None, "no other servers");
         let (verdict, message) = finding_for(&[("db1", -999_999), ("db3", 999_999)]).unwrap();
-        assert_eq!((verdict, message.as_str()), (Verdict::Pass, "the clocks of 3 servers agree"));
+        assert_eq!(
+            (verdict, message.as_str()),
+            (Verdict::Pass, "the clocks of 3 servers agree")
+        );
         let (verdict, message) = finding_for(&[("db1", -HOUR), ("db3", 0), ("db4", 1_000_000)]).unwrap();
         assert_eq!(verdict, Verdict::Warn);
         let expected = "db1 is 3600.0 s behind, db4 is 1.0 s ahead";

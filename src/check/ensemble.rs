@@ -21,9 +21,16 @@ const INCONSISTENT_HINT: &str = "stop only the inconsistent member, move version
 
 /// Describes the cluster's ephemeral nodes on one member. These are the nodes that have been seen to diverge.
 fn ephemeral_nodes(snapshot: &ClusterSnapshot) -> String {
-    let master = snapshot.master.present().map_or("none", |master| master.record.name.as_str());
+    let master = snapshot
+        .master
+        .present()
+        .map_or("none", |master| master.record.name.as_str());
     let agents: Vec<&str> = snapshot.agents.keys().map(String::as_str).collect();
-    let locks: String = snapshot.locks.keys().map(|number| format!(", election lock {number}")).collect();
+    let locks: String = snapshot
+        .locks
+        .keys()
+        .map(|number| format!(", election lock {number}"))
+        .collect();
     format!("primary {master}, agents {}{locks}", agents.join(" "))
 }
 
@@ -55,14 +62,27 @@ pub(super) async fn members(config: &Config, report: &mut Report) {
         tokio::time::sleep(RECHECK_DELAY).await;
         results = read_members(config).await;
     }
-    let unreachable: Vec<&str> =
-        results.iter().filter(|(_, nodes)| nodes.is_none()).map(|(member, _)| member.as_str()).collect();
+    let unreachable: Vec<&str> = results
+        .iter()
+        .filter(|(_, nodes)| nodes.is_none())
+        .map(|(member, _)| member.as_str())
+        .collect();
     if unreachable.is_empty() {
-        report.pass("zookeeper-members", format!("all {count} ZooKeeper members are reachable"));
+        report.pass(
+            "zookeeper-members",
+            format!("all {count} ZooKeeper members are reachable"),
+        );
     } else {
-        let message =
-            format!("{} of {count} ZooKeeper members unreachable: {}", unreachable.len(), unreachable.join(", "));
-        report.warn("zookeeper-members", message, "restore these members before ZooKeeper loses its quorum");
+        let message = format!(
+            "{} of {count} ZooKeeper members unreachable: {}",
+            unreachable.len(),
+            unreachable.join(", ")
+        );
+        report.warn(
+            "zookeeper-members",
+            message,
+            "restore these members before ZooKeeper loses its quorum",
+        );
     }
     match disagreements(&results) {
         None => report.pass("zookeeper-agrees", "all reachable ZooKeeper members are consistent"),
@@ -79,9 +99,14 @@ async fn tick_time(config: &Config, report: &mut Report) {
     let mut short = config.clone();
     short.zookeeper.session_timeout = SHORT_SESSION;
     let handle = coordination::connect(&short, false);
-    let Ok(live) = handle.connected(session::connect_timeout(config)).await else { return };
+    let Ok(live) = handle.connected(session::connect_timeout(config)).await else {
+        return;
+    };
     if live.granted <= SHORT_SESSION {
-        return report.pass(RULE, "ZooKeeper grants a session of 1 s, which suggests a short tickTime");
+        return report.pass(
+            RULE,
+            "ZooKeeper grants a session of 1 s, which suggests a short tickTime",
+        );
     }
     let message = format!(
         "ZooKeeper's shortest session suggests tickTime={}: if its leader's host dies, lease renewals and failovers \
@@ -96,7 +121,10 @@ async fn read_members(config: &Config) -> Vec<(String, Option<String>)> {
     let requests = config.zookeeper.hosts.iter().map(|member| async move {
         let mut single = config.clone();
         single.zookeeper.hosts = vec![member.clone()];
-        let nodes = session::open(&single).await.ok().map(|tree| ephemeral_nodes(&tree.now()));
+        let nodes = session::open(&single)
+            .await
+            .ok()
+            .map(|tree| ephemeral_nodes(&tree.now()));
         (member.to_string(), nodes)
     });
     join_all(requests).await
@@ -104,8 +132,10 @@ async fn read_members(config: &Config) -> Vec<(String, Option<String>)> {
 
 /// Describes the members that disagree with the majority, or all members if there is no majority.
 fn disagreements(results: &[(String, Option<String>)]) -> Option<String> {
-    let reachable: Vec<(&str, &String)> =
-        results.iter().filter_map(|(member, nodes)| Some((member.as_str(), nodes.as_ref()?))).collect();
+    let reachable: Vec<(&str, &String)> = results
+        .iter()
+        .filter_map(|(member, nodes)| Some((member.as_str(), nodes.as_ref()?)))
+        .collect();
     let count_equal = |nodes: &String| reachable.iter().filter(|(_, other)| *other == nodes).count();
     let (_, majority) = reachable.iter().max_by_key(|(_, nodes)| count_equal(nodes))?;
     if count_equal(majority) == reachable.len() {
@@ -115,7 +145,11 @@ fn disagreements(results: &[(String, Option<String>)]) -> Option<String> {
     if count_equal(majority) * 2 <= reachable.len() {
         return Some(reachable.iter().map(describe).collect::<Vec<_>>().join("; "));
     }
-    let others: Vec<String> = reachable.iter().filter(|(_, nodes)| nodes != majority).map(describe).collect();
+    let others: Vec<String> = reachable
+        .iter()
+        .filter(|(_, nodes)| nodes != majority)
+        .map(describe)
+        .collect();
     Some(format!("{}; the majority reports {majority}", others.join("; ")))
 }
 
@@ -124,7 +158,10 @@ mod tests {
     use super::*;
 
     fn member_with(member: &str, agents: &[&str]) -> (String, Option<String>) {
-        (member.to_owned(), Some(format!("primary db1, agents {}", agents.join(" "))))
+        (
+            member.to_owned(),
+            Some(format!("primary db1, agents {}", agents.join(" "))),
+        )
     }
 
     #[test]

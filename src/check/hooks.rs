@@ -11,10 +11,16 @@ use mysql_ha_core::hooks::events::Event;
 
 /// Checks that each hook is executable. A missing `pre_promote` blocks every promotion of this server.
 pub(super) fn hooks(config: &Config, report: &mut Report) {
-    let configured = Event::ALL.iter().filter_map(|event| Some((event.name(), command(&config.hooks, *event)?)));
+    let configured = Event::ALL
+        .iter()
+        .filter_map(|event| Some((event.name(), command(&config.hooks, *event)?)));
     let (executable, missing): (Vec<_>, Vec<_>) = configured.partition(|(_, CommandLine(argv))| is_program(&argv[0]));
     let list = |hooks: &[(&str, &CommandLine)]| {
-        hooks.iter().map(|(name, CommandLine(argv))| format!("{name} ({})", argv[0])).collect::<Vec<_>>().join(", ")
+        hooks
+            .iter()
+            .map(|(name, CommandLine(argv))| format!("{name} ({})", argv[0]))
+            .collect::<Vec<_>>()
+            .join(", ")
     };
     if !missing.is_empty() {
         let hint = "correct the path in hooks.*, or chmod +x the file";
@@ -26,7 +32,8 @@ pub(super) fn hooks(config: &Config, report: &mut Report) {
 
 fn is_program(name: &str) -> bool {
     let is_executable = |path: &Path| {
-        path.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
+        path.metadata()
+            .is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
     };
     match name.contains('/') {
         true => is_executable(Path::new(name)),

@@ -24,7 +24,11 @@ pub(super) async fn http(config: &Config, report: &mut Report) {
     let Some(address) = &config.http.listen else {
         return report.pass(RULE, "http.listen is off: health checks and metrics are disabled");
     };
-    let suffix = if is_loopback(address) { " (loopback only: remote load balancers cannot connect)" } else { "" };
+    let suffix = if is_loopback(address) {
+        " (loopback only: remote load balancers cannot connect)"
+    } else {
+        ""
+    };
     let own = server_header(&config.cluster, &config.name);
     // Linux connects a wildcard address to loopback.
     match timeout(RESPONSE_TIMEOUT, fetch_server_header(&address.to_string())).await {
@@ -61,7 +65,10 @@ async fn fetch_server_header(address: &str) -> std::io::Result<Option<String>> {
     // The connection alone proves that the port is in use.
     let _ = exchange.await;
     let text = String::from_utf8_lossy(&response);
-    Ok(text.lines().find_map(|line| line.strip_prefix("Server: ")).map(|name| name.trim_end().to_owned()))
+    Ok(text
+        .lines()
+        .find_map(|line| line.strip_prefix("Server: "))
+        .map(|name| name.trim_end().to_owned()))
 }
 
 #[cfg(test)]
@@ -72,7 +79,11 @@ mod tests {
     /// Returns whether the rule passes, its message and its hint.
     async fn check_at(address: &str) -> (bool, String, String) {
         let mut report = Report::default();
-        http(&crate::config::tests::config_with(&format!("http: {{listen: '{address}'}}")), &mut report).await;
+        http(
+            &crate::config::tests::config_with(&format!("http: {{listen: '{address}'}}")),
+            &mut report,
+        )
+        .await;
         let finding = report.findings.remove(0);
         (finding.verdict == Verdict::Pass, finding.message, finding.hint)
     }
@@ -92,17 +103,30 @@ mod tests {
 
     #[tokio::test]
     async fn identifies_the_listener() {
-        let own_response =
-            format!("HTTP/1.1 503 Service Unavailable\r\nServer: {}\r\n\r\n", server_header("orders", "db1"));
+        let own_response = format!(
+            "HTTP/1.1 503 Service Unavailable\r\nServer: {}\r\n\r\n",
+            server_header("orders", "db1")
+        );
         for (response, passed, expected) in [
             (own_response.leak() as &str, true, "is listening"),
-            ("HTTP/1.1 200 OK\r\nServer: mysql-ha-agent/0.0.1 (orders/db1)\r\n\r\n", true, "is listening"),
-            ("HTTP/1.1 200 OK\r\nServer: mysql-ha-agent/0.1.0 (users/db9)\r\n\r\n", false, "(users/db9)"),
+            (
+                "HTTP/1.1 200 OK\r\nServer: mysql-ha-agent/0.0.1 (orders/db1)\r\n\r\n",
+                true,
+                "is listening",
+            ),
+            (
+                "HTTP/1.1 200 OK\r\nServer: mysql-ha-agent/0.1.0 (users/db9)\r\n\r\n",
+                false,
+                "(users/db9)",
+            ),
             ("HTTP/1.1 200 OK\r\n\r\n", false, "another program"),
             ("SSH-2.0-OpenSSH\r\n", false, "another program"),
         ] {
             let result = check_at(&fake_server(response).await).await;
-            assert!(result.0 == passed && result.1.contains(expected), "{response}: {result:?}");
+            assert!(
+                result.0 == passed && result.1.contains(expected),
+                "{response}: {result:?}"
+            );
             assert_eq!(result.2.is_empty(), passed, "{result:?}");
         }
     }
@@ -116,7 +140,11 @@ mod tests {
 
     #[tokio::test]
     async fn reports_a_missing_listener() {
-        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+        let free = std::net::TcpListener::bind("127.0.0.1:0")
+            .unwrap()
+            .local_addr()
+            .unwrap()
+            .to_string();
         let result = check_at(&free).await;
         assert!(result.0 && result.1.contains("loopback only"), "{result:?}");
         // 192.0.2.0/24 is reserved for documentation.

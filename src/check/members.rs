@@ -33,17 +33,28 @@ pub(super) fn name(node: &NodeConfig, report: &mut Report, snapshot: &ClusterSna
         agent.name != *name && is_local_agent(node, agent) && uuid(agent).as_deref() == Some(server_uuid)
     };
     if let Some(agent) = agents().find(is_renamed) {
-        let message = format!("this host's agent is running as {}, but the configured name is {name}", agent.name);
-        let hint = format!("set name: {} again, or restart the agent to apply the new name", agent.name);
+        let message = format!(
+            "this host's agent is running as {}, but the configured name is {name}",
+            agent.name
+        );
+        let hint = format!(
+            "set name: {} again, or restart the agent to apply the new name",
+            agent.name
+        );
         return report.fail(RULE, message, &hint);
     }
     let agent = agents().find(|agent| agent.name == *name);
-    let member = snapshot.topology.record().and_then(|topology| topology.members.get(name));
+    let member = snapshot
+        .topology
+        .record()
+        .and_then(|topology| topology.members.get(name));
     if let Some(agent) = agent.filter(|agent| !is_local_agent(node, agent) || agent.address != node.address) {
         let address = &agent.address;
         if is_local_agent(node, agent) {
-            let message =
-                format!("the running agent has mysql.advertise {address}, but {} is configured", node.address);
+            let message = format!(
+                "the running agent has mysql.advertise {address}, but {} is configured",
+                node.address
+            );
             report.warn(RULE, message, "restart the agent to apply the new address");
         } else if let Some(duplicate) = findings::duplicate_name(snapshot, name, server_uuid) {
             report.found(RULE, Verdict::Fail, duplicate);
@@ -52,14 +63,22 @@ pub(super) fn name(node: &NodeConfig, report: &mut Report, snapshot: &ClusterSna
                 "an agent named {name} ({address}) is registered from another host, another state_dir or a \
                  previous boot"
             );
-            report.warn(RULE, message, &format!("if this outlasts the session timeout, {UNIQUE_NAME}"));
+            report.warn(
+                RULE,
+                message,
+                &format!("if this outlasts the session timeout, {UNIQUE_NAME}"),
+            );
         }
     } else if let Some(member) =
         member.filter(|member| agent.is_none() && member.server_uuid != server_uuid && member.address != node.address)
     {
         let owner = format!("{}, server_uuid {}", member.address, member.server_uuid);
         let message = format!("the name {name} belongs to another server ({owner}) whose agent is down");
-        report.warn(RULE, message, &format!("unless this host replaces that server, {UNIQUE_NAME}"));
+        report.warn(
+            RULE,
+            message,
+            &format!("unless this host replaces that server, {UNIQUE_NAME}"),
+        );
     } else {
         report.pass(RULE, format!("the name {name} is unique"));
     }
@@ -73,8 +92,12 @@ pub(super) async fn advertise(
     facts: &ServerFacts,
 ) {
     let address = config.mysql.advertise.to_string();
-    let Ok(target) = own_target(config).at(&address) else { return };
-    let result = peer::gtids(&target, QUERY_TIMEOUT).await.map(|remote| remote.state.uuid);
+    let Ok(target) = own_target(config).at(&address) else {
+        return;
+    };
+    let result = peer::gtids(&target, QUERY_TIMEOUT)
+        .await
+        .map(|remote| remote.state.uuid);
     let (verdict, message, hint) = advertise_verdict(&address, result, snapshot, &facts.server_uuid);
     report.add("advertise", verdict, message, hint);
 }
@@ -88,18 +111,32 @@ fn advertise_verdict(
 ) -> (Verdict, String, &'static str) {
     let remote = match result {
         Ok(remote) if remote == uuid => {
-            return (Verdict::Pass, format!("mysql.advertise {address} points to this server"), "");
+            return (
+                Verdict::Pass,
+                format!("mysql.advertise {address} points to this server"),
+                "",
+            );
         }
         Ok(remote) => remote,
         Err(error) => {
             let hint = "check mysql.advertise, bind_address, the firewall and the account's host pattern; behind \
                 NAT, test from another host";
-            return (Verdict::Warn, format!("cannot verify mysql.advertise from this host: {error}"), hint);
+            return (
+                Verdict::Warn,
+                format!("cannot verify mysql.advertise from this host: {error}"),
+                hint,
+            );
         }
     };
-    let mut agents = snapshot.into_iter().flat_map(|snapshot| snapshot.agents.values()).map(|node| &node.record);
+    let mut agents = snapshot
+        .into_iter()
+        .flat_map(|snapshot| snapshot.agents.values())
+        .map(|node| &node.record);
     let owner = agents.find(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == remote));
-    let owner_name = owner.map_or_else(|| format!("server {remote}"), |agent| format!("{}'s server", agent.name));
+    let owner_name = owner.map_or_else(
+        || format!("server {remote}"),
+        |agent| format!("{}'s server", agent.name),
+    );
     let message = format!("mysql.advertise {address} points to {owner_name} instead of this server");
     let hint = "correct mysql.advertise or mysql.socket, then restart the agent";
     (Verdict::Fail, message, hint)
@@ -110,7 +147,11 @@ pub(super) fn writes_finish(report: &mut Report, snapshot: &ClusterSnapshot, ser
     let hint = "restore a semi-sync replica (see degrade.*), kill the lock's holder, or remove the error's cause";
     match blocked(snapshot, server_uuid) {
         Some(None) => report.pass("writes-finish", "heartbeat writes on the primary succeed"),
-        Some(Some(by)) => report.fail("writes-finish", format!("the heartbeat on the primary is blocked: {by}"), hint),
+        Some(Some(by)) => report.fail(
+            "writes-finish",
+            format!("the heartbeat on the primary is blocked: {by}"),
+            hint,
+        ),
         None => {}
     }
 }
@@ -126,13 +167,21 @@ fn blocked(snapshot: &ClusterSnapshot, server_uuid: &str) -> Option<Option<Strin
 /// Checks failover readiness as `status` does. The `topology` rule reports a missing primary.
 pub(super) async fn failover_ready(node: &NodeConfig, report: &mut Report, tree: &mut Tree) {
     let status = session::status(tree, node).await;
-    let (Some(forecast), Some(_)) = (status.failover, status.primary) else { return };
+    let (Some(forecast), Some(_)) = (status.failover, status.primary) else {
+        return;
+    };
     // Do not warn about a cooldown, which expires, or about a mode that the operator chose.
     let expected = forecast.is_one_of(&[Readiness::Cooldown, Readiness::NotAutomatic]) || node.mode == Mode::Observe;
-    let finding = forecast.finding().filter(|_| !expected).map(|finding| match forecast.ready {
-        true => finding.and(&forecast.describe_estimate()),
-        false => Finding::new(finding, "see 'mysql-ha-agent status' and 'promote --dry-run'; if paused, run 'resume'"),
-    });
+    let finding = forecast
+        .finding()
+        .filter(|_| !expected)
+        .map(|finding| match forecast.ready {
+            true => finding.and(&forecast.describe_estimate()),
+            false => Finding::new(
+                finding,
+                "see 'mysql-ha-agent status' and 'promote --dry-run'; if paused, run 'resume'",
+            ),
+        });
     report.found_or_pass("failover-ready", Verdict::Warn, finding, forecast.text);
 }
 
@@ -152,10 +201,20 @@ pub(super) fn semi_sync_replicas(report: &mut Report, snapshot: &ClusterSnapshot
 /// Checks that the replication threads run and use GTID auto-positioning.
 pub(super) fn replication_threads(report: &mut Report, facts: &ServerFacts) {
     // A writable server's channel is a leftover that the agent removes. Do not advise starting it.
-    let Some(channel) = facts.channel.as_ref().filter(|_| !facts.writable()) else { return };
+    let Some(channel) = facts.channel.as_ref().filter(|_| !facts.writable()) else {
+        return;
+    };
     let running = channel.sql_running && channel.io == IoThread::Yes;
-    let io_state = if channel.io == IoThread::Connecting { "is connecting" } else { "is not running" };
-    let io = thread_problem(channel.io == IoThread::Yes, &format!("the IO thread {io_state}"), &channel.io_error);
+    let io_state = if channel.io == IoThread::Connecting {
+        "is connecting"
+    } else {
+        "is not running"
+    };
+    let io = thread_problem(
+        channel.io == IoThread::Yes,
+        &format!("the IO thread {io_state}"),
+        &channel.io_error,
+    );
     let applier = thread_problem(channel.sql_running, "the applier is not running", &channel.sql_error);
     let message = format!("the source is {}{io}{applier}", channel.source);
     let hint = match channel.sql_running {
@@ -183,7 +242,9 @@ fn thread_problem(running: bool, problem: &str, error: &str) -> String {
 /// Warns about a read-only server without a replication channel while another server is the primary. This is typically
 /// an old primary with errant transactions.
 pub(super) fn missing_source(report: &mut Report, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
-    let Some((primary, _)) = unfollowed_primary(snapshot, facts) else { return };
+    let Some((primary, _)) = unfollowed_primary(snapshot, facts) else {
+        return;
+    };
     report.warn(
         "replication",
         format!("no replication source is configured; the primary is {primary}"),
@@ -193,7 +254,10 @@ pub(super) fn missing_source(report: &mut Report, snapshot: &ClusterSnapshot, fa
 
 /// Returns the primary's name and address if this server is read-only and has no source.
 fn unfollowed_primary<'a>(snapshot: &'a ClusterSnapshot, facts: &ServerFacts) -> Option<(&'a str, &'a str)> {
-    let topology = snapshot.topology.record().filter(|_| !facts.writable() && facts.channel.is_none())?;
+    let topology = snapshot
+        .topology
+        .record()
+        .filter(|_| !facts.writable() && facts.channel.is_none())?;
     let (name, primary) = topology.members.get_key_value(topology.primary.as_ref()?)?;
     (primary.server_uuid != facts.server_uuid).then_some((name.as_str(), primary.address.as_str()))
 }
@@ -209,17 +273,35 @@ pub(super) async fn errant_transactions(
     const RULE: &str = "own-transactions";
     // A standby receives any server's GTIDs ahead of its source's `gtid_executed`, so use the agent's comparison.
     if let Some(snapshot) = snapshot.filter(|it| it.topology.record().is_some_and(|it| it.standby().is_some())) {
-        let server = snapshot.agents.get(&config.name).and_then(|agent| agent.record.server.as_ref());
+        let server = snapshot
+            .agents
+            .get(&config.name)
+            .and_then(|agent| agent.record.server.as_ref());
         let errant = server.map(|server| server.errant.count()).unwrap_or_default();
-        return report.must(RULE, errant == 0, format!("errant transactions: {errant}"), "see 'mysql-ha-agent status'");
+        return report.must(
+            RULE,
+            errant == 0,
+            format!("errant transactions: {errant}"),
+            "see 'mysql-ha-agent status'",
+        );
     }
-    let source = facts.channel.as_ref().filter(|_| !facts.writable()).map(|channel| channel.source.as_str());
+    let source = facts
+        .channel
+        .as_ref()
+        .filter(|_| !facts.writable())
+        .map(|channel| channel.source.as_str());
     // A cascade can be ahead of its source, or share its errant transactions.
-    let topology = snapshot.and_then(|snapshot| snapshot.topology.record()).filter(|_| config.replica.source.is_some());
+    let topology = snapshot
+        .and_then(|snapshot| snapshot.topology.record())
+        .filter(|_| config.replica.source.is_some());
     let primary = topology.and_then(|topology| topology.members.get(topology.primary.as_ref()?));
     let source = source.map(|source| primary.map_or(source, |primary| primary.address.as_str()));
-    let Some(source) = source.or_else(|| Some(unfollowed_primary(snapshot?, facts)?.1)) else { return };
-    let Ok(target) = own_target(config).at(source) else { return };
+    let Some(source) = source.or_else(|| Some(unfollowed_primary(snapshot?, facts)?.1)) else {
+        return;
+    };
+    let Ok(target) = own_target(config).at(source) else {
+        return;
+    };
     let remote = match peer::gtids(&target, QUERY_TIMEOUT).await {
         Ok(remote) => remote,
         Err(error) => {
@@ -232,7 +314,10 @@ pub(super) async fn errant_transactions(
         }
     };
     // Ignore the source's own GTIDs: a replica receives them before the source finishes committing.
-    let errant = facts.received().subtract(&remote.executed).of_others(&remote.state.uuid);
+    let errant = facts
+        .received()
+        .subtract(&remote.executed)
+        .of_others(&remote.state.uuid);
     if errant.is_empty() {
         return report.pass(RULE, format!("no errant transactions relative to {source}"));
     }
@@ -256,9 +341,15 @@ pub(super) fn replication_accounts(config: &Config, report: &mut Report, snapsho
         return;
     }
     let user = &config.mysql.replication.user;
-    let others = snapshot.agents.values().map(|node| &node.record).filter(|agent| agent.name != config.name);
-    let sharing: Vec<&str> =
-        others.filter(|agent| agent.replication_user == *user).map(|agent| agent.name.as_str()).collect();
+    let others = snapshot
+        .agents
+        .values()
+        .map(|node| &node.record)
+        .filter(|agent| agent.name != config.name);
+    let sharing: Vec<&str> = others
+        .filter(|agent| agent.replication_user == *user)
+        .map(|agent| agent.name.as_str())
+        .collect();
     if sharing.is_empty() {
         return report.pass(RULE, format!("no other host uses the replication account '{user}'"));
     }
@@ -278,16 +369,30 @@ pub(super) async fn locked_accounts(
     report: &mut Report,
     snapshot: &ClusterSnapshot,
 ) {
-    let Ok(locked) = accounts::locked_for_members(conn, QUERY_TIMEOUT).await else { return };
-    let recorded = |member: &str| {
-        snapshot.topology.record().is_some_and(|topology| topology.durability.is_locked_at(member, &config.name))
+    let Ok(locked) = accounts::locked_for_members(conn, QUERY_TIMEOUT).await else {
+        return;
     };
-    let orphaned: Vec<String> =
-        locked.into_iter().filter(|(_, member)| !recorded(member)).map(|(account, _)| account).collect();
+    let recorded = |member: &str| {
+        snapshot
+            .topology
+            .record()
+            .is_some_and(|topology| topology.durability.is_locked_at(member, &config.name))
+    };
+    let orphaned: Vec<String> = locked
+        .into_iter()
+        .filter(|(_, member)| !recorded(member))
+        .map(|(account, _)| account)
+        .collect();
     if orphaned.is_empty() {
-        return report.pass("locked-accounts", "no replication account is left locked on this server");
+        return report.pass(
+            "locked-accounts",
+            "no replication account is left locked on this server",
+        );
     }
-    let message = format!("accounts locked by an eviction that the topology does not record: {}", orphaned.join(", "));
+    let message = format!(
+        "accounts locked by an eviction that the topology does not record: {}",
+        orphaned.join(", ")
+    );
     let hint = "start the evicted member's agent; if the account then stays locked, run here while this server is the \
         primary: SET sql_log_bin:=0; ALTER USER … ACCOUNT UNLOCK";
     report.warn("locked-accounts", message, hint);
@@ -299,8 +404,18 @@ pub(super) fn unique(node: &NodeConfig, report: &mut Report, snapshot: &ClusterS
     // This server under another name is not a duplicate. The `name` rule covers that.
     let others = agents.filter(|agent| agent.name != node.name && !is_local_agent(node, agent));
     let (uuid, id) = (&facts.server_uuid, facts.server_id);
-    report.found_or_pass("unique-server-uuid", Verdict::Fail, findings::duplicate_uuid(others.clone(), uuid), uuid);
-    report.found_or_pass("unique-server-id", Verdict::Fail, findings::duplicate_server_id(others, id), id);
+    report.found_or_pass(
+        "unique-server-uuid",
+        Verdict::Fail,
+        findings::duplicate_uuid(others.clone(), uuid),
+        uuid,
+    );
+    report.found_or_pass(
+        "unique-server-id",
+        Verdict::Fail,
+        findings::duplicate_server_id(others, id),
+        id,
+    );
 }
 
 #[cfg(test)]
@@ -320,7 +435,13 @@ mod tests {
     fn host_identity() -> NodeConfig {
         let node = session::node_config(&crate::config::tests::config_with(""), "check").unwrap();
         let home = Some("home".into());
-        NodeConfig { name: "db1".into(), address: "10.0.0.1:3306".into(), boot_id: "boot".into(), home, ..node }
+        NodeConfig {
+            name: "db1".into(),
+            address: "10.0.0.1:3306".into(),
+            boot_id: "boot".into(),
+            home,
+            ..node
+        }
     }
 
     fn agent(name: &str, address: &str, boot_id: &str, home: &str, uuid: &str) -> AgentRecord {
@@ -338,9 +459,18 @@ mod tests {
     }
 
     fn snapshot(agents: Vec<AgentRecord>) -> ClusterSnapshot {
-        let seen = |record| Versioned { record, version: 0, owner: 1, created: 1, first_seen: Moment(0) };
+        let seen = |record| Versioned {
+            record,
+            version: 0,
+            owner: 1,
+            created: 1,
+            first_seen: Moment(0),
+        };
         ClusterSnapshot {
-            agents: agents.into_iter().map(|agent| (agent.name.clone(), seen(agent))).collect(),
+            agents: agents
+                .into_iter()
+                .map(|agent| (agent.name.clone(), seen(agent)))
+                .collect(),
             ..ClusterSnapshot::default()
         }
     }
@@ -379,7 +509,10 @@ mod tests {
         assert!(result == Verdict::Warn && text.contains("previous boot"), "{text}");
         // The local agent still runs with the old configuration.
         let (result, text) = verdict(vec![agent("db1", "10.0.0.9:3306", "boot", "home", LOCAL_UUID)]).unwrap();
-        assert!(result == Verdict::Warn && text.contains("has mysql.advertise 10.0.0.9:3306"), "{text}");
+        assert!(
+            result == Verdict::Warn && text.contains("has mysql.advertise 10.0.0.9:3306"),
+            "{text}"
+        );
     }
 
     #[test]
@@ -389,9 +522,15 @@ mod tests {
         assert_eq!(observed(Ok(LOCAL_UUID.into())).0, Verdict::Pass);
         for (uuid, owner_name) in [("another", "db1's server"), ("unknown", "server unknown")] {
             let (verdict, message, _) = observed(Ok(uuid.into()));
-            assert!(verdict == Verdict::Fail && message.contains(&format!("points to {owner_name}")), "{message}");
+            assert!(
+                verdict == Verdict::Fail && message.contains(&format!("points to {owner_name}")),
+                "{message}"
+            );
         }
-        let refused = MysqlError::Refused { at: "10.0.0.1:3306".into(), why: "refused".into() };
+        let refused = MysqlError::Refused {
+            at: "10.0.0.1:3306".into(),
+            why: "refused".into(),
+        };
         assert_eq!(observed(Err(refused)).0, Verdict::Warn, "other hosts may reach it");
     }
 
@@ -400,11 +539,22 @@ mod tests {
         let verdicts = |uuid: &str, server_id: u32| {
             let mut report = Report::default();
             let other = snapshot(vec![agent("db2", "10.0.0.2:3306", "boot 2", "home", uuid)]);
-            let facts = ServerFacts { server_uuid: LOCAL_UUID.into(), server_id, ..ServerFacts::default() };
+            let facts = ServerFacts {
+                server_uuid: LOCAL_UUID.into(),
+                server_id,
+                ..ServerFacts::default()
+            };
             unique(&host_identity(), &mut report, &other, &facts);
             let hint = &report.findings[0].hint;
-            assert!(hint.is_empty() || hint.starts_with("if db2 runs on this host, correct mysql.socket"), "{hint}");
-            report.findings.iter().map(|finding| (finding.rule, finding.verdict)).collect::<Vec<_>>()
+            assert!(
+                hint.is_empty() || hint.starts_with("if db2 runs on this host, correct mysql.socket"),
+                "{hint}"
+            );
+            report
+                .findings
+                .iter()
+                .map(|finding| (finding.rule, finding.verdict))
+                .collect::<Vec<_>>()
         };
         let (uuid, id) = ("unique-server-uuid", "unique-server-id");
         assert_eq!(verdicts("another", 2), [(uuid, Verdict::Pass), (id, Verdict::Pass)]);
@@ -432,9 +582,16 @@ mod tests {
         assert_eq!(blocked(&cluster, "another"), None, "not this server");
         let server: &mut ServerRecord = record.server.as_mut().unwrap();
         server.blocked = Some("a lock".into());
-        assert_eq!(blocked(&with_topology(record.clone()), LOCAL_UUID), Some(Some("a lock".into())));
+        assert_eq!(
+            blocked(&with_topology(record.clone()), LOCAL_UUID),
+            Some(Some("a lock".into()))
+        );
         record.server.as_mut().unwrap().healthy = false;
-        assert_eq!(blocked(&with_topology(record), LOCAL_UUID), None, "another rule reports an unhealthy server");
+        assert_eq!(
+            blocked(&with_topology(record), LOCAL_UUID),
+            None,
+            "another rule reports an unhealthy server"
+        );
     }
 
     /// db2 is the local server.
@@ -447,17 +604,42 @@ mod tests {
         });
         let record = serde_json::from_value(topology).unwrap();
         let topology = Node::Present(seen(record));
-        ClusterSnapshot { topology, ..ClusterSnapshot::default() }
+        ClusterSnapshot {
+            topology,
+            ..ClusterSnapshot::default()
+        }
     }
 
     #[test]
     fn server_without_a_source_gets_the_primary_address() {
-        let facts = ServerFacts { server_uuid: LOCAL_UUID.into(), super_read_only: true, ..ServerFacts::default() };
-        assert_eq!(unfollowed_primary(&adopted(Some("db1")), &facts), Some(("db1", "10.0.0.1:3306")));
-        assert_eq!(unfollowed_primary(&adopted(Some("db2")), &facts), None, "is the primary itself");
-        assert_eq!(unfollowed_primary(&adopted(None), &facts), None, "the topology rule reports this");
-        assert_eq!(unfollowed_primary(&ClusterSnapshot::default(), &facts), None, "not adopted");
-        let writable = ServerFacts { super_read_only: false, ..facts.clone() };
+        let facts = ServerFacts {
+            server_uuid: LOCAL_UUID.into(),
+            super_read_only: true,
+            ..ServerFacts::default()
+        };
+        assert_eq!(
+            unfollowed_primary(&adopted(Some("db1")), &facts),
+            Some(("db1", "10.0.0.1:3306"))
+        );
+        assert_eq!(
+            unfollowed_primary(&adopted(Some("db2")), &facts),
+            None,
+            "is the primary itself"
+        );
+        assert_eq!(
+            unfollowed_primary(&adopted(None), &facts),
+            None,
+            "the topology rule reports this"
+        );
+        assert_eq!(
+            unfollowed_primary(&ClusterSnapshot::default(), &facts),
+            None,
+            "not adopted"
+        );
+        let writable = ServerFacts {
+            super_read_only: false,
+            ..facts.clone()
+        };
         assert_eq!(unfollowed_primary(&adopted(Some("db1")), &writable), None, "writable");
         let channel = Channel {
             source: "10.0.0.1:3306".into(),
@@ -479,7 +661,10 @@ mod tests {
             sql_error: String::new(),
             sql_errno: 0,
         };
-        let replica = ServerFacts { channel: Some(channel), ..facts };
+        let replica = ServerFacts {
+            channel: Some(channel),
+            ..facts
+        };
         assert_eq!(
             unfollowed_primary(&adopted(Some("db1")), &replica),
             None,
@@ -491,6 +676,9 @@ mod tests {
     fn only_a_stopped_thread_is_reported_with_its_error() {
         assert_eq!(thread_problem(true, "stopped", "old error"), "");
         assert_eq!(thread_problem(false, "stopped", ""), "; stopped");
-        assert_eq!(thread_problem(false, "stopped", "duplicate entry"), "; stopped: duplicate entry");
+        assert_eq!(
+            thread_problem(false, "stopped", "duplicate entry"),
+            "; stopped: duplicate entry"
+        );
     }
 }

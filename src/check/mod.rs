@@ -122,7 +122,11 @@ fn mysqld_process(config: &Config, report: &mut Report) {
         // mysqld has just exited or is busy, so the result is inconclusive.
         Some(Err(FindError::NoListener { .. } | FindError::Transient { .. })) => {}
         Some(Err(error)) => report.fail(RULE, error, HINT),
-        None => report.fail(RULE, "fencing cannot kill mysqld: a TCP connection does not identify the process", HINT),
+        None => report.fail(
+            RULE,
+            "fencing cannot kill mysqld: a TCP connection does not identify the process",
+            HINT,
+        ),
     }
 }
 
@@ -133,8 +137,10 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
         and check its password";
     const NO_ANSWER: &str = "check the address and network; if logins are slow, set skip_name_resolve=ON on the source";
     let replication = &config.mysql.replication;
-    let address =
-        facts.channel.as_ref().map_or_else(|| config.mysql.advertise.to_string(), |channel| channel.source.clone());
+    let address = facts
+        .channel
+        .as_ref()
+        .map_or_else(|| config.mysql.advertise.to_string(), |channel| channel.source.clone());
     let target = match own_target(config).account_at(&address, &replication.user, replication.password.reveal()) {
         Ok(target) => target,
         Err(error) => return report.fail(RULE, error, HINT),
@@ -144,7 +150,12 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
         Ok(grants) => {
             let granted = grants.has("REPLICATION SLAVE");
             let lacks = if granted { "" } else { " but lacks REPLICATION SLAVE" };
-            report.must(RULE, granted, format!("{} can log in at {address}{lacks}", replication.user), HINT);
+            report.must(
+                RULE,
+                granted,
+                format!("{} can log in at {address}{lacks}", replication.user),
+                HINT,
+            );
             readiness::password_expiry("replication-password", &mut conn, report).await;
         }
         // The error's own text would blame the agent's account.
@@ -180,10 +191,17 @@ async fn zookeeper(config: &Config, report: &mut Report, server: Option<&mut Ser
     };
     let snapshot = tree.now();
     if is_silenced(&snapshot, &config.name) {
-        report.warn("maintenance", "this member is in maintenance", "mysql-ha-agent maintenance off");
+        report.warn(
+            "maintenance",
+            "this member is in maintenance",
+            "mysql-ha-agent maintenance off",
+        );
     }
     if let Session::Connected { granted, .. } = snapshot.session {
-        report.pass("zookeeper", format!("connected, session timeout granted: {:.1} s", granted.as_secs_f64()));
+        report.pass(
+            "zookeeper",
+            format!("connected, session timeout granted: {:.1} s", granted.as_secs_f64()),
+        );
         let timing = config.timing(granted);
         let (needed, available) = (timing.sum().as_secs_f64(), granted.as_secs_f64());
         let sum = format!("the timeouts need {needed:.2} s of the {available:.2} s session timeout");
@@ -223,11 +241,27 @@ fn records(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
         Ok(topology) => topology,
         Err(unreadable) if snapshot.topology.is_unreadable() => return report.found(RULE, Fail, unreadable),
         // Agents in `observe` mode never adopt.
-        Err(absent) => return report.should(RULE, config.failover.mode == Mode::Observe, absent.problem, &absent.hint),
+        Err(absent) => {
+            return report.should(
+                RULE,
+                config.failover.mode == Mode::Observe,
+                absent.problem,
+                &absent.hint,
+            );
+        }
     };
     let (durability, sync_replicas) = (config.failover.durability, config.failover.sync_replicas);
-    let own = [(&config.name, DurabilitySettings { durability, sync_replicas })];
-    let in_effect = format!("in effect: {durability} (sync_replicas {})", topology.durability.ack_count());
+    let own = [(
+        &config.name,
+        DurabilitySettings {
+            durability,
+            sync_replicas,
+        },
+    )];
+    let in_effect = format!(
+        "in effect: {durability} (sync_replicas {})",
+        topology.durability.ack_count()
+    );
     report.found_or_pass(
         "durability-in-force",
         Warn,

@@ -23,17 +23,26 @@ pub(crate) async fn check_within(limit: Duration, config: &Config, path: &Path) 
     let (config, path) = (config.clone(), path.to_owned());
     // Use a separate thread and runtime: blocking file I/O on a stalled disk would also block the timer.
     thread::spawn(move || {
-        let mut report = Report { progress: Some(sender), ..Report::default() };
+        let mut report = Report {
+            progress: Some(sender),
+            ..Report::default()
+        };
         if let Ok(runtime) = Builder::new_current_thread().enable_all().build() {
             runtime.block_on(run_rules(&config, &path, &mut report));
             let _ = done.send(());
         }
     });
     let completed = matches!(timeout(limit, finished).await, Ok(Ok(())));
-    let mut report = Report { findings: findings.try_iter().collect(), ..Report::default() };
+    let mut report = Report {
+        findings: findings.try_iter().collect(),
+        ..Report::default()
+    };
     if !completed {
         let last = report.findings.last().map_or("none", |finding| finding.rule);
-        let message = format!("check timed out after {:.0} s (last completed rule: {last})", limit.as_secs_f64());
+        let message = format!(
+            "check timed out after {:.0} s (last completed rule: {last})",
+            limit.as_secs_f64()
+        );
         report.warn("unfinished", message, "run 'mysql-ha-agent check' without --nagios");
     }
     report
@@ -49,7 +58,14 @@ mod tests {
     #[tokio::test]
     async fn timeout_returns_the_findings_so_far() {
         let dir = tempfile::tempdir().unwrap();
-        mknodat(CWD, dir.path().join("member.json"), FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
+        mknodat(
+            CWD,
+            dir.path().join("member.json"),
+            FileType::Fifo,
+            Mode::RUSR | Mode::WUSR,
+            0,
+        )
+        .unwrap();
         let config = crate::config::tests::config_with(&format!("state_dir: {}", dir.path().display()));
         let (mut limit, mut report) = (Duration::from_millis(10), Report::default());
         // A busy machine may finish no rule within the first limit.
@@ -58,7 +74,14 @@ mod tests {
             limit *= 2;
         }
         let last = report.findings.last().unwrap();
-        assert!(last.rule == "unfinished" && last.message.contains("rule: secrets"), "{report:?}");
-        assert_eq!(last.verdict, crate::check::report::Verdict::Warn, "Nagios must not report OK");
+        assert!(
+            last.rule == "unfinished" && last.message.contains("rule: secrets"),
+            "{report:?}"
+        );
+        assert_eq!(
+            last.verdict,
+            crate::check::report::Verdict::Warn,
+            "Nagios must not report OK"
+        );
     }
 }

@@ -19,14 +19,34 @@ const GLOBAL: &[Privilege] = &[
     ("REPLICATION_SLAVE_ADMIN", Fail, "start, stop and configure replication"),
     ("SYSTEM_VARIABLES_ADMIN", Fail, "enable and disable writes"),
     ("PERSIST_RO_VARIABLES_ADMIN", Fail, "persist skip_replica_start"),
-    ("CONNECTION_ADMIN", Fail, "kill sessions that block fencing and stay connected in offline_mode"),
-    ("SESSION_VARIABLES_ADMIN or SYSTEM_VARIABLES_ADMIN", Fail, "distinguish a full disk from a semi-sync wait"),
-    ("SYSTEM_USER", Warn, "kill privileged sessions instead of mysqld when fencing"),
+    (
+        "CONNECTION_ADMIN",
+        Fail,
+        "kill sessions that block fencing and stay connected in offline_mode",
+    ),
+    (
+        "SESSION_VARIABLES_ADMIN or SYSTEM_VARIABLES_ADMIN",
+        Fail,
+        "distinguish a full disk from a semi-sync wait",
+    ),
+    (
+        "SYSTEM_USER",
+        Warn,
+        "kill privileged sessions instead of mysqld when fencing",
+    ),
     ("EVENT", Warn, "enable replicated events on a new primary"),
     // Before 8.2, `grants.sql` gives SUPER. Its earlier versions gave SET_USER_ID.
-    ("SET_ANY_DEFINER or SET_USER_ID or SUPER", Warn, "enable events of other definers on a new primary"),
+    (
+        "SET_ANY_DEFINER or SET_USER_ID or SUPER",
+        Warn,
+        "enable events of other definers on a new primary",
+    ),
     ("SHUTDOWN", Warn, "restart mysqld after a clone"),
-    ("BACKUP_ADMIN", Warn, "enable events on a new primary, and use this server as a clone donor"),
+    (
+        "BACKUP_ADMIN",
+        Warn,
+        "enable events on a new primary, and use this server as a clone donor",
+    ),
     ("CLONE_ADMIN", Warn, "rebuild this server with a clone"),
     ("SELECT", Warn, "compare rows in 'verify'"),
     ("TRIGGER", Warn, "compare triggers in 'verify'"),
@@ -45,13 +65,18 @@ const ON_HEARTBEAT: &[Privilege] = &[
 
 /// Returns the worst verdict and a description of each missing privilege.
 pub(crate) fn missing(grants: &Grants, schema: &str) -> (Verdict, Vec<String>) {
-    let global = GLOBAL.iter().filter(|(names, ..)| !names.split(" or ").any(|name| grants.has(name)));
+    let global = GLOBAL
+        .iter()
+        .filter(|(names, ..)| !names.split(" or ").any(|name| grants.has(name)));
     let global = global.map(|(names, verdict, purpose)| (*verdict, format!("{names} (to {purpose})")));
     let on = |schema: &str, (name, verdict, purpose): Privilege| {
         (!grants.has_on(schema, name)).then(|| (verdict, format!("{name} ON {schema}.* (to {purpose})")))
     };
     let heartbeat = ON_HEARTBEAT.iter().filter_map(|privilege| on(schema, *privilege));
-    let sessions = on("performance_schema", ("SELECT", Fail, "find sessions that block fencing"));
+    let sessions = on(
+        "performance_schema",
+        ("SELECT", Fail, "find sessions that block fencing"),
+    );
     let mut all: Vec<(Verdict, String)> = global.chain(heartbeat).chain(sessions).collect();
     all.sort_by_key(|(verdict, _)| std::cmp::Reverse(*verdict));
     let worst = all.first().map_or(Verdict::Pass, |(verdict, _)| *verdict);
@@ -74,8 +99,10 @@ pub(super) fn privileges(config: &Config, report: &mut Report, grants: &Result<G
 
 /// Checks the privileges for eviction. Without them, an unreachable member stays in the sync set.
 fn eviction_privileges(grants: &Grants, report: &mut Report) {
-    let mut missing: Vec<&str> =
-        ["CREATE USER", "SYSTEM_USER", "CONNECTION_ADMIN"].into_iter().filter(|name| !grants.has(name)).collect();
+    let mut missing: Vec<&str> = ["CREATE USER", "SYSTEM_USER", "CONNECTION_ADMIN"]
+        .into_iter()
+        .filter(|name| !grants.has(name))
+        .collect();
     if !grants.has("SYSTEM_VARIABLES_ADMIN") && !grants.has("SESSION_VARIABLES_ADMIN") {
         missing.push("SESSION_VARIABLES_ADMIN");
     }
@@ -85,7 +112,10 @@ fn eviction_privileges(grants: &Grants, report: &mut Report) {
     let message = if missing.is_empty() {
         "the agent has the privileges to evict a replica from the sync set".to_owned()
     } else {
-        format!("missing privileges to evict a replica from the sync set: {}", missing.join(", "))
+        format!(
+            "missing privileges to evict a replica from the sync set: {}",
+            missing.join(", ")
+        )
     };
     report.should("shut-out-privileges", missing.is_empty(), message, RUN_GRANTS);
 }
@@ -111,9 +141,17 @@ mod tests {
         assert_eq!(missing(&Grants::of(all()), "ha"), (Verdict::Pass, vec![]));
         let with_super = all().into_iter().map(|line| line.replace("SET_USER_ID", "SUPER"));
         assert_eq!(missing(&Grants::of(with_super), "ha"), (Verdict::Pass, vec![]));
-        let without =
-            |name: &str| missing(&Grants::of(all().into_iter().map(|line| line.replace(name, "USAGE"))), "ha");
-        for (name, verdict) in [("EVENT", Verdict::Warn), ("SYSTEM_USER", Verdict::Warn), ("PROCESS", Verdict::Fail)] {
+        let without = |name: &str| {
+            missing(
+                &Grants::of(all().into_iter().map(|line| line.replace(name, "USAGE"))),
+                "ha",
+            )
+        };
+        for (name, verdict) in [
+            ("EVENT", Verdict::Warn),
+            ("SYSTEM_USER", Verdict::Warn),
+            ("PROCESS", Verdict::Fail),
+        ] {
             let (actual, descriptions) = without(name);
             assert!(
                 actual == verdict && descriptions.len() == 1 && descriptions[0].starts_with(name),
@@ -123,6 +161,9 @@ mod tests {
         let (verdict, descriptions) = without("SYSTEM_VARIABLES_ADMIN");
         assert_eq!((verdict, descriptions.len()), (Verdict::Fail, 2), "{descriptions:?}");
         let (verdict, descriptions) = missing(&Grants::of(all()), "elsewhere");
-        assert!(verdict == Verdict::Fail && descriptions[0].starts_with("INSERT ON elsewhere.*"), "{descriptions:?}");
+        assert!(
+            verdict == Verdict::Fail && descriptions[0].starts_with("INSERT ON elsewhere.*"),
+            "{descriptions:?}"
+        );
     }
 }

@@ -11,16 +11,26 @@ pub(super) fn filters(schema: &str, report: &mut Report, facts: &ServerFacts) {
     let (log, replication) = (facts.log_filters.as_slice(), facts.replication_filters());
     for (rule, filters, failure) in [
         ("binlog-filters", log, heartbeat_not_logged(log, schema)),
-        ("replication-filters", replication, heartbeat_not_applied(replication, schema)),
+        (
+            "replication-filters",
+            replication,
+            heartbeat_not_applied(replication, schema),
+        ),
     ] {
         match failure {
             Some(finding) => report.found(rule, Verdict::Fail, finding),
             None if filters.is_empty() => report.pass(rule, "none"),
             None => {
                 let settings = filters.iter().filter_map(|filter| filter.split_once(": "));
-                let settings: Vec<_> = settings.map(|(name, list)| format!("{}={list}", name.to_lowercase())).collect();
+                let settings: Vec<_> = settings
+                    .map(|(name, list)| format!("{}={list}", name.to_lowercase()))
+                    .collect();
                 let message = format!("{}: filtered writes do not survive a failover", settings.join(", "));
-                report.warn(rule, message, "keep the filters identical in my.cnf on all members, or use none");
+                report.warn(
+                    rule,
+                    message,
+                    "keep the filters identical in my.cnf on all members, or use none",
+                );
             }
         }
     }
@@ -41,13 +51,25 @@ pub(super) async fn password_expiry(rule: &'static str, conn: &mut LazyConnectio
 
 /// Returns the quoted account name, and the setting that limits its password's lifetime.
 async fn password_lifetime(conn: &mut LazyConnection) -> Result<(String, Option<String>), MysqlError> {
-    let row = conn.row("SELECT CURRENT_USER() AS account, @@default_password_lifetime AS days", QUERY_TIMEOUT).await?;
-    let definition = conn.row("SHOW CREATE USER CURRENT_USER()", QUERY_TIMEOUT).await?.first_text().unwrap_or_default();
+    let row = conn
+        .row(
+            "SELECT CURRENT_USER() AS account, @@default_password_lifetime AS days",
+            QUERY_TIMEOUT,
+        )
+        .await?;
+    let definition = conn
+        .row("SHOW CREATE USER CURRENT_USER()", QUERY_TIMEOUT)
+        .await?
+        .first_text()
+        .unwrap_or_default();
     let policy = definition.split_once(" PASSWORD EXPIRE ").unwrap_or_default().1;
     let lifetime = match policy.split(' ').collect::<Vec<_>>().as_slice() {
         ["NEVER", ..] => None,
         ["INTERVAL", days, ..] => Some(format!("PASSWORD EXPIRE INTERVAL {days} DAY")),
-        _ => row.number("days").filter(|days| *days > 0).map(|days| format!("default_password_lifetime={days}")),
+        _ => row
+            .number("days")
+            .filter(|days| *days > 0)
+            .map(|days| format!("default_password_lifetime={days}")),
     };
     let account = row.text_or_empty("account");
     let (user, host) = account.rsplit_once('@').unwrap_or_default();

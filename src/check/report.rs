@@ -54,7 +54,12 @@ impl Report {
     pub(super) fn add(&mut self, rule: &'static str, verdict: Verdict, text: impl ToString, hint: &str) {
         let hint = if verdict == Verdict::Pass { "" } else { hint };
         debug_assert!(verdict == Verdict::Pass || !hint.is_empty(), "{rule} has no hint");
-        let finding = RuleResult { rule, verdict, message: text.to_string(), hint: hint.to_owned() };
+        let finding = RuleResult {
+            rule,
+            verdict,
+            message: text.to_string(),
+            hint: hint.to_owned(),
+        };
         if let Some(progress) = &self.progress {
             let _ = progress.send(finding.clone());
         }
@@ -105,6 +110,7 @@ impl Report {
     /// 0 when nothing failed, 1 when something did, 3 or 4 when ZooKeeper or MySQL could not be reached.
     pub(crate) fn exit(&self) -> Exit {
         let has_failed = self.findings.iter().any(|finding| finding.verdict == Verdict::Fail);
-        self.unreachable.unwrap_or(if has_failed { Exit::No } else { Exit::Done })
+        self.unreachable
+            .unwrap_or(if has_failed { Exit::No } else { Exit::Done })
     }
 }

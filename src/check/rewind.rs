@@ -36,7 +36,15 @@ pub(super) async fn rewind(
     snapshot: Option<&ClusterSnapshot>,
     server: &mut Server,
 ) {
-    let Server { conn, facts, variables: Some(variables), .. } = server else { return };
+    let Server {
+        conn,
+        facts,
+        variables: Some(variables),
+        ..
+    } = server
+    else {
+        return;
+    };
     let cannot_rewind = |why: &str| format!("prestart cannot rewind, so a crashed primary may need a clone: {why}");
     // These two are the operator's choice, so they are stated without a warning.
     if !config.rejoin.rewind {
@@ -85,7 +93,10 @@ impl Obstacles {
 
     fn check_server(&mut self, variables: &Variables, myisam: Option<String>, facts: &ServerFacts) {
         if variables.get("binlog_encryption") == "ON" {
-            self.add("binlog_encryption=ON", "encrypt the file system instead, or use rejoin.policy: clone");
+            self.add(
+                "binlog_encryption=ON",
+                "encrypt the file system instead, or use rejoin.policy: clone",
+            );
         }
         if variables.get("binlog_checksum") == "NONE" {
             self.add("binlog_checksum=NONE", "set binlog_checksum=CRC32");
@@ -102,16 +113,25 @@ impl Obstacles {
             self.add(format!("default_storage_engine={engine}"), "use InnoDB for all tables");
         }
         if let Some(file) = myisam {
-            self.add(format!("writes to MyISAM tables cannot be rolled back ({file})"), "use InnoDB for all tables");
+            self.add(
+                format!("writes to MyISAM tables cannot be rolled back ({file})"),
+                "use InnoDB for all tables",
+            );
         }
     }
 
     fn check_files(&mut self, config: &Config, facts: &ServerFacts) {
         if datadir::copy_budget(&config.state_dir) < MIN_BUDGET {
-            self.add("state_dir has no space for a copy of the rewound transactions", "free up space in state_dir");
+            self.add(
+                "state_dir has no space for a copy of the rewound transactions",
+                "free up space in state_dir",
+            );
         }
         let Some(files) = facts.files.clone() else {
-            return self.add("the server's files cannot be located", "enable log_bin and do not use raw devices");
+            return self.add(
+                "the server's files cannot be located",
+                "enable log_bin and do not use raw devices",
+            );
         };
         let owner = mysqld::find_process(config).and_then(|mysqld| mysqld.ok()?.uid().ok());
         let files = ServerFiles { owner, ..files };
@@ -125,13 +145,21 @@ impl Obstacles {
             Ok(()) if datadir::server_uuid(files.datadir.as_ref()).as_ref() == Some(&facts.server_uuid) => return,
             Ok(()) => format!("auto.cnf in {} does not identify this server", files.datadir),
         };
-        self.add(problem, "mysqld's files must be regular files that it owns, visible to the agent at the same paths");
+        self.add(
+            problem,
+            "mysqld's files must be regular files that it owns, visible to the agent at the same paths",
+        );
     }
 
     fn check_cluster(&mut self, snapshot: &ClusterSnapshot, facts: &ServerFacts) {
-        let Some(topology) = snapshot.topology.record() else { return };
+        let Some(topology) = snapshot.topology.record() else {
+            return;
+        };
         if topology.durability.degraded || !topology.durability.has_sync_set() {
-            self.add("replication is asynchronous or degraded", "restore semi-sync; see 'mysql-ha-agent status'");
+            self.add(
+                "replication is asynchronous or degraded",
+                "restore semi-sync; see 'mysql-ha-agent status'",
+            );
         }
         // A replica has nothing to rewind, so it may feed unmanaged servers.
         for uuid in facts.replicas.iter().filter(|_| facts.writable()) {
@@ -141,7 +169,11 @@ impl Obstacles {
             }
         }
         for name in topology.members.keys() {
-            if snapshot.agents.get(name).is_none_or(|agent| agent.record.server.is_none()) {
+            if snapshot
+                .agents
+                .get(name)
+                .is_none_or(|agent| agent.record.server.is_none())
+            {
                 let hint = "start the missing agents, or run 'mysql-ha-agent remove NAME'";
                 self.add(format!("no agent reports what {name} has received"), hint);
             }

@@ -28,11 +28,22 @@ pub(super) fn host(config: &Config, path: &Path, report: &mut Report) {
 /// Warns before mysqld's certificate expires, if the members verify it.
 pub(super) async fn expiry(config: &Config, conn: &mut LazyConnection, report: &mut Report) {
     const RULE: &str = "certificate-expiry";
-    let Some(loaded) = Loaded::read(conn, QUERY_TIMEOUT).await.filter(|_| config.mysql.tls().is_some()) else { return };
+    let Some(loaded) = Loaded::read(conn, QUERY_TIMEOUT)
+        .await
+        .filter(|_| config.mysql.tls().is_some())
+    else {
+        return;
+    };
     let now = jiff::Timestamp::now().as_second();
     match loaded.overdue(now) {
         Some(finding) => report.found(RULE, Verdict::Warn, finding),
-        None => report.pass(RULE, format!("mysqld's certificate expires in {} days", (loaded.expiry() - now) / 86_400)),
+        None => report.pass(
+            RULE,
+            format!(
+                "mysqld's certificate expires in {} days",
+                (loaded.expiry() - now) / 86_400
+            ),
+        ),
     }
 }
 
@@ -61,21 +72,40 @@ fn secrets(config: &Config, path: &Path, report: &mut Report) {
     let hint = "chmod 0640 each file and chown it to the agent's user";
     match readable.join(", ").as_str() {
         "" => report.pass("secrets", "no password or key file is world-readable"),
-        files => report.warn("secrets", format!("world-readable password or key files: {files}"), hint),
+        files => report.warn(
+            "secrets",
+            format!("world-readable password or key files: {files}"),
+            hint,
+        ),
     }
 }
 
 fn directories(config: &Config, report: &mut Report) {
     const RULE: &str = "directories";
     match trusted_directories(config) {
-        Ok(()) => {
-            report.pass(RULE, "state_dir and run_dir belong to this cluster and only the agent can write to them")
-        }
-        Err((_, why)) => report.fail(RULE, why, "fix state_dir or run_dir before starting the agent and the guard"),
+        Ok(()) => report.pass(
+            RULE,
+            "state_dir and run_dir belong to this cluster and only the agent can write to them",
+        ),
+        Err((_, why)) => report.fail(
+            RULE,
+            why,
+            "fix state_dir or run_dir before starting the agent and the guard",
+        ),
     }
-    if let Some(parent) = [&config.state_dir, &config.run_dir].into_iter().find_map(|path| foreign_parent(path)) {
-        let message = format!("{} belongs to another user, who can replace state_dir or run_dir", parent.display());
-        report.warn("directory-parents", message, "move state_dir and run_dir below directories that root owns");
+    if let Some(parent) = [&config.state_dir, &config.run_dir]
+        .into_iter()
+        .find_map(|path| foreign_parent(path))
+    {
+        let message = format!(
+            "{} belongs to another user, who can replace state_dir or run_dir",
+            parent.display()
+        );
+        report.warn(
+            "directory-parents",
+            message,
+            "move state_dir and run_dir below directories that root owns",
+        );
     }
 }
 
@@ -86,7 +116,9 @@ fn certificates(config: &Config, report: &mut Report) {
     ] {
         let Some(tls) = tls else { continue };
         let result = files(section, tls).read();
-        let message = result.as_ref().map_or_else(ToString::to_string, |_| format!("the {section} files are valid"));
+        let message = result
+            .as_ref()
+            .map_or_else(ToString::to_string, |_| format!("the {section} files are valid"));
         report.must(rule, result.is_ok(), message, "fix the file; no restart is needed");
     }
 }
@@ -100,14 +132,20 @@ pub(super) async fn replication(config: &Config, report: &mut Report, server: &m
         Ok(rows) => !rows.is_empty(),
         Err(error) => return report.fail(RULE, error, RUN_GRANTS),
     };
-    let (required, verifies) = (variables.get("require_secure_transport") == "ON", config.mysql.tls().is_some());
+    let (required, verifies) = (
+        variables.get("require_secure_transport") == "ON",
+        config.mysql.tls().is_some(),
+    );
     match config.mysql.replication.tls {
         None if required && (has_plain_channel || !verifies) => report.fail(
             RULE,
             "require_secure_transport=ON, but replication or the agents connect without TLS",
             "set mysql.tls.ca_file and mysql.replication.tls: true on all hosts",
         ),
-        None => report.pass(RULE, "each channel keeps its TLS options (mysql.replication.tls is not set)"),
+        None => report.pass(
+            RULE,
+            "each channel keeps its TLS options (mysql.replication.tls is not set)",
+        ),
         Some(false) if required => report.fail(
             RULE,
             "replicas cannot connect: require_secure_transport=ON, but mysql.replication.tls is false",
@@ -124,7 +162,10 @@ pub(super) async fn replication(config: &Config, report: &mut Report, server: &m
             "replication does not verify the source's TLS certificate: ssl_ca is not set",
             "set ssl_ca to the cluster's CA certificate, then run ALTER INSTANCE RELOAD TLS",
         ),
-        Some(true) => report.pass(RULE, "replication uses TLS and verifies the source's certificate against ssl_ca"),
+        Some(true) => report.pass(
+            RULE,
+            "replication uses TLS and verifies the source's certificate against ssl_ca",
+        ),
     }
 }
 
@@ -154,9 +195,13 @@ pub(super) async fn acls(config: &Config, tree: &Tree, report: &mut Report) {
     if config.zookeeper.auth().is_none() {
         return;
     }
-    let (verdict, message, hint) = acl_finding(tree)
-        .await
-        .unwrap_or_else(|why| (Verdict::Warn, why, "check zookeeper.auth and the connection to ZooKeeper".to_owned()));
+    let (verdict, message, hint) = acl_finding(tree).await.unwrap_or_else(|why| {
+        (
+            Verdict::Warn,
+            why,
+            "check zookeeper.auth and the connection to ZooKeeper".to_owned(),
+        )
+    });
     report.add("zookeeper-acl", verdict, message, &hint);
 }
 
@@ -185,5 +230,9 @@ async fn acl_finding(tree: &Tree) -> Result<(Verdict, String, String), String> {
         (Verdict::Warn, first, hint.to_owned())
     };
     let (count, node, difference) = (wrong.len(), &example.node, &example.difference);
-    Ok((verdict, format!("ACLs that differ from zookeeper.auth: {count}; for example, {node} {difference}"), hint))
+    Ok((
+        verdict,
+        format!("ACLs that differ from zookeeper.auth: {count}; for example, {node} {difference}"),
+        hint,
+    ))
 }

@@ -44,7 +44,11 @@ pub(super) async fn read(config: &Config, report: &mut Report) -> Option<Server>
     let facts = match facts::once(&mut conn, &config.heartbeat.schema, QUERY_TIMEOUT).await {
         Ok(Reading::Facts(facts)) => *facts,
         Ok(Reading::Unsupported(why)) => {
-            report.fail(SERVER_RULE, why, "reconfigure or upgrade MySQL, or do not run an agent on this server");
+            report.fail(
+                SERVER_RULE,
+                why,
+                "reconfigure or upgrade MySQL, or do not run an agent on this server",
+            );
             return None;
         }
         Err(error) => {
@@ -59,15 +63,34 @@ pub(super) async fn read(config: &Config, report: &mut Report) -> Option<Server>
             return None;
         }
     };
-    report.pass("mysql-connection", format!("connected to MySQL {} at {}", facts.version, target.location()));
-    let variables = variables(&mut conn).await.map_err(|error| report.fail("mysql-settings", error, RUN_GRANTS)).ok();
+    report.pass(
+        "mysql-connection",
+        format!("connected to MySQL {} at {}", facts.version, target.location()),
+    );
+    let variables = variables(&mut conn)
+        .await
+        .map_err(|error| report.fail("mysql-settings", error, RUN_GRANTS))
+        .ok();
     let grants = grants::of_session(&mut conn, QUERY_TIMEOUT).await;
-    Some(Server { conn, facts, variables, grants })
+    Some(Server {
+        conn,
+        facts,
+        variables,
+        grants,
+    })
 }
 
 async fn variables(conn: &mut LazyConnection) -> Result<Variables, MysqlError> {
     let sql = "SELECT VARIABLE_NAME AS name FROM performance_schema.variables_info \
                WHERE VARIABLE_SOURCE = 'COMMAND_LINE'";
-    let command_line = conn.rows(sql, QUERY_TIMEOUT).await?.iter().map(|row| row.text_or_empty("name")).collect();
-    Ok(Variables { global: setup::variables(conn.open(QUERY_TIMEOUT).await?, QUERY_TIMEOUT).await?, command_line })
+    let command_line = conn
+        .rows(sql, QUERY_TIMEOUT)
+        .await?
+        .iter()
+        .map(|row| row.text_or_empty("name"))
+        .collect();
+    Ok(Variables {
+        global: setup::variables(conn.open(QUERY_TIMEOUT).await?, QUERY_TIMEOUT).await?,
+        command_line,
+    })
 }

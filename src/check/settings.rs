@@ -12,10 +12,19 @@ use mysql_ha_core::model::facts::ServerFacts;
 use mysql_ha_core::model::records::DurabilityMode;
 
 pub(super) async fn settings(config: &Config, report: &mut Report, server: &mut Server) {
-    let Server { conn, facts, variables, grants } = server;
+    let Server {
+        conn,
+        facts,
+        variables,
+        grants,
+    } = server;
     let durability = config.failover.durability;
     for ineligible in problems::settings(facts, durability) {
-        report.fail(SERVER_RULE, ineligible.why, "correct this so that the server can join the cluster");
+        report.fail(
+            SERVER_RULE,
+            ineligible.why,
+            "correct this so that the server can join the cluster",
+        );
     }
     let Some(variables) = variables else { return };
     required_values(report, variables, config);
@@ -30,7 +39,11 @@ pub(super) async fn settings(config: &Config, report: &mut Report, server: &mut 
             return report.found("semi-sync", Verdict::Warn, missing);
         }
         let hint = format!("{RUN_GRANTS}; {}", missing.hint);
-        return report.fail("semi-sync", missing.and("the agent lacks the privilege to load it").problem, &hint);
+        return report.fail(
+            "semi-sync",
+            missing.and("the agent lacks the privilege to load it").problem,
+            &hint,
+        );
     }
     report.pass("semi-sync", "both semi-sync plugins are loaded");
     acknowledgements(report, variables, facts.writable());
@@ -60,10 +73,18 @@ fn read_only_at_boot(report: &mut Report, variables: &Variables, facts: &ServerF
         "skip_replica_start" => variables.get(name) == "OFF",
         name => name == "read_only" || name == "super_read_only",
     };
-    let overridden: Vec<&str> = variables.command_line.iter().map(String::as_str).filter(overrides).collect();
+    let overridden: Vec<&str> = variables
+        .command_line
+        .iter()
+        .map(String::as_str)
+        .filter(overrides)
+        .collect();
     let message = match overridden.is_empty() {
         true => "mysqld's command line does not override the read-only startup settings".to_owned(),
-        false => format!("mysqld's command line overrides the persisted value of {}", overridden.join(",")),
+        false => format!(
+            "mysqld's command line overrides the persisted value of {}",
+            overridden.join(",")
+        ),
     };
     let hint = "remove these options from mysqld's command line";
     report.must("read-only-command-line", overridden.is_empty(), message, hint);
@@ -77,8 +98,13 @@ fn read_only_at_boot(report: &mut Report, variables: &Variables, facts: &ServerF
 
 /// In `lossless` mode the primary must wait indefinitely for acknowledgements, and only the agent may enable them.
 fn acknowledgements(report: &mut Report, variables: &Variables, writable: bool) {
-    let value =
-        |names: [&str; 2]| names.into_iter().find_map(|name| variables.global.get(name)).cloned().unwrap_or_default();
+    let value = |names: [&str; 2]| {
+        names
+            .into_iter()
+            .find_map(|name| variables.global.get(name))
+            .cloned()
+            .unwrap_or_default()
+    };
     let source = value(["rpl_semi_sync_source_enabled", "rpl_semi_sync_master_enabled"]);
     let timeout = value(["rpl_semi_sync_source_timeout", "rpl_semi_sync_master_timeout"]);
     // With a timeout below one day, assume that the source can fall back to asynchronous replication.
@@ -97,7 +123,10 @@ fn acknowledgements(report: &mut Report, variables: &Variables, writable: bool) 
         let hint = "remove the option so that the agent controls semi-sync after a restart";
         report.fail(RULE, "rpl_semi_sync_replica_enabled is on mysqld's command line", hint);
     } else {
-        report.pass(RULE, "mysqld's command line does not override rpl_semi_sync_replica_enabled");
+        report.pass(
+            RULE,
+            "mysqld's command line does not override rpl_semi_sync_replica_enabled",
+        );
     }
 }
 

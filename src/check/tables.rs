@@ -19,7 +19,9 @@ const SESSION: &str = "SET SESSION max_execution_time=2000, information_schema_s
 /// Runs last, because it changes the session.
 pub(super) async fn check(report: &mut Report, Server { conn, grants, .. }: &mut Server) {
     // MySQL lists only the tables on which the account has a privilege.
-    let sees_all = grants.as_ref().is_ok_and(|grants| grants.has("SHOW VIEW") || grants.has("SELECT"));
+    let sees_all = grants
+        .as_ref()
+        .is_ok_and(|grants| grants.has("SHOW VIEW") || grants.has("SELECT"));
     for (rule, found, problem, hint) in [
         (
             "memory-tables",
@@ -41,7 +43,11 @@ pub(super) async fn check(report: &mut Report, Server { conn, grants, .. }: &mut
             }
             Ok(names) if !names.is_empty() => report.warn(rule, format!("{problem}: {}", names.join(", ")), hint),
             Ok(_) if sees_all => report.pass(rule, "no table is affected"),
-            Ok(_) => report.warn(rule, "not checked: the agent's account needs SHOW VIEW to list tables", RUN_GRANTS),
+            Ok(_) => report.warn(
+                rule,
+                "not checked: the agent's account needs SHOW VIEW to list tables",
+                RUN_GRANTS,
+            ),
             Err(error) => report.warn(rule, format!("not checked: {error}"), "run 'check' on an idle replica"),
         }
     }
@@ -52,7 +58,12 @@ async fn in_memory(conn: &mut LazyConnection) -> Result<Vec<String>, MysqlError>
     const SQL: &str = "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) AS name FROM information_schema.TABLES \
                        WHERE ENGINE = 'MEMORY' ORDER BY name";
     conn.run(SESSION, QUERY_TIMEOUT).await?;
-    Ok(conn.rows(SQL, QUERY_TIMEOUT).await?.iter().map(|row| row.text_or_empty("name")).collect())
+    Ok(conn
+        .rows(SQL, QUERY_TIMEOUT)
+        .await?
+        .iter()
+        .map(|row| row.text_or_empty("name"))
+        .collect())
 }
 
 /// Returns the large tables in which the applier must search for each row, largest first. A visible unique index on
@@ -74,6 +85,12 @@ async fn without_key(conn: &mut LazyConnection) -> Result<Vec<String>, MysqlErro
     rows.sort_by_key(|row| Reverse(row.number("size")));
     Ok(rows
         .iter()
-        .map(|row| format!("{} (about {} rows)", row.text_or_empty("name"), row.text_or_empty("size")))
+        .map(|row| {
+            format!(
+                "{} (about {} rows)",
+                row.text_or_empty("name"),
+                row.text_or_empty("size")
+            )
+        })
         .collect())
 }

@@ -49,7 +49,10 @@ fn drop_ins(config: &Config, path: &Path, unit: &str, settings: &Settings, repor
         // Without `--config`, the subcommand would act on the server in the default configuration.
         let config_hint = match path == Path::new(DEFAULT_PATH) {
             true => String::new(),
-            false => format!(" (first add '--config {}' to the command in the drop-in)", path.display()),
+            false => format!(
+                " (first add '--config {}' to the command in the drop-in)",
+                path.display()
+            ),
         };
         format!(
             "install -D -m 0644 /usr/share/mysql-ha-agent/{drop_in} /etc/systemd/system/{unit}.service.d/{drop_in}; \
@@ -60,9 +63,19 @@ fn drop_ins(config: &Config, path: &Path, unit: &str, settings: &Settings, repor
         true => report.pass(name, format!("{name} runs before mysqld {event}s")),
         false => report.warn(name, format!("{name} is not installed: {risk}"), &install(event)),
     };
-    check("prestop", "stop", settings.prestop, "a mysqld shutdown may confirm commits that no replica has");
+    check(
+        "prestop",
+        "stop",
+        settings.prestop,
+        "a mysqld shutdown may confirm commits that no replica has",
+    );
     if config.rejoin.rewind {
-        check("prestart", "start", settings.prestart, "a crashed primary may need a clone");
+        check(
+            "prestart",
+            "start",
+            settings.prestart,
+            "a crashed primary may need a clone",
+        );
     }
 }
 
@@ -74,7 +87,11 @@ pub(super) fn birth_times(config: &Config, facts: &ServerFacts, report: &mut Rep
     }
     // Ignore other errors: `check` may run as a different user than the agent.
     if let Err(error @ DatadirError::NoBirthTime { .. }) = datadir::file_id(Path::new(&files.temporary)) {
-        report.warn("birth-time", error, "keep this file on ext4, XFS or Btrfs so that prestart can rewind");
+        report.warn(
+            "birth-time",
+            error,
+            "keep this file on ext4, XFS or Btrfs so that prestart can rewind",
+        );
     }
 }
 
@@ -88,8 +105,14 @@ mod tests {
     fn reports_a_file_system_without_birth_times() {
         let config = crate::config::tests::config_with("");
         let findings = |temporary: &str| {
-            let files = ServerFiles { temporary: temporary.into(), ..ServerFiles::default() };
-            let facts = ServerFacts { files: Some(files), ..ServerFacts::default() };
+            let files = ServerFiles {
+                temporary: temporary.into(),
+                ..ServerFiles::default()
+            };
+            let facts = ServerFacts {
+                files: Some(files),
+                ..ServerFacts::default()
+            };
             let mut report = Report::default();
             birth_times(&config, &facts, &mut report);
             report.findings.len()

@@ -107,7 +107,10 @@ const HELP_GROUPS: [(&str, &[&str]); 3] = [
             "standby",
         ],
     ),
-    ("Commands for systemd and the package manager", &["run", "guard", "route", "prestart", "prestop", "preremove"]),
+    (
+        "Commands for systemd and the package manager",
+        &["run", "guard", "route", "prestart", "prestop", "preremove"],
+    ),
 ];
 
 /// Builds the top-level help. The default template lists all subcommands under one heading.
@@ -118,7 +121,11 @@ fn help_template() -> String {
     for (heading, names) in HELP_GROUPS {
         template.push_str(&format!("\n{header}{heading}:{header:#}\n"));
         for name in names {
-            let about = commands.find_subcommand(name).and_then(Command::get_about).cloned().unwrap_or_default();
+            let about = commands
+                .find_subcommand(name)
+                .and_then(Command::get_about)
+                .cloned()
+                .unwrap_or_default();
             template.push_str(&format!("  {literal}{name:<11}{literal:#}  {about}\n"));
         }
     }
@@ -643,22 +650,53 @@ impl InitArgs {
 
 impl VerifyArgs {
     pub(super) fn options(&self) -> verify::Options {
-        let Self { member, schema, table, accept, reset_accepted, timeout } = self.clone();
-        verify::Options { members: member, paths: [schema, table].concat(), accept, reset_accepted, timeout }
+        let Self {
+            member,
+            schema,
+            table,
+            accept,
+            reset_accepted,
+            timeout,
+        } = self.clone();
+        verify::Options {
+            members: member,
+            paths: [schema, table].concat(),
+            accept,
+            reset_accepted,
+            timeout,
+        }
     }
 }
 
 impl PromoteArgs {
     pub(super) fn options(&self) -> promote::Options<'_> {
-        promote::Options { target: self.name.as_deref(), force: self.allow_data_loss, allow_newer: self.allow_newer }
+        promote::Options {
+            target: self.name.as_deref(),
+            force: self.allow_data_loss,
+            allow_newer: self.allow_newer,
+        }
     }
 }
 
 impl MaintenanceArgs {
     pub(super) fn request(&self) -> maintenance::Request<'_> {
-        let Self { length, allow_newer, allow_no_failover, allow_degraded, .. } = *self;
+        let Self {
+            length,
+            allow_newer,
+            allow_no_failover,
+            allow_degraded,
+            ..
+        } = *self;
         let (name, timeout, reason) = (self.member.name.as_deref(), self.member.timeout, self.reason.as_deref());
-        maintenance::Request { name, timeout, length, reason, allow_newer, allow_no_failover, allow_degraded }
+        maintenance::Request {
+            name,
+            timeout,
+            length,
+            reason,
+            allow_newer,
+            allow_no_failover,
+            allow_degraded,
+        }
     }
 }
 
@@ -675,16 +713,45 @@ impl RejoinArgs {
 
 impl FollowArgs {
     pub(super) fn options(&self) -> follow::Options {
-        let Self { source, zookeeper, clone, keep_data, allow_data_loss, dry_run } = self.clone();
+        let Self {
+            source,
+            zookeeper,
+            clone,
+            keep_data,
+            allow_data_loss,
+            dry_run,
+        } = self.clone();
         let data = clone.then_some(Data::Replace).or(keep_data.then_some(Data::Keep));
-        follow::Options { source, zookeeper, data, allow_data_loss, dry_run }
+        follow::Options {
+            source,
+            zookeeper,
+            data,
+            allow_data_loss,
+            dry_run,
+        }
     }
 }
 
 impl RotateArgs {
     pub(super) fn options(&self) -> rotate::Options {
-        let Self { only, tls, join, to, finish, dry_run, defaults_file } = self.clone();
-        rotate::Options { only, tls, join, to, finish, dry_run, defaults_file }
+        let Self {
+            only,
+            tls,
+            join,
+            to,
+            finish,
+            dry_run,
+            defaults_file,
+        } = self.clone();
+        rotate::Options {
+            only,
+            tls,
+            join,
+            to,
+            finish,
+            dry_run,
+            defaults_file,
+        }
     }
 }
 
@@ -733,11 +800,19 @@ fn nonzero_duration(text: &str) -> Result<Duration, String> {
 }
 
 fn qualified_table(text: &str) -> Result<String, &'static str> {
-    if text.contains('.') { Ok(text.to_owned()) } else { Err("expected SCHEMA.TABLE, such as shop.orders") }
+    if text.contains('.') {
+        Ok(text.to_owned())
+    } else {
+        Err("expected SCHEMA.TABLE, such as shop.orders")
+    }
 }
 
 fn one_line(text: &str) -> Result<String, &'static str> {
-    if text.contains(char::is_control) { Err("expected one line of printable text") } else { Ok(text.to_owned()) }
+    if text.contains(char::is_control) {
+        Err("expected one line of printable text")
+    } else {
+        Ok(text.to_owned())
+    }
 }
 
 fn assignment(text: &str) -> Result<(String, String), &'static str> {
@@ -772,7 +847,10 @@ mod tests {
     #[test]
     fn help_lists_every_subcommand_in_one_group() {
         let help = parse("--help").unwrap_err().to_string();
-        for command in Cli::command().get_subcommands().filter(|command| !command.is_hide_set()) {
+        for command in Cli::command()
+            .get_subcommands()
+            .filter(|command| !command.is_hide_set())
+        {
             let name = command.get_name();
             assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "{name}: {help}");
         }
@@ -841,8 +919,14 @@ mod tests {
         for (args, name) in [
             ("run", "run"),
             ("guard", "guard"),
-            ("init --cluster orders --zookeeper zk1,zk2 --replicas db2,db3 --tls --bootstrap --dry-run", "init"),
-            ("init --join file --clone --from db2 --set zone=a --defaults-file my.cnf", "init"),
+            (
+                "init --cluster orders --zookeeper zk1,zk2 --replicas db2,db3 --tls --bootstrap --dry-run",
+                "init",
+            ),
+            (
+                "init --join file --clone --from db2 --set zone=a --defaults-file my.cnf",
+                "init",
+            ),
             ("check", "check"),
             ("check --nagios", "check"),
             ("check --brief", "check"),
@@ -851,13 +935,19 @@ mod tests {
             ("check -v", "check"),
             ("history --last 5", "history"),
             ("promote", "promote"),
-            ("promote db2 --dry-run --allow-data-loss --allow-newer --timeout 30s", "promote"),
+            (
+                "promote db2 --dry-run --allow-data-loss --allow-newer --timeout 30s",
+                "promote",
+            ),
             ("status --watch", "status"),
             ("history", "history"),
             ("pause --for 1h --reason disk", "pause"),
             ("resume", "resume"),
             ("maintenance on", "maintenance on"),
-            ("maintenance on db2 --for 2h --reason disk --allow-newer --allow-no-failover", "maintenance on"),
+            (
+                "maintenance on db2 --for 2h --reason disk --allow-newer --allow-no-failover",
+                "maintenance on",
+            ),
             ("maintenance off db2 --timeout 1h", "maintenance off"),
             ("maintenance shutdown", "maintenance shutdown"),
             ("handover", "handover"),
@@ -875,7 +965,10 @@ mod tests {
             ("rotate --only agent,ca --tls", "rotate"),
             ("rotate --join file", "rotate"),
             ("rotate --finish", "rotate"),
-            ("standby follow orders --zookeeper zk1,zk2 --clone --dry-run", "standby follow"),
+            (
+                "standby follow orders --zookeeper zk1,zk2 --clone --dry-run",
+                "standby follow",
+            ),
             ("standby switchover --timeout 1m", "standby switchover"),
             ("standby promote --allow-data-loss --dry-run", "standby promote"),
             ("standby override", "standby override"),
@@ -894,9 +987,11 @@ mod tests {
 
     #[test]
     fn global_options_work_before_and_after_the_subcommand() {
-        for args in
-            ["--config /x --json config show", "config --config /x show --json", "config show --json --config /x"]
-        {
+        for args in [
+            "--config /x --json config show",
+            "config --config /x show --json",
+            "config show --json --config /x",
+        ] {
             let cli = parse(args).unwrap_or_else(|e| panic!("{args}: {e}"));
             assert_eq!((cli.config.to_str(), cli.json), (Some("/x"), true), "{args}");
         }
@@ -904,23 +999,36 @@ mod tests {
 
     #[test]
     fn options_reach_their_fields() {
-        let CliCommand::Promote(promote) = parse("promote db2 --timeout 1500ms").unwrap().subcommand else { panic!() };
+        let CliCommand::Promote(promote) = parse("promote db2 --timeout 1500ms").unwrap().subcommand else {
+            panic!()
+        };
         assert_eq!(promote.name.as_deref(), Some("db2"));
         assert_eq!(promote.timeout, Duration::from_millis(1500));
         assert!(!promote.dry_run && !promote.allow_data_loss && !promote.allow_newer);
-        let CliCommand::Promote(promote) = parse("promote").unwrap().subcommand else { panic!() };
+        let CliCommand::Promote(promote) = parse("promote").unwrap().subcommand else {
+            panic!()
+        };
         assert_eq!((promote.name, promote.timeout), (None, Duration::from_secs(30)));
         let CliCommand::Pause { length, reason } = parse("pause --for 1h --reason disk").unwrap().subcommand else {
             panic!()
         };
-        assert_eq!((length, reason.as_deref()), (Some(Duration::from_secs(3600)), Some("disk")));
+        assert_eq!(
+            (length, reason.as_deref()),
+            (Some(Duration::from_secs(3600)), Some("disk"))
+        );
         assert!(parse("pause --reason \x1b[2J").is_err());
     }
 
     #[test]
     fn nagios_option_has_an_alias() {
-        assert_eq!(parse("check --brief").unwrap().subcommand, parse("check --nagios").unwrap().subcommand);
-        assert_ne!(parse("check --brief").unwrap().subcommand, parse("check").unwrap().subcommand);
+        assert_eq!(
+            parse("check --brief").unwrap().subcommand,
+            parse("check --nagios").unwrap().subcommand
+        );
+        assert_ne!(
+            parse("check --brief").unwrap().subcommand,
+            parse("check").unwrap().subcommand
+        );
         let help = parse("check --help").unwrap_err().to_string();
         assert!(help.contains("--nagios") && help.contains("--brief"), "{help}");
     }
@@ -963,10 +1071,22 @@ mod tests {
     fn every_subcommand_has_help_and_version() {
         let mut prefixes = vec![String::new(), "config show ".into()];
         let command = Cli::command();
-        prefixes.extend(command.get_subcommands().map(|subcommand| format!("{} ", subcommand.get_name())));
+        prefixes.extend(
+            command
+                .get_subcommands()
+                .map(|subcommand| format!("{} ", subcommand.get_name())),
+        );
         for args in prefixes {
-            assert_eq!(parse(&format!("{args}--help")).unwrap_err().kind(), ErrorKind::DisplayHelp, "{args}");
-            assert_eq!(parse(&format!("{args}--version")).unwrap_err().kind(), ErrorKind::DisplayVersion, "{args}");
+            assert_eq!(
+                parse(&format!("{args}--help")).unwrap_err().kind(),
+                ErrorKind::DisplayHelp,
+                "{args}"
+            );
+            assert_eq!(
+                parse(&format!("{args}--version")).unwrap_err().kind(),
+                ErrorKind::DisplayVersion,
+                "{args}"
+            );
         }
     }
 }

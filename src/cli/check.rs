@@ -6,7 +6,11 @@ use crate::check::report::{Report, RuleResult, Verdict};
 pub(crate) fn text(report: &Report, verbose: bool) -> String {
     let with = |verdict: Verdict| report.findings.iter().filter(move |finding| finding.verdict == verdict);
     let mut text = String::new();
-    for (verdict, label) in [(Verdict::Fail, "FAIL"), (Verdict::Warn, "WARN"), (Verdict::Pass, "pass")] {
+    for (verdict, label) in [
+        (Verdict::Fail, "FAIL"),
+        (Verdict::Warn, "WARN"),
+        (Verdict::Pass, "pass"),
+    ] {
         for finding in with(verdict).filter(|_| verbose || verdict != Verdict::Pass) {
             // A nested error may carry its own hint, which is more specific than the rule's.
             let mut parts = finding.message.split("; hint: ");
@@ -30,17 +34,39 @@ pub(crate) fn nagios(report: &Report) -> (u8, String) {
     if let Some(finding) = report.findings.iter().find(|finding| finding.rule == "maintenance") {
         return (0, format!("OK: {}\n", finding.message));
     }
-    let mut problems = report.findings.iter().filter(|finding| finding.verdict != Verdict::Pass).collect::<Vec<_>>();
+    let mut problems = report
+        .findings
+        .iter()
+        .filter(|finding| finding.verdict != Verdict::Pass)
+        .collect::<Vec<_>>();
     // The sort is stable, so ties keep their order.
     problems.sort_by_key(|finding| (std::cmp::Reverse(finding.verdict), nagios_rank(finding)));
     let Some((worst, others)) = problems.split_first() else {
         return (0, format!("OK: {} rules\n", report.findings.len()));
     };
-    let (code, status) = if worst.verdict == Verdict::Fail { (2, "CRITICAL") } else { (1, "WARNING") };
-    let mut others: Vec<&str> = others.iter().map(|finding| finding.rule).filter(|rule| *rule != worst.rule).collect();
+    let (code, status) = if worst.verdict == Verdict::Fail {
+        (2, "CRITICAL")
+    } else {
+        (1, "WARNING")
+    };
+    let mut others: Vec<&str> = others
+        .iter()
+        .map(|finding| finding.rule)
+        .filter(|rule| *rule != worst.rule)
+        .collect();
     others.dedup();
-    let others = if others.is_empty() { String::new() } else { format!("; also: {}", others.join(", ")) };
-    (code, format!("{}\n", single_line(&format!("{status}: {}: {}{others}", worst.rule, worst.message))))
+    let others = if others.is_empty() {
+        String::new()
+    } else {
+        format!("; also: {}", others.join(", "))
+    };
+    (
+        code,
+        format!(
+            "{}\n",
+            single_line(&format!("{status}: {}: {}{others}", worst.rule, worst.message))
+        ),
+    )
 }
 
 /// The order of findings with equal verdicts in the Nagios line: write availability, then failover risks.
@@ -59,7 +85,10 @@ const NAGIOS_PRIORITY: [&str; 10] = [
 
 /// Returns the index in `NAGIOS_PRIORITY`. Other rules sort last.
 fn nagios_rank(finding: &RuleResult) -> usize {
-    NAGIOS_PRIORITY.iter().position(|rule| *rule == finding.rule).unwrap_or(NAGIOS_PRIORITY.len())
+    NAGIOS_PRIORITY
+        .iter()
+        .position(|rule| *rule == finding.rule)
+        .unwrap_or(NAGIOS_PRIORITY.len())
 }
 
 /// Returns the Nagios UNKNOWN result (exit code 3) with `text` on one line.
@@ -81,8 +110,18 @@ mod tests {
     fn text_lists_failures_then_warnings_then_a_count() {
         let mut report = Report::default();
         report.must("server-id", true, "server_id=1", "");
-        report.should("guard", false, "the guard is not running", "systemctl enable --now mysql-ha-guard");
-        report.must("mysql-tls-files", false, "cannot read ca.pem; hint: check mysql.tls.ca_file", "fix the file");
+        report.should(
+            "guard",
+            false,
+            "the guard is not running",
+            "systemctl enable --now mysql-ha-guard",
+        );
+        report.must(
+            "mysql-tls-files",
+            false,
+            "cannot read ca.pem; hint: check mysql.tls.ca_file",
+            "fix the file",
+        );
         insta::assert_snapshot!(text(&report, false), @r"
         FAIL  mysql-tls-files         cannot read ca.pem
               hint: check mysql.tls.ca_file
@@ -104,23 +143,48 @@ mod tests {
         report.must("mysql", false, "nobody listens\non /run/s | refused", "start it");
         report.unreachable = Some(Exit::MysqlUnreachable);
         let line = "CRITICAL: mysql: nobody listens on /run/s   refused; also: guard\n".to_owned();
-        assert_eq!(nagios(&report), (2, line), "an unreachable server is CRITICAL, not UNKNOWN");
+        assert_eq!(
+            nagios(&report),
+            (2, line),
+            "an unreachable server is CRITICAL, not UNKNOWN"
+        );
         assert_eq!(report.exit(), Exit::MysqlUnreachable);
-        assert_eq!(unknown("a.yaml:1: is\nno | YAML"), (3, "UNKNOWN: a.yaml:1: is no   YAML\n".to_owned()));
+        assert_eq!(
+            unknown("a.yaml:1: is\nno | YAML"),
+            (3, "UNKNOWN: a.yaml:1: is no   YAML\n".to_owned())
+        );
     }
 
     #[test]
     fn nagios_line_orders_findings_by_priority() {
         let mut report = Report::default();
-        for rule in ["secrets", "http", "own-replication-account", "own-transactions", "failover-ready", "guard"] {
+        for rule in [
+            "secrets",
+            "http",
+            "own-replication-account",
+            "own-transactions",
+            "failover-ready",
+            "guard",
+        ] {
             report.should(rule, false, "found", "hint");
         }
         let rest = "own-transactions, guard, own-replication-account, secrets, http";
-        assert_eq!(nagios(&report).1, format!("WARNING: failover-ready: found; also: {rest}\n"));
+        assert_eq!(
+            nagios(&report).1,
+            format!("WARNING: failover-ready: found; also: {rest}\n")
+        );
         report.must("semi-sync", false, "found", "hint");
-        assert!(nagios(&report).1.starts_with("CRITICAL: semi-sync: found; also: failover-ready, "), "{report:?}");
+        assert!(
+            nagios(&report)
+                .1
+                .starts_with("CRITICAL: semi-sync: found; also: failover-ready, "),
+            "{report:?}"
+        );
         report.must("mysql-connection", false, "found", "hint");
         let line = nagios(&report).1;
-        assert!(line.starts_with("CRITICAL: mysql-connection: found; also: semi-sync, failover-ready, "), "{line}");
+        assert!(
+            line.starts_with("CRITICAL: mysql-connection: found; also: semi-sync, failover-ready, "),
+            "{line}"
+        );
     }
 }

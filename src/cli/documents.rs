@@ -15,8 +15,11 @@ use crate::os::runtime::exit::{Exit, ExitMessage};
 /// System administration (`man 8 mysql-ha-agent`).
 const SECTION: &str = "8";
 /// Each shell and the completion file name that it expects.
-const SHELLS: [(Shell, &str); 3] =
-    [(Shell::Bash, "mysql-ha-agent"), (Shell::Zsh, "_mysql-ha-agent"), (Shell::Fish, "mysql-ha-agent.fish")];
+const SHELLS: [(Shell, &str); 3] = [
+    (Shell::Bash, "mysql-ha-agent"),
+    (Shell::Zsh, "_mysql-ha-agent"),
+    (Shell::Fish, "mysql-ha-agent.fish"),
+];
 
 /// Writes `man/*.8`, `bash/`, `zsh/` and `fish/` into `dir`.
 pub(crate) fn documents(dir: &Path) -> Result<String, ExitMessage> {
@@ -33,14 +36,22 @@ fn write(dir: &Path) -> io::Result<()> {
     for (shell, name) in SHELLS {
         let dir = dir.join(shell.to_string());
         fs::create_dir_all(&dir)?;
-        clap_complete::generate(shell, &mut Cli::command(), "mysql-ha-agent", &mut File::create(dir.join(name))?);
+        clap_complete::generate(
+            shell,
+            &mut Cli::command(),
+            "mysql-ha-agent",
+            &mut File::create(dir.join(name))?,
+        );
     }
     Ok(())
 }
 
 /// Writes the page of `command` and one per subcommand, such as `mysql-ha-agent-promote`.
 fn write_pages(command: &Command, dir: &Path) -> io::Result<()> {
-    Man::new(command.clone()).section(SECTION).manual("MySQL failover agent").generate_to(dir)?;
+    Man::new(command.clone())
+        .section(SECTION)
+        .manual("MySQL failover agent")
+        .generate_to(dir)?;
     let mut subcommands = command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set());
     subcommands.try_for_each(|subcommand| write_pages(subcommand, dir))
 }
@@ -55,14 +66,26 @@ mod tests {
         documents(dir.path()).unwrap();
         let read = |path: &str| fs::read_to_string(dir.path().join(path)).unwrap_or_else(|e| panic!("{path}: {e}"));
         let completed = SHELLS.map(|(shell, name)| read(&format!("{shell}/{name}")));
-        for subcommand in Cli::command().get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+        for subcommand in Cli::command()
+            .get_subcommands()
+            .filter(|subcommand| !subcommand.is_hide_set())
+        {
             let name = subcommand.get_name();
             assert!(read(&format!("man/mysql-ha-agent-{name}.8")).contains(".TH"), "{name}");
             assert!(completed.iter().all(|text| text.contains(name)), "{name}");
         }
-        assert!(read("man/mysql-ha-agent.8").contains("Exit codes"), "the exit codes are missing");
-        assert!(read("man/mysql-ha-agent-promote.8").contains("allow\\-data\\-loss"), "options are missing");
-        assert!(read("man/mysql-ha-agent-check.8").contains("\\-\\-brief"), "the alias is missing");
+        assert!(
+            read("man/mysql-ha-agent.8").contains("Exit codes"),
+            "the exit codes are missing"
+        );
+        assert!(
+            read("man/mysql-ha-agent-promote.8").contains("allow\\-data\\-loss"),
+            "options are missing"
+        );
+        assert!(
+            read("man/mysql-ha-agent-check.8").contains("\\-\\-brief"),
+            "the alias is missing"
+        );
     }
 
     #[test]

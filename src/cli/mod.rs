@@ -92,9 +92,9 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
         CliCommand::Run => serve(config, crate::agent::run::run(config.clone(), path)).await,
         CliCommand::Guard => serve(config, crate::guard::run::run(config.clone(), path)).await,
         CliCommand::Route => serve(config, crate::route::run(config.clone())).await,
-        CliCommand::Check { nagios: true, .. } => {
-            print_nagios(check::nagios(&monitor::check_within(monitor::TIME_LIMIT, config, path).await))
-        }
+        CliCommand::Check { nagios: true, .. } => print_nagios(check::nagios(
+            &monitor::check_within(monitor::TIME_LIMIT, config, path).await,
+        )),
         CliCommand::Check { verbose, .. } => {
             let report = crate::check::check(config, path).await;
             out.show(&report, &check::text(&report, *verbose), report.exit())
@@ -105,13 +105,25 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
         }
         CliCommand::Status { all: true, .. } => {
             let clusters = fleet::summaries(config).await?;
-            out.show(&clusters, &fleet::text(&clusters, Screen::of_stdout(false).colours), fleet::exit(&clusters))
+            out.show(
+                &clusters,
+                &fleet::text(&clusters, Screen::of_stdout(false).colours),
+                fleet::exit(&clusters),
+            )
         }
         CliCommand::Status { watch, .. } => status_command(config, json, *watch).await?,
         CliCommand::History { last } => history_command(config, out, last.get()).await?,
         CliCommand::Promote(args) if args.dry_run => {
             let plan = promote::dry_run(config, args.options()).await?;
-            out.show(&plan, &plan.text(), if plan.refused.is_some() { Exit::Refused } else { Exit::Done })
+            out.show(
+                &plan,
+                &plan.text(),
+                if plan.refused.is_some() {
+                    Exit::Refused
+                } else {
+                    Exit::Done
+                },
+            )
         }
         CliCommand::Promote(args) => promoted(promote::promote(config, args.options(), args.timeout, out).await?),
         CliCommand::Handover => match promote::handover(config, out).await {
@@ -120,7 +132,11 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
         },
         CliCommand::Config(ConfigCommand::Show) => {
             // YAML is data, so its values must not be split into hints.
-            let _ = Screen::default().show(&if json { to_json(&config.masked()) } else { config.masked_yaml() });
+            let _ = Screen::default().show(&if json {
+                to_json(&config.masked())
+            } else {
+                config.masked_yaml()
+            });
             Exit::Done.into()
         }
         CliCommand::Config(ConfigCommand::Test) => done(config_test::would_start(config)?),
@@ -199,9 +215,10 @@ async fn standby_command(config: &Config, command: &StandbyCommand, out: &Printe
         StandbyCommand::Switchover { dry_run, timeout } => {
             standby::takeover::switchover(config, *timeout, *dry_run, out).await
         }
-        StandbyCommand::Promote { allow_data_loss, dry_run } => {
-            standby::takeover::promote(config, *allow_data_loss, *dry_run, out).await
-        }
+        StandbyCommand::Promote {
+            allow_data_loss,
+            dry_run,
+        } => standby::takeover::promote(config, *allow_data_loss, *dry_run, out).await,
         StandbyCommand::Override => standby::override_standby(config).await,
         StandbyCommand::Remove => standby::remove(config).await,
     }
@@ -226,7 +243,11 @@ async fn status_command(config: &Config, json: bool, watch: bool) -> Result<Exit
     let screen = Screen::of_stdout(watch && !json);
     loop {
         let status = session::status(&mut tree, &node).await;
-        let text = if json { to_json(&status) } else { status::text(&status, screen.colours) };
+        let text = if json {
+            to_json(&status)
+        } else {
+            status::text(&status, screen.colours)
+        };
         // Stop on a closed pipe (`| head`).
         if screen.show(&text).is_err() || !watch {
             return Ok(status::exit(&status).into());
@@ -244,7 +265,11 @@ async fn history_command(config: &Config, out: &Printer, last: usize) -> Result<
         tree.changed().await;
         history = tree.writer.history(last).await;
     }
-    let records = history
-        .map_err(|why| (Exit::ZooKeeperUnreachable, format!("cannot read the history from ZooKeeper: {why}")))?;
+    let records = history.map_err(|why| {
+        (
+            Exit::ZooKeeperUnreachable,
+            format!("cannot read the history from ZooKeeper: {why}"),
+        )
+    })?;
     Ok(out.show(&records, &status::history_text(&records), Exit::Done))
 }

@@ -22,7 +22,14 @@ const CHOOSE: &str = "3. Choose";
 
 const LOADING: [&str; 3] = ["from", "before", "backup_only"];
 /// clap does not enforce `requires` for an option that conflicts with a given one.
-const NOT_FINDING: [&str; 6] = ["from", "before", "backup_only", "rejoin", "clone", "discard_later_writes"];
+const NOT_FINDING: [&str; 6] = [
+    "from",
+    "before",
+    "backup_only",
+    "rejoin",
+    "clone",
+    "discard_later_writes",
+];
 
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct RestoreArgs {
@@ -94,7 +101,12 @@ pub struct RestoreArgs {
 impl RestoreArgs {
     /// Returns the options of `--find`, if it is given.
     pub(super) fn search(&self) -> Option<find::Options> {
-        Some(find::Options { table: self.find.clone()?, since: self.since, until: self.until, limit: self.limit.get() })
+        Some(find::Options {
+            table: self.find.clone()?,
+            since: self.since,
+            until: self.until,
+            limit: self.limit.get(),
+        })
     }
 
     pub(super) fn options(&self) -> Options {
@@ -116,16 +128,24 @@ impl RestoreArgs {
             return Step::DiscardLaterWrites;
         }
 
-        let default = if self.backup_only { Target::Backup } else { Target::Present };
-        Step::Load { dump: self.from.clone(), target: self.before.clone().unwrap_or(default) }
+        let default = if self.backup_only {
+            Target::Backup
+        } else {
+            Target::Present
+        };
+        Step::Load {
+            dump: self.from.clone(),
+            target: self.before.clone().unwrap_or(default),
+        }
     }
 }
 
 fn table(text: &str) -> Result<TableName, &'static str> {
     match text.split_once('.') {
-        Some((schema, table)) if !schema.is_empty() && !table.is_empty() => {
-            Ok(TableName { schema: schema.trim_matches('`').to_owned(), table: table.trim_matches('`').to_owned() })
-        }
+        Some((schema, table)) if !schema.is_empty() && !table.is_empty() => Ok(TableName {
+            schema: schema.trim_matches('`').to_owned(),
+            table: table.trim_matches('`').to_owned(),
+        }),
         _ => Err("expected SCHEMA.TABLE"),
     }
 }

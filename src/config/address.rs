@@ -15,19 +15,29 @@ pub struct HostPort {
 
 impl HostPort {
     pub(super) fn loopback(port: u16) -> Self {
-        Self { host: "127.0.0.1".to_owned(), port }
+        Self {
+            host: "127.0.0.1".to_owned(),
+            port,
+        }
     }
 
     /// Parses an address on the command line, which may omit the `port`.
     pub(crate) fn parse_or(text: &str, port: u16) -> Result<Self, String> {
-        if text.contains(':') && !text.ends_with(']') { text.parse() } else { format!("{text}:{port}").parse() }
+        if text.contains(':') && !text.ends_with(']') {
+            text.parse()
+        } else {
+            format!("{text}:{port}").parse()
+        }
     }
 }
 
 /// A placeholder for `mysql.advertise` in a configuration without a server.
 impl Default for HostPort {
     fn default() -> Self {
-        Self { host: "nowhere.invalid".to_owned(), port: 1 }
+        Self {
+            host: "nowhere.invalid".to_owned(),
+            port: 1,
+        }
     }
 }
 
@@ -57,7 +67,10 @@ impl FromStr for HostPort {
             None if host.contains(':') => return Err(invalid("is an IPv6 address without brackets")),
             None => host_name(host).map_err(invalid)?,
         };
-        Ok(Self { host: host.to_owned(), port: tcp_port(port).ok_or_else(|| invalid("needs a port from 1 to 65535"))? })
+        Ok(Self {
+            host: host.to_owned(),
+            port: tcp_port(port).ok_or_else(|| invalid("needs a port from 1 to 65535"))?,
+        })
     }
 }
 
@@ -90,7 +103,13 @@ mod tests {
 
     #[test]
     fn addresses_round_trip() {
-        for text in ["db1:3306", "10.0.0.1:1", "zk-1.example_x.org:65535", "[::1]:2181", "[fe80::1:2]:9"] {
+        for text in [
+            "db1:3306",
+            "10.0.0.1:1",
+            "zk-1.example_x.org:65535",
+            "[::1]:2181",
+            "[fe80::1:2]:9",
+        ] {
             assert_eq!(text.parse::<HostPort>().unwrap().to_string(), text);
         }
     }

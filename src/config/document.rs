@@ -28,7 +28,10 @@ impl<'t> Deserialize<'t> for Node<'t> {
 }
 
 fn leaf<'t, E>(value: impl Into<Value>) -> Result<Node<'t>, E> {
-    Ok(Node { value: value.into(), entries: Vec::new() })
+    Ok(Node {
+        value: value.into(),
+        entries: Vec::new(),
+    })
 }
 
 struct NodeVisitor;
@@ -90,7 +93,10 @@ impl<'t> Visitor<'t> for NodeVisitor {
         while let Some(entry) = map.next_entry::<&'t str, Node<'t>>()? {
             entries.push(entry);
         }
-        Ok(Node { value: Value::Mapping(Mapping::new()), entries })
+        Ok(Node {
+            value: Value::Mapping(Mapping::new()),
+            entries,
+        })
     }
 }
 
@@ -126,9 +132,16 @@ mod tests {
                     last: {p: 1,\n\
                     \x20 q: 2}\n";
         let root: Node<'_> = serde_yaml::from_str(text).unwrap();
-        for (path, line) in
-            [("b", 4), ("b.c", 5), ("b.e", 7), ("b.h", 10), ("empty", 15), ("a", 16), ("last.p", 17), ("last.q", 18)]
-        {
+        for (path, line) in [
+            ("b", 4),
+            ("b.c", 5),
+            ("b.e", 7),
+            ("b.h", 10),
+            ("empty", 15),
+            ("a", 16),
+            ("last.p", 17),
+            ("last.q", 18),
+        ] {
             assert_eq!(line_of(text, key(&root, path)), line, "{path}");
         }
     }

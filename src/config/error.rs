@@ -25,12 +25,22 @@ pub struct ConfigErrors {
 impl ConfigErrors {
     pub(super) fn new(file: &str, mut errors: Vec<ConfigError>) -> Self {
         errors.sort_by_key(|error| error.line);
-        Self { file: file.to_owned(), errors }
+        Self {
+            file: file.to_owned(),
+            errors,
+        }
     }
 
     /// An error that concerns the whole file.
     pub(super) fn of_file(file: &str, line: Option<usize>, what: &str, hint: &str) -> Self {
-        Self::new(file, vec![ConfigError { line, key: String::new(), message: format!("{what}; hint: {hint}") }])
+        Self::new(
+            file,
+            vec![ConfigError {
+                line,
+                key: String::new(),
+                message: format!("{what}; hint: {hint}"),
+            }],
+        )
     }
 }
 
@@ -39,7 +49,11 @@ impl fmt::Display for ConfigErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let describe = |error: &ConfigError| {
             let line = error.line.map(|line| format!(":{line}")).unwrap_or_default();
-            let key = if error.key.is_empty() { String::new() } else { format!(": {}", error.key) };
+            let key = if error.key.is_empty() {
+                String::new()
+            } else {
+                format!(": {}", error.key)
+            };
             format!("{}{line}{key}: {}", self.file, error.message)
         };
         f.write_str(&self.errors.iter().map(describe).collect::<Vec<_>>().join("\n"))

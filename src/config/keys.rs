@@ -10,7 +10,10 @@ use super::sections::Config;
 /// Returns every key with its value, which is null if the key is unset. Secrets are masked.
 pub(crate) fn entries(config: &Config) -> Vec<(String, Value)> {
     let (mut entries, secrets) = (Vec::new(), config.secrets());
-    for (key, value) in flatten("", serde_yaml::to_value(config).expect("a configuration was read from YAML")) {
+    for (key, value) in flatten(
+        "",
+        serde_yaml::to_value(config).expect("a configuration was read from YAML"),
+    ) {
         if form_of(&key).is_some() {
             for key in FORMS.map(|form| format!("{key}{form}")) {
                 let shown = secrets.get(&key).map_or(Value::Null, |secret| secret.masked().into());
@@ -26,14 +29,22 @@ pub(crate) fn entries(config: &Config) -> Vec<(String, Value)> {
 
 /// Returns the lists and scalars in nested maps by their dotted keys, which start with `key`.
 pub(crate) fn flatten(key: &str, value: Value) -> Vec<(String, Value)> {
-    let Value::Mapping(children) = value else { return vec![(key.to_owned(), value)] };
+    let Value::Mapping(children) = value else {
+        return vec![(key.to_owned(), value)];
+    };
     let below = |name: Value| format!("{key}.{}", name.as_str().unwrap_or_default());
-    children.into_iter().flat_map(|(name, child)| flatten(below(name).trim_start_matches('.'), child)).collect()
+    children
+        .into_iter()
+        .flat_map(|(name, child)| flatten(below(name).trim_start_matches('.'), child))
+        .collect()
 }
 
 /// Returns all keys, in the order of `agent.yaml.example`.
 pub(crate) fn all() -> Vec<String> {
-    let config = Config { tags: [("<name>".to_owned(), String::new())].into(), ..Config::default() };
+    let config = Config {
+        tags: [("<name>".to_owned(), String::new())].into(),
+        ..Config::default()
+    };
     entries(&config).into_iter().map(|(key, _)| key).collect()
 }
 

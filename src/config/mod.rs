@@ -61,7 +61,12 @@ pub fn load_as(path: &Path, program: Program) -> Result<Config, ConfigErrors> {
         Err(e) => {
             let hint = "run 'mysql-ha-agent init' or copy agent.yaml.example; if the file exists, check its \
                 permissions and --config";
-            Err(ConfigErrors::of_file(&file, None, &format!("cannot be read: {e}"), hint))
+            Err(ConfigErrors::of_file(
+                &file,
+                None,
+                &format!("cannot be read: {e}"),
+                hint,
+            ))
         }
     }
 }
@@ -81,9 +86,18 @@ fn read(text: &str, file_name: &str, env: Environment<'_>, program: Program) -> 
     let root: Node<'_> = serde_yaml::from_str(text).map_err(|error| {
         // Serde quotes a value that does not fit its tag. That may be a password.
         let message = error.to_string();
-        let what = if message.contains("string \"") { "a value does not match its `!!` tag" } else { &message };
+        let what = if message.contains("string \"") {
+            "a value does not match its `!!` tag"
+        } else {
+            &message
+        };
         let hint = "check this line and the previous one for tabs or a missing colon or quote";
-        ConfigErrors::of_file(file_name, error.location().map(|at| at.line()), &format!("invalid YAML: {what}"), hint)
+        ConfigErrors::of_file(
+            file_name,
+            error.location().map(|at| at.line()),
+            &format!("invalid YAML: {what}"),
+            hint,
+        )
     })?;
     let hint = "copy agent.yaml.example and edit it";
     if root.value.is_null() {
@@ -95,7 +109,11 @@ fn read(text: &str, file_name: &str, env: Environment<'_>, program: Program) -> 
     }
     let (mut reader, mut config) = Reader::read(text, &root, env);
     validate::validate(&mut config, &mut reader, program);
-    if reader.errors.is_empty() { Ok(config) } else { Err(ConfigErrors::new(file_name, reader.errors)) }
+    if reader.errors.is_empty() {
+        Ok(config)
+    } else {
+        Err(ConfigErrors::new(file_name, reader.errors))
+    }
 }
 
 impl Config {
@@ -109,7 +127,11 @@ impl Config {
     /// Returns the possible socket paths, or none if the file sets the endpoint. The right path cannot be detected
     /// while mysqld is down.
     pub fn usual_sockets(&self) -> &'static [&'static str] {
-        if self.detected.contains("mysql.socket") && self.mysql.socket.is_some() { &validate::SOCKETS } else { &[] }
+        if self.detected.contains("mysql.socket") && self.mysql.socket.is_some() {
+            &validate::SOCKETS
+        } else {
+            &[]
+        }
     }
 
     /// Returns the configuration with which to reach the cluster at the other end of a link. It has our secrets and
@@ -136,14 +158,21 @@ impl Config {
             renew_interval: self.zookeeper.renew_interval,
             op_timeout: self.zookeeper.op_timeout,
             fencing_budget: self.fencing.budget,
-            failsafe_heartbeat: self.has_failsafe().then_some((self.heartbeat.interval, self.heartbeat.timeout)),
+            failsafe_heartbeat: self
+                .has_failsafe()
+                .then_some((self.heartbeat.interval, self.heartbeat.timeout)),
         }
     }
 
     /// Returns the failsafe window: how long an acknowledged heartbeat keeps a primary writable without ZooKeeper.
     /// `None` if no window fits the `granted` session timeout.
     pub fn failsafe_window(&self, granted: Duration) -> Option<Duration> {
-        timing::failsafe_window(granted, self.heartbeat.interval, self.heartbeat.timeout, self.fencing.budget)
+        timing::failsafe_window(
+            granted,
+            self.heartbeat.interval,
+            self.heartbeat.timeout,
+            self.fencing.budget,
+        )
     }
 
     /// Returns the effective configuration as YAML, including defaults. Inline secrets appear as `***`, and others as

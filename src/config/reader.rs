@@ -33,7 +33,15 @@ impl<'t> Reader<'t> {
     /// Reads `root`, which was parsed from `text`. In the configuration, missing and invalid keys have their defaults.
     pub(super) fn read(text: &'t str, root: &Node<'_>, env: Environment<'t>) -> (Self, Config) {
         let (lines, accepted, secrets, errors) = (BTreeMap::new(), Mapping::new(), BTreeMap::new(), Vec::new());
-        let mut reader = Self { text, env, keys: keys::all(), lines, accepted, secrets, errors };
+        let mut reader = Self {
+            text,
+            env,
+            keys: keys::all(),
+            lines,
+            accepted,
+            secrets,
+            errors,
+        };
         reader.section("", root);
         let config = serde_yaml::from_value(reader.accepted.clone().into()).expect("each key was accepted");
         (reader, config)
@@ -53,7 +61,11 @@ impl<'t> Reader<'t> {
     pub(super) fn error(&mut self, path: &str, what: impl Display, hint: impl Display) {
         let mut places = std::iter::successors(Some(path), |place| place.rsplit_once('.').map(|(section, _)| section));
         let line = places.find_map(|place| self.lines.get(place).copied()).unwrap_or(1);
-        self.errors.push(ConfigError { line: Some(line), key: path.into(), message: format!("{what}; hint: {hint}") });
+        self.errors.push(ConfigError {
+            line: Some(line),
+            key: path.into(),
+            message: format!("{what}; hint: {hint}"),
+        });
     }
 
     /// Reads one level: `prefix` is empty or ends with a dot.
@@ -73,7 +85,11 @@ impl<'t> Reader<'t> {
                 self.entry(&path, node)
             };
             if let Err(message) = result {
-                self.errors.push(ConfigError { line: Some(line), key: path, message });
+                self.errors.push(ConfigError {
+                    line: Some(line),
+                    key: path,
+                    message,
+                });
             }
         }
     }
@@ -85,10 +101,15 @@ impl<'t> Reader<'t> {
         if !names.is_empty() {
             // A section is null if all its keys are commented out.
             let what = format!("expected a mapping, found {}", kind(value));
-            ensure(value.is_mapping() || value.is_null(), what, &format!("indent its keys below it: {names}"))?;
+            ensure(
+                value.is_mapping() || value.is_null(),
+                what,
+                &format!("indent its keys below it: {names}"),
+            )?;
             self.section(&prefix, node);
         } else if let Some(form) = secret::form_of(path) {
-            self.secrets.insert(path.to_owned(), secret::read(form, value, self.env)?);
+            self.secrets
+                .insert(path.to_owned(), secret::read(form, value, self.env)?);
         } else {
             try_key(path, value)?;
             keys::insert(&mut self.accepted, path, value.clone());
@@ -98,8 +119,11 @@ impl<'t> Reader<'t> {
 
     /// Returns the valid names directly below `prefix`.
     fn names_below(&self, prefix: &str) -> Vec<&str> {
-        let mut names: Vec<&str> =
-            self.keys.iter().filter_map(|key| key.strip_prefix(prefix)?.split('.').next()).collect();
+        let mut names: Vec<&str> = self
+            .keys
+            .iter()
+            .filter_map(|key| key.strip_prefix(prefix)?.split('.').next())
+            .collect();
         names.dedup();
         names
     }
@@ -107,7 +131,10 @@ impl<'t> Reader<'t> {
     /// Returns a hint for an unknown key: a similar sibling, the same name in another section, or all valid siblings.
     fn did_you_mean(&self, prefix: &str, name: &str) -> String {
         let siblings = self.names_below(prefix);
-        if name.split_once('.').is_some_and(|(section, _)| siblings.contains(&section)) {
+        if name
+            .split_once('.')
+            .is_some_and(|(section, _)| siblings.contains(&section))
+        {
             return format!("write `{prefix}{name}` as nested YAML keys");
         }
         let plain = name.to_lowercase().replace(['-', ' '], "_");
@@ -116,7 +143,11 @@ impl<'t> Reader<'t> {
         if let Some(sibling) = siblings.iter().filter(|s| near(s)).min_by_key(|s| distance(s)) {
             return format!("did you mean `{prefix}{sibling}`?");
         }
-        match self.keys.iter().find(|key| key.rsplit('.').next() == Some(plain.as_str())) {
+        match self
+            .keys
+            .iter()
+            .find(|key| key.rsplit('.').next() == Some(plain.as_str()))
+        {
             Some(key) => format!("did you mean `{key}`?"),
             None => format!("remove the key; valid keys here are {}", siblings.join(", ")),
         }
@@ -129,5 +160,7 @@ fn try_key(path: &str, value: &Value) -> Result<(), String> {
     ensure(!value.is_null(), "has no value", "set a value, or remove the line")?;
     let mut tree = Mapping::new();
     keys::insert(&mut tree, path, value.clone());
-    serde_yaml::from_value::<Config>(tree.into()).map(drop).map_err(|error| error.to_string())
+    serde_yaml::from_value::<Config>(tree.into())
+        .map(drop)
+        .map_err(|error| error.to_string())
 }

@@ -50,13 +50,20 @@ impl Config {
     }
 
     fn users(&self) -> [&str; 3] {
-        [&self.zookeeper.auth.user, &self.mysql.user, &self.mysql.replication.user]
+        [
+            &self.zookeeper.auth.user,
+            &self.mysql.user,
+            &self.mysql.replication.user,
+        ]
     }
 
     /// Returns the keys that differ in `new`, grouped by whether a reload applies them.
     pub fn reload_differences(&self, new: &Config) -> Differences {
         let next = self.reloaded(new);
-        Differences { applied: changed_keys(self, &next), needs_restart: changed_keys(&next, new) }
+        Differences {
+            applied: changed_keys(self, &next),
+            needs_restart: changed_keys(&next, new),
+        }
     }
 }
 
@@ -66,5 +73,9 @@ fn changed_keys(old: &Config, new: &Config) -> Vec<String> {
     let differs = |key: &&String| before.get(*key) != after.get(*key) || old_secrets.get(*key) != new_secrets.get(*key);
     let is_detected = |key: &String| old.detected.contains(key) && new.detected.contains(key);
     let all: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
-    all.into_iter().filter(differs).filter(|key| !is_detected(key)).cloned().collect()
+    all.into_iter()
+        .filter(differs)
+        .filter(|key| !is_detected(key))
+        .cloned()
+        .collect()
 }

@@ -19,7 +19,9 @@ fn string<'de, D: Deserializer<'de>, T: DeserializeOwned>(
     why: &str,
     hint: &str,
 ) -> Result<T, D::Error> {
-    checked(input, |value| text(value).and_then(|text| ensure(is_valid(text), format!("`{text}` {why}"), hint)))
+    checked(input, |value| {
+        text(value).and_then(|text| ensure(is_valid(text), format!("`{text}` {why}"), hint))
+    })
 }
 
 /// Accepts 1 to 64 letters, digits and `others`.
@@ -38,7 +40,12 @@ pub(super) fn any<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D) -> R
 
 pub(super) fn cluster<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
     let is_valid = |text: &str| is_name(text) && text == text.to_lowercase();
-    string(input, is_valid, "is not a valid cluster name", "use 1 to 64 lower-case letters, digits, `.`, `_` or `-`")
+    string(
+        input,
+        is_valid,
+        "is not a valid cluster name",
+        "use 1 to 64 lower-case letters, digits, `.`, `_` or `-`",
+    )
 }
 
 pub(super) fn name<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D) -> Result<T, D::Error> {
@@ -51,33 +58,57 @@ pub(super) fn tags<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeMap<Strin
         Ok((name, text(&value)?.to_owned()))
     };
     let tags = BTreeMap::<String, Value>::deserialize(input)?;
-    tags.into_iter().map(|entry| tag(entry).map_err(D::Error::custom)).collect()
+    tags.into_iter()
+        .map(|entry| tag(entry).map_err(D::Error::custom))
+        .collect()
 }
 
 pub(super) fn root<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
     checked(input, |value| {
         let path = text(value)?;
         let is_node = |name: &str| !["", ".", ".."].contains(&name) && !name.contains(char::is_control);
-        let valid = path == "/" || path.strip_prefix('/').is_some_and(|nodes| nodes.split('/').all(is_node));
+        let valid = path == "/"
+            || path
+                .strip_prefix('/')
+                .is_some_and(|nodes| nodes.split('/').all(is_node));
         let hint = "use an absolute path without a trailing slash, such as /mysql-ha";
         ensure(valid, format!("`{path}` is not a valid ZooKeeper path"), hint)?;
         let hint = "choose another parent, for example /mysql-ha";
-        ensure(path.split('/').nth(1) != Some("zookeeper"), format!("`{path}` is reserved by ZooKeeper"), hint)
+        ensure(
+            path.split('/').nth(1) != Some("zookeeper"),
+            format!("`{path}` is reserved by ZooKeeper"),
+            hint,
+        )
     })
 }
 
 pub(super) fn path<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D) -> Result<T, D::Error> {
-    string(input, |text| text.starts_with('/'), "is not an absolute path", "use the full path, with a leading slash")
+    string(
+        input,
+        |text| text.starts_with('/'),
+        "is not an absolute path",
+        "use the full path, with a leading slash",
+    )
 }
 
 pub(super) fn host<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
     let is_valid = |text: &str| text.parse::<IpAddr>().is_ok() || host_name(text).is_ok();
-    string(input, is_valid, "is not a valid host", "use a host name or IP address, and set the port in mysql.port")
+    string(
+        input,
+        is_valid,
+        "is not a valid host",
+        "use a host name or IP address, and set the port in mysql.port",
+    )
 }
 
 pub(super) fn user<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
     let is_valid = |text: &str| text.chars().count() <= 32;
-    string(input, is_valid, "has more than 32 characters", "use a shorter user name; this is MySQL's limit")
+    string(
+        input,
+        is_valid,
+        "has more than 32 characters",
+        "use a shorter user name; this is MySQL's limit",
+    )
 }
 
 /// The schema name appears unquoted in SQL statements.
@@ -89,7 +120,12 @@ pub(super) fn schema<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::E
 
 pub(super) fn unit<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
     let is_valid = |text: &str| !text.starts_with('-') && !text.contains(|c: char| c == '/' || c.is_whitespace());
-    string(input, is_valid, "is not a valid systemd unit name", "use a name such as mysql.service")
+    string(
+        input,
+        is_valid,
+        "is not a valid systemd unit name",
+        "use a name such as mysql.service",
+    )
 }
 
 pub(super) fn mode<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D) -> Result<T, D::Error> {

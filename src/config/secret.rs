@@ -66,7 +66,9 @@ impl Secret {
 
 /// Returns which of the [`FORMS`] a key is, or `None` if it is not a secret. A secret's field is named `…password`.
 pub(super) fn form_of(key: &str) -> Option<&'static str> {
-    FORMS.into_iter().find(|form| key.ends_with(&format!("password{form}")) && !key.starts_with("tags."))
+    FORMS
+        .into_iter()
+        .find(|form| key.ends_with(&format!("password{form}")) && !key.starts_with("tags."))
 }
 
 /// Reads a secret in one of the [`FORMS`]. The error never contains it.
@@ -79,21 +81,36 @@ pub(super) fn read(form: &str, value: &Value, env: Environment<'_>) -> Result<Se
                 std::fs::read_to_string(path).or_else(|e| invalid(format!("`{path}` cannot be read: {e}"), hint))?;
             let secret = content.strip_suffix('\n').unwrap_or(&content);
             let secret = secret.strip_suffix('\r').unwrap_or(secret);
-            ensure(!secret.is_empty(), format!("`{path}` is empty"), "put the password in the file")?;
+            ensure(
+                !secret.is_empty(),
+                format!("`{path}` is empty"),
+                "put the password in the file",
+            )?;
             Ok(Secret::new(secret.to_owned(), SecretOrigin::File(path.to_owned())))
         }
         ("_env", _) => {
             let name = text(value)?;
             let secret = env(name).unwrap_or_default();
             let hint = "set it for the service (systemd: EnvironmentFile=), or use the _file form";
-            ensure(!secret.is_empty(), format!("the environment variable `{name}` is not set or empty"), hint)?;
+            ensure(
+                !secret.is_empty(),
+                format!("the environment variable `{name}` is not set or empty"),
+                hint,
+            )?;
             Ok(Secret::new(secret, SecretOrigin::Environment(name.to_owned())))
         }
         (_, Value::String(secret)) => {
-            ensure(!secret.is_empty(), "is empty", "set the password, or use the _file or _env form")?;
+            ensure(
+                !secret.is_empty(),
+                "is empty",
+                "set the password, or use the _file or _env form",
+            )?;
             Ok(Secret::new(secret.clone(), SecretOrigin::Inline))
         }
-        _ => invalid(format!("expected a string, found {}", kind(value)), "put the value in quotes"),
+        _ => invalid(
+            format!("expected a string, found {}", kind(value)),
+            "put the value in quotes",
+        ),
     }
 }
 

@@ -75,18 +75,26 @@ pub struct Config {
 impl Config {
     /// Returns this host's progress in the last rotation of secrets.
     pub fn rotation(&self) -> Option<Rotation> {
-        Some(Rotation { id: self.rotation.id.clone()?, stage: self.rotation.stage.unwrap_or(Stage::Finished) })
+        Some(Rotation {
+            id: self.rotation.id.clone()?,
+            stage: self.rotation.stage.unwrap_or(Stage::Finished),
+        })
     }
 
     /// Returns the passwords by the key that gives them, such as `mysql.password_file`.
     pub(super) fn secrets(&self) -> BTreeMap<String, &Secret> {
         let all = [
             ("zookeeper.auth.password", Some(&self.zookeeper.auth.password)),
-            ("zookeeper.auth.second_password", self.zookeeper.auth.second_password.as_ref()),
+            (
+                "zookeeper.auth.second_password",
+                self.zookeeper.auth.second_password.as_ref(),
+            ),
             ("mysql.password", Some(&self.mysql.password)),
             ("mysql.replication.password", Some(&self.mysql.replication.password)),
         ];
-        all.into_iter().filter_map(|(key, secret)| Some((secret?.key(key)?, secret?))).collect()
+        all.into_iter()
+            .filter_map(|(key, secret)| Some((secret?.key(key)?, secret?)))
+            .collect()
     }
 }
 

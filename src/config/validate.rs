@@ -18,9 +18,15 @@ pub(super) const REQUIRED: [(&str, &str); 6] = [
     ("cluster", "the cluster's name"),
     ("zookeeper.hosts", "the ZooKeeper servers, as a list of host:port"),
     ("mysql.user", "the agent's account, the same on all servers"),
-    ("mysql.advertise", "the host:port at which replicas and clients reach this server"),
+    (
+        "mysql.advertise",
+        "the host:port at which replicas and clients reach this server",
+    ),
     ("mysql.replication.user", "this server's replication account"),
-    ("failover.durability", "lossless or async; async can lose acknowledged writes"),
+    (
+        "failover.durability",
+        "lossless or async; async can lose acknowledged writes",
+    ),
 ];
 
 /// MySQL's limit for the password in `CHANGE REPLICATION SOURCE TO`.
@@ -51,12 +57,17 @@ pub(super) fn validate(config: &mut Config, file: &mut Reader<'_>, program: Prog
             file.error(key, "is missing", format!("set it to {description}"));
         }
     }
-    let omitted = ["name", "mysql.socket", "mysql.port"].into_iter().filter(|key| !file.contains(key));
+    let omitted = ["name", "mysql.socket", "mysql.port"]
+        .into_iter()
+        .filter(|key| !file.contains(key));
     config.detected = omitted.map(str::to_owned).collect();
     if !file.contains("name") {
         config.name = rustix::system::uname().nodename().to_string_lossy().into_owned();
         if !rule::is_name(&config.name) {
-            let what = format!("is missing, and the host name `{}` is not a valid agent name", config.name);
+            let what = format!(
+                "is missing, and the host name `{}` is not a valid agent name",
+                config.name
+            );
             file.error("name", what, "set a name that is unique within the cluster");
         }
     }
@@ -71,13 +82,21 @@ pub(super) fn validate(config: &mut Config, file: &mut Reader<'_>, program: Prog
     }
     let listeners = [&config.route.writes, &config.route.reads, &config.route.changes];
     if program == Program::Router && listeners.iter().all(|listener| listener.is_none()) {
-        file.error("route.writes", "and route.reads are both off", "enable at least one of them");
+        file.error(
+            "route.writes",
+            "and route.reads are both off",
+            "enable at least one of them",
+        );
     }
     zookeeper_passwords(&mut config.zookeeper.auth, file);
     client_tls(file, "zookeeper.tls");
     key_pair(file, "route.tls");
     if file.contains("route.standby.cluster") && !file.contains("route.standby.zookeeper") {
-        file.error("route.standby.zookeeper", "is required with route.standby.cluster", "list that cluster's servers");
+        file.error(
+            "route.standby.zookeeper",
+            "is required with route.standby.cluster",
+            "list that cluster's servers",
+        );
     }
 }
 
@@ -88,26 +107,48 @@ fn endpoint(mysql: &mut Mysql, file: &mut Reader<'_>) {
         let second = if host { "mysql.host" } else { "mysql.port" };
         file.error(second, "conflicts with mysql.socket", "use either the socket or TCP");
     } else if port && !host {
-        file.error("mysql.port", "is set without mysql.host", "add mysql.host, or remove the port");
+        file.error(
+            "mysql.port",
+            "is set without mysql.host",
+            "add mysql.host, or remove the port",
+        );
     } else if host && !port {
         mysql.port = Some(3306);
     } else if !socket && !host {
         // No socket exists while mysqld is down. After a wrong guess, agent and guard restart (`local_server::mysqld`).
-        mysql.socket = Some(SOCKETS.into_iter().find(|path| Path::new(path).exists()).unwrap_or(SOCKETS[0]).into());
+        mysql.socket = Some(
+            SOCKETS
+                .into_iter()
+                .find(|path| Path::new(path).exists())
+                .unwrap_or(SOCKETS[0])
+                .into(),
+        );
     }
 }
 
 /// Returns the keys with which the file gives the password `field`.
 fn forms(file: &Reader<'_>, field: &str) -> Vec<String> {
-    FORMS.iter().map(|form| format!("{field}{form}")).filter(|key| file.contains(key)).collect()
+    FORMS
+        .iter()
+        .map(|form| format!("{field}{form}"))
+        .filter(|key| file.contains(key))
+        .collect()
 }
 
 /// Allows at most one form of a password, and returns it if it is valid.
 fn secret(file: &mut Reader<'_>, field: &str, required: bool) -> Option<Secret> {
     let given = forms(file, field);
     match given.as_slice() {
-        [] if required => file.error(field, "is missing", format!("add one of {field}, {field}_file and {field}_env")),
-        [first, second, ..] => file.error(second, format!("conflicts with {first}"), "keep one form of the password"),
+        [] if required => file.error(
+            field,
+            "is missing",
+            format!("add one of {field}, {field}_file and {field}_env"),
+        ),
+        [first, second, ..] => file.error(
+            second,
+            format!("conflicts with {first}"),
+            "keep one form of the password",
+        ),
         _ => {}
     }
     file.secrets.get(given.first()?).cloned()
@@ -117,7 +158,11 @@ fn zookeeper_passwords(auth: &mut Auth, file: &mut Reader<'_>) {
     let has_user = file.contains("zookeeper.auth.user");
     auth.password = secret(file, "zookeeper.auth.password", has_user).unwrap_or_default();
     if !has_user && !forms(file, "zookeeper.auth.password").is_empty() {
-        file.error("zookeeper.auth.user", "is required with a password", "add the user, or remove the password");
+        file.error(
+            "zookeeper.auth.user",
+            "is required with a password",
+            "add the user, or remove the password",
+        );
     }
     auth.second_password = secret(file, "zookeeper.auth.second_password", false);
 }
@@ -129,7 +174,11 @@ fn mysql_passwords(mysql: &mut Mysql, file: &mut Reader<'_>) {
         && mysql.replication.password.reveal().chars().count() > MAX_REPLICATION_PASSWORD_CHARS
     {
         let what = format!("the password is longer than {MAX_REPLICATION_PASSWORD_CHARS} characters");
-        file.error(&key, what, "use a shorter password; this is MySQL's limit for replication");
+        file.error(
+            &key,
+            what,
+            "use a shorter password; this is MySQL's limit for replication",
+        );
     }
 }
 
@@ -138,7 +187,11 @@ fn key_pair(file: &mut Reader<'_>, section: &str) -> bool {
     let [certificate, key] = ["cert_file", "key_file"].map(|name| format!("{section}.{name}"));
     for (given, missing) in [(&certificate, &key), (&key, &certificate)] {
         if file.contains(given) && !file.contains(missing) {
-            file.error(missing, format!("is required with {given}"), "set both cert_file and key_file");
+            file.error(
+                missing,
+                format!("is required with {given}"),
+                "set both cert_file and key_file",
+            );
         }
     }
     file.contains(&certificate) || file.contains(&key)
@@ -184,7 +237,12 @@ fn derive_timing(config: &mut Config, file: &Reader<'_>) {
 
 /// Checks the lease timing against the requested session timeout. The granted one is checked after connecting.
 fn timing(config: &Config, file: &mut Reader<'_>) {
-    let keys = ["zookeeper.session_timeout", "zookeeper.renew_interval", "zookeeper.op_timeout", "fencing.budget"];
+    let keys = [
+        "zookeeper.session_timeout",
+        "zookeeper.renew_interval",
+        "zookeeper.op_timeout",
+        "fencing.budget",
+    ];
     if !keys.into_iter().any(|key| file.is_invalid(key))
         && let Err(error) = config.timing(config.zookeeper.session_timeout).check()
     {
@@ -205,7 +263,11 @@ fn replication(config: &Config, file: &mut Reader<'_>) {
     }
     // Longer cycles show only across hosts (`core::eligibility::non_sync::invalid_source`).
     if config.replica.source.as_ref() == Some(&config.name) {
-        file.error("replica.source", "is this server's own name", "name another member, or remove replica.source");
+        file.error(
+            "replica.source",
+            "is this server's own name",
+            "name another member, or remove replica.source",
+        );
     } else if config.replica.source.is_some() && config.replica.sync && !file.is_invalid("replica.sync") {
         file.error(
             "replica.source",

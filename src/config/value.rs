@@ -74,7 +74,9 @@ pub(super) fn text(value: &Value) -> Result<&str, String> {
 }
 
 fn list(value: &Value) -> Result<Vec<String>, String> {
-    let Value::Sequence(items) = value else { return invalid(unexpected(value, "a list"), "use a list: [one, two]") };
+    let Value::Sequence(items) = value else {
+        return invalid(unexpected(value, "a list"), "use a list: [one, two]");
+    };
     items.iter().map(|item| text(item).map(str::to_owned)).collect()
 }
 
@@ -83,14 +85,20 @@ pub(super) fn texts<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, 
 }
 
 pub(super) fn flag<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D) -> Result<T, D::Error> {
-    checked(input, |value| ensure(value.is_bool(), unexpected(value, "a boolean"), "use true or false"))
+    checked(input, |value| {
+        ensure(value.is_bool(), unexpected(value, "a boolean"), "use true or false")
+    })
 }
 
 /// Deserializes one of `words`.
 pub(super) fn choice<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D, words: &[&str]) -> Result<T, D::Error> {
     checked(input, |value| {
         let valid = value.as_str().is_some_and(|word| words.contains(&word));
-        ensure(valid, format!("invalid value: {}", describe(value)), &format!("use one of {}", words.join(", ")))
+        ensure(
+            valid,
+            format!("invalid value: {}", describe(value)),
+            &format!("use one of {}", words.join(", ")),
+        )
     })
 }
 
@@ -120,12 +128,25 @@ impl<const MIN: u64, const MAX: u64> Millis<MIN, MAX> {
             let written = match value {
                 Value::String(text) => text.clone(),
                 Value::Number(number) => number.as_f64().unwrap_or_default().to_string(),
-                _ => return invalid(unexpected(value, "a duration"), "use a value such as 500ms, 3s, 2m or 1h"),
+                _ => {
+                    return invalid(
+                        unexpected(value, "a duration"),
+                        "use a value such as 500ms, 3s, 2m or 1h",
+                    );
+                }
             };
             let length = duration::parse(&written).map_err(|error| error.to_string())?;
             let (min, max) = (Duration::from_millis(MIN), Duration::from_millis(MAX));
-            let hint = format!("use a value from {} to {}", duration::written(min), duration::written(max));
-            ensure((min..=max).contains(&length), format!("{} is out of range", duration::written(length)), &hint)?;
+            let hint = format!(
+                "use a value from {} to {}",
+                duration::written(min),
+                duration::written(max)
+            );
+            ensure(
+                (min..=max).contains(&length),
+                format!("{} is out of range", duration::written(length)),
+                &hint,
+            )?;
             Ok(T::from(length))
         })
     }
@@ -147,7 +168,9 @@ impl OrOff {
         parsed(input, |value| match value {
             Value::String(off) if off == "off" => Ok(None),
             Value::Bool(false) => invalid(unexpected(value, "an address"), "use `off` to disable the listener"),
-            _ => serde_yaml::from_value(value.clone()).map(Some).map_err(|error| error.to_string()),
+            _ => serde_yaml::from_value(value.clone())
+                .map(Some)
+                .map_err(|error| error.to_string()),
         })
     }
 
@@ -172,7 +195,9 @@ impl LogLevel {
 
 fn address(value: &Value) -> Result<HostPort, String> {
     const HINT: &str = "use host:port, for example db1.example.org:3306 or [::1]:3306";
-    let Value::String(text) = value else { return invalid(unexpected(value, "an address"), HINT) };
+    let Value::String(text) = value else {
+        return invalid(unexpected(value, "an address"), HINT);
+    };
     text.parse().or_else(|error: String| invalid(error, HINT))
 }
 
@@ -192,14 +217,21 @@ impl Serialize for HostPort {
 pub(super) fn hosts<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<HostPort>, D::Error> {
     parsed(input, |value| {
         let Value::Sequence(items) = value else {
-            return invalid(unexpected(value, "a list"), "use a list: [zk1:2181, zk2:2181, zk3:2181]");
+            return invalid(
+                unexpected(value, "a list"),
+                "use a list: [zk1:2181, zk2:2181, zk3:2181]",
+            );
         };
         ensure(!items.is_empty(), "is an empty list", "add at least one host:port")?;
         let mut hosts: Vec<HostPort> = Vec::new();
         for item in items {
             let host = address(item)?;
             // An unresponsive server listed twice would time out twice, which the lease timing does not allow for.
-            ensure(!hosts.contains(&host), format!("`{host}` is listed twice"), "remove one of them")?;
+            ensure(
+                !hosts.contains(&host),
+                format!("`{host}` is listed twice"),
+                "remove one of them",
+            )?;
             hosts.push(host);
         }
         Ok(hosts)
@@ -251,7 +283,9 @@ impl<'de> Deserialize<'de> for Readers {
             Value::Sequence(items) if !items.is_empty() => {
                 let identities = list(value)?;
                 for identity in &identities {
-                    let valid = identity.split_once(':').is_some_and(|(id, hash)| !id.is_empty() && !hash.is_empty());
+                    let valid = identity
+                        .split_once(':')
+                        .is_some_and(|(id, hash)| !id.is_empty() && !hash.is_empty());
                     ensure(valid, format!("`{identity}` is not a digest identity"), HINT)?;
                 }
                 Ok(Self::Digests(identities))
@@ -277,7 +311,11 @@ impl<'de> Deserialize<'de> for CommandLine {
                 }
                 _ => text(value)?.split_whitespace().map(str::to_owned).collect(),
             };
-            ensure(!argv.is_empty(), "the command is empty", "set a command, or remove the line")?;
+            ensure(
+                !argv.is_empty(),
+                "the command is empty",
+                "set a command, or remove the line",
+            )?;
             Ok(Self(argv))
         })
     }

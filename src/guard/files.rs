@@ -68,7 +68,10 @@ impl Files {
         let problem = match self.reader.read(&self.lease_path) {
             Ok(Some(state)) if state.boot_id == self.boot_id => {
                 self.budget = state.budget.unwrap_or(self.budget);
-                self.lease = Some(Lease { until: state.until, instance: state.instance });
+                self.lease = Some(Lease {
+                    until: state.until,
+                    instance: state.instance,
+                });
                 None
             }
             Ok(_) => None,
@@ -86,10 +89,16 @@ impl Files {
     /// agent holds under another name (case 21 in [`crate::guard`]).
     pub fn lease_by_any_name(&mut self, now: Moment) -> Option<Lease> {
         let lease = self.lease();
-        if lease.as_ref().and_then(|lease| lease.until).is_some_and(|until| now < until) {
+        if lease
+            .as_ref()
+            .and_then(|lease| lease.until)
+            .is_some_and(|until| now < until)
+        {
             return lease;
         }
-        let Some(path) = self.find_agent_lease(now) else { return lease };
+        let Some(path) = self.find_agent_lease(now) else {
+            return lease;
+        };
         warn!(event = "another_name", path = %path.display(),
             "the agent and the guard have different names; using the agent's lease file; \
              hint: set `name` in the configuration and restart the guard");
@@ -100,11 +109,14 @@ impl Files {
     /// Finds a file in `run_dir` with a valid lease of the process that has locked `state_dir`.
     fn find_agent_lease(&self, now: Moment) -> Option<PathBuf> {
         let prefix = format!("{}-", self.cluster);
-        let in_cluster =
-            |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix));
+        let in_cluster = |path: &PathBuf| {
+            path.file_name()
+                .is_some_and(|name| name.to_string_lossy().starts_with(&prefix))
+        };
         let leases = lease_file::valid_leases(self.lease_path.parent()?, &self.boot_id, now);
-        let mut agent_leases =
-            leases.into_iter().filter(|(path, state)| Some(state.pid) == self.agent && in_cluster(path));
+        let mut agent_leases = leases
+            .into_iter()
+            .filter(|(path, state)| Some(state.pid) == self.agent && in_cluster(path));
         agent_leases.next().map(|(path, _)| path)
     }
 
@@ -112,7 +124,9 @@ impl Files {
     pub fn is_lease_renewed(&self, now: Moment) -> bool {
         let state = self.reader.clone().read(&self.lease_path).ok().flatten();
         let state = state.filter(|state| state.boot_id == self.boot_id);
-        state.and_then(|state| state.fence_at(self.budget)).is_some_and(|start| now < start)
+        state
+            .and_then(|state| state.fence_at(self.budget))
+            .is_some_and(|start| now < start)
     }
 
     /// Completes when the lease file shows no more than the budget of the lease left.
@@ -123,7 +137,9 @@ impl Files {
             loop {
                 let state = reader.read(&path).ok().flatten();
                 let remaining = match state.filter(|state| state.boot_id == boot_id) {
-                    Some(state) => state.fence_at(budget).map_or(Duration::ZERO, |start| start.until(clock::now())),
+                    Some(state) => state
+                        .fence_at(budget)
+                        .map_or(Duration::ZERO, |start| start.until(clock::now())),
                     None => POLL_INTERVAL,
                 };
                 if remaining.is_zero() {
@@ -165,7 +181,9 @@ fn read_marker(state_dir: &std::path::Path, cluster: &str) -> Result<Marker, Sto
     if store::has_restore_state(state_dir)? {
         return Ok(Marker::Absent);
     }
-    let member = store::member(state_dir).try_read()?.filter(|member| member.adopted && member.cluster == cluster);
+    let member = store::member(state_dir)
+        .try_read()?
+        .filter(|member| member.adopted && member.cluster == cluster);
     Ok(member.map_or(Marker::Absent, |member| Marker::Of(member.server_uuid)))
 }
 
@@ -216,7 +234,11 @@ mod tests {
         }
         std::fs::remove_dir(&path).unwrap();
         file.write(None).unwrap();
-        assert_eq!(files.lease().map(|lease| lease.until), Some(None), "the agent reports no lease");
+        assert_eq!(
+            files.lease().map(|lease| lease.until),
+            Some(None),
+            "the agent reports no lease"
+        );
     }
 
     /// Case 8 in `src/guard/mod.rs`.
@@ -225,7 +247,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut files = files(dir.path());
         let other_boot = "22222222-2222-2222-2222-222222222222";
-        LeaseFile::open(&files.lease_path, other_boot, "agent").unwrap().write(Some(Moment(7))).unwrap();
+        LeaseFile::open(&files.lease_path, other_boot, "agent")
+            .unwrap()
+            .write(Some(Moment(7)))
+            .unwrap();
         assert_eq!(files.lease(), None);
     }
 
@@ -251,7 +276,11 @@ mod tests {
         write(r#"{"cluster": "orders", "server_uuid": "u", "adopted": true}"#);
         await_marker(&mut files, Marker::Of("u".into())).await;
         write("{");
-        assert_eq!(files.marker().await, Marker::Of("u".into()), "the last valid marker is kept");
+        assert_eq!(
+            files.marker().await,
+            Marker::Of("u".into()),
+            "the last valid marker is kept"
+        );
         for other in [
             r#"{"cluster": "others", "server_uuid": "u", "adopted": true}"#,
             r#"{"cluster": "orders", "server_uuid": "u", "adopted": false}"#,

@@ -62,7 +62,10 @@ pub(crate) async fn run(config: Config, path: &Path) -> ExitMessage {
             // A killed predecessor may be stuck on a disk with the lock, or have just exited. Let systemd retry.
             let exiting = presence::holder(&presence_path).is_none_or(is_dying);
             let exit = if exiting { Exit::No } else { Exit::Refused };
-            return (exit, format!("another guard is already running for this server: {error}"));
+            return (
+                exit,
+                format!("another guard is already running for this server: {error}"),
+            );
         }
         // Fencing works without the file.
         Err(error) => {
@@ -155,8 +158,10 @@ struct Guard {
 
 impl Guard {
     fn new(config: &Config, boot_id: String, presence: Option<Presence>) -> Self {
-        let report =
-            presence.as_ref().map(|presence| GuardReport::parse(presence.previous(), &boot_id)).unwrap_or_default();
+        let report = presence
+            .as_ref()
+            .map(|presence| GuardReport::parse(presence.previous(), &boot_id))
+            .unwrap_or_default();
         let mut fence = mysqld::fence(config, mysqld::watch_process(config));
         fence.set_kill_connections(config.fencing.kill_connections);
         Self {
@@ -164,7 +169,10 @@ impl Guard {
             files: Files::new(config, &boot_id),
             fence,
             killed: ExitRecord::new(config),
-            state: GuardState { report: report.clone(), ..GuardState::default() },
+            state: GuardState {
+                report: report.clone(),
+                ..GuardState::default()
+            },
             presence,
             notifier: Notifier::default(),
             written_report: report,
@@ -191,7 +199,11 @@ impl Guard {
             Action::Fence { within, lease } => {
                 self.run_fence(&verdict, within, lease, answer.as_ref()).await;
                 self.footprint = Footprint::Fenced;
-                if self.state.contained { PROOF_INTERVAL } else { RETRY_DELAY }
+                if self.state.contained {
+                    PROOF_INTERVAL
+                } else {
+                    RETRY_DELAY
+                }
             }
             // Release memory only once fencing is over, because a retry may need it.
             _ if self.footprint == Footprint::Fenced => {
@@ -208,7 +220,9 @@ impl Guard {
                 }
                 let until = start.and_then(|_| self.files.lease()?.until);
                 let remaining = until.map(|until| (until - self.files.budget).until(clock::now()));
-                remaining.map_or(POLL_INTERVAL, |remaining| remaining.clamp(Duration::from_millis(1), POLL_INTERVAL))
+                remaining.map_or(POLL_INTERVAL, |remaining| {
+                    remaining.clamp(Duration::from_millis(1), POLL_INTERVAL)
+                })
             }
             Action::Query => POLL_INTERVAL,
         };
@@ -267,7 +281,10 @@ impl Guard {
         let silent_since = self.silent_since.take();
         match self.fence.read_state(limit).await {
             Ok(State { fenced: true, uuid, .. }) => Answer::ReadOnly { uuid },
-            Ok(State { read_only, uuid, .. }) => Answer::Writable { uuid, admins_only: read_only },
+            Ok(State { read_only, uuid, .. }) => Answer::Writable {
+                uuid,
+                admins_only: read_only,
+            },
             // During shutdown mysqld refuses connections but still completes commits. It is down only once it exits.
             Err(MysqlError::Refused { .. }) if !self.fence.process_is_alive() => Answer::Down,
             Err(error) => {
@@ -296,8 +313,13 @@ impl Guard {
         };
         let unreachable = matches!(answer, Answer::Down | Answer::Unresponsive(_));
         let (lease, answer) = (self.files.lease(), Some(answer));
-        let inputs =
-            GuardInputs { lease, marker: Marker::Unknown, answer, observe: self.observe, budget: self.files.budget };
+        let inputs = GuardInputs {
+            lease,
+            marker: Marker::Unknown,
+            answer,
+            observe: self.observe,
+            budget: self.files.budget,
+        };
         // Only update the state. The next cycle decides.
         let _ = step(&mut self.state, &inputs, clock::now());
         if !unreachable {
@@ -320,17 +342,28 @@ impl Guard {
         lease: Option<LeaseId>,
         answer: Option<&Answer>,
     ) {
-        let reason = if lease.is_some() { Reason::LeaseLost } else { Reason::WritableWithoutLease };
+        let reason = if lease.is_some() {
+            Reason::LeaseLost
+        } else {
+            Reason::WritableWithoutLease
+        };
         let started = clock::now();
         // Report first, so that the agent does not mistake a partial fence for a manual change or a finished one.
         self.state.fence_begins(reason, started + within);
         self.write_report();
         // A former primary's expired deadline stays in the file until its agent removes it.
         let was_primary = lease.is_some() || self.files.lease().is_some_and(|lease| lease.until.is_some());
-        self.fence.set_if_undone(if was_primary { IfUndone::Escalate } else { IfUndone::Repeat });
+        self.fence.set_if_undone(if was_primary {
+            IfUndone::Escalate
+        } else {
+            IfUndone::Repeat
+        });
         let files = &self.files;
         // The guard cannot know of a successor, so only the agent kills a contained server.
-        let report = self.fence.escalate(within, IfBlocked::Contain, || !files.is_lease_renewed(clock::now())).await;
+        let report = self
+            .fence
+            .escalate(within, IfBlocked::Contain, || !files.is_lease_renewed(clock::now()))
+            .await;
         let result = match &report.fenced {
             Fenced::ReadOnly | Fenced::Dead if report.fence_step.is_none() => FenceResult::NothingToDo,
             Fenced::ReadOnly | Fenced::Dead => FenceResult::Fenced,
@@ -365,12 +398,20 @@ impl Guard {
     fn start_hook(&mut self, reason: Reason) {
         let config = &self.config;
         let is_idle = self.hook.as_ref().is_none_or(|running| running.is_finished());
-        let Some(CommandLine(argv)) = config.hooks.fenced.clone().filter(|_| is_idle) else { return };
+        let Some(CommandLine(argv)) = config.hooks.fenced.clone().filter(|_| is_idle) else {
+            return;
+        };
         let call = Call::without_topology(Event::Fenced, reason);
         let environment = call.environment(&config.cluster, &config.name).to_vec();
         let (hidden, limit) = (config.secret_variables(), config.hooks.timeout);
         self.hook = Some(tokio::spawn(async move {
-            let hook = Hook { name: Event::Fenced.name(), argv: &argv, environment, secret_variables: &hidden, limit };
+            let hook = Hook {
+                name: Event::Fenced.name(),
+                argv: &argv,
+                environment,
+                secret_variables: &hidden,
+                limit,
+            };
             // `run` logs the result.
             let _ = hook.run().await;
         }));
@@ -452,7 +493,9 @@ impl Guard {
 
     fn log_decision(&mut self, verdict: &Verdict, answer: Option<&Answer>) {
         let rule = verdict.rule.name();
-        let may_be_restarting = self.silent_since.is_some_and(|since| clock::now().since(since) < mysqld::RESTART_TIME);
+        let may_be_restarting = self
+            .silent_since
+            .is_some_and(|since| clock::now().since(since) < mysqld::RESTART_TIME);
         let warns = verdict.is_warning && !may_be_restarting;
         if self.rule == rule && (self.warned || !warns) {
             return;
@@ -498,10 +541,18 @@ impl Guard {
 
     /// Removes a delay that flow control has left. Uses its own task and connection, so that no fence waits for it.
     fn remove_commit_delay(&mut self) {
-        if self.observe || self.delay_removal.as_ref().is_some_and(|running| !running.is_finished()) {
+        if self.observe
+            || self
+                .delay_removal
+                .as_ref()
+                .is_some_and(|running| !running.is_finished())
+        {
             return;
         }
-        let (mut conn, file) = (LazyConnection::new(self.target.clone()), store::commit_delay_floor(&self.config));
+        let (mut conn, file) = (
+            LazyConnection::new(self.target.clone()),
+            store::commit_delay_floor(&self.config),
+        );
         self.delay_removal = Some(tokio::spawn(async move {
             if let Err(error) = commit_delay::set(&mut conn, &file, Duration::ZERO).await {
                 debug!(event = "flow_control_failed", %error, "cannot remove the commit delay; retrying");

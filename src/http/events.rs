@@ -33,7 +33,9 @@ pub(super) fn event_stream(mut values: watch::Receiver<String>, slot: OwnedSemap
         Some((chunk, (values, slot)))
     });
     let mut response = hyper::Response::new(Body::Events(events.boxed()));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     response
 }
 
@@ -44,9 +46,9 @@ impl hyper::body::Body for Body {
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         match self.get_mut() {
             Self::Page(page) => Pin::new(page).poll_frame(context),
-            Self::Events(events) => {
-                events.poll_next_unpin(context).map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk.into()))))
-            }
+            Self::Events(events) => events
+                .poll_next_unpin(context)
+                .map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk.into())))),
         }
     }
 

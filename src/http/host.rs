@@ -20,20 +20,37 @@ pub(super) struct PublicStatus;
 
 /// Returns whether `header` is in `allowed`, or is a name that nobody can register in the public DNS.
 pub(super) fn is_allowed(header: &HeaderValue, allowed: &[String]) -> bool {
-    let Some(name) = name(header.as_bytes()) else { return header.is_empty() };
+    let Some(name) = name(header.as_bytes()) else {
+        return header.is_empty();
+    };
     !name.contains('.')
         || name.ends_with(".localhost")
         || name.parse::<IpAddr>().is_ok()
-        || allowed.iter().any(|allowed| self::name(allowed.as_bytes()).as_ref() == Some(&name))
+        || allowed
+            .iter()
+            .any(|allowed| self::name(allowed.as_bytes()).as_ref() == Some(&name))
 }
 
 /// Returns the host in lower case, without a port, brackets or a trailing dot.
 fn name(authority: &[u8]) -> Option<String> {
-    Some(Authority::try_from(authority).ok()?.host().trim_matches(['[', ']', '.']).to_ascii_lowercase())
+    Some(
+        Authority::try_from(authority)
+            .ok()?
+            .host()
+            .trim_matches(['[', ']', '.'])
+            .to_ascii_lowercase(),
+    )
 }
 
 /// Returns what a request with another `Host` gets instead of `response`.
 pub(super) fn refusal<B>(response: &hyper::Response<B>) -> Response {
     let is_public = response.extensions().get::<PublicStatus>().is_some();
-    text(if is_public { response.status() } else { StatusCode::FORBIDDEN }, REFUSAL)
+    text(
+        if is_public {
+            response.status()
+        } else {
+            StatusCode::FORBIDDEN
+        },
+        REFUSAL,
+    )
 }

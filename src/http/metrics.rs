@@ -65,7 +65,12 @@ impl Default for Metrics {
         Self {
             renewals: histogram("lease_renewal_seconds", "Latency of lease renewals."),
             probes: histogram("probe_seconds", "Duration of probes, including failed ones."),
-            failovers: counter_vec("failovers_total", "Unplanned promotions of this server.", "reason", &causes),
+            failovers: counter_vec(
+                "failovers_total",
+                "Unplanned promotions of this server.",
+                "reason",
+                &causes,
+            ),
             switchovers: counter_vec(
                 "switchovers_total",
                 "Switchovers: done on the new primary, refused or undone on the old one.",
@@ -122,38 +127,100 @@ impl Metrics {
 }
 
 fn server_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
-    let HealthCheck { last_cycle, server, now } = *check;
+    let HealthCheck {
+        last_cycle,
+        server,
+        now,
+    } = *check;
     let outcome = &last_cycle.decision.outcome;
     let roles = scrape.gauge_vec("role", "1 for the server's current role.", &["role"]);
     for role in [Role::Primary, Role::Replica, Role::Unknown] {
-        roles.with_label_values(&[role.to_string()]).set(f64::from(role == outcome.role));
+        roles
+            .with_label_values(&[role.to_string()])
+            .set(f64::from(role == outcome.role));
     }
     let phase = outcome.reason.phase_code();
-    scrape.gauge("phase_code", "The number of the reason code (docs/reference/reason-codes.md).", Some(phase));
-    let lease = last_cycle.view.lease.as_ref().map(|local_lease| local_lease.until.until(now));
-    let lease = lease.filter(|left| !is_indefinite(*left)).map(|left| left.as_secs_f64());
-    scrape.gauge("lease_remaining_seconds", "Time until this server's lease expires; absent if none does.", lease);
-    scrape.gauge("zookeeper_connected", "Whether ZooKeeper is available.", Some(last_cycle.view.snapshot.is_usable()));
-    let age = server.facts.as_ref().map(|(_, probed)| now.since(*probed).as_secs_f64());
+    scrape.gauge(
+        "phase_code",
+        "The number of the reason code (docs/reference/reason-codes.md).",
+        Some(phase),
+    );
+    let lease = last_cycle
+        .view
+        .lease
+        .as_ref()
+        .map(|local_lease| local_lease.until.until(now));
+    let lease = lease
+        .filter(|left| !is_indefinite(*left))
+        .map(|left| left.as_secs_f64());
+    scrape.gauge(
+        "lease_remaining_seconds",
+        "Time until this server's lease expires; absent if none does.",
+        lease,
+    );
+    scrape.gauge(
+        "zookeeper_connected",
+        "Whether ZooKeeper is available.",
+        Some(last_cycle.view.snapshot.is_usable()),
+    );
+    let age = server
+        .facts
+        .as_ref()
+        .map(|(_, probed)| now.since(*probed).as_secs_f64());
     scrape.gauge("probe_age_seconds", "Age of the last complete probe of MySQL.", age);
     let help = "0 if the replica is up to date, else the age of its newest heartbeat; absent when unknown.";
-    scrape.gauge("replication_lag_seconds", help, check.lag().map(|lag| lag.as_secs_f64()));
+    scrape.gauge(
+        "replication_lag_seconds",
+        help,
+        check.lag().map(|lag| lag.as_secs_f64()),
+    );
     let help = "The delay that flow control imposes on this server's commits.";
-    scrape.gauge("flow_control_delay_seconds", help, Some(server.commit_delay.as_secs_f64()));
+    scrape.gauge(
+        "flow_control_delay_seconds",
+        help,
+        Some(server.commit_delay.as_secs_f64()),
+    );
     let logins_fail = server.service.connections.is_bad() || server.service.logins.is_bad();
-    scrape.gauge("logins_failing", "Whether new logins keep being refused or timing out.", Some(logins_fail));
+    scrape.gauge(
+        "logins_failing",
+        "Whether new logins keep being refused or timing out.",
+        Some(logins_fail),
+    );
     scrape.gauge(
         "commits_slow",
         "Whether this primary's commits keep taking long.",
         Some(server.service.commits.is_bad()),
     );
     let errant = server.facts.as_ref().map(|_| server.errant.count() as f64);
-    scrape.gauge("errant_transactions", "Transactions on this server that the primary lacks.", errant);
-    let (free, size) = server.disk_space.as_ref().map(|disk| (disk.free as f64, disk.total as f64)).unzip();
-    scrape.gauge("disk_free_bytes", "The least free space on the disks of the data, binary logs and relay logs.", free);
-    scrape.gauge("disk_size_bytes", "The size of the disk with the least free space.", size);
-    let (help, expiry) = ("Unix time at which mysqld's TLS certificate expires.", server.certificate_expiry);
-    scrape.gauge("certificate_expiry_timestamp_seconds", help, expiry.map(|time| time as f64));
+    scrape.gauge(
+        "errant_transactions",
+        "Transactions on this server that the primary lacks.",
+        errant,
+    );
+    let (free, size) = server
+        .disk_space
+        .as_ref()
+        .map(|disk| (disk.free as f64, disk.total as f64))
+        .unzip();
+    scrape.gauge(
+        "disk_free_bytes",
+        "The least free space on the disks of the data, binary logs and relay logs.",
+        free,
+    );
+    scrape.gauge(
+        "disk_size_bytes",
+        "The size of the disk with the least free space.",
+        size,
+    );
+    let (help, expiry) = (
+        "Unix time at which mysqld's TLS certificate expires.",
+        server.certificate_expiry,
+    );
+    scrape.gauge(
+        "certificate_expiry_timestamp_seconds",
+        help,
+        expiry.map(|time| time as f64),
+    );
 }
 
 fn cluster_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
@@ -162,35 +229,91 @@ fn cluster_gauges(scrape: &Scrape, check: &HealthCheck<'_>) {
     let epoch = topology.map(|topology| topology.epoch as f64);
     scrape.gauge("epoch", "The epoch, incremented by every promotion.", epoch);
     let degraded = topology.map(|topology| topology.durability.degraded);
-    scrape.gauge("degraded", "Whether a lossless cluster is running without semi-sync.", degraded);
-    scrape.gauge("paused", "Whether automatic failover is paused.", Some(policy::paused_lease(&ctx)));
+    scrape.gauge(
+        "degraded",
+        "Whether a lossless cluster is running without semi-sync.",
+        degraded,
+    );
+    scrape.gauge(
+        "paused",
+        "Whether automatic failover is paused.",
+        Some(policy::paused_lease(&ctx)),
+    );
     let snapshot = &ctx.view.snapshot;
-    scrape.gauge("standby", "Whether this cluster is a standby.", topology.map(|it| it.standby().is_some()));
+    scrape.gauge(
+        "standby",
+        "Whether this cluster is a standby.",
+        topology.map(|it| it.standby().is_some()),
+    );
     let link = LinkStatus::of(snapshot);
-    let lag = link.as_ref().and_then(|link| link.report.lag_ms).map(|ms| ms as f64 / 1000.0);
-    scrape.gauge("standby_lag_seconds", "How far the standby is behind its source; absent when unknown.", lag);
+    let lag = link
+        .as_ref()
+        .and_then(|link| link.report.lag_ms)
+        .map(|ms| ms as f64 / 1000.0);
+    scrape.gauge(
+        "standby_lag_seconds",
+        "How far the standby is behind its source; absent when unknown.",
+        lag,
+    );
     let help = "Whether 'standby switchover' would succeed now; absent without a link.";
     scrape.gauge("site_switchover_ready", help, link.map(|link| link.switchover_ready));
-    let own = scrape.gauge_vec("maintenance", "Whether this agent's member is in maintenance.", &["member"]);
-    own.with_label_values(&[ctx.me()]).set(f64::from(is_silenced(snapshot, ctx.me())));
+    let own = scrape.gauge_vec(
+        "maintenance",
+        "Whether this agent's member is in maintenance.",
+        &["member"],
+    );
+    own.with_label_values(&[ctx.me()])
+        .set(f64::from(is_silenced(snapshot, ctx.me())));
     // A host that is down cannot report its own maintenance.
-    let all = scrape.gauge_vec("member_maintenance", "Whether each member is in maintenance.", &["member"]);
-    for name in topology.filter(|_| snapshot.is_usable()).into_iter().flat_map(|topology| topology.members.keys()) {
-        all.with_label_values(&[name]).set(f64::from(is_silenced(snapshot, name)));
+    let all = scrape.gauge_vec(
+        "member_maintenance",
+        "Whether each member is in maintenance.",
+        &["member"],
+    );
+    for name in topology
+        .filter(|_| snapshot.is_usable())
+        .into_iter()
+        .flat_map(|topology| topology.members.keys())
+    {
+        all.with_label_values(&[name])
+            .set(f64::from(is_silenced(snapshot, name)));
     }
     let differs = topology.map(|topology| verification::differs(topology, ctx.me()));
-    scrape.gauge("data_differs", "Whether 'verify' has found that this server's data differs.", differs);
+    scrape.gauge(
+        "data_differs",
+        "Whether 'verify' has found that this server's data differs.",
+        differs,
+    );
     let verified = topology.and_then(|topology| unix_time(verification::of(topology, ctx.me())?.at.as_ref()?));
     let help = "Unix time at which 'verify' last compared all of this server's data; absent if it never has.";
     scrape.gauge("last_verified_timestamp_seconds", help, verified);
     let help = "Sync set members that currently acknowledge; only on a lossless primary.";
-    scrape.gauge("sync_replicas_connected", help, readiness::acknowledging(&ctx).map(|count| count as f64));
-    let unmanaged = check.last_cycle.decision.unmanaged.as_ref().map_or(0, |report| report.replicas.len());
+    scrape.gauge(
+        "sync_replicas_connected",
+        help,
+        readiness::acknowledging(&ctx).map(|count| count as f64),
+    );
+    let unmanaged = check
+        .last_cycle
+        .decision
+        .unmanaged
+        .as_ref()
+        .map_or(0, |report| report.replicas.len());
     let help = "Semi-sync replicas of this server that are outside the sync set.";
-    scrape.gauge("unmanaged_semi_sync_replicas", help, topology.and(ctx.facts()).map(|_| unmanaged as f64));
+    scrape.gauge(
+        "unmanaged_semi_sync_replicas",
+        help,
+        topology.and(ctx.facts()).map(|_| unmanaged as f64),
+    );
     let readiness = readiness::failover(&ctx, check.cooldown_left().is_some());
-    let ready = scrape.gauge_vec("failover_ready", "Whether a failover would succeed now, and why not.", &["reason"]);
-    ready.with_label_values(&[readiness.code()]).set(f64::from(readiness == Readiness::Ready));
+    let ready = scrape.gauge_vec(
+        "failover_ready",
+        "Whether a failover would succeed now, and why not.",
+        &["reason"],
+    );
+    ready
+        .with_label_values(&[readiness.code()])
+        .set(f64::from(readiness == Readiness::Ready));
     let time = readiness::failover_time(&ctx).filter(|_| readiness == Readiness::Ready);
     let help = "Time that the best candidate needs for its backlog; absent if unknown or failover is not ready.";
     scrape.gauge("estimated_failover_seconds", help, time.map(|time| time.as_secs_f64()));

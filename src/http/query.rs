@@ -10,8 +10,15 @@ use mysql_ha_core::report::health_checks::ReplicaFilter;
 pub(super) fn replica_filter(query: &str) -> Result<ReplicaFilter, String> {
     // `form_urlencoded` never fails: it keeps malformed escapes and replaces invalid UTF-8.
     let pairs = form_urlencoded::parse(query.as_bytes());
-    let malformed = query.split('%').skip(1).any(|rest| rest.bytes().take_while(u8::is_ascii_hexdigit).count() < 2);
-    if malformed || pairs.flat_map(<[_; 2]>::from).any(|text| text.contains(char::REPLACEMENT_CHARACTER)) {
+    let malformed = query
+        .split('%')
+        .skip(1)
+        .any(|rest| rest.bytes().take_while(u8::is_ascii_hexdigit).count() < 2);
+    if malformed
+        || pairs
+            .flat_map(<[_; 2]>::from)
+            .any(|text| text.contains(char::REPLACEMENT_CHARACTER))
+    {
         return Err(format!(
             "invalid percent-encoding in `{query}`; hint: use UTF-8, with two hexadecimal digits after each %"
         ));
@@ -24,7 +31,11 @@ pub(super) fn replica_filter(query: &str) -> Result<ReplicaFilter, String> {
                 let lag = duration::parse(&value).map_err(|error| format!("lag: {error}"))?;
                 filter.lag.replace(lag).is_some()
             }
-            _ => return Err(format!("unknown parameter `{key}`; hint: use lag=5s or tag_<name>=<value>")),
+            _ => {
+                return Err(format!(
+                    "unknown parameter `{key}`; hint: use lag=5s or tag_<name>=<value>"
+                ));
+            }
         };
         if repeated {
             return Err(format!("parameter `{key}` is given twice"));
@@ -45,7 +56,11 @@ mod tests {
     fn parses_lag_and_tags() {
         let all = replica_filter("lag=1500ms&tag_rack=a%20b&tag_use=c+d").unwrap();
         assert_eq!(all.lag, Some(Duration::from_millis(1500)));
-        let tags: Vec<(&str, &str)> = all.tags.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        let tags: Vec<(&str, &str)> = all
+            .tags
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()))
+            .collect();
         assert_eq!(tags, [("rack", "a b"), ("use", "c d")]);
         assert_eq!(replica_filter("").unwrap(), ReplicaFilter::default());
         assert_eq!(replica_filter("&lag=0&").unwrap().lag, Some(Duration::ZERO));

@@ -15,14 +15,19 @@ pub fn text(status: StatusCode, body: impl AsRef<str>) -> Response {
 pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response {
     match serde_json::to_string_pretty(value) {
         Ok(body) => with_content_type(status, "application/json", &body),
-        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("cannot encode the response as JSON: {error}")),
+        Err(error) => text(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            format!("cannot encode the response as JSON: {error}"),
+        ),
     }
 }
 
 pub(super) fn with_content_type(status: StatusCode, content_type: &'static str, body: &str) -> Response {
     let mut response = Response::new(format!("{}\n", body.trim_end()));
     *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+        .headers_mut()
+        .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
@@ -32,8 +37,13 @@ pub fn read_only(method: &Method, page: impl FnOnce() -> Response) -> Response {
         Method::GET | Method::HEAD => return page(),
         // HAProxy's plain `option httpchk` sends OPTIONS.
         Method::OPTIONS => page(),
-        _ => text(StatusCode::METHOD_NOT_ALLOWED, "the HTTP API is read-only: only GET, HEAD and OPTIONS are allowed"),
+        _ => text(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "the HTTP API is read-only: only GET, HEAD and OPTIONS are allowed",
+        ),
     };
-    response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, OPTIONS"));
+    response
+        .headers_mut()
+        .insert(ALLOW, HeaderValue::from_static("GET, HEAD, OPTIONS"));
     response
 }

@@ -40,7 +40,11 @@ pub struct AgentState<'a> {
 impl<'a> AgentState<'a> {
     /// Returns the input for health checks, or `None` before the first cycle.
     fn health_input(&self) -> Option<HealthCheck<'a>> {
-        Some(HealthCheck { last_cycle: self.last_cycle?, server: self.server, now: self.now })
+        Some(HealthCheck {
+            last_cycle: self.last_cycle?,
+            server: self.server,
+            now: self.now,
+        })
     }
 }
 
@@ -68,7 +72,10 @@ pub fn route(method: &Method, uri: &Uri, state: &AgentState<'_>) -> Response {
 
 /// Runs a health check and returns 200 or 503 with the reason.
 fn health_check(state: &AgentState<'_>, check: impl Fn(&HealthCheck<'_>) -> Verdict) -> Response {
-    let mut response = match state.health_input().map_or_else(|| Err(STARTING.to_owned()), |health| check(&health)) {
+    let mut response = match state
+        .health_input()
+        .map_or_else(|| Err(STARTING.to_owned()), |health| check(&health))
+    {
         Ok(reason) => text(StatusCode::OK, reason),
         Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
     };
@@ -102,27 +109,48 @@ fn filtered_check(
 
 /// Returns the same JSON as `status --json`. Without ZooKeeper, returns the last known state with 503.
 fn cluster_status(state: &AgentState<'_>) -> Response {
-    let Some(health) = state.health_input() else { return unavailable(STARTING) };
+    let Some(health) = state.health_input() else {
+        return unavailable(STARTING);
+    };
     let usable = health.last_cycle.view.snapshot.is_usable();
-    json(if usable { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, &status_of(state, &health))
+    json(
+        if usable {
+            StatusCode::OK
+        } else {
+            StatusCode::SERVICE_UNAVAILABLE
+        },
+        &status_of(state, &health),
+    )
 }
 
 fn status_of(state: &AgentState<'_>, health: &HealthCheck<'_>) -> Status {
-    Status::of(&health.context(), state.ages, state.history.and_then(<[_]>::last), health.cooldown_left())
+    Status::of(
+        &health.context(),
+        state.ages,
+        state.history.and_then(<[_]>::last),
+        health.cooldown_left(),
+    )
 }
 
 /// Returns the dashboard's content. Stale content has status 200 too, because a proxy may replace the body of a 503.
 fn dashboard(state: &AgentState<'_>) -> Response {
-    let Some(health) = state.health_input() else { return unavailable(STARTING) };
+    let Some(health) = state.health_input() else {
+        return unavailable(STARTING);
+    };
     let view = &health.last_cycle.view;
     let outage = (!view.snapshot.is_usable()).then(|| status::outage(view.snapshot.lost_for(state.now)));
     let stale = health.loop_is_running().err().or(outage);
-    json(StatusCode::OK, &Dashboard::new(&status_of(state, &health), state.history, &view.config.name, stale))
+    json(
+        StatusCode::OK,
+        &Dashboard::new(&status_of(state, &health), state.history, &view.config.name, stale),
+    )
 }
 
 /// Returns the current `topology`. Never serves a stale copy during an outage, because clients would route by it.
 fn topology(state: &AgentState<'_>) -> Response {
-    let Some(LoopSnapshot { view, .. }) = state.last_cycle else { return unavailable(STARTING) };
+    let Some(LoopSnapshot { view, .. }) = state.last_cycle else {
+        return unavailable(STARTING);
+    };
     match view.snapshot.topology.record() {
         _ if !view.snapshot.complete => unavailable("ZooKeeper is unavailable"),
         Some(topology) => json(StatusCode::OK, topology),

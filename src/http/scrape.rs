@@ -30,7 +30,8 @@ impl Scrape {
     /// Adds a gauge without labels, unless `value` is `None`.
     pub(crate) fn gauge(&self, name: &str, help: &str, value: Option<impl Into<f64>>) {
         if let Some(value) = value {
-            self.register(&prometheus::Gauge::new(name, help).expect(VALID)).set(value.into());
+            self.register(&prometheus::Gauge::new(name, help).expect(VALID))
+                .set(value.into());
         }
     }
 
@@ -47,7 +48,10 @@ impl Scrape {
     pub(crate) fn into_response(self) -> Response {
         match TextEncoder.encode_to_string(&self.0.gather()) {
             Ok(body) => with_content_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", &body),
-            Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("cannot encode the metrics: {error}")),
+            Err(error) => text(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                format!("cannot encode the metrics: {error}"),
+            ),
         }
     }
 }

@@ -108,7 +108,9 @@ impl Service {
         } else {
             response = host::refusal(&response).map(Body::Page);
         }
-        response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        response
+            .headers_mut()
+            .insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         response
     }
 }
@@ -120,7 +122,12 @@ type Streaming = Arc<OnceLock<()>>;
 /// is the `Server` header, by which `check` recognizes an agent.
 pub async fn serve(mut listen: watch::Receiver<Option<Endpoint>>, name: String, limits: Limits, handler: Handler) {
     let name = HeaderValue::try_from(name).expect("invariant: configured names have no control characters");
-    let service = Arc::new(Service { handler, name, limits, streams: Arc::new(Semaphore::new(limits.streams)) });
+    let service = Arc::new(Service {
+        handler,
+        name,
+        limits,
+        streams: Arc::new(Semaphore::new(limits.streams)),
+    });
     loop {
         let endpoint = listen.borrow_and_update().clone();
         // The listener is dropped before the next bind, which may use the same port.
@@ -152,7 +159,9 @@ async fn bind(address: &str) -> TcpListener {
 
 /// Never returns.
 async fn accept(endpoint: Option<Endpoint>, service: &Arc<Service>) {
-    let Some(Endpoint { address, hosts }) = endpoint else { return std::future::pending().await };
+    let Some(Endpoint { address, hosts }) = endpoint else {
+        return std::future::pending().await;
+    };
     let listener = bind(&address).await;
     info!(event = "http", address, "listening for HTTP");
     let hosts: Arc<[String]> = hosts.into_iter().chain([address]).collect();
@@ -186,10 +195,17 @@ async fn serve_connection(mut stream: TcpStream, service: Arc<Service>, hosts: A
     let _ = stream.set_nodelay(true);
     let _ = sockopt::set_tcp_user_timeout(&stream, u32::try_from(limit.as_millis()).unwrap_or(u32::MAX));
     // This is the connection's address, because a tunnel also reaches a wildcard listener on loopback.
-    let is_remote = stream.local_addr().is_ok_and(|local| !local.ip().to_canonical().is_loopback());
+    let is_remote = stream
+        .local_addr()
+        .is_ok_and(|local| !local.ip().to_canonical().is_loopback());
     let service = service_fn(|request| {
         received.notify_one();
-        let is_allowed = is_remote || request.headers().get_all(HOST).iter().all(|name| host::is_allowed(name, &hosts));
+        let is_allowed = is_remote
+            || request
+                .headers()
+                .get_all(HOST)
+                .iter()
+                .all(|name| host::is_allowed(name, &hosts));
         let response = service.respond(request.method(), request.uri(), is_allowed);
         if matches!(response.body(), Body::Events(_)) {
             let _ = streaming.set(());

@@ -20,13 +20,19 @@ pub(super) fn file(path: &str) -> Option<Response> {
         // The trailing slash would change the meaning of the relative URLs.
         "/ui/" => {
             let mut response = text(StatusCode::PERMANENT_REDIRECT, "the dashboard is at /ui");
-            response.headers_mut().insert(LOCATION, HeaderValue::from_static("../ui"));
+            response
+                .headers_mut()
+                .insert(LOCATION, HeaderValue::from_static("../ui"));
             return Some(response);
         }
         _ => return None,
     };
     let mut response = with_content_type(StatusCode::OK, content_type, body);
-    response.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
-    response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+        .headers_mut()
+        .insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    response
+        .headers_mut()
+        .insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     Some(response)
 }

@@ -54,7 +54,11 @@ impl Executor<'_> {
                 let result = rotation::use_files(&mut self.admin, CERT_FILE, KEY_FILE).await;
                 result.map(drop).map_err(|error| self.describe(&error))
             }
-            Action::RepairAccounts => self.repairer.run(self.tree).await.map_err(|why| self.repairer.mask(why)),
+            Action::RepairAccounts => self
+                .repairer
+                .run(self.tree)
+                .await
+                .map_err(|why| self.repairer.mask(why)),
             Action::Remove(path) => match fs::remove_file(path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.to_string()),
                 _ => Ok(()),
@@ -65,9 +69,9 @@ impl Executor<'_> {
                 home::record(self.config);
                 failures.first().map_or(Ok(()), |error| Err(error.to_string()))
             }
-            Action::DisableEvents(scheduler) => {
-                events::disable_all(&mut self.admin, *scheduler).await.map_err(|error| self.describe(&error))
-            }
+            Action::DisableEvents(scheduler) => events::disable_all(&mut self.admin, *scheduler)
+                .await
+                .map_err(|error| self.describe(&error)),
             Action::Reconnect => {
                 repair::reconnect(own_target(self.config)).await;
                 Ok(())
@@ -84,8 +88,11 @@ impl Executor<'_> {
                 self.await_agent().await?;
                 // It may still report the accounts that an earlier step has repaired.
                 let name = &self.config.name;
-                let has_dump =
-                    |it: &ClusterSnapshot| it.agents.get(name).is_some_and(|it| problems::dump(&it.record).is_some());
+                let has_dump = |it: &ClusterSnapshot| {
+                    it.agents
+                        .get(name)
+                        .is_some_and(|it| problems::dump(&it.record).is_some())
+                };
                 self.tree.until(TIMEOUT, |cluster| !has_dump(cluster)).await;
                 bootstrap::bootstrap(self.config).await.map(drop).map_err(failed)
             }
@@ -108,7 +115,10 @@ impl Executor<'_> {
     async fn sql(&mut self, statements: &[String], logged: bool) -> Result<(), String> {
         let logging = if logged { ENABLE_LOGGING } else { DISABLE_LOGGING };
         for sql in std::iter::once(logging).chain(statements.iter().map(String::as_str)) {
-            self.admin.run(sql, TIMEOUT).await.map_err(|error| self.describe(&error))?;
+            self.admin
+                .run(sql, TIMEOUT)
+                .await
+                .map_err(|error| self.describe(&error))?;
         }
         Ok(())
     }
@@ -143,8 +153,12 @@ fn failed((_, text): ExitMessage) -> String {
 
 /// Waits for a rejoin or clone that an interrupted run left to the agent. The plan then covers whatever is missing.
 pub(super) async fn await_rejoin(config: &Config, reporter: &dyn Reporter) {
-    let Ok(Some(request)) = store::rejoin_request(&config.state_dir).try_read() else { return };
-    let Ok(mut tree) = session::open(config).await else { return };
+    let Ok(Some(request)) = store::rejoin_request(&config.state_dir).try_read() else {
+        return;
+    };
+    let Ok(mut tree) = session::open(config).await else {
+        return;
+    };
     tokio::select! {
         _ = rejoin::wait_for_rejoin(config, &mut tree, &request, reporter) => {}
         never = start_after_clone(config.mysql.service_unit.as_deref().filter(|_| request.clone)) => never,
@@ -181,7 +195,11 @@ pub(crate) fn write_like(path: &Path, text: &str, mode: u32, model: &Path) -> io
     let (owner, temporary) = (fs::metadata(model)?, directory.join(".mysql-ha-init.tmp"));
     // Left by an interrupted run. If it cannot be removed, `create_new` fails.
     let _ = fs::remove_file(&temporary);
-    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
+    let mut file = fs::OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&temporary)?;
     if rustix::process::geteuid().is_root() {
         fchown(&file, Some(owner.uid()), Some(owner.gid()))?;
     }

@@ -46,7 +46,10 @@ fn generate_key() -> Result<KeyPair, rcgen::Error> {
 pub(crate) fn create(cluster: &str) -> Result<Identity, rcgen::Error> {
     let (key, mut params) = (generate_key()?, authority(&format!("{cluster:.61} CA")));
     set_validity(&mut params, Timestamp::now().as_second() + CA_LIFETIME);
-    Ok(Identity { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
+    Ok(Identity {
+        certificate: params.self_signed(&key)?.pem(),
+        key: key.serialize_pem(),
+    })
 }
 
 /// Starts a day early, because clocks differ. `until` is a Unix time.
@@ -75,20 +78,37 @@ pub(crate) fn issue(ca: &Identity, server: &Mysql) -> Result<Identity, rcgen::Er
     let name = issuer_name(&ca.certificate).ok_or(rcgen::Error::CouldNotParseCertificate)?;
     let issuer = Issuer::new(authority(&name), KeyPair::from_pem(&ca.key)?);
     let host = &server.advertise.host;
-    let mut names = [vec![host.clone()], server.tls.extra_names.clone(), LOOPBACK.map(str::to_owned).to_vec()].concat();
+    let mut names = [
+        vec![host.clone()],
+        server.tls.extra_names.clone(),
+        LOOPBACK.map(str::to_owned).to_vec(),
+    ]
+    .concat();
     names.sort();
     names.dedup();
     let mut params = CertificateParams::new(names)?;
-    set_validity(&mut params, expiry(&ca.certificate).unwrap_or(i64::MAX).min(Timestamp::now().as_second() + LIFETIME));
-    params.distinguished_name.push(DnType::CommonName, format!("{host:.64}"));
+    set_validity(
+        &mut params,
+        expiry(&ca.certificate)
+            .unwrap_or(i64::MAX)
+            .min(Timestamp::now().as_second() + LIFETIME),
+    );
+    params
+        .distinguished_name
+        .push(DnType::CommonName, format!("{host:.64}"));
     params.use_authority_key_identifier_extension = true;
     let key = generate_key()?;
-    Ok(Identity { certificate: params.signed_by(&key, &issuer)?.pem(), key: key.serialize_pem() })
+    Ok(Identity {
+        certificate: params.signed_by(&key, &issuer)?.pem(),
+        key: key.serialize_pem(),
+    })
 }
 
 /// Returns whether `init` or `rotate` wrote the certificate at `path`.
 pub(crate) fn is_issued(path: &str) -> bool {
-    path.rsplit('/').next().is_some_and(|name| name.starts_with("mysql-ha-") && name.ends_with("-cert.pem"))
+    path.rsplit('/')
+        .next()
+        .is_some_and(|name| name.starts_with("mysql-ha-") && name.ends_with("-cert.pem"))
 }
 
 /// Returns whether mysqld generated this certificate. It then has a fixed common name.
@@ -110,7 +130,10 @@ mod tests {
         let days = |identity: &Identity| (expiry(&identity.certificate).unwrap() - now) / DAY;
         let mut ca = create("c").unwrap();
         assert_eq!((days(&ca), days(&issue(&ca, &server).unwrap())), (3650, 730));
-        assert_eq!(issuer_name(&issue(&ca, &server).unwrap().certificate).as_deref(), Some("c CA"));
+        assert_eq!(
+            issuer_name(&issue(&ca, &server).unwrap().certificate).as_deref(),
+            Some("c CA")
+        );
         let mut params = authority("c CA");
         set_validity(&mut params, now + 9 * DAY);
         ca.certificate = params.self_signed(&KeyPair::from_pem(&ca.key).unwrap()).unwrap().pem();

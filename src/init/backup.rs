@@ -42,9 +42,18 @@ impl Host<'_> {
     /// # Errors
     /// Exit code 5 if the server may be in use.
     pub(super) async fn backup(&self, admin: &mut Connection) -> Result<Option<Backup>, ExitMessage> {
-        let Self { args, config, server, cluster, .. } = *self;
+        let Self {
+            args,
+            config,
+            server,
+            cluster,
+            ..
+        } = *self;
         let uuid = server.variable("server_uuid");
-        let entry = cluster.topology.record().and_then(|topology| topology.members.get(&config.name));
+        let entry = cluster
+            .topology
+            .record()
+            .and_then(|topology| topology.members.get(&config.name));
         let is_member = entry.is_some_and(|member| member.server_uuid == uuid);
         let is_first = args.bootstrap && args.share.is_none() && matches!(cluster.topology, Node::Absent);
         let mut agent = Connection::open(&own_target(config), STATEMENT_TIMEOUT).await;
@@ -64,14 +73,25 @@ impl Host<'_> {
             () if !is_member && (is_first || args.clone) => Purpose::Copy,
             () => return Ok(None),
         };
-        if let Some(id) = unlogged::session_ids(admin, STATEMENT_TIMEOUT).await.unwrap_or_default().first() {
+        if let Some(id) = unlogged::session_ids(admin, STATEMENT_TIMEOUT)
+            .await
+            .unwrap_or_default()
+            .first()
+        {
             return Err(refused(format!(
                 "a dump may still be loading: session {id} has sql_log_bin off; hint: repeat the command when it has ended"
             )));
         }
-        let leftovers = restored::read(admin, agent.as_ref().map_or(0, Connection::id)).await.map_err(unreachable)?;
+        let leftovers = restored::read(admin, agent.as_ref().map_or(0, Connection::id))
+            .await
+            .map_err(unreachable)?;
         if purpose == Purpose::Accounts {
-            return Ok(Some(Backup { purpose, leftovers, discards_state: false, files: Vec::new() }));
+            return Ok(Some(Backup {
+                purpose,
+                leftovers,
+                discards_state: false,
+                files: Vec::new(),
+            }));
         }
         let has_moved = session::has_copied_state(config);
         let marker = self.marker();
@@ -81,22 +101,46 @@ impl Host<'_> {
         if !(discards_state || is_dump || self.has_foreign_data(&leftovers, login)) {
             return Ok(None);
         }
-        self.check_unused(&leftovers, has_moved, discards_state).map_err(refused)?;
+        self.check_unused(&leftovers, has_moved, discards_state)
+            .map_err(refused)?;
         let files = issued_files(Path::new(server.variable("datadir")));
-        Ok(Some(Backup { purpose, leftovers, discards_state, files }))
+        Ok(Some(Backup {
+            purpose,
+            leftovers,
+            discards_state,
+            files,
+        }))
     }
 
     fn marker(&self) -> Option<Member> {
-        store::member(&self.config.state_dir).try_read().ok().flatten().filter(|member| member.adopted)
+        store::member(&self.config.state_dir)
+            .try_read()
+            .ok()
+            .flatten()
+            .filter(|member| member.adopted)
     }
 
     /// Returns whether the data was written in another cluster. This one's has heartbeats too: after the loss of
     /// ZooKeeper's data, and on a clone that has yet to join.
     fn has_foreign_data(&self, leftovers: &Leftovers, login: Login) -> bool {
-        let Self { args, config, server, cluster, .. } = *self;
-        let mut members = cluster.topology.record().into_iter().flat_map(|topology| topology.members.values());
+        let Self {
+            args,
+            config,
+            server,
+            cluster,
+            ..
+        } = *self;
+        let mut members = cluster
+            .topology
+            .record()
+            .into_iter()
+            .flat_map(|topology| topology.members.values());
         let is_replica = members.any(|member| server.sources.iter().any(|(source, _)| *source == member.address));
-        let is_own = if args.bootstrap { self.marker().is_some() } else { login != Login::Denied || is_replica };
+        let is_own = if args.bootstrap {
+            self.marker().is_some()
+        } else {
+            login != Login::Denied || is_replica
+        };
         // An earlier run has created the accounts last.
         let is_done = login != Login::Denied && server.accounts.iter().any(|it| it.0 == config.mysql.replication.user);
         !is_own && (!leftovers.heartbeats.is_empty() || (args.restore && !is_done))
@@ -104,7 +148,13 @@ impl Host<'_> {
 
     /// Fails if the server may be a working part of the other cluster, and not a copy.
     fn check_unused(&self, leftovers: &Leftovers, has_moved: bool, has_old_state: bool) -> Result<(), String> {
-        let Self { args, config, server, cluster, .. } = *self;
+        let Self {
+            args,
+            config,
+            server,
+            cluster,
+            ..
+        } = *self;
         let is_managed = leftovers.has_agent && !has_moved && !cluster.agents.contains_key(&config.name);
         Err(if session::check_not_a_copy(config).is_err() {
             format!(
@@ -131,5 +181,8 @@ impl Host<'_> {
 fn issued_files(datadir: &Path) -> Vec<PathBuf> {
     let is_issued = |name: &str| name.starts_with("mysql-ha-") && name.ends_with("pem");
     let files = datadir.read_dir().into_iter().flatten().flatten();
-    files.filter(|file| is_issued(&file.file_name().to_string_lossy())).map(|file| file.path()).collect()
+    files
+        .filter(|file| is_issued(&file.file_name().to_string_lossy()))
+        .map(|file| file.path())
+        .collect()
 }

@@ -23,22 +23,36 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) fn node_zone(node: &str) -> Result<String, ExitMessage> {
     let failed = |why, hint| (Exit::No, format!("{why}; hint: {hint}, or turn off agent.zoneFromNode"));
     let object = get(&format!("/api/v1/nodes/{node}")).map_err(|error| {
-        failed(format!("cannot read the node {node}: {error}"), "let this pod and its service account get nodes")
+        failed(
+            format!("cannot read the node {node}: {error}"),
+            "let this pod and its service account get nodes",
+        )
     })?;
-    let zone = object["metadata"]["labels"][LABEL].as_str().map(|zone| format!("{zone}\n"));
+    let zone = object["metadata"]["labels"][LABEL]
+        .as_str()
+        .map(|zone| format!("{zone}\n"));
     zone.ok_or_else(|| failed(format!("the node {node} has no label {LABEL}"), "add it"))
 }
 
 fn get(path: &str) -> Result<serde_json::Value, Box<dyn Error>> {
-    let (host, port) = (std::env::var("KUBERNETES_SERVICE_HOST")?, std::env::var("KUBERNETES_SERVICE_PORT")?.parse()?);
+    let (host, port) = (
+        std::env::var("KUBERNETES_SERVICE_HOST")?,
+        std::env::var("KUBERNETES_SERVICE_PORT")?.parse()?,
+    );
     let token = std::fs::read_to_string(Path::new(ACCOUNT).join("token"))?;
-    let trust = Files::new("kubernetes", Path::new(ACCOUNT).join("ca.crt"), None).read()?.client();
+    let trust = Files::new("kubernetes", Path::new(ACCOUNT).join("ca.crt"), None)
+        .read()?
+        .client();
     let config = Arc::new(trust.map_err(|error| format!("{error:?}"))?);
     let socket = TcpStream::connect((host.as_str(), port))?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     let mut stream = rustls::StreamOwned::new(rustls::ClientConnection::new(config, host.try_into()?)?, socket);
     // With HTTP/1.0, the body is everything up to the end of the connection.
-    write!(stream, "GET {path} HTTP/1.0\r\nAuthorization: Bearer {}\r\n\r\n", token.trim())?;
+    write!(
+        stream,
+        "GET {path} HTTP/1.0\r\nAuthorization: Bearer {}\r\n\r\n",
+        token.trim()
+    )?;
     let mut response = String::new();
     stream.read_to_string(&mut response)?;
     match response.split_once("\r\n\r\n") {

@@ -19,7 +19,11 @@ pub(super) type Read<'a> = &'a dyn Fn(&Path) -> Option<String>;
 /// `--defaults-file`.
 pub(super) fn option_file(defaults_file: Option<&Path>, read: Read<'_>) -> Option<PathBuf> {
     let included = |file: &Path| {
-        let directory = |line: &str| line.trim().strip_prefix("!includedir").map(|path| PathBuf::from(path.trim()));
+        let directory = |line: &str| {
+            line.trim()
+                .strip_prefix("!includedir")
+                .map(|path| PathBuf::from(path.trim()))
+        };
         Some(read(file)?.lines().find_map(directory)?.join("mysql-ha.cnf"))
     };
     if let Some(file) = defaults_file {
@@ -28,7 +32,10 @@ pub(super) fn option_file(defaults_file: Option<&Path>, read: Read<'_>) -> Optio
     let global = GLOBAL_OPTION_FILES.map(Path::new);
     // Oracle's and Percona's RPMs include no directory, but leave Debian's file unused.
     let is_free = |file: &&Path| read(file).is_none_or(|text| text.lines().next() == OPTIONS.lines().next());
-    global.into_iter().find_map(included).or_else(|| Some(global[0]).filter(is_free).map(Path::to_owned))
+    global
+        .into_iter()
+        .find_map(included)
+        .or_else(|| Some(global[0]).filter(is_free).map(Path::to_owned))
 }
 
 /// Returns `packaging/mysql-ha.cnf`, without the settings that would harm this server at its next start.
@@ -65,13 +72,20 @@ pub(super) fn mysqld_drop_ins(unit: &str, config: &Path) -> [(PathBuf, String); 
     let option = config_option(config);
     [("start", START), ("stop", STOP)].map(|(what, text)| {
         let command = format!("/usr/bin/mysql-ha-agent pre{what}");
-        (drop_in(unit, &format!("mysql-ha-{what}.conf")), text.replace(&command, &format!("{command}{option}")))
+        (
+            drop_in(unit, &format!("mysql-ha-{what}.conf")),
+            text.replace(&command, &format!("{command}{option}")),
+        )
     })
 }
 
 /// Returns what a command line needs to use the configuration file `config`.
 pub(crate) fn config_option(config: &Path) -> String {
-    if config == Path::new(DEFAULT_PATH) { String::new() } else { format!(" --config {}", config.display()) }
+    if config == Path::new(DEFAULT_PATH) {
+        String::new()
+    } else {
+        format!(" --config {}", config.display())
+    }
 }
 
 /// Returns a drop-in for the agent's `unit`, if its sandbox does not cover `datadir`.
@@ -81,7 +95,11 @@ pub(super) fn datadir_drop_in(unit: &str, datadir: &str) -> Option<(PathBuf, Str
 }
 
 fn drop_in(unit: &str, name: &str) -> PathBuf {
-    format!("/etc/systemd/system/{}.service.d/{name}", unit.trim_end_matches(".service")).into()
+    format!(
+        "/etc/systemd/system/{}.service.d/{name}",
+        unit.trim_end_matches(".service")
+    )
+    .into()
 }
 
 /// Returns the instance whose template units read `config`: `orders` for `/etc/mysql-ha-agent/orders.yaml`.
@@ -93,7 +111,11 @@ pub(super) fn instance(config: &Path) -> Option<&str> {
 
 /// Returns the guard, agent and handover units that read `config`, if the package has any.
 pub(super) fn units(config: &Path) -> Option<[String; 3]> {
-    let suffix = if config == Path::new(DEFAULT_PATH) { String::new() } else { format!("@{}", instance(config)?) };
+    let suffix = if config == Path::new(DEFAULT_PATH) {
+        String::new()
+    } else {
+        format!("@{}", instance(config)?)
+    };
     Some(["guard", "agent", "handover"].map(|name| format!("mysql-ha-{name}{suffix}")))
 }
 
@@ -104,15 +126,32 @@ mod tests {
     #[test]
     fn option_file_follows_the_distribution() {
         let find = |defaults_file: Option<&str>, files: &[(&str, &str)]| {
-            let read = |path: &Path| files.iter().find(|file| Path::new(file.0) == path).map(|file| file.1.to_owned());
-            option_file(defaults_file.map(Path::new), &read).map(|path| path.display().to_string()).unwrap_or_default()
+            let read = |path: &Path| {
+                files
+                    .iter()
+                    .find(|file| Path::new(file.0) == path)
+                    .map(|file| file.1.to_owned())
+            };
+            option_file(defaults_file.map(Path::new), &read)
+                .map(|path| path.display().to_string())
+                .unwrap_or_default()
         };
-        let debian = ("/etc/mysql/my.cnf", "!includedir /etc/mysql/conf.d/\n!includedir /etc/mysql/mysql.conf.d/\n");
+        let debian = (
+            "/etc/mysql/my.cnf",
+            "!includedir /etc/mysql/conf.d/\n!includedir /etc/mysql/mysql.conf.d/\n",
+        );
         let oracle = ("/etc/my.cnf", "[mysqld]\n# !includedir /etc/my.cnf.d\n");
         assert_eq!(find(None, &[debian]), "/etc/mysql/conf.d/mysql-ha.cnf");
-        assert_eq!(find(None, &[("/etc/my.cnf", "!includedir /etc/my.cnf.d\n")]), "/etc/my.cnf.d/mysql-ha.cnf");
+        assert_eq!(
+            find(None, &[("/etc/my.cnf", "!includedir /etc/my.cnf.d\n")]),
+            "/etc/my.cnf.d/mysql-ha.cnf"
+        );
         assert_eq!(find(None, &[oracle]), "/etc/mysql/my.cnf");
-        assert_eq!(find(None, &[oracle, ("/etc/mysql/my.cnf", OPTIONS)]), "/etc/mysql/my.cnf", "the second run");
+        assert_eq!(
+            find(None, &[oracle, ("/etc/mysql/my.cnf", OPTIONS)]),
+            "/etc/mysql/my.cnf",
+            "the second run"
+        );
         assert_eq!(find(None, &[("/etc/mysql/my.cnf", "[mysqld]\n")]), "");
         assert_eq!(find(Some("/srv/my.cnf"), &[debian]), "", "mysqld reads no other file");
     }
@@ -120,19 +159,44 @@ mod tests {
     #[test]
     fn options_leave_out_what_would_harm_the_server() {
         let omitted = |accounts: &[(&str, &str)], libraries: &[&str], lossless| {
-            let accounts = accounts.iter().map(|(user, host)| ((*user).to_owned(), (*host).to_owned())).collect();
-            let text = options(&Server { accounts, ..Server::default() }, lossless, false, libraries);
+            let accounts = accounts
+                .iter()
+                .map(|(user, host)| ((*user).to_owned(), (*host).to_owned()))
+                .collect();
+            let text = options(
+                &Server {
+                    accounts,
+                    ..Server::default()
+                },
+                lossless,
+                false,
+                libraries,
+            );
             let lines = text.lines().filter(|line| line.contains("# not set"));
-            lines.filter_map(|line| line[1..].split(' ').next()).collect::<Vec<_>>().join(" ")
+            lines
+                .filter_map(|line| line[1..].split(' ').next())
+                .collect::<Vec<_>>()
+                .join(" ")
         };
-        let by_address = [("root", "localhost"), ("mysql.sys", "localhost"), ("app", "10.0.%"), ("app", "fe80::1")];
+        let by_address = [
+            ("root", "localhost"),
+            ("mysql.sys", "localhost"),
+            ("app", "10.0.%"),
+            ("app", "fe80::1"),
+        ];
         let all = ["semisync_source.so", "semisync_replica.so", "mysql_clone.so"];
         assert_eq!(omitted(&by_address, &all, true), "log_bin");
         assert!(options(&Server::default(), true, true, &all).contains("#skip_name_resolve"));
         assert_eq!(omitted(&[("app", "web1")], &all, true), "log_bin skip_name_resolve");
-        assert_eq!(omitted(&[("app", "localhost")], &all, true), "log_bin skip_name_resolve");
+        assert_eq!(
+            omitted(&[("app", "localhost")], &all, true),
+            "log_bin skip_name_resolve"
+        );
         assert_eq!(omitted(&[], &all[2..], true), "log_bin plugin-load-add plugin-load-add");
-        assert_eq!(omitted(&[], &all, false), "log_bin sync_binlog innodb_flush_log_at_trx_commit relay_log_recovery");
+        assert_eq!(
+            omitted(&[], &all, false),
+            "log_bin sync_binlog innodb_flush_log_at_trx_commit relay_log_recovery"
+        );
     }
 
     #[test]
@@ -141,10 +205,22 @@ mod tests {
         assert_eq!(units(config).unwrap()[1], "mysql-ha-agent@two");
         assert_eq!(units(Path::new("/srv/agent.yaml")), None);
         let [(path, start), (_, stop)] = mysqld_drop_ins("mysql@two.service", config);
-        assert_eq!(path, Path::new("/etc/systemd/system/mysql@two.service.d/mysql-ha-start.conf"));
-        assert!(start.contains("prestart --config /etc/mysql-ha-agent/two.yaml; test"), "{start}");
-        assert!(stop.ends_with("prestop --config /etc/mysql-ha-agent/two.yaml\n"), "{stop}");
-        assert_eq!(mysqld_drop_ins("mysqld", Path::new(DEFAULT_PATH)).map(|(_, text)| text), [START, STOP]);
+        assert_eq!(
+            path,
+            Path::new("/etc/systemd/system/mysql@two.service.d/mysql-ha-start.conf")
+        );
+        assert!(
+            start.contains("prestart --config /etc/mysql-ha-agent/two.yaml; test"),
+            "{start}"
+        );
+        assert!(
+            stop.ends_with("prestop --config /etc/mysql-ha-agent/two.yaml\n"),
+            "{stop}"
+        );
+        assert_eq!(
+            mysqld_drop_ins("mysqld", Path::new(DEFAULT_PATH)).map(|(_, text)| text),
+            [START, STOP]
+        );
         assert!(
             datadir_drop_in("a", "/var/lib/mysql/").is_none() && datadir_drop_in("a", "/var/lib/mysql-2/").is_some()
         );

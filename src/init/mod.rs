@@ -55,7 +55,11 @@ pub(crate) struct Outcome {
 
 impl Outcome {
     pub(crate) fn exit(&self) -> Exit {
-        if self.unfinished.is_some() { Exit::No } else { Exit::Done }
+        if self.unfinished.is_some() {
+            Exit::No
+        } else {
+            Exit::Done
+        }
     }
 }
 
@@ -66,8 +70,14 @@ impl Outcome {
 pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -> Result<Outcome, ExitMessage> {
     let path = &std::path::absolute(path).map_err(|error| usage(error.to_string()))?;
     let replicas = &args.replicas;
-    let names = replicas.iter().map(|entry| observe::name_and_host(entry).0.to_owned()).collect();
-    let args = &Options { replicas: names, ..args.clone() };
+    let names = replicas
+        .iter()
+        .map(|entry| observe::name_and_host(entry).0.to_owned())
+        .collect();
+    let args = &Options {
+        replicas: names,
+        ..args.clone()
+    };
     let secrets = match &args.join {
         Some(file) => observe::secrets(file).map(Some),
         None => observe::settings(&settings::secrets_path(path)),
@@ -80,7 +90,9 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
             return Err(refusal);
         }
         (existing, previous, secrets) = (None, None, secrets.filter(|_| args.join.is_some()));
-        copied = ["secrets", "secrets.new", "ca.pem"].map(|extension| path.with_extension(extension)).into();
+        copied = ["secrets", "secrets.new", "ca.pem"]
+            .map(|extension| path.with_extension(extension))
+            .into();
         copied.push(path.clone());
         copied.retain(|file| file.exists() && args.join.as_ref().is_none_or(|join| !is_same_file(file, join)));
     }
@@ -96,14 +108,26 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
     if let Some(previous) = previous.filter(|_| draft.exists && !args.dry_run && !args.restore) {
         apply::await_rejoin(&previous, reporter).await;
     }
-    let Local { config, target, mut admin, mut server, pid, unit } = inspect(args, path, &mut draft).await?;
-    observe::resolve(replicas, &config, &server, !draft.exists).await.map_err(usage)?;
+    let Local {
+        config,
+        target,
+        mut admin,
+        mut server,
+        pid,
+        unit,
+    } = inspect(args, path, &mut draft).await?;
+    observe::resolve(replicas, &config, &server, !draft.exists)
+        .await
+        .map_err(usage)?;
     private_directories(&config)?;
     let mut tree = session::open(&config).await?;
     let cluster = tree.now();
     session::check_not_restoring(&cluster, &config.name)?;
     if let Session::Connected { granted, .. } = cluster.session {
-        config.timing(granted).check().map_err(|error| usage(format!("{}; hint: {}", error.what(), error.hint())))?;
+        config
+            .timing(granted)
+            .check()
+            .map_err(|error| usage(format!("{}; hint: {}", error.what(), error.hint())))?;
     }
     if tree.denies_writes().await == Some(true) {
         return Err(refused(format!(
@@ -124,7 +148,13 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
         return Err((Exit::Refused, text));
     }
 
-    let host = backup::Host { args, config: &config, has_config: draft.exists, server: &server, cluster: &cluster };
+    let host = backup::Host {
+        args,
+        config: &config,
+        has_config: draft.exists,
+        server: &server,
+        cluster: &cluster,
+    };
     let mut backup = host.backup(&mut admin).await?;
     let restored = server.clone();
     match &mut backup {
@@ -137,27 +167,42 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
 
     let primary = plan::primary(&cluster, &config.name);
     let ca = draft.authority.as_ref().map(|ca| ca.certificate.as_str());
-    let donor = args.from.as_ref().and_then(|from| cluster.agents.get(from)).map(|node| &node.record);
+    let donor = args
+        .from
+        .as_ref()
+        .and_then(|from| cluster.agents.get(from))
+        .map(|node| &node.record);
     let login_error = match primary.filter(|_| draft.secrets.is_none()) {
         Some(primary) => observe::logins(&config, primary, donor, ca).await.err(),
         None => None,
     };
     // A replica may not have applied the accounts yet.
-    let is_member = cluster.topology.record().is_some_and(|topology| topology.members.contains_key(&config.name));
+    let is_member = cluster
+        .topology
+        .record()
+        .is_some_and(|topology| topology.members.contains_key(&config.name));
     let may_arrive =
         args.join.is_some() && !is_member && primary.is_some() && login_error.is_none() && !server.sources.is_empty();
     let deadline = Instant::now() + SETTLE_TIMEOUT;
     let accounts = loop {
-        let accounts =
-            observe::accounts(&config, &server, &plan::accounts(args, &config)).await.map_err(unreachable)?;
+        let accounts = observe::accounts(&config, &server, &plan::accounts(args, &config))
+            .await
+            .map_err(unreachable)?;
         if !may_arrive || accounts.get(&config.mysql.user) == Some(&Account::Ready) || Instant::now() > deadline {
             break accounts;
         }
         sleep(POLL).await;
         server = observe::server(&mut admin).await?;
     };
-    let repairer = repair::Repairer { config: &config, admin: target };
-    let repairs = if is_member && backup.is_none() { repairer.find(&cluster).await } else { Ok(Vec::new()) };
+    let repairer = repair::Repairer {
+        config: &config,
+        admin: target,
+    };
+    let repairs = if is_member && backup.is_none() {
+        repairer.find(&cluster).await
+    } else {
+        Ok(Vec::new())
+    };
     let systemd = match unit.clone() {
         Some(unit) => Some(observe::systemd(unit, path).await),
         None => None,
@@ -185,7 +230,9 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
         && args.clone
         && let Some(donor) = donor.or(primary)
     {
-        let cleared = observe::clone(&input, &repairer.admin, donor, ca).await.map_err(refused)?;
+        let cleared = observe::clone(&input, &repairer.admin, donor, ca)
+            .await
+            .map_err(refused)?;
         cleared.accepted_losses().inspect(|losses| reporter.note(losses));
     }
     reporter.step(&describe(&config, &server, &plan));
@@ -203,7 +250,10 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
         for (number, step) in (1..).zip(&plan.steps) {
             executor.run(&step.action).await.map_err(|why| {
                 let hint = "fix this and repeat the command, which skips the steps that are done";
-                (Exit::No, format!("step {number} failed ({}): {why}; hint: {hint}", step.text))
+                (
+                    Exit::No,
+                    format!("step {number} failed ({}): {why}; hint: {hint}", step.text),
+                )
             })?;
         }
         let (report, problem) = verdict::wait(&config, path, &tree, &plan).await;
@@ -213,7 +263,14 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
         (check, unfinished) = (Some(report), problem);
     }
     let steps: Vec<String> = plan.steps.into_iter().map(|step| step.text).collect();
-    Ok(Outcome { changed: !steps.is_empty(), role: plan.role, steps, check, unfinished, next: plan.next })
+    Ok(Outcome {
+        changed: !steps.is_empty(),
+        role: plan.role,
+        steps,
+        check,
+        unfinished,
+        next: plan.next,
+    })
 }
 
 /// Returns whether the configuration at `path` is still the package's example. Does not consume a pipe.
@@ -226,7 +283,11 @@ pub(crate) fn is_pending(path: &Path) -> bool {
 fn read_file(path: &Path) -> Option<String> {
     path.symlink_metadata().ok()?;
     let is_plain = path.metadata().is_ok_and(|file| file.is_file() && file.len() < 1 << 20);
-    Some(if is_plain { std::fs::read_to_string(path).unwrap_or_default() } else { String::new() })
+    Some(if is_plain {
+        std::fs::read_to_string(path).unwrap_or_default()
+    } else {
+        String::new()
+    })
 }
 
 fn is_same_file(one: &Path, other: &Path) -> bool {
@@ -262,16 +323,20 @@ async fn inspect(args: &Options, path: &Path, draft: &mut Draft) -> Result<Local
         incomplete.config().map_err(usage)?
     };
     let target = observe::administrator(&config, &login);
-    let mut admin =
-        Connection::open_waiting(&target, STATEMENT_TIMEOUT, LOCK_WAIT).await.map_err(|error| match error {
-            MysqlError::Refused { .. } if !draft.exists => {
-                (Exit::MysqlUnreachable, format!("{error}; hint: for another socket, add --set mysql.socket=PATH"))
-            }
+    let mut admin = Connection::open_waiting(&target, STATEMENT_TIMEOUT, LOCK_WAIT)
+        .await
+        .map_err(|error| match error {
+            MysqlError::Refused { .. } if !draft.exists => (
+                Exit::MysqlUnreachable,
+                format!("{error}; hint: for another socket, add --set mysql.socket=PATH"),
+            ),
             error => unreachable(error),
         })?;
     let server = observe::server(&mut admin).await?;
     observe::filters(&config, target.clone()).await.map_err(refused)?;
-    let pid = mysqld::find_process(&config).and_then(Result::ok).map(|mysqld| mysqld.pid());
+    let pid = mysqld::find_process(&config)
+        .and_then(Result::ok)
+        .map(|mysqld| mysqld.pid());
     let unit = match (config.mysql.service_unit.clone(), pid) {
         (None, Some(pid)) => observe::unit_of(pid).await,
         (unit, _) => unit,
@@ -291,7 +356,14 @@ async fn inspect(args: &Options, path: &Path, draft: &mut Draft) -> Result<Local
         }
         config = settings.config().map_err(usage)?;
     }
-    Ok(Local { config, target, admin, server, pid, unit })
+    Ok(Local {
+        config,
+        target,
+        admin,
+        server,
+        pid,
+        unit,
+    })
 }
 
 /// Returns the address at which the other hosts most likely reach the server.
@@ -303,7 +375,15 @@ fn address(server: &Server) -> HostPort {
         [reported, _] => reported.to_owned(),
     };
     // The port is 0 with `skip_networking`, which the plan reports.
-    HostPort { host, port: server.variable("port").parse().ok().filter(|port| *port != 0).unwrap_or(3306) }
+    HostPort {
+        host,
+        port: server
+            .variable("port")
+            .parse()
+            .ok()
+            .filter(|port| *port != 0)
+            .unwrap_or(3306),
+    }
 }
 
 fn tls(draft: &Draft, config: &Config, server: &Server) -> Result<Option<Tls>, rcgen::Error> {
@@ -324,7 +404,17 @@ fn describe(config: &Config, server: &Server, plan: &Plan) -> String {
         Role::Member => "is a member of",
     };
     let (name, version, address) = (&config.name, server.variable("version"), &config.mysql.advertise);
-    let steps: String = (1..).zip(&plan.steps).map(|(number, step)| format!("{number:>4}. {}\n", step.text)).collect();
-    let steps = if steps.is_empty() { "Nothing to change.\n".to_owned() } else { format!("Plan:\n{steps}") };
-    format!("{name} (MySQL {version} at {address}) {role} the cluster '{}'.\n\n{steps}", config.cluster)
+    let steps: String = (1..)
+        .zip(&plan.steps)
+        .map(|(number, step)| format!("{number:>4}. {}\n", step.text))
+        .collect();
+    let steps = if steps.is_empty() {
+        "Nothing to change.\n".to_owned()
+    } else {
+        format!("Plan:\n{steps}")
+    };
+    format!(
+        "{name} (MySQL {version} at {address}) {role} the cluster '{}'.\n\n{steps}",
+        config.cluster
+    )
 }

@@ -37,7 +37,10 @@ fn read_optional(path: &Path) -> Result<Option<String>, String> {
     match std::fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(format!("cannot read {}: {error}; hint: run this command as root", path.display())),
+        Err(error) => Err(format!(
+            "cannot read {}: {error}; hint: run this command as root",
+            path.display()
+        )),
     }
 }
 
@@ -53,7 +56,9 @@ pub(crate) fn settings(path: &Path) -> Result<Option<Settings>, String> {
 /// Returns whether `init` wrote this configuration, and no agent has managed the server with it yet.
 pub(super) fn is_provisional(config: &Config, path: &Path) -> bool {
     std::fs::read_to_string(path).is_ok_and(|text| text.starts_with(SIGNATURE))
-        && store::member(&config.state_dir).try_read().is_ok_and(|member| member.is_none_or(|member| !member.adopted))
+        && store::member(&config.state_dir)
+            .try_read()
+            .is_ok_and(|member| member.is_none_or(|member| !member.adopted))
 }
 
 fn parse(path: &Path, text: &str) -> Result<Settings, String> {
@@ -63,10 +68,17 @@ fn parse(path: &Path, text: &str) -> Result<Settings, String> {
 /// Reads the file of `--join`, which may be a pipe.
 pub(crate) fn secrets(path: &Path) -> Result<Settings, String> {
     if std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o004 != 0) {
-        return Err(format!("{0} is readable by all users; hint: chmod 600 {0}", path.display()));
+        return Err(format!(
+            "{0} is readable by all users; hint: chmod 600 {0}",
+            path.display()
+        ));
     }
     // /dev/stdin cannot be opened if it is a socket, or another user's pipe.
-    let text = if path == Path::new("/dev/stdin") { read_stdin()? } else { read_required(path)? };
+    let text = if path == Path::new("/dev/stdin") {
+        read_stdin()?
+    } else {
+        read_required(path)?
+    };
     let secrets = parse(path, &text)?;
     if secrets.text("cluster").is_none() {
         return Err(format!(
@@ -97,7 +109,11 @@ pub(crate) fn login(defaults_file: Option<&Path>) -> Result<BTreeMap<String, Str
 /// Returns the administrator's account on the local server. `login` is the result of [`login`].
 pub(crate) fn administrator(config: &Config, login: &BTreeMap<String, String>) -> Target {
     let (user, password) = (login.get("user").map_or("root", String::as_str), login.get("password"));
-    Target::new(own_target(config).location().clone(), user, password.map_or("", String::as_str))
+    Target::new(
+        own_target(config).location().clone(),
+        user,
+        password.map_or("", String::as_str),
+    )
 }
 
 pub(crate) fn unreachable(error: MysqlError) -> ExitMessage {
@@ -121,15 +137,25 @@ pub(super) fn name_and_host(entry: &str) -> (&str, &str) {
 /// Fails unless the `replicas` that would get an account resolve, and the addresses in a new configuration.
 pub(super) async fn resolve(replicas: &[String], config: &Config, server: &Server, is_new: bool) -> Result<(), String> {
     // The other ZooKeeper servers would hide a typo until one of them fails.
-    for host in config.zookeeper.hosts.iter().filter(|_| is_new).map(ToString::to_string) {
+    for host in config
+        .zookeeper
+        .hosts
+        .iter()
+        .filter(|_| is_new)
+        .map(ToString::to_string)
+    {
         if let Err(error) = tokio::net::lookup_host(&host).await {
-            return Err(format!("cannot resolve the ZooKeeper server {host}: {error}; hint: check the name and DNS"));
+            return Err(format!(
+                "cannot resolve the ZooKeeper server {host}: {error}; hint: check the name and DNS"
+            ));
         }
     }
     let resolves = async |host: &str| tokio::net::lookup_host((host, 0)).await.is_ok();
     let own = &config.mysql.advertise.host;
     if is_new && !resolves(own).await {
-        return Err(format!("cannot resolve {own}, this server's address; hint: add --set mysql.advertise=HOST:PORT"));
+        return Err(format!(
+            "cannot resolve {own}, this server's address; hint: add --set mysql.advertise=HOST:PORT"
+        ));
     }
     let mut unknown = Vec::new();
     for (name, host) in replicas.iter().map(|entry| name_and_host(entry)) {
@@ -138,7 +164,9 @@ pub(super) async fn resolve(replicas: &[String], config: &Config, server: &Serve
             continue;
         }
         if name.is_empty() || name.parse::<IpAddr>().is_ok() {
-            return Err(format!("--replicas: '{name}' is not a member's name; hint: give a host name or NAME=ADDRESS"));
+            return Err(format!(
+                "--replicas: '{name}' is not a member's name; hint: give a host name or NAME=ADDRESS"
+            ));
         }
         if !resolves(host).await {
             unknown.push(host);
@@ -173,7 +201,10 @@ pub(super) async fn accounts(
     wanted: &[(String, &Secret)],
 ) -> Result<BTreeMap<String, Account>, MysqlError> {
     let mut accounts = BTreeMap::new();
-    for (user, password) in wanted.iter().filter(|(user, _)| server.accounts.iter().any(|(name, _)| name == user)) {
+    for (user, password) in wanted
+        .iter()
+        .filter(|(user, _)| server.accounts.iter().any(|(name, _)| name == user))
+    {
         let target = account(config, own_target(config).location().clone(), user, password);
         // `grants.sql` gives both kinds of account this privilege, at the end.
         let state = match grants::of_session(&mut LazyConnection::new(target), STATEMENT_TIMEOUT).await {
@@ -204,18 +235,28 @@ pub(super) async fn logins(
     donor: Option<&AgentRecord>,
     ca: Option<&str>,
 ) -> Result<(), String> {
-    let ca = ca.map(in_memory).transpose().map_err(|error| format!("cannot load the CA: {error}"))?;
+    let ca = ca
+        .map(in_memory)
+        .transpose()
+        .map_err(|error| format!("cannot load the CA: {error}"))?;
     let try_login = async |peer: &AgentRecord, user: &str, password: &Secret, hint: String| {
         let name = &peer.name;
         let target = peer_target(config, peer, user, password, ca.as_ref())?;
-        target.try_replica_login(None, STATEMENT_TIMEOUT).await.map_err(|error| match error {
-            MysqlError::AccessDenied { .. } => format!("{name} denies access to the account {user}; hint: {hint}"),
-            error => format!("cannot reach {name} at {error}; hint: check the firewall, and mysql.advertise on {name}"),
-        })
+        target
+            .try_replica_login(None, STATEMENT_TIMEOUT)
+            .await
+            .map_err(|error| match error {
+                MysqlError::AccessDenied { .. } => format!("{name} denies access to the account {user}; hint: {hint}"),
+                error => {
+                    format!("cannot reach {name} at {error}; hint: check the firewall, and mysql.advertise on {name}")
+                }
+            })
     };
     for peer in std::iter::once(primary).chain(donor) {
-        let hint =
-            format!("use the current secrets file; its mysql.password must be that in {}'s agent.yaml", peer.name);
+        let hint = format!(
+            "use the current secrets file; its mysql.password must be that in {}'s agent.yaml",
+            peer.name
+        );
         try_login(peer, config.mysql.user.as_str(), &config.mysql.password, hint).await?;
     }
     let (name, replication) = (&primary.name, &config.mysql.replication);
@@ -244,7 +285,11 @@ fn peer_target(
     let location = Location::tcp(&peer.address).map_err(|error| error.to_string())?;
     let target = account(config, location, user, password);
     let Some(file) = ca else { return Ok(target) };
-    Ok(target.with_tls(Files::new("mysql.tls", format!("/proc/self/fd/{}", file.as_raw_fd()).into(), None)))
+    Ok(target.with_tls(Files::new(
+        "mysql.tls",
+        format!("/proc/self/fd/{}", file.as_raw_fd()).into(),
+        None,
+    )))
 }
 
 /// Asks the gate whether the local server, which `admin` logs in to, may become a clone of `donor`.
@@ -254,34 +299,49 @@ pub(super) async fn clone(
     donor: &AgentRecord,
     ca: Option<&str>,
 ) -> Result<Cleared, String> {
-    let Input { config, cluster, args, .. } = input;
+    let Input {
+        config, cluster, args, ..
+    } = input;
     let mut plan = gate::plan(cluster, findings::topology(cluster)?, &config.name, &Donor::of(donor));
     plan.allow_data_loss = args.allow_data_loss;
     // It may only have a member's name.
     plan.recipient = Recipient::Unmanaged;
 
-    let ca = ca.map(in_memory).transpose().map_err(|error| format!("cannot load the CA: {error}"))?;
+    let ca = ca
+        .map(in_memory)
+        .transpose()
+        .map_err(|error| format!("cannot load the CA: {error}"))?;
     let donor = peer_target(config, donor, &config.mysql.user, &config.mysql.password, ca.as_ref())?;
-    clone_checks::check(&plan, admin, &donor, &config.heartbeat.schema).await.map_err(|error| error.to_string())
+    clone_checks::check(&plan, admin, &donor, &config.heartbeat.schema)
+        .await
+        .map_err(|error| error.to_string())
 }
 
 /// Returns the `--defaults-file` of the process `pid`.
 pub(super) fn defaults_file(pid: i32) -> Option<PathBuf> {
     let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
-    line.split('\0').find_map(|argument| argument.strip_prefix("--defaults-file=")).map(PathBuf::from)
+    line.split('\0')
+        .find_map(|argument| argument.strip_prefix("--defaults-file="))
+        .map(PathBuf::from)
 }
 
 /// Returns the service whose main process is `pid`.
 pub(super) async fn unit_of(pid: i32) -> Option<String> {
     let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    let unit = groups.lines().filter_map(|line| line.rsplit('/').next()).find(|name| name.ends_with(".service"))?;
+    let unit = groups
+        .lines()
+        .filter_map(|line| line.rsplit('/').next())
+        .find(|name| name.ends_with(".service"))?;
     (Systemctl::default().property(unit, "MainPID").await? == pid.to_string()).then(|| unit.to_owned())
 }
 
 /// Reads the state of mysqld's `unit`, and of the units for the configuration at `path`.
 pub(super) async fn systemd(unit: String, path: &Path) -> Systemd {
     let has = async |unit: &str, name: &str, value: &str| {
-        Systemctl::default().property(unit, name).await.is_some_and(|found| found == value)
+        Systemctl::default()
+            .property(unit, name)
+            .await
+            .is_some_and(|found| found == value)
     };
     let units = layout::units(path);
     let (mut installed, mut started) = (true, true);
@@ -291,5 +351,10 @@ pub(super) async fn systemd(unit: String, path: &Path) -> Systemd {
         started &= has(own, "UnitFileState", "enabled").await && has(own, "ActiveState", "active").await;
         needs_reload |= has(own, "NeedDaemonReload", "yes").await;
     }
-    Systemd { unit, needs_reload, units: units.filter(|_| installed), started }
+    Systemd {
+        unit,
+        needs_reload,
+        units: units.filter(|_| installed),
+        started,
+    }
 }

@@ -61,8 +61,15 @@ impl Repairer<'_> {
         let mut users = BTreeSet::from([&mysql.replication.user]);
         let has_password =
             |agent: &&AgentRecord| fingerprint::agent_uses(config, agent, &agent.replication_user, password);
-        users.extend(agents(cluster).filter(has_password).map(|agent| &agent.replication_user));
-        let users = users.into_iter().map(|user| (user, password)).chain([(&mysql.user, mysql.password.reveal())]);
+        users.extend(
+            agents(cluster)
+                .filter(has_password)
+                .map(|agent| &agent.replication_user),
+        );
+        let users = users
+            .into_iter()
+            .map(|user| (user, password))
+            .chain([(&mysql.user, mysql.password.reveal())]);
         let mut repairs = Vec::new();
         for (user, password) in users {
             repairs.extend(self.examine(cluster, user, password).await?);
@@ -72,19 +79,28 @@ impl Repairer<'_> {
 
     async fn examine(&self, cluster: &ClusterSnapshot, user: &str, password: &str) -> Result<Option<Repair>, String> {
         let (config, me) = (self.config, &self.config.name);
-        let Some(topology) = cluster.topology.record() else { return Ok(None) };
+        let Some(topology) = cluster.topology.record() else {
+            return Ok(None);
+        };
         let sql = format!(
             "SELECT Host, ssl_type, plugin, Host = '%' OR Host IN (SELECT Host FROM mysql.user WHERE User = {}) \
              AS covers_us FROM mysql.user WHERE User = {}",
             literal(&config.mysql.replication.user),
             literal(user)
         );
-        let accounts = LazyConnection::new(self.admin.clone()).rows(&sql, STATEMENT_TIMEOUT).await;
+        let accounts = LazyConnection::new(self.admin.clone())
+            .rows(&sql, STATEMENT_TIMEOUT)
+            .await;
         let accounts = accounts.map_err(|error| error.to_string())?;
         let (is_agent, is_primary) = (user == config.mysql.user, topology.primary.as_ref() == Some(me));
-        let owners = agents(cluster).filter(|it| it.replication_user == user).map(|it| &it.name);
+        let owners = agents(cluster)
+            .filter(|it| it.replication_user == user)
+            .map(|it| &it.name);
         let owners = owners.chain((user == config.mysql.replication.user).then_some(me));
-        let locks: Vec<_> = owners.filter_map(|name| topology.durability.evicted.get(name)).flatten().collect();
+        let locks: Vec<_> = owners
+            .filter_map(|name| topology.durability.evicted.get(name))
+            .flatten()
+            .collect();
         // A login from here says nothing about an account for another subnet, or for mysqld's client certificate.
         let is_open = |row: &Row| {
             row.is_on("covers_us") && row.text_or_empty("Host").contains(['%', '/']) && !needs_certificate(row)
@@ -104,7 +120,11 @@ impl Repairer<'_> {
             logins.insert(name.clone(), login);
         }
         // The primary's repair also reaches its replicas.
-        let worst = logins.iter().filter(|(name, _)| is_primary || *name == me).map(|(_, login)| *login).max();
+        let worst = logins
+            .iter()
+            .filter(|(name, _)| is_primary || *name == me)
+            .map(|(_, login)| *login)
+            .max();
         let statements = match worst {
             Some(Login::Denied) => {
                 let primary = topology.primary.as_ref().filter(|_| !is_primary);
@@ -113,12 +133,17 @@ impl Repairer<'_> {
                 }
                 self.reset(cluster, user, password, &accounts, locks.is_empty())
             }
-            Some(Login::LacksPrivileges) => {
-                accounts.iter().flat_map(|row| self.grants(user, password, &row.text_or_empty("Host"))).collect()
-            }
+            Some(Login::LacksPrivileges) => accounts
+                .iter()
+                .flat_map(|row| self.grants(user, password, &row.text_or_empty("Host")))
+                .collect(),
             _ => return Ok(None),
         };
-        Ok(Some(Repair { user: user.to_owned(), statements, logins }))
+        Ok(Some(Repair {
+            user: user.to_owned(),
+            statements,
+            logins,
+        }))
     }
 
     async fn log_in(&self, target: Target) -> Login {
@@ -152,13 +177,20 @@ impl Repairer<'_> {
         logins: &BTreeMap<String, Login>,
     ) -> Result<(), String> {
         let (config, me) = (self.config, &self.config.name);
-        let key = if user == config.mysql.user { "mysql.password" } else { "mysql.replication.password" };
+        let key = if user == config.mysql.user {
+            "mysql.password"
+        } else {
+            "mysql.replication.password"
+        };
         let mut users = agents(cluster).filter(|agent| fingerprint::has_user(config, agent, user));
         let is_alone = agents(cluster).all(|agent| agent.name == *me);
         let is_silent = |(name, login): &(&String, &Login)| {
             is_alone && *name != me && [Login::Denied, Login::NoAnswer].contains(login)
         };
-        match (users.find(|it| fingerprint::needs_another(config, it, user, password)), logins.iter().find(is_silent)) {
+        match (
+            users.find(|it| fingerprint::needs_another(config, it, user, password)),
+            logins.iter().find(is_silent),
+        ) {
             (Some(AgentRecord { name, .. }), _) => Err(format!(
                 "MySQL denies {user} with this host's {key}, and the agent or guard on {name} has another; \
                  hint: correct the agent.yaml that is wrong, restart that host's agent and guard, and try again"
@@ -185,21 +217,37 @@ impl Repairer<'_> {
         }
         let mut statements = Vec::new();
         for (host, row) in hosts {
-            let plugin = row.and_then(|row| row.text("plugin")).filter(|plugin| plugin == "mysql_native_password");
+            let plugin = row
+                .and_then(|row| row.text("plugin"))
+                .filter(|plugin| plugin == "mysql_native_password");
             let plugin = plugin.as_deref().unwrap_or("caching_sha2_password");
-            let login =
-                format!("{}@{} IDENTIFIED WITH {plugin} BY {}", literal(user), literal(&host), literal(password));
-            let is_plain = if is_agent { mysql.tls().is_none() } else { mysql.replication.tls == Some(false) };
+            let login = format!(
+                "{}@{} IDENTIFIED WITH {plugin} BY {}",
+                literal(user),
+                literal(&host),
+                literal(password)
+            );
+            let is_plain = if is_agent {
+                mysql.tls().is_none()
+            } else {
+                mysql.replication.tls == Some(false)
+            };
             let require = match host == "localhost" || (is_plain && with_tls == 0) {
                 true => "REQUIRE NONE",
                 false if has_tls && !row.is_some_and(needs_certificate) => "REQUIRE SSL",
                 false => "",
             };
             // Locked until it has its privileges, because an open session would not gain them.
-            let (lock, unlock) = if unlocks { ("ACCOUNT LOCK", "ACCOUNT UNLOCK") } else { ("", "") };
+            let (lock, unlock) = if unlocks {
+                ("ACCOUNT LOCK", "ACCOUNT UNLOCK")
+            } else {
+                ("", "")
+            };
             statements.push(format!("CREATE USER IF NOT EXISTS {login} {ALLOW_REUSE} {lock}"));
             statements.extend(self.grants(user, password, &host).into_iter().filter(|_| row.is_none()));
-            statements.push(format!("ALTER USER {login} {require} {NO_LIMITS} {ALLOW_REUSE} {unlock}"));
+            statements.push(format!(
+                "ALTER USER {login} {require} {NO_LIMITS} {ALLOW_REUSE} {unlock}"
+            ));
         }
         statements
     }
@@ -209,7 +257,10 @@ impl Repairer<'_> {
             true => provision::agent_account(user, password, &self.config.heartbeat.schema),
             false => provision::replication_account(user, password),
         };
-        statements.iter().map(|sql| sql.replace("@'%'", &format!("@{}", literal(host)))).collect()
+        statements
+            .iter()
+            .map(|sql| sql.replace("@'%'", &format!("@{}", literal(host))))
+            .collect()
     }
 
     /// Repairs until every login works. The error may quote a password.
@@ -218,12 +269,19 @@ impl Repairer<'_> {
         for pass in 0..=PASSES {
             let cluster = tree.now();
             let repairs = self.find(&cluster).await?;
-            let Some(Repair { user, logins, .. }) = repairs.last() else { break };
+            let Some(Repair { user, logins, .. }) = repairs.last() else {
+                break;
+            };
             if pass == PASSES || matches!(result, Err(MysqlError::Timeout { .. })) {
-                let hosts = logins.iter().filter(|(_, login)| **login > Login::Works).map(|(name, _)| name.as_str());
+                let hosts = logins
+                    .iter()
+                    .filter(|(_, login)| **login > Login::Works)
+                    .map(|(name, _)| name.as_str());
                 let hosts = Vec::from_iter(hosts).join(", ");
                 let why = result.err().map(|error| format!(" ({error})")).unwrap_or_default();
-                return Err(format!("{user} is still broken{why}; hint: run 'mysql-ha-agent init' on {hosts}"));
+                return Err(format!(
+                    "{user} is still broken{why}; hint: run 'mysql-ha-agent init' on {hosts}"
+                ));
             }
             result = self.apply(&cluster, &repairs).await;
         }
@@ -233,13 +291,22 @@ impl Repairer<'_> {
     /// Hides the passwords in an error, because MySQL may quote the statement.
     pub(crate) fn mask(&self, text: String) -> String {
         let passwords = [&self.config.mysql.password, &self.config.mysql.replication.password];
-        passwords.iter().fold(text, |text, password| text.replace(password.reveal(), "***"))
+        passwords
+            .iter()
+            .fold(text, |text, password| text.replace(password.reveal(), "***"))
     }
 
     async fn apply(&self, cluster: &ClusterSnapshot, repairs: &[Repair]) -> Result<(), MysqlError> {
-        let Some(topology) = cluster.topology.record() else { return Ok(()) };
+        let Some(topology) = cluster.topology.record() else {
+            return Ok(());
+        };
         let mut admin = Connection::open_waiting(&self.admin, STATEMENT_TIMEOUT, LOCK_WAIT).await?;
-        let state = admin.row("SELECT @@read_only AS is_on, @@super_read_only AS is_super", STATEMENT_TIMEOUT).await?;
+        let state = admin
+            .row(
+                "SELECT @@read_only AS is_on, @@super_read_only AS is_super",
+                STATEMENT_TIMEOUT,
+            )
+            .await?;
         let replicates = !state.is_on("is_on") && topology.primary.as_ref() == Some(&self.config.name);
         let mut run = async |first: &[&str], repairs: &[Repair]| {
             let statements = repairs.iter().flat_map(|repair| &repair.statements).map(String::as_str);
@@ -249,7 +316,11 @@ impl Repairer<'_> {
             Ok::<(), MysqlError>(())
         };
         // Unlogged first. A logged account statement would block the logins of the replicas that must acknowledge it.
-        let lift = if state.is_on("is_super") { "SET GLOBAL super_read_only=OFF" } else { "DO 0" };
+        let lift = if state.is_on("is_super") {
+            "SET GLOBAL super_read_only=OFF"
+        } else {
+            "DO 0"
+        };
         let result = run(&[DISABLE_LOGGING, lift], repairs).await;
         if state.is_on("is_super") {
             run(&["SET GLOBAL super_read_only=ON"], &[]).await?;
@@ -257,22 +328,38 @@ impl Repairer<'_> {
         result?;
         if replicates {
             // Changes nothing, but is logged, and so proves that commits are acknowledged.
-            let marker = format!("DROP TABLE IF EXISTS {}.never_created", identifier(&self.config.heartbeat.schema));
+            let marker = format!(
+                "DROP TABLE IF EXISTS {}.never_created",
+                identifier(&self.config.heartbeat.schema)
+            );
             run(&[ENABLE_LOGGING, &marker], repairs).await?;
         }
         let deadline = tokio::time::Instant::now() + REPLICA_TIMEOUT;
         let mut result = Ok(());
         for Repair { user, logins, .. } in repairs {
             let (mysql, is_agent) = (&self.config.mysql, *user == self.config.mysql.user);
-            let password = if is_agent { &mysql.password } else { &mysql.replication.password }.reveal();
+            let password = if is_agent {
+                &mysql.password
+            } else {
+                &mysql.replication.password
+            }
+            .reveal();
             let is_reached = |name: &String| replicates || *name == self.config.name;
-            for (name, before) in logins.iter().filter(|(name, login)| **login > Login::Works && is_reached(name)) {
+            for (name, before) in logins
+                .iter()
+                .filter(|(name, login)| **login > Login::Works && is_reached(name))
+            {
                 let address = &topology.members[name].address;
-                let Ok(target) = own_target(self.config).account_at(address, user, password) else { continue };
+                let Ok(target) = own_target(self.config).account_at(address, user, password) else {
+                    continue;
+                };
                 while result.is_ok() && self.log_in(target.clone()).await == *before {
                     tokio::time::sleep(POLL).await;
                     if tokio::time::Instant::now() > deadline {
-                        result = Err(MysqlError::Timeout { at: name.clone(), after: REPLICA_TIMEOUT });
+                        result = Err(MysqlError::Timeout {
+                            at: name.clone(),
+                            after: REPLICA_TIMEOUT,
+                        });
                     }
                 }
                 if is_agent && *before == Login::LacksPrivileges {
@@ -291,7 +378,13 @@ pub(super) async fn reconnect(target: Target) {
         literal(target.user())
     );
     let mut conn = LazyConnection::new(target);
-    for id in conn.rows(&sql, STATEMENT_TIMEOUT).await.iter().flatten().filter_map(|row| row.number("ID")) {
+    for id in conn
+        .rows(&sql, STATEMENT_TIMEOUT)
+        .await
+        .iter()
+        .flatten()
+        .filter_map(|row| row.number("ID"))
+    {
         // It may have ended already.
         let _ = conn.run(&format!("KILL {id}"), STATEMENT_TIMEOUT).await;
     }
@@ -303,6 +396,15 @@ fn needs_certificate(account: &Row) -> bool {
 
 /// Returns the running agents of the members. A removed host must not get its account back.
 fn agents(cluster: &ClusterSnapshot) -> impl Iterator<Item = &AgentRecord> {
-    let is_member = |name: &String| cluster.topology.record().is_some_and(|it| it.members.contains_key(name));
-    cluster.agents.values().map(|node| &node.record).filter(move |agent| is_member(&agent.name))
+    let is_member = |name: &String| {
+        cluster
+            .topology
+            .record()
+            .is_some_and(|it| it.members.contains_key(name))
+    };
+    cluster
+        .agents
+        .values()
+        .map(|node| &node.record)
+        .filter(move |agent| is_member(&agent.name))
 }

@@ -32,7 +32,11 @@ const SHARED: [&str; 13] = [
     "rotation.",
 ];
 
-const PASSWORDS: [&str; 3] = ["zookeeper.auth.password", "mysql.password", "mysql.replication.password"];
+const PASSWORDS: [&str; 3] = [
+    "zookeeper.auth.password",
+    "mysql.password",
+    "mysql.replication.password",
+];
 
 /// Starts an `agent.yaml` that `init` wrote.
 pub(super) const SIGNATURE: &str = "# Written by `mysql-ha-agent init`";
@@ -49,7 +53,12 @@ impl Settings {
         // The parser's message could quote a password.
         let line = |error: serde_yaml::Error| error.location().map_or(1, |location| location.line());
         let tree = serde_yaml::from_str(text).map_err(|error| format!("invalid YAML in line {}", line(error)))?;
-        Ok(Self(keys::flatten("", tree).into_iter().filter(|(_, value)| !value.is_null()).collect()))
+        Ok(Self(
+            keys::flatten("", tree)
+                .into_iter()
+                .filter(|(_, value)| !value.is_null())
+                .collect(),
+        ))
     }
 
     /// Returns the settings that the command line gives. `path` is the configuration file.
@@ -61,17 +70,23 @@ impl Settings {
         if !args.zookeeper.is_empty() {
             // The validation reports an invalid address.
             let address = |host: &String| HostPort::parse_or(host, 2181).map_or(host.clone(), |it| it.to_string());
-            settings.set("zookeeper.hosts", args.zookeeper.iter().map(address).collect::<Vec<_>>());
+            settings.set(
+                "zookeeper.hosts",
+                args.zookeeper.iter().map(address).collect::<Vec<_>>(),
+            );
         }
         if args.tls {
             settings.use_authority(path);
         }
         for (key, value) in &args.set {
             if PASSWORDS.contains(&key.as_str()) {
-                return Err(format!("--set {key}: other users can see the command line; hint: use --set {key}_file"));
+                return Err(format!(
+                    "--set {key}: other users can see the command line; hint: use --set {key}_file"
+                ));
             }
-            let parsed =
-                serde_yaml::from_str(value).ok().filter(|value: &Value| !value.is_mapping() && !value.is_null());
+            let parsed = serde_yaml::from_str(value)
+                .ok()
+                .filter(|value: &Value| !value.is_mapping() && !value.is_null());
             settings.set(key, parsed.unwrap_or_else(|| value.as_str().into()));
         }
         Ok(settings)
@@ -91,7 +106,10 @@ impl Settings {
     }
 
     pub(crate) fn list(&self, key: &str) -> Vec<String> {
-        self.0.get(key).and_then(|value| serde_yaml::from_value(value.clone()).ok()).unwrap_or_default()
+        self.0
+            .get(key)
+            .and_then(|value| serde_yaml::from_value(value.clone()).ok())
+            .unwrap_or_default()
     }
 
     /// Sets `key` unless it has a value.
@@ -110,12 +128,18 @@ impl Settings {
 
     /// Returns the keys that `other` lacks, or sets to another value.
     fn differences(&self, other: &Self) -> Vec<&str> {
-        self.0.iter().filter(|(key, value)| other.0.get(*key) != Some(value)).map(|(key, _)| key.as_str()).collect()
+        self.0
+            .iter()
+            .filter(|(key, value)| other.0.get(*key) != Some(value))
+            .map(|(key, _)| key.as_str())
+            .collect()
     }
 
     /// Returns whether this is the example that the package installs, perhaps of an older version.
     pub(super) fn is_example(&self) -> bool {
-        let Ok(mut example) = Self::parse(EXAMPLE) else { return false };
+        let Ok(mut example) = Self::parse(EXAMPLE) else {
+            return false;
+        };
         // An older example sets defaults that are now commented out.
         for (key, default) in keys::entries(&Config::default()) {
             example.0.entry(key).or_insert(default);
@@ -128,7 +152,9 @@ impl Settings {
     pub(super) fn correct(&mut self, args: &Options, path: &Path, secrets: Option<&Self>) -> Result<bool, String> {
         let secrets = secrets.filter(|_| args.join.is_some());
         let mut changes = secrets.map(Self::shared).unwrap_or_default();
-        changes.0.retain(|key, _| key.starts_with("zookeeper.") || key.starts_with("mysql."));
+        changes
+            .0
+            .retain(|key, _| key.starts_with("zookeeper.") || key.starts_with("mysql."));
         if secrets.and_then(Self::authority).is_some() {
             changes.use_authority(path);
         }
@@ -136,14 +162,19 @@ impl Settings {
         let shared = options.shared();
         let may_change =
             |key: &str| !["cluster", "name"].contains(&key) && (secrets.is_some() || !shared.0.contains_key(key));
-        changes.0.extend(options.0.into_iter().filter(|(key, _)| may_change(key)));
+        changes
+            .0
+            .extend(options.0.into_iter().filter(|(key, _)| may_change(key)));
         let differs = !changes.differences(self).is_empty();
         self.0.extend(changes.0);
         Ok(differs)
     }
 
     pub(crate) fn authority(&self) -> Option<Identity> {
-        Some(Identity { certificate: self.text(CA_CERTIFICATE)?.to_owned(), key: self.text(CA_KEY)?.to_owned() })
+        Some(Identity {
+            certificate: self.text(CA_CERTIFICATE)?.to_owned(),
+            key: self.text(CA_KEY)?.to_owned(),
+        })
     }
 
     /// Renders the keys in the order of `agent.yaml.example`.
@@ -204,32 +235,60 @@ impl Draft {
         let secrets = secrets.or(share);
         let mut authority = secrets.as_ref().and_then(Settings::authority);
         if let Some(existing) = existing.filter(|existing| !existing.0.is_empty() && !existing.is_example()) {
-            if let Some(cluster) = secrets.as_ref().and_then(|secrets| secrets.text("cluster")).filter(|_| has_own) {
+            if let Some(cluster) = secrets
+                .as_ref()
+                .and_then(|secrets| secrets.text("cluster"))
+                .filter(|_| has_own)
+            {
                 options.fill("cluster", cluster);
             }
-            if PASSWORDS.iter().any(|key| existing.text(key).is_some_and(|text| text.starts_with("change-me"))) {
+            if PASSWORDS
+                .iter()
+                .any(|key| existing.text(key).is_some_and(|text| text.starts_with("change-me")))
+            {
                 let path = path.display();
-                return Err(format!("{path} has a password from the example; hint: change it, or delete the file"));
+                return Err(format!(
+                    "{path} has a password from the example; hint: change it, or delete the file"
+                ));
             }
             if args.tls && existing.text("mysql.tls.ca_file").is_none() {
                 return Err("this host was set up without --tls; hint: run 'mysql-ha-agent rotate --tls'".to_owned());
             }
             agree(&options, &existing, path, "and restart the agent and the guard")?;
-            return Ok(Self { settings: existing, exists: true, secrets: None, authority });
+            return Ok(Self {
+                settings: existing,
+                exists: true,
+                secrets: None,
+                authority,
+            });
         }
         let mut settings = secrets.as_ref().map(Settings::shared).unwrap_or_default();
-        let is_members_file = secrets.as_ref().is_some_and(|secrets| secrets.text("mysql.advertise").is_some());
-        let ca_name = settings.text("mysql.tls.ca_file").and_then(|file| Path::new(file).file_name());
+        let is_members_file = secrets
+            .as_ref()
+            .is_some_and(|secrets| secrets.text("mysql.advertise").is_some());
+        let ca_name = settings
+            .text("mysql.tls.ca_file")
+            .and_then(|file| Path::new(file).file_name());
         if is_members_file && authority.is_none() && ca_name == path.with_extension("ca.pem").file_name() {
-            return Err("this cluster uses --tls, and a member's agent.yaml lacks the CA's key; hint: join with \
+            return Err(
+                "this cluster uses --tls, and a member's agent.yaml lacks the CA's key; hint: join with \
                  agent.secrets from the host that ran the first init or the last rotate"
-                .to_owned());
+                    .to_owned(),
+            );
         }
         if has_own && args.join.is_none() {
-            agree(&options.shared(), &settings, &secrets_path(path), "but keep its passwords and keys")?;
+            agree(
+                &options.shared(),
+                &settings,
+                &secrets_path(path),
+                "but keep its passwords and keys",
+            )?;
         }
         settings.0.extend(options.0);
-        let Some(cluster) = settings.text("cluster").filter(|_| settings.0.contains_key("zookeeper.hosts")) else {
+        let Some(cluster) = settings
+            .text("cluster")
+            .filter(|_| settings.0.contains_key("zookeeper.hosts"))
+        else {
             return Err("the cluster or its ZooKeeper servers are not named; \
                  hint: on the first host, give --cluster and --zookeeper; hint: on the others, give --join FILE"
                 .to_owned());
@@ -240,8 +299,15 @@ impl Draft {
         if authority.is_some() {
             settings.use_authority(path);
         }
-        let secrets = (!has_own).then(|| generate_secrets(&mut settings, authority.as_ref())).transpose()?;
-        Ok(Self { settings, exists: false, secrets, authority })
+        let secrets = (!has_own)
+            .then(|| generate_secrets(&mut settings, authority.as_ref()))
+            .transpose()?;
+        Ok(Self {
+            settings,
+            exists: false,
+            secrets,
+            authority,
+        })
     }
 
     /// Returns the content of `agent.yaml`, unless it exists.
@@ -272,7 +338,10 @@ fn generate_secrets(settings: &mut Settings, authority: Option<&Identity>) -> Re
     settings.fill("failover.durability", "lossless");
     for key in PASSWORDS {
         if !settings.0.keys().any(|form| form.starts_with(key)) {
-            settings.set(key, password().map_err(|error| format!("cannot read /dev/urandom: {error}"))?);
+            settings.set(
+                key,
+                password().map_err(|error| format!("cannot read /dev/urandom: {error}"))?,
+            );
         }
     }
     let mut secrets = settings.shared();
@@ -286,7 +355,12 @@ fn generate_secrets(settings: &mut Settings, authority: Option<&Identity>) -> Re
 /// Returns 32 characters, the most that replication accepts, with over 110 bits of entropy. `validate_password` finds
 /// eight characters of each class, and no dictionary word.
 pub(crate) fn password() -> std::io::Result<String> {
-    const CLASSES: [&[u8]; 4] = [b"abcdefghijklmnopqrstuvwxyz", b"0123456789", b"ABCDEFGHIJKLMNOPQRSTUVWXYZ", b"-_.+"];
+    const CLASSES: [&[u8]; 4] = [
+        b"abcdefghijklmnopqrstuvwxyz",
+        b"0123456789",
+        b"ABCDEFGHIJKLMNOPQRSTUVWXYZ",
+        b"-_.+",
+    ];
     let mut random = [0; 32];
     std::fs::File::open("/dev/urandom")?.read_exact(&mut random)?;
     let pick = |(byte, class): (u8, &&[u8])| char::from(class[usize::from(byte) % class.len()]);
@@ -302,7 +376,11 @@ pub(crate) fn secrets_path(path: &Path) -> PathBuf {
 pub(super) fn replication_user(name: &str) -> String {
     let user = format!("repl_{}", name.split('.').next().unwrap_or_default());
     // MySQL limits user names to 32 characters.
-    if user.len() <= 32 { user } else { format!("{user:.23}_{:08x}", crc32fast::hash(user.as_bytes())) }
+    if user.len() <= 32 {
+        user
+    } else {
+        format!("{user:.23}_{:08x}", crc32fast::hash(user.as_bytes()))
+    }
 }
 
 #[cfg(test)]
@@ -314,7 +392,13 @@ mod tests {
 
     fn draft(args: &str, existing: Option<&str>, secrets: Option<&str>) -> Result<Draft, String> {
         let parse = |text| Settings::parse(text).unwrap();
-        Draft::new(&init_args(args), Path::new("/etc/ha/agent.yaml"), existing.map(parse), secrets.map(parse), None)
+        Draft::new(
+            &init_args(args),
+            Path::new("/etc/ha/agent.yaml"),
+            existing.map(parse),
+            secrets.map(parse),
+            None,
+        )
     }
 
     fn config(mut draft: Draft) -> Config {
@@ -337,7 +421,10 @@ mod tests {
         assert!(!second.agent_yaml().unwrap().contains("PRIVATE KEY"));
         let (first, second) = (config(first), config(second));
         assert_eq!((&first.zookeeper, &first.mysql), (&second.zookeeper, &second.mysql));
-        assert_eq!(first.reload_differences(&second).applied, ["failover.priority", "http.listen", "tags.a.b"]);
+        assert_eq!(
+            first.reload_differences(&second).applied,
+            ["failover.priority", "http.listen", "tags.a.b"]
+        );
         assert_eq!(first.reload_differences(&second).needs_restart, ["zone"]);
         let hosts: Vec<String> = second.zookeeper.hosts.iter().map(ToString::to_string).collect();
         assert_eq!(hosts, ["zk1:2181", "zk2:2182", "[::1]:2181"]);
@@ -348,20 +435,37 @@ mod tests {
     fn a_standby_shares_the_passwords_and_the_ca() {
         let first = draft(&format!("{FIRST} --tls"), None, None).unwrap();
         let parse = |text: &Option<String>| text.as_deref().map(|text| Settings::parse(text).unwrap());
-        let (args, path) = (init_args("--share f --cluster dr --zookeeper zk4"), Path::new("/etc/ha/agent.yaml"));
+        let (args, path) = (
+            init_args("--share f --cluster dr --zookeeper zk4"),
+            Path::new("/etc/ha/agent.yaml"),
+        );
         let second = Draft::new(&args, path, None, None, parse(&first.secrets)).unwrap();
         let (theirs, ours) = (parse(&first.secrets).unwrap(), parse(&second.secrets).unwrap());
         assert_eq!(ours.differences(&theirs), ["cluster", "zookeeper.hosts"]);
-        let again = Draft::new(&args, path, parse(&second.agent_yaml()), Some(ours), Some(theirs.clone())).unwrap();
+        let again = Draft::new(
+            &args,
+            path,
+            parse(&second.agent_yaml()),
+            Some(ours),
+            Some(theirs.clone()),
+        )
+        .unwrap();
         assert!(again.agent_yaml().is_none() && again.secrets.is_none());
         let other = parse(&draft(FIRST, None, None).unwrap().secrets);
-        assert!(Draft::new(&args, path, None, other, Some(theirs)).err().unwrap().contains("other passwords"));
+        assert!(
+            Draft::new(&args, path, None, other, Some(theirs))
+                .err()
+                .unwrap()
+                .contains("other passwords")
+        );
     }
 
     #[test]
     fn an_existing_file_is_used_unless_it_is_the_example() {
         assert!(!draft(FIRST, Some(EXAMPLE), None).unwrap().exists);
-        let older = EXAMPLE.replace("#session_timeout", "session_timeout").replace("#op_timeout", "op_timeout");
+        let older = EXAMPLE
+            .replace("#session_timeout", "session_timeout")
+            .replace("#op_timeout", "op_timeout");
         assert!(!draft(FIRST, Some(&older), None).unwrap().exists);
         let edited = EXAMPLE.replace("priority: 100", "priority: 1");
         assert!(error(FIRST, Some(&edited), None).contains("a password from the example"));
@@ -395,7 +499,9 @@ mod tests {
         let mut secrets = Settings::parse(&secrets).unwrap();
         let correct = |args: &str, secrets: &Settings| {
             let mut settings = joined.settings.clone();
-            let differs = settings.correct(&init_args(args), Path::new("/etc/ha/agent.yaml"), Some(secrets)).unwrap();
+            let differs = settings
+                .correct(&init_args(args), Path::new("/etc/ha/agent.yaml"), Some(secrets))
+                .unwrap();
             let keys = settings.differences(&joined.settings).join(" ");
             assert_eq!(differs, !keys.is_empty(), "{args}");
             keys
@@ -404,7 +510,10 @@ mod tests {
         assert_eq!(correct("--join f --set zone=b --set name=other", &secrets), "zone");
         secrets.set("mysql.password", "current");
         assert_eq!(correct("--join f", &secrets), "mysql.password");
-        assert_eq!(correct("--cluster other --set failover.mode=manual --set zone=b", &secrets), "zone");
+        assert_eq!(
+            correct("--cluster other --set failover.mode=manual --set zone=b", &secrets),
+            "zone"
+        );
     }
 
     #[test]
@@ -420,16 +529,30 @@ mod tests {
     fn bad_options_get_a_hint() {
         assert!(error("--cluster orders", None, None).contains("give --cluster and --zookeeper"));
         let refused = error("--set mysql.password=hunter2", None, None);
-        assert!(refused.contains("mysql.password_file") && !refused.contains("hunter2"), "{refused}");
-        let misspelled = draft(&format!("{FIRST} --set zoen=a"), None, None).unwrap().settings.config().unwrap_err();
-        assert!(misspelled.contains("zoen") && misspelled.contains("zone"), "{misspelled}");
+        assert!(
+            refused.contains("mysql.password_file") && !refused.contains("hunter2"),
+            "{refused}"
+        );
+        let misspelled = draft(&format!("{FIRST} --set zoen=a"), None, None)
+            .unwrap()
+            .settings
+            .config()
+            .unwrap_err();
+        assert!(
+            misspelled.contains("zoen") && misspelled.contains("zone"),
+            "{misspelled}"
+        );
     }
 
     #[test]
     fn passwords_and_user_names_fit_mysql() {
         let text = password().unwrap();
-        let classes =
-            [char::is_ascii_lowercase, char::is_ascii_uppercase, char::is_ascii_digit, char::is_ascii_punctuation];
+        let classes = [
+            char::is_ascii_lowercase,
+            char::is_ascii_uppercase,
+            char::is_ascii_digit,
+            char::is_ascii_punctuation,
+        ];
         assert_eq!(classes.map(|class| text.chars().filter(class).count()), [8; 4]);
         assert_ne!(text, password().unwrap());
         assert_eq!(replication_user("db2.example.org"), "repl_db2");

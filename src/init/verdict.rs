@@ -26,7 +26,9 @@ pub(super) const POLL: Duration = Duration::from_millis(500);
 pub(super) async fn wait(config: &Config, path: &Path, tree: &Tree, plan: &Plan) -> (Report, Option<String>) {
     let problem = || {
         let cluster = tree.now();
-        agent::problem(config, Some(&*cluster)).map(String::from).or_else(|| join_problem(&cluster, &config.name))
+        agent::problem(config, Some(&*cluster))
+            .map(String::from)
+            .or_else(|| join_problem(&cluster, &config.name))
     };
     // Adoption waits one session timeout for the other replicas' agents.
     let deadline = Instant::now() + config.zookeeper.session_timeout + SETTLE_TIMEOUT;
@@ -38,7 +40,10 @@ pub(super) async fn wait(config: &Config, path: &Path, tree: &Tree, plan: &Plan)
             let report = check(config, path).await;
             let (has_failed, problem) = (report.exit() != Exit::Done, problem());
             if is_last || (problem.is_none() && !(has_failed && may_settle)) {
-                return (report, problem.or_else(|| has_failed.then(|| "'check' has failed".to_owned())));
+                return (
+                    report,
+                    problem.or_else(|| has_failed.then(|| "'check' has failed".to_owned())),
+                );
             }
         }
         sleep(POLL).await;
@@ -54,27 +59,31 @@ fn join_problem(cluster: &ClusterSnapshot, name: &str) -> Option<String> {
     if let Some(why) = problems::dump(agent) {
         return Some(why.to_owned());
     }
-    let has_joined = agent.server.as_ref().filter(|server| server.healthy).is_some_and(|server| {
-        match cluster.topology.record() {
-            // Observers adopt nothing.
-            _ if agent.mode == Mode::Observe => !matches!(
-                agent.reason,
-                Reason::Starting | Reason::Unsupported | Reason::DuplicateUuid | Reason::TwoWritableServers
-            ),
-            // The first host can get no further until a replica has an agent.
-            None => agent.reason == Reason::NoReplicas,
-            Some(topology) if topology.primary.as_deref() == Some(name) => {
-                server.writable || topology.standby().is_some()
+    let has_joined = agent
+        .server
+        .as_ref()
+        .filter(|server| server.healthy)
+        .is_some_and(|server| {
+            match cluster.topology.record() {
+                // Observers adopt nothing.
+                _ if agent.mode == Mode::Observe => !matches!(
+                    agent.reason,
+                    Reason::Starting | Reason::Unsupported | Reason::DuplicateUuid | Reason::TwoWritableServers
+                ),
+                // The first host can get no further until a replica has an agent.
+                None => agent.reason == Reason::NoReplicas,
+                Some(topology) if topology.primary.as_deref() == Some(name) => {
+                    server.writable || topology.standby().is_some()
+                }
+                Some(topology) => {
+                    let is_attached = topology
+                        .members
+                        .get(name)
+                        .is_some_and(|member| member.state != MemberState::Na || server.freshness == Freshness::Behind);
+                    (is_attached || verification::differs(topology, name)) && agent.reason == Reason::Replicating
+                }
             }
-            Some(topology) => {
-                let is_attached = topology
-                    .members
-                    .get(name)
-                    .is_some_and(|member| member.state != MemberState::Na || server.freshness == Freshness::Behind);
-                (is_attached || verification::differs(topology, name)) && agent.reason == Reason::Replicating
-            }
-        }
-    });
+        });
     (!has_joined).then(|| format!("{name} is not a working member yet: {}", agent.detail))
 }
 
@@ -100,6 +109,9 @@ mod tests {
         assert!(!has_joined("diverged", Some(MemberState::Read)));
         assert!(!has_joined("waiting_for_adoption", None) && !has_joined("two_writable_servers", None));
         assert!(has_joined("nothing_follows", None), "the first host");
-        assert!(join_problem(&switched("following"), "db2").is_some(), "the primary is read-only");
+        assert!(
+            join_problem(&switched("following"), "db2").is_some(),
+            "the primary is read-only"
+        );
     }
 }

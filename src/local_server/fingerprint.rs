@@ -22,13 +22,22 @@ const ROUNDS: NonZeroU32 = NonZeroU32::MIN.saturating_add(4999);
 /// Returns the fingerprint of a MySQL login under the ZooKeeper password `key`.
 pub(crate) fn keyed(config: &Config, key: &str, user: &str, password: &str) -> String {
     let (secret, mut hash) = (format!("{key}\0{user}\0{password}"), [0; 4]);
-    derive(PBKDF2_HMAC_SHA256, ROUNDS, config.cluster.as_bytes(), secret.as_bytes(), &mut hash);
+    derive(
+        PBKDF2_HMAC_SHA256,
+        ROUNDS,
+        config.cluster.as_bytes(),
+        secret.as_bytes(),
+        &mut hash,
+    );
     format!("{:08x}", u32::from_be_bytes(hash))
 }
 
 fn of_login(config: &Config, user: &str, password: &str) -> Vec<String> {
     match config.zookeeper.auth() {
-        Some(auth) => auth.passwords().map(|key| keyed(config, key.reveal(), user, password)).collect(),
+        Some(auth) => auth
+            .passwords()
+            .map(|key| keyed(config, key.reveal(), user, password))
+            .collect(),
         None => vec![keyed(config, "", user, password)],
     }
 }
@@ -54,7 +63,9 @@ pub(crate) fn has_user(config: &Config, agent: &AgentRecord, user: &str) -> bool
 
 /// Returns whether `agent` shows that it has loaded this login.
 pub(crate) fn agent_uses(config: &Config, agent: &AgentRecord, user: &str, password: &str) -> bool {
-    of_login(config, user, password).iter().any(|it| agent.fingerprints.contains(it))
+    of_login(config, user, password)
+        .iter()
+        .any(|it| agent.fingerprints.contains(it))
 }
 
 /// Returns whether the agent or its guard may be locked out if `user` keeps only `password`. A replication channel

@@ -19,7 +19,10 @@ pub(crate) fn is_local(ip: IpAddr) -> bool {
 
 /// Returns the first of `addresses` that only this host has.
 pub(crate) fn own_ip(addresses: &[SocketAddr]) -> Option<IpAddr> {
-    addresses.iter().map(SocketAddr::ip).find(|ip| !ip.is_loopback() && is_local(*ip))
+    addresses
+        .iter()
+        .map(SocketAddr::ip)
+        .find(|ip| !ip.is_loopback() && is_local(*ip))
 }
 
 /// Records this host's address in `state_dir`. Behind NAT it records none. Blocks on DNS and the disk.
@@ -27,12 +30,25 @@ pub(crate) fn record(config: &Config) {
     let advertise = config.mysql.advertise.to_string();
     let Some(addresses) = resolve(&advertise) else { return };
     // Debian gives the host's own name a loopback address. Connecting a UDP socket sends nothing.
-    let source = |peer| UdpSocket::bind("0.0.0.0:0").and_then(|it| it.connect(peer).and(it.local_addr())).ok();
+    let source = |peer| {
+        UdpSocket::bind("0.0.0.0:0")
+            .and_then(|it| it.connect(peer).and(it.local_addr()))
+            .ok()
+    };
     let routed = || {
-        let peers = config.zookeeper.hosts.iter().filter_map(|host| resolve(&host.to_string())).flatten();
+        let peers = config
+            .zookeeper
+            .hosts
+            .iter()
+            .filter_map(|host| resolve(&host.to_string()))
+            .flatten();
         own_ip(&peers.filter_map(source).collect::<Vec<_>>())
     };
-    let ip = if addresses.iter().all(|it| it.ip().is_loopback()) { routed() } else { own_ip(&addresses) };
+    let ip = if addresses.iter().all(|it| it.ip().is_loopback()) {
+        routed()
+    } else {
+        own_ip(&addresses)
+    };
     let file = store::home(&config.state_dir);
     if let Err(error) = ip.map_or_else(|| file.remove().map(drop), |ip| file.write(&Home { advertise, ip })) {
         debug!(%error, "cannot record this host's address");

@@ -36,7 +36,10 @@ pub(crate) fn fence(config: &Config, mysqld: MysqldWatch) -> Fence {
 
 /// Returns the identifier of mysqld's current process lifetime.
 pub(crate) fn current_incarnation(mysqld: &MysqldWatch, boot_id: &str) -> String {
-    mysqld.borrow().as_ref().map_or_else(|| format!("{boot_id}{UNKNOWN}"), |mysqld| mysqld.incarnation(boot_id))
+    mysqld
+        .borrow()
+        .as_ref()
+        .map_or_else(|| format!("{boot_id}{UNKNOWN}"), |mysqld| mysqld.incarnation(boot_id))
 }
 
 /// Returns a message once mysqld appears at a default socket other than the one in use. Otherwise never returns.
@@ -48,8 +51,13 @@ pub(crate) async fn await_moved_socket(config: &Config) -> String {
         Some(current) if !defaults.is_empty() => wait_for_socket(current, &defaults).await,
         _ => None,
     };
-    let Some(found) = found else { return std::future::pending().await };
-    format!("mysqld's socket appeared at {}; this process must restart to use it", found.display())
+    let Some(found) = found else {
+        return std::future::pending().await;
+    };
+    format!(
+        "mysqld's socket appeared at {}; this process must restart to use it",
+        found.display()
+    )
 }
 
 /// Waits for a socket to appear. Returns the first of `defaults` that exists, or `None` once `current` exists.
@@ -75,7 +83,10 @@ async fn exists(path: &Path) -> bool {
 /// Looks for mysqld once, as the agent and guard do. Returns `None` without a socket or pid file. Must run within
 /// tokio.
 pub(crate) fn find_process(config: &Config) -> Option<Result<Mysqld, FindError>> {
-    Mysqld::find(config.mysql.socket.as_deref(), config.fencing.mysqld_pid_file.as_deref())
+    Mysqld::find(
+        config.mysql.socket.as_deref(),
+        config.fencing.mysqld_pid_file.as_deref(),
+    )
 }
 
 /// Checks that the configuration still leads to the mysqld that was made writable, if that is running. A fence cannot
@@ -122,7 +133,11 @@ async fn track_process(socket: Option<PathBuf>, pid_file: Option<PathBuf>, sende
         match lookup {
             Ok(mysqld) => {
                 logged = false;
-                info!(event = "mysqld_found", pid = mysqld.pid(), "watching the mysqld process");
+                info!(
+                    event = "mysqld_found",
+                    pid = mysqld.pid(),
+                    "watching the mysqld process"
+                );
                 let mysqld = Arc::new(mysqld);
                 sender.send_replace(Some(mysqld.clone()));
                 // Keep the old process published until it is replaced, so that other tasks see its exit.
@@ -130,7 +145,11 @@ async fn track_process(socket: Option<PathBuf>, pid_file: Option<PathBuf>, sende
                 // An orderly shutdown removes both files.
                 match pid_file.as_ref().or(socket.as_ref()) {
                     Some(file) if exists(file).await => {
-                        warn!(event = "mysqld_exited", pid = mysqld.pid(), "mysqld has exited without a shutdown");
+                        warn!(
+                            event = "mysqld_exited",
+                            pid = mysqld.pid(),
+                            "mysqld has exited without a shutdown"
+                        );
                     }
                     _ => info!(event = "mysqld_exited", pid = mysqld.pid(), "mysqld has exited"),
                 }
@@ -159,10 +178,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let [current, other] = ["own", "other"].map(|name| dir.path().join(name));
         let defaults = [current.as_path(), other.as_path()];
-        let (found, ()) =
-            tokio::join!(wait_for_socket(&current, &defaults), async { std::fs::write(&other, "").unwrap() });
+        let (found, ()) = tokio::join!(wait_for_socket(&current, &defaults), async {
+            std::fs::write(&other, "").unwrap()
+        });
         assert_eq!(found, Some(other.as_path()));
         std::fs::write(&current, "").unwrap();
-        assert_eq!(wait_for_socket(&current, &defaults).await, None, "the configured socket exists");
+        assert_eq!(
+            wait_for_socket(&current, &defaults).await,
+            None,
+            "the configured socket exists"
+        );
     }
 }

@@ -16,13 +16,21 @@ pub(crate) fn reloads(path: PathBuf) -> mpsc::Receiver<Config> {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
         // Without a signal handler, the channel closes and reloads are disabled.
-        let Ok(mut hangup) = signal(SignalKind::hangup()) else { return };
+        let Ok(mut hangup) = signal(SignalKind::hangup()) else {
+            return;
+        };
         while hangup.recv().await.is_some() {
             let path = path.clone();
             let load = move || config::load(&path).map_err(|errors| errors.to_string());
-            match spawn_blocking(load).await.unwrap_or_else(|error| Err(error.to_string())) {
+            match spawn_blocking(load)
+                .await
+                .unwrap_or_else(|error| Err(error.to_string()))
+            {
                 Ok(next) => drop(sender.send(next).await),
-                Err(why) => error!(event = "reload_failed", "reload failed, keeping the current configuration: {why}"),
+                Err(why) => error!(
+                    event = "reload_failed",
+                    "reload failed, keeping the current configuration: {why}"
+                ),
             }
         }
     });

@@ -25,7 +25,10 @@ pub(crate) fn own_target(config: &Config) -> Target {
 /// The replication account `user` on a server of another site, which is never reached without TLS.
 pub(crate) fn remote_replica(config: &Config, address: &str, user: &str) -> Result<Target, MysqlError> {
     let target = own_target(config).account_at(address, user, config.mysql.replication.password.reveal());
-    target.map(Target::encrypted).map_err(|error| MysqlError::Refused { at: address.into(), why: error.to_string() })
+    target.map(Target::encrypted).map_err(|error| MysqlError::Refused {
+        at: address.into(),
+        why: error.to_string(),
+    })
 }
 
 /// Returns the target for an account at `location`. TCP connections use TLS if `mysql.tls` is set.
@@ -38,7 +41,10 @@ pub(crate) fn account(config: &Config, location: Location, user: &str, password:
 }
 
 pub(crate) fn tcp(address: &HostPort) -> Location {
-    Location::Tcp { host: address.host.clone(), port: address.port }
+    Location::Tcp {
+        host: address.host.clone(),
+        port: address.port,
+    }
 }
 
 /// Returns the settings that replication statements need.

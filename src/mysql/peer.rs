@@ -34,7 +34,9 @@ const SEVERAL: u32 = 12;
 pub(super) async fn reach(target: &Target, limit: Duration, greeting: bool, tries: Tries) -> Result<(), ControlError> {
     let at = target.location().to_string();
     // A resolver failure says nothing about the primary, and hits all replicas at once.
-    let Ok(Ok(resolved)) = timeout(limit, lookup_host(&at)).await else { return Ok(()) };
+    let Ok(Ok(resolved)) = timeout(limit, lookup_host(&at)).await else {
+        return Ok(());
+    };
     let resolved: Vec<_> = resolved.collect();
     let connect = |delay| connect_after(delay, &resolved, &at, greeting);
 
@@ -64,38 +66,62 @@ pub(super) async fn reach(target: &Target, limit: Duration, greeting: bool, trie
 async fn connect_after(delay: Duration, addresses: &[SocketAddr], at: &str, greeting: bool) -> Result<(), MysqlError> {
     sleep(delay).await;
 
-    let refused = |error: std::io::Error| MysqlError::Refused { at: at.to_owned(), why: error.to_string() };
+    let refused = |error: std::io::Error| MysqlError::Refused {
+        at: at.to_owned(),
+        why: error.to_string(),
+    };
     let stream = TcpStream::connect(addresses).await.map_err(refused)?;
-    if greeting { stream.readable().await.map_err(refused) } else { Ok(()) }
+    if greeting {
+        stream.readable().await.map_err(refused)
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns whether `address` sends anything within `limit`. A running mysqld speaks first, with its greeting or an
 /// error ("Connection Phase" in MySQL's source documentation). A frozen one does not.
 pub(crate) async fn greets(address: &str, limit: Duration) -> bool {
-    matches!(timeout(limit, async { TcpStream::connect(address).await?.read_u8().await }).await, Ok(Ok(_)))
+    matches!(
+        timeout(limit, async { TcpStream::connect(address).await?.read_u8().await }).await,
+        Ok(Ok(_))
+    )
 }
 
 /// Connects to a member and verifies its `server_uuid`. `limit` applies to each of the two.
 pub(crate) async fn connect(target: &Target, server_uuid: &str, limit: Duration) -> Result<Connection, ControlError> {
-    let mut connection = Connection::open(target, limit).await.doing("connecting to another cluster member")?;
+    let mut connection = Connection::open(target, limit)
+        .await
+        .doing("connecting to another cluster member")?;
     let found = connection.state(limit).await.doing("reading server_uuid")?.uuid;
     if found.eq_ignore_ascii_case(server_uuid) {
         return Ok(connection);
     }
-    Err(ControlError::WrongServer { address: connection.address(), expected: server_uuid.to_owned(), found })
+    Err(ControlError::WrongServer {
+        address: connection.address(),
+        expected: server_uuid.to_owned(),
+        found,
+    })
 }
 
 /// Connects to whichever server answers and reads its GTIDs, all within `limit`.
 pub(crate) async fn gtids(target: &Target, limit: Duration) -> Result<Gtids, MysqlError> {
     let started = Instant::now();
-    Connection::open(target, limit).await?.gtids(limit.saturating_sub(started.elapsed())).await
+    Connection::open(target, limit)
+        .await?
+        .gtids(limit.saturating_sub(started.elapsed()))
+        .await
 }
 
 /// Reads a source that has no agent. That needs no privileges. `now` is when the caller asks.
 pub(crate) async fn outside_source(connection: &mut LazyConnection, now: Moment) -> Result<RemoteView, MysqlError> {
     // `read_only` is ON before its statement has finished waiting, so the GTIDs are read afterwards.
     let (state, address) = (connection.state(STATEMENT_TIMEOUT).await?, connection.address());
-    let row = connection.row("SELECT @@server_id AS id, @@global.gtid_purged AS purged", STATEMENT_TIMEOUT).await?;
+    let row = connection
+        .row(
+            "SELECT @@server_id AS id, @@global.gtid_purged AS purged",
+            STATEMENT_TIMEOUT,
+        )
+        .await?;
     let gtids = connection.gtids(STATEMENT_TIMEOUT).await?;
     let head = RemoteServer {
         purged: row.gtids("purged", &address)?,
@@ -108,7 +134,11 @@ pub(crate) async fn outside_source(connection: &mut LazyConnection, now: Moment)
     Ok(RemoteView {
         read_at: Some(now),
         addresses: [head.address.clone()].into(),
-        server_ids: row.number("id").and_then(|id| u32::try_from(id).ok()).into_iter().collect(),
+        server_ids: row
+            .number("id")
+            .and_then(|id| u32::try_from(id).ok())
+            .into_iter()
+            .collect(),
         head: Some(head),
         ..RemoteView::default()
     })
@@ -130,7 +160,9 @@ pub(crate) async fn greets_at(local: &Target, server_uuid: &str, address: &str, 
         (&mut stream).take(256).read_until(0, &mut Vec::new()).await?;
         std::io::Result::Ok(Some((stream.read_u32_le().await?, stream)))
     };
-    let Some((id, _open)) = timeout(limit, greeting).await.ok()?.ok()? else { return Some(false) };
+    let Some((id, _open)) = timeout(limit, greeting).await.ok()?.ok()? else {
+        return Some(false);
+    };
     let sql = format!("SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = {id} AND USER = 'unauthenticated user'");
     Some(!local.rows(&sql, limit).await.ok()?.is_empty())
 }
@@ -174,7 +206,10 @@ pub(crate) async fn fence(
         // Try read-only first, while replicas still acknowledge. `offline_mode` disconnects them, so a live agent's
         // heartbeat would hang and block read-only.
         if acknowledged {
-            match connection.run_or_kill(BOTH, limit / 2, &mut LazyConnection::new(target.clone())).await {
+            match connection
+                .run_or_kill(BOTH, limit / 2, &mut LazyConnection::new(target.clone()))
+                .await
+            {
                 Ok(()) => return Ok(()),
                 Err(error) => tracing::debug!(%error, "cannot make the old primary read-only; enabling offline_mode"),
             }
@@ -182,12 +217,22 @@ pub(crate) async fn fence(
         // Disconnect clients that wait for an acknowledgement, without an OK. They would block read-only forever. Do
         // this first, because a second login may hang behind blocked commits
         // (`docs/internals/hazards.md#16-stuck-commits`).
-        connection.run("SET GLOBAL offline_mode=ON", limit).await.doing("disconnecting the old primary's clients")?;
+        connection
+            .run("SET GLOBAL offline_mode=ON", limit)
+            .await
+            .doing("disconnecting the old primary's clients")?;
         let mut killer = LazyConnection::new(target.clone());
         killer.open(limit).await.doing("connecting to the old primary")?;
         let result = connection.run_or_kill(BOTH_UNLESS_OFFLINE, limit, &mut killer).await;
-        result.or_empty_if(|error| error.code() == Some(code::WRONG_VALUE)).doing("making the old primary read-only")
+        result
+            .or_empty_if(|error| error.code() == Some(code::WRONG_VALUE))
+            .doing("making the old primary read-only")
     };
-    let timed_out = MysqlError::Timeout { at: target.location().to_string(), after: limit };
-    timeout(limit, work).await.unwrap_or_else(|_| Err(timed_out).doing("making the old primary read-only"))
+    let timed_out = MysqlError::Timeout {
+        at: target.location().to_string(),
+        after: limit,
+    };
+    timeout(limit, work)
+        .await
+        .unwrap_or_else(|_| Err(timed_out).doing("making the old primary read-only"))
 }

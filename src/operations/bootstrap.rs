@@ -37,21 +37,35 @@ pub(crate) async fn bootstrap(config: &Config) -> Result<String, ExitMessage> {
     let facts = read_facts(config).await?;
     let candidate = session::node_config(config, "bootstrap")?;
     let topology = first(&candidate, &tree.now(), &facts, clock::wall()).map_err(refused)?;
-    let state = store::agent_state(config).try_read().map_err(|error| refused(error.to_string()))?;
-    let link = state.and_then(|state| state.controller.link).map(|link| link.with_role(link.generation, link.standby));
+    let state = store::agent_state(config)
+        .try_read()
+        .map_err(|error| refused(error.to_string()))?;
+    let link = state
+        .and_then(|state| state.controller.link)
+        .map(|link| link.with_role(link.generation, link.standby));
     let topology = match link {
         Some(link) if link.standby => sides::as_standby(&topology, link, topology.reason, clock::wall()),
         link => Topology { link, ..topology },
     };
     let ops = vec![Op::Create(Path::Topology, Record::Topology(Box::new(topology)))];
-    session::stored(tree.writer.commit(&Write { purpose: Purpose::Adopt, ops }).await)?;
+    session::stored(
+        tree.writer
+            .commit(&Write {
+                purpose: Purpose::Adopt,
+                ops,
+            })
+            .await,
+    )?;
     wait_for_promotion(config, &mut tree).await
 }
 
 async fn read_facts(config: &Config) -> Result<ServerFacts, ExitMessage> {
     let mut conn = LazyConnection::new(own_target(config));
     match facts::once(&mut conn, &config.heartbeat.schema, QUERY_TIMEOUT).await {
-        Ok(Reading::Facts(facts)) => match problems::settings(&facts, config.failover.durability).into_iter().next() {
+        Ok(Reading::Facts(facts)) => match problems::settings(&facts, config.failover.durability)
+            .into_iter()
+            .next()
+        {
             Some(ineligible) => Err(refused(ineligible.why)),
             None => Ok(*facts),
         },
@@ -79,12 +93,19 @@ async fn wait_for_promotion(config: &Config, tree: &mut Tree) -> Result<String, 
 async fn roll_back(config: &Config, tree: &Tree) -> ExitMessage {
     let (name, seconds) = (&config.name, PROMOTION_TIMEOUT.as_secs());
     // Version 0 is ours. A claim would have incremented it.
-    let write = Write { purpose: Purpose::Adopt, ops: vec![Op::Delete(Path::Topology, 0)] };
+    let write = Write {
+        purpose: Purpose::Adopt,
+        ops: vec![Op::Delete(Path::Topology, 0)],
+    };
     let why = format!("{name} did not become the primary within {seconds} s");
     match tree.writer.commit(&write).await {
-        Outcome::Done { .. } => {
-            (Exit::No, format!("bootstrap rolled back: {why}; hint: journalctl -u mysql-ha-agent\n"))
-        }
-        _ => (Exit::Unknown, format!("the topology was created, but {why}; hint: mysql-ha-agent status\n")),
+        Outcome::Done { .. } => (
+            Exit::No,
+            format!("bootstrap rolled back: {why}; hint: journalctl -u mysql-ha-agent\n"),
+        ),
+        _ => (
+            Exit::Unknown,
+            format!("the topology was created, but {why}; hint: mysql-ha-agent status\n"),
+        ),
     }
 }

@@ -61,8 +61,12 @@ mod tests {
             crate::config::load(&file).unwrap_or_else(|errors| panic!("{errors}"))
         };
         let _held = store::StateDir::take(&state_dir).unwrap();
-        let mut lease =
-            LeaseFile::open(&LeaseFile::path_in(&run_dir, "orders", "db1"), &clock::boot_id().unwrap(), "i").unwrap();
+        let mut lease = LeaseFile::open(
+            &LeaseFile::path_in(&run_dir, "orders", "db1"),
+            &clock::boot_id().unwrap(),
+            "i",
+        )
+        .unwrap();
         lease.write(Some(clock::now() + Duration::from_secs(60))).unwrap();
         let code = |text: &str| would_start(&read(text)).map_or_else(|(exit, _)| exit, |_| Exit::Done);
         assert_eq!(code("failover: {durability: lossless}"), Exit::Done);

@@ -68,14 +68,26 @@ pub(crate) async fn fence(config: &Config) -> Result<FenceOutput, ExitMessage> {
         );
     }
     let (server, fence_step, text) = fenced.map_err(|(exit, why)| (exit, format!("{why}\n{rest}")))?;
-    let output = FenceOutput { server, fence_step, marked: marked.is_ok(), lease, text: format!("{text}\n{rest}") };
-    if output.marked { Ok(output) } else { Err((Exit::No, output.text)) }
+    let output = FenceOutput {
+        server,
+        fence_step,
+        marked: marked.is_ok(),
+        lease,
+        text: format!("{text}\n{rest}"),
+    };
+    if output.marked {
+        Ok(output)
+    } else {
+        Err((Exit::No, output.text))
+    }
 }
 
 /// Returns the server's state, the last step that was needed, and a description.
 async fn escalate(config: &Config) -> Result<(&'static str, Option<&'static str>, String), ExitMessage> {
     let mut process = mysqld::watch_process(config);
-    let is_found = timeout(FIND_TIMEOUT, process.wait_for(Option::is_some)).await.is_ok_and(|result| result.is_ok());
+    let is_found = timeout(FIND_TIMEOUT, process.wait_for(Option::is_some))
+        .await
+        .is_ok_and(|result| result.is_ok());
     let mut fence = mysqld::fence(config, process);
     let open = fence.keep_open(config.fencing.budget.max(Duration::from_secs(1))).await;
     if let (Err(error), false) = (&open, is_found) {
@@ -86,10 +98,17 @@ async fn escalate(config: &Config) -> Result<(&'static str, Option<&'static str>
         return Err((Exit::MysqlUnreachable, text));
     }
     let report = fence.escalate(config.fencing.budget, IfBlocked::Kill, || true).await;
-    let why = if report.problems.is_empty() { String::new() } else { format!(" ({})", report.problems.join("; ")) };
+    let why = if report.problems.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", report.problems.join("; "))
+    };
     let (server, text) = match report.fenced {
         Fenced::ReadOnly => ("read_only", "the server is read-only"),
-        Fenced::Dead => ("dead", "mysqld was killed or had already exited; it will restart read-only"),
+        Fenced::Dead => (
+            "dead",
+            "mysqld was killed or had already exited; it will restart read-only",
+        ),
         // Not expected: a manual fence neither is cancelled nor stops at containment.
         Fenced::Withdrawn | Fenced::Contained => {
             return Err((Exit::Unknown, "fencing was cancelled before it completed".to_owned()));
@@ -123,8 +142,16 @@ async fn wait_for_release(config: &Config, held_lease: bool) -> (Lease, String) 
 /// Describes the effect on the primary role and what happens next.
 fn role_consequence(name: &str, lease: Lease, snapshot: &ClusterSnapshot) -> String {
     let topology = snapshot.topology.record();
-    let other_primary = topology.and_then(|topology| topology.primary.as_deref()).filter(|primary| *primary != name);
-    let others = || snapshot.agents.values().map(|node| &node.record).filter(|agent| agent.name != name);
+    let other_primary = topology
+        .and_then(|topology| topology.primary.as_deref())
+        .filter(|primary| *primary != name);
+    let others = || {
+        snapshot
+            .agents
+            .values()
+            .map(|node| &node.record)
+            .filter(|agent| agent.name != name)
+    };
     let paused = snapshot.lease.record().is_some_and(|lease| lease.paused.is_some());
     let automatic = others().any(|agent| agent.mode == Mode::Automatic && candidates::allows_promotion(agent));
     let next = match other_primary {
@@ -191,14 +218,37 @@ mod tests {
     #[test]
     fn describes_the_effect_on_the_primary_role() {
         for (lease, primary, mode, parts) in [
-            (Lease::GivenUp, None, "automatic", ["lease released", "promoted automatically"]),
+            (
+                Lease::GivenUp,
+                None,
+                "automatic",
+                ["lease released", "promoted automatically"],
+            ),
             (Lease::GivenUp, None, "manual", ["lease released", "promote NAME"]),
-            (Lease::GivenUp, Some("db2"), "manual", ["lease released", "db2 has taken over"]),
-            (Lease::Held, Some("db1"), "automatic", ["not released yet", "after the lease expires"]),
-            (Lease::NotHeld, Some("db2"), "automatic", ["no role change", "db2 is the primary"]),
+            (
+                Lease::GivenUp,
+                Some("db2"),
+                "manual",
+                ["lease released", "db2 has taken over"],
+            ),
+            (
+                Lease::Held,
+                Some("db1"),
+                "automatic",
+                ["not released yet", "after the lease expires"],
+            ),
+            (
+                Lease::NotHeld,
+                Some("db2"),
+                "automatic",
+                ["no role change", "db2 is the primary"],
+            ),
         ] {
             let text = role_consequence("db1", lease, &snapshot(primary, mode));
-            assert!(parts.iter().all(|part| text.contains(part)) && text.contains("unfence"), "{lease:?}: {text}");
+            assert!(
+                parts.iter().all(|part| text.contains(part)) && text.contains("unfence"),
+                "{lease:?}: {text}"
+            );
         }
     }
 }

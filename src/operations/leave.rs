@@ -45,7 +45,10 @@ fn mysql_error(error: impl std::fmt::Display) -> ExitMessage {
 
 /// There is no way back: without `topology`, an agent would fence the last member's server.
 fn after_removal(error: impl std::fmt::Display) -> ExitMessage {
-    (Exit::MysqlUnreachable, format!("{error}; hint: run 'mysql-ha-agent leave' again\n"))
+    (
+        Exit::MysqlUnreachable,
+        format!("{error}; hint: run 'mysql-ha-agent leave' again\n"),
+    )
 }
 
 /// Leaves the cluster.
@@ -72,10 +75,14 @@ pub(crate) async fn leave_cluster(config: &Config, reporter: &dyn Reporter) -> R
         return Err(refused("cannot read the topology; hint: mysql-ha-agent status"));
     }
     // The last member drops the heartbeat table before it deletes the topology.
-    let is_marked = store::member(&config.state_dir).read().is_some_and(|marker| marker.adopted);
+    let is_marked = store::member(&config.state_dir)
+        .read()
+        .is_some_and(|marker| marker.adopted);
     if is_marked
         && snapshot.topology.record().is_none()
-        && leave::has_heartbeats(&mut conn, &config.heartbeat.schema).await.map_err(mysql_error)?
+        && leave::has_heartbeats(&mut conn, &config.heartbeat.schema)
+            .await
+            .map_err(mysql_error)?
     {
         return Err(refused(format!(
             "this server is a member, but ZooKeeper has no topology of its cluster; hint: check zookeeper.hosts and \
@@ -83,9 +90,15 @@ pub(crate) async fn leave_cluster(config: &Config, reporter: &dyn Reporter) -> R
             config.state_dir.display()
         )));
     }
-    let member = snapshot.topology.record().and_then(|topology| topology.members.get(&config.name));
+    let member = snapshot
+        .topology
+        .record()
+        .and_then(|topology| topology.members.get(&config.name));
     let other = snapshot.topology.record().and_then(|topology| {
-        topology.members.iter().find(|(name, member)| **name != config.name && member.server_uuid == uuid)
+        topology
+            .members
+            .iter()
+            .find(|(name, member)| **name != config.name && member.server_uuid == uuid)
     });
     if let Some((name, _)) = other {
         return Err(refused(format!(
@@ -99,7 +112,9 @@ pub(crate) async fn leave_cluster(config: &Config, reporter: &dyn Reporter) -> R
             // adoption, semi-sync is not ours to change.
             if snapshot.topology.record().is_some() {
                 let before = leave::stop_acknowledging(&mut conn).await.map_err(mysql_error)?;
-                leave::restore_receiving(&mut conn, before, false).await.map_err(mysql_error)?;
+                leave::restore_receiving(&mut conn, before, false)
+                    .await
+                    .map_err(mysql_error)?;
             }
             "this server is not a cluster member".to_owned()
         }
@@ -108,10 +123,16 @@ pub(crate) async fn leave_cluster(config: &Config, reporter: &dyn Reporter) -> R
     if !matches!(store::relaxed(&config.state_dir).try_read(), Ok(None)) {
         flushing::restore(&mut conn).await.map_err(after_removal)?;
     }
-    commit_delay::set(&mut conn, &store::commit_delay_floor(config), Duration::ZERO).await.map_err(after_removal)?;
-    leave::reset_persisted_variables(&mut conn).await.map_err(after_removal)?;
+    commit_delay::set(&mut conn, &store::commit_delay_floor(config), Duration::ZERO)
+        .await
+        .map_err(after_removal)?;
+    leave::reset_persisted_variables(&mut conn)
+        .await
+        .map_err(after_removal)?;
     // A read-only server rejects account statements, so the operator must unlock these later.
-    let locked = accounts::locked_for_members(&mut conn, QUERY_TIMEOUT).await.unwrap_or_default();
+    let locked = accounts::locked_for_members(&mut conn, QUERY_TIMEOUT)
+        .await
+        .unwrap_or_default();
     let locked: Vec<String> = locked.into_iter().map(|(account, _)| account).collect();
     if !locked.is_empty() {
         reporter.note(&format!(
@@ -124,8 +145,15 @@ pub(crate) async fn leave_cluster(config: &Config, reporter: &dyn Reporter) -> R
     for error in store::remove_all(config) {
         reporter.note(&format!("warning: {error}"));
     }
-    let has_others = snapshot.topology.record().is_some_and(|it| it.members.keys().any(|name| *name != config.name));
-    let secrets = if has_others { secrets_left_on(config, &config.name) } else { String::new() };
+    let has_others = snapshot
+        .topology
+        .record()
+        .is_some_and(|it| it.members.keys().any(|name| *name != config.name));
+    let secrets = if has_others {
+        secrets_left_on(config, &config.name)
+    } else {
+        String::new()
+    };
     Ok(format!(
         "{text}\n{secrets}\
          the agent's persisted MySQL settings were reset; current values apply until mysqld restarts\n\
@@ -141,15 +169,27 @@ async fn member_leaves(
     reporter: &dyn Reporter,
 ) -> Result<String, ExitMessage> {
     let snapshot = tree.now();
-    let Some(topology) = snapshot.topology.present() else { return Err(refused("cannot read the topology")) };
+    let Some(topology) = snapshot.topology.present() else {
+        return Err(refused("cannot read the topology"));
+    };
     if topology.record.members.len() == 1 {
-        leave::clean_up_primary(conn, &config.heartbeat.schema).await.map_err(mysql_error)?;
-        let failed = |why| (Exit::No, format!("cannot delete the cluster's znodes: {why}; hint: {UNFINISHED}"));
+        leave::clean_up_primary(conn, &config.heartbeat.schema)
+            .await
+            .map_err(mysql_error)?;
+        let failed = |why| {
+            (
+                Exit::No,
+                format!("cannot delete the cluster's znodes: {why}; hint: {UNFINISHED}"),
+            )
+        };
         tree.writer.remove_tree().await.map_err(failed)?;
         return Ok("the last member has left; the cluster was deleted from ZooKeeper".to_owned());
     }
     // Give a replica that has just returned time to report that it acknowledges.
-    tree.until(QUERY_TIMEOUT, |snapshot| commits_would_block(&config.name, snapshot).is_none()).await;
+    tree.until(QUERY_TIMEOUT, |snapshot| {
+        commits_would_block(&config.name, snapshot).is_none()
+    })
+    .await;
     let snapshot = tree.now();
     let primary = membership::may_leave(&config.name, &snapshot).map_err(refused)?;
     let before = leave::stop_acknowledging(conn).await.map_err(mysql_error)?;
@@ -157,7 +197,9 @@ async fn member_leaves(
     // Always resume replication, but restore semi-sync only if the server is known to remain in the sync set. The
     // removal may have succeeded without a reply, and no local agent would notice uncounted acknowledgements.
     let still_in_sync_set = removed.is_err() && reread(tree).await && is_in_sync_set(&tree.now(), &config.name);
-    leave::restore_receiving(conn, before, still_in_sync_set).await.map_err(mysql_error)?;
+    leave::restore_receiving(conn, before, still_in_sync_set)
+        .await
+        .map_err(mysql_error)?;
     if still_in_sync_set
         && let Ok(target) = own_target(config).at(&primary.address)
         && let Err(error) = leave::mark(&mut LazyConnection::new(target), &config.heartbeat.schema).await
@@ -166,7 +208,10 @@ async fn member_leaves(
         reporter.note(&warning);
     }
     removed?;
-    Ok(format!("{} has left the cluster; replication continues without semi-sync", config.name))
+    Ok(format!(
+        "{} has left the cluster; replication continues without semi-sync",
+        config.name
+    ))
 }
 
 /// Waits until others have everything that only this server acknowledged, then removes it from `topology`.
@@ -175,18 +220,28 @@ async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<()
     let target = own_target(config).at(&primary.address).map_err(mysql_error)?;
     let mut primary_conn = LazyConnection::new(target);
     if leave::server_uuid(&mut primary_conn).await.map_err(mysql_error)? != primary.server_uuid {
-        return Err(rolled_back(&format!("the server at {} does not have the primary's server_uuid", primary.address)));
+        return Err(rolled_back(&format!(
+            "the server at {} does not have the primary's server_uuid",
+            primary.address
+        )));
     }
     let limit = config.heartbeat.interval * 4 + Duration::from_secs(10);
     let settled = leave::await_acknowledged_gtids(&mut primary_conn, &config.heartbeat.schema, limit).await;
     let Some(floor) = settled.map_err(mysql_error)? else {
         let hint = "run 'mysql-ha-agent check' on the other replicas";
-        return Err(rolled_back(&format!("the remaining replicas did not acknowledge commits in time; hint: {hint}")));
+        return Err(rolled_back(&format!(
+            "the remaining replicas did not acknowledge commits in time; hint: {hint}"
+        )));
     };
     for _ in 0..5 {
         let snapshot = tree.now();
-        let Some(topology) = snapshot.topology.present() else { break };
-        let same_primary = snapshot.master.record().is_some_and(|master| master.server_uuid == primary.server_uuid);
+        let Some(topology) = snapshot.topology.present() else {
+            break;
+        };
+        let same_primary = snapshot
+            .master
+            .record()
+            .is_some_and(|master| master.server_uuid == primary.server_uuid);
         if !same_primary || topology.record.primary.is_none() {
             return Err(rolled_back("the primary changed"));
         }
@@ -203,7 +258,9 @@ async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<()
             return Ok(());
         }
     }
-    Err(rolled_back("the topology kept changing, or ZooKeeper did not accept the write"))
+    Err(rolled_back(
+        "the topology kept changing, or ZooKeeper did not accept the write",
+    ))
 }
 
 /// Rereads the tree in sync with the ZooKeeper leader, retrying across reconnects. Returns false on timeout.
@@ -224,7 +281,10 @@ fn is_in_sync_set(snapshot: &ClusterSnapshot, name: &str) -> bool {
 
 /// Returns whether `name` is neither a member nor a registered agent, which the primary would add again.
 fn is_gone(snapshot: &ClusterSnapshot, name: &str) -> bool {
-    let member = snapshot.topology.present().is_none_or(|topology| topology.record.members.contains_key(name));
+    let member = snapshot
+        .topology
+        .present()
+        .is_none_or(|topology| topology.record.members.contains_key(name));
     !member && !snapshot.agents.contains_key(name)
 }
 
@@ -239,22 +299,35 @@ mod tests {
     fn failed_leave_restores_semi_sync_only_in_the_sync_set() {
         let mut snapshot = switched("following");
         assert!(!is_in_sync_set(&snapshot, "db1"), "a member, and not of the sync set");
-        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
+        let Node::Present(topology) = &mut snapshot.topology else {
+            panic!()
+        };
         topology.record.durability.sync = vec!["db1".into()];
         assert!(is_in_sync_set(&snapshot, "db1"));
-        assert!(!is_in_sync_set(&ClusterSnapshot::default(), "db1"), "nothing is known of it");
+        assert!(
+            !is_in_sync_set(&ClusterSnapshot::default(), "db1"),
+            "nothing is known of it"
+        );
     }
 
     #[test]
     fn only_acknowledging_replica_cannot_leave() {
         let mut snapshot = switched("following");
-        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
+        let Node::Present(topology) = &mut snapshot.topology else {
+            panic!()
+        };
         let durability = &mut topology.record.durability;
         (durability.mode, durability.sync) = (DurabilityMode::Lossless, vec!["db1".into(), "db3".into()]);
-        assert!(commits_would_block("db1", &snapshot).is_some(), "db3 is recorded, and its agent is gone");
+        assert!(
+            commits_would_block("db1", &snapshot).is_some(),
+            "db3 is recorded, and its agent is gone"
+        );
         let mut db3 = snapshot.agents["db1"].clone();
         snapshot.agents.insert("db3".into(), db3.clone());
-        assert!(commits_would_block("db1", &snapshot).is_some(), "its agent says that it does not acknowledge");
+        assert!(
+            commits_would_block("db1", &snapshot).is_some(),
+            "its agent says that it does not acknowledge"
+        );
         db3.record.server.as_mut().unwrap().acknowledging = true;
         snapshot.agents.insert("db3".into(), db3);
         assert_eq!(commits_would_block("db1", &snapshot), None);

@@ -30,12 +30,21 @@ pub(crate) struct HostLease {
 
 /// Returns all unexpired leases in `run_dir`. The running agent's name may differ from the configured one.
 pub(crate) fn leases_here(run_dir: &Path) -> Vec<HostLease> {
-    let (Ok(boot_id), now) = (clock::boot_id(), clock::now()) else { return Vec::new() };
+    let (Ok(boot_id), now) = (clock::boot_id(), clock::now()) else {
+        return Vec::new();
+    };
     let host_lease = |(path, state): (PathBuf, LeaseState)| {
         let remaining = state.left(&boot_id, now)?;
-        Some(HostLease { of: path.file_stem()?.to_string_lossy().into_owned(), pid: state.pid, left: remaining })
+        Some(HostLease {
+            of: path.file_stem()?.to_string_lossy().into_owned(),
+            pid: state.pid,
+            left: remaining,
+        })
     };
-    lease_file::valid_leases(run_dir, &boot_id, now).into_iter().filter_map(host_lease).collect()
+    lease_file::valid_leases(run_dir, &boot_id, now)
+        .into_iter()
+        .filter_map(host_lease)
+        .collect()
 }
 
 /// Describes the local lease, or why its file cannot be read.
@@ -43,7 +52,10 @@ pub(crate) fn describe_lease(config: &Config) -> String {
     let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
     match lease_file::read(&path) {
         Err(error) if error.kind() != std::io::ErrorKind::InvalidData => {
-            format!("cannot read the local lease file {}: {error}; hint: run this command as root", path.display())
+            format!(
+                "cannot read the local lease file {}: {error}; hint: run this command as root",
+                path.display()
+            )
         }
         _ if is_being_fenced(config) => format!(
             "{}; it is being fenced or is contained, and resumes unless another server is promoted; \
@@ -57,7 +69,9 @@ pub(crate) fn describe_lease(config: &Config) -> String {
 /// Returns whether the guard reports a fence in progress, as it does throughout a containment.
 fn is_being_fenced(config: &Config) -> bool {
     let line = presence::line(&presence::guard_path(&config.run_dir, &config.cluster, &config.name));
-    let report = line.zip(clock::boot_id().ok()).and_then(|(line, boot)| GuardReport::parse(&line, &boot).fence_report);
+    let report = line
+        .zip(clock::boot_id().ok())
+        .and_then(|(line, boot)| GuardReport::parse(&line, &boot).fence_report);
     report.is_some_and(|report| matches!(report.state, FenceProgress::UnderWay(until) if clock::now() < until))
 }
 
@@ -82,7 +96,14 @@ mod tests {
         let now = Moment(5_000_000_000);
         let state = |boot_id: &str, until| {
             let boot_id = boot_id.to_owned();
-            LeaseState { sequence: 1, until, pid: 1, budget: None, boot_id, instance: "i".into() }
+            LeaseState {
+                sequence: 1,
+                until,
+                pid: 1,
+                budget: None,
+                boot_id,
+                instance: "i".into(),
+            }
         };
         let in_two = Some(now + Duration::from_secs(2));
         assert_eq!(state("b", in_two).left("b", now), Some(Duration::from_secs(2)));

@@ -68,7 +68,10 @@ impl Request<'_> {
 /// Takes a member out of service. A request that does not take effect is withdrawn.
 pub(crate) async fn on(config: &Config, args: &Request<'_>, reporter: &dyn Reporter) -> Result<String, ExitMessage> {
     let name = args.name.unwrap_or(&config.name);
-    let (mut tree, node) = (session::open(config).await?, session::node_config(config, "maintenance")?);
+    let (mut tree, node) = (
+        session::open(config).await?,
+        session::node_config(config, "maintenance")?,
+    );
     promote::wait_for_running_switchover(&mut tree, promote::DEFAULT_TIMEOUT).await;
     let snapshot = tree.now();
     if let Some(restore) = snapshot.restore_of(name) {
@@ -93,17 +96,22 @@ pub(crate) async fn on(config: &Config, args: &Request<'_>, reporter: &dyn Repor
         degrades: needs == Needs::Commits,
         restore: None,
     };
-    store(&tree, name, Some(&entry), check).await.map_err(|(exit, why)| match exit {
-        Exit::Refused if !is_primary => refused(why),
-        Exit::Refused => (Exit::No, format!("{done}{name} is NOT in maintenance: {why}\n")),
-        _ => (exit, format!("{done}{why}\n")),
-    })?;
+    store(&tree, name, Some(&entry), check)
+        .await
+        .map_err(|(exit, why)| match exit {
+            Exit::Refused if !is_primary => refused(why),
+            Exit::Refused => (Exit::No, format!("{done}{name} is NOT in maintenance: {why}\n")),
+            _ => (exit, format!("{done}{why}\n")),
+        })?;
 
     let mut wait = Wait::new(args.timeout);
     // The operator has chosen not to fail over automatically in these cases.
     let chosen = [Readiness::Paused, Readiness::NotAutomatic];
     // Routers give running statements this long after the last read. It must not use up a short request.
-    let drain = config.route.drain.min(args.length.unwrap_or(Duration::MAX).min(args.timeout) / 4);
+    let drain = config
+        .route
+        .drain
+        .min(args.length.unwrap_or(Duration::MAX).min(args.timeout) / 4);
     let gets_reads = |snapshot: &ClusterSnapshot| {
         maintenance::topology_with(snapshot, name).is_ok_and(|topology| topology.members[name].state != MemberState::Na)
     };
@@ -114,9 +122,15 @@ pub(crate) async fn on(config: &Config, args: &Request<'_>, reporter: &dyn Repor
             last_read = Some(Instant::now());
         }
         if snapshot.maintenance_of(name) != Some(&entry) {
-            return Err((Exit::No, format!("{done}the request has expired, or another one has replaced it\n")));
+            return Err((
+                Exit::No,
+                format!("{done}the request has expired, or another one has replaced it\n"),
+            ));
         }
-        let why = match (maintenance::why_not_out(&snapshot, name), session::status(&mut tree, &node).await.failover) {
+        let why = match (
+            maintenance::why_not_out(&snapshot, name),
+            session::status(&mut tree, &node).await.failover,
+        ) {
             (Some(why), _) => why,
             (None, Some(forecast)) if needs == Needs::Failover && !forecast.ready && !forecast.is_one_of(&chosen) => {
                 forecast.summary()
@@ -125,9 +139,14 @@ pub(crate) async fn on(config: &Config, args: &Request<'_>, reporter: &dyn Repor
                 "running reads get route.drain to finish".to_owned()
             }
             (None, forecast) => {
-                let until = entry.until.map(|until| format!(" until {}", until.0)).unwrap_or_default();
+                let until = entry
+                    .until
+                    .map(|until| format!(" until {}", until.0))
+                    .unwrap_or_default();
                 let failover = forecast.as_ref().map(Forecast::summary).unwrap_or_default();
-                return Ok(format!("{done}{name} is in maintenance{until}, and can be stopped\n{failover}\n"));
+                return Ok(format!(
+                    "{done}{name} is in maintenance{until}, and can be stopped\n{failover}\n"
+                ));
             }
         };
         if !wait.goes_on(&mut tree, &why, reporter).await {
@@ -135,10 +154,14 @@ pub(crate) async fn on(config: &Config, args: &Request<'_>, reporter: &dyn Repor
         }
     };
     Err(match withdraw(&tree, name, &entry, previous.as_ref()).await {
-        true => (Exit::No, format!("{done}request withdrawn, do NOT stop {name}: {why}\n")),
-        false => {
-            (Exit::Unknown, format!("{done}outcome unknown, do NOT stop {name}: {why}; hint: mysql-ha-agent status\n"))
-        }
+        true => (
+            Exit::No,
+            format!("{done}request withdrawn, do NOT stop {name}: {why}\n"),
+        ),
+        false => (
+            Exit::Unknown,
+            format!("{done}outcome unknown, do NOT stop {name}: {why}; hint: mysql-ha-agent status\n"),
+        ),
     })
 }
 
@@ -150,19 +173,30 @@ pub(crate) async fn off(
     reporter: &dyn Reporter,
 ) -> Result<String, ExitMessage> {
     let name = name.unwrap_or(&config.name);
-    let (mut tree, node) = (session::open(config).await?, session::node_config(config, "maintenance")?);
+    let (mut tree, node) = (
+        session::open(config).await?,
+        session::node_config(config, "maintenance")?,
+    );
     let is_member = |snapshot: &ClusterSnapshot| maintenance::topology_with(snapshot, name).map(drop);
     is_member(&tree.now()).map_err(refused)?;
     abandon_restore(&tree, name).await?;
     store(&tree, name, None, is_member).await?;
-    let target = tree.now().lease.record().map(|lease| lease.watermark.clone()).unwrap_or_default();
+    let target = tree
+        .now()
+        .lease
+        .record()
+        .map(|lease| lease.watermark.clone())
+        .unwrap_or_default();
     let (mut wait, mut last_progress) = (Wait::new(timeout), Instant::now());
     while let Some(why) = maintenance::why_not_back(&tree.now(), name, &target) {
         if !maintenance::needs_operator(&tree.now(), name) {
             last_progress = Instant::now();
         }
         if last_progress.elapsed() > REPAIR_TIMEOUT || !wait.goes_on(&mut tree, &why, reporter).await {
-            return Err((Exit::No, format!("maintenance is off, but {why}; hint: mysql-ha-agent status\n")));
+            return Err((
+                Exit::No,
+                format!("maintenance is off, but {why}; hint: mysql-ha-agent status\n"),
+            ));
         }
     }
     let mut wait = Wait::new(PROOF_TIMEOUT);
@@ -180,7 +214,10 @@ pub(crate) async fn off(
 /// all that is left. Without a primary it is detached, so that only a forced promotion chooses it.
 async fn abandon_restore(tree: &Tree, name: &str) -> Result<(), ExitMessage> {
     let snapshot = tree.now();
-    let has_primary = snapshot.topology.record().is_some_and(|topology| topology.primary.is_some());
+    let has_primary = snapshot
+        .topology
+        .record()
+        .is_some_and(|topology| topology.primary.is_some());
     let mut others = snapshot.agents.values().filter(|agent| agent.record.name != name);
     if has_primary || others.any(|agent| agent.record.server.as_ref().is_some_and(|server| server.healthy)) {
         session::check_not_restoring(&snapshot, name)?;
@@ -191,7 +228,8 @@ async fn abandon_restore(tree: &Tree, name: &str) -> Result<(), ExitMessage> {
 
     let detach = |topology: &Topology| {
         let mut next = topology.clone();
-        next.detached.extend(topology.members.get(name).map(|member| member.server_uuid.clone()));
+        next.detached
+            .extend(topology.members.get(name).map(|member| member.server_uuid.clone()));
         Ok(next)
     };
     session::update_topology(tree, detach).await.map(drop)
@@ -220,13 +258,20 @@ async fn leave_sync_set(config: &Config) -> Result<(), String> {
     }
     let check = |snapshot: &ClusterSnapshot| check_replica(snapshot, name, Needs::Durability);
     // In a pair, the commits of the new primary need this server, however long we wait.
-    if tree.now().topology.record().is_some_and(|topology| topology.members.len() > 2) {
+    if tree
+        .now()
+        .topology
+        .record()
+        .is_some_and(|topology| topology.members.len() > 2)
+    {
         settle(&mut tree, |snapshot| check(snapshot).is_ok()).await;
     }
     if tree.now().maintenance_of(name).is_some() {
         return maintenance::why_not_out(&tree.now(), name).map_or(Ok(()), Err);
     }
-    let process = mysqld::find_process(config).and_then(Result::ok).zip(clock::boot_id().ok());
+    let process = mysqld::find_process(config)
+        .and_then(Result::ok)
+        .zip(clock::boot_id().ok());
     let entry = Maintenance {
         at: clock::wall(),
         until: clock::wall_after(SHUTDOWN_EXPIRY),
@@ -234,23 +279,37 @@ async fn leave_sync_set(config: &Config) -> Result<(), String> {
         degrades: false,
         restore: None,
         by: promote::asked_by(config, None),
-        stopping: Some(process.map(|(mysqld, boot_id)| mysqld.incarnation(&boot_id)).unwrap_or_default()),
+        stopping: Some(
+            process
+                .map(|(mysqld, boot_id)| mysqld.incarnation(&boot_id))
+                .unwrap_or_default(),
+        ),
     };
     store(&tree, name, Some(&entry), check).await.map_err(|(_, why)| why)?;
-    tree.until(SHUTDOWN_TIMEOUT, |snapshot| maintenance::why_not_out(snapshot, name).is_none()).await;
+    tree.until(SHUTDOWN_TIMEOUT, |snapshot| {
+        maintenance::why_not_out(snapshot, name).is_none()
+    })
+    .await;
     maintenance::why_not_out(&tree.now(), name).map_or(Ok(()), Err)
 }
 
 /// Like [`maintenance::check`], for a member that must not be the primary, or about to become it.
 fn check_replica(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(), String> {
     maintenance::check(snapshot, name, needs)?;
-    if snapshot.last_writer() == Some(name) { Err(format!("{name} is the primary")) } else { Ok(()) }
+    if snapshot.last_writer() == Some(name) {
+        Err(format!("{name} is the primary"))
+    } else {
+        Ok(())
+    }
 }
 
 /// Waits briefly for `condition` if a switchover has just happened, because the replicas report it with a delay.
 async fn settle(tree: &mut Tree, condition: impl Fn(&ClusterSnapshot) -> bool) {
     let snapshot = tree.now();
-    let switched = snapshot.topology.record().filter(|topology| topology.reason == Reason::Switchover);
+    let switched = snapshot
+        .topology
+        .record()
+        .filter(|topology| topology.reason == Reason::Switchover);
     if switched.is_some_and(|topology| clock::between(&topology.since, &clock::wall()) < Some(promote::DEFAULT_TIMEOUT))
     {
         tree.until(SETTLE_TIMEOUT, condition).await;
@@ -265,13 +324,26 @@ async fn switch_over(
     reporter: &dyn Reporter,
 ) -> Result<String, ExitMessage> {
     let snapshot = tree.now();
-    let mut plan = promote::plan(node, &snapshot, Options { allow_newer: args.allow_newer, ..Options::default() });
+    let mut plan = promote::plan(
+        node,
+        &snapshot,
+        Options {
+            allow_newer: args.allow_newer,
+            ..Options::default()
+        },
+    );
     if plan.after_loss {
-        return Err(refused("the primary cannot hand over: it is not responding; hint: mysql-ha-agent status"));
+        return Err(refused(
+            "the primary cannot hand over: it is not responding; hint: mysql-ha-agent status",
+        ));
     }
     plan.warnings = side_effects::inspect(config, &snapshot, plan.to.as_deref()).await;
     let by = promote::asked_by(config, Some("maintenance"));
-    Ok(promote::execute(tree, plan, args.timeout.min(promote::DEFAULT_TIMEOUT), by, reporter).await?.text)
+    Ok(
+        promote::execute(tree, plan, args.timeout.min(promote::DEFAULT_TIMEOUT), by, reporter)
+            .await?
+            .text,
+    )
 }
 
 /// Sets or removes a member's entry if `check` passes. Of two concurrent requests, one sees the other's entry.
@@ -297,9 +369,10 @@ async fn store(
             // An earlier attempt may still be applied.
             _ if failure.0 == Exit::Unknown => failure,
             Outcome::Rejected { why, .. } => (Exit::Refused, format!("ZooKeeper rejected the request: {why}")),
-            Outcome::NotDone { why } => {
-                (Exit::ZooKeeperUnreachable, format!("cannot send the request: {why}; hint: repeat the command"))
-            }
+            Outcome::NotDone { why } => (
+                Exit::ZooKeeperUnreachable,
+                format!("cannot send the request: {why}; hint: repeat the command"),
+            ),
         };
         let _ = tree.viewer.refresh_all().await;
     }
@@ -309,7 +382,11 @@ async fn store(
 /// Replaces our `entry` with `previous`. Returns whether that succeeded.
 async fn withdraw(tree: &Tree, name: &str, entry: &Maintenance, previous: Option<&Maintenance>) -> bool {
     let is_ours = |snapshot: &ClusterSnapshot| {
-        if snapshot.maintenance_of(name) == Some(entry) { Ok(()) } else { Err(String::new()) }
+        if snapshot.maintenance_of(name) == Some(entry) {
+            Ok(())
+        } else {
+            Err(String::new())
+        }
     };
     store(tree, name, previous, is_ours).await.is_ok()
 }
@@ -323,7 +400,11 @@ struct Wait {
 
 impl Wait {
     fn new(limit: Duration) -> Self {
-        Self { started: Instant::now(), reported: Instant::now(), limit }
+        Self {
+            started: Instant::now(),
+            reported: Instant::now(),
+            limit,
+        }
     }
 
     /// Waits for the next change. Returns false after the time limit, or on Ctrl-C.

@@ -18,11 +18,17 @@ fn ack_timeout(config: &Config) -> Duration {
 }
 
 fn is_paused(snapshot: &ClusterSnapshot) -> bool {
-    snapshot.lease.record().is_some_and(|lease| lease.paused.is_some() && !lease.released)
+    snapshot
+        .lease
+        .record()
+        .is_some_and(|lease| lease.paused.is_some() && !lease.released)
 }
 
 fn is_confirmed(snapshot: &ClusterSnapshot, operation: &str) -> bool {
-    snapshot.lease.record().is_some_and(|lease| lease.paused.as_deref() == Some(operation) && !lease.released)
+    snapshot
+        .lease
+        .record()
+        .is_some_and(|lease| lease.paused.as_deref() == Some(operation) && !lease.released)
 }
 
 /// Requests a pause and waits until it takes effect. An unconfirmed request is rolled back to the previous state.
@@ -33,10 +39,20 @@ pub(crate) async fn pause(
 ) -> Result<String, ExitMessage> {
     let mut tree = session::open(config).await?;
     let snapshot = tree.now();
-    let cannot_pause = |why: &str| (Exit::Refused, format!("cannot pause: {why}; hint: mysql-ha-agent status"));
-    let topology = snapshot.topology.record().ok_or_else(|| cannot_pause("the topology is missing or unreadable"))?;
+    let cannot_pause = |why: &str| {
+        (
+            Exit::Refused,
+            format!("cannot pause: {why}; hint: mysql-ha-agent status"),
+        )
+    };
+    let topology = snapshot
+        .topology
+        .record()
+        .ok_or_else(|| cannot_pause("the topology is missing or unreadable"))?;
     if topology.primary.is_none() && !is_paused(&snapshot) {
-        return Err(cannot_pause("the cluster has no primary, and a failover may be in progress"));
+        return Err(cannot_pause(
+            "the cluster has no primary, and a failover may be in progress",
+        ));
     }
     let pause = Pause {
         operation: clock::new_instance().unwrap_or_else(|_| clock::wall().0),
@@ -45,25 +61,44 @@ pub(crate) async fn pause(
         reason: reason.unwrap_or_default().to_owned(),
     };
     // Remember an active pause, to restore it if ours is not confirmed.
-    let previous = snapshot.pause.record().filter(|previous| is_confirmed(&snapshot, &previous.operation)).cloned();
+    let previous = snapshot
+        .pause
+        .record()
+        .filter(|previous| is_confirmed(&snapshot, &previous.operation))
+        .cloned();
     let op = Op::put(Path::Pause, Record::Pause(pause.clone()), snapshot.pause.version());
     match session::stored(tree.write(op).await) {
         // An unanswered write may still have succeeded. The lease will show it.
         Ok(()) | Err((Exit::Unknown, _)) => {}
         Err(failure) => return Err(failure),
     }
-    if !tree.until(ack_timeout(config), |snapshot| is_confirmed(snapshot, &pause.operation)).await {
+    if !tree
+        .until(ack_timeout(config), |snapshot| is_confirmed(snapshot, &pause.operation))
+        .await
+    {
         return Err(withdraw_pause(&tree, &pause.operation, previous).await);
     }
-    let until = length.map_or("until 'resume'".to_owned(), |length| format!("for {} s", length.as_secs()));
-    Ok(format!("paused {until}: no automatic role changes, and no fencing if ZooKeeper is unreachable\n"))
+    let until = length.map_or("until 'resume'".to_owned(), |length| {
+        format!("for {} s", length.as_secs())
+    });
+    Ok(format!(
+        "paused {until}: no automatic role changes, and no fencing if ZooKeeper is unreachable\n"
+    ))
 }
 
 async fn withdraw_pause(tree: &Tree, operation: &str, previous: Option<Pause>) -> ExitMessage {
     let _ = tree.viewer.refresh_all().await;
     let snapshot = tree.now();
-    let earlier = if previous.is_some() { "; the earlier pause stays in effect" } else { "" };
-    let withdrawn = match snapshot.pause.present().filter(|node| node.record.operation == operation) {
+    let earlier = if previous.is_some() {
+        "; the earlier pause stays in effect"
+    } else {
+        ""
+    };
+    let withdrawn = match snapshot
+        .pause
+        .present()
+        .filter(|node| node.record.operation == operation)
+    {
         Some(node) => {
             let op = match previous {
                 Some(previous) => Op::Set(Path::Pause, Record::Pause(previous), node.version),
@@ -77,7 +112,10 @@ async fn withdraw_pause(tree: &Tree, operation: &str, previous: Option<Pause>) -
     let why = "the primary's agent did not confirm the pause";
     if withdrawn {
         let hint = "check that the primary's agent is running and connected: mysql-ha-agent status";
-        (Exit::No, format!("NOT paused: {why}; request withdrawn{earlier}; hint: {hint}"))
+        (
+            Exit::No,
+            format!("NOT paused: {why}; request withdrawn{earlier}; hint: {hint}"),
+        )
     } else {
         let hint = "check 'mysql-ha-agent status'; 'mysql-ha-agent resume' ends any pause";
         (Exit::Unknown, format!("outcome unknown: {why}; hint: {hint}"))
@@ -113,7 +151,10 @@ pub(crate) async fn resume(config: &Config) -> Result<String, ExitMessage> {
 fn failover_warning(snapshot: &ClusterSnapshot) -> Option<String> {
     let topology = snapshot.topology.record()?;
     let primary = topology.primary.as_ref().or(topology.last_writer.as_ref())?;
-    let server = snapshot.agents.get(primary).and_then(|agent| agent.record.server.as_ref());
+    let server = snapshot
+        .agents
+        .get(primary)
+        .and_then(|agent| agent.record.server.as_ref());
     let writable = server.is_some_and(|server| server.healthy && (server.writable || topology.standby().is_some()));
     (!writable).then(|| format!("{primary} is not writable yet: a failover may start now\n"))
 }
@@ -127,7 +168,15 @@ mod tests {
     fn resume_warns_that_a_failover_may_follow() {
         let mut snapshot = switched("following");
         assert!(failover_warning(&snapshot).is_some_and(|text| text.starts_with("db2 is not writable yet")));
-        snapshot.agents.get_mut("db2").unwrap().record.server.as_mut().unwrap().writable = true;
+        snapshot
+            .agents
+            .get_mut("db2")
+            .unwrap()
+            .record
+            .server
+            .as_mut()
+            .unwrap()
+            .writable = true;
         assert_eq!(failover_warning(&snapshot), None);
     }
 }

@@ -89,7 +89,10 @@ async fn leave_service(config: &Config) -> String {
         return String::new();
     }
     match switch_over(config).await {
-        Ok(to) => format!("{to} is the primary now\n{}", maintenance::before_shutdown(config).await),
+        Ok(to) => format!(
+            "{to} is the primary now\n{}",
+            maintenance::before_shutdown(config).await
+        ),
         // Another switchover has moved the role, or ours is still completing.
         Err(why) if local_lease::may_write_for(config).is_none() => {
             format!("{}\n{}", why.trim_end(), maintenance::before_shutdown(config).await)
@@ -103,11 +106,17 @@ async fn switch_over(config: &Config) -> Result<String, String> {
     let mut tree = session::open_briefly(config).await?;
     // The primary needs an observation that the target made after the request.
     let observation = timing::observation_age(&tree.now());
-    let hook = config.hooks.pre_demote.as_ref().map_or(Duration::ZERO, |_| config.hooks.timeout);
+    let hook = config
+        .hooks
+        .pre_demote
+        .as_ref()
+        .map_or(Duration::ZERO, |_| config.hooks.timeout);
     let limit = observation + hook + config.switchover.drain_timeout + SWITCHOVER_TIME;
     let switchover = promote::before_stop(config, &mut tree, limit);
     // Leave time to withdraw the request. Otherwise it could be executed while mysqld is being fenced.
-    timeout(limit + REQUEST_TIME, switchover).await.map_err(|_| "timed out waiting for ZooKeeper")?
+    timeout(limit + REQUEST_TIME, switchover)
+        .await
+        .map_err(|_| "timed out waiting for ZooKeeper")?
 }
 
 /// Finds mysqld and records that it is stopping. Returns `None` if the socket does not identify it.
@@ -115,10 +124,16 @@ async fn switch_over(config: &Config) -> Result<String, String> {
 /// # Errors
 /// mysqld is not running.
 fn find_and_record_stop(config: &Config, reporter: &dyn Reporter) -> Result<Option<Arc<Mysqld>>, FindError> {
-    let Some(socket) = &config.mysql.socket else { return Ok(None) };
+    let Some(socket) = &config.mysql.socket else {
+        return Ok(None);
+    };
     match Mysqld::find(Some(socket), None) {
         Some(Ok(mysqld)) => {
-            record_stop(&presence::stop_path(&config.run_dir, &config.cluster, &config.name), &mysqld, reporter);
+            record_stop(
+                &presence::stop_path(&config.run_dir, &config.cluster, &config.name),
+                &mysqld,
+                reporter,
+            );
             Ok(Some(Arc::new(mysqld)))
         }
         Some(Err(error @ FindError::NoListener { .. })) => Err(error),
@@ -136,12 +151,16 @@ async fn prepare_stop(config: &Config, reporter: &dyn Reporter) -> Result<String
     let (stop, report) = mysqld::fence(config, process).before_stop(BUDGET, may_wait).await;
     let hazard = "a clean shutdown may report unacknowledged commits as successful";
     let problems = report.problems.join("; ");
-    let delays = if problems.is_empty() { problems } else { format!(" (delayed by: {problems})") };
+    let delays = if problems.is_empty() {
+        problems
+    } else {
+        format!(" (delayed by: {problems})")
+    };
     match stop {
         Stop::Gone => Ok("mysqld is no longer running\n".to_owned()),
-        Stop::Ready => {
-            Ok(format!("mysqld can be stopped: no commits are waiting for a semi-sync acknowledgement{delays}\n"))
-        }
+        Stop::Ready => Ok(format!(
+            "mysqld can be stopped: no commits are waiting for a semi-sync acknowledgement{delays}\n"
+        )),
         Stop::Killed(why) => Ok(format!("mysqld was killed because {hazard}: {why}{delays}\n")),
         Stop::NotSafe(why) => Err(format!("mysqld was left running; {hazard}: {why}{delays}\n")),
     }
@@ -155,7 +174,9 @@ fn record_stop(path: &Path, mysqld: &Mysqld, reporter: &dyn Reporter) {
     if let Err(error) = result
         && error.kind() != std::io::ErrorKind::NotFound
     {
-        reporter
-            .note(&format!("warning: cannot record the mysqld shutdown in {}, continuing: {error}", path.display()));
+        reporter.note(&format!(
+            "warning: cannot record the mysqld shutdown in {}, continuing: {error}",
+            path.display()
+        ));
     }
 }

@@ -55,8 +55,10 @@ pub(crate) async fn rejoin(config: &Config, args: &Options, reporter: &dyn Repor
     let snapshot = tree.now();
     session::check_not_restoring(&snapshot, &config.name)?;
     // A corrupt state file also means an unfinished clone. After an I/O error, writing the request fails anyway.
-    let clone_unfinished =
-        !matches!(store::clone_state(&config.state_dir).try_read(), Ok(None) | Err(StoreError::Io { .. }));
+    let clone_unfinished = !matches!(
+        store::clone_state(&config.state_dir).try_read(),
+        Ok(None) | Err(StoreError::Io { .. })
+    );
     let epoch = check_allowed(&node, &snapshot, args, clone_unfinished).map_err(refused)?;
     if args.clone {
         let cleared = check_clone(config, &node, &snapshot, args).await.map_err(refused)?;
@@ -71,19 +73,29 @@ pub(crate) async fn rejoin(config: &Config, args: &Options, reporter: &dyn Repor
         from: args.from.clone(),
         epoch: Some(epoch),
     };
-    store::rejoin_request(&config.state_dir).write(&request).map_err(|error| (Exit::No, format!("{error}\n")))?;
+    store::rejoin_request(&config.state_dir)
+        .write(&request)
+        .map_err(|error| (Exit::No, format!("{error}\n")))?;
     let result = wait_for_rejoin(config, &mut tree, &request, reporter).await?;
 
     // The next command may be `verify`, which compares only recorded servers.
-    tree.until(ACK_TIMEOUT, |snapshot| !args.clone || is_recorded(snapshot, &config.name)).await;
+    tree.until(ACK_TIMEOUT, |snapshot| {
+        !args.clone || is_recorded(snapshot, &config.name)
+    })
+    .await;
     Ok(result)
 }
 
 /// Returns whether `topology` has the `server_uuid` that the member's agent reports.
 fn is_recorded(snapshot: &ClusterSnapshot, name: &str) -> bool {
-    let member = snapshot.topology.record().and_then(|topology| topology.members.get(name));
+    let member = snapshot
+        .topology
+        .record()
+        .and_then(|topology| topology.members.get(name));
     let server = snapshot.agents.get(name).and_then(|agent| agent.record.server.as_ref());
-    member.zip(server).is_some_and(|(member, server)| member.server_uuid == server.server_uuid)
+    member
+        .zip(server)
+        .is_some_and(|(member, server)| member.server_uuid == server.server_uuid)
 }
 
 /// Returns the epoch for the request, or why it is refused. With `clone_unfinished`, the data cannot be trusted.
@@ -106,11 +118,17 @@ fn check_allowed(
     if agent.mode == Mode::Observe {
         return Err("the agent makes no changes while failover.mode is observe".to_owned());
     }
-    if agent.rejoin.as_ref().is_some_and(|rejoin| rejoin.progress == RejoinProgress::Copying) {
+    if agent
+        .rejoin
+        .as_ref()
+        .is_some_and(|rejoin| rejoin.progress == RejoinProgress::Copying)
+    {
         return Err(format!("a clone is already in progress: {}", agent.detail));
     }
-    let server =
-        agent.server.as_ref().ok_or_else(|| format!("the agent has not connected to MySQL yet: {}", agent.detail))?;
+    let server = agent
+        .server
+        .as_ref()
+        .ok_or_else(|| format!("the agent has not connected to MySQL yet: {}", agent.detail))?;
     if server.writable {
         let role = match topology.primary.as_ref() == Some(&node.name) {
             true => "the primary; hint: run 'mysql-ha-agent promote' first",
@@ -119,8 +137,15 @@ fn check_allowed(
         return Err(format!("this server is {role}"));
     }
     let view = session::view(node, snapshot);
-    let ctx = Context { view: &view, now: clock::now() };
-    let pending = PendingClone { operation: "asked", from: args.from.as_deref(), manual: true };
+    let ctx = Context {
+        view: &view,
+        now: clock::now(),
+    };
+    let pending = PendingClone {
+        operation: "asked",
+        from: args.from.as_deref(),
+        manual: true,
+    };
     let blocker = if args.clone { cluster_blocker } else { rejoin_blocker };
     if let Some(why) = blocker(&ctx, &pending) {
         return Err(why);
@@ -150,16 +175,24 @@ async fn check_clone(
     args: &Options,
 ) -> Result<Cleared, String> {
     let view = session::view(node, snapshot);
-    let ctx = Context { view: &view, now: clock::now() };
+    let ctx = Context {
+        view: &view,
+        now: clock::now(),
+    };
     let donor = donor(&ctx, args.from.as_deref(), None)?;
 
-    let dropped = findings::agent(snapshot, &node.name)?.rejoin.as_ref().is_some_and(|rejoin| rejoin.dropped);
+    let dropped = findings::agent(snapshot, &node.name)?
+        .rejoin
+        .as_ref()
+        .is_some_and(|rejoin| rejoin.dropped);
     let mut plan = clone_plan(&ctx, &donor, dropped);
     plan.allow_data_loss |= args.allow_data_loss;
 
     let recipient = own_target(config);
     let donor = recipient.at(&donor.address).map_err(|error| error.to_string())?;
-    clone_checks::check(&plan, &recipient, &donor, &config.heartbeat.schema).await.map_err(|error| error.to_string())
+    clone_checks::check(&plan, &recipient, &donor, &config.heartbeat.schema)
+        .await
+        .map_err(|error| error.to_string())
 }
 
 /// Shows progress until the rejoin ends.
@@ -204,7 +237,10 @@ fn withdraw(config: &Config, request: &RejoinRequest, detail: &str) -> ExitMessa
         Err(error) => format!("cannot be withdrawn ({error})"),
     };
     let (operation, seconds, detail) = (&request.operation, START_TIMEOUT.as_secs(), detail.trim_end());
-    (Exit::No, format!("rejoin request {operation} did not start within {seconds} s and {outcome}: {detail}\n"))
+    (
+        Exit::No,
+        format!("rejoin request {operation} did not start within {seconds} s and {outcome}: {detail}\n"),
+    )
 }
 
 /// Notices a rejoin that does not start.

@@ -29,9 +29,16 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Tells the operator that `hosts` can still act as members.
 pub(super) fn secrets_left_on(config: &Config, hosts: &str) -> String {
-    let zookeeper = if config.zookeeper.auth().is_some() { ", the ZooKeeper password" } else { "" };
-    let keys =
-        if config.mysql.tls().is_some() { ", its TLS key and, if it has agent.secrets, the CA's key" } else { "" };
+    let zookeeper = if config.zookeeper.auth().is_some() {
+        ", the ZooKeeper password"
+    } else {
+        ""
+    };
+    let keys = if config.mysql.tls().is_some() {
+        ", its TLS key and, if it has agent.secrets, the CA's key"
+    } else {
+        ""
+    };
     format!(
         "{hosts} still knows the password of the MySQL account {}, which controls every member, the replication \
          password{zookeeper}{keys}; hint: unless you trust or erase that host, run 'mysql-ha-agent rotate' on the \
@@ -47,21 +54,37 @@ pub(crate) async fn remove(config: &Config, names: &[String], reporter: &dyn Rep
     let is_due = |snapshot: &ClusterSnapshot| names.iter().any(|name| membership::awaits_eviction(snapshot, name));
     if is_due(&tree.now()) {
         reporter.note("waiting for the primary to evict the member ...");
-        tree.until(config.zookeeper.session_timeout * 2, |snapshot| !is_due(snapshot)).await;
+        tree.until(config.zookeeper.session_timeout * 2, |snapshot| !is_due(snapshot))
+            .await;
     }
     for _ in 0..5 {
         let snapshot = tree.now();
         let Some(topology) = snapshot.topology.present() else {
-            return Err(refused("the topology is missing or unreadable; hint: mysql-ha-agent status"));
+            return Err(refused(
+                "the topology is missing or unreadable; hint: mysql-ha-agent status",
+            ));
         };
         for name in names {
             if let Some(users) = membership::check_removable(&topology.record, &snapshot, name).map_err(refused)? {
-                check_locked_everywhere(config, topology, &snapshot, (name, names), users).await.map_err(refused)?;
+                check_locked_everywhere(config, topology, &snapshot, (name, names), users)
+                    .await
+                    .map_err(refused)?;
             }
         }
-        match tree.writer.commit(&membership::remove(topology, &snapshot, names)).await {
+        match tree
+            .writer
+            .commit(&membership::remove(topology, &snapshot, names))
+            .await
+        {
             Outcome::Done { .. } => {
-                let secrets = secrets_left_on(config, if let [name] = names { name.as_str() } else { "each of them" });
+                let secrets = secrets_left_on(
+                    config,
+                    if let [name] = names {
+                        name.as_str()
+                    } else {
+                        "each of them"
+                    },
+                );
                 return Ok(format!("removed from the cluster: {}\n{secrets}", names.join(", ")));
             }
             Outcome::Unknown { why } => {
@@ -71,7 +94,10 @@ pub(crate) async fn remove(config: &Config, names: &[String], reporter: &dyn Rep
             Outcome::Rejected { .. } | Outcome::NotDone { .. } => drop(tree.viewer.refresh_all().await),
         }
     }
-    Err((Exit::No, "nothing was changed: the topology kept changing; hint: try again\n".to_owned()))
+    Err((
+        Exit::No,
+        "nothing was changed: the topology kept changing; hint: try again\n".to_owned(),
+    ))
 }
 
 /// Verifies that no remaining member accepts the evicted member's accounts, since any could become the primary.
@@ -83,12 +109,23 @@ async fn check_locked_everywhere(
     users: &BTreeSet<String>,
 ) -> Result<(), String> {
     let local = own_target(config);
-    let user_list = users.iter().map(|user| format!("'{user}'")).collect::<Vec<_>>().join(", ");
-    for (other, member) in topology.record.members.iter().filter(|(other, _)| !removed.contains(*other)) {
+    let user_list = users
+        .iter()
+        .map(|user| format!("'{user}'"))
+        .collect::<Vec<_>>()
+        .join(", ");
+    for (other, member) in topology
+        .record
+        .members
+        .iter()
+        .filter(|(other, _)| !removed.contains(*other))
+    {
         let unverified = format!("cannot verify that {other} rejects connections from {name}");
         if !snapshot.agents.contains_key(other) {
             let hint = format!("bring {other} back, or remove both in one command if it is also permanently down");
-            return Err(format!("{unverified}: the agent on {other} is not running; hint: {hint}"));
+            return Err(format!(
+                "{unverified}: the agent on {other} is not running; hint: {hint}"
+            ));
         }
         let target = local.at(&member.address).map_err(|error| error.to_string())?;
         let access = accounts::remaining_access(&target, &member.server_uuid, users, QUERY_TIMEOUT).await;

@@ -44,12 +44,19 @@ pub(crate) async fn open(config: &Config) -> Result<Tree, ExitMessage> {
     let (viewer, writer) = coordination::open_tree(config, &coordination::connect(config, false));
     let mut view = viewer.view();
     let limit = connect_timeout(config);
-    let complete = timeout(limit, view.wait_for(|snapshot| snapshot.complete)).await.is_ok_and(|result| result.is_ok());
+    let complete = timeout(limit, view.wait_for(|snapshot| snapshot.complete))
+        .await
+        .is_ok_and(|result| result.is_ok());
     if !complete {
         let hosts: Vec<String> = config.zookeeper.hosts.iter().map(ToString::to_string).collect();
-        let why = writer.why_down().unwrap_or_else(|| "connected, but reading the cluster state timed out".to_owned());
-        let text =
-            format!("ZooKeeper cannot be reached at {} within {:.1} s: {why}", hosts.join(", "), limit.as_secs_f64());
+        let why = writer
+            .why_down()
+            .unwrap_or_else(|| "connected, but reading the cluster state timed out".to_owned());
+        let text = format!(
+            "ZooKeeper cannot be reached at {} within {:.1} s: {why}",
+            hosts.join(", "),
+            limit.as_secs_f64()
+        );
         return Err((Exit::ZooKeeperUnreachable, text));
     }
     Ok(Tree { viewer, writer, view })
@@ -58,12 +65,17 @@ pub(crate) async fn open(config: &Config) -> Result<Tree, ExitMessage> {
 /// Like [`open`], for a caller that delays a shutdown, and therefore allows for only one failed ZooKeeper server.
 pub(crate) async fn open_briefly(config: &Config) -> Result<Tree, String> {
     let opened = timeout(Duration::from_secs(2), open(config)).await;
-    opened.map_err(|_| "timed out waiting for ZooKeeper")?.map_err(|(_, why)| why)
+    opened
+        .map_err(|_| "timed out waiting for ZooKeeper")?
+        .map_err(|(_, why)| why)
 }
 
 /// Returns the result of a subcommand whose write may or may not have been applied.
 pub(crate) fn unanswered(why: &str, hint: &str) -> ExitMessage {
-    (Exit::Unknown, format!("outcome unknown: no response from ZooKeeper ({why}); hint: {hint}"))
+    (
+        Exit::Unknown,
+        format!("outcome unknown: no response from ZooKeeper ({why}); hint: {hint}"),
+    )
 }
 
 /// Converts the outcome of an operator's request. With [`Exit::Unknown`], it may still have been stored.
@@ -71,12 +83,13 @@ pub(crate) fn stored(outcome: Outcome) -> Result<(), ExitMessage> {
     const HINT: &str = "check 'mysql-ha-agent status' and try again";
     match outcome {
         Outcome::Done { .. } => Ok(()),
-        Outcome::Rejected { why, .. } => {
-            Err(refused(format!("conflict with a concurrent request ({why}); hint: {HINT}")))
-        }
-        Outcome::NotDone { why } => {
-            Err((Exit::ZooKeeperUnreachable, format!("cannot send the request: {why}; hint: {HINT}")))
-        }
+        Outcome::Rejected { why, .. } => Err(refused(format!(
+            "conflict with a concurrent request ({why}); hint: {HINT}"
+        ))),
+        Outcome::NotDone { why } => Err((
+            Exit::ZooKeeperUnreachable,
+            format!("cannot send the request: {why}; hint: {HINT}"),
+        )),
         Outcome::Unknown { why } => Err(unanswered(&why, HINT)),
     }
 }
@@ -93,7 +106,12 @@ pub(crate) async fn update_topology(
     loop {
         let snapshot = tree.now();
         let next = change(findings::topology(&snapshot).map_err(refused)?).map_err(refused)?;
-        let outcome = tree.write(Op::set_topology(next.clone(), snapshot.topology.version().unwrap_or_default())).await;
+        let outcome = tree
+            .write(Op::set_topology(
+                next.clone(),
+                snapshot.topology.version().unwrap_or_default(),
+            ))
+            .await;
         let _ = tree.viewer.refresh_all().await;
         if attempt == ATTEMPTS || !matches!(outcome, Outcome::Rejected { .. }) {
             return stored(outcome).map(|()| next);
@@ -130,7 +148,9 @@ impl Tree {
 
     /// Waits up to `limit` for `condition`, and returns whether it holds.
     pub(crate) async fn until(&mut self, limit: Duration, condition: impl Fn(&ClusterSnapshot) -> bool) -> bool {
-        self.wait(limit, |snapshot| condition(snapshot).then_some(())).await.is_some()
+        self.wait(limit, |snapshot| condition(snapshot).then_some(()))
+            .await
+            .is_some()
     }
 
     /// Tests write access by deleting a lock that cannot exist. ZooKeeper checks the ACL first. Returns `None` if it
@@ -145,7 +165,12 @@ impl Tree {
 
     /// Commits a single operation.
     pub(crate) async fn write(&self, op: Op) -> Outcome {
-        self.writer.commit(&Write { purpose: Purpose::Progress, ops: vec![op] }).await
+        self.writer
+            .commit(&Write {
+                purpose: Purpose::Progress,
+                ops: vec![op],
+            })
+            .await
     }
 }
 
@@ -199,7 +224,11 @@ pub(crate) fn view(node: &NodeConfig, snapshot: &ClusterSnapshot) -> View {
 /// Returns the cluster's status. If ZooKeeper is unavailable, returns the last known status, marked as such.
 pub(crate) async fn status(tree: &mut Tree, node: &NodeConfig) -> Status {
     let (ages, snapshot) = (clock::ages(node.renew_interval, node.op_timeout), tree.now());
-    let newest = if snapshot.is_usable() { tree.writer.history(1).await.unwrap_or_default() } else { Vec::new() };
+    let newest = if snapshot.is_usable() {
+        tree.writer.history(1).await.unwrap_or_default()
+    } else {
+        Vec::new()
+    };
     // A misspelled `cluster` looks like a replica set that has not been adopted yet.
     let unknown = matches!(snapshot.topology, Node::Absent) && snapshot.agents.is_empty() && snapshot.is_usable();
     let misnamed = if unknown { tree.writer.misnamed().await } else { None };
@@ -218,7 +247,10 @@ pub(crate) fn status_of(
     ages: &Ages,
 ) -> Status {
     let view = view(node, snapshot);
-    let ctx = Context { view: &view, now: clock::now() };
+    let ctx = Context {
+        view: &view,
+        now: clock::now(),
+    };
     Status::of(&ctx, ages, newest, readiness::estimate_cooldown(&ctx, ages, newest))
 }
 

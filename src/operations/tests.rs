@@ -4,7 +4,13 @@ use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use mysql_ha_core::model::time::{Moment, Wall};
 
 pub(crate) fn seen<T>(record: T) -> Versioned<T> {
-    Versioned { record, version: 0, owner: 0, created: 1, first_seen: Moment(0) }
+    Versioned {
+        record,
+        version: 0,
+        owner: 0,
+        created: 1,
+        first_seen: Moment(0),
+    }
 }
 
 pub(crate) fn at(second: u32) -> Wall {

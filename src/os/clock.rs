@@ -35,7 +35,11 @@ pub fn between(earlier: &Wall, later: &Wall) -> Option<Duration> {
 
 /// Returns the parameters for judging record ages. An agent publishes with each renewal, which takes up to three calls.
 pub fn ages(renew_interval: Duration, op_timeout: Duration) -> Ages {
-    Ages { now: wall(), between, fresh_within: renew_interval + op_timeout * 3 }
+    Ages {
+        now: wall(),
+        between,
+        fresh_within: renew_interval + op_timeout * 3,
+    }
 }
 
 /// Returns the host's boot id, a UUID that changes with every boot.
@@ -55,8 +59,12 @@ pub fn new_instance() -> io::Result<String> {
 }
 
 fn read_id(path: &str) -> io::Result<String> {
-    let text = fs::read_to_string(path)
-        .map_err(|error| io::Error::new(error.kind(), format!("{path}: {error}; hint: check that /proc is mounted")))?;
+    let text = fs::read_to_string(path).map_err(|error| {
+        io::Error::new(
+            error.kind(),
+            format!("{path}: {error}; hint: check that /proc is mounted"),
+        )
+    })?;
     Ok(text.trim().to_owned())
 }
 
@@ -74,7 +82,10 @@ mod tests {
     fn wall_time_is_rfc_3339_with_milliseconds() {
         let Wall(text) = wall();
         assert_eq!(text.len(), "2026-11-30T10:00:00.123Z".len(), "{text}");
-        assert!(text.ends_with('Z') && text.as_bytes()[10] == b'T' && text.as_bytes()[19] == b'.', "{text}");
+        assert!(
+            text.ends_with('Z') && text.as_bytes()[10] == b'T' && text.as_bytes()[19] == b'.',
+            "{text}"
+        );
     }
 
     #[test]

@@ -36,7 +36,12 @@ impl Archive {
             Ok(file)
         };
         let file = create().map_err(|error| cannot_write(directory, &error))?;
-        Ok(Self { directory: directory.to_owned(), file, covered: kept.clone(), budget: copy_budget(directory) })
+        Ok(Self {
+            directory: directory.to_owned(),
+            file,
+            covered: kept.clone(),
+            budget: copy_budget(directory),
+        })
     }
 
     /// Adds what the logs of `source` have from `start` on, or else from where they are new. Returns where to go on.
@@ -75,7 +80,9 @@ impl Archive {
                 Part::Unpacked => false,
             };
             if is_wanted {
-                entry.write(&mut self.file).map_err(|error| cannot_write(&self.directory, &error))?;
+                entry
+                    .write(&mut self.file)
+                    .map_err(|error| cannot_write(&self.directory, &error))?;
             }
         }
 
@@ -85,7 +92,12 @@ impl Archive {
     }
 
     fn reserve(&mut self, bytes: u64) -> Result<(), RestoreError> {
-        let too_large = || cannot_write(&self.directory, &io::Error::other("they need over half of the free space"));
+        let too_large = || {
+            cannot_write(
+                &self.directory,
+                &io::Error::other("they need over half of the free space"),
+            )
+        };
         self.budget = self.budget.checked_sub(bytes).ok_or_else(too_large)?;
         Ok(())
     }
@@ -94,7 +106,10 @@ impl Archive {
     pub(super) fn complete(self, path: &Path) -> Result<(), RestoreError> {
         let rename = || {
             fs::rename(self.directory.join(UNFINISHED), path)?;
-            self.directory.ancestors().take(2).try_for_each(|directory| File::open(directory)?.sync_all())
+            self.directory
+                .ancestors()
+                .take(2)
+                .try_for_each(|directory| File::open(directory)?.sync_all())
         };
         rename().map_err(|error| cannot_write(&self.directory, &error))
     }

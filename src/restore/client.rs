@@ -14,11 +14,17 @@ const SESSION: &str = "sql_require_primary_key=OFF, autocommit=ON /*!80030 , sql
 
 /// Proves that the client works, and reaches the server with this UUID.
 pub(super) fn check(admin: &Target, server_uuid: &str) -> Result<(), RestoreError> {
-    let output = command(admin).arg("--execute=SELECT @@server_uuid").output().map_err(cannot_run)?;
+    let output = command(admin)
+        .arg("--execute=SELECT @@server_uuid")
+        .output()
+        .map_err(cannot_run)?;
     check_exit(&output)?;
 
     if !String::from_utf8_lossy(&output.stdout).contains(server_uuid) {
-        return Err(RestoreError::obstacle("the mysql client reaches another server", "check [client] in my.cnf"));
+        return Err(RestoreError::obstacle(
+            "the mysql client reaches another server",
+            "check [client] in my.cnf",
+        ));
     }
     Ok(())
 }
@@ -33,7 +39,10 @@ pub(super) fn load(
     progress: impl Fn(u64),
 ) -> Result<(), RestoreError> {
     let mut command = command(admin);
-    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped());
     let mut child = command.spawn().map_err(cannot_run)?;
 
     let mut input = BufWriter::new(child.stdin.take().expect("stdin is a pipe"));
@@ -69,10 +78,12 @@ fn command(admin: &Target) -> Command {
     command.arg(format!("--init-command={DISABLE_LOGGING}, {SESSION}"));
     command.arg(format!("--user={}", admin.user()));
     match admin.location() {
-        Location::Socket(path) => command.args(["--protocol=SOCKET", "--host=localhost", "--socket"]).arg(path),
-        Location::Tcp { host, port } => {
-            command.args(["--protocol=TCP", "--get-server-public-key", "--host", host]).arg(format!("--port={port}"))
-        }
+        Location::Socket(path) => command
+            .args(["--protocol=SOCKET", "--host=localhost", "--socket"])
+            .arg(path),
+        Location::Tcp { host, port } => command
+            .args(["--protocol=TCP", "--get-server-public-key", "--host", host])
+            .arg(format!("--port={port}")),
     };
 
     // Only our own user can read the environment. A login in the home directory would override it.
@@ -86,10 +97,17 @@ fn check_exit(output: &Output) -> Result<(), RestoreError> {
     }
 
     let stderr = String::from_utf8_lossy(&output.stderr);
-    let problem = format!("the mysql client has failed ({}): {:.500}", output.status, stderr.trim());
+    let problem = format!(
+        "the mysql client has failed ({}): {:.500}",
+        output.status,
+        stderr.trim()
+    );
     Err(RestoreError::obstacle(problem, ""))
 }
 
 fn cannot_run(error: io::Error) -> RestoreError {
-    RestoreError::obstacle(format!("cannot run the mysql client: {error}"), "install it, and check PATH")
+    RestoreError::obstacle(
+        format!("cannot run the mysql client: {error}"),
+        "install it, and check PATH",
+    )
 }

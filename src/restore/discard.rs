@@ -45,7 +45,10 @@ const POLL: Duration = Duration::from_millis(200);
 pub(super) async fn run(restorer: &mut Restorer<'_>) -> Result<String, RestoreError> {
     let name = restorer.name();
     if has_replaced_data(&restorer.cluster(), name) {
-        return match restorer.begin("The cluster has already gone back.", &["wait for the other members".to_owned()]) {
+        return match restorer.begin(
+            "The cluster has already gone back.",
+            &["wait for the other members".to_owned()],
+        ) {
             Some(dry_run) => Ok(dry_run),
             None => await_cluster(restorer).await,
         };
@@ -63,10 +66,14 @@ pub(super) async fn run(restorer: &mut Restorer<'_>) -> Result<String, RestoreEr
     let directory = restorer.config.state_dir.join("discarded");
     let mut steps = Vec::new();
     if needs_uuid {
-        steps.push(format!("restart mysqld on {name} with a new server_uuid, so that no GTID is used twice"));
+        steps.push(format!(
+            "restart mysqld on {name} with a new server_uuid, so that no GTID is used twice"
+        ));
     }
     steps.push(format!("save the later transactions in {}", directory.display()));
-    steps.push(format!("STOP THE WRITES, save the last ones, and make {name} the primary"));
+    steps.push(format!(
+        "STOP THE WRITES, save the last ones, and make {name} the primary"
+    ));
     steps.extend(others.iter().map(OtherMember::describe));
     let summary = format!(
         "The cluster will go back to {}.\n\
@@ -89,8 +96,11 @@ pub(super) async fn run(restorer: &mut Restorer<'_>) -> Result<String, RestoreEr
 
     // All that may have taken long.
     let others = check_others(restorer).await?;
-    let recipients =
-        others.into_iter().filter(|other| other.obstacle.is_none()).map(|other| other.server_uuid).collect();
+    let recipients = others
+        .into_iter()
+        .filter(|other| other.obstacle.is_none())
+        .map(|other| other.server_uuid)
+        .collect();
 
     let path = directory.join(format!("{}.binlog", Timestamp::now().strftime("%Y%m%dT%H%M%SZ")));
     let cutover = Cutover::prepare(restorer, &restore, archive, path).await?;
@@ -105,7 +115,9 @@ pub(super) async fn run(restorer: &mut Restorer<'_>) -> Result<String, RestoreEr
 
         // This write and an unanswered one of the cutover exclude each other.
         if restorer.record(&restore, RestorePhase::Ready).await.is_ok() {
-            restorer.reporter.note("called off: the cluster goes on with its present data");
+            restorer
+                .reporter
+                .note("called off: the cluster goes on with its present data");
             return Err(RestoreError::obstacle(error, ""));
         }
         if !has_replaced_data(&restorer.cluster(), name) {
@@ -117,7 +129,10 @@ pub(super) async fn run(restorer: &mut Restorer<'_>) -> Result<String, RestoreEr
 
 /// Returns whether the last role change was the restore of the member `name`.
 fn has_replaced_data(cluster: &ClusterSnapshot, name: &str) -> bool {
-    cluster.topology.record().is_some_and(|topology| topology.reason == Reason::Restored)
+    cluster
+        .topology
+        .record()
+        .is_some_and(|topology| topology.reason == Reason::Restored)
         && cluster.last_writer() == Some(name)
 }
 
@@ -164,7 +179,10 @@ async fn check_restored(restorer: &mut Restorer<'_>) -> Result<Restore, RestoreE
 async fn check_at_target(restorer: &mut Restorer<'_>, restore: &Restore) -> Result<(), RestoreError> {
     if restorer.server.executed().await? != restore.gtids {
         let problem = format!("{} has changed since it was restored", restorer.name());
-        return Err(RestoreError::obstacle(problem, format!("run '{}' again", restore.command)));
+        return Err(RestoreError::obstacle(
+            problem,
+            format!("run '{}' again", restore.command),
+        ));
     }
     Ok(())
 }
@@ -173,7 +191,10 @@ async fn check_at_target(restorer: &mut Restorer<'_>, restore: &Restore) -> Resu
 fn check_losses(restorer: &Restorer<'_>, restore: &Restore, unsaved: &GtidSet) -> Result<(), Finding> {
     let mut losses = Vec::new();
     if !unsaved.is_empty() {
-        losses.push(format!("{} later transaction(s) are in no member's logs, and cannot be saved", unsaved.count()));
+        losses.push(format!(
+            "{} later transaction(s) are in no member's logs, and cannot be saved",
+            unsaved.count()
+        ));
     }
     if let Some(why) = unverified::unlogged_since(findings::topology(&restorer.cluster())?, restore.backup_at.as_ref())
     {
@@ -184,9 +205,14 @@ fn check_losses(restorer: &Restorer<'_>, restore: &Restore, unsaved: &GtidSet) -
     }
 
     if !losses.is_empty() && !restorer.options.allow_data_loss {
-        return Err(Finding::new(losses.join("; "), "take a backup of the primary, and then add --allow-data-loss"));
+        return Err(Finding::new(
+            losses.join("; "),
+            "take a backup of the primary, and then add --allow-data-loss",
+        ));
     }
-    losses.iter().for_each(|loss| restorer.reporter.note(&format!("warning: {loss}")));
+    losses
+        .iter()
+        .for_each(|loss| restorer.reporter.note(&format!("warning: {loss}")));
     Ok(())
 }
 
@@ -204,7 +230,11 @@ impl OtherMember {
             None => format!("ERASE {} with a clone", self.name),
             // The gate's hints are for a donor that replicates from the primary.
             Some(why) => {
-                format!("leave {} out of service, with its data: {}", self.name, split_hints(&why.to_string()).0)
+                format!(
+                    "leave {} out of service, with its data: {}",
+                    self.name,
+                    split_hints(&why.to_string()).0
+                )
             }
         }
     }
@@ -215,12 +245,23 @@ async fn check_others(restorer: &Restorer<'_>) -> Result<Vec<OtherMember>, Resto
     let cluster = restorer.cluster();
     let mut others = Vec::new();
 
-    for (name, member) in findings::topology(&cluster)?.members.iter().filter(|(name, _)| *name != restorer.name()) {
+    for (name, member) in findings::topology(&cluster)?
+        .members
+        .iter()
+        .filter(|(name, _)| *name != restorer.name())
+    {
         let obstacle = check_clone(restorer, &cluster, name).await.err();
-        let other = OtherMember { name: name.clone(), server_uuid: member.server_uuid.clone(), obstacle };
+        let other = OtherMember {
+            name: name.clone(),
+            server_uuid: member.server_uuid.clone(),
+            obstacle,
+        };
         if other.obstacle.is_some() && !restorer.options.allow_degraded {
             let hint = format!("fix that, or add --allow-degraded and clone {name} later");
-            return Err(RestoreError::obstacle(format!("going back would {}", other.describe()), hint));
+            return Err(RestoreError::obstacle(
+                format!("going back would {}", other.describe()),
+                hint,
+            ));
         }
         others.push(other);
     }
@@ -233,14 +274,26 @@ async fn check_clone(restorer: &Restorer<'_>, cluster: &ClusterSnapshot, name: &
         return Err(RestoreError::obstacle("it is in maintenance", ""));
     }
     if topology.is_detached(name) {
-        return Err(RestoreError::obstacle("it is detached, and may have data of its own", ""));
+        return Err(RestoreError::obstacle(
+            "it is detached, and may have data of its own",
+            "",
+        ));
     }
 
-    let plan = gate::plan_to_discard(cluster, topology, name, &topology.members[restorer.name()].address, true);
+    let plan = gate::plan_to_discard(
+        cluster,
+        topology,
+        name,
+        &topology.members[restorer.name()].address,
+        true,
+    );
     let donor = own_target(restorer.config);
     let recipient = donor.at(&topology.members[name].address)?;
     if !clone::has_plugin(&recipient).await? {
-        return Err(RestoreError::obstacle("its mysqld needs a restart to load the clone plugin", ""));
+        return Err(RestoreError::obstacle(
+            "its mysqld needs a restart to load the clone plugin",
+            "",
+        ));
     }
     clone_checks::check(&plan, &recipient, &donor, &restorer.config.heartbeat.schema).await?;
     Ok(())
@@ -252,13 +305,23 @@ async fn renew_uuid(restorer: &mut Restorer<'_>) -> Result<(), RestoreError> {
     let datadir = restorer.server.variable("datadir").await?;
     let failed = |why: String| {
         let problem = format!("cannot give mysqld a new server_uuid: {}", split_hints(&why).0);
-        RestoreError::obstacle(problem, format!("restart mysqld without {datadir}auto.cnf, and repeat this command"))
+        RestoreError::obstacle(
+            problem,
+            format!("restart mysqld without {datadir}auto.cnf, and repeat this command"),
+        )
     };
     datadir::forget_uuid(Path::new(&datadir), &old).map_err(|error| failed(error.to_string()))?;
 
     match &restorer.config.mysql.service_unit {
-        Some(unit) => Systemctl::default().run(&["restart", "--no-block", unit]).await.map_err(failed)?,
-        None => restorer.server.restart().await.map_err(|error| failed(error.to_string()))?,
+        Some(unit) => Systemctl::default()
+            .run(&["restart", "--no-block", unit])
+            .await
+            .map_err(failed)?,
+        None => restorer
+            .server
+            .restart()
+            .await
+            .map_err(|error| failed(error.to_string()))?,
     }
 
     let started = Instant::now();
@@ -266,7 +329,9 @@ async fn renew_uuid(restorer: &mut Restorer<'_>) -> Result<(), RestoreError> {
         if started.elapsed() > RESTART_TIMEOUT {
             return Err(failed("it has not come back with one".to_owned()));
         }
-        restorer.reporter.progress("waiting for mysqld to restart with a new server_uuid");
+        restorer
+            .reporter
+            .progress("waiting for mysqld to restart with a new server_uuid");
         sleep(POLL).await;
     }
     Ok(())
@@ -291,7 +356,9 @@ impl Cutover {
         path: PathBuf,
     ) -> Result<Self, RestoreError> {
         let node = session::node_config(restorer.config, "restore")?;
-        restorer.wait_for(|cluster| rules::check_promotable(&node, cluster, &restore.gtids).map(drop)).await?;
+        restorer
+            .wait_for(|cluster| rules::check_promotable(&node, cluster, &restore.gtids).map(drop))
+            .await?;
 
         let cluster = restorer.cluster();
         let primary = Source::primary(restorer.config, &cluster).await?;
@@ -302,7 +369,13 @@ impl Cutover {
         let position = archive.extend(&primary, Some(position), restorer.reporter).await?;
 
         rules::check_policy(&node, &restorer.cluster())?;
-        Ok(Self { epoch: findings::topology(&cluster)?.epoch, primary: primary.name, archive, position, path })
+        Ok(Self {
+            epoch: findings::topology(&cluster)?.epoch,
+            primary: primary.name,
+            archive,
+            position,
+            path,
+        })
     }
 
     async fn run(
@@ -311,24 +384,48 @@ impl Cutover {
         restore: &Restore,
         recipients: &BTreeSet<String>,
     ) -> Result<(), RestoreError> {
-        let Self { epoch, primary, mut archive, position, path } = self;
+        let Self {
+            epoch,
+            primary,
+            mut archive,
+            position,
+            path,
+        } = self;
         let not_stopped = || Finding::new("a primary was elected meanwhile", "repeat the command");
 
         restorer.record(restore, RestorePhase::StoppingWrites { epoch }).await?;
-        if !restorer.tree.until(STEP_DOWN_TIMEOUT, |cluster| rules::writes_stopped(cluster, epoch).is_some()).await {
+        if !restorer
+            .tree
+            .until(STEP_DOWN_TIMEOUT, |cluster| {
+                rules::writes_stopped(cluster, epoch).is_some()
+            })
+            .await
+        {
             let cluster = restorer.cluster();
-            let problem = format!("{primary} has not stepped down: {}", findings::agent(&cluster, &primary)?.detail);
-            return Err(RestoreError::obstacle(problem, "repeat the command when nothing blocks it"));
+            let problem = format!(
+                "{primary} has not stepped down: {}",
+                findings::agent(&cluster, &primary)?.detail
+            );
+            return Err(RestoreError::obstacle(
+                problem,
+                "repeat the command when nothing blocks it",
+            ));
         }
         restorer.say("the writes are stopped");
 
         let cluster = restorer.cluster();
-        let member = findings::topology(&cluster)?.members.get(&primary).ok_or_else(not_stopped)?;
+        let member = findings::topology(&cluster)?
+            .members
+            .get(&primary)
+            .ok_or_else(not_stopped)?;
         let source = Source::read(restorer.config, &primary, member, &GtidSet::new()).await?;
         archive.extend(&source, Some(position), restorer.reporter).await?;
         let missing = source.logs.executed.subtract(&archive.covered);
         if !missing.is_empty() {
-            return Err(RestoreError::obstacle(format!("{} could not be saved", missing.first_intervals(3)), ""));
+            return Err(RestoreError::obstacle(
+                format!("{} could not be saved", missing.first_intervals(3)),
+                "",
+            ));
         }
         archive.complete(&path)?;
         restorer.say(&format!("the later transactions are saved in {}", path.display()));
@@ -340,7 +437,14 @@ impl Cutover {
             .commit(|cluster| {
                 let server = rules::check_promotable(&node, cluster, &restore.gtids)?;
                 let stopped = rules::writes_stopped(cluster, epoch).ok_or_else(not_stopped)?;
-                Ok(rules::replace_data(&node, &stopped, &server, lost.clone(), recipients.clone(), clock::wall()))
+                Ok(rules::replace_data(
+                    &node,
+                    &stopped,
+                    &server,
+                    lost.clone(),
+                    recipients.clone(),
+                    clock::wall(),
+                ))
             })
             .await
     }
@@ -349,8 +453,12 @@ impl Cutover {
 /// Waits until this member is the primary, and its clones are in service.
 async fn await_cluster(restorer: &mut Restorer<'_>) -> Result<String, RestoreError> {
     let name = restorer.name();
-    restorer.wait_for(|cluster| findings::primary(findings::topology(cluster)?).map(drop)).await?;
-    restorer.say(&format!("{name} is the primary, and writable; the agents do the rest, even after Ctrl-C"));
+    restorer
+        .wait_for(|cluster| findings::primary(findings::topology(cluster)?).map(drop))
+        .await?;
+    restorer.say(&format!(
+        "{name} is the primary, and writable; the agents do the rest, even after Ctrl-C"
+    ));
 
     // Only a primary may create the accounts of members that have joined since the target.
     restorer.repair_accounts().await;
@@ -358,14 +466,20 @@ async fn await_cluster(restorer: &mut Restorer<'_>) -> Result<String, RestoreErr
     let mut last_clone = Instant::now();
     while let Some(why) = pending_member(&restorer.cluster()) {
         let cluster = restorer.cluster();
-        let mut rejoins = cluster.agents.iter().filter_map(|(name, agent)| Some((name, agent.record.rejoin.as_ref()?)));
+        let mut rejoins = cluster
+            .agents
+            .iter()
+            .filter_map(|(name, agent)| Some((name, agent.record.rejoin.as_ref()?)));
         match rejoins.find(|(_, rejoin)| rejoin.progress == RejoinProgress::Copying) {
             Some((name, rejoin)) => {
                 last_clone = Instant::now();
                 restorer.reporter.progress(&format!("{name}: {}", rejoin.detail));
             }
             None if last_clone.elapsed() > IDLE_TIMEOUT => {
-                return Err(RestoreError::obstacle(format!("the cluster has gone back, but {why}"), ""));
+                return Err(RestoreError::obstacle(
+                    format!("the cluster has gone back, but {why}"),
+                    "",
+                ));
             }
             None => restorer.reporter.progress(split_hints(&why).0),
         }
@@ -387,7 +501,9 @@ async fn await_cluster(restorer: &mut Restorer<'_>) -> Result<String, RestoreErr
 
 /// Returns why a member that is to be cloned is not back in service.
 fn pending_member(cluster: &ClusterSnapshot) -> Option<String> {
-    let Some(topology) = cluster.topology.record() else { return Some("the topology is unavailable".to_owned()) };
+    let Some(topology) = cluster.topology.record() else {
+        return Some("the topology is unavailable".to_owned());
+    };
     let mut recipients = topology.members.iter().filter(|(name, member)| {
         let keeps_data = topology.is_detached(name) && !topology.discarded.contains(&member.server_uuid);
         !keeps_data && cluster.planned_maintenance(name).is_none()

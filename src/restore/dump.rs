@@ -72,7 +72,10 @@ impl Contents {
 impl Dump {
     /// Reads the whole file. `progress` gets the percentage.
     pub(super) fn check(path: &Path, progress: impl Fn(u64)) -> Result<Self, DumpError> {
-        let cannot_open = |error| DumpError::Open { path: path.to_owned(), error };
+        let cannot_open = |error| DumpError::Open {
+            path: path.to_owned(),
+            error,
+        };
         if !path.metadata().map_err(cannot_open)?.is_file() {
             return Err(DumpError::NotAFile);
         }
@@ -80,7 +83,11 @@ impl Dump {
         let file = File::open(path).map_err(cannot_open)?;
         let mut scanner = Scanner::default();
         let checksum = read_lines(&file, progress, |line| scanner.read(line))?;
-        Ok(Self { file, contents: scanner.finish()?, checksum })
+        Ok(Self {
+            file,
+            contents: scanner.finish()?,
+            checksum,
+        })
     }
 
     /// Passes each line of the SQL text to `visit`.
@@ -151,7 +158,11 @@ struct Scanner {
 impl Scanner {
     fn read(&mut self, line: &[u8]) -> Result<(), DumpError> {
         let has_rows = line.starts_with(b"INSERT ") || line.starts_with(b"REPLACE ");
-        let length = if has_rows { line.len().min(ROWS_PREFIX_BYTES) } else { line.len() };
+        let length = if has_rows {
+            line.len().min(ROWS_PREFIX_BYTES)
+        } else {
+            line.len()
+        };
         let line = String::from_utf8_lossy(&line[..length]);
         let line = line.trim_end();
         let begins = |starts: &[&str]| starts.iter().any(|start| line.starts_with(start));
@@ -203,7 +214,11 @@ impl Scanner {
         for kind in KINDS {
             if let Some((_, rest)) = line.split_once(&format!(" {kind} ")) {
                 let name = leading_identifier(rest.trim_start_matches("IF NOT EXISTS ").trim_start_matches('"'));
-                self.contents.objects.insert(Object { kind: kind.to_owned(), schema: self.schema.clone(), name });
+                self.contents.objects.insert(Object {
+                    kind: kind.to_owned(),
+                    schema: self.schema.clone(),
+                    name,
+                });
             }
         }
     }
@@ -258,7 +273,11 @@ CREATE DEFINER=`root`@`localhost` PROCEDURE `pay`()
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), Default::default());
         gzip.write_all(DUMP.as_bytes()).unwrap();
 
-        for bytes in [DUMP.trim_end().into(), gzip.finish().unwrap(), zstd::encode_all(DUMP.as_bytes(), 0).unwrap()] {
+        for bytes in [
+            DUMP.trim_end().into(),
+            gzip.finish().unwrap(),
+            zstd::encode_all(DUMP.as_bytes(), 0).unwrap(),
+        ] {
             let contents = check(&bytes).unwrap().contents;
             let objects: Vec<String> = contents.objects.iter().map(ToString::to_string).collect();
             assert_eq!(objects, ["procedure app.pay", "table app.orders"]);

@@ -60,15 +60,28 @@ struct Match {
 /// Reads the logs. It changes nothing.
 pub(crate) async fn find(config: &Config, options: &Options, reporter: &dyn Reporter) -> Result<Report, ExitMessage> {
     let until = options.until.unwrap_or_else(Timestamp::now);
-    let since = options.since.unwrap_or_else(|| until.checked_sub(DEFAULT_SPAN).unwrap_or(Timestamp::MIN));
+    let since = options
+        .since
+        .unwrap_or_else(|| until.checked_sub(DEFAULT_SPAN).unwrap_or(Timestamp::MIN));
     if since > until {
         let problem = format!("--since {} is after {}", show_time(since), show_time(until));
-        return Err(usage(format!("{problem}; hint: add the date, and check this host's time zone")));
+        return Err(usage(format!(
+            "{problem}; hint: add the date, and check this host's time zone"
+        )));
     }
 
     let tree = session::open(config).await?;
-    let sources = Sources::read(config, &tree.now()).await.map_err(RestoreError::before_changes)?;
-    let result = Search { options, since, until, reporter }.run(&sources).await;
+    let sources = Sources::read(config, &tree.now())
+        .await
+        .map_err(RestoreError::before_changes)?;
+    let result = Search {
+        options,
+        since,
+        until,
+        reporter,
+    }
+    .run(&sources)
+    .await;
     reporter.progress("");
     result.map_err(RestoreError::before_changes)
 }
@@ -140,19 +153,27 @@ impl Search<'_> {
     fn report_progress(&self, source: &Source, seen: &GtidSet, last: Option<&Transaction>, next: &Transaction) {
         let name = &source.name;
         if last.is_none() && next.committed > self.since && !source.continues(seen) {
-            self.reporter.note(&format!("warning: the logs of {name} begin only at {}", show_time(next.committed)));
+            self.reporter.note(&format!(
+                "warning: the logs of {name} begin only at {}",
+                show_time(next.committed)
+            ));
         }
         if last.is_some_and(|last| last.committed.as_second() != next.committed.as_second()) {
-            self.reporter.progress(&format!("reading the logs of {name}: {}", show_time(next.committed)));
+            self.reporter
+                .progress(&format!("reading the logs of {name}: {}", show_time(next.committed)));
         }
     }
 }
 
 /// Returns the kind of a statement that names `table`, or drops its schema.
 fn effect(statement: &Statement, table: &TableName) -> Option<&'static str> {
-    const KINDS: [&str; 9] = ["ALTER", "CREATE", "DELETE", "DROP", "INSERT", "RENAME", "REPLACE", "TRUNCATE", "UPDATE"];
+    const KINDS: [&str; 9] = [
+        "ALTER", "CREATE", "DELETE", "DROP", "INSERT", "RENAME", "REPLACE", "TRUNCATE", "UPDATE",
+    ];
     let Statement { schema, text, .. } = statement;
-    let mut words = text.split(|it: char| !it.is_alphanumeric()).filter(|word| !word.is_empty());
+    let mut words = text
+        .split(|it: char| !it.is_alphanumeric())
+        .filter(|word| !word.is_empty());
     let kind = words.find_map(|word| KINDS.into_iter().find(|kind| word.eq_ignore_ascii_case(kind)))?;
 
     let object = words.next().unwrap_or_default().to_uppercase();
@@ -184,14 +205,27 @@ impl Report {
 
     /// Keeps the likeliest mistakes: DDL, then those with the most rows, then anything but an `INSERT`, then the latest.
     fn keep_largest(&mut self, limit: usize) {
-        let rank = |it: &Match| (it.rows.unwrap_or(u64::MAX), it.kinds.iter().any(|kind| *kind != "INSERT"), it.number);
+        let rank = |it: &Match| {
+            (
+                it.rows.unwrap_or(u64::MAX),
+                it.kinds.iter().any(|kind| *kind != "INSERT"),
+                it.number,
+            )
+        };
         self.transactions.sort_by_key(|it| std::cmp::Reverse(rank(it)));
         self.transactions.truncate(limit);
         self.transactions.sort_by_key(|it| it.number);
     }
 
     pub(crate) fn text(&self) -> String {
-        let Self { table, source, since, until, total, transactions } = self;
+        let Self {
+            table,
+            source,
+            since,
+            until,
+            total,
+            transactions,
+        } = self;
         let summary =
             format!("{total} transaction(s) touched {table} from {since} to {until}, in the logs of {source}");
         let Some(width) = transactions.iter().map(|it| it.gtid.len()).max() else {
@@ -201,8 +235,19 @@ impl Report {
             );
         };
 
-        let mut text = format!("{:width$}  {:32}  {:13}  {:>9}  {:>11}\n", "GTID", "TIME", "KIND", "ROWS", "BYTES");
-        for Match { gtid, time, kinds, rows, bytes, .. } in transactions {
+        let mut text = format!(
+            "{:width$}  {:32}  {:13}  {:>9}  {:>11}\n",
+            "GTID", "TIME", "KIND", "ROWS", "BYTES"
+        );
+        for Match {
+            gtid,
+            time,
+            kinds,
+            rows,
+            bytes,
+            ..
+        } in transactions
+        {
             let kinds = Vec::from_iter(kinds.iter().copied()).join(",");
             let rows = rows.map_or("-".to_owned(), |rows| rows.to_string());
             text += &format!("{gtid:width$}  {time:32}  {kinds:13}  {rows:>9}  {bytes:>11}\n");
@@ -223,13 +268,26 @@ mod tests {
 
     #[test]
     fn a_statement_touches_the_tables_that_it_names() {
-        let table = TableName { schema: "app".into(), table: "orders".into() };
+        let table = TableName {
+            schema: "app".into(),
+            table: "orders".into(),
+        };
         let effect = |schema: &str, text: &str| {
-            effect(&Statement { schema: schema.into(), text: text.into(), body: &[] }, &table)
+            effect(
+                &Statement {
+                    schema: schema.into(),
+                    text: text.into(),
+                    body: &[],
+                },
+                &table,
+            )
         };
 
         assert_eq!(effect("app", "/* ticket 7 */ truncate orders"), Some("TRUNCATE"));
-        assert_eq!(effect("", "ALTER TABLE `app`.`orders` DROP COLUMN total"), Some("ALTER"));
+        assert_eq!(
+            effect("", "ALTER TABLE `app`.`orders` DROP COLUMN total"),
+            Some("ALTER")
+        );
         assert_eq!(effect("app", "drop database app"), Some("DROP"));
         assert_eq!(effect("other", "DROP TABLE orders"), None);
         assert_eq!(effect("app", "BEGIN"), None);

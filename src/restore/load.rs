@@ -30,19 +30,32 @@ pub(super) async fn run(
     let plan = plan::prove(restorer, path, target).await?;
     let restore = new_record(restorer, path, target, &plan).await?;
     let dump = dump_to_load(restorer, &plan).await?;
-    let start = if dump.is_some() { plan.backup.clone() } else { restorer.server.executed().await? };
+    let start = if dump.is_some() {
+        plan.backup.clone()
+    } else {
+        restorer.server.executed().await?
+    };
 
     if dump.is_some() {
-        steps.push(format!("ERASE the data and the binary logs of {name}, and load the backup"));
+        steps.push(format!(
+            "ERASE the data and the binary logs of {name}, and load the backup"
+        ));
     }
     if start != plan.scan.goal {
-        steps.push(format!("replay {} transaction(s) from {}", plan.scan.goal.subtract(&start).count(), plan.source));
+        steps.push(format!(
+            "replay {} transaction(s) from {}",
+            plan.scan.goal.subtract(&start).count(),
+            plan.source
+        ));
     }
     steps.push(match target {
         Target::Present => format!("compare {name} with the primary, and return it to service"),
         _ => format!("leave {name} read-only and out of service, for you to look at"),
     });
-    let summary = format!("{name} will be restored to {}.\nThe cluster stays writable.", restore.target);
+    let summary = format!(
+        "{name} will be restored to {}.\nThe cluster stays writable.",
+        restore.target
+    );
     if let Some(dry_run) = restorer.begin(&summary, &steps) {
         return Ok(dry_run);
     }
@@ -63,7 +76,11 @@ async fn bring_to_target(
     plan: &Plan,
     dump: Option<&Dump>,
 ) -> Result<(), RestoreError> {
-    let phase = if dump.is_some() { RestorePhase::Loading } else { RestorePhase::RollingForward };
+    let phase = if dump.is_some() {
+        RestorePhase::Loading
+    } else {
+        RestorePhase::RollingForward
+    };
     restorer.record(restore, phase).await?;
     let original = restorer.acquire_server().await?;
 
@@ -90,7 +107,12 @@ async fn load_dump(
     dump: &Dump,
     original: &Original,
 ) -> Result<(), RestoreError> {
-    let Restorer { server, reporter, config, .. } = restorer;
+    let Restorer {
+        server,
+        reporter,
+        config,
+        ..
+    } = restorer;
     server.erase().await?;
     for tablespace in plan.scan.created.iter().filter(|object| object.kind == "TABLESPACE") {
         server.drop_tablespace(&tablespace.name).await?;
@@ -101,8 +123,15 @@ async fn load_dump(
     server.finish_load(original, &plan.backup).await?;
 
     let loaded = server.objects(&config.heartbeat.schema).await?;
-    for event in dump.contents.objects.iter().filter(|object| object.kind == "EVENT" && !loaded.contains(object)) {
-        reporter.note(&format!("warning: MySQL has dropped the {event}, because its time has passed"));
+    for event in dump
+        .contents
+        .objects
+        .iter()
+        .filter(|object| object.kind == "EVENT" && !loaded.contains(object))
+    {
+        reporter.note(&format!(
+            "warning: MySQL has dropped the {event}, because its time has passed"
+        ));
     }
     Ok(())
 }
@@ -110,7 +139,9 @@ async fn load_dump(
 /// Returns the dump, unless an earlier run has loaded it and has not passed the target.
 async fn dump_to_load<'a>(restorer: &mut Restorer<'_>, plan: &'a Plan) -> Result<Option<&'a Dump>, RestoreError> {
     let Some(dump) = &plan.dump else { return Ok(None) };
-    let Some(earlier) = restorer.recorded() else { return Ok(Some(dump)) };
+    let Some(earlier) = restorer.recorded() else {
+        return Ok(Some(dump));
+    };
 
     let was_loaded = earlier.dump == Some(dump.checksum)
         && !matches!(earlier.phase, RestorePhase::Loading | RestorePhase::NeedsClone)
@@ -151,8 +182,13 @@ async fn new_record(
         (_, None) => "the present".to_owned(),
     };
 
-    let mut restore =
-        Restore { phase: RestorePhase::Ready, command, target, gtids: plan.scan.goal.clone(), ..Restore::default() };
+    let mut restore = Restore {
+        phase: RestorePhase::Ready,
+        command,
+        target,
+        gtids: plan.scan.goal.clone(),
+        ..Restore::default()
+    };
     restore.backup_at = plan.scan.backup_time.map(|time| Wall(format!("{time:.3}")));
     if let Some(dump) = &plan.dump {
         restore.dump = Some(dump.checksum);

@@ -77,15 +77,24 @@ pub(super) async fn prove(
     let omitted: Vec<String> = scan.omitted.iter().take(MAX_NAMED).map(ToString::to_string).collect();
     check_omitted(restorer, &omitted)?;
     warn_of_missing_plugins(restorer, &sources).await;
-    Ok(Plan { dump, backup, scan, source: source.name.clone(), omitted })
+    Ok(Plan {
+        dump,
+        backup,
+        scan,
+        source: source.name.clone(),
+        omitted,
+    })
 }
 
 /// An adopted replica gets the clone plugin at its next start. That is best done while all members are in service.
 async fn warn_of_missing_plugins(restorer: &Restorer<'_>, sources: &Sources) {
     for Source { name, target, .. } in &sources.all {
         if matches!(clone::has_plugin(target).await, Ok(false)) {
-            let purpose =
-                if name == restorer.name() { "to recover from a bad backup" } else { "to take the whole cluster back" };
+            let purpose = if name == restorer.name() {
+                "to recover from a bad backup"
+            } else {
+                "to take the whole cluster back"
+            };
             restorer.reporter.note(&format!(
                 "warning: {name} has not loaded the clone plugin, which is needed {purpose}; \
                  hint: it does so when its mysqld next starts with mysql-ha.cnf"
@@ -106,15 +115,26 @@ fn check_replay(restorer: &Restorer<'_>, scan: &Scan) -> Result<(), Finding> {
     let is_new = |object: &Object| object.kind == "USER" && object.name == user;
     if user != "root" && scan.created.iter().any(is_new) {
         let hint = "use --defaults-file with an administrator who is in the backup, such as root";
-        return Err(Finding::new(format!("the account {user} is newer than the backup"), hint));
+        return Err(Finding::new(
+            format!("the account {user} is newer than the backup"),
+            hint,
+        ));
     }
     Ok(())
 }
 
 /// Checks that this member can replay the whole history, and that the administrator may do all that takes.
 async fn check_server(restorer: &mut Restorer<'_>) -> Result<(), RestoreError> {
-    const PRIVILEGES: [&str; 8] =
-        ["SUPER", "SYSTEM_USER", "XA_RECOVER_ADMIN", "RELOAD", "CREATE USER", "CREATE", "DROP", "INSERT"];
+    const PRIVILEGES: [&str; 8] = [
+        "SUPER",
+        "SYSTEM_USER",
+        "XA_RECOVER_ADMIN",
+        "RELOAD",
+        "CREATE USER",
+        "CREATE",
+        "DROP",
+        "INSERT",
+    ];
 
     let cluster = restorer.cluster();
     let name = restorer.name();
@@ -143,17 +163,26 @@ async fn check_server(restorer: &mut Restorer<'_>) -> Result<(), RestoreError> {
     let grants = grants::of_session(&mut LazyConnection::new(admin.clone()), STATEMENT_TIMEOUT).await?;
     if let Some(missing) = PRIVILEGES.iter().find(|privilege| !grants.has(privilege)) {
         let hint = "use --defaults-file with an account that has ALL WITH GRANT OPTION";
-        return Err(RestoreError::obstacle(format!("the account {} lacks {missing}", admin.user()), hint));
+        return Err(RestoreError::obstacle(
+            format!("the account {} lacks {missing}", admin.user()),
+            hint,
+        ));
     }
     Ok(())
 }
 
 async fn check_dump(restorer: &mut Restorer<'_>, path: &Path) -> Result<Dump, RestoreError> {
     let reporter = restorer.reporter;
-    let dump = Dump::check(path, |percent| reporter.progress(&format!("checking the backup: {percent} %")))?;
+    let dump = Dump::check(path, |percent| {
+        reporter.progress(&format!("checking the backup: {percent} %"))
+    })?;
 
     let own = restorer.server.version().await?;
-    if let Some(other) = dump.contents.server_version.filter(|other| other.0 != own.0 || other.1 != own.1) {
+    if let Some(other) = dump
+        .contents
+        .server_version
+        .filter(|other| other.0 != own.0 || other.1 != own.1)
+    {
         let problem = format!("the backup is from MySQL {other}, whose system tables do not fit {own}");
         return Err(RestoreError::obstacle(problem, "use a backup from after the upgrade"));
     }
@@ -215,7 +244,12 @@ async fn check_own_data(restorer: &mut Restorer<'_>) -> Result<GtidSet, RestoreE
     let recorded = restorer.recorded();
 
     let is_ours = recorded.as_ref().is_some_and(|restore| restore.phase.owns_server());
-    let is_applying = restorer.server.channels().await?.iter().any(|channel| channel.sql_running);
+    let is_applying = restorer
+        .server
+        .channels()
+        .await?
+        .iter()
+        .any(|channel| channel.sql_running);
     if !restorer.is_out_of_service() || (is_applying && !is_ours) {
         return Err(RestoreError::obstacle(
             format!("{name} is in service or replicating, and no backup was named"),
@@ -224,13 +258,19 @@ async fn check_own_data(restorer: &mut Restorer<'_>) -> Result<GtidSet, RestoreE
     }
 
     let cluster = restorer.cluster();
-    let mut problems = findings::agent(&cluster, name)?.server.iter().flat_map(|server| &server.ineligible);
+    let mut problems = findings::agent(&cluster, name)?
+        .server
+        .iter()
+        .flat_map(|server| &server.ineligible);
     let was_incomplete = match recorded {
         Some(restore) => matches!(restore.phase, RestorePhase::Loading | RestorePhase::NeedsClone),
         None => restorer.has_state_file()? || problems.any(|problem| problem.kind == IneligibleKind::Filters),
     };
     if was_incomplete && restorer.is_recorded_server().await? {
-        return Err(RestoreError::obstacle(format!("the data on {name} is incomplete"), HINT));
+        return Err(RestoreError::obstacle(
+            format!("the data on {name} is incomplete"),
+            HINT,
+        ));
     }
 
     let executed = restorer.server.executed().await?;
@@ -261,8 +301,10 @@ pub(super) fn check_omitted(restorer: &Restorer<'_>, omitted: &[String]) -> Resu
         return Ok(());
     }
 
-    let problem =
-        format!("the cluster has objects that neither the backup nor the logs create, such as {}", omitted.join(", "));
+    let problem = format!(
+        "the cluster has objects that neither the backup nor the logs create, such as {}",
+        omitted.join(", ")
+    );
     if !restorer.options.allow_data_loss {
         let hint =
             "use a dump with --all-databases --routines --events; hint: to go on without them, add --allow-data-loss";
@@ -282,7 +324,10 @@ fn choose_source<'a>(own: &str, sources: &'a Sources, backup: &GtidSet) -> Resul
             "the backup has transactions that this cluster lacks ({}): it is another cluster's, or they were discarded",
             foreign.first_intervals(3)
         );
-        return Err(Finding::new(problem, format!("use another backup; hint: {BACKUP_ONLY}")));
+        return Err(Finding::new(
+            problem,
+            format!("use another backup; hint: {BACKUP_ONLY}"),
+        ));
     }
 
     let complete: Vec<&Source> = sources.all.iter().filter(|source| source.continues(backup)).collect();
@@ -296,11 +341,19 @@ fn choose_source<'a>(own: &str, sources: &'a Sources, backup: &GtidSet) -> Resul
         ));
     }
 
-    let gap =
-        |source: &Source| format!("{} lacks {}", source.name, source.logs.purged.subtract(backup).first_intervals(3));
+    let gap = |source: &Source| {
+        format!(
+            "{} lacks {}",
+            source.name,
+            source.logs.purged.subtract(backup).first_intervals(3)
+        )
+    };
     let gaps: Vec<String> = sources.all.iter().map(gap).collect();
     Err(Finding::new(
-        format!("there is a gap between the backup and the binary logs: {}", gaps.join("; ")),
+        format!(
+            "there is a gap between the backup and the binary logs: {}",
+            gaps.join("; ")
+        ),
         format!("use a newer backup, or start a member that has older logs; hint: {BACKUP_ONLY}"),
     ))
 }

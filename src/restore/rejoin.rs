@@ -68,8 +68,14 @@ async fn without_restore(restorer: &mut Restorer<'_>) -> Result<String, RestoreE
     let name = restorer.name();
     let cluster = restorer.cluster();
 
-    if cluster.maintenance_of(name).is_some_and(|entry| entry.reason == MAINTENANCE_REASON) {
-        return match restorer.begin("The restore has not changed any data.", &[format!("return {name} to service")]) {
+    if cluster
+        .maintenance_of(name)
+        .is_some_and(|entry| entry.reason == MAINTENANCE_REASON)
+    {
+        return match restorer.begin(
+            "The restore has not changed any data.",
+            &[format!("return {name} to service")],
+        ) {
             Some(dry_run) => Ok(dry_run),
             None => end_maintenance(restorer).await,
         };
@@ -93,7 +99,12 @@ pub(super) async fn by_replay(restorer: &mut Restorer<'_>, restore: &Restore) ->
     }
 
     await_agent(restorer).await?;
-    let options = rejoin::Options { clone: false, allow_data_loss: false, data_complete: true, from: None };
+    let options = rejoin::Options {
+        clone: false,
+        allow_data_loss: false,
+        data_complete: true,
+        from: None,
+    };
     rejoin::rejoin(restorer.config, &options, restorer.reporter).await?;
     restorer.say(&format!("{} replicates again", restorer.name()));
 
@@ -110,7 +121,10 @@ async fn catch_up(restorer: &mut Restorer<'_>, restore: &Restore) -> Result<(), 
     restorer.record(restore, RestorePhase::CatchingUp).await?;
     let original = restorer.acquire_server().await?;
 
-    let present = Source::primary(restorer.config, &restorer.cluster()).await?.logs.executed;
+    let present = Source::primary(restorer.config, &restorer.cluster())
+        .await?
+        .logs
+        .executed;
     replay::roll_forward(restorer, &present).await?;
     restorer.release_server(&original).await
 }
@@ -128,13 +142,24 @@ async fn compare(restorer: &Restorer<'_>) -> Result<(), RestoreError> {
         let hint = "to replace its data instead, run 'mysql-ha-agent restore --rejoin --clone'";
         RestoreError::obstacle(format!("{name} could not be compared: {}", why.trim_end()), hint)
     };
-    let report =
-        verify::verify(restorer.config, options, restorer.reporter).await.map_err(|(_, why)| not_compared(&why))?;
+    let report = verify::verify(restorer.config, options, restorer.reporter)
+        .await
+        .map_err(|(_, why)| not_compared(&why))?;
 
     // Hosts may have logins of their own. `status` reports those.
-    if let Some(difference) = report.differences.iter().find(|difference| difference.subject.path != ACCOUNTS) {
-        let problem = format!("{} differs from the primary's: {}", difference.subject.object, difference.what);
-        return Err(RestoreError::Mismatch(Finding::new(problem, "check how the backup was taken")));
+    if let Some(difference) = report
+        .differences
+        .iter()
+        .find(|difference| difference.subject.path != ACCOUNTS)
+    {
+        let problem = format!(
+            "{} differs from the primary's: {}",
+            difference.subject.object, difference.what
+        );
+        return Err(RestoreError::Mismatch(Finding::new(
+            problem,
+            "check how the backup was taken",
+        )));
     }
     if let Some(gap) = report.not_compared.first() {
         return Err(not_compared(&format!("{}: {}", gap.subject.object, gap.why)));
@@ -158,7 +183,12 @@ async fn by_clone(restorer: &mut Restorer<'_>, restore: &Restore) -> Result<Stri
     let _ = restorer.tree.viewer.refresh_all().await;
     if findings::topology(&restorer.cluster())?.is_detached(restorer.name()) && !is_replicating(restorer) {
         let allow_data_loss = restorer.options.allow_data_loss;
-        let options = rejoin::Options { clone: true, allow_data_loss, data_complete: false, from: None };
+        let options = rejoin::Options {
+            clone: true,
+            allow_data_loss,
+            data_complete: false,
+            from: None,
+        };
         rejoin::rejoin(restorer.config, &options, restorer.reporter).await?;
     }
     end_maintenance(restorer).await
@@ -167,7 +197,10 @@ async fn by_clone(restorer: &mut Restorer<'_>, restore: &Restore) -> Result<Stri
 /// Returns whether a clone with a new `server_uuid` replicates, which `topology` does not show yet.
 fn is_replicating(restorer: &Restorer<'_>) -> bool {
     let cluster = restorer.cluster();
-    let server = cluster.agents.get(restorer.name()).and_then(|agent| agent.record.server.as_ref());
+    let server = cluster
+        .agents
+        .get(restorer.name())
+        .and_then(|agent| agent.record.server.as_ref());
     server.zip(cluster.topology.record()).is_some_and(|(server, topology)| {
         !topology.detached.contains(&server.server_uuid) && server.source.as_ref().is_some_and(|it| it.io_running)
     })
@@ -185,10 +218,15 @@ async fn await_agent(restorer: &mut Restorer<'_>) -> Result<(), RestoreError> {
     restorer
         .wait_for(|cluster| {
             let agent = findings::agent(cluster, name)?;
-            let is_current =
-                agent.server.as_ref().is_some_and(|it| it.healthy && !it.writable && it.executed.contains(&executed));
+            let is_current = agent
+                .server
+                .as_ref()
+                .is_some_and(|it| it.healthy && !it.writable && it.executed.contains(&executed));
             if agent.reason == Reason::Restoring || !is_current {
-                return Err(Finding::new("the agent does not manage the server again", "see its log"));
+                return Err(Finding::new(
+                    "the agent does not manage the server again",
+                    "see its log",
+                ));
             }
             Ok(())
         })

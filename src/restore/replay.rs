@@ -28,14 +28,19 @@ pub(super) async fn roll_forward(restorer: &mut Restorer<'_>, goal: &GtidSet) ->
         let executed = restorer.server.executed().await?;
         let extra = executed.subtract(goal);
         if !extra.is_empty() {
-            return Err(mismatch(format!("the server has other transactions ({})", extra.first_intervals(3))));
+            return Err(mismatch(format!(
+                "the server has other transactions ({})",
+                extra.first_intervals(3)
+            )));
         }
         if executed == *goal {
             return Ok(());
         }
 
         // A failover may be under way.
-        restorer.wait_for(|cluster| findings::primary(findings::topology(cluster)?).map(drop)).await?;
+        restorer
+            .wait_for(|cluster| findings::primary(findings::topology(cluster)?).map(drop))
+            .await?;
         let sources = Sources::read(restorer.config, &restorer.cluster()).await?;
         let is_useful = |source: &&Source| source.continues(&executed) && !tried.contains(&source.name);
         let Some(source) = sources.all.iter().find(is_useful) else {
@@ -52,13 +57,21 @@ pub(super) async fn roll_forward(restorer: &mut Restorer<'_>, goal: &GtidSet) ->
 async fn replay_from(restorer: &mut Restorer<'_>, source: &Source, goal: &GtidSet) -> Result<(), RestoreError> {
     let cluster = restorer.cluster();
     let members = findings::topology(&cluster)?.members.values();
-    let possible =
-        members.fold(source.logs.executed.clone(), |all, member| all.union(&GtidSet::all_of(&member.server_uuid)));
+    let possible = members.fold(source.logs.executed.clone(), |all, member| {
+        all.union(&GtidSet::all_of(&member.server_uuid))
+    });
 
     let config = restorer.config;
     let wanted = goal.intersection(&source.logs.executed);
     let server = &mut restorer.server;
-    server.start_replay(&source.target, &control_settings(config), &config.state_dir, &possible.subtract(goal)).await?;
+    server
+        .start_replay(
+            &source.target,
+            &control_settings(config),
+            &config.state_dir,
+            &possible.subtract(goal),
+        )
+        .await?;
 
     let name = &source.name;
     let mut connected_at = Instant::now();
@@ -72,9 +85,16 @@ async fn replay_from(restorer: &mut Restorer<'_>, source: &Source, goal: &GtidSe
 
         let channel = channel.ok_or_else(|| Finding::new("another client has removed the replication channel", ""))?;
         if !channel.sql_running {
-            let problem =
-                format!("the applier has stopped before {}: {}", missing.first_intervals(1), channel.sql_error);
-            return Err(if channel.sql_errno == 0 { RestoreError::obstacle(problem, "") } else { mismatch(problem) });
+            let problem = format!(
+                "the applier has stopped before {}: {}",
+                missing.first_intervals(1),
+                channel.sql_error
+            );
+            return Err(if channel.sql_errno == 0 {
+                RestoreError::obstacle(problem, "")
+            } else {
+                mismatch(problem)
+            });
         }
 
         let has_received_all = channel.retrieved.contains(&missing);
@@ -84,10 +104,16 @@ async fn replay_from(restorer: &mut Restorer<'_>, source: &Source, goal: &GtidSe
         if has_received_all || channel.io == IoThread::Yes {
             connected_at = Instant::now();
         } else if connected_at.elapsed() > CONNECT_TIMEOUT {
-            return Err(RestoreError::obstacle(format!("cannot replicate from {name}: {}", channel.io_error), ""));
+            return Err(RestoreError::obstacle(
+                format!("cannot replicate from {name}: {}", channel.io_error),
+                "",
+            ));
         }
 
-        restorer.reporter.progress(&format!("rolling forward from {name}: {} transactions to go", missing.count()));
+        restorer.reporter.progress(&format!(
+            "rolling forward from {name}: {} transactions to go",
+            missing.count()
+        ));
         sleep(POLL).await;
     }
 }

@@ -65,11 +65,22 @@ impl<'a> Restorer<'a> {
         match server.version().await {
             Err(error @ MysqlError::AccessDenied { .. }) if tree.now().planned_maintenance(&config.name).is_some() => {
                 let (exit, text) = observe::unreachable(error);
-                return Err((exit, format!("{text}; hint: restored data may have an earlier password")));
+                return Err((
+                    exit,
+                    format!("{text}; hint: restored data may have an earlier password"),
+                ));
             }
             result => result.map_err(observe::unreachable)?,
         };
-        Ok(Self { config, options, reporter, tree, server, has_begun: false, _lock: lock })
+        Ok(Self {
+            config,
+            options,
+            reporter,
+            tree,
+            server,
+            has_begun: false,
+            _lock: lock,
+        })
     }
 
     pub(super) fn name(&self) -> &'a str {
@@ -106,12 +117,18 @@ impl<'a> Restorer<'a> {
     pub(super) async fn is_recorded_server(&mut self) -> Result<bool, RestoreError> {
         let uuid = self.server_uuid().await?;
         let cluster = self.cluster();
-        Ok(findings::topology(&cluster)?.members.get(self.name()).is_some_and(|member| member.server_uuid == uuid))
+        Ok(findings::topology(&cluster)?
+            .members
+            .get(self.name())
+            .is_some_and(|member| member.server_uuid == uuid))
     }
 
     /// Shows the plan. Returns the result of a dry run, or `None` if the changes begin now.
     pub(super) fn begin(&mut self, summary: &str, steps: &[String]) -> Option<String> {
-        let steps: String = (1..).zip(steps).map(|(number, step)| format!("{number:>4}. {step}\n")).collect();
+        let steps: String = (1..)
+            .zip(steps)
+            .map(|(number, step)| format!("{number:>4}. {step}\n"))
+            .collect();
         let plan = format!("{summary}\n\nPlan:\n{steps}\n");
         if self.options.dry_run {
             return Some(format!("{plan}Dry run: nothing was changed.\n"));
@@ -138,8 +155,15 @@ impl<'a> Restorer<'a> {
             Some(restore) => findings::restore(self.name(), Some(&restore)).hint,
             None => "see 'mysql-ha-agent status'".to_owned(),
         };
-        let exit = if matches!(error, RestoreError::Operation((Exit::Unknown, _))) { Exit::Unknown } else { Exit::No };
-        (exit, format!("{error}; hint: {}", hint.trim_start_matches(findings::UNLESS_RUNNING)))
+        let exit = if matches!(error, RestoreError::Operation((Exit::Unknown, _))) {
+            Exit::Unknown
+        } else {
+            Exit::No
+        };
+        (
+            exit,
+            format!("{error}; hint: {}", hint.trim_start_matches(findings::UNLESS_RUNNING)),
+        )
     }
 
     fn maintenance_request(&self) -> maintenance::Request<'static> {
@@ -156,7 +180,9 @@ impl<'a> Restorer<'a> {
 
     pub(super) fn is_out_of_service(&self) -> bool {
         let cluster = self.cluster();
-        let Some(entry) = cluster.planned_maintenance(self.name()) else { return false };
+        let Some(entry) = cluster.planned_maintenance(self.name()) else {
+            return false;
+        };
         entry.restore.is_some() || rules::why_not_out(&cluster, self.name()).is_none()
     }
 
@@ -199,7 +225,18 @@ impl<'a> Restorer<'a> {
     /// Records that `restore` enters `phase`.
     pub(super) async fn record(&mut self, restore: &Restore, phase: RestorePhase) -> Result<(), RestoreError> {
         let uuid = self.server_uuid().await?;
-        self.commit(|cluster| restore::record(cluster, self.name(), &uuid, Restore { phase, ..restore.clone() })).await
+        self.commit(|cluster| {
+            restore::record(
+                cluster,
+                self.name(),
+                &uuid,
+                Restore {
+                    phase,
+                    ..restore.clone()
+                },
+            )
+        })
+        .await
     }
 
     /// Commits the transaction that `change` builds from the latest records.
@@ -209,7 +246,10 @@ impl<'a> Restorer<'a> {
     ) -> Result<(), RestoreError> {
         let mut attempt = 1;
         loop {
-            let write = Write { purpose: Purpose::Maintenance, ops: change(&self.cluster())? };
+            let write = Write {
+                purpose: Purpose::Maintenance,
+                ops: change(&self.cluster())?,
+            };
             let outcome = self.tree.writer.commit(&write).await;
             let _ = self.tree.viewer.refresh_all().await;
             if attempt == ATTEMPTS || !matches!(outcome, Outcome::Rejected { .. }) {
@@ -224,7 +264,11 @@ impl<'a> Restorer<'a> {
         &mut self,
         condition: impl Fn(&ClusterSnapshot) -> Result<(), Finding>,
     ) -> Result<(), RestoreError> {
-        if !self.tree.until(AGENT_TIMEOUT, |cluster| condition(cluster).is_ok()).await {
+        if !self
+            .tree
+            .until(AGENT_TIMEOUT, |cluster| condition(cluster).is_ok())
+            .await
+        {
             condition(&self.cluster())?;
         }
         Ok(())
@@ -248,14 +292,19 @@ impl<'a> Restorer<'a> {
         self.wait_for(|cluster| {
             let agent = findings::agent(cluster, name)?;
             if agent.reason != Reason::Restoring {
-                return Err(Finding::new(format!("the agent has not seen the restore: {}", agent.detail), ""));
+                return Err(Finding::new(
+                    format!("the agent has not seen the restore: {}", agent.detail),
+                    "",
+                ));
             }
             Ok(())
         })
         .await?;
 
         let mysql = &self.config.mysql;
-        self.server.save_channel(&mysql.replication.user, &self.config.state_dir).await?;
+        self.server
+            .save_channel(&mysql.replication.user, &self.config.state_dir)
+            .await?;
         self.server.isolate(&original, &mysql.user).await?;
         Ok(original)
     }
@@ -270,9 +319,15 @@ impl<'a> Restorer<'a> {
 
     /// Gives the cluster's own accounts their present passwords, which may be newer than the data.
     pub(super) async fn repair_accounts(&self) {
-        let repairer = Repairer { config: self.config, admin: self.server.admin().clone() };
+        let repairer = Repairer {
+            config: self.config,
+            admin: self.server.admin().clone(),
+        };
         if let Err(why) = repairer.run(&self.tree).await {
-            self.reporter.note(&format!("warning: cannot repair the cluster's accounts: {}", repairer.mask(why)));
+            self.reporter.note(&format!(
+                "warning: cannot repair the cluster's accounts: {}",
+                repairer.mask(why)
+            ));
         }
     }
 }

@@ -45,7 +45,10 @@ pub(super) async fn scan(
     let mut scanner = Scanner {
         target,
         backup,
-        found: Scan { goal: backup.clone(), ..Scan::default() },
+        found: Scan {
+            goal: backup.clone(),
+            ..Scan::default()
+        },
         last_kept: None,
         absent,
         dropped: BTreeSet::new(),
@@ -172,8 +175,10 @@ impl Scanner<'_> {
     fn check_target(&self, source: &str) -> Result<(), Finding> {
         const OLDER: &str = "name an older backup with --from";
         const LAG: &str = "if that member lags, wait for it";
-        let ends =
-            |time: Option<Timestamp>| time.map(|time| format!(" (until {})", show_time(time))).unwrap_or_default();
+        let ends = |time: Option<Timestamp>| {
+            time.map(|time| format!(" (until {})", show_time(time)))
+                .unwrap_or_default()
+        };
         let backup = format!("the backup{}", ends(self.found.backup_time));
         let logs = format!("the logs of {source}{}", ends(self.last_kept));
 
@@ -191,7 +196,10 @@ impl Scanner<'_> {
             )),
             (Target::Time(time), Some(later)) if self.backup.contains(&later.gtid) || self.last_kept.is_none() => {
                 let problem = format!("{backup} is not older than {}", show_time(*time));
-                Err(Finding::new(problem, format!("check the date and the time zone, or {OLDER}")))
+                Err(Finding::new(
+                    problem,
+                    format!("check the date and the time zone, or {OLDER}"),
+                ))
             }
             _ => Ok(()),
         }

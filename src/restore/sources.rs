@@ -37,10 +37,18 @@ impl Source {
     ) -> Result<Self, RestoreError> {
         let target = own_target(config).at(&member.address)?;
         let mut conn = peer::connect(&target, &member.server_uuid, STATEMENT_TIMEOUT).await?;
-        conn.run(&format!("DO WAIT_FOR_EXECUTED_GTID_SET('{awaited}', {LAG_ALLOWANCE})"), STATEMENT_TIMEOUT).await?;
+        conn.run(
+            &format!("DO WAIT_FOR_EXECUTED_GTID_SET('{awaited}', {LAG_ALLOWANCE})"),
+            STATEMENT_TIMEOUT,
+        )
+        .await?;
 
         let logs = Logs::list(&mut conn, target.clone()).await?;
-        Ok(Self { name: name.to_owned(), target, logs })
+        Ok(Self {
+            name: name.to_owned(),
+            target,
+            logs,
+        })
     }
 
     /// Lists the primary's logs.
@@ -85,14 +93,24 @@ impl Sources {
     /// Returns the member that lacks the fewest transactions, not counting those in `known`.
     pub(super) fn most_complete(&self, known: &GtidSet) -> &Source {
         let wanted = self.present.subtract(known);
-        let missing = |source: &&Source| wanted.subtract(&source.logs.executed.subtract(&source.logs.purged)).count();
+        let missing = |source: &&Source| {
+            wanted
+                .subtract(&source.logs.executed.subtract(&source.logs.purged))
+                .count()
+        };
         self.all.iter().min_by_key(missing).expect("the primary is a source")
     }
 }
 
 /// Returns whether a replica logs exactly the primary's transactions. A filter would leave some of them empty.
 fn has_complete_logs(snapshot: &ClusterSnapshot, name: &str) -> bool {
-    let Some(server) = snapshot.agents.get(name).and_then(|agent| agent.record.server.as_ref()) else { return false };
-    let faults = [IneligibleKind::Filters, IneligibleKind::BinaryLog, IneligibleKind::SeveralSources];
+    let Some(server) = snapshot.agents.get(name).and_then(|agent| agent.record.server.as_ref()) else {
+        return false;
+    };
+    let faults = [
+        IneligibleKind::Filters,
+        IneligibleKind::BinaryLog,
+        IneligibleKind::SeveralSources,
+    ];
     server.errant.is_empty() && !server.ineligible.iter().any(|problem| faults.contains(&problem.kind))
 }

@@ -56,7 +56,10 @@ fn time_as_of(text: &str, now: &ZonedDateTime) -> Result<Timestamp, TargetError>
     // The parser of a time would ignore an offset, and take a transaction's number for hours and minutes.
     let is_time_of_day = text.contains(':') && text.chars().all(|it| it.is_ascii_digit() || ":.".contains(it));
     let local: Option<DateTime> = if is_time_of_day {
-        format!("{text:0>5}").parse::<Time>().ok().map(|time| now.date().to_datetime(time))
+        format!("{text:0>5}")
+            .parse::<Time>()
+            .ok()
+            .map(|time| now.date().to_datetime(time))
     } else if text.contains('-') && !text.contains('[') {
         text.parse().ok()
     } else {
@@ -64,12 +67,17 @@ fn time_as_of(text: &str, now: &ZonedDateTime) -> Result<Timestamp, TargetError>
     };
 
     let local = local.ok_or(TargetError::NotATime)?;
-    now.time_zone().to_ambiguous_timestamp(local).unambiguous().map_err(|_| TargetError::Ambiguous)
+    now.time_zone()
+        .to_ambiguous_timestamp(local)
+        .unambiguous()
+        .map_err(|_| TargetError::Ambiguous)
 }
 
 /// Writes a time in this host's time zone, in a form that [`parse_time`] reads.
 pub(super) fn show_time(time: Timestamp) -> String {
-    time.to_zoned_datetime(TimeZone::system()).strftime("%Y-%m-%dT%H:%M:%S%.6f%:z").to_string()
+    time.to_zoned_datetime(TimeZone::system())
+        .strftime("%Y-%m-%dT%H:%M:%S%.6f%:z")
+        .to_string()
 }
 
 #[cfg(test)]
@@ -79,10 +87,19 @@ mod tests {
     #[test]
     fn a_time_is_local_unless_it_has_an_offset() {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
-        let now = "2027-01-31T18:00Z".parse::<Timestamp>().unwrap().to_zoned_datetime(zone);
+        let now = "2027-01-31T18:00Z"
+            .parse::<Timestamp>()
+            .unwrap()
+            .to_zoned_datetime(zone);
         let time = |text| time_as_of(text, &now).map(|time| time.to_string());
 
-        for text in ["9:05", "09:05:00", "2027-01-31 09:05", "2027-01-31T08:05Z", "2027-01-31 10:05:00+02:00"] {
+        for text in [
+            "9:05",
+            "09:05:00",
+            "2027-01-31 09:05",
+            "2027-01-31T08:05Z",
+            "2027-01-31 10:05:00+02:00",
+        ] {
             assert_eq!(time(text).as_deref(), Ok("2027-01-31T08:05:00Z"), "{text}");
         }
         for text in ["", "1405", "20270131", "14:05+02:00", "14:05-02:00", "yesterday"] {

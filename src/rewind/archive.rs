@@ -46,8 +46,9 @@ pub(super) fn save_rewound(
 
 /// File names start with a timestamp, so they sort by age.
 fn remove_oldest(dir: &Path) -> io::Result<()> {
-    let mut archives: Vec<PathBuf> =
-        fs::read_dir(dir)?.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<_>>()?;
+    let mut archives: Vec<PathBuf> = fs::read_dir(dir)?
+        .map(|entry| entry.map(|entry| entry.path()))
+        .collect::<io::Result<_>>()?;
     archives.sort();
     let mut bytes = 0;
     for (newer, old) in archives.iter().rev().enumerate() {
@@ -72,17 +73,28 @@ mod tests {
         let bytes: Vec<u8> = (0..100).map(|byte| byte | 1).collect();
         fs::write(&file, &bytes).unwrap();
         let file = File::open(file).unwrap();
-        let cut = Cut { at: 60, head: 30, whole: 90, gtids: GtidSet::new(), count: 1 };
+        let cut = Cut {
+            at: 60,
+            head: 30,
+            whole: 90,
+            gtids: GtidSet::new(),
+            count: 1,
+        };
         for number in 0..MAX_ARCHIVES + 3 {
             let path = save_rewound(dir.path(), &format!("{number:03}.binlog"), &file, &cut, &|| false).unwrap();
             let mut expected = [&bytes[..30], &bytes[60..90]].concat();
             expected[FLAGS] &= !1;
             assert_eq!(fs::read(path).unwrap(), expected);
         }
-        let mut remaining: Vec<_> =
-            fs::read_dir(dir.path().join("rewound")).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        let mut remaining: Vec<_> = fs::read_dir(dir.path().join("rewound"))
+            .unwrap()
+            .map(|entry| entry.unwrap().file_name())
+            .collect();
         remaining.sort();
-        assert_eq!((remaining.len(), remaining[0].to_str()), (MAX_ARCHIVES, Some("003.binlog")));
+        assert_eq!(
+            (remaining.len(), remaining[0].to_str()),
+            (MAX_ARCHIVES, Some("003.binlog"))
+        );
         assert!(save_rewound(dir.path(), "late", &file, &cut, &|| true).is_err());
         assert!(!dir.path().join("rewound/late").exists());
 

@@ -93,7 +93,11 @@ impl Report {
 
     /// Renders the result and any warnings.
     pub(crate) fn text(&self) -> String {
-        let warnings: String = self.warnings.iter().map(|warning| format!("warning: {warning}\n")).collect();
+        let warnings: String = self
+            .warnings
+            .iter()
+            .map(|warning| format!("warning: {warning}\n"))
+            .collect();
         format!("{}\n{warnings}", self.text)
     }
 
@@ -109,7 +113,13 @@ impl Report {
             NoRewindKind::Unknown => no_rewind.why,
             _ => format!("nothing was changed: {}", no_rewind.why),
         };
-        Self { dry_run, rule: Some(no_rewind.rule.name()), text, exit: Some(exit), ..Self::default() }
+        Self {
+            dry_run,
+            rule: Some(no_rewind.rule.name()),
+            text,
+            exit: Some(exit),
+            ..Self::default()
+        }
     }
 
     /// Reports that mysqld must wait for at most `left`.
@@ -121,14 +131,21 @@ impl Report {
              hint: try again, or set rejoin.rewind: false to start immediately",
             no_rewind.why
         );
-        Self { text, exit: Some(Exit::NotYet), ..Self::not_rewound(no_rewind, false) }
+        Self {
+            text,
+            exit: Some(Exit::NotYet),
+            ..Self::not_rewound(no_rewind, false)
+        }
     }
 
     fn done(done: Done, file: &Path, primary: &str, dry_run: bool) -> Self {
         let Done { cut, copy } = done;
         let action = if dry_run { "would rewind" } else { "rewound" };
         let plural = if cut.count == 1 { "" } else { "s" };
-        let saved = copy.as_ref().map(|copy| format!("; saved to {}", copy.display())).unwrap_or_default();
+        let saved = copy
+            .as_ref()
+            .map(|copy| format!("; saved to {}", copy.display()))
+            .unwrap_or_default();
         let text = format!(
             "{action} {} in-flight transaction{plural} missing on the new primary {primary}: {} ({} truncated \
              at offset {}){saved}",
@@ -138,7 +155,16 @@ impl Report {
             cut.at
         );
         let (at, gtids, file) = (Some(cut.at), cut.gtids, Some(file.to_owned()));
-        Self { cut: true, dry_run, text, file, at, gtids, copy, ..Self::default() }
+        Self {
+            cut: true,
+            dry_run,
+            text,
+            file,
+            at,
+            gtids,
+            copy,
+            ..Self::default()
+        }
     }
 }
 
@@ -146,10 +172,16 @@ impl Report {
 pub(crate) async fn prestart(config: &Config, dry_run: bool) -> Report {
     let start = Instant::now();
     if config.failover.mode == Mode::Observe {
-        return Report::not_rewound(NoRewind::nothing(RewindRule::Disabled, "failover.mode is observe"), dry_run);
+        return Report::not_rewound(
+            NoRewind::nothing(RewindRule::Disabled, "failover.mode is observe"),
+            dry_run,
+        );
     }
     if !config.rejoin.rewind {
-        return Report::not_rewound(NoRewind::nothing(RewindRule::Disabled, "rejoin.rewind is false"), dry_run);
+        return Report::not_rewound(
+            NoRewind::nothing(RewindRule::Disabled, "rejoin.rewind is false"),
+            dry_run,
+        );
     }
     let state_dir = config.state_dir.clone();
     let found = match on_blocking_thread(move || find(&state_dir)).await {
@@ -200,20 +232,36 @@ async fn start_delay(
 ) -> Option<Duration> {
     let record = ExitRecord::new(config);
     let now = clock::now();
-    let down = record.down(incarnation, now).filter(|down| exit_time_applies(no_rewind, *down));
-    let down = down.map(|down| Down { ago: down.ago.saturating_sub(scan_time), ..down });
+    let down = record
+        .down(incarnation, now)
+        .filter(|down| exit_time_applies(no_rewind, *down));
+    let down = down.map(|down| Down {
+        ago: down.ago.saturating_sub(scan_time),
+        ..down
+    });
     let recorded_cause = ExitCause::by(no_rewind);
     let timeouts = TakeoverTimeouts {
         catch_up: config.failover.catch_up_timeout,
         begin: config.zookeeper.session_timeout + ELECTION_START_TIMEOUT,
         cooldown: config.failover.cooldown,
     };
-    let left = remaining_delay(no_rewind, down.unwrap_or(Down { ago: Duration::ZERO, recorded_cause }), timeouts)?;
+    let left = remaining_delay(
+        no_rewind,
+        down.unwrap_or(Down {
+            ago: Duration::ZERO,
+            recorded_cause,
+        }),
+        timeouts,
+    )?;
     if down.is_none()
-        && let Err(error) = on_blocking_thread(move || Ok(record.write(now, recorded_cause))).await.ok()?
+        && let Err(error) = on_blocking_thread(move || Ok(record.write(now, recorded_cause)))
+            .await
+            .ok()?
     {
         // Without the record, the delay would never expire.
-        warnings.push(format!("not delaying mysqld startup: cannot record the delay in run_dir: {error}"));
+        warnings.push(format!(
+            "not delaying mysqld startup: cannot record the delay in run_dir: {error}"
+        ));
         return None;
     }
     Some(left)
@@ -232,7 +280,11 @@ async fn try_rewind(
     let (binlog, state_dir, primary) = (binlog.clone(), config.state_dir.clone(), successor.name.clone());
     let at = clock::wall().0.replace(':', "");
     let done = while_progressing(STALL_TIMEOUT, move |checkpoint| {
-        let options = SaveOptions { state_dir: &state_dir, at: &at, dry_run };
+        let options = SaveOptions {
+            state_dir: &state_dir,
+            at: &at,
+            dry_run,
+        };
         binlog.rewind(&open, &successor, options, checkpoint)
     })
     .await?;
@@ -246,15 +298,26 @@ async fn await_successor(
     wrote: WriteConditions,
     end: Instant,
 ) -> Result<(Tree, Successor), NoRewind> {
-    let unreachable = |why: String| NoRewind { rule: RewindRule::NoZookeeper, kind: NoRewindKind::ZooKeeper, why };
+    let unreachable = |why: String| NoRewind {
+        rule: RewindRule::NoZookeeper,
+        kind: NoRewindKind::ZooKeeper,
+        why,
+    };
     let opened = timeout_at(end, session::open(config)).await;
     let opened = opened.map_err(|_| unreachable("cannot determine the primary: ZooKeeper is not responding".into()))?;
     let mut tree = opened.map_err(|(_, why)| unreachable(why))?;
     let max_age = timing::observation_age(&tree.now());
     let now = clock::now();
-    let down_for = ExitRecord::new(config).down(seen.incarnation, now).map_or(Duration::ZERO, |down| down.ago);
+    let down_for = ExitRecord::new(config)
+        .down(seen.incarnation, now)
+        .map_or(Duration::ZERO, |down| down.ago);
     let published_after = now + max_age.saturating_sub(down_for);
-    let ours = DownServer { name: &config.name, seen, wrote, published_after };
+    let ours = DownServer {
+        name: &config.name,
+        seen,
+        wrote,
+        published_after,
+    };
     let may_move = MayMove(config.failover.mode == Mode::Automatic && config.heartbeat.exit_grace.is_zero());
     loop {
         let expired = Instant::now() >= end;
@@ -272,7 +335,17 @@ async fn await_successor(
         let no_rewind = match known {
             // Retry on failure: all clients log in at once after a promotion.
             Ok((primary, doubt)) => match read_executed(config, &primary).await {
-                Ok(executed) => return Ok((tree, Successor { name: primary.name, executed, snapshot, doubt })),
+                Ok(executed) => {
+                    return Ok((
+                        tree,
+                        Successor {
+                            name: primary.name,
+                            executed,
+                            snapshot,
+                            doubt,
+                        },
+                    ));
+                }
                 Err(no_rewind) => no_rewind,
             },
             Err(no_rewind) => no_rewind,
@@ -290,12 +363,24 @@ async fn await_successor(
 
 /// If there is no new primary yet, decides whether to wait for an imminent one (`successor::expect_failover`).
 async fn check_expected_failover(config: &Config, tree: &Tree, no_rewind: NoRewind) -> NoRewind {
-    let node = session::node_config(config, "prestart").ok().filter(|_| no_rewind.rule == RewindRule::NoSuccessor);
+    let node = session::node_config(config, "prestart")
+        .ok()
+        .filter(|_| no_rewind.rule == RewindRule::NoSuccessor);
     let Some(node) = node else { return no_rewind };
     let view = session::view(&node, &tree.now());
-    let ctx = Context { view: &view, now: clock::now() };
-    let newest = timeout(FINAL_CHECK_TIME, tree.writer.history(1)).await.ok().and_then(Result::ok).unwrap_or_default();
-    successor::expect_failover(no_rewind, &readiness::forecast_after_crash(&ctx, &session::ages(config), newest.last()))
+    let ctx = Context {
+        view: &view,
+        now: clock::now(),
+    };
+    let newest = timeout(FINAL_CHECK_TIME, tree.writer.history(1))
+        .await
+        .ok()
+        .and_then(Result::ok)
+        .unwrap_or_default();
+    successor::expect_failover(
+        no_rewind,
+        &readiness::forecast_after_crash(&ctx, &session::ages(config), newest.last()),
+    )
 }
 
 /// Reads the new primary's executed set from its server.
@@ -305,10 +390,16 @@ async fn read_executed(config: &Config, primary: &NewPrimary) -> Result<GtidSet,
         kind: NoRewindKind::Mysql,
         why: format!("{} at {}: {why}", primary.name, primary.address),
     };
-    let target = own_target(config).at(&primary.address).map_err(|error| unreachable(error.to_string()))?;
-    let found = peer::gtids(&target, QUERY_TIMEOUT).await.map_err(|error| unreachable(error.to_string()))?;
+    let target = own_target(config)
+        .at(&primary.address)
+        .map_err(|error| unreachable(error.to_string()))?;
+    let found = peer::gtids(&target, QUERY_TIMEOUT)
+        .await
+        .map_err(|error| unreachable(error.to_string()))?;
     if found.state.uuid != primary.server_uuid || found.state.fenced {
-        return Err(unreachable("the server is read-only or its server_uuid does not match the topology".into()));
+        return Err(unreachable(
+            "the server is read-only or its server_uuid does not match the topology".into(),
+        ));
     }
     Ok(found.executed)
 }
@@ -335,7 +426,11 @@ async fn record_incident(config: &Config, tree: &Tree, report: &Report) -> Resul
 /// A timeout cannot interrupt disk I/O. The worker keeps the lock until this process exits.
 fn timed_out() -> NoRewind {
     let why = "disk I/O timed out: the binlog may or may not have been truncated".to_owned();
-    NoRewind { rule: RewindRule::TimedOut, kind: NoRewindKind::Unknown, why }
+    NoRewind {
+        rule: RewindRule::TimedOut,
+        kind: NoRewindKind::Unknown,
+        why,
+    }
 }
 
 /// Runs a short step on the disk, for at most [`DISK_TIMEOUT`].

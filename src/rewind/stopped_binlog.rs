@@ -105,7 +105,11 @@ pub fn find(state_dir: &Path) -> Result<StoppedBinlog, NoRewind> {
     let stopped = stopped(&seen.files).map_err(refused)?;
     let file =
         datadir::newest_binary_log(Path::new(&seen.files.index), Path::new(&seen.files.datadir)).map_err(refused)?;
-    Ok(StoppedBinlog { seen, file, _stopped: stopped })
+    Ok(StoppedBinlog {
+        seen,
+        file,
+        _stopped: stopped,
+    })
 }
 
 /// How long to wait for a killed mysqld to exit. systemd waits before restarting it, but scripts and `mysqld_safe` may
@@ -128,7 +132,10 @@ fn stopped(files: &ServerFiles) -> Result<Stopped, DatadirError> {
 fn last_start(state_dir: &Path, newest: &str) -> Option<StartedOn> {
     store::started_on(state_dir).try_read().unwrap_or_else(|error| {
         warn!(event = "note_unreadable", %error, "assuming that mysqld has already started on the newest binlog");
-        Some(StartedOn { path: newest.to_owned(), id: None })
+        Some(StartedOn {
+            path: newest.to_owned(),
+            id: None,
+        })
     })
 }
 
@@ -156,7 +163,12 @@ impl StoppedBinlog {
             // This only selects the reason for not rewinding. An unreadable file gives the stricter one.
             copied: matches!(store::clone_state(state_dir).try_read(), Ok(Some(_))),
         })?;
-        Ok(OpenBinlog { file: binlog, head, length, wrote })
+        Ok(OpenBinlog {
+            file: binlog,
+            head,
+            length,
+            wrote,
+        })
     }
 
     /// Saves the in-flight transactions and truncates the binlog. With `dry_run`, only reports them.
@@ -182,15 +194,30 @@ impl StoppedBinlog {
         let stalled = || {
             NoRewind::refused(
                 RewindRule::DiskStalled,
-                format!("the rewind of {} was cancelled because the disk stalled", self.file.display()),
+                format!(
+                    "the rewind of {} was cancelled because the disk stalled",
+                    self.file.display()
+                ),
             )
         };
-        let reader = BufReader::with_capacity(BUFFER, Cancellable { file: &open.file, cancelled });
+        let reader = BufReader::with_capacity(
+            BUFFER,
+            Cancellable {
+                file: &open.file,
+                cancelled,
+            },
+        );
         let tail = tail::read(reader, length, &successor.executed, cancelled).map_err(|error| match cancelled() {
             true => stalled(),
             false => self.not_understood(&error),
         })?;
-        let cut = cut(&tail, &self.seen, &successor.executed, &successor.snapshot, open.head.version)?;
+        let cut = cut(
+            &tail,
+            &self.seen,
+            &successor.executed,
+            &successor.snapshot,
+            open.head.version,
+        )?;
         if let Some(doubt) = &successor.doubt {
             return Err(doubt.clone());
         }
@@ -204,14 +231,20 @@ impl StoppedBinlog {
                 true => stalled(),
                 false => NoRewind::refused(
                     RewindRule::CannotSave,
-                    format!("cannot save the in-flight transactions in {}: {error}", options.state_dir.display()),
+                    format!(
+                        "cannot save the in-flight transactions in {}: {error}",
+                        options.state_dir.display()
+                    ),
                 ),
             })?;
         if cancelled() {
             return Err(stalled());
         }
         datadir::cut(&open.file, cut.at, length).map_err(|error| {
-            NoRewind::refused(RewindRule::CannotTruncate, format!("cannot truncate {}: {error}", self.file.display()))
+            NoRewind::refused(
+                RewindRule::CannotTruncate,
+                format!("cannot truncate {}: {error}", self.file.display()),
+            )
         })?;
         Ok(Done { cut, copy: Some(copy) })
     }
@@ -221,7 +254,10 @@ impl StoppedBinlog {
     /// # Errors
     /// The state file cannot be written.
     pub fn record_start(&self, state_dir: &Path) -> Result<(), NoRewind> {
-        let file = StartedOn { path: self.file.display().to_string(), id: datadir::file_id(&self.file).ok() };
+        let file = StartedOn {
+            path: self.file.display().to_string(),
+            id: datadir::file_id(&self.file).ok(),
+        };
         store::started_on(state_dir).write(&file).map_err(|error| {
             NoRewind::refused(
                 RewindRule::CannotRecordStart,
@@ -232,11 +268,16 @@ impl StoppedBinlog {
 
     /// Returns the file's length.
     fn seek_to_start(&self, mut file: &File) -> Result<u64, NoRewind> {
-        file.rewind().and_then(|()| Ok(file.metadata()?.len())).map_err(|error| self.not_understood(&error))
+        file.rewind()
+            .and_then(|()| Ok(file.metadata()?.len()))
+            .map_err(|error| self.not_understood(&error))
     }
 
     fn not_understood(&self, why: &dyn std::fmt::Display) -> NoRewind {
-        NoRewind::refused(RewindRule::UnreadableBinlog, format!("cannot rewind {}: {why}", self.file.display()))
+        NoRewind::refused(
+            RewindRule::UnreadableBinlog,
+            format!("cannot rewind {}: {why}", self.file.display()),
+        )
     }
 }
 
@@ -248,7 +289,11 @@ struct Cancellable<'a> {
 
 impl Read for Cancellable<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if (self.cancelled)() { Err(io::ErrorKind::TimedOut.into()) } else { self.file.read(buffer) }
+        if (self.cancelled)() {
+            Err(io::ErrorKind::TimedOut.into())
+        } else {
+            self.file.read(buffer)
+        }
     }
 }
 

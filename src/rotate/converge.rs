@@ -34,18 +34,34 @@ pub(super) async fn converge(host: &mut Host<'_>, args: &Options, directory: &Pa
         return Ok("This host uses these passwords already.\n".to_owned());
     }
     if own_stage <= Some(Stage::Prepared) {
-        if Pending::read(&host.path, &host.config).map_err(usage)?.is_some_and(|pending| pending.id != id) {
-            std::fs::copy(pending::path(&host.path), &superseded).map_err(text).map_err(failed)?;
+        if Pending::read(&host.path, &host.config)
+            .map_err(usage)?
+            .is_some_and(|pending| pending.id != id)
+        {
+            std::fs::copy(pending::path(&host.path), &superseded)
+                .map_err(text)
+                .map_err(failed)?;
         }
         prepare::prepare(host, args, Some(wanted)).await?;
     }
-    let unprepared = host.progress().await.map_err(failed)?.behind(&id, Stage::Prepared).join(", ");
+    let unprepared = host
+        .progress()
+        .await
+        .map_err(failed)?
+        .behind(&id, Stage::Prepared)
+        .join(", ");
     if !unprepared.is_empty() {
         return Err((Exit::No, format!("waiting for the same new passwords on {unprepared}")));
     }
     // Only a second round that begins after all others have ended is sure to revoke.
-    let is_last = progress.behind(&id, Stage::Finished).iter().all(|name| *name == host.config.name);
+    let is_last = progress
+        .behind(&id, Stage::Finished)
+        .iter()
+        .all(|name| *name == host.config.name);
     let done = finish::finish(host, false).await?;
     let _ = std::fs::remove_file(superseded);
-    is_last.then_some(done).ok_or((Exit::No, "waiting for the other members to use the new passwords".to_owned()))
+    is_last.then_some(done).ok_or((
+        Exit::No,
+        "waiting for the other members to use the new passwords".to_owned(),
+    ))
 }

@@ -38,25 +38,36 @@ fn edit_lines(lines: &mut Vec<String>, key: &str, value: Option<&Value>) {
     let (mut start, mut end, mut indent) = (0, lines.len(), 0);
     let mut label = String::new();
     for name in key.split('.') {
-        indent = lines[start..end].iter().find_map(|line| indentation(line)).unwrap_or(indent);
+        indent = lines[start..end]
+            .iter()
+            .find_map(|line| indentation(line))
+            .unwrap_or(indent);
         label = format!("{}{name}:", " ".repeat(indent));
         start = match (start..end).find(|at| lines[*at].starts_with(&label)) {
             Some(at) => at + 1,
             None if value.is_none() => return,
             None => {
-                let at = (start..end).rfind(|at| indentation(&lines[*at]).is_some()).map_or(start, |last| last + 1);
+                let at = (start..end)
+                    .rfind(|at| indentation(&lines[*at]).is_some())
+                    .map_or(start, |last| last + 1);
                 lines.insert(at, label.clone());
                 at + 1
             }
         };
         let is_outside = |line: &String| indentation(line).is_some_and(|other| other <= indent);
-        end = lines[start..].iter().position(is_outside).map_or(lines.len(), |count| start + count);
+        end = lines[start..]
+            .iter()
+            .position(is_outside)
+            .map_or(lines.len(), |count| start + count);
         indent += 2;
     }
     let old = lines.remove(start - 1);
     if let Some(value) = value {
         // Within quotes, `#` may be part of a password.
-        let comment = old.find(" #").filter(|at| !old[..*at].contains(['"', '\''])).map_or("", |at| &old[at..]);
+        let comment = old
+            .find(" #")
+            .filter(|at| !old[..*at].contains(['"', '\'']))
+            .map_or("", |at| &old[at..]);
         let value = serde_yaml::to_string(value).unwrap_or_default();
         lines.insert(start - 1, format!("{label} {}{comment}", value.trim_end()));
     }

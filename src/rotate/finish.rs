@@ -30,7 +30,9 @@ pub(super) async fn finish(host: &mut Host<'_>, is_dry_run: bool) -> Result<Stri
     let Some(own) = own else {
         let id = pending.as_ref().map_or("", |pending| &pending.id);
         let next = progress.may_start(&host.config.name, id).err();
-        let next = next.as_deref().unwrap_or("hint: run 'mysql-ha-agent rotate' on this host");
+        let next = next
+            .as_deref()
+            .unwrap_or("hint: run 'mysql-ha-agent rotate' on this host");
         return Err(refused(format!("this host has not completed the first round; {next}")));
     };
     let unprepared = progress.behind(&own.id, Stage::Prepared).join(", ");
@@ -56,8 +58,14 @@ pub(super) async fn finish(host: &mut Host<'_>, is_dry_run: bool) -> Result<Stri
             None => {}
         }
         let steps = [
-            (pending.as_ref().and_then(Pending::authority).is_some(), "load the new certificate on every server"),
-            (pending.is_some(), "switch the agent, the guard and replication to the new secrets"),
+            (
+                pending.as_ref().and_then(Pending::authority).is_some(),
+                "load the new certificate on every server",
+            ),
+            (
+                pending.is_some(),
+                "switch the agent, the guard and replication to the new secrets",
+            ),
             (is_last, "revoke every password that no agent or guard uses"),
         ];
         return Ok(dry_run(&format!("Second round of rotation {}.", own.id), &steps));
@@ -67,16 +75,24 @@ pub(super) async fn finish(host: &mut Host<'_>, is_dry_run: bool) -> Result<Stri
     }
     let is_repeated = pending.is_none() && !unfinished.contains(&&*host.config.name);
     if !is_repeated {
-        host.advance(&own.id, Stage::Finished, Vec::new()).await.map_err(failed)?;
+        host.advance(&own.id, Stage::Finished, Vec::new())
+            .await
+            .map_err(failed)?;
     }
     let progress = host.progress().await.map_err(failed)?;
     match progress.behind(&own.id, Stage::Finished).join(", ").as_str() {
         "" => {
             revoke(host, pending.as_ref()).await.map_err(failed)?;
             Ok(match is_repeated {
-                true => format!("No host has prepared a new rotation. All still use the secrets of {}.\n", own.id),
+                true => format!(
+                    "No host has prepared a new rotation. All still use the secrets of {}.\n",
+                    own.id
+                ),
                 false => {
-                    format!("Rotation {} is complete. Delete the copies of the secrets file that you made.\n", own.id)
+                    format!(
+                        "Rotation {} is complete. Delete the copies of the secrets file that you made.\n",
+                        own.id
+                    )
                 }
             })
         }
@@ -94,12 +110,19 @@ async fn switch(host: &mut Host<'_>, pending: &Pending) -> Result<(), String> {
     }
     verify(host, pending, pending.authority()).await?;
     host.done("every member accepts the new secrets");
-    if host.config.zookeeper.auth().is_some_and(|auth| auth.second_password.is_some()) {
+    if host
+        .config
+        .zookeeper
+        .auth()
+        .is_some_and(|auth| auth.second_password.is_some())
+    {
         // Every agent now creates its nodes for both passwords. This covers the older nodes.
         for tree in host.trees() {
             repair_acls(tree).await?;
             for node in tree.writer.hand_over_ancestors().await? {
-                host.done(&format!("the old ZooKeeper password keeps its permissions on {node}, which others share"));
+                host.done(&format!(
+                    "the old ZooKeeper password keeps its permissions on {node}, which others share"
+                ));
             }
         }
     }
@@ -107,21 +130,29 @@ async fn switch(host: &mut Host<'_>, pending: &Pending) -> Result<(), String> {
     let mysql = &host.config.mysql;
     let auth = host.config.zookeeper.auth().map(|auth| (ZOOKEEPER, &auth.password));
     // ZooKeeper's password file first. Until it is replaced, `verify` needs the old MySQL password.
-    for (key, old) in auth.into_iter().chain([(AGENT, &mysql.password), (REPLICATION, &mysql.replication.password)]) {
+    for (key, old) in auth
+        .into_iter()
+        .chain([(AGENT, &mysql.password), (REPLICATION, &mysql.replication.password)])
+    {
         if let Some(new) = pending.password(key) {
             changes.extend(host.set_password(key, old, Some(new))?);
         }
     }
     changes.extend(host.set_password(SECOND, &mysql.password, None)?);
     if pending.authority().is_some() {
-        changes.push(("mysql.tls.ca_file".to_owned(), Some(host.ca_file().display().to_string().into())));
+        changes.push((
+            "mysql.tls.ca_file".to_owned(),
+            Some(host.ca_file().display().to_string().into()),
+        ));
         changes.push(("mysql.replication.tls".to_owned(), Some(true.into())));
     }
     host.advance(&pending.id, Stage::Switching, changes).await?;
     host.done("the agent, the guard and replication use the new secrets");
     if let Some(ca) = pending.authority().filter(|_| pending.replaces(CA)) {
         host.trust(&datadir, &ca.certificate)?;
-        rotation::use_certificate(&own_target(&host.config), &pending.id).await.map_err(text)?;
+        rotation::use_certificate(&own_target(&host.config), &pending.id)
+            .await
+            .map_err(text)?;
         host.done("this host trusts only the new CA");
     }
     clean_up(host, pending, &datadir).map_err(|error| format!("cannot remove the old secrets: {error}"))
@@ -131,13 +162,20 @@ async fn switch(host: &mut Host<'_>, pending: &Pending) -> Result<(), String> {
 /// now. If each loaded only its own, dropping the old CA would take a third round.
 async fn use_certificates(host: &Host<'_>, id: &str) -> Result<String, String> {
     // First, because the socket also works once the certificates have expired.
-    let datadir = rotation::use_certificate(&own_target(&host.config), id).await.map_err(text)?;
+    let datadir = rotation::use_certificate(&own_target(&host.config), id)
+        .await
+        .map_err(text)?;
     let cluster = host.cluster();
     for member in cluster.agents.values().map(|node| &node.record) {
         if member.name != host.config.name && member.rotation.as_ref().is_some_and(|it| it.stage == Stage::Prepared) {
-            rotation::use_certificate(&host.target(member)?, id).await.map_err(|error| {
-                format!("{} has not loaded its certificate: {error}; hint: run this command there first", member.name)
-            })?;
+            rotation::use_certificate(&host.target(member)?, id)
+                .await
+                .map_err(|error| {
+                    format!(
+                        "{} has not loaded its certificate: {error}; hint: run this command there first",
+                        member.name
+                    )
+                })?;
         }
     }
     host.done("every server uses its new certificate");
@@ -147,13 +185,26 @@ async fn use_certificates(host: &Host<'_>, id: &str) -> Result<String, String> {
 /// Logs in to every member as this host will, with only the new secrets.
 async fn verify(host: &Host<'_>, pending: &Pending, ca: Option<authority::Identity>) -> Result<(), String> {
     let (mysql, cluster, own) = (&host.config.mysql, host.cluster(), own_target(&host.config));
-    let ca = ca.map(|ca| observe::in_memory(&ca.certificate)).transpose().map_err(text)?;
+    let ca = ca
+        .map(|ca| observe::in_memory(&ca.certificate))
+        .transpose()
+        .map_err(text)?;
     let identity = mysql.tls().and_then(|tls| tls.identity.files());
-    let files =
-        ca.as_ref().map(|ca| Files::new("mysql.tls", format!("/proc/self/fd/{}", ca.as_raw_fd()).into(), identity));
+    let files = ca.as_ref().map(|ca| {
+        Files::new(
+            "mysql.tls",
+            format!("/proc/self/fd/{}", ca.as_raw_fd()).into(),
+            identity,
+        )
+    });
     let files = files.or_else(|| own.tls());
-    let agent = (mysql.user.as_str(), pending.password(AGENT).unwrap_or(mysql.password.reveal()));
-    let password = pending.password(REPLICATION).unwrap_or(mysql.replication.password.reveal());
+    let agent = (
+        mysql.user.as_str(),
+        pending.password(AGENT).unwrap_or(mysql.password.reveal()),
+    );
+    let password = pending
+        .password(REPLICATION)
+        .unwrap_or(mysql.replication.password.reveal());
     // The other hosts must be able to use the nodes that this agent creates from now on.
     if let Some(auth) = host.config.zookeeper.auth()
         && let Some(new) = pending.password(ZOOKEEPER).filter(|new| *new != auth.password.reveal())
@@ -165,7 +216,11 @@ async fn verify(host: &Host<'_>, pending: &Pending, ca: Option<authority::Identi
         let location = Location::tcp(&member.address).map_err(text)?;
         logins.push((location.clone(), agent));
         // A former primary keeps an evicted account locked until it is promoted again.
-        if !cluster.topology.record().is_some_and(|it| it.durability.is_locked_at(&host.config.name, &member.name)) {
+        if !cluster
+            .topology
+            .record()
+            .is_some_and(|it| it.durability.is_locked_at(&host.config.name, &member.name))
+        {
             logins.push((location, (mysql.replication.user.as_str(), password)));
         }
     }
@@ -180,8 +235,16 @@ async fn verify(host: &Host<'_>, pending: &Pending, ca: Option<authority::Identi
             return Err(format!("{} rejects the new login of {user}; {hint}", login.location()));
         }
     }
-    if ca.is_some() && !Accounts::read(&mut LazyConnection::new(own)).await.map_err(text)?.has_local(&mysql.user) {
-        return Err(format!("{} has no account for the socket, which has no TLS; {hint}", mysql.user));
+    if ca.is_some()
+        && !Accounts::read(&mut LazyConnection::new(own))
+            .await
+            .map_err(text)?
+            .has_local(&mysql.user)
+    {
+        return Err(format!(
+            "{} has no account for the socket, which has no TLS; {hint}",
+            mysql.user
+        ));
     }
     Ok(())
 }
@@ -190,7 +253,11 @@ async fn verify(host: &Host<'_>, pending: &Pending, ca: Option<authority::Identi
 async fn repair_acls(tree: &Tree) -> Result<(), String> {
     let wrong = tree.writer.audit_acls().await?.wrong;
     match tree.writer.repair_acls(&wrong, false).await?.first() {
-        Some(denied) => Err(format!("cannot set the ACL of {}; hint: {}", denied.node, denied.admin_hint())),
+        Some(denied) => Err(format!(
+            "cannot set the ACL of {}; hint: {}",
+            denied.node,
+            denied.admin_hint()
+        )),
         None => Ok(()),
     }
 }
@@ -198,7 +265,13 @@ async fn repair_acls(tree: &Tree) -> Result<(), String> {
 /// Deletes the old keys. Only a host that had the secrets file, or generated the new one, keeps that.
 fn clean_up(host: &Host<'_>, pending: &Pending, datadir: &str) -> std::io::Result<()> {
     // With a client certificate, the channel may name the old files.
-    if pending.authority().is_some() && host.config.mysql.tls().is_some_and(|tls| tls.identity.files().is_none()) {
+    if pending.authority().is_some()
+        && host
+            .config
+            .mysql
+            .tls()
+            .is_some_and(|tls| tls.identity.files().is_none())
+    {
         for entry in fs::read_dir(datadir)? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -228,7 +301,9 @@ async fn revocation(
     // The statements contain passwords.
     let mut conn = LazyConnection::new(host.target(&primary)?.encrypted());
     let hint = format!("hint: or run 'mysql-ha-agent rotate --finish' on {}", primary.name);
-    let all = Accounts::read(&mut conn).await.map_err(|error| format!("{error}; {hint}"))?;
+    let all = Accounts::read(&mut conn)
+        .await
+        .map_err(|error| format!("{error}; {hint}"))?;
     let (mut statements, mut users) = (Vec::new(), Vec::new());
     let is_replaced = |key| pending.is_none_or(|pending| pending.replaces(key));
     if is_replaced(AGENT) {
@@ -258,7 +333,12 @@ async fn revocation(
         && all.has_local(&mysql.user);
     if requires_tls {
         host.prove_tls()?;
-        statements.extend(replication_users.iter().chain([&mysql.user]).filter_map(|user| all.require_tls(user)));
+        statements.extend(
+            replication_users
+                .iter()
+                .chain([&mysql.user])
+                .filter_map(|user| all.require_tls(user)),
+        );
     }
     let revoked = (!users.is_empty()).then(|| format!("{} accept only the passwords in use", users.join(", ")));
     let tls = requires_tls.then(|| "the cluster's accounts require TLS".to_owned());
@@ -269,9 +349,13 @@ async fn revocation(
 async fn revoke(host: &mut Host<'_>, pending: Option<&Pending>) -> Result<(), String> {
     let (mut conn, statements, effects) = revocation(host, pending).await?;
     // One password that `validate_password` rejects must not keep the others alive.
-    let is_complete =
-        host.change_accounts(&mut conn, &statements, |error| error.code() == Some(PASSWORD_POLICY)).await?;
-    effects.iter().filter(|_| is_complete).for_each(|effect| host.done(effect));
+    let is_complete = host
+        .change_accounts(&mut conn, &statements, |error| error.code() == Some(PASSWORD_POLICY))
+        .await?;
+    effects
+        .iter()
+        .filter(|_| is_complete)
+        .for_each(|effect| host.done(effect));
     if host.config.zookeeper.auth().is_some() {
         // The first session may still present the old password.
         host.reconnect().await.map_err(|(_, why)| why)?;

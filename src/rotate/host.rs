@@ -56,12 +56,19 @@ pub(super) fn text(error: impl Display) -> String {
 
 /// Returns the result of a round that stopped after it may have changed something.
 pub(super) fn failed(why: String) -> ExitMessage {
-    (Exit::No, format!("{why}; hint: the cluster keeps working; fix this and repeat the command"))
+    (
+        Exit::No,
+        format!("{why}; hint: the cluster keeps working; fix this and repeat the command"),
+    )
 }
 
 /// Returns the result of `--dry-run`, which lists the steps that apply.
 pub(super) fn dry_run(title: &str, steps: &[(bool, &str)]) -> String {
-    let steps: String = steps.iter().filter(|(applies, _)| *applies).flat_map(|(_, it)| ["  - ", it, "\n"]).collect();
+    let steps: String = steps
+        .iter()
+        .filter(|(applies, _)| *applies)
+        .flat_map(|(_, it)| ["  - ", it, "\n"])
+        .collect();
     format!("{title}\nPlan:\n{steps}\nDry run: nothing was changed.\n")
 }
 
@@ -70,15 +77,26 @@ pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), String> {
 }
 
 async fn open_other(config: &Config, tree: &Tree) -> Result<Option<(Remote, Tree)>, ExitMessage> {
-    let Some(link) = tree.now().topology.record().and_then(|topology| topology.link.clone()) else { return Ok(None) };
+    let Some(link) = tree.now().topology.record().and_then(|topology| topology.link.clone()) else {
+        return Ok(None);
+    };
     match &link.remote {
         Remote::Cluster { name, zookeeper } => {
-            let hint = |(exit, why)| (exit, format!("{} must take part: {why}; hint: restore it first", link.remote));
-            Ok(Some((link.remote.clone(), session::open(&config.of_cluster(name, zookeeper)).await.map_err(hint)?)))
+            let hint = |(exit, why)| {
+                (
+                    exit,
+                    format!("{} must take part: {why}; hint: restore it first", link.remote),
+                )
+            };
+            Ok(Some((
+                link.remote.clone(),
+                session::open(&config.of_cluster(name, zookeeper)).await.map_err(hint)?,
+            )))
         }
-        Remote::Server { .. } if link.standby => {
-            Err(refused(format!("the accounts come from {}; hint: rotate after the cut-over", link.remote)))
-        }
+        Remote::Server { .. } if link.standby => Err(refused(format!(
+            "the accounts come from {}; hint: rotate after the cut-over",
+            link.remote
+        ))),
         _ => Ok(None),
     }
 }
@@ -92,7 +110,14 @@ impl<'a> Host<'a> {
             .map_err(|_| refused("another 'rotate' is running on this host; hint: wait for it"))?;
         let tree = session::open(&config).await?;
         let other = open_other(&config, &tree).await?;
-        let host = Self { config, path, tree, other, reporter, _lock: lock };
+        let host = Self {
+            config,
+            path,
+            tree,
+            other,
+            reporter,
+            _lock: lock,
+        };
         host.agent_pid().map_err(refused)?;
         Ok(host)
     }
@@ -119,13 +144,18 @@ impl<'a> Host<'a> {
 
     /// Returns the hosts that share the secrets, as one cluster.
     pub(super) fn cluster(&self) -> ClusterSnapshot {
-        sites::merged(&self.tree.now(), self.other.as_ref().map(|(_, tree)| tree.now()).as_deref())
+        sites::merged(
+            &self.tree.now(),
+            self.other.as_ref().map(|(_, tree)| tree.now()).as_deref(),
+        )
     }
 
     /// Returns the configuration with which the fingerprints of `agent` are computed.
     fn config_of(&self, agent: &AgentRecord) -> Config {
         let mut config = self.config.clone();
-        sites::cluster_of(&agent.name).unwrap_or(&self.config.cluster).clone_into(&mut config.cluster);
+        sites::cluster_of(&agent.name)
+            .unwrap_or(&self.config.cluster)
+            .clone_into(&mut config.cluster);
         config
     }
 
@@ -167,15 +197,23 @@ impl<'a> Host<'a> {
             }
             new => ("", new.map(Value::from)),
         };
-        Ok(FORMS.map(|each| (format!("{key}{each}"), value.clone().filter(|_| each == form))).into())
+        Ok(FORMS
+            .map(|each| (format!("{key}{each}"), value.clone().filter(|_| each == form)))
+            .into())
     }
 
     /// Applies `changes` and the new stage to `agent.yaml` in one write, and waits until the agent has loaded them.
     pub(super) async fn advance(&mut self, id: &str, stage: Stage, mut changes: Vec<Change>) -> Result<(), String> {
         changes.push(("rotation.id".to_owned(), Some(id.into())));
-        changes.push(("rotation.stage".to_owned(), Some(serde_yaml::to_value(stage).map_err(text)?)));
+        changes.push((
+            "rotation.stage".to_owned(),
+            Some(serde_yaml::to_value(stage).map_err(text)?),
+        ));
         let file = fs::canonicalize(&self.path).map_err(text)?;
-        let (before, owner) = (fs::read_to_string(&file).map_err(text)?, fs::metadata(&file).map_err(text)?);
+        let (before, owner) = (
+            fs::read_to_string(&file).map_err(text)?,
+            fs::metadata(&file).map_err(text)?,
+        );
         let after = edit(&before, &changes)?;
         let name = self.path.display().to_string();
         self.config = config::parse(&after, &name, &|name| std::env::var(name).ok()).map_err(text)?;
@@ -185,9 +223,15 @@ impl<'a> Host<'a> {
             apply::write_like(&file, &after, owner.mode() & 0o777, &file)
                 .map_err(|error| format!("cannot write {name}: {error}"))?;
         }
-        let Config { run_dir, cluster, name, .. } = &self.config;
+        let Config {
+            run_dir, cluster, name, ..
+        } = &self.config;
         let guard = presence::holder(&presence::guard_path(run_dir, cluster, name));
-        for pid in guard.into_iter().chain([self.agent_pid()?]).filter_map(|pid| Pid::from_raw(pid.cast_signed())) {
+        for pid in guard
+            .into_iter()
+            .chain([self.agent_pid()?])
+            .filter_map(|pid| Pid::from_raw(pid.cast_signed()))
+        {
             kill_process(pid, Signal::HUP)
                 .map_err(|error| format!("cannot reload the agent and the guard: {error}"))?;
         }
@@ -211,18 +255,26 @@ impl<'a> Host<'a> {
     }
 
     pub(super) async fn check_own_login(&self) -> Result<(), String> {
-        rotation::accepts(&own_target(&self.config)).await.map_err(text)?.then_some(()).ok_or_else(|| {
-            "MySQL rejects mysql.password in agent.yaml; hint: restore the password that is in use, or run \
+        rotation::accepts(&own_target(&self.config))
+            .await
+            .map_err(text)?
+            .then_some(())
+            .ok_or_else(|| {
+                "MySQL rejects mysql.password in agent.yaml; hint: restore the password that is in use, or run \
              'mysql-ha-agent init' to repair the account"
-                .to_owned()
-        })
+                    .to_owned()
+            })
     }
 
     /// Proves that every member has a running agent, and that none `lacks` the secret `what`.
     fn prove(&self, what: &str, lacks: impl Fn(&AgentRecord) -> bool) -> Result<(), String> {
         let cluster = self.cluster();
         Progress::of(&cluster)?;
-        let hosts = cluster.agents.iter().filter(|(_, node)| lacks(&node.record)).map(|(name, _)| name.as_str());
+        let hosts = cluster
+            .agents
+            .iter()
+            .filter(|(_, node)| lacks(&node.record))
+            .map(|(name, _)| name.as_str());
         match Vec::from_iter(hosts).join(", ").as_str() {
             "" => Ok(()),
             hosts => Err(format!(
@@ -252,7 +304,9 @@ impl<'a> Host<'a> {
     /// Proves that every agent has the ZooKeeper password `key`. Each uses one of these `passwords` for MySQL.
     pub(super) fn prove_zookeeper(&self, key: &str, passwords: &[&str]) -> Result<(), String> {
         let of = |agent: &AgentRecord, it| fingerprint::keyed(&self.config_of(agent), key, &self.config.mysql.user, it);
-        self.prove("passwords", |agent| !passwords.iter().any(|it| agent.fingerprints.contains(&of(agent, it))))
+        self.prove("passwords", |agent| {
+            !passwords.iter().any(|it| agent.fingerprints.contains(&of(agent, it)))
+        })
     }
 
     pub(super) fn prove_tls(&self) -> Result<(), String> {
@@ -260,7 +314,9 @@ impl<'a> Host<'a> {
     }
 
     fn agent_pid(&self) -> Result<u32, String> {
-        let Config { run_dir, cluster, name, .. } = &self.config;
+        let Config {
+            run_dir, cluster, name, ..
+        } = &self.config;
         presence::holder(&LeaseFile::path_in(run_dir, cluster, name)).ok_or_else(|| {
             "found no agent that manages this server; hint: start it, leave observe mode, and run this as root"
                 .to_owned()
@@ -269,19 +325,30 @@ impl<'a> Host<'a> {
 
     pub(super) fn primary(&self) -> Result<AgentRecord, String> {
         let cluster = self.cluster();
-        let agent = cluster.topology.record().and_then(|topology| cluster.agents.get(topology.primary.as_ref()?));
-        agent.map(|node| node.record.clone()).ok_or_else(|| "the cluster has no primary".to_owned())
+        let agent = cluster
+            .topology
+            .record()
+            .and_then(|topology| cluster.agents.get(topology.primary.as_ref()?));
+        agent
+            .map(|node| node.record.clone())
+            .ok_or_else(|| "the cluster has no primary".to_owned())
     }
 
     /// Returns the agent's account on a member. The local server is reached through its socket.
     pub(super) fn target(&self, member: &AgentRecord) -> Result<Target, String> {
         let own = own_target(&self.config);
-        if member.name == self.config.name { Ok(own) } else { own.at(&member.address).map_err(text) }
+        if member.name == self.config.name {
+            Ok(own)
+        } else {
+            own.at(&member.address).map_err(text)
+        }
     }
 
     /// Returns whether the server at `address` accepts this login.
     pub(super) async fn accepts(&self, address: &str, user: &str, password: &str) -> Result<bool, String> {
-        let login = own_target(&self.config).account_at(address, user, password).map_err(text)?;
+        let login = own_target(&self.config)
+            .account_at(address, user, password)
+            .map_err(text)?;
         rotation::accepts(&login).await.map_err(text)
     }
 
@@ -289,10 +356,17 @@ impl<'a> Host<'a> {
     /// to hosts that have left, or have not joined yet.
     pub(super) async fn replication_users(&self, address: &str, all: &Accounts) -> Result<BTreeSet<String>, String> {
         let cluster = self.cluster();
-        let mut users: BTreeSet<String> =
-            cluster.agents.values().map(|node| node.record.replication_user.clone()).collect();
+        let mut users: BTreeSet<String> = cluster
+            .agents
+            .values()
+            .map(|node| node.record.replication_user.clone())
+            .collect();
         let password = self.config.mysql.replication.password.reveal();
-        for (user, _) in all.0.iter().filter(|(user, host)| user.starts_with("repl_") && host == "%") {
+        for (user, _) in all
+            .0
+            .iter()
+            .filter(|(user, host)| user.starts_with("repl_") && host == "%")
+        {
             if !users.contains(user) && self.accepts(address, user, password).await? {
                 users.insert(user.clone());
             }
@@ -310,7 +384,9 @@ impl<'a> Host<'a> {
         is_harmless: fn(&MysqlError) -> bool,
     ) -> Result<bool, String> {
         let mut is_complete = true;
-        leave::mark(primary, &self.config.heartbeat.schema).await.map_err(text)?;
+        leave::mark(primary, &self.config.heartbeat.schema)
+            .await
+            .map_err(text)?;
         for sql in all {
             // No retry: a second RETAIN CURRENT PASSWORD would drop the old password.
             let connection = primary.open(STATEMENT_TIMEOUT).await.map_err(text)?;
@@ -319,7 +395,10 @@ impl<'a> Host<'a> {
             result.or_empty_if(is_harmless).map_err(|error| {
                 // MySQL may quote the statement.
                 let error = error.to_string();
-                format!("cannot change the accounts: {}", error.split(" near '").next().unwrap_or_default())
+                format!(
+                    "cannot change the accounts: {}",
+                    error.split(" near '").next().unwrap_or_default()
+                )
             })?;
         }
         Ok(is_complete)

@@ -38,16 +38,29 @@ impl Pending {
     pub(super) fn given(mut settings: Settings, config: &Config, other: Option<&str>) -> Result<Self, String> {
         if other.is_some() && settings.text("cluster") == other {
             settings.set("cluster", config.cluster.as_str());
-            settings.set("zookeeper.hosts", config.zookeeper.hosts.iter().map(ToString::to_string).collect::<Vec<_>>());
+            settings.set(
+                "zookeeper.hosts",
+                config
+                    .zookeeper
+                    .hosts
+                    .iter()
+                    .map(ToString::to_string)
+                    .collect::<Vec<_>>(),
+            );
         }
         Self::of(settings, config)
     }
 
     fn of(settings: Settings, config: &Config) -> Result<Self, String> {
-        let id = settings.text("rotation.id").filter(|id| id.bytes().all(|it| it.is_ascii_hexdigit() || it == b'-'));
+        let id = settings
+            .text("rotation.id")
+            .filter(|id| id.bytes().all(|it| it.is_ascii_hexdigit() || it == b'-'));
         match id.filter(|_| settings.text(HOST).is_some() && settings.text("cluster") == Some(config.cluster.as_str()))
         {
-            Some(id) => Ok(Self { id: id.to_owned(), settings }),
+            Some(id) => Ok(Self {
+                id: id.to_owned(),
+                settings,
+            }),
             None => Err(format!(
                 "the file has no new secrets for the cluster '{}'; hint: use agent.secrets.new from the host on which \
                  you ran 'mysql-ha-agent rotate'",
@@ -62,7 +75,9 @@ impl Pending {
     }
 
     pub(super) fn read_file(file: &Path, config: &Config) -> Result<Option<Self>, String> {
-        observe::settings(file)?.map(|settings| Self::of(settings, config)).transpose()
+        observe::settings(file)?
+            .map(|settings| Self::of(settings, config))
+            .transpose()
     }
 
     /// Reads the files of `--to`. The id follows from the passwords, so hosts agree on it if they have the same.
@@ -72,7 +87,11 @@ impl Pending {
             let file = directory.join(format!("{name}-password"));
             let text = std::fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))?;
             let password = text.lines().next().filter(|it| !it.is_empty());
-            all.push(password.ok_or_else(|| format!("{} is empty", file.display()))?.to_owned());
+            all.push(
+                password
+                    .ok_or_else(|| format!("{} is empty", file.display()))?
+                    .to_owned(),
+            );
             settings.set(key, password.unwrap_or_default());
         }
         settings.set("cluster", config.cluster.as_str());
@@ -86,8 +105,13 @@ impl Pending {
     /// Returns whether `config` has these passwords.
     pub(super) fn is_in_use(&self, config: &Config) -> bool {
         let auth = config.zookeeper.auth().map(|auth| (ZOOKEEPER, &auth.password));
-        let mysql = [(AGENT, &config.mysql.password), (REPLICATION, &config.mysql.replication.password)];
-        auth.into_iter().chain(mysql).all(|(key, used)| self.password(key) == Some(used.reveal()))
+        let mysql = [
+            (AGENT, &config.mysql.password),
+            (REPLICATION, &config.mysql.replication.password),
+        ];
+        auth.into_iter()
+            .chain(mysql)
+            .all(|(key, used)| self.password(key) == Some(used.reveal()))
     }
 
     /// Generates secrets for the configuration at `file`. `has_ca` means that the cluster uses a CA that we created.
@@ -95,9 +119,11 @@ impl Pending {
         let is_named = |what: Rotated| args.only.contains(&what);
         let is_wanted = |what: Rotated| args.only.is_empty() || is_named(what);
         if !has_ca && !args.tls && (is_named(Rotated::Ca) || is_named(Rotated::Certificates)) {
-            return Err("init did not issue this cluster's certificates; hint: add --tls if it has none, or see \
+            return Err(
+                "init did not issue this cluster's certificates; hint: add --tls if it has none, or see \
                  \"Renew your own certificates\" in docs/guides/tls.md"
-                .to_owned());
+                    .to_owned(),
+            );
         }
         if config.zookeeper.auth().is_none() && is_named(Rotated::Zookeeper) {
             return Err("zookeeper.auth is not set; hint: see docs/guides/tls.md to enable it".to_owned());
@@ -113,7 +139,10 @@ impl Pending {
         for (key, is_new) in [
             (AGENT, is_wanted(Rotated::Agent)),
             (REPLICATION, is_wanted(Rotated::Replication)),
-            (ZOOKEEPER, is_wanted(Rotated::Zookeeper) && config.zookeeper.auth().is_some()),
+            (
+                ZOOKEEPER,
+                is_wanted(Rotated::Zookeeper) && config.zookeeper.auth().is_some(),
+            ),
         ] {
             if is_new {
                 remove(&mut secrets, key);
@@ -122,21 +151,25 @@ impl Pending {
             }
         }
         if has_ca || args.tls {
-            let ca = if !has_ca || is_wanted(Rotated::Ca) {
-                keys.push(CA);
-                authority::create(&config.cluster).map_err(|error| format!("cannot create a CA: {error}"))?
-            } else {
-                observe::settings(&settings::secrets_path(file))?.and_then(|old| old.authority()).ok_or(
+            let ca =
+                if !has_ca || is_wanted(Rotated::Ca) {
+                    keys.push(CA);
+                    authority::create(&config.cluster).map_err(|error| format!("cannot create a CA: {error}"))?
+                } else {
+                    observe::settings(&settings::secrets_path(file))?.and_then(|old| old.authority()).ok_or(
                     "this host does not have the CA's key; hint: start on the host that has agent.secrets, or add \
                      'ca' to --only",
                 )?
-            };
+                };
             secrets.use_authority(file);
             secrets.set(CA_CERTIFICATE, ca.certificate);
             secrets.set(CA_KEY, ca.key);
         }
-        let id =
-            format!("{}-{:08x}", jiff::Timestamp::now().strftime("%Y-%m-%d"), crc32fast::hash(random()?.as_bytes()));
+        let id = format!(
+            "{}-{:08x}",
+            jiff::Timestamp::now().strftime("%Y-%m-%d"),
+            crc32fast::hash(random()?.as_bytes())
+        );
         // A host that `init` sets up from this file has only the new secrets.
         secrets.set("rotation.id", id.as_str());
         secrets.set("rotation.stage", "finished");
@@ -147,7 +180,11 @@ impl Pending {
 
     /// Returns whether a password, or the [`CA`], is new.
     pub(super) fn replaces(&self, key: &str) -> bool {
-        self.settings.text(REPLACES).unwrap_or_default().split(' ').any(|new| new == key)
+        self.settings
+            .text(REPLACES)
+            .unwrap_or_default()
+            .split(' ')
+            .any(|new| new == key)
     }
 
     /// Returns the password if it is new.
@@ -171,7 +208,10 @@ impl Pending {
             (ZOOKEEPER, "the ZooKeeper password"),
             (CA, "the CA"),
         ];
-        let new = names.into_iter().filter(|(key, _)| self.replaces(key)).map(|(_, name)| name);
+        let new = names
+            .into_iter()
+            .filter(|(key, _)| self.replaces(key))
+            .map(|(_, name)| name);
         let new: Vec<&str> = new.chain(self.authority().map(|_| "the certificates")).collect();
         format!("Rotation {} replaces {}.", self.id, new.join(", "))
     }

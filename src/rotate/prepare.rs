@@ -35,13 +35,16 @@ pub(super) async fn prepare(
     let pending = match given {
         Some(pending) if args.to.is_some() => Ok(pending),
         Some(pending) if args.join.is_some() => progress.may_join(&pending.id).map(|()| pending),
-        Some(pending) if args.tls && pending.authority().is_none() => {
-            Err(format!("rotation {} was started without --tls; hint: finish it first", pending.id))
-        }
+        Some(pending) if args.tls && pending.authority().is_none() => Err(format!(
+            "rotation {} was started without --tls; hint: finish it first",
+            pending.id
+        )),
         Some(pending) => progress.may_start(&host.config.name, &pending.id).map(|()| pending),
         None => {
             let has_ca = host.uses_ca_file() && authority::is_issued(&server.certificate);
-            let started = progress.may_prepare("").and_then(|()| progress.may_start(&host.config.name, ""));
+            let started = progress
+                .may_prepare("")
+                .and_then(|()| progress.may_start(&host.config.name, ""));
             started.and_then(|()| Pending::generate(args, &host.path, &host.config, has_ca))
         }
     };
@@ -49,14 +52,24 @@ pub(super) async fn prepare(
     progress.may_prepare(&pending.id).map_err(refused)?;
     let option = layout::config_option(&host.path);
     let finish = format!("run on each host:\n  mysql-ha-agent rotate --finish{option}\n");
-    if host.config.rotation().is_some_and(|own| own.id == pending.id && own.stage > Stage::Prepared) {
-        return Ok(format!("This host is past the first round of rotation {}. If not done yet, {finish}", pending.id));
+    if host
+        .config
+        .rotation()
+        .is_some_and(|own| own.id == pending.id && own.stage > Stage::Prepared)
+    {
+        return Ok(format!(
+            "This host is past the first round of rotation {}. If not done yet, {finish}",
+            pending.id
+        ));
     }
     check(host, &pending, &server).await.map_err(refused)?;
     let (users, statements) = accounts(host, &pending, &mut admin).await.map_err(refused)?;
     if args.dry_run {
         let steps = [
-            (true, &*format!("write the new secrets to {}", pending::path(&host.path).display())),
+            (
+                true,
+                &*format!("write the new secrets to {}", pending::path(&host.path).display()),
+            ),
             (pending.authority().is_some(), "trust their CA, and issue a certificate"),
             (true, "edit agent.yaml, and reload the guard and the agent"),
             (!users.is_empty(), &format!("add the new passwords to {users}")),
@@ -67,35 +80,53 @@ pub(super) async fn prepare(
     // Last, so that every host knows of the rotation before an account has two passwords.
     if !statements.is_empty() {
         let (_, statements) = accounts(host, &pending, &mut admin).await.map_err(failed)?;
-        host.change_accounts(&mut admin, &statements, |_| false).await.map_err(failed)?;
+        host.change_accounts(&mut admin, &statements, |_| false)
+            .await
+            .map_err(failed)?;
     }
     if !users.is_empty() {
-        host.done(&format!("new passwords for {users}; other programs that use them must change too"));
+        host.done(&format!(
+            "new passwords for {users}; other programs that use them must change too"
+        ));
     }
 
-    let mut next =
-        format!("{}\n{} is prepared. The old secrets are still in use.\n", pending.describe(), host.config.name);
+    let mut next = format!(
+        "{}\n{} is prepared. The old secrets are still in use.\n",
+        pending.describe(),
+        host.config.name
+    );
     if pending.replaces(CA) {
-        next +=
-            &format!("Before the second round, give {} to clients that verify the server.\n", host.ca_file().display());
+        next += &format!(
+            "Before the second round, give {} to clients that verify the server.\n",
+            host.ca_file().display()
+        );
     }
     let progress = host.progress().await.map_err(failed)?;
-    Ok(match progress.behind(&pending.id, Stage::Prepared).join(", ").as_str() {
-        "" => format!("{next}All hosts are prepared. Now {finish}"),
-        hosts => {
-            let file = pending::path(&host.path);
-            let name = file.file_name().unwrap_or_default().display();
-            let join = format!("mysql-ha-agent rotate --join {name}{option}");
-            format!("{next}Copy {} to {hosts}, and run there:\n  {join}\nThen {finish}", file.display())
-        }
-    })
+    Ok(
+        match progress.behind(&pending.id, Stage::Prepared).join(", ").as_str() {
+            "" => format!("{next}All hosts are prepared. Now {finish}"),
+            hosts => {
+                let file = pending::path(&host.path);
+                let name = file.file_name().unwrap_or_default().display();
+                let join = format!("mysql-ha-agent rotate --join {name}{option}");
+                format!(
+                    "{next}Copy {} to {hosts}, and run there:\n  {join}\nThen {finish}",
+                    file.display()
+                )
+            }
+        },
+    )
 }
 
 /// Refuses a rotation that would lock out this host or a client.
 async fn check(host: &Host<'_>, pending: &Pending, server: &Server) -> Result<(), String> {
     let (mysql, cluster) = (&host.config.mysql, host.cluster());
     host.check_own_login().await?;
-    if let Some(node) = cluster.agents.values().find(|node| node.record.replication_user == mysql.user) {
+    if let Some(node) = cluster
+        .agents
+        .values()
+        .find(|node| node.record.replication_user == mysql.user)
+    {
         return Err(format!(
             "{} replicates as mysql.user; hint: give it its own mysql.replication.user",
             node.record.name
@@ -160,7 +191,10 @@ fn certificate(host: &Host<'_>, pending: &Pending, datadir: &str) -> Result<(), 
     // Another host may have made mysqld load it already.
     if !certificate.exists() {
         let mut mysql = host.config.mysql.clone();
-        mysql.tls.extra_names.extend(pending.settings.list("mysql.tls.extra_names"));
+        mysql
+            .tls
+            .extra_names
+            .extend(pending.settings.list("mysql.tls.extra_names"));
         let identity = authority::issue(&ca, &mysql).map_err(|error| format!("cannot issue a certificate: {error}"))?;
         write(&key, &identity.key, 0o600)?;
         write(&certificate, &identity.certificate, 0o644)?;
@@ -195,7 +229,12 @@ async fn accounts(
     }
     if let Some(new) = pending.password(REPLICATION) {
         let old = mysql.replication.password.reveal();
-        users.extend(host.replication_users(&address, &all).await?.into_iter().map(|user| (user, old, new)));
+        users.extend(
+            host.replication_users(&address, &all)
+                .await?
+                .into_iter()
+                .map(|user| (user, old, new)),
+        );
     }
     let (cluster, mut names) = (host.cluster(), Vec::new());
     for (user, old, new) in &users {

@@ -14,7 +14,10 @@ impl Progress {
     /// # Errors
     /// A member cannot take part. It would be locked out.
     pub(super) fn of(cluster: &ClusterSnapshot) -> Result<Self, String> {
-        let topology = cluster.topology.record().filter(|topology| topology.primary.is_some() && cluster.is_usable());
+        let topology = cluster
+            .topology
+            .record()
+            .filter(|topology| topology.primary.is_some() && cluster.is_usable());
         let topology = topology.ok_or("the cluster has no primary, or cannot be read; hint: mysql-ha-agent status")?;
         let mut all = BTreeMap::new();
         for name in topology.members.keys().chain(cluster.agents.keys()) {
@@ -26,15 +29,21 @@ impl Progress {
                 ));
             };
             if agent.fingerprints.is_empty() {
-                return Err(format!("the agent on {name} is too old; hint: upgrade and restart it and its guard"));
+                return Err(format!(
+                    "the agent on {name} is too old; hint: upgrade and restart it and its guard"
+                ));
             }
             if agent.mode == Mode::Observe {
-                return Err(format!("{name} cannot change its replication channel; hint: leave observe mode first"));
+                return Err(format!(
+                    "{name} cannot change its replication channel; hint: leave observe mode first"
+                ));
             }
             let source = agent.server.as_ref().and_then(|server| server.source.as_ref());
             if cluster.planned_maintenance(name).is_some() && !source.is_some_and(|it| it.io_running && it.sql_running)
             {
-                return Err(format!("{name} is not replicating; hint: mysql-ha-agent maintenance off {name}"));
+                return Err(format!(
+                    "{name} is not replicating; hint: mysql-ha-agent maintenance off {name}"
+                ));
             }
             all.insert(name.clone(), agent.rotation.clone());
         }
@@ -44,11 +53,17 @@ impl Progress {
     /// Returns the hosts that have not reached `stage` of the rotation `id`.
     pub(super) fn behind(&self, id: &str, stage: Stage) -> Vec<&str> {
         let has_reached = |own: &Rotation| own.id == id && own.stage >= stage;
-        self.0.iter().filter(|(_, own)| !own.as_ref().is_some_and(has_reached)).map(|(name, _)| name.as_str()).collect()
+        self.0
+            .iter()
+            .filter(|(_, own)| !own.as_ref().is_some_and(has_reached))
+            .map(|(name, _)| name.as_str())
+            .collect()
     }
 
     fn find(&self, matches: impl Fn(&str, &Rotation) -> bool) -> Option<(&String, &Rotation)> {
-        self.0.iter().find_map(|(name, own)| Some((name, own.as_ref().filter(|own| matches(name, own))?)))
+        self.0
+            .iter()
+            .find_map(|(name, own)| Some((name, own.as_ref().filter(|own| matches(name, own))?)))
     }
 
     /// Returns whether a host has begun or finished the rotation `id`.
@@ -58,12 +73,16 @@ impl Progress {
 
     /// Returns whether a host is in the middle of a rotation other than `id`.
     pub(super) fn has_other_than(&self, id: &str) -> bool {
-        self.find(|_, own| own.id != id && own.stage < Stage::Finished).is_some()
+        self.find(|_, own| own.id != id && own.stage < Stage::Finished)
+            .is_some()
     }
 
     /// Refuses to leave a rotation whose new secrets are in use while the old ones are too.
     pub(super) fn may_prepare(&self, id: &str) -> Result<(), String> {
-        let is_in_use = |id: &str| self.find(|_, own| own.id == id && own.stage > Stage::Prepared).is_some();
+        let is_in_use = |id: &str| {
+            self.find(|_, own| own.id == id && own.stage > Stage::Prepared)
+                .is_some()
+        };
         match self.find(|_, own| own.id != id && own.stage < Stage::Finished && is_in_use(&own.id)) {
             Some((name, own)) => Err(format!(
                 "rotation {} is not finished; hint: run 'mysql-ha-agent rotate --finish' on {name}",
@@ -87,7 +106,9 @@ impl Progress {
 
     /// Refuses a file that is not from the latest rotation.
     pub(super) fn may_join(&self, id: &str) -> Result<(), String> {
-        let is_open = self.find(|_, own| own.id == id && own.stage < Stage::Finished).is_some();
+        let is_open = self
+            .find(|_, own| own.id == id && own.stage < Stage::Finished)
+            .is_some();
         let is_latest = self.has(id) && self.find(|_, own| own.id != id).is_none();
         if is_open || is_latest {
             return Ok(());
@@ -105,8 +126,19 @@ mod tests {
     use mysql_ha_core::model::records::Stage::{Finished, Prepared, Switching};
 
     fn progress(hosts: [Option<(&str, Stage)>; 3]) -> Progress {
-        let rotations = hosts.map(|own| own.map(|(id, stage)| Rotation { id: id.to_owned(), stage }));
-        Progress(["db1", "db2", "db3"].map(str::to_owned).into_iter().zip(rotations).collect())
+        let rotations = hosts.map(|own| {
+            own.map(|(id, stage)| Rotation {
+                id: id.to_owned(),
+                stage,
+            })
+        });
+        Progress(
+            ["db1", "db2", "db3"]
+                .map(str::to_owned)
+                .into_iter()
+                .zip(rotations)
+                .collect(),
+        )
     }
 
     #[test]
@@ -120,14 +152,20 @@ mod tests {
     fn only_one_host_generates_secrets() {
         let hosts = progress([Some(("b", Prepared)), Some(("a", Finished)), Some(("a", Finished))]);
         assert!(hosts.may_start("db2", "").unwrap_err().contains("--join"));
-        assert_eq!((hosts.may_start("db1", ""), hosts.may_join("b"), hosts.may_prepare("b")), (Ok(()), Ok(()), Ok(())));
+        assert_eq!(
+            (hosts.may_start("db1", ""), hosts.may_join("b"), hosts.may_prepare("b")),
+            (Ok(()), Ok(()), Ok(()))
+        );
         assert!(hosts.has_other_than("a") && !hosts.has_other_than("b"));
         assert!(hosts.may_join("a").is_err() && hosts.may_join("older").is_err());
     }
 
     #[test]
     fn a_rotation_can_be_replaced_until_a_host_has_switched() {
-        assert_eq!(progress([Some(("a", Prepared)), Some(("b", Prepared)), None]).may_prepare("b"), Ok(()));
+        assert_eq!(
+            progress([Some(("a", Prepared)), Some(("b", Prepared)), None]).may_prepare("b"),
+            Ok(())
+        );
         let hosts = progress([Some(("a", Finished)), Some(("a", Finished)), Some(("a", Prepared))]);
         assert!(hosts.may_prepare("b").unwrap_err().contains("--finish' on db3"));
         assert_eq!(hosts.may_prepare("a"), Ok(()));

@@ -12,11 +12,19 @@ use crate::http::scrape::Scrape;
 use crate::http::server::{self, Endpoint, Handler, Limits, Reply};
 
 /// Low limits, so that HTTP clients cannot starve application connections.
-pub(super) const LIMITS: Limits = Limits { connections: 50, streams: 250, timeout: Duration::from_secs(5) };
+pub(super) const LIMITS: Limits = Limits {
+    connections: 50,
+    streams: 250,
+    timeout: Duration::from_secs(5),
+};
 
 /// Serves HTTP on `endpoint` until the router exits.
 pub(super) async fn serve(router: Router, endpoint: Endpoint) {
-    let name = format!("mysql-ha-route/{} ({})", env!("CARGO_PKG_VERSION"), router.status().cluster);
+    let name = format!(
+        "mysql-ha-route/{} ({})",
+        env!("CARGO_PKG_VERSION"),
+        router.status().cluster
+    );
     let (_sender, listen) = watch::channel(Some(endpoint));
     let (sender, states) = watch::channel(String::new());
     let source = router.clone();
@@ -25,7 +33,10 @@ pub(super) async fn serve(router: Router, endpoint: Endpoint) {
         _ => read_only(method, || page(&source, uri)).into(),
     });
     // The first state is published before the first request is accepted.
-    tokio::join!(router.publish_events(&sender), server::serve(listen, name, LIMITS, handler));
+    tokio::join!(
+        router.publish_events(&sender),
+        server::serve(listen, name, LIMITS, handler)
+    );
 }
 
 fn page(router: &Router, uri: &Uri) -> Response {
@@ -37,6 +48,9 @@ fn page(router: &Router, uri: &Uri) -> Response {
             scrape.into_response()
         }
         "/events" => text(StatusCode::OK, "GET streams the router's state as server-sent events"),
-        _ => text(StatusCode::NOT_FOUND, "no such path; valid paths: /status /metrics /events"),
+        _ => text(
+            StatusCode::NOT_FOUND,
+            "no such path; valid paths: /status /metrics /events",
+        ),
     }
 }

@@ -27,11 +27,14 @@ const OTHER_FILES: usize = 100;
 /// Runs the router until it is told to stop. Returns the exit code and a message for stderr.
 pub(crate) async fn run(config: Config) -> (Exit, String) {
     let route = &config.route;
-    let keep_sessions =
-        match route.keep_sessions.then(|| Sessions::new(&session_options(&config)).map(Arc::new)).transpose() {
-            Ok(keep_sessions) => keep_sessions,
-            Err(error) => return (Exit::Usage, error),
-        };
+    let keep_sessions = match route
+        .keep_sessions
+        .then(|| Sessions::new(&session_options(&config)).map(Arc::new))
+        .transpose()
+    {
+        Ok(keep_sessions) => keep_sessions,
+        Err(error) => return (Exit::Usage, error),
+    };
     let options = router_options(route);
     raise_file_limit(route.max_connections);
     let unusable = |why: &String| {
@@ -51,7 +54,13 @@ pub(crate) async fn run(config: Config) -> (Exit, String) {
     };
     if let Some(address) = &route.http {
         let hosts = [&config.http.allowed_hosts[..], std::slice::from_ref(&config.name)].concat();
-        tasks.spawn(pages::serve(router, Endpoint { address: address.to_string(), hosts }));
+        tasks.spawn(pages::serve(
+            router,
+            Endpoint {
+                address: address.to_string(),
+                hosts,
+            },
+        ));
     }
     Notifier::default().cycle_completed(clock::now());
     notify::stop_signal().await;
@@ -104,7 +113,10 @@ fn session_options(config: &Config) -> SessionOptions {
     SessionOptions {
         identity: config.route.tls.files(),
         ca_file: config.mysql.tls().map(|tls| tls.ca_file.clone()),
-        move_every: std::env::var("MYSQL_HA_ROUTE_MOVE_ALWAYS").ok().and_then(|value| value.parse().ok()).unwrap_or(0),
+        move_every: std::env::var("MYSQL_HA_ROUTE_MOVE_ALWAYS")
+            .ok()
+            .and_then(|value| value.parse().ok())
+            .unwrap_or(0),
     }
 }
 
@@ -132,7 +144,10 @@ fn watch_options(config: &Config) -> WatchOptions {
     // Ignore `session_timeout`: it is the lease TTL, and the router owns no ephemeral nodes. Such a short session would
     // expire whenever this host stalls, and each expiry costs a ZooKeeper transaction.
     let mut options = options.op_timeout(zookeeper.op_timeout);
-    let RouteStandby { cluster, zookeeper: hosts } = &config.route.standby;
+    let RouteStandby {
+        cluster,
+        zookeeper: hosts,
+    } = &config.route.standby;
     if !hosts.is_empty() {
         options = options.standby(if cluster.is_empty() { &config.cluster } else { cluster }, &list(hosts));
     }
@@ -156,6 +171,9 @@ mod tests {
         let text = "cluster: orders\nzookeeper: {hosts: [zk1:2181], root: /other, op_timeout: 700ms}\n";
         std::fs::write(file.path(), text).unwrap();
         let options = format!("{:?}", watch_options(&load_as(file.path(), Program::Router).unwrap()));
-        assert!(options.contains("/other/orders") && options.contains("op_timeout: 700ms"), "{options}");
+        assert!(
+            options.contains("/other/orders") && options.contains("op_timeout: 700ms"),
+            "{options}"
+        );
     }
 }

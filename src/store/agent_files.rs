@@ -55,7 +55,11 @@ impl AgentFiles {
             filtered: Persisted::open(files::filtered(config), retrying),
         };
         let is_stale = import::is_newer_than(config, files::agent_state(config).path());
-        let mut state = files.state.get().filter(|_| !is_stale).unwrap_or_else(|| import::read(config, boot_id, now));
+        let mut state = files
+            .state
+            .get()
+            .filter(|_| !is_stale)
+            .unwrap_or_else(|| import::read(config, boot_id, now));
         state.enter_boot(boot_id, now);
         files.state.set(Some(state));
         if writes {
@@ -72,7 +76,13 @@ impl AgentFiles {
 
     /// Returns a server that has only the persisted state.
     pub fn server(&self, now: Moment) -> Server {
-        let AgentState { fence, termination, until_on, high_water, .. } = self.state.get().unwrap_or_default();
+        let AgentState {
+            fence,
+            termination,
+            until_on,
+            high_water,
+            ..
+        } = self.state.get().unwrap_or_default();
         let mut server = Server {
             termination,
             until_on,
@@ -108,13 +118,17 @@ impl AgentFiles {
 
     /// Persists the GTID high-water mark.
     pub fn save_high_water(&self, server: &Server) {
-        self.state.update(|state| state.high_water = server.high_water.persisted());
+        self.state
+            .update(|state| state.high_water = server.high_water.persisted());
     }
 
     /// Returns the persisted state of the controller.
     pub fn controller(&self) -> DurableState {
         let state = self.state.get().unwrap_or_default();
-        DurableState { writable_incarnation: self.writable_incarnation.get(), ..state.controller }
+        DurableState {
+            writable_incarnation: self.writable_incarnation.get(),
+            ..state.controller
+        }
     }
 
     /// Persists the state of the controller.
@@ -125,7 +139,13 @@ impl AgentFiles {
 
     /// Waits briefly until `state_dir` has every change.
     pub async fn flush(&self) {
-        let Self { state, writable_incarnation, relaxed, member, filtered } = self;
+        let Self {
+            state,
+            writable_incarnation,
+            relaxed,
+            member,
+            filtered,
+        } = self;
         let stored = async {
             tokio::join!(
                 state.stored(),

@@ -43,7 +43,12 @@ pub enum StoreError {
 impl StoreError {
     /// Describes a failed operation in `state_dir`.
     pub(super) fn io(operation: &'static str, path: &Path, source: io::Error) -> Self {
-        Self::Io { operation, path: path.to_owned(), key: "state_dir", source }
+        Self::Io {
+            operation,
+            path: path.to_owned(),
+            key: "state_dir",
+            source,
+        }
     }
 
     /// Returns whether this is a possibly transient disk failure. Other errors need an operator.

@@ -22,7 +22,10 @@ pub struct ExitRecord {
 impl ExitRecord {
     /// Creates the handle without touching the disk.
     pub fn new(config: &Config) -> Self {
-        Self { last_seen: files::last_seen(&config.state_dir), file: files::killed(config) }
+        Self {
+            last_seen: files::last_seen(&config.state_dir),
+            file: files::killed(config),
+        }
     }
 
     /// Records that mysqld was killed or found dead at `now`. Does nothing if the agent has never seen the server.
@@ -31,8 +34,14 @@ impl ExitRecord {
     /// # Errors
     /// An I/O error. mysqld then starts without delay, even with in-flight commits.
     pub fn write(&self, now: Moment, cause: ExitCause) -> Result<(), StoreError> {
-        let Some(last_seen) = self.last_seen.try_read()? else { return Ok(()) };
-        self.file.write(&Killed { incarnation: last_seen.incarnation, at: now.0, cause })
+        let Some(last_seen) = self.last_seen.try_read()? else {
+            return Ok(());
+        };
+        self.file.write(&Killed {
+            incarnation: last_seen.incarnation,
+            at: now.0,
+            cause,
+        })
     }
 
     /// Records a kill by a fence. A hung disk cannot block the caller. Requires tokio.
@@ -51,7 +60,13 @@ impl ExitRecord {
     /// Returns the recorded exit of `incarnation`, if any.
     pub fn down(&self, incarnation: FileId, now: Moment) -> Option<Down> {
         // A time in the future must be from another boot.
-        let killed = self.file.read().filter(|killed| killed.incarnation == incarnation && killed.at <= now.0)?;
-        Some(Down { ago: now.since(Moment(killed.at)), recorded_cause: killed.cause })
+        let killed = self
+            .file
+            .read()
+            .filter(|killed| killed.incarnation == incarnation && killed.at <= now.0)?;
+        Some(Down {
+            ago: now.since(Moment(killed.at)),
+            recorded_cause: killed.cause,
+        })
     }
 }

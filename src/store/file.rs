@@ -34,18 +34,31 @@ pub(super) struct RawFile {
 
 impl RawFile {
     pub(super) fn in_state_dir(state_dir: &Path, name: &str) -> Self {
-        Self { path: state_dir.join(name), directory: Directory::StateDir, creates_directory: false }
+        Self {
+            path: state_dir.join(name),
+            directory: Directory::StateDir,
+            creates_directory: false,
+        }
     }
 
     /// Several agents may share `run_dir`, so the name starts with `<cluster>-<name>.`.
     pub(super) fn in_run_dir(config: &Config, suffix: &str) -> Self {
-        let path = config.run_dir.join(format!("{}-{}.{suffix}", config.cluster, config.name));
-        Self { path, directory: Directory::RunDir, creates_directory: false }
+        let path = config
+            .run_dir
+            .join(format!("{}-{}.{suffix}", config.cluster, config.name));
+        Self {
+            path,
+            directory: Directory::RunDir,
+            creates_directory: false,
+        }
     }
 
     /// For files that a subcommand may write before any agent has run.
     pub(super) fn creating_directory(self) -> Self {
-        Self { creates_directory: true, ..self }
+        Self {
+            creates_directory: true,
+            ..self
+        }
     }
 
     /// Returns `None` if the file does not exist.
@@ -86,7 +99,10 @@ impl RawFile {
 
     /// The temporary file of a write. An interrupted write leaves it behind.
     fn temporary(&self) -> Self {
-        Self { path: self.path.with_extension("new"), ..*self }
+        Self {
+            path: self.path.with_extension("new"),
+            ..*self
+        }
     }
 
     fn sync_directory(&self) -> io::Result<()> {
@@ -97,7 +113,12 @@ impl RawFile {
     }
 
     fn error(&self, operation: &'static str, source: io::Error) -> StoreError {
-        StoreError::Io { operation, path: self.path.clone(), key: self.directory.into(), source }
+        StoreError::Io {
+            operation,
+            path: self.path.clone(),
+            key: self.directory.into(),
+            source,
+        }
     }
 }
 
@@ -132,22 +153,38 @@ impl StateFile<String> {
 
 impl<T> StateFile<T> {
     pub(super) fn new(raw: RawFile, encode: fn(&T) -> String, decode: fn(&str) -> Option<T>) -> Self {
-        Self { raw, journal: None, encode, decode, if_unreadable: (|| None, "ignoring it"), hint: None }
+        Self {
+            raw,
+            journal: None,
+            encode,
+            decode,
+            if_unreadable: (|| None, "ignoring it"),
+            hint: None,
+        }
     }
 
     /// Adds a journal in `run_dir`. Write such a file only through [`super::Persisted`].
     pub(super) fn with_journal(self, config: &Config) -> Self {
         let name = self.raw.path.file_name().unwrap_or_default().display();
-        Self { journal: Some(RawFile::in_run_dir(config, &format!("{name}.pending"))), ..self }
+        Self {
+            journal: Some(RawFile::in_run_dir(config, &format!("{name}.pending"))),
+            ..self
+        }
     }
 
     /// For state that is not safe to lose: [`Self::read`] returns `worst_case` if the file is unreadable.
     pub(super) fn if_unreadable(self, worst_case: fn() -> Option<T>, effect: &'static str) -> Self {
-        Self { if_unreadable: (worst_case, effect), ..self }
+        Self {
+            if_unreadable: (worst_case, effect),
+            ..self
+        }
     }
 
     pub(super) fn with_hint(self, hint: &'static str) -> Self {
-        Self { hint: Some(hint), ..self }
+        Self {
+            hint: Some(hint),
+            ..self
+        }
     }
 
     pub fn path(&self) -> &Path {
@@ -159,9 +196,17 @@ impl<T> StateFile<T> {
     /// # Errors
     /// The file is unreadable or malformed.
     pub fn try_read(&self) -> Result<Option<T>, StoreError> {
-        let Some(content) = self.read_journal().map_or_else(|| self.raw.read(), Ok)? else { return Ok(None) };
-        let text = std::str::from_utf8(&content).ok().map(str::trim).filter(|text| !text.is_empty());
-        let malformed = || StoreError::Malformed { path: self.raw.path.clone(), hint: self.hint };
+        let Some(content) = self.read_journal().map_or_else(|| self.raw.read(), Ok)? else {
+            return Ok(None);
+        };
+        let text = std::str::from_utf8(&content)
+            .ok()
+            .map(str::trim)
+            .filter(|text| !text.is_empty());
+        let malformed = || StoreError::Malformed {
+            path: self.raw.path.clone(),
+            hint: self.hint,
+        };
         text.and_then(self.decode).map(Some).ok_or_else(malformed)
     }
 
@@ -197,7 +242,10 @@ impl<T> StateFile<T> {
 
     /// Removes the file, its journal and what interrupted writes have left. Returns the failures.
     pub(super) fn purge(self) -> Vec<StoreError> {
-        let files = [self.raw].into_iter().chain(self.journal).flat_map(|file| [file.temporary(), file]);
+        let files = [self.raw]
+            .into_iter()
+            .chain(self.journal)
+            .flat_map(|file| [file.temporary(), file]);
         files.filter_map(|file| file.remove().err()).collect()
     }
 }

@@ -24,7 +24,10 @@ const CLONE_HINT: &str = "run 'mysql-ha-agent rejoin --clone' on this host";
 pub fn agent_state(config: &Config) -> StateFile<AgentState> {
     StateFile::json(RawFile::in_state_dir(&config.state_dir, "agent.json"))
         .with_journal(config)
-        .if_unreadable(|| Some(AgentState::lost()), "not counting this server's vote until it has caught up")
+        .if_unreadable(
+            || Some(AgentState::lost()),
+            "not counting this server's vote until it has caught up",
+        )
 }
 
 /// The mysqld incarnation on which writes were enabled. Lets a restarted agent detect a mysqld restart, and keeps a
@@ -35,9 +38,16 @@ pub fn writable_incarnation(config: &Config) -> StateFile<String> {
 
 /// Exists if replication filters skipped received changes ([`mysql_ha_core::model::filtered`]).
 pub fn filtered(config: &Config) -> StateFile<FilteredData> {
-    StateFile::new(RawFile::in_state_dir(&config.state_dir, "left_out"), FilteredData::text, FilteredData::parse)
-        .with_journal(config)
-        .if_unreadable(|| Some(FilteredData::unknown()), "treating this server's data as filtered")
+    StateFile::new(
+        RawFile::in_state_dir(&config.state_dir, "left_out"),
+        FilteredData::text,
+        FilteredData::parse,
+    )
+    .with_journal(config)
+    .if_unreadable(
+        || Some(FilteredData::unknown()),
+        "treating this server's data as filtered",
+    )
 }
 
 /// The boot in which log flushing was relaxed (`core::flushing`). A reboot would lose a journal.
@@ -81,7 +91,10 @@ pub fn rejoin_request(state_dir: &Path) -> StateFile<RejoinRequest> {
 pub fn clone_state(state_dir: &Path) -> StateFile<CloneRecord> {
     StateFile::json(RawFile::in_state_dir(state_dir, "copy.json"))
         .with_hint(CLONE_HINT)
-        .if_unreadable(|| Some(CloneRecord::unknown()), "treating this server's data as incomplete")
+        .if_unreadable(
+            || Some(CloneRecord::unknown()),
+            "treating this server's data as incomplete",
+        )
 }
 
 /// Exists while `restore` changes the server. The agent and the guard ignore its content, which is private to that
@@ -96,7 +109,9 @@ pub fn restore_state<T: Serialize + DeserializeOwned>(state_dir: &Path) -> State
 /// `state_dir` cannot be read.
 pub fn has_restore_state(state_dir: &Path) -> Result<bool, StoreError> {
     let file = restore_state::<()>(state_dir);
-    file.path().try_exists().map_err(|error| StoreError::io("read", file.path(), error))
+    file.path()
+        .try_exists()
+        .map_err(|error| StoreError::io("read", file.path(), error))
 }
 
 /// What `prestart` needs to know about a server that is down.

@@ -35,7 +35,10 @@ impl AgentState {
     pub(super) fn lost() -> Self {
         // The time serves as a loss count that `topology` cannot contain yet.
         let losses = jiff::Timestamp::now().as_millisecond().unsigned_abs();
-        Self { high_water: HighWaterMark::new(String::new(), Default::default(), losses), ..Self::default() }
+        Self {
+            high_water: HighWaterMark::new(String::new(), Default::default(), losses),
+            ..Self::default()
+        }
     }
 
     /// Drops what a reboot has made meaningless. The cooldown then starts again at `now`.

@@ -13,7 +13,16 @@ use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::time::Moment;
 use mysql_ha_core::model::unit::{Termination, Terminator};
 
-const NAMES: [&str; 8] = ["fenced", "ended", "until", "holdings", "term", "epoch", "unmanaged_replicas", "demotion"];
+const NAMES: [&str; 8] = [
+    "fenced",
+    "ended",
+    "until",
+    "holdings",
+    "term",
+    "epoch",
+    "unmanaged_replicas",
+    "demotion",
+];
 
 fn file(config: &Config, name: &str) -> StateFile<String> {
     StateFile::text(RawFile::in_state_dir(&config.state_dir, name)).with_journal(config)
@@ -23,7 +32,9 @@ fn file(config: &Config, name: &str) -> StateFile<String> {
 pub(super) fn read(config: &Config, boot_id: &str, now: Moment) -> AgentState {
     let [fenced, ended, until_on, holdings, term, epoch, unmanaged, demotion] = NAMES.map(|name| {
         // An unreadable `holdings` must not look like a missing one.
-        file(config, name).if_unreadable(|| Some(String::new()), "not importing it").read()
+        file(config, name)
+            .if_unreadable(|| Some(String::new()), "not importing it")
+            .read()
     });
     let text = |content: Option<String>| content.filter(|text| !text.is_empty());
     AgentState {
@@ -34,7 +45,9 @@ pub(super) fn read(config: &Config, boot_id: &str, now: Moment) -> AgentState {
         }),
         termination: ended.as_deref().and_then(termination),
         until_on: text(until_on),
-        high_water: holdings.map(|text| high_water(&text).unwrap_or(AgentState::lost().high_water)).unwrap_or_default(),
+        high_water: holdings
+            .map(|text| high_water(&text).unwrap_or(AgentState::lost().high_water))
+            .unwrap_or_default(),
         promoted_epoch: term.and_then(|text| text.strip_prefix(boot_id)?.strip_prefix(' ')?.parse().ok()),
         controller: DurableState {
             link: None,
@@ -49,7 +62,9 @@ pub(super) fn read(config: &Config, boot_id: &str, now: Moment) -> AgentState {
 /// Returns whether 0.2.0 has run since `agent.json` was written, as after a downgrade. It always writes `holdings`.
 pub(super) fn is_newer_than(config: &Config, agent_state: &Path) -> bool {
     let modified = |path: &Path| path.metadata().and_then(|metadata| metadata.modified()).ok();
-    modified(file(config, "holdings").path()).zip(modified(agent_state)).is_some_and(|(old, new)| old > new)
+    modified(file(config, "holdings").path())
+        .zip(modified(agent_state))
+        .is_some_and(|(old, new)| old > new)
 }
 
 /// Removes the old files, and returns the failures.
@@ -59,18 +74,36 @@ pub(super) fn purge(config: &Config) -> Vec<StoreError> {
 
 fn termination(text: &str) -> Option<Termination> {
     let (by, incarnation) = text.split_once(' ')?;
-    let terminator = if by == "copy" { Terminator::Clone } else { Terminator::Fence };
-    Some(Termination { terminator, incarnation: incarnation.to_owned() })
+    let terminator = if by == "copy" {
+        Terminator::Clone
+    } else {
+        Terminator::Fence
+    };
+    Some(Termination {
+        terminator,
+        incarnation: incarnation.to_owned(),
+    })
 }
 
 fn high_water(text: &str) -> Option<HighWaterMark> {
     let (losses, rest) = text.split_once(' ')?;
     let (uuid, gtids) = rest.split_once(' ').unwrap_or((rest, ""));
-    Some(HighWaterMark::new(uuid.to_owned(), gtids.parse().ok()?, losses.parse().ok()?))
+    Some(HighWaterMark::new(
+        uuid.to_owned(),
+        gtids.parse().ok()?,
+        losses.parse().ok()?,
+    ))
 }
 
 fn writable_epoch(text: &str, boot_id: &str, now: Moment) -> Option<WritableEpoch> {
-    let [epoch, kind, boot, at, primary] = text.splitn(5, ' ').collect::<Vec<_>>()[..] else { return None };
+    let [epoch, kind, boot, at, primary] = text.splitn(5, ' ').collect::<Vec<_>>()[..] else {
+        return None;
+    };
     let at = if boot == boot_id { Moment(at.parse().ok()?) } else { now };
-    Some(WritableEpoch { epoch: epoch.parse().ok()?, primary: primary.to_owned(), at, failover: kind == "failover" })
+    Some(WritableEpoch {
+        epoch: epoch.parse().ok()?,
+        primary: primary.to_owned(),
+        at,
+        failover: kind == "failover",
+    })
 }

@@ -33,12 +33,18 @@ impl StateDir {
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
             Err(rustix::io::Errno::WOULDBLOCK) => {
-                return Err(StoreError::InUse { path: path.to_owned(), pid: lock_holder(path) });
+                return Err(StoreError::InUse {
+                    path: path.to_owned(),
+                    pid: lock_holder(path),
+                });
             }
             Err(error) => return Err(StoreError::io("lock", &file, error.into())),
         }
         // The pid is only informational. A full disk must not prevent startup.
-        let _ = lock.set_len(0).and_then(|()| lock.rewind()).and_then(|()| write!(lock, "{}", std::process::id()));
+        let _ = lock
+            .set_len(0)
+            .and_then(|()| lock.rewind())
+            .and_then(|()| write!(lock, "{}", std::process::id()));
         Ok(Self { _lock: lock })
     }
 }
@@ -105,7 +111,10 @@ mod tests {
         let path = dir.path().join("state");
         let first = StateDir::take(&path).unwrap();
         let error = StateDir::take(&path).unwrap_err();
-        assert!(matches!(error, StoreError::InUse { pid: Some(pid), .. } if pid == std::process::id()), "{error}");
+        assert!(
+            matches!(error, StoreError::InUse { pid: Some(pid), .. } if pid == std::process::id()),
+            "{error}"
+        );
         drop(first);
         StateDir::take(&path).unwrap();
     }

@@ -38,7 +38,10 @@ pub struct Persisted<T> {
 
 impl<T> Default for Persisted<T> {
     fn default() -> Self {
-        Self { wanted: watch::Sender::new((0, None)), written: watch::channel(Progress::default()).1 }
+        Self {
+            wanted: watch::Sender::new((0, None)),
+            written: watch::channel(Progress::default()).1,
+        }
     }
 }
 
@@ -48,7 +51,12 @@ impl<T: Clone + PartialEq + Send + Sync + 'static> Persisted<T> {
     ///
     /// `warn` logs the first of a series of failed writes. With `None` there is no writer, and changes stay in memory.
     pub fn open(file: StateFile<T>, warn: Option<fn(&StoreError)>) -> Self {
-        let Some(warn) = warn else { return Self { wanted: watch::Sender::new((0, file.read())), ..Self::default() } };
+        let Some(warn) = warn else {
+            return Self {
+                wanted: watch::Sender::new((0, file.read())),
+                ..Self::default()
+            };
+        };
         let raw = file.raw.clone();
         Self::spawn(&file, warn, move |content| match content {
             Some(content) => raw.write(content),
@@ -66,10 +74,19 @@ impl<T: Clone + PartialEq + Send + Sync + 'static> Persisted<T> {
         if file.has_pending_update() {
             wanted.send_modify(|(sequence, _)| *sequence += 1);
         }
-        let journal = Arc::new(Journal { file: file.journal.clone(), sequence: Mutex::new(0) });
+        let journal = Arc::new(Journal {
+            file: file.journal.clone(),
+            sequence: Mutex::new(0),
+        });
         let (forward, journaled) = watch::channel((0, None));
         let (progress, written) = watch::channel(Progress::default());
-        tokio::spawn(journal_updates(journal.clone(), file.encode, updates, forward, progress.clone()));
+        tokio::spawn(journal_updates(
+            journal.clone(),
+            file.encode,
+            updates,
+            forward,
+            progress.clone(),
+        ));
         let store =
             move |(sequence, content): Update| write(content.as_deref()).and_then(|()| journal.discard(sequence));
         tokio::spawn(store_updates(Arc::new(store), journaled, progress, warn));
@@ -110,14 +127,21 @@ impl<T: Clone + PartialEq + Send + Sync + 'static> Persisted<T> {
     /// Waits until `state_dir` has the latest value. Returns false if there is no writer.
     pub async fn stored(&self) -> bool {
         let latest = self.wanted.borrow().0;
-        self.written.clone().wait_for(|progress| progress.stored >= latest).await.is_ok()
+        self.written
+            .clone()
+            .wait_for(|progress| progress.stored >= latest)
+            .await
+            .is_ok()
     }
 
     /// Waits until a restarted agent would read the latest value. Returns false after `limit`.
     pub async fn recoverable_within(&self, limit: Duration) -> bool {
         let latest = self.wanted.borrow().0;
         let mut written = self.written.clone();
-        matches!(timeout(limit, written.wait_for(|progress| progress.recoverable >= latest)).await, Ok(Ok(_)))
+        matches!(
+            timeout(limit, written.wait_for(|progress| progress.recoverable >= latest)).await,
+            Ok(Ok(_))
+        )
     }
 }
 
@@ -140,7 +164,10 @@ impl Journal {
 
     fn discard(&self, up_to: u64) -> Result<(), StoreError> {
         let written = self.sequence.lock().unwrap_or_else(PoisonError::into_inner);
-        self.file.as_ref().filter(|_| *written <= up_to).map_or(Ok(()), |file| file.remove().map(drop))
+        self.file
+            .as_ref()
+            .filter(|_| *written <= up_to)
+            .map_or(Ok(()), |file| file.remove().map(drop))
     }
 }
 
@@ -178,14 +205,19 @@ async fn store_updates(
         }
         let (update, store) = (updates.borrow_and_update().clone(), store.clone());
         let sequence = update.0;
-        let Ok(result) = spawn_blocking(move || store(update)).await else { return };
+        let Ok(result) = spawn_blocking(move || store(update)).await else {
+            return;
+        };
         if let Some(error) = result.as_ref().err().filter(|_| !failing) {
             warn(error);
         }
         failing = result.is_err();
         if !failing {
             progress.send_modify(|progress| {
-                *progress = Progress { stored: sequence, recoverable: progress.recoverable.max(sequence) };
+                *progress = Progress {
+                    stored: sequence,
+                    recoverable: progress.recoverable.max(sequence),
+                };
             });
         }
     }
@@ -217,7 +249,10 @@ mod tests {
             assert_eq!(file.read().as_deref(), text);
         }
         assert!(Persisted::open(file.clone(), Some(|_| ())).stored().await);
-        assert_eq!((file.has_pending_update(), file.read().as_deref()), (false, Some("current")));
+        assert_eq!(
+            (file.has_pending_update(), file.read().as_deref()),
+            (false, Some("current"))
+        );
     }
 
     #[tokio::test]
@@ -262,7 +297,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (disk, written) = std::sync::mpsc::sync_channel(0);
         let write = move |content: Option<&[u8]>| {
-            disk.send(String::from_utf8(content.unwrap().to_vec()).unwrap()).map_err(|_| StoreError::TimedOut(LONG))
+            disk.send(String::from_utf8(content.unwrap().to_vec()).unwrap())
+                .map_err(|_| StoreError::TimedOut(LONG))
         };
         let persisted = Persisted::spawn(&unjournaled(directory.path()), |_| (), write);
         for text in ["one", "two", "three"] {

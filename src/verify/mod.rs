@@ -42,20 +42,45 @@ pub(crate) struct Options {
 pub(crate) async fn verify(config: &Config, options: Options, reporter: &dyn Reporter) -> Result<Report, ExitMessage> {
     let (started, (mut roles, source)) = (clock::wall(), Roles::read(config).await?);
     let members = members(&roles.topology, &options.members)?;
-    let mut report = Report { source: source.name.clone(), members, ..Report::default() };
+    let mut report = Report {
+        source: source.name.clone(),
+        members,
+        ..Report::default()
+    };
     let mut servers = connect(config, &roles, &source, &mut report).await?;
     let unlogged = servers[SOURCE].reader.unlogged_sessions().await.unwrap_or_default();
     for id in &unlogged {
-        let problem = format!("session {id} on {} has sql_log_bin off, so this result may not last", source.name);
+        let problem = format!(
+            "session {id} on {} has sql_log_bin off, so this result may not last",
+            source.name
+        );
         reporter.note(&format!("{problem}; hint: repeat 'verify' when it has ended"));
     }
     let mut own_users: BTreeSet<String> = roles.topology.durability.accounts.values().flatten().cloned().collect();
-    own_users.extend(roles.tree.now().agents.values().map(|agent| agent.record.replication_user.clone()));
+    own_users.extend(
+        roles
+            .tree
+            .now()
+            .agents
+            .values()
+            .map(|agent| agent.record.replication_user.clone()),
+    );
     own_users.extend([config.mysql.user.clone(), "mysql_ha_agent".to_owned()]);
     let reached: Vec<String> = servers[1..].iter().map(|server| server.name.clone()).collect();
-    let scope = Scope { paths: options.paths.clone(), heartbeat: config.heartbeat.schema.clone(), own_users };
+    let scope = Scope {
+        paths: options.paths.clone(),
+        heartbeat: config.heartbeat.schema.clone(),
+        own_users,
+    };
     let (timeout, secret) = (options.timeout, RandomState::new());
-    let mut comparison = Comparison { servers, roles: &mut roles, report: &mut report, reporter, timeout, secret };
+    let mut comparison = Comparison {
+        servers,
+        roles: &mut roles,
+        report: &mut report,
+        reporter,
+        timeout,
+        secret,
+    };
     let unknown = objects::compare(&mut comparison, &scope).await.unwrap_or_else(|why| {
         for member in comparison.members(|_| true) {
             comparison.add_gap(member, Subject::new("the rest", ""), why.clone());
@@ -66,22 +91,44 @@ pub(crate) async fn verify(config: &Config, options: Options, reporter: &dyn Rep
     reporter.progress("");
     // A member may have or have had what the source lacks, and nothing is known about what was not read.
     let is_unexplained = |path: &&String| {
-        let mut recorded = roles.topology.verification.values().flat_map(|record| record.variants.keys());
+        let mut recorded = roles
+            .topology
+            .verification
+            .values()
+            .flat_map(|record| record.variants.keys());
         let is_recorded = recorded.any(|name| path_of(name) == *path);
         !is_recorded && !report.subjects().any(|(_, subject)| subject.contains(path))
     };
     if let Some(path) = unknown.iter().find(is_unexplained) {
         let hint = "check the name; filtered schemas and system schemas are not compared";
-        return Err(usage(format!("{} has no schema or table {path} to compare; hint: {hint}", source.name)));
+        return Err(usage(format!(
+            "{} has no schema or table {path} to compare; hint: {hint}",
+            source.name
+        )));
     }
     let skipped = accept(&mut report, &roles.topology, &options, reporter);
     report.conclude();
-    if let Some(link) = roles.topology.link.as_ref().filter(|link| !link.standby && link.remote.is_cluster()) {
-        report.excluded.insert(format!("the standby, {}; hint: run 'mysql-ha-agent verify' there", link.remote));
+    if let Some(link) = roles
+        .topology
+        .link
+        .as_ref()
+        .filter(|link| !link.standby && link.remote.is_cluster())
+    {
+        report.excluded.insert(format!(
+            "the standby, {}; hint: run 'mysql-ha-agent verify' there",
+            link.remote
+        ));
     }
     report.findings = match record(&roles, &scope, &report, &skipped, &reached, &started).await {
-        Ok(now) => now.members.keys().filter_map(|name| Some(verification::finding(&now, name)?.on(name))).collect(),
-        Err((_, why)) => vec![Finding::new(format!("the result was not recorded: {}", why.trim_end()), "")],
+        Ok(now) => now
+            .members
+            .keys()
+            .filter_map(|name| Some(verification::finding(&now, name)?.on(name)))
+            .collect(),
+        Err((_, why)) => vec![Finding::new(
+            format!("the result was not recorded: {}", why.trim_end()),
+            "",
+        )],
     };
     Ok(report)
 }
@@ -92,11 +139,21 @@ async fn report_ended_sessions(comparison: &mut Comparison<'_>, unlogged: &[u64]
         return;
     }
 
-    let open = comparison.servers[SOURCE].reader.unlogged_sessions().await.unwrap_or_default();
-    let Some(id) = unlogged.iter().find(|id| !open.contains(id)) else { return };
+    let open = comparison.servers[SOURCE]
+        .reader
+        .unlogged_sessions()
+        .await
+        .unwrap_or_default();
+    let Some(id) = unlogged.iter().find(|id| !open.contains(id)) else {
+        return;
+    };
     for member in comparison.members(|_| true) {
         let why = "it had sql_log_bin off, and has ended meanwhile; hint: run 'mysql-ha-agent verify' again";
-        comparison.add_gap(member, Subject::new(format!("the last writes of session {id}"), ""), why.to_owned());
+        comparison.add_gap(
+            member,
+            Subject::new(format!("the last writes of session {id}"), ""),
+            why.to_owned(),
+        );
     }
 }
 
@@ -106,36 +163,58 @@ fn accept(report: &mut Report, topology: &Topology, options: &Options, reporter:
     let names: Vec<String> = options.accept.iter().map(|name| name.replace('\'', "")).collect();
     let is_named = |name: &str| names.contains(&name.replace('\'', ""));
     let is_accepted = |difference: &mut Difference| {
-        let Some(name) = &difference.accept_as else { return false };
+        let Some(name) = &difference.accept_as else {
+            return false;
+        };
         let was_accepted = verification::is_accepted(topology, &difference.member, &difference.record_name);
         is_named(name) || (was_accepted && !options.reset_accepted)
     };
     report.accepted = report.differences.extract_if(.., is_accepted).collect();
 
-    let skipped: Vec<Gap> = report.not_compared.extract_if(.., |gap| is_named(&gap.subject.path)).collect();
+    let skipped: Vec<Gap> = report
+        .not_compared
+        .extract_if(.., |gap| is_named(&gap.subject.path))
+        .collect();
     for Gap { member, subject, .. } in &skipped {
-        report.excluded.insert(format!("{} on {member}, which could not be compared, by --accept", subject.object));
+        report.excluded.insert(format!(
+            "{} on {member}, which could not be compared, by --accept",
+            subject.object
+        ));
     }
 
-    let accepted = report.accepted.iter().filter_map(|difference| difference.accept_as.as_ref());
+    let accepted = report
+        .accepted
+        .iter()
+        .filter_map(|difference| difference.accept_as.as_ref());
     let used: Vec<&String> = accepted.chain(skipped.iter().map(|gap| &gap.subject.path)).collect();
     for name in names.iter().filter(|name| !used.contains(name)) {
-        reporter.note(&format!("--accept {name} matches nothing; hint: check the name; differing rows need a repair"));
+        reporter.note(&format!(
+            "--accept {name} matches nothing; hint: check the name; differing rows need a repair"
+        ));
     }
     skipped
 }
 
 /// Returns the members to compare: those that are `named`, or else all.
 fn members(topology: &Topology, named: &[String]) -> Result<Vec<String>, ExitMessage> {
-    let mut all: Vec<String> =
-        topology.members.keys().filter(|name| Some(*name) != topology.writer()).cloned().collect();
+    let mut all: Vec<String> = topology
+        .members
+        .keys()
+        .filter(|name| Some(*name) != topology.writer())
+        .cloned()
+        .collect();
     if let Some(name) = named.iter().find(|name| !topology.members.contains_key(*name)) {
-        return Err(usage(format!("{name} is not a member; hint: name any of {}", all.join(", "))));
+        return Err(usage(format!(
+            "{name} is not a member; hint: name any of {}",
+            all.join(", ")
+        )));
     }
     all.retain(|name| named.is_empty() || named.contains(name));
     match all.is_empty() {
         true if named.is_empty() => Err(refused("the cluster has no replica to compare")),
-        true => Err(usage("the primary is what the members are compared with; hint: name a replica")),
+        true => Err(usage(
+            "the primary is what the members are compared with; hint: name a replica",
+        )),
         false => Ok(all),
     }
 }
@@ -148,11 +227,20 @@ async fn connect(
     report: &mut Report,
 ) -> Result<Vec<Server>, ExitMessage> {
     let (snapshot, topology) = (roles.tree.now(), &roles.topology);
-    let server = |name: &str, reader, filters| Server { name: name.to_owned(), reader, filters, is_lost: false };
+    let server = |name: &str, reader, filters| Server {
+        name: name.to_owned(),
+        reader,
+        filters,
+        is_lost: false,
+    };
     let reader = open_source(config, source, topology.standby().is_some()).await;
     let reader = reader.map_err(|why| (Exit::MysqlUnreachable, format!("cannot read {}: {why}", source.name)))?;
     let mut servers = vec![server(&source.name, reader, Vec::new())];
-    for (name, member) in topology.members.iter().filter(|(name, _)| report.members.contains(name)) {
+    for (name, member) in topology
+        .members
+        .iter()
+        .filter(|(name, _)| report.members.contains(name))
+    {
         let agent = snapshot.agents.get(name).map(|agent| &agent.record);
         let record = agent.and_then(|agent| agent.server.as_ref());
         let is_delayed = record.is_some_and(|it| it.ineligible.iter().any(|it| it.kind == IneligibleKind::SourceDelay));
@@ -163,12 +251,17 @@ async fn connect(
         };
         // On a member that can be promoted, filters of its own are a fault.
         let own = record.filter(|_| agent.is_some_and(|it| it.non_sync) && snapshot.maintenance_of(name).is_none());
-        let filters = [own.map_or(&topology.filters, |record| &record.filters), &source.log_filters];
+        let filters = [
+            own.map_or(&topology.filters, |record| &record.filters),
+            &source.log_filters,
+        ];
         match reader {
             Ok(reader) => servers.push(server(name, reader, filters.into_iter().flatten().cloned().collect())),
-            Err(why) => {
-                report.not_compared.push(Gap { member: name.clone(), subject: Subject::new("everything", ""), why })
-            }
+            Err(why) => report.not_compared.push(Gap {
+                member: name.clone(),
+                subject: Subject::new("everything", ""),
+                why,
+            }),
         }
     }
     Ok(servers)
@@ -176,7 +269,9 @@ async fn connect(
 
 /// A server without an agent may have only the replication accounts.
 async fn open_source(config: &Config, source: &Source, is_remote: bool) -> Result<Reader, String> {
-    let target = own_target(config).at(&source.address).map_err(|error| error.to_string())?;
+    let target = own_target(config)
+        .at(&source.address)
+        .map_err(|error| error.to_string())?;
     let target = if is_remote { target.encrypted() } else { target };
     match open(&target, source.server_uuid.as_ref()).await {
         Err(_) if source.server_uuid.is_none() => {
@@ -194,12 +289,19 @@ async fn open(target: &Target, server_uuid: Option<&String>) -> Result<Reader, S
         let (user, grantee) = (target.user(), server_uuid.map_or(target.user(), |_| "mysql_ha_agent"));
         let place = server_uuid.map_or("there", |_| "on the primary");
         let grant = format!("GRANT {} ON *.* TO {}", PRIVILEGES.join(", "), literal(grantee));
-        format!("the account {user} lacks {}; hint: run {place}: {grant}", missing.join(", "))
+        format!(
+            "the account {user} lacks {}; hint: run {place}: {grant}",
+            missing.join(", ")
+        )
     })?;
-    match (reader.server_uuid().await.map_err(|error| servers::describe(&error))?, server_uuid) {
-        (found, Some(expected)) if found != *expected => {
-            Err(format!("{} is not the recorded server; hint: see 'mysql-ha-agent status'", target.location()))
-        }
+    match (
+        reader.server_uuid().await.map_err(|error| servers::describe(&error))?,
+        server_uuid,
+    ) {
+        (found, Some(expected)) if found != *expected => Err(format!(
+            "{} is not the recorded server; hint: see 'mysql-ha-agent status'",
+            target.location()
+        )),
         _ => Ok(reader),
     }
 }
@@ -215,16 +317,35 @@ async fn record(
 ) -> Result<Topology, ExitMessage> {
     let compared = |name: &str, is_current: bool| {
         let mut differences = BTreeMap::<String, Deviation>::new();
-        for difference in report.differences.iter().chain(&report.accepted).filter(|it| it.member == name) {
-            let new = Deviation { kind: difference.kind, id: difference.fingerprint };
-            differences.entry(difference.record_name.clone()).and_modify(|sum| *sum = sum.and(new)).or_insert(new);
+        for difference in report
+            .differences
+            .iter()
+            .chain(&report.accepted)
+            .filter(|it| it.member == name)
+        {
+            let new = Deviation {
+                kind: difference.kind,
+                id: difference.fingerprint,
+            };
+            differences
+                .entry(difference.record_name.clone())
+                .and_modify(|sum| *sum = sum.and(new))
+                .or_insert(new);
         }
 
         let names = |list: &[Difference]| -> BTreeSet<String> {
-            list.iter().filter(|it| it.member == name).map(|it| it.record_name.clone()).collect()
+            list.iter()
+                .filter(|it| it.member == name)
+                .map(|it| it.record_name.clone())
+                .collect()
         };
         let has_gaps = report.not_compared.iter().any(|gap| gap.member == name);
-        let unread: Vec<&Gap> = report.not_compared.iter().chain(skipped).filter(|gap| gap.member == name).collect();
+        let unread: Vec<&Gap> = report
+            .not_compared
+            .iter()
+            .chain(skipped)
+            .filter(|gap| gap.member == name)
+            .collect();
         let covers = move |object: &str| {
             let path = path_of(object);
             scope.contains(path) && !unread.iter().any(|gap| gap.subject.contains(path))
@@ -241,7 +362,9 @@ async fn record(
             return Err("the roles have changed".to_owned());
         }
         let uuid = |topology: &Topology, name: &str| topology.members.get(name).map(|it| it.server_uuid.clone());
-        let same = members.iter().filter(|name| uuid(now, name) == uuid(&roles.topology, name));
+        let same = members
+            .iter()
+            .filter(|name| uuid(now, name) == uuid(&roles.topology, name));
         // A feeder may have spoilt a table after its comparison.
         let doubt = |topology: &Topology| topology.standby().map(|link| link.unverified.clone());
         let results = same.map(|name| (name.as_str(), compared(name, doubt(now) == doubt(&roles.topology))));

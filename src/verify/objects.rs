@@ -75,16 +75,36 @@ pub(super) async fn compare(comparison: &mut Comparison<'_>, scope: &Scope) -> R
         compare_accounts(comparison, scope).await?;
     }
     let (whole, mut seen) = (Subject::new("the list of schemas", ""), BTreeSet::new());
-    let schemas = definitions(comparison, scope, Level::Schemas, (&whole, &catalog::schemas()), everyone).await?;
+    let schemas = definitions(
+        comparison,
+        scope,
+        Level::Schemas,
+        (&whole, &catalog::schemas()),
+        everyone,
+    )
+    .await?;
     for (number, (Object { name: schema, .. }, members)) in schemas.iter().enumerate() {
         let progress = format!("schema {} of {}", number + 1, schemas.len());
-        comparison.reporter.progress(&format!("{progress}: the definitions in {schema}"));
-        let (whole, members) =
-            (Subject::new(format!("schema {schema}"), schema), comparison.members(|it| members.contains(&it)));
-        let mut objects =
-            definitions(comparison, scope, Level::In(schema), (&whole, &catalog::objects(schema)), members).await?;
+        comparison
+            .reporter
+            .progress(&format!("{progress}: the definitions in {schema}"));
+        let (whole, members) = (
+            Subject::new(format!("schema {schema}"), schema),
+            comparison.members(|it| members.contains(&it)),
+        );
+        let mut objects = definitions(
+            comparison,
+            scope,
+            Level::In(schema),
+            (&whole, &catalog::objects(schema)),
+            members,
+        )
+        .await?;
         unknown.retain(|path| {
-            path != schema && !objects.iter().any(|(it, _)| *path == format!("{schema}.{}", it.subject))
+            path != schema
+                && !objects
+                    .iter()
+                    .any(|(it, _)| *path == format!("{schema}.{}", it.subject))
         });
         objects.retain(|(object, _)| object.kind == "table");
         for (number, (table, members)) in objects.iter().enumerate() {
@@ -110,13 +130,26 @@ async fn compare_new_tables(
     scope: &Scope,
     seen: &mut BTreeSet<(String, String)>,
 ) -> Result<bool, String> {
-    let (whole, mut members, mut is_done) =
-        (Subject::new("the list of tables", ""), comparison.members(|_| true), true);
+    let (whole, mut members, mut is_done) = (
+        Subject::new("the list of tables", ""),
+        comparison.members(|_| true),
+        true,
+    );
     let list = async |it: &mut Comparison<'_>, _: &[usize]| {
-        it.servers[SOURCE].reader.digests(&catalog::tables()).await.map_err(|error| Failure::Mysql(SOURCE, error))
+        it.servers[SOURCE]
+            .reader
+            .digests(&catalog::tables())
+            .await
+            .map_err(|error| Failure::Mysql(SOURCE, error))
     };
-    let tables = comparison.attempt(&whole, &mut members, list).await?.unwrap_or_default();
-    for Object { name, subject: schema, .. } in tables.keys().map(Object::of) {
+    let tables = comparison
+        .attempt(&whole, &mut members, list)
+        .await?
+        .unwrap_or_default();
+    for Object {
+        name, subject: schema, ..
+    } in tables.keys().map(Object::of)
+    {
         let path = format!("{schema}.{name}");
         if !scope.touches(&schema) || !scope.contains(&path) || seen.contains(&(schema.clone(), name.clone())) {
             continue;
@@ -137,16 +170,34 @@ async fn compare_new_tables(
 async fn compare_accounts(comparison: &mut Comparison<'_>, scope: &Scope) -> Result<(), String> {
     let (whole, mut members) = (Subject::new("the accounts", ACCOUNTS), comparison.members(|_| true));
     let common = async |comparison: &mut Comparison<'_>, members: &[usize]| {
-        let (source, others) = comparison.round(members, async |_, reader| reader.known_privileges().await).await?;
+        let (source, others) = comparison
+            .round(members, async |_, reader| reader.known_privileges().await)
+            .await?;
         Ok::<_, Failure>(others.iter().fold(source, |common, own| &common & own))
     };
-    let Some(known) = comparison.attempt(&whole, &mut members, common).await? else { return Ok(()) };
-    let ignored = scope.own_users.iter().cloned().chain(SYSTEM_USERS.map(str::to_owned)).collect();
-    let own = format!("the system schemas, {}, and the accounts of root, the agent and replication", scope.heartbeat);
+    let Some(known) = comparison.attempt(&whole, &mut members, common).await? else {
+        return Ok(());
+    };
+    let ignored = scope
+        .own_users
+        .iter()
+        .cloned()
+        .chain(SYSTEM_USERS.map(str::to_owned))
+        .collect();
+    let own = format!(
+        "the system schemas, {}, and the accounts of root, the agent and replication",
+        scope.heartbeat
+    );
     comparison.report.excluded.insert(own);
-    definitions(comparison, scope, Level::Accounts, (&whole, &catalog::accounts(&ignored, &known)), members)
-        .await
-        .map(drop)
+    definitions(
+        comparison,
+        scope,
+        Level::Accounts,
+        (&whole, &catalog::accounts(&ignored, &known)),
+        members,
+    )
+    .await
+    .map(drop)
 }
 
 /// Compares the definitions that `query` reads. Returns the source's objects in `scope`, each with the members on which
@@ -164,7 +215,9 @@ async fn definitions(
         level.is_in(scope, &object) && level.filter(&filters[member], &object).is_none()
     };
     let step = async |it: &mut Comparison<'_>, members: &[usize]| it.converge(members, query, is_wanted).await;
-    let Some((keys, outcomes)) = comparison.attempt(whole, &mut members, step).await? else { return Ok(Vec::new()) };
+    let Some((keys, outcomes)) = comparison.attempt(whole, &mut members, step).await? else {
+        return Ok(Vec::new());
+    };
     let mut unusable = BTreeSet::new();
     for (member, Outcome { mismatches, undecided }) in outcomes {
         for key in undecided {
@@ -180,12 +233,19 @@ async fn definitions(
         }
     }
     let mut objects = Vec::new();
-    for (object, key) in keys.into_iter().map(|key| (Object::of(&key), key)).filter(|it| level.is_in(scope, &it.0)) {
+    for (object, key) in keys
+        .into_iter()
+        .map(|key| (Object::of(&key), key))
+        .filter(|it| level.is_in(scope, &it.0))
+    {
         let mut comparable = Vec::new();
         for member in &members {
             if let Some(filter) = level.filter(&filters[*member], &object) {
-                let name =
-                    if matches!(level, Level::Accounts) { whole.object.clone() } else { level.subject(&object).object };
+                let name = if matches!(level, Level::Accounts) {
+                    whole.object.clone()
+                } else {
+                    level.subject(&object).object
+                };
                 comparison
                     .report
                     .excluded
@@ -214,7 +274,11 @@ async fn add_mismatch(comparison: &mut Comparison<'_>, level: &Level<'_>, member
         return;
     }
 
-    let schema = if let Level::In(schema) = level { Some(*schema) } else { None };
+    let schema = if let Level::In(schema) = level {
+        Some(*schema)
+    } else {
+        None
+    };
     let kind = kind_of(&mut comparison.servers[member].reader, &object, schema, presence).await;
     let source = &comparison.servers[SOURCE].name;
     let what = match presence {

@@ -18,7 +18,11 @@ pub(super) fn hint(object: &Object, schema: Option<&str>, presence: Presence, so
     }
 
     let kind = object.kind.to_uppercase();
-    let parts: Vec<String> = schema.into_iter().chain([object.name.as_str()]).map(identifier).collect();
+    let parts: Vec<String> = schema
+        .into_iter()
+        .chain([object.name.as_str()])
+        .map(identifier)
+        .collect();
     let name = parts.join(".");
     match (presence, object.kind.as_str()) {
         (Presence::OnlyMember, _) => format!("if it is not needed, run on {source}: DROP {kind} IF EXISTS {name}"),

@@ -26,11 +26,17 @@ pub(crate) struct Subject {
 
 impl Subject {
     pub(super) fn new(object: impl Into<String>, path: impl Into<String>) -> Self {
-        Self { object: object.into(), path: path.into() }
+        Self {
+            object: object.into(),
+            path: path.into(),
+        }
     }
 
     pub(super) fn contains(&self, path: &str) -> bool {
-        self.path.is_empty() || path.strip_prefix(&self.path).is_some_and(|it| it.is_empty() || it.starts_with('.'))
+        self.path.is_empty()
+            || path
+                .strip_prefix(&self.path)
+                .is_some_and(|it| it.is_empty() || it.starts_with('.'))
     }
 }
 
@@ -64,8 +70,16 @@ pub(crate) struct Difference {
 
 impl Difference {
     fn lines(&self) -> Vec<String> {
-        let mut lines = vec![format!("DIFFERENT on {}: {}: {}", self.member, self.subject.object, self.what)];
-        lines.extend(self.range.iter().filter(|range| *range != "TRUE").map(|range| format!("  where {range}")));
+        let mut lines = vec![format!(
+            "DIFFERENT on {}: {}: {}",
+            self.member, self.subject.object, self.what
+        )];
+        lines.extend(
+            self.range
+                .iter()
+                .filter(|range| *range != "TRUE")
+                .map(|range| format!("  where {range}")),
+        );
         if !self.keys.is_empty() {
             lines.push(format!("  for example {}", self.keys.join("; ")));
         }
@@ -76,7 +90,10 @@ impl Difference {
             } else {
                 "only if you can afford to lose that data"
             };
-            lines.push(format!("  hint: {condition}, run: mysql-ha-agent verify --accept {}", shell_word(name)));
+            lines.push(format!(
+                "  hint: {condition}, run: mysql-ha-agent verify --accept {}",
+                shell_word(name)
+            ));
         }
         lines
     }
@@ -92,13 +109,21 @@ pub(super) fn path_of(name: &str) -> &str {
     if name.ends_with(" (account)") {
         return ACCOUNTS;
     }
-    let parts = [" (definition)", " (trigger ", " (column "].into_iter().find_map(|start| name.rsplit_once(start));
+    let parts = [" (definition)", " (trigger ", " (column "]
+        .into_iter()
+        .find_map(|start| name.rsplit_once(start));
     parts.map_or(name, |(path, _)| path)
 }
 
 pub(crate) fn shell_word(text: &str) -> String {
-    let is_plain = text.chars().all(|it| it.is_ascii_alphanumeric() || "_-.@%/".contains(it));
-    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+    let is_plain = text
+        .chars()
+        .all(|it| it.is_ascii_alphanumeric() || "_-.@%/".contains(it));
+    if is_plain {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
 }
 
 /// Something that could not be compared.
@@ -142,7 +167,11 @@ pub(crate) struct Report {
 impl Report {
     /// Returns what differs or could not be compared, each with the member.
     pub(super) fn subjects(&self) -> impl Iterator<Item = (&String, &Subject)> {
-        let differing = self.differences.iter().chain(&self.accepted).map(|it| (&it.member, &it.subject));
+        let differing = self
+            .differences
+            .iter()
+            .chain(&self.accepted)
+            .map(|it| (&it.member, &it.subject));
         differing.chain(self.not_compared.iter().map(|it| (&it.member, &it.subject)))
     }
 
@@ -150,12 +179,16 @@ impl Report {
     pub(super) fn has_rows_in_question(&self, member: &str, path: &str) -> bool {
         let mut rows = self.differences.iter().filter(|it| it.kind != Kind::Definition);
         rows.any(|it| it.member == member && it.subject.contains(path))
-            || self.not_compared.iter().any(|it| it.member == member && it.subject.contains(path))
+            || self
+                .not_compared
+                .iter()
+                .any(|it| it.member == member && it.subject.contains(path))
     }
 
     pub(super) fn conclude(&mut self) {
         // The text lists only the first ones.
-        self.differences.sort_by_key(|difference| difference.kind == Kind::Definition);
+        self.differences
+            .sort_by_key(|difference| difference.kind == Kind::Definition);
         self.result = match (self.differences.is_empty(), self.not_compared.is_empty()) {
             (false, _) => Verdict::Different,
             (true, false) => Verdict::Incomplete,
@@ -176,12 +209,18 @@ impl Report {
         for Gap { member, subject, why } in &self.not_compared {
             lines.push(format!("NOT COMPARED on {member}: {}: {why}", subject.object));
         }
-        for Difference { member, subject, what, .. } in &self.accepted {
+        for Difference {
+            member, subject, what, ..
+        } in &self.accepted
+        {
             lines.push(format!("accepted on {member}: {}: {what}", subject.object));
         }
         lines.extend(self.differences.iter().take(MAX_LISTED).flat_map(Difference::lines));
         if self.differences.len() > MAX_LISTED {
-            lines.push(format!("{} more differences; --json lists them", self.differences.len() - MAX_LISTED));
+            lines.push(format!(
+                "{} more differences; --json lists them",
+                self.differences.len() - MAX_LISTED
+            ));
         }
         for member in &self.members {
             let verdict = match self.differences.iter().any(|it| it.member == *member) {
@@ -192,7 +231,11 @@ impl Report {
             lines.push(format!("{member} {verdict} {}", self.source));
         }
         lines.push(format!("tables read: {}", self.tables));
-        lines.extend(self.findings.first().map(|_| "\non record, from this run and earlier ones:".to_owned()));
+        lines.extend(
+            self.findings
+                .first()
+                .map(|_| "\non record, from this run and earlier ones:".to_owned()),
+        );
         lines.extend(self.findings.iter().map(ToString::to_string));
         lines.join("\n") + "\n"
     }

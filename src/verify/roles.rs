@@ -30,7 +30,10 @@ pub(super) struct Roles {
 
 /// Returns whether no other server can have become the source since `before`.
 pub(super) fn is_unchanged(before: &Topology, now: &Topology) -> bool {
-    let link = |it: &Topology| it.standby().map(|link| (link.id.clone(), link.generation, link.local.is_some()));
+    let link = |it: &Topology| {
+        it.standby()
+            .map(|link| (link.id.clone(), link.generation, link.local.is_some()))
+    };
     (before.epoch, &before.primary, link(before)) == (now.epoch, &now.primary, link(now))
 }
 
@@ -53,31 +56,64 @@ impl Roles {
             _ => None,
         };
         let source = if let Some(Remote::Server { address }) = link {
-            Source { name: address.clone(), address, server_uuid: None, log_filters: Vec::new() }
+            Source {
+                name: address.clone(),
+                address,
+                server_uuid: None,
+                log_filters: Vec::new(),
+            }
         } else {
-            let (tree, topology) = remote.as_ref().map_or((&tree, &topology), |(tree, topology)| (tree, topology));
+            let (tree, topology) = remote
+                .as_ref()
+                .map_or((&tree, &topology), |(tree, topology)| (tree, topology));
             let cluster = format!("cluster {}", topology.cluster);
             let primary = topology.writer().and_then(|name| topology.members.get_key_value(name));
             let (name, member) = primary.ok_or_else(|| refused(format!("{cluster} has no primary to compare with")))?;
-            let server = tree.now().agents.get(name).and_then(|agent| agent.record.server.clone());
+            let server = tree
+                .now()
+                .agents
+                .get(name)
+                .and_then(|agent| agent.record.server.clone());
             Source {
-                name: if remote.is_some() { format!("{name} of {cluster}") } else { name.clone() },
+                name: if remote.is_some() {
+                    format!("{name} of {cluster}")
+                } else {
+                    name.clone()
+                },
                 address: member.address.clone(),
                 server_uuid: Some(member.server_uuid.clone()),
                 log_filters: server.map(|server| server.log_filters).unwrap_or_default(),
             }
         };
-        Ok((Self { tree, topology, remote, patience: session::connect_timeout(config) }, source))
+        Ok((
+            Self {
+                tree,
+                topology,
+                remote,
+                patience: session::connect_timeout(config),
+            },
+            source,
+        ))
     }
 
     /// Fails if a role change has been seen.
     pub(super) fn check(&self) -> Result<(), String> {
-        let mut sides =
-            self.remote.iter().map(|(tree, topology)| (tree, topology)).chain([(&self.tree, &self.topology)]);
+        let mut sides = self
+            .remote
+            .iter()
+            .map(|(tree, topology)| (tree, topology))
+            .chain([(&self.tree, &self.topology)]);
         let has_changed = |(tree, before): (&Tree, &Topology)| {
-            tree.now().topology.record().is_some_and(|now| !is_unchanged(before, now))
+            tree.now()
+                .topology
+                .record()
+                .is_some_and(|now| !is_unchanged(before, now))
         };
-        if sides.any(has_changed) { Err(CHANGED.to_owned()) } else { Ok(()) }
+        if sides.any(has_changed) {
+            Err(CHANGED.to_owned())
+        } else {
+            Ok(())
+        }
     }
 
     /// Fails unless ZooKeeper confirms that there has been no role change until now.

@@ -81,16 +81,27 @@ pub(super) async fn compare(
     comparison.report.tables += u64::from(!members.is_empty());
 
     let step = async |it: &mut Comparison<'_>, members: &[usize]| readable(it, subject, (schema, name), members).await;
-    let members = comparison.attempt(subject, &mut members, step).await?.unwrap_or_default();
+    let members = comparison
+        .attempt(subject, &mut members, step)
+        .await?
+        .unwrap_or_default();
     let (redefined, others): (Vec<usize>, Vec<usize>) = members.into_iter().partition(|member| {
         let member = &comparison.servers[*member].name;
-        let mut definitions = comparison.report.differences.iter().filter(|it| it.kind == Kind::Definition);
+        let mut definitions = comparison
+            .report
+            .differences
+            .iter()
+            .filter(|it| it.kind == Kind::Definition);
         definitions.any(|it| it.member == *member && it.subject == *subject)
     });
 
-    let mut exists = Scan::new(schema, name, subject, None).run(comparison, others, progress).await?;
+    let mut exists = Scan::new(schema, name, subject, None)
+        .run(comparison, others, progress)
+        .await?;
     for member in redefined {
-        exists &= Scan::new(schema, name, subject, Some(member)).run(comparison, vec![member], progress).await?;
+        exists &= Scan::new(schema, name, subject, Some(member))
+            .run(comparison, vec![member], progress)
+            .await?;
     }
     Ok(exists)
 }
@@ -110,8 +121,9 @@ async fn readable(
     }
 
     // Rows that arrive meanwhile open the table on the other side, which the last round shows.
-    let (source_has_rows, have_rows) =
-        comparison.round(members, async |_, it| it.has_rows(schema, Some(name)).await).await?;
+    let (source_has_rows, have_rows) = comparison
+        .round(members, async |_, it| it.has_rows(schema, Some(name)).await)
+        .await?;
     let (on_source, on_members) = comparison.round(members, is_unopened).await?;
 
     let mut readable = Vec::new();
@@ -125,7 +137,10 @@ async fn readable(
             (true, false) if have_rows[position] => (Kind::ExtraRows, SOURCE),
             _ => continue,
         };
-        let what = format!("a restart has emptied this MEMORY table on {}", comparison.servers[empty_on].name);
+        let what = format!(
+            "a restart has emptied this MEMORY table on {}",
+            comparison.servers[empty_on].name
+        );
         comparison.add_difference(member, subject.clone(), kind, what, &[]);
     }
     Ok(readable)
@@ -158,7 +173,9 @@ impl<'a> Scan<'a> {
         let subject = self.subject;
         loop {
             let rows = comparison.report.rows;
-            comparison.reporter.progress(&format!("{progress}: {}, {rows} rows so far", subject.path));
+            comparison
+                .reporter
+                .progress(&format!("{progress}: {}, {rows} rows so far", subject.path));
             let step = async |comparison: &mut Comparison<'_>, members: &[usize]| self.step(comparison, members).await;
             if comparison.attempt(subject, &mut members, step).await? != Some(true) {
                 return Ok(self.table.is_some() || members.is_empty());
@@ -170,7 +187,9 @@ impl<'a> Scan<'a> {
     /// Returns whether one more difference of this kind is worth finding. However many rows a member lacks, a clone must
     /// know whether it also has one of its own.
     fn is_wanted(&self, member: usize, kind: Kind) -> bool {
-        self.differing.get(&member).is_none_or(|(ranges, known)| *ranges < MAX_RANGES || known.and(kind) != *known)
+        self.differing
+            .get(&member)
+            .is_none_or(|(ranges, known)| *ranges < MAX_RANGES || known.and(kind) != *known)
     }
 
     /// Runs the next task, which stays in place if it fails. Returns whether there is another.
@@ -184,8 +203,16 @@ impl<'a> Scan<'a> {
             },
         };
         if self.index.as_ref() != Some(&table.index) {
-            let step = if table.index.is_some() { Step::Advance } else { Step::List };
-            self.tasks = vec![Task { step, range: Range::default(), suspects: None }];
+            let step = if table.index.is_some() {
+                Step::Advance
+            } else {
+                Step::List
+            };
+            self.tasks = vec![Task {
+                step,
+                range: Range::default(),
+                suspects: None,
+            }];
             (self.index, self.next_end) = (Some(table.index.clone()), None);
         }
         let task = self.tasks.last().cloned().expect("a scan ends with its last task");
@@ -193,15 +220,26 @@ impl<'a> Scan<'a> {
         let members: Vec<usize> = members.iter().copied().filter(is_suspect).collect();
         let next = match task.step {
             _ if members.is_empty() => Vec::new(),
-            Step::Advance => self.split(comparison, &table, task, (SOURCE, self.range_rows), &members).await?,
+            Step::Advance => {
+                self.split(comparison, &table, task, (SOURCE, self.range_rows), &members)
+                    .await?
+            }
             Step::Split { server, rows } if server == SOURCE || members.contains(&server) => {
                 self.split(comparison, &table, task, (server, rows), &members).await?
             }
-            Step::Split { rows, .. } => vec![Task { step: Step::Summarize(rows * 2), ..task }],
-            Step::Summarize(rows) => {
-                self.summarize(comparison, &table, task, rows, &members).await?.into_iter().collect()
-            }
-            Step::List => self.list(comparison, &table, &task.range, &members).await.map(|()| Vec::new())?,
+            Step::Split { rows, .. } => vec![Task {
+                step: Step::Summarize(rows * 2),
+                ..task
+            }],
+            Step::Summarize(rows) => self
+                .summarize(comparison, &table, task, rows, &members)
+                .await?
+                .into_iter()
+                .collect(),
+            Step::List => self
+                .list(comparison, &table, &task.range, &members)
+                .await
+                .map(|()| Vec::new())?,
         };
         self.tasks.pop();
         self.tasks.extend(next);
@@ -213,11 +251,17 @@ impl<'a> Scan<'a> {
         let (token, started) = (format!("{:016x}", comparison.secret.hash_one("token")), Instant::now());
         let table = Table::read(&mut comparison.servers[SOURCE].reader, self.schema, self.name, &token).await;
         self.latency = started.elapsed() / 2;
-        let Some(mut table) = table.map_err(|error| Failure::Mysql(SOURCE, error))? else { return Ok(None) };
-        let Some(member) = self.redefined else { return Ok(Some(table)) };
+        let Some(mut table) = table.map_err(|error| Failure::Mysql(SOURCE, error))? else {
+            return Ok(None);
+        };
+        let Some(member) = self.redefined else {
+            return Ok(Some(table));
+        };
 
         let own = Table::read(&mut comparison.servers[member].reader, self.schema, self.name, &token).await;
-        let Some(own) = own.map_err(|error| Failure::Mysql(member, error))? else { return Ok(None) };
+        let Some(own) = own.map_err(|error| Failure::Mysql(member, error))? else {
+            return Ok(None);
+        };
         if self.index.is_none() {
             self.report_columns(comparison, member, &table, &own);
         }
@@ -249,27 +293,43 @@ impl<'a> Scan<'a> {
         (server, rows): (usize, u64),
         members: &[usize],
     ) -> Result<Vec<Task>, Failure> {
-        let (reader, failed) = (&mut comparison.servers[server].reader, |error| Failure::Mysql(server, error));
+        let (reader, failed) = (&mut comparison.servers[server].reader, |error| {
+            Failure::Mysql(server, error)
+        });
         let (key, rows) = match self.next_end.take_if(|_| matches!(step, Step::Advance)) {
             Some((key, rows)) => (Some(key), rows),
             None => (table.key_at(reader, &range, rows).await.map_err(failed)?, rows),
         };
-        let part = |step, after, to| Task { step, range: Range { after, to }, suspects: suspects.clone() };
+        let part = |step, after, to| Task {
+            step,
+            range: Range { after, to },
+            suspects: suspects.clone(),
+        };
         if key.is_none() {
             return Ok(vec![part(Step::Summarize(rows), range.after, range.to)]);
         }
         if key == range.after {
             for member in members {
-                comparison.add_gap(*member, self.subject.clone(), "MySQL does not find a row by its key".to_owned());
+                comparison.add_gap(
+                    *member,
+                    self.subject.clone(),
+                    "MySQL does not find a row by its key".to_owned(),
+                );
             }
             return Ok(Vec::new());
         }
         let mut parts = match step {
             // The end is fixed now. Behind a lagging replica, the table could grow faster than it is read.
             Step::Advance if range.to.is_none() => {
-                let rest = Range { after: key.clone(), to: None };
+                let rest = Range {
+                    after: key.clone(),
+                    to: None,
+                };
                 let end = table.last_key(reader, &rest).await.map_err(failed)?.or(key.clone());
-                vec![part(Step::Summarize(RANGE_ROWS.1), end.clone(), None), part(step, key.clone(), end)]
+                vec![
+                    part(Step::Summarize(RANGE_ROWS.1), end.clone(), None),
+                    part(step, key.clone(), end),
+                ]
             }
             Step::Advance => vec![part(step, key.clone(), range.to)],
             _ => vec![part(Step::Summarize(rows), key.clone(), range.to)],
@@ -288,7 +348,12 @@ impl<'a> Scan<'a> {
         members: &[usize],
     ) -> Result<Option<Task>, Failure> {
         let sql = table.summary(&task.range);
-        let rest = self.tasks.iter().rev().nth(1).filter(|next| matches!(next.step, Step::Advance));
+        let rest = self
+            .tasks
+            .iter()
+            .rev()
+            .nth(1)
+            .filter(|next| matches!(next.step, Step::Advance));
         let (rest, rows) = (rest.filter(|_| self.next_end.is_none()), self.range_rows);
         let read = async |server, reader: &mut Reader| {
             let started = Instant::now();
@@ -302,7 +367,13 @@ impl<'a> Scan<'a> {
         let ((source, (took, next_end)), others) = match comparison.round(members, read).await {
             Err(Failure::Mysql(server, error)) if error.code() == Some(code::QUERY_TIMEOUT) && expected > 1 => {
                 self.range_rows = RANGE_ROWS.0;
-                return Ok(Some(Task { step: Step::Split { server, rows: expected / 2 }, ..task }));
+                return Ok(Some(Task {
+                    step: Step::Split {
+                        server,
+                        rows: expected / 2,
+                    },
+                    ..task
+                }));
             }
             results => results?,
         };
@@ -312,8 +383,10 @@ impl<'a> Scan<'a> {
             let factor = RANGE_TIME.div_duration_f64(took.saturating_sub(self.latency)).min(4.0);
             self.range_rows = ((expected as f64 * factor) as u64).clamp(RANGE_ROWS.0, RANGE_ROWS.1);
         }
-        let counts =
-            members.iter().zip(others).filter(|(_, (own, _))| own.digest.is_none() || own.digest != source.digest);
+        let counts = members
+            .iter()
+            .zip(others)
+            .filter(|(_, (own, _))| own.digest.is_none() || own.digest != source.digest);
         let mut counts: Vec<(u64, usize)> = counts.map(|(member, (own, _))| (own.count, *member)).collect();
         counts.retain(|(count, member)| match (source.count, count) {
             (_, 0) => self.is_wanted(*member, Kind::MissingRows),
@@ -323,9 +396,16 @@ impl<'a> Scan<'a> {
         let step = match counts.iter().max().map(|most| *most.max(&(source.count, SOURCE))) {
             None => return Ok(None),
             Some((..=FEW_ROWS, _)) => Step::List,
-            Some((count, server)) => Step::Split { server, rows: count / 2 },
+            Some((count, server)) => Step::Split {
+                server,
+                rows: count / 2,
+            },
         };
-        Ok(Some(Task { step, suspects: Some(counts.into_iter().map(|(_, member)| member).collect()), ..task }))
+        Ok(Some(Task {
+            step,
+            suspects: Some(counts.into_iter().map(|(_, member)| member).collect()),
+            ..task
+        }))
     }
 
     /// Compares each row of a range, and reports those that differ.
@@ -340,8 +420,10 @@ impl<'a> Scan<'a> {
         let (_, outcomes) = comparison.converge(members, &table.rows(range), is_wanted).await?;
         for (member, Outcome { mismatches, undecided }) in outcomes {
             if let Some(key) = undecided.first() {
-                let rows =
-                    table.index.as_ref().map_or("some rows".to_owned(), |_| format!("the row {}", table.describe(key)));
+                let rows = table
+                    .index
+                    .as_ref()
+                    .map_or("some rows".to_owned(), |_| format!("the row {}", table.describe(key)));
                 let why = format!("{rows} kept changing, and never matched; hint: try again, or raise --timeout");
                 comparison.add_gap(member, self.subject.clone(), why);
             }
@@ -354,11 +436,17 @@ impl<'a> Scan<'a> {
             }
             let missing = mismatches.iter().filter(|row| row.on_member.is_none()).count();
             let extra = mismatches.iter().filter(|row| row.on_source.is_none()).count();
-            let what =
-                format!("rows: {missing} missing, {extra} extra, {} changed", mismatches.len() - missing - extra);
+            let what = format!(
+                "rows: {missing} missing, {extra} extra, {} changed",
+                mismatches.len() - missing - extra
+            );
             let difference = comparison.add_difference(member, self.subject.clone(), kind, what, &mismatches);
             difference.range = Some(table.condition(range));
-            difference.keys = mismatches.iter().take(EXAMPLES).map(|row| table.describe(&row.key)).collect();
+            difference.keys = mismatches
+                .iter()
+                .take(EXAMPLES)
+                .map(|row| table.describe(&row.key))
+                .collect();
 
             let (ranges, known) = self.differing.entry(member).or_insert((0, kind));
             *ranges += 1;

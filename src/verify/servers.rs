@@ -111,7 +111,9 @@ pub(super) struct Comparison<'a> {
 impl Comparison<'_> {
     /// Returns the members that still take part, and that `is_wanted` accepts.
     pub(super) fn members(&self, is_wanted: impl Fn(usize) -> bool) -> Vec<usize> {
-        (SOURCE + 1..self.servers.len()).filter(|it| !self.servers[*it].is_lost && is_wanted(*it)).collect()
+        (SOURCE + 1..self.servers.len())
+            .filter(|it| !self.servers[*it].is_lost && is_wanted(*it))
+            .collect()
     }
 
     /// Runs a round. Returns the source's result, and then those of `members`, which are in ascending order.
@@ -123,12 +125,22 @@ impl Comparison<'_> {
         read: impl AsyncFn(usize, &mut Reader) -> Result<T, MysqlError>,
     ) -> Result<(T, Vec<T>), Failure> {
         self.roles.check().map_err(Failure::Ended)?;
-        let position = self.servers[SOURCE].reader.position().await.map_err(|it| Failure::Mysql(SOURCE, it))?;
+        let position = self.servers[SOURCE]
+            .reader
+            .position()
+            .await
+            .map_err(|it| Failure::Mysql(SOURCE, it))?;
         let (timeout, reporter, position, read) = (self.timeout, self.reporter, &position, &read);
-        let servers = self.servers.iter_mut().enumerate().filter(|(it, _)| *it == SOURCE || members.contains(it));
+        let servers = self
+            .servers
+            .iter_mut()
+            .enumerate()
+            .filter(|(it, _)| *it == SOURCE || members.contains(it));
         let reads = servers.map(|(index, server)| async move {
             catch_up(index, server, position, timeout, reporter).await?;
-            read(index, &mut server.reader).await.map_err(|error| Failure::Mysql(index, error))
+            read(index, &mut server.reader)
+                .await
+                .map_err(|error| Failure::Mysql(index, error))
         });
         let mut results = join_all(reads).await.into_iter().collect::<Result<Vec<T>, _>>()?;
         Ok((results.remove(SOURCE), results))
@@ -142,13 +154,18 @@ impl Comparison<'_> {
         query: &Query,
         is_wanted: impl Fn(usize, &Key, Kind) -> bool,
     ) -> Result<(Vec<Key>, BTreeMap<usize, Outcome>), Failure> {
-        let (deadline, read) =
-            (Instant::now() + self.timeout, async |_, reader: &mut Reader| reader.digests(query).await);
+        let (deadline, read) = (Instant::now() + self.timeout, async |_, reader: &mut Reader| {
+            reader.digests(query).await
+        });
         let values = |source: &Digests, own: &Digests, key: &Key| [source, own].map(|it| it.get(key).copied());
         let (first, digests) = self.round(members, read).await?;
         let mut suspects = BTreeMap::<usize, BTreeMap<Key, Suspect>>::new();
         for (member, own) in members.iter().zip(&digests) {
-            for key in first.keys().chain(own.keys()).filter(|key| first.get(*key) != own.get(*key)) {
+            for key in first
+                .keys()
+                .chain(own.keys())
+                .filter(|key| first.get(*key) != own.get(*key))
+            {
                 let mut suspect = Suspect::default();
                 let [on_source, on_member] = values(&first, own, key);
                 if is_wanted(*member, key, row_kind(on_source, on_member)) && suspect.observe([on_source, on_member]) {
@@ -158,14 +175,22 @@ impl Comparison<'_> {
         }
         drop(digests);
         for round in 1.. {
-            let open = suspects.iter().filter(|(_, items)| !items.values().all(Suspect::is_confirmed));
+            let open = suspects
+                .iter()
+                .filter(|(_, items)| !items.values().all(Suspect::is_confirmed));
             let open: Vec<usize> = open.map(|(member, _)| *member).collect();
             if open.is_empty() || (round >= CONFIRMATIONS && Instant::now() > deadline) {
                 break;
             }
             let (source, digests) = self.round(&open, read).await?;
-            for (items, own) in suspects.iter_mut().filter(|(member, _)| open.contains(member)).zip(&digests) {
-                items.1.retain(|key, suspect| suspect.observe(values(&source, own, key)));
+            for (items, own) in suspects
+                .iter_mut()
+                .filter(|(member, _)| open.contains(member))
+                .zip(&digests)
+            {
+                items
+                    .1
+                    .retain(|key, suspect| suspect.observe(values(&source, own, key)));
             }
         }
         suspects.retain(|_, items| !items.is_empty());
@@ -178,13 +203,20 @@ impl Comparison<'_> {
             for (key, suspect) in items {
                 let [on_source, on_member] = suspect.last.0;
                 match suspect.is_confirmed() {
-                    true => outcome.mismatches.push(Mismatch { key, on_source, on_member }),
+                    true => outcome.mismatches.push(Mismatch {
+                        key,
+                        on_source,
+                        on_member,
+                    }),
                     false => outcome.undecided.push(key),
                 }
             }
             outcome
         };
-        Ok((first.into_keys().collect(), suspects.into_iter().map(|(it, items)| (it, outcome(items))).collect()))
+        Ok((
+            first.into_keys().collect(),
+            suspects.into_iter().map(|(it, items)| (it, outcome(items))).collect(),
+        ))
     }
 
     /// Runs one `step` of the comparison of `subject`. It repeats the step after a passing error, and without a member
@@ -214,7 +246,11 @@ impl Comparison<'_> {
                 Err(Failure::Stalled(server)) => {
                     let (name, seconds) = (&self.servers[server].name, self.timeout.as_secs());
                     let hint = "see 'mysql-ha-agent status', or raise --timeout";
-                    (server, format!("{name} has executed no transaction for {seconds} s; hint: {hint}"), true)
+                    (
+                        server,
+                        format!("{name} has executed no transaction for {seconds} s; hint: {hint}"),
+                        true,
+                    )
                 }
             };
             // A role change closes connections, and is the better explanation.
@@ -227,7 +263,11 @@ impl Comparison<'_> {
             let rest = Subject::new(format!("{} and the rest", subject.object), "");
             for member in members.extract_if(.., |member| server == SOURCE || *member == server) {
                 self.servers[member].is_lost = is_lost;
-                self.add_gap(member, if is_lost { rest.clone() } else { subject.clone() }, why.clone());
+                self.add_gap(
+                    member,
+                    if is_lost { rest.clone() } else { subject.clone() },
+                    why.clone(),
+                );
             }
         }
         Ok(None)
@@ -235,7 +275,8 @@ impl Comparison<'_> {
 
     pub(super) fn add_gap(&mut self, member: usize, subject: Subject, why: String) {
         let member = self.servers[member].name.clone();
-        self.reporter.note(&format!("{member}: cannot compare {}", subject.object));
+        self.reporter
+            .note(&format!("{member}: cannot compare {}", subject.object));
         self.report.not_compared.push(Gap { member, subject, why });
     }
 
@@ -249,14 +290,22 @@ impl Comparison<'_> {
         mismatches: &[Mismatch],
     ) -> &mut Difference {
         let (member, all) = (self.servers[member].name.clone(), &mut self.report.differences);
-        if !all.iter().rev().take(100).any(|other| other.member == member && other.subject == subject) {
+        if !all
+            .iter()
+            .rev()
+            .take(100)
+            .any(|other| other.member == member && other.subject == subject)
+        {
             self.reporter.note(&format!("{member}: {} differs", subject.object));
         }
         // Rows that were not read may differ between the members, so none of them is a copy of another.
         let fingerprint = match (kind, mismatches) {
             (Kind::ExtraRows | Kind::ChangedRows, []) => self.secret.hash_one((&member, &what)),
             (_, []) => self.secret.hash_one(&what),
-            _ => mismatches.iter().map(|it| self.secret.hash_one((&it.key, it.on_member))).fold(0, u64::wrapping_add),
+            _ => mismatches
+                .iter()
+                .map(|it| self.secret.hash_one((&it.key, it.on_member)))
+                .fold(0, u64::wrapping_add),
         };
         all.push(Difference {
             record_name: subject.path.clone(),
@@ -284,7 +333,12 @@ async fn catch_up(
 ) -> Result<(), Failure> {
     let (mut fewest, mut since) = (u64::MAX, Instant::now());
     loop {
-        match server.reader.catch_up(position).await.map_err(|error| Failure::Mysql(index, error))? {
+        match server
+            .reader
+            .catch_up(position)
+            .await
+            .map_err(|error| Failure::Mysql(index, error))?
+        {
             0 => return Ok(()),
             left if left < fewest => (fewest, since) = (left, Instant::now()),
             _ if since.elapsed() >= timeout => return Err(Failure::Stalled(index)),

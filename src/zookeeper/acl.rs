@@ -57,7 +57,12 @@ pub(super) struct Policy {
 impl Policy {
     pub(super) fn new(session: &SessionHandle) -> Self {
         let readers = session.options().logins.first().map(|login| login.readers.clone());
-        Self { readers, logins: session.logins.subscribe(), algorithm: OnceLock::new(), restricted: false.into() }
+        Self {
+            readers,
+            logins: session.logins.subscribe(),
+            algorithm: OnceLock::new(),
+            restricted: false.into(),
+        }
     }
 
     /// Returns the ACL for `node`.
@@ -65,7 +70,10 @@ impl Policy {
         // Routers read the replication lag from `agents`.
         let is_published = tree.base().starts_with(node)
             || [AGENTS, HISTORY].iter().any(|name| node == tree.directory(name))
-            || matches!(tree.path(node), Some(Path::Topology | Path::Agent(_) | Path::History(_)));
+            || matches!(
+                tree.path(node),
+                Some(Path::Topology | Path::Agent(_) | Path::History(_))
+            );
         let readers = match self.readers.as_ref().filter(|_| is_published) {
             None => Vec::new(),
             Some(Readers::World) => vec![AuthId::anyone()],
@@ -75,10 +83,16 @@ impl Policy {
         let shared = Permission::READ | Permission::WRITE | Permission::CREATE | Permission::DELETE;
         match writers {
             Writers::Anyone => vec![owner(&AuthId::anyone())],
-            Writers::Transitional(ids) => ids.iter().map(owner).chain([Acl::new(shared, AuthId::anyone())]).collect(),
-            Writers::Only(ids) => {
-                ids.iter().map(owner).chain(readers.into_iter().map(|id| Acl::new(Permission::READ, id))).collect()
-            }
+            Writers::Transitional(ids) => ids
+                .iter()
+                .map(owner)
+                .chain([Acl::new(shared, AuthId::anyone())])
+                .collect(),
+            Writers::Only(ids) => ids
+                .iter()
+                .map(owner)
+                .chain(readers.into_iter().map(|id| Acl::new(Permission::READ, id)))
+                .collect(),
         }
     }
 
@@ -90,7 +104,10 @@ impl Policy {
         if !self.restricted.load(Ordering::Relaxed)
             && let NodeAcl::Visible(acl, _) = read_acl(live, &tree.directory(AGENTS)).await?
         {
-            if acl.iter().any(|entry| entry.scheme() == "world" && entry.permission().has(Permission::CREATE)) {
+            if acl
+                .iter()
+                .any(|entry| entry.scheme() == "world" && entry.permission().has(Permission::CREATE))
+            {
                 return Ok(Writers::Transitional(ids));
             }
             self.restricted.store(true, Ordering::Relaxed);
@@ -102,8 +119,15 @@ impl Policy {
     /// must confirm the algorithm. If it confirms none, this returns the `auth` scheme.
     pub(super) async fn identities(&self, live: &LiveSession, tree: &Tree) -> Result<Vec<AuthId>, String> {
         let logins = self.logins.borrow().clone();
-        let Some(first) = logins.first() else { return Ok(Vec::new()) };
-        let all = |index: usize| logins.iter().map(|login| identity(login, ALGORITHMS[index])).collect::<Vec<_>>();
+        let Some(first) = logins.first() else {
+            return Ok(Vec::new());
+        };
+        let all = |index: usize| {
+            logins
+                .iter()
+                .map(|login| identity(login, ALGORITHMS[index]))
+                .collect::<Vec<_>>()
+        };
         if let Some(index) = self.algorithm.get() {
             return Ok(all(*index));
         }
@@ -111,7 +135,10 @@ impl Policy {
         for parent in tree.parents().iter().rev().chain([&String::new()]) {
             for (index, algorithm) in ALGORITHMS.into_iter().enumerate() {
                 let id = identity(first, algorithm);
-                match live.limited(try_identity(live, &format!("{parent}/identity-trial"), &id)).await {
+                match live
+                    .limited(try_identity(live, &format!("{parent}/identity-trial"), &id))
+                    .await
+                {
                     Ok(Error::BadVersion) => return Ok(all(*self.algorithm.get_or_init(|| index))),
                     Ok(Error::NoAuth) => {}
                     Ok(_) => break,

@@ -41,7 +41,9 @@ impl Writer {
     /// ZooKeeper cannot be read.
     pub async fn acl_blockers(&self, view: &ClusterSnapshot) -> Result<Vec<String>, String> {
         let live = self.session_handle.live()?;
-        let Writers::Transitional(own) = self.policy.writers(&live, &self.tree).await? else { return Ok(Vec::new()) };
+        let Writers::Transitional(own) = self.policy.writers(&live, &self.tree).await? else {
+            return Ok(Vec::new());
+        };
         let mut names = BTreeSet::from_iter(children(&live, &self.tree.directory(AGENTS)).await?);
         if let Some(topology) = view.topology.record() {
             names.extend(topology.members.keys().cloned());
@@ -60,11 +62,11 @@ impl Writer {
     async fn digests(&self, live: &LiveSession) -> Result<Vec<AuthId>, String> {
         match self.policy.identities(live, &self.tree).await? {
             ids if ids.first().is_some_and(|id| id.scheme() == "digest") => Ok(ids),
-            _ => {
-                Err("ZooKeeper does not confirm the digest of zookeeper.auth; hint: allow this user to create nodes, \
+            _ => Err(
+                "ZooKeeper does not confirm the digest of zookeeper.auth; hint: allow this user to create nodes, \
                       use an ASCII password, and SHA1, SHA-256, SHA-512 or SHA3-256 as ZooKeeper's digestAlg"
-                    .to_owned())
-            }
+                    .to_owned(),
+            ),
         }
     }
 
@@ -95,7 +97,11 @@ impl Writer {
                         Err(why) => return Err(why),
                     }
                 }
-                audit.wrong.extend(difference.map(|difference| WrongAcl { node: node.clone(), difference, wanted }));
+                audit.wrong.extend(difference.map(|difference| WrongAcl {
+                    node: node.clone(),
+                    difference,
+                    wanted,
+                }));
             }
         }
         let agents = self.tree.directory(AGENTS);
@@ -112,11 +118,17 @@ impl Writer {
         let (live, version) = (self.session_handle.live()?, dry_run.then_some(WRONG_VERSION));
         let mut denied = Vec::new();
         for each in wrong.iter().take(if dry_run { BATCH } else { usize::MAX }) {
-            match live.limited(live.client.set_acl(&each.node, &each.wanted, version)).await {
+            match live
+                .limited(live.client.set_acl(&each.node, &each.wanted, version))
+                .await
+            {
                 Ok(_) | Err(CallError::Zookeeper(Error::NoNode | Error::BadVersion)) => {}
                 Err(CallError::Zookeeper(Error::NoAuth)) => denied.push(each),
                 Err(error) => {
-                    return Err(format!("setting the ACL of {}: {error}; hint: mysql-ha-agent check", each.node));
+                    return Err(format!(
+                        "setting the ACL of {}: {error}; hint: mysql-ha-agent check",
+                        each.node
+                    ));
                 }
             }
         }
@@ -132,8 +144,14 @@ impl Writer {
         let live = self.session_handle.live()?;
         let (ids, mut shared, mut is_shared) = (self.digests(&live).await?, Vec::new(), false);
         let [old, new] = &ids[..] else { return Ok(shared) };
-        for node in std::path::Path::new(self.tree.base()).ancestors().skip(1).filter_map(|node| node.to_str()) {
-            let NodeAcl::Visible(mut acl, stat) = read_acl(&live, node).await? else { break };
+        for node in std::path::Path::new(self.tree.base())
+            .ancestors()
+            .skip(1)
+            .filter_map(|node| node.to_str())
+        {
+            let NodeAcl::Visible(mut acl, stat) = read_acl(&live, node).await? else {
+                break;
+            };
             is_shared |= stat.num_children > 1;
             let Some(permission) = acl.iter().find(|entry| entry.auth_id() == old).map(Acl::permission) else {
                 continue;
@@ -161,7 +179,10 @@ impl Writer {
         let own = self.digests(&live).await?;
         // The permission with which others could replace the previous node.
         let mut needed = None;
-        for node in std::path::Path::new(self.tree.base()).ancestors().filter_map(|node| node.to_str()) {
+        for node in std::path::Path::new(self.tree.base())
+            .ancestors()
+            .filter_map(|node| node.to_str())
+        {
             let (acl, stat) = match read_acl(&live, node).await? {
                 NodeAcl::Missing => {
                     needed = Some(Permission::CREATE);
@@ -173,7 +194,10 @@ impl Writer {
             let suffices = |entry: &Acl| {
                 needed.is_some_and(|needed| entry.permission() & (needed | Permission::ADMIN) != Permission::NONE)
             };
-            if let Some(entry) = acl.iter().find(|entry| !own.contains(entry.auth_id()) && suffices(entry)) {
+            if let Some(entry) = acl
+                .iter()
+                .find(|entry| !own.contains(entry.auth_id()) && suffices(entry))
+            {
                 return Ok(Some(format!("{node} grants {}", describe(entry))));
             }
             if stat.num_children > 0 {
@@ -207,6 +231,10 @@ fn difference(actual: &[Acl], wanted: &[Acl]) -> Option<String> {
 
 /// Omits a digest's hash, from which the password could be guessed.
 fn describe(entry: &Acl) -> String {
-    let id = entry.id().split_once(':').filter(|_| entry.scheme() == "digest").map_or(entry.id(), |(user, _)| user);
+    let id = entry
+        .id()
+        .split_once(':')
+        .filter(|_| entry.scheme() == "digest")
+        .map_or(entry.id(), |(user, _)| user);
     format!("{} to {}:{}", entry.permission(), entry.scheme(), id.escape_debug())
 }

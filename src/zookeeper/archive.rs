@@ -29,8 +29,10 @@ impl Writer {
         for (directory, max_count) in [(INCIDENTS, MAX_INCIDENTS), (HISTORY, MAX_HISTORY)] {
             let names = list_sorted(&live, &self.tree, directory).await?;
             let excess = names.len().saturating_sub(max_count).min(PRUNE_BATCH);
-            let deletions: Vec<_> =
-                names[..excess].iter().map(|(_, node)| (node, live.client.delete(node, None))).collect();
+            let deletions: Vec<_> = names[..excess]
+                .iter()
+                .map(|(_, node)| (node, live.client.delete(node, None)))
+                .collect();
             for (node, deletion) in deletions {
                 match live.limited(deletion).await {
                     Ok(()) => removed += 1,
@@ -76,7 +78,10 @@ impl Writer {
         let live = self.session_handle.live()?;
         let names = list_sorted(&live, &self.tree, directory).await?;
         let newest = &names[names.len().saturating_sub(count)..];
-        let requests: Vec<_> = newest.iter().map(|(_, node)| (node, live.client.get_data(node))).collect();
+        let requests: Vec<_> = newest
+            .iter()
+            .map(|(_, node)| (node, live.client.get_data(node)))
+            .collect();
         let mut records = Vec::with_capacity(requests.len());
         for (node, request) in requests {
             match live.limited(request).await {

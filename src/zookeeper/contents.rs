@@ -21,9 +21,17 @@ pub(super) fn apply(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, an
             let previous = snapshot.lease.present().cloned();
             // The write may have been a newer agent's renewal or claim, so the wait for the lease starts again.
             update_or_keep(&mut snapshot.lease, &mut snapshot.damaged, path, answer, now, |last| {
-                let record = Lease { released: false, sent: None, ..last.record.clone() };
+                let record = Lease {
+                    released: false,
+                    sent: None,
+                    ..last.record.clone()
+                };
                 let would_pause = last.record.released && record.paused.is_some();
-                (!would_pause).then_some(Versioned { record, first_seen: now, ..last })
+                (!would_pause).then_some(Versioned {
+                    record,
+                    first_seen: now,
+                    ..last
+                })
             });
             if let Node::Present(lease) = &mut snapshot.lease
                 && lease.first_seen == now
@@ -33,7 +41,14 @@ pub(super) fn apply(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, an
         }
         Path::Switchover => update_or_keep(&mut snapshot.switchover, &mut snapshot.damaged, path, answer, now, Some),
         Path::Pause => update_or_keep(&mut snapshot.pause, &mut snapshot.damaged, path, answer, now, Some),
-        Path::Maintenance => update_or_keep(&mut snapshot.maintenance, &mut snapshot.damaged, path, answer, now, Some),
+        Path::Maintenance => update_or_keep(
+            &mut snapshot.maintenance,
+            &mut snapshot.damaged,
+            path,
+            answer,
+            now,
+            Some,
+        ),
         Path::Lock(sequence) => {
             // An overwritten vote counts for nobody, so its owner votes again.
             let mut node = snapshot.locks.remove(sequence).map_or(Node::Absent, Node::Present);
@@ -66,14 +81,20 @@ fn update_or_keep<T: DeserializeOwned + Clone>(
     if damaged.insert(path.to_string(), why.clone()).is_none() {
         warn!(event = "unreadable", %path, why, "cannot read the {path} znode; hint: find out what else writes it");
     }
-    let kept = last.and_then(|last| match (last.created == stat.czxid, stat.version.wrapping_sub(last.version)) {
-        (true, 0) => Some(last),
-        (true, 1) => keep(last),
-        _ if *path == Path::Master && last.owner == stat.ephemeral_owner => keep(last),
-        _ => None,
-    });
+    let kept = last.and_then(
+        |last| match (last.created == stat.czxid, stat.version.wrapping_sub(last.version)) {
+            (true, 0) => Some(last),
+            (true, 1) => keep(last),
+            _ if *path == Path::Master && last.owner == stat.ephemeral_owner => keep(last),
+            _ => None,
+        },
+    );
     if let Some(kept) = kept {
-        *node = Node::Present(Versioned { version: stat.version, created: stat.czxid, ..kept });
+        *node = Node::Present(Versioned {
+            version: stat.version,
+            created: stat.czxid,
+            ..kept
+        });
     }
 }
 
@@ -117,9 +138,17 @@ mod tests {
             first_seen(&snapshot)
         };
         assert_eq!(read(data(LEASE, 7, 3), 100), Moment(100));
-        assert_eq!(read(data(LEASE, 7, 3), 200), Moment(100), "an unchanged version keeps its time");
+        assert_eq!(
+            read(data(LEASE, 7, 3), 200),
+            Moment(100),
+            "an unchanged version keeps its time"
+        );
         assert_eq!(read(data(LEASE, 7, 4), 300), Moment(300), "another version");
-        assert_eq!(read(data(LEASE, 9, 4), 400), Moment(400), "another node with the same version");
+        assert_eq!(
+            read(data(LEASE, 9, 4), 400),
+            Moment(400),
+            "another node with the same version"
+        );
     }
 
     /// A two-second ZooKeeper election delays a renewal that the followers had already logged.
@@ -136,7 +165,10 @@ mod tests {
         };
         assert_eq!(read(true, &sent(70_000), 3, ms(1000)), ms(1000));
         let after = read(false, &sent(570_000), 4, ms(3001));
-        assert!((ms(1500)..ms(1511)).contains(&after), "expected the previous time plus 500 ms and drift: {after:?}");
+        assert!(
+            (ms(1500)..ms(1511)).contains(&after),
+            "expected the previous time plus 500 ms and drift: {after:?}"
+        );
         assert_eq!(read(true, &sent(570_000), 4, ms(3500)), after, "the same version");
         assert_eq!(
             read(true, &sent(1_070_000), 5, ms(4000)),
@@ -165,11 +197,20 @@ mod tests {
             let mut snapshot = ClusterSnapshot::default();
             apply(&mut snapshot, &tree, &Path::Lease, &data(&released, 7, 3), Moment(1));
             for now in [2, 3] {
-                apply(&mut snapshot, &tree, &Path::Lease, &data("{", created, version), Moment(now));
+                apply(
+                    &mut snapshot,
+                    &tree,
+                    &Path::Lease,
+                    &data("{", created, version),
+                    Moment(now),
+                );
             }
             assert!(snapshot.damaged["lease"].starts_with("not JSON"));
             assert_eq!(snapshot.lease.version(), Some(version));
-            let kept = snapshot.lease.present().map(|lease| (lease.first_seen, lease.record.released));
+            let kept = snapshot
+                .lease
+                .present()
+                .map(|lease| (lease.first_seen, lease.record.released));
             assert_eq!(kept, is_kept.then_some((Moment(2), false)));
             apply(&mut snapshot, &tree, &Path::Lease, &data(LEASE, created, 6), Moment(4));
             assert!(snapshot.damaged.is_empty());
@@ -186,9 +227,21 @@ mod tests {
         assert_eq!(snapshot.locks.keys().copied().collect::<Vec<_>>(), [3]);
         apply(&mut snapshot, &tree, &Path::Lock(3), &Answer::Absent, Moment(2));
         assert!(snapshot.locks.is_empty());
-        apply(&mut snapshot, &tree, &Path::Agent("db1".into()), &data("?", 1, 0), Moment(2));
+        apply(
+            &mut snapshot,
+            &tree,
+            &Path::Agent("db1".into()),
+            &data("?", 1, 0),
+            Moment(2),
+        );
         assert!(snapshot.agents.is_empty() && snapshot.unreadable_agents["db1"].starts_with("not JSON"));
-        apply(&mut snapshot, &tree, &Path::Agent("db1".into()), &Answer::Absent, Moment(3));
+        apply(
+            &mut snapshot,
+            &tree,
+            &Path::Agent("db1".into()),
+            &Answer::Absent,
+            Moment(3),
+        );
         assert!(snapshot.unreadable_agents.is_empty());
     }
 }

@@ -18,7 +18,14 @@ use mysql_ha_core::model::snapshot::ClusterSnapshot;
 const CONCURRENCY: usize = 16;
 
 /// The nodes that are read in one request, so that they are consistent.
-const NODES: [Path; 6] = [Path::Topology, Path::Master, Path::Lease, Path::Switchover, Path::Pause, Path::Maintenance];
+const NODES: [Path; 6] = [
+    Path::Topology,
+    Path::Master,
+    Path::Lease,
+    Path::Switchover,
+    Path::Pause,
+    Path::Maintenance,
+];
 
 /// One cluster's records.
 #[derive(Debug)]
@@ -63,15 +70,28 @@ pub(crate) async fn read(session: &SessionHandle, root: &str, clock: Clock) -> R
 /// Returns `None` for another application's node, which has neither an `agents` directory nor a valid `topology`.
 async fn read_cluster(live: &LiveSession, tree: Tree, clock: Clock) -> Result<Option<ClusterRecords>, CallError> {
     let mut reader = live.client.new_multi_reader();
-    NODES.iter().try_for_each(|path| reader.add_get_data(&tree.node(path))).map_err(CallError::Zookeeper)?;
-    reader.add_get_children(&tree.directory(AGENTS)).map_err(CallError::Zookeeper)?;
+    NODES
+        .iter()
+        .try_for_each(|path| reader.add_get_data(&tree.node(path)))
+        .map_err(CallError::Zookeeper)?;
+    reader
+        .add_get_children(&tree.directory(AGENTS))
+        .map_err(CallError::Zookeeper)?;
     let mut results = live.limited(reader.commit()).await?;
     let listing = results.pop();
 
     let session = State::Up(live.clone()).session();
-    let snapshot = ClusterSnapshot { session, complete: true, ..ClusterSnapshot::default() };
-    let mut cluster =
-        ClusterRecords { name: tree.cluster().to_owned(), snapshot, role_change: None, restricted: false };
+    let snapshot = ClusterSnapshot {
+        session,
+        complete: true,
+        ..ClusterSnapshot::default()
+    };
+    let mut cluster = ClusterRecords {
+        name: tree.cluster().to_owned(),
+        snapshot,
+        role_change: None,
+        restricted: false,
+    };
     let apply = |cluster: &mut ClusterRecords, path: &Path, answer: Answer| {
         cluster.restricted |= matches!(answer, Answer::Denied);
         contents::apply(&mut cluster.snapshot, &tree, path, &answer, clock());
@@ -83,14 +103,19 @@ async fn read_cluster(live: &LiveSession, tree: Tree, clock: Clock) -> Result<Op
     let agents = match listing {
         Some(MultiReadResult::Children { children }) => children,
         Some(MultiReadResult::Error { err: Error::NoAuth }) => {
-            return Ok(Some(ClusterRecords { restricted: true, ..cluster }));
+            return Ok(Some(ClusterRecords {
+                restricted: true,
+                ..cluster
+            }));
         }
         _ => return Ok(epoch.map(|_| cluster)),
     };
 
     // The crate sends each request before it is awaited.
     let paths = agents.into_iter().map(Path::Agent).chain(epoch.map(Path::History));
-    let requests: Vec<_> = paths.map(|path| (live.client.get_data(&tree.node(&path)), path)).collect();
+    let requests: Vec<_> = paths
+        .map(|path| (live.client.get_data(&tree.node(&path)), path))
+        .collect();
     for (request, path) in requests {
         match (&path, live.limited(async { answer(request.await) }).await?) {
             (Path::History(_), Answer::Data(bytes, _)) => cluster.role_change = decode(&bytes).ok(),

@@ -35,7 +35,14 @@ impl LeaseKeeper {
     /// Creates the keeper for process `instance` of agent `name`. Renewals also publish the agent record .
     pub fn new(writer: Writer, registration: Arc<Registration>, name: String, instance: String, clock: Clock) -> Self {
         let keeper = Mutex::new(Keeper::new(name, instance, writer.tree.base().to_owned()));
-        LeaseKeeper { writer, registration, clock, keeper, lease: watch::Sender::new(None), until: Arc::default() }
+        LeaseKeeper {
+            writer,
+            registration,
+            clock,
+            keeper,
+            lease: watch::Sender::new(None),
+            until: Arc::default(),
+        }
     }
 
     /// Subscribes to the local lease ([`Keeper::lease`]).
@@ -63,12 +70,22 @@ impl LeaseKeeper {
             Err(why) => return Renewal::NotDone { why },
         };
         let update = self.registration.publish_op(agent, &live);
-        let step = Renew::start(&mut keeper, connection(&live), wanted, watermark.clone(), update, (self.clock)());
+        let step = Renew::start(
+            &mut keeper,
+            connection(&live),
+            wanted,
+            watermark.clone(),
+            update,
+            (self.clock)(),
+        );
         let renewal = self.drive(&mut keeper, &live, step).await;
         if renewal == Renewal::OtherSession {
             // A stale agent record would make the primary treat this replica as gone.
             let published = self.registration.publish(agent).await;
-            debug!(?published, "published the agent record; the lease belongs to another session");
+            debug!(
+                ?published,
+                "published the agent record; the lease belongs to another session"
+            );
         }
         renewal
     }
@@ -110,13 +127,20 @@ impl LeaseKeeper {
     }
 
     async fn read(&self, live: &LiveSession) -> ReadResult {
-        let node = live.read_back(&self.writer.tree.node(&Path::Lease)).await.map_err(|error| error.to_string())?;
-        Ok(node.map(|(bytes, stat)| LeaseNode { record: decode(&bytes), version: stat.version }))
+        let node = live
+            .read_back(&self.writer.tree.node(&Path::Lease))
+            .await
+            .map_err(|error| error.to_string())?;
+        Ok(node.map(|(bytes, stat)| LeaseNode {
+            record: decode(&bytes),
+            version: stat.version,
+        }))
     }
 
     fn publish(&self, lease: Option<LocalLease>) {
         // Fencing reads this value. Store it first, so that it never lags behind the core's.
-        self.until.store(lease.as_ref().map_or(0, |lease| lease.until.0), Ordering::Release);
+        self.until
+            .store(lease.as_ref().map_or(0, |lease| lease.until.0), Ordering::Release);
         self.lease.send_if_modified(|before| {
             let changed = *before != lease;
             *before = lease;
@@ -126,17 +150,26 @@ impl LeaseKeeper {
 }
 
 fn connection(live: &LiveSession) -> Connection {
-    Connection { session: live.id, granted: live.granted }
+    Connection {
+        session: live.id,
+        granted: live.granted,
+    }
 }
 
 fn log(event: Event) {
     match event {
         Event::Lost(why) => warn!(event = "lease_lost", why, "lease lost"),
         Event::CommitUnanswered(why) => {
-            warn!(event = "lease_unknown", why, "no response to a lease update; reading the lease back");
+            warn!(
+                event = "lease_unknown",
+                why, "no response to a lease update; reading the lease back"
+            );
         }
         Event::CommitConfirmed => info!(event = "lease_known", "the lease update was applied"),
-        Event::ClaimConfirmed => info!(event = "lease_known", "lease acquisition confirmed after a lost response"),
+        Event::ClaimConfirmed => info!(
+            event = "lease_known",
+            "lease acquisition confirmed after a lost response"
+        ),
         Event::Replacing(why) => warn!(event = "unreadable", why, "rewriting the lease znode"),
         Event::AgentRecordRejected(why) => debug!(%why, "cannot update the agent record with the lease renewal"),
     }

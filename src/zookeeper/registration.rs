@@ -55,7 +55,13 @@ pub struct Registration {
 impl Registration {
     /// Creates the handle for the agent `name`. Writes nothing.
     pub fn new(writer: Writer, name: String, clock: Clock) -> Self {
-        Registration { writer, clock, name, predecessor: None, session: AtomicI64::new(0) }
+        Registration {
+            writer,
+            clock,
+            name,
+            predecessor: None,
+            session: AtomicI64::new(0),
+        }
     }
 
     /// Sets the instance id of a predecessor that is proven dead by something other than the `state_dir` lock. Its node
@@ -87,7 +93,10 @@ impl Registration {
             let found = match live.read_back(&node).await {
                 Ok(found) => found,
                 Err(CallError::Zookeeper(Error::NoAuth)) => {
-                    return Err(RegistrationError::Refused { node, why: Refusal::NoAuth });
+                    return Err(RegistrationError::Refused {
+                        node,
+                        why: Refusal::NoAuth,
+                    });
                 }
                 Err(error) => return Err(RegistrationError::NoAnswer(error.to_string())),
             };
@@ -98,13 +107,19 @@ impl Registration {
                     vec![Op::Set(path.clone(), node_record(), stat.version)]
                 }
                 Some((bytes, stat)) => match self.other_agent(record, predecessor_is_dead, bytes) {
-                    None => vec![Op::Delete(path.clone(), stat.version), Op::Create(path.clone(), node_record())],
+                    None => vec![
+                        Op::Delete(path.clone(), stat.version),
+                        Op::Create(path.clone(), node_record()),
+                    ],
                     Some(other) => {
                         let known = other_owner.is_some();
                         let (first, since) = other_owner.get_or_insert((*stat, (self.clock)()));
                         let left = (*since + session_expiry_wait(&live)).until((self.clock)());
                         if refreshed(first, stat) || left.is_zero() {
-                            return Err(RegistrationError::Taken { name: self.name.clone(), other });
+                            return Err(RegistrationError::Taken {
+                                name: self.name.clone(),
+                                other,
+                            });
                         }
                         if !known {
                             info!(
@@ -124,12 +139,18 @@ impl Registration {
                     return Ok(());
                 }
                 // For a create, `NoNode` means that the parent is missing.
-                Outcome::Rejected { why: Refusal::NoNode, .. } if found.is_none() => {
-                    return Err(RegistrationError::Refused { node, why: Refusal::NoNode });
+                Outcome::Rejected {
+                    why: Refusal::NoNode, ..
+                } if found.is_none() => {
+                    return Err(RegistrationError::Refused {
+                        node,
+                        why: Refusal::NoNode,
+                    });
                 }
                 // Either another client was faster, or our server disagrees with the leader despite the sync.
                 Outcome::Rejected {
-                    why: why @ (Refusal::NodeExists | Refusal::BadVersion | Refusal::NoNode), ..
+                    why: why @ (Refusal::NodeExists | Refusal::BadVersion | Refusal::NoNode),
+                    ..
                 } => {
                     if retries.next().is_none() {
                         self.writer.suspect_server(&format!("{node}: {why}"));
@@ -162,10 +183,14 @@ impl Registration {
             Err(why) => return Outcome::NotDone { why },
         };
         let Some(set) = self.publish_op(record, &live) else {
-            return Outcome::NotDone { why: "the agent is not registered in this session yet".to_owned() };
+            return Outcome::NotDone {
+                why: "the agent is not registered in this session yet".to_owned(),
+            };
         };
         match self.writer.transact(&live, &[set]).await {
-            Outcome::Rejected { why: Refusal::NoNode, .. } if self.session.load(Ordering::Acquire) == live.id => {
+            Outcome::Rejected {
+                why: Refusal::NoNode, ..
+            } if self.session.load(Ordering::Acquire) == live.id => {
                 // The node was deleted manually.
                 let create = Op::Create(Path::Agent(self.name.clone()), Record::Agent(Box::new(record.clone())));
                 self.writer.transact(&live, &[create]).await
@@ -178,15 +203,22 @@ impl Registration {
     pub async fn unregister(&self) {
         let session = self.session.swap(0, Ordering::AcqRel);
         if let Some(live) = self.writer.session_handle.live().ok().filter(|live| live.id == session) {
-            self.writer.transact(&live, &[Op::Delete(Path::Agent(self.name.clone()), ANY_VERSION)]).await;
+            self.writer
+                .transact(&live, &[Op::Delete(Path::Agent(self.name.clone()), ANY_VERSION)])
+                .await;
         }
     }
 
     /// Returns the operation that publishes `record`, or `None` if the name is not registered in this session.
     pub(super) fn publish_op(&self, record: &AgentRecord, live: &LiveSession) -> Option<Op> {
         let registered = self.session.load(Ordering::Acquire) == live.id;
-        registered
-            .then(|| Op::Set(Path::Agent(self.name.clone()), Record::Agent(Box::new(record.clone())), ANY_VERSION))
+        registered.then(|| {
+            Op::Set(
+                Path::Agent(self.name.clone()),
+                Record::Agent(Box::new(record.clone())),
+                ANY_VERSION,
+            )
+        })
     }
 }
 

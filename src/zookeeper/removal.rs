@@ -16,7 +16,12 @@ impl Writer {
         let mut at = 0;
         while at < nodes.len() {
             let parent = nodes[at].clone();
-            nodes.extend(children(&live, &parent).await?.into_iter().map(|name| format!("{parent}/{name}")));
+            nodes.extend(
+                children(&live, &parent)
+                    .await?
+                    .into_iter()
+                    .map(|name| format!("{parent}/{name}")),
+            );
             at += 1;
         }
         loop {
@@ -24,16 +29,20 @@ impl Writer {
             for node in nodes.iter().rev() {
                 transaction.add_delete(node, None).map_err(|error| error.to_string())?;
             }
-            match live.limited(async { Ok(transaction.commit().await) }).await.map_err(|error| error.to_string())? {
+            match live
+                .limited(async { Ok(transaction.commit().await) })
+                .await
+                .map_err(|error| error.to_string())?
+            {
                 // An ephemeral node has expired, or the root's owner does not let us delete the empty directory.
-                Err(MultiWriteError::OperationFailed { index, source: Error::NoNode }) => {
-                    nodes.remove(nodes.len() - 1 - index)
-                }
-                Err(MultiWriteError::OperationFailed { index, source: Error::NoAuth })
-                    if nodes[nodes.len() - 1 - index] == self.tree.base() =>
-                {
-                    nodes.remove(0)
-                }
+                Err(MultiWriteError::OperationFailed {
+                    index,
+                    source: Error::NoNode,
+                }) => nodes.remove(nodes.len() - 1 - index),
+                Err(MultiWriteError::OperationFailed {
+                    index,
+                    source: Error::NoAuth,
+                }) if nodes[nodes.len() - 1 - index] == self.tree.base() => nodes.remove(0),
                 result => return result.map(drop).map_err(|error| error.to_string()),
             };
         }

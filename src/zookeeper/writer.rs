@@ -20,7 +20,11 @@ pub struct Writer {
 
 impl Writer {
     pub fn new(session_handle: &SessionHandle, tree: Tree) -> Self {
-        Writer { session_handle: session_handle.clone(), policy: Policy::new(session_handle).into(), tree }
+        Writer {
+            session_handle: session_handle.clone(),
+            policy: Policy::new(session_handle).into(),
+            tree,
+        }
     }
 
     /// Replaces the identities that the session presents and that ACLs name. The connection stays open.
@@ -42,10 +46,16 @@ impl Writer {
         let live = self.session_handle.live()?;
         let nodes = self.tree.parents();
         let writers = self.policy.writers(&live, &self.tree).await?;
-        let acls: Vec<_> = nodes.iter().map(|node| self.policy.acl(node, &self.tree, &writers)).collect();
+        let acls: Vec<_> = nodes
+            .iter()
+            .map(|node| self.policy.acl(node, &self.tree, &writers))
+            .collect();
         // Pipelining is safe, because a session's calls execute in order.
         let calls: Vec<_> = (nodes.iter().zip(&acls))
-            .map(|(node, acl)| live.client.create(node, b"", &CreateMode::Persistent.with_acls(Acls::new(acl))))
+            .map(|(node, acl)| {
+                live.client
+                    .create(node, b"", &CreateMode::Persistent.with_acls(Acls::new(acl)))
+            })
             .collect();
         for (node, call) in nodes.iter().zip(calls) {
             match live.limited(call).await {
@@ -67,18 +77,30 @@ impl Writer {
 
     /// Returns whether the ACL of `zookeeper.root` keeps us from creating the missing cluster. Changes nothing.
     pub async fn root_is_closed(&self) -> bool {
-        let (Ok(live), base) = (self.session_handle.live(), self.tree.base()) else { return false };
+        let (Ok(live), base) = (self.session_handle.live(), self.tree.base()) else {
+            return false;
+        };
         if !matches!(live.limited(live.client.check_stat(base)).await, Ok(None)) {
             return false;
         }
         // A new node has version 0, so this transaction always fails. The error shows how far it got.
         let mut trial = live.client.new_multi_writer();
         let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
-        if trial.add_create(base, b"", &options).and_then(|()| trial.add_check_version(base, 1)).is_err() {
+        if trial
+            .add_create(base, b"", &options)
+            .and_then(|()| trial.add_check_version(base, 1))
+            .is_err()
+        {
             return false;
         }
         let result = live.limited(async { Ok(trial.commit().await) }).await;
-        matches!(result, Ok(Err(MultiWriteError::OperationFailed { index: 0, source: Error::NoAuth })))
+        matches!(
+            result,
+            Ok(Err(MultiWriteError::OperationFailed {
+                index: 0,
+                source: Error::NoAuth
+            }))
+        )
     }
 
     /// See [`SessionHandle::report_inconsistency`].
@@ -100,7 +122,14 @@ impl Writer {
     /// Executes `ops` in the session of `live`. Recreates a deleted directory, without which nobody could vote.
     pub(super) async fn transact(&self, live: &LiveSession, ops: &[Op]) -> Outcome {
         let outcome = self.attempt(live, ops).await;
-        let Outcome::Rejected { op, why: Refusal::NoNode, .. } = outcome else { return outcome };
+        let Outcome::Rejected {
+            op,
+            why: Refusal::NoNode,
+            ..
+        } = outcome
+        else {
+            return outcome;
+        };
         let lacks_directory = matches!(
             ops[op],
             Op::Create(
@@ -113,7 +142,11 @@ impl Writer {
                 _
             )
         );
-        if lacks_directory && self.prepare().await.is_ok() { self.attempt(live, ops).await } else { outcome }
+        if lacks_directory && self.prepare().await.is_ok() {
+            self.attempt(live, ops).await
+        } else {
+            outcome
+        }
     }
 
     async fn attempt(&self, live: &LiveSession, ops: &[Op]) -> Outcome {
@@ -129,13 +162,17 @@ impl Writer {
         let mut transaction = live.client.new_multi_writer();
         for op in ops {
             if let Err(error) = self.add(&mut transaction, op, &writers) {
-                return Outcome::NotDone { why: format!("{}: {error}", self.tree.node(op.path())) };
+                return Outcome::NotDone {
+                    why: format!("{}: {error}", self.tree.node(op.path())),
+                };
             }
         }
         match live.limited(async { Ok(transaction.commit().await) }).await {
             Ok(Ok(results)) => self.done(ops, &results),
             Ok(Err(MultiWriteError::OperationFailed { index, source })) => self.rejected(ops, index, &source),
-            Ok(Err(MultiWriteError::RequestFailed { source })) => Outcome::Unknown { why: source.to_string() },
+            Ok(Err(MultiWriteError::RequestFailed { source })) => Outcome::Unknown {
+                why: source.to_string(),
+            },
             Err(error) => Outcome::Unknown { why: error.to_string() },
         }
     }
@@ -173,7 +210,9 @@ impl Writer {
 
     fn rejected(&self, ops: &[Op], index: usize, error: &Error) -> Outcome {
         let Some(op) = ops.get(index) else {
-            return Outcome::Unknown { why: format!("response to an unknown operation: {error}") };
+            return Outcome::Unknown {
+                why: format!("response to an unknown operation: {error}"),
+            };
         };
         let path = op.path().clone();
         let why = match error {

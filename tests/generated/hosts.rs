@@ -8,8 +8,13 @@ use tokio::time::sleep;
 /// Runs a script in the host's folder, with MySQL's clients.
 pub(crate) fn shell(host: &Host, script: &str) -> String {
     let bin = repository().join("target/servers/bin");
-    let client =
-        |name| format!("{name}() {{ {}/{name} -uroot -S{} \"$@\"; }}\n", bin.display(), host.socket().display());
+    let client = |name| {
+        format!(
+            "{name}() {{ {}/{name} -uroot -S{} \"$@\"; }}\n",
+            bin.display(),
+            host.socket().display()
+        )
+    };
     let clients = ["mysql", "mysqldump", "mysqlbinlog"].map(client).concat();
     let script = format!("cd {}\n{clients}{script}", host.folder.display());
     tokio::task::block_in_place(|| host.run(&["bash", "-euc", &script]))
@@ -33,7 +38,9 @@ pub(crate) async fn with_units<T>(cluster: &Cluster, work: impl Future<Output = 
 pub(crate) async fn catch_up(source: &Host, cluster: &Cluster) {
     let executed: String = source.value("SELECT @@global.gtid_executed").await;
     for host in &cluster.hosts {
-        let is_late: bool = host.value(&format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{executed}', 15)")).await;
+        let is_late: bool = host
+            .value(&format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{executed}', 15)"))
+            .await;
         assert!(!is_late, "{} does not replicate", host.name);
     }
 }

@@ -16,7 +16,10 @@ use support::{Host, ask};
 /// Returns the status from the first agent that answers. That is cheaper than the subcommand.
 async fn status(hosts: impl Iterator<Item = &Host>) -> Value {
     for host in hosts {
-        if let Ok(Ok(status)) = ask(host, "/status").await.map(|response| serde_json::from_str(&response.body)) {
+        if let Ok(Ok(status)) = ask(host, "/status")
+            .await
+            .map(|response| serde_json::from_str(&response.body))
+        {
             return status;
         }
     }

@@ -26,10 +26,20 @@ pub(crate) struct Runner<Job> {
 impl<Job: Send> Runner<Job> {
     pub(crate) fn new(suite: &'static str, sample: &str) -> Self {
         let cases = std::env::var("CASES").unwrap_or_default();
-        let words = cases.split_whitespace().map(|word| if word == "sample" { sample } else { word });
+        let words = cases
+            .split_whitespace()
+            .map(|word| if word == "sample" { sample } else { word });
         let filters = words.flat_map(str::split_whitespace).map(str::to_owned).collect();
         let (queue, changed, findings) = Default::default();
-        Self { suite, filters, seed: seed(), choose: |_| 0, queue, changed, findings }
+        Self {
+            suite,
+            filters,
+            seed: seed(),
+            choose: |_| 0,
+            queue,
+            changed,
+            findings,
+        }
     }
 
     /// Runs the jobs, and those that they add. `work` starts a cluster and runs its job, which it may then replace with
@@ -49,7 +59,9 @@ impl<Job: Send> Runner<Job> {
                     folder = Some(sandbox.folder().to_owned());
                     work(&sandbox, &mut job).await;
                 };
-                let Err(panic) = catch_unwind(AssertUnwindSafe(|| support::run(&name, body))) else { continue };
+                let Err(panic) = catch_unwind(AssertUnwindSafe(|| support::run(&name, body))) else {
+                    continue;
+                };
                 if let Some(folder) = folder.filter(|_| self.findings() >= MAX_KEPT) {
                     std::fs::remove_dir_all(folder).unwrap_or_default();
                 }
@@ -69,7 +81,9 @@ impl<Job: Send> Runner<Job> {
         let mut queue = lock(&self.queue);
         queue.1 = queue.1.saturating_sub(1);
         self.changed.notify_all();
-        let queue = self.changed.wait_while(queue, |(jobs, busy)| jobs.is_empty() && *busy > 0);
+        let queue = self
+            .changed
+            .wait_while(queue, |(jobs, busy)| jobs.is_empty() && *busy > 0);
         let (jobs, busy) = &mut *queue.unwrap_or_else(PoisonError::into_inner);
         jobs.remove((self.choose)(jobs)).inspect(|_| *busy += 1)
     }
@@ -84,7 +98,12 @@ impl<Job: Send> Runner<Job> {
     /// Records a finding, and prints it with the command that repeats `cases`.
     pub(crate) fn report(&self, cases: &str, text: &str) {
         let version = std::env::var("MYSQL_HA_TEST_VERSION").map(|version| format!(" --mysql {version}"));
-        let command = format!("SEED={} tests/run{} {} {cases}", self.seed, version.unwrap_or_default(), self.suite);
+        let command = format!(
+            "SEED={} tests/run{} {} {cases}",
+            self.seed,
+            version.unwrap_or_default(),
+            self.suite
+        );
         let finding = format!("FINDING {text}\n    repeat: {command}");
         println!("{finding}");
         lock(&self.findings).push(finding);
@@ -97,15 +116,25 @@ impl<Job: Send> Runner<Job> {
     /// Panics with all findings, if there are any.
     pub(crate) fn assert_no_findings(&self) {
         let findings = lock(&self.findings);
-        assert!(findings.is_empty(), "\n{}\n{}: {} findings", findings.join("\n"), self.suite, findings.len());
+        assert!(
+            findings.is_empty(),
+            "\n{}\n{}: {} findings",
+            findings.join("\n"),
+            self.suite,
+            findings.len()
+        );
     }
 }
 
 /// Returns how many clusters run at once, unless `CLUSTERS` sets it. They mostly wait, but each needs about 1 GB.
 pub(crate) fn clusters(per_core: usize, min: usize, max: usize) -> usize {
     let memory = std::fs::read_to_string("/proc/meminfo").expect("/proc is mounted");
-    let available = memory.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.split_whitespace().next());
-    let kilobytes: usize = available.and_then(|number| number.parse().ok()).expect("the available memory is listed");
+    let available = memory
+        .lines()
+        .find_map(|line| line.strip_prefix("MemAvailable:")?.split_whitespace().next());
+    let kilobytes: usize = available
+        .and_then(|number| number.parse().ok())
+        .expect("the available memory is listed");
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     number("CLUSTERS").unwrap_or((per_core * cores).min(kilobytes / 1_500_000).clamp(min, max))
 }

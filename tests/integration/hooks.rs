@@ -7,16 +7,27 @@ use support::repository;
 
 /// Runs a hook with the tools of the tests on its PATH.
 fn hook(name: &str, args: &[&str], environment: &[(&str, &str)]) -> Output {
-    let path = format!("{}:{}", repository().join("target/servers/bin").display(), std::env::var("PATH").unwrap());
+    let path = format!(
+        "{}:{}",
+        repository().join("target/servers/bin").display(),
+        std::env::var("PATH").unwrap()
+    );
     let mut command = Command::new(repository().join("packaging/hooks").join(name));
-    command.args(args).env("PATH", path).env_remove("MYSQL_HA_EVENT").envs(environment.iter().copied());
+    command
+        .args(args)
+        .env("PATH", path)
+        .env_remove("MYSQL_HA_EVENT")
+        .envs(environment.iter().copied());
     command.stdin(Stdio::null()).output().unwrap()
 }
 
 /// Runs `dns-name` as a `post_promote` hook.
 fn promoted(bind: &Bind, name: &str, address: &str) -> Output {
     let (key, port) = (bind.path("key").display().to_string(), bind.port.to_string());
-    let environment = [("MYSQL_HA_EVENT", "post_promote"), ("MYSQL_HA_NEW_PRIMARY_ADDRESS", address)];
+    let environment = [
+        ("MYSQL_HA_EVENT", "post_promote"),
+        ("MYSQL_HA_NEW_PRIMARY_ADDRESS", address),
+    ];
     hook("dns-name", &[name, "127.0.0.1", &key, "5", &port], &environment)
 }
 
@@ -36,7 +47,10 @@ fn a_dns_name_follows_the_primary() {
     }
     // If the key may not update the name, the hook fails with the server's error.
     let refused = promoted(&bind, "ns.example.org", "192.0.2.3:3306");
-    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("REFUSED"), "{refused:?}");
+    assert!(
+        !refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("REFUSED"),
+        "{refused:?}"
+    );
     assert_eq!(bind.address("ns"), "127.0.0.1");
 }
 

@@ -46,9 +46,14 @@ impl Notifications {
         let since = Instant::now();
         let mut buffer = [0; 4096];
         while !self.so_far.iter().any(|notifications| notifications.contains(part)) {
-            assert!(since.elapsed() < LIMIT, "timed out after {LIMIT:?} waiting for {part}: {:?}", self.so_far);
+            assert!(
+                since.elapsed() < LIMIT,
+                "timed out after {LIMIT:?} waiting for {part}: {:?}",
+                self.so_far
+            );
             if let Ok(length) = self.socket.recv(&mut buffer) {
-                self.so_far.push(String::from_utf8_lossy(&buffer[..length]).into_owned());
+                self.so_far
+                    .push(String::from_utf8_lossy(&buffer[..length]).into_owned());
             }
         }
     }
@@ -75,12 +80,21 @@ fn assert_notifies_systemd(subcommand: &str, status: &str) {
         .spawn()
         .expect("the program starts");
     let mut agent = Agent(child);
-    let mut notifications = Notifications { socket, so_far: Vec::new() };
+    let mut notifications = Notifications {
+        socket,
+        so_far: Vec::new(),
+    };
     notifications.expect("READY=1");
     notifications.expect("WATCHDOG=1");
     notifications.expect(status);
     let pid = agent.0.id().to_string();
-    assert!(Command::new("kill").args(["-TERM", &pid]).status().expect("kill runs").success());
+    assert!(
+        Command::new("kill")
+            .args(["-TERM", &pid])
+            .status()
+            .expect("kill runs")
+            .success()
+    );
     notifications.expect("STOPPING=1");
     assert_eq!(agent.0.wait().expect("the process exits").code(), Some(0));
 }
@@ -92,16 +106,29 @@ fn units_stop_independently() {
         let path = format!("{}/packaging/mysql-ha-{unit}.service", env!("CARGO_MANIFEST_DIR"));
         let text = std::fs::read_to_string(&path).expect("the unit can be read");
         let settings: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
-        for tie in ["Requires=", "Requisite=", "BindsTo=", "PartOf=", "Conflicts=", "Upholds="] {
+        for tie in [
+            "Requires=",
+            "Requisite=",
+            "BindsTo=",
+            "PartOf=",
+            "Conflicts=",
+            "Upholds=",
+        ] {
             assert!(!settings.iter().any(|line| line.starts_with(tie)), "{path}: {tie}");
         }
         // Both restart automatically, and the lease file must survive that.
-        for needed in
-            ["Restart=always", "RuntimeDirectory=mysql-ha-agent", "RuntimeDirectoryPreserve=yes", "Type=notify"]
-        {
+        for needed in [
+            "Restart=always",
+            "RuntimeDirectory=mysql-ha-agent",
+            "RuntimeDirectoryPreserve=yes",
+            "Type=notify",
+        ] {
             assert!(settings.contains(&needed), "{path}: {needed}");
         }
-        assert!(settings.iter().any(|line| line.starts_with("OOMScoreAdjust=-")), "{path}");
+        assert!(
+            settings.iter().any(|line| line.starts_with("OOMScoreAdjust=-")),
+            "{path}"
+        );
     }
 }
 
@@ -119,10 +146,17 @@ fn handover_unit_runs_on_stop_before_its_dependencies() {
     ] {
         assert!(settings.contains(&needed), "{path}: {needed}");
     }
-    let after = settings.iter().find_map(|line| line.strip_prefix("After=")).expect("an After= line");
-    for needed in
-        ["mysql-ha-agent.service", "mysql.service", "network-online.target", "zookeeper.service", "multi-user.target"]
-    {
+    let after = settings
+        .iter()
+        .find_map(|line| line.strip_prefix("After="))
+        .expect("an After= line");
+    for needed in [
+        "mysql-ha-agent.service",
+        "mysql.service",
+        "network-online.target",
+        "zookeeper.service",
+        "multi-user.target",
+    ] {
         assert!(after.split(' ').any(|unit| unit == needed), "{path}: After={needed}");
     }
 }
@@ -153,14 +187,27 @@ fn only_one_prestart_exit_code_keeps_mysqld_down() {
 #[test]
 fn the_drop_ins_of_mysqlds_unit_run_prestop_and_prestart() {
     for (file, line, subcommand) in [
-        ("mysql-ha-stop.conf", "ExecStop=+/usr/bin/mysql-ha-agent prestop", "prestop"),
+        (
+            "mysql-ha-stop.conf",
+            "ExecStop=+/usr/bin/mysql-ha-agent prestop",
+            "prestop",
+        ),
         ("mysql-ha-start.conf", START, "prestart"),
     ] {
         let path = format!("{}/packaging/{file}", env!("CARGO_MANIFEST_DIR"));
         let text = std::fs::read_to_string(&path).expect("the drop-in can be read");
         let settings: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
-        assert_eq!(settings.iter().filter(|setting| setting.contains("/usr/bin/mysql-ha-agent")).count(), 1);
-        assert!(settings.contains(&"[Service]") && settings.contains(&line), "{settings:?}");
+        assert_eq!(
+            settings
+                .iter()
+                .filter(|setting| setting.contains("/usr/bin/mysql-ha-agent"))
+                .count(),
+            1
+        );
+        assert!(
+            settings.contains(&"[Service]") && settings.contains(&line),
+            "{settings:?}"
+        );
         let help = Command::new(env!("CARGO_BIN_EXE_mysql-ha-agent"))
             .args([subcommand, "--help"])
             .output()
@@ -172,15 +219,22 @@ fn the_drop_ins_of_mysqlds_unit_run_prestop_and_prestart() {
 /// Runs `prestart` with the configuration in `folder`. A timeout gives exit code 124.
 fn prestart(folder: &Path) -> Output {
     let mut command = Command::new("timeout");
-    command.args(["30", env!("CARGO_BIN_EXE_mysql-ha-agent"), "prestart", "--config"]).arg(folder.join("agent.yaml"));
+    command
+        .args(["30", env!("CARGO_BIN_EXE_mysql-ha-agent"), "prestart", "--config"])
+        .arg(folder.join("agent.yaml"));
     command.output().expect("the program runs")
 }
 
 /// In both cases `prestart` changes nothing and prints the reason.
 #[test]
 fn prestart_reports_a_missing_state_file_or_disabled_rewind() {
-    for (rewind, part) in [("true", "has not recorded this server"), ("false", "rejoin.rewind is false")] {
-        let folder = configured(&format!("failover: {{durability: lossless}}\nrejoin: {{rewind: {rewind}}}"));
+    for (rewind, part) in [
+        ("true", "has not recorded this server"),
+        ("false", "rejoin.rewind is false"),
+    ] {
+        let folder = configured(&format!(
+            "failover: {{durability: lossless}}\nrejoin: {{rewind: {rewind}}}"
+        ));
         let output = prestart(folder.path());
         let message = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.code() == Some(0) && message.contains(part), "{output:?}");
@@ -198,5 +252,8 @@ fn prestart_times_out_on_a_hung_disk() {
     mknodat(CWD, &record, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).expect("the FIFO can be created");
     let output = prestart(folder.path());
     let message = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(6) && message.contains("disk I/O timed out"), "{output:?}");
+    assert!(
+        output.status.code() == Some(6) && message.contains("disk I/O timed out"),
+        "{output:?}"
+    );
 }

@@ -70,5 +70,8 @@ fn every_documented_command_is_run_or_has_a_reason() {
     let known: Vec<String> = RUN.iter().chain(EXEMPT).map(|block| block.text()).collect();
     let mut unknown = [blocks("sh"), blocks("sql")].concat();
     unknown.retain(|block| !known.contains(block));
-    assert!(unknown.is_empty(), "no suite runs these documented blocks: {unknown:#?}");
+    assert!(
+        unknown.is_empty(),
+        "no suite runs these documented blocks: {unknown:#?}"
+    );
 }

@@ -19,12 +19,20 @@ fn read(path: impl AsRef<Path>) -> String {
 }
 
 fn pages() -> Vec<PathBuf> {
-    [".", "crates/client", "docs", "docs/guides", "docs/internals", "docs/reference", "tests"]
-        .into_iter()
-        .flat_map(|directory| fs::read_dir(root().join(directory)).expect("the directory exists"))
-        .map(|entry| entry.expect("the directory is readable").path())
-        .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
-        .collect()
+    [
+        ".",
+        "crates/client",
+        "docs",
+        "docs/guides",
+        "docs/internals",
+        "docs/reference",
+        "tests",
+    ]
+    .into_iter()
+    .flat_map(|directory| fs::read_dir(root().join(directory)).expect("the directory exists"))
+    .map(|entry| entry.expect("the directory is readable").path())
+    .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
+    .collect()
 }
 
 /// Returns the page without its fenced code blocks.
@@ -41,7 +49,11 @@ fn anchor(heading: &str) -> String {
 
 fn resolves(page: &Path, link: &str) -> bool {
     let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
-    let target = if file.is_empty() { page.to_path_buf() } else { page.with_file_name(file) };
+    let target = if file.is_empty() {
+        page.to_path_buf()
+    } else {
+        page.with_file_name(file)
+    };
     let is_target = |line: &str| line.starts_with('#') && anchor(line) == fragment;
     target.exists() && (fragment.is_empty() || prose(&target).lines().any(is_target))
 }
@@ -49,7 +61,9 @@ fn resolves(page: &Path, link: &str) -> bool {
 /// Returns the table row that starts with `name`, and panics if there is none.
 fn row<'a>(page: &'a str, name: &str) -> &'a str {
     let start = format!("| `{name}` |");
-    page.lines().find(|line| line.starts_with(&start)).unwrap_or_else(|| panic!("`{name}` is not documented"))
+    page.lines()
+        .find(|line| line.starts_with(&start))
+        .unwrap_or_else(|| panic!("`{name}` is not documented"))
 }
 
 #[test]
@@ -71,15 +85,23 @@ fn every_alert_links_to_the_runbook() {
     let rules = read("packaging/prometheus-rules.yml");
     let readme = root().join("README.md");
     for alert in rules.split("- alert: ").skip(1) {
-        let link = alert.lines().find_map(|line| line.trim().strip_prefix("runbook: /usr/share/doc/mysql-ha-agent/"));
-        assert!(link.is_some_and(|link| resolves(&readme, link)), "missing or broken runbook link: {alert}");
+        let link = alert
+            .lines()
+            .find_map(|line| line.trim().strip_prefix("runbook: /usr/share/doc/mysql-ha-agent/"));
+        assert!(
+            link.is_some_and(|link| resolves(&readme, link)),
+            "missing or broken runbook link: {alert}"
+        );
     }
 }
 
 #[test]
 fn the_readme_configuration_is_valid() {
     let readme = read("README.md");
-    let yaml = readme.split("```").find_map(|block| block.strip_prefix("yaml\n")).expect("a YAML block");
+    let yaml = readme
+        .split("```")
+        .find_map(|block| block.strip_prefix("yaml\n"))
+        .expect("a YAML block");
     if let Err(errors) = mysql_ha_agent::config::parse(yaml, "README.md", &|_: &str| None) {
         panic!("{errors}");
     }
@@ -90,9 +112,15 @@ fn every_reason_code_and_phase_is_listed() {
     let page = read("docs/reference/reason-codes.md");
     for reason in Reason::ALL {
         let (line, number) = (row(&page, reason.code()), reason.phase_code());
-        assert!(line.contains(&format!("| {number} |")), "the number is {number}: {line}");
+        assert!(
+            line.contains(&format!("| {number} |")),
+            "the number is {number}: {line}"
+        );
     }
-    let listed: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
+    let listed: Vec<&str> = page
+        .lines()
+        .filter_map(|line| line.strip_prefix("| `")?.split('`').next())
+        .collect();
     let phases = Phases::default().in_order().map(|(name, _)| name);
     let mut reasons = Reason::ALL.to_vec();
     reasons.sort_by_key(|reason| reason.phase_code());
@@ -100,7 +128,10 @@ fn every_reason_code_and_phase_is_listed() {
     assert_eq!(listed, expected);
     let runbook = read("docs/guides/troubleshooting.md");
     for code in Readiness::ALL.iter().copied().map(Readiness::code) {
-        assert!(runbook.contains(&format!("`{code}`")), "the readiness reason {code} is not in the runbook");
+        assert!(
+            runbook.contains(&format!("`{code}`")),
+            "the readiness reason {code} is not in the runbook"
+        );
     }
 }
 
@@ -126,15 +157,29 @@ fn every_subcommand_is_listed_with_its_options() {
 #[test]
 fn every_metric_is_listed() {
     let page = read("docs/reference/metrics.md");
-    let source = ["src/http/metrics.rs", "src/http/scrape.rs", "crates/router/src/status.rs"].map(read).concat();
+    let source = [
+        "src/http/metrics.rs",
+        "src/http/scrape.rs",
+        "crates/router/src/status.rs",
+    ]
+    .map(read)
+    .concat();
     let mut count = 0;
     for call in ["gauge(", "gauge_vec(", "histogram(", "counter_vec("] {
         for rest in source.split(call).skip(1) {
-            if let Some((name, _)) = rest.trim_start().strip_prefix('"').and_then(|text| text.split_once('"')) {
+            if let Some((name, _)) = rest
+                .trim_start()
+                .strip_prefix('"')
+                .and_then(|text| text.split_once('"'))
+            {
                 row(&page, &format!("mysql_ha_{name}"));
                 count += 1;
             }
         }
     }
-    assert_eq!(page.matches("\n| `mysql_ha_").count(), count, "the page lists a metric that was not found");
+    assert_eq!(
+        page.matches("\n| `mysql_ha_").count(),
+        count,
+        "the page lists a metric that was not found"
+    );
 }

@@ -41,7 +41,10 @@ pub(crate) fn between_files(sources: &BTreeMap<String, String>) -> Edges {
         for (target, name) in used.chain(exported.filter(|(target, _)| !target.starts_with(at))) {
             let file = &krate.0[&target].file;
             if *file != module.file {
-                edges.entry((module.file.clone(), file.clone())).or_default().extend(name);
+                edges
+                    .entry((module.file.clone(), file.clone()))
+                    .or_default()
+                    .extend(name);
             }
         }
     }
@@ -78,7 +81,10 @@ impl Crate {
                     (after, false)
                 }
                 [arg, after @ ..] if is(arg, "use") && !after.first().is_some_and(|next| is(next, "<")) => {
-                    let end = after.iter().position(|token| is(token, ";")).expect("`use` ends with a semicolon");
+                    let end = after
+                        .iter()
+                        .position(|token| is(token, ";"))
+                        .expect("`use` ends with a semicolon");
                     self.module(at).add_use(Vec::new(), &after[..end], is_public);
                     (&after[end..], false)
                 }
@@ -114,7 +120,11 @@ impl Crate {
         }
         let files = [".rs", "/mod.rs"].map(|suffix| child.join("/") + suffix);
         let file = files.iter().find(|file| sources.contains_key(*file));
-        self.load(sources, file.unwrap_or_else(|| panic!("found none of {files:?}")), &child);
+        self.load(
+            sources,
+            file.unwrap_or_else(|| panic!("found none of {files:?}")),
+            &child,
+        );
     }
 
     /// Returns the module that `path` leads to, and the item in it. `None` for local names and other crates.
@@ -202,7 +212,11 @@ fn split_path(mut tokens: &[TokenTree]) -> (Segments, &[TokenTree]) {
 /// Returns the imports between the children of each module, where a directory stands for all files below it.
 pub(crate) fn between_siblings(files: &Edges) -> Edges {
     let segments = |file: &str| -> Segments {
-        file.trim_end_matches(".rs").trim_end_matches("/mod").split('/').map(str::to_owned).collect()
+        file.trim_end_matches(".rs")
+            .trim_end_matches("/mod")
+            .split('/')
+            .map(str::to_owned)
+            .collect()
     };
     let mut edges = Edges::new();
     for (from, to) in files.keys() {
@@ -233,10 +247,17 @@ pub(crate) fn cycles(edges: &Edges) -> Vec<String> {
     let reaches = |from: &str, to: &str| reachable.get(from).is_some_and(|found| found.contains(to));
     let mut groups: BTreeMap<Vec<&str>, String> = BTreeMap::new();
     for ((from, to), names) in edges.iter().filter(|((from, to), _)| reaches(to, from)) {
-        let group = reachable[from.as_str()].iter().copied().filter(|node| reaches(node, from)).collect();
+        let group = reachable[from.as_str()]
+            .iter()
+            .copied()
+            .filter(|node| reaches(node, from))
+            .collect();
         let names = Vec::from_iter(names.iter().map(String::as_str)).join(", ");
         write!(groups.entry(group).or_default(), "\n  {from} -> {to}: {names}")
             .expect("writing to a string cannot fail");
     }
-    groups.iter().map(|(group, edges)| format!("import cycle between {}:{edges}", group.join(", "))).collect()
+    groups
+        .iter()
+        .map(|(group, edges)| format!("import cycle between {}:{edges}", group.join(", ")))
+        .collect()
 }

@@ -18,21 +18,86 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("zookeeper", &["model", "tls"]),
     // Fencing needs `os` for the clock and for SIGKILL.
     ("mysql", &["os", "store"]),
-    ("rewind", &["binlog", "config", "local_server", "mysql", "operations", "os", "store", "zookeeper"]),
+    (
+        "rewind",
+        &[
+            "binlog",
+            "config",
+            "local_server",
+            "mysql",
+            "operations",
+            "os",
+            "store",
+            "zookeeper",
+        ],
+    ),
     // No ZooKeeper in these two: a failure that blocks the agent must not block the guard.
     ("local_server", &["config", "os", "mysql", "store"]),
     ("guard", &["config", "os", "local_server", "mysql", "store"]),
     // `binlog` looks up errant transactions in the running server's files.
-    ("agent", &["binlog", "config", "os", "http", "local_server", "mysql", "store", "zookeeper"]),
+    (
+        "agent",
+        &[
+            "binlog",
+            "config",
+            "os",
+            "http",
+            "local_server",
+            "mysql",
+            "store",
+            "zookeeper",
+        ],
+    ),
     // No MySQL: the router has no account of its own.
     ("route", &["config", "os", "http", "store"]),
-    ("operations", &["agent", "config", "os", "local_server", "mysql", "store", "zookeeper"]),
-    ("check", &["agent", "config", "os", "http", "local_server", "mysql", "operations", "store", "zookeeper"]),
-    ("init", &["check", "config", "os", "local_server", "mysql", "operations", "store"]),
-    ("rotate", &["config", "os", "init", "local_server", "mysql", "operations", "zookeeper"]),
+    (
+        "operations",
+        &["agent", "config", "os", "local_server", "mysql", "store", "zookeeper"],
+    ),
+    (
+        "check",
+        &[
+            "agent",
+            "config",
+            "os",
+            "http",
+            "local_server",
+            "mysql",
+            "operations",
+            "store",
+            "zookeeper",
+        ],
+    ),
+    (
+        "init",
+        &["check", "config", "os", "local_server", "mysql", "operations", "store"],
+    ),
+    (
+        "rotate",
+        &[
+            "config",
+            "os",
+            "init",
+            "local_server",
+            "mysql",
+            "operations",
+            "zookeeper",
+        ],
+    ),
     (
         "restore",
-        &["binlog", "config", "init", "local_server", "mysql", "operations", "os", "store", "verify", "zookeeper"],
+        &[
+            "binlog",
+            "config",
+            "init",
+            "local_server",
+            "mysql",
+            "operations",
+            "os",
+            "store",
+            "verify",
+            "zookeeper",
+        ],
     ),
     ("verify", &["config", "os", "local_server", "mysql", "operations"]),
     (
@@ -60,9 +125,15 @@ const ONLY_IN: &[(&str, &[&str])] = &[
     ("zookeeper_client", &["zookeeper"]),
     ("mysql_async", &["mysql", "client"]),
     ("mysql_ha_topology::zookeeper", &["zookeeper", "client"]),
-    ("mysql_ha_topology::tls", &["mysql", "local_server", "init", "rotate", "client", "router"]),
+    (
+        "mysql_ha_topology::tls",
+        &["mysql", "local_server", "init", "rotate", "client", "router"],
+    ),
     // `mysql` and `agent` share the client's handling of driver panics, and `mysql`, `binlog` and `restore` its SQL lexer.
-    ("mysql_ha_client", &["binlog", "mysql", "agent", "restore", "route", "router"]),
+    (
+        "mysql_ha_client",
+        &["binlog", "mysql", "agent", "restore", "route", "router"],
+    ),
     ("mysql_ha_router", &["route"]),
 ];
 
@@ -76,11 +147,29 @@ const CRATES: &[(&str, &[&str])] = &[
     ("model", &[]),
     (
         "topology",
-        &["rustls", "serde", "serde_json", "thiserror", "tokio", "tokio-rustls", "tracing", "zookeeper-client"],
+        &[
+            "rustls",
+            "serde",
+            "serde_json",
+            "thiserror",
+            "tokio",
+            "tokio-rustls",
+            "tracing",
+            "zookeeper-client",
+        ],
     ),
     (
         "client",
-        &["deadpool", "futures-util", "mysql-ha-topology", "mysql_async", "serde", "thiserror", "tokio", "tracing"],
+        &[
+            "deadpool",
+            "futures-util",
+            "mysql-ha-topology",
+            "mysql_async",
+            "serde",
+            "thiserror",
+            "tokio",
+            "tracing",
+        ],
     ),
     (
         "router",
@@ -110,8 +199,11 @@ const CRATES: &[(&str, &[&str])] = &[
 const LAYERED: [&str; 2] = ["src", "crates/topology/src"];
 
 /// The other source trees, each of which is one layer.
-const FLAT: [(&str, &str); 3] =
-    [("core", "crates/core/src"), ("client", "crates/client/src"), ("router", "crates/router/src")];
+const FLAT: [(&str, &str); 3] = [
+    ("core", "crates/core/src"),
+    ("client", "crates/client/src"),
+    ("router", "crates/router/src"),
+];
 
 /// The only module that may contain unsafe code.
 const UNSAFE_IN: &str = "os/runtime/memory.rs";
@@ -162,7 +254,11 @@ fn rust_files(folder: &Path) -> Vec<PathBuf> {
 fn sources(root: &str) -> BTreeMap<String, String> {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join(root);
     let read = |file: PathBuf| {
-        let name = file.strip_prefix(&src).expect("the file is in src").display().to_string();
+        let name = file
+            .strip_prefix(&src)
+            .expect("the file is in src")
+            .display()
+            .to_string();
         (name, fs::read_to_string(file).expect("the sources can be read"))
     };
     rust_files(&src).into_iter().map(read).collect()
@@ -182,13 +278,19 @@ fn forbidden_imports(edges: &Edges) -> Vec<String> {
         }
     };
     let forbidden = edges.iter().filter(|((from, to), _)| !is_allowed(from, to));
-    forbidden.map(|((from, to), names)| format!("{from} may not import {to}: {names:?}")).collect()
+    forbidden
+        .map(|((from, to), names)| format!("{from} may not import {to}: {names:?}"))
+        .collect()
 }
 
 /// Returns the cycles between files or, if there are none, those between directories.
 fn import_cycles(edges: &Edges) -> Vec<String> {
     let between_files = imports::cycles(edges);
-    if between_files.is_empty() { imports::cycles(&imports::between_siblings(edges)) } else { between_files }
+    if between_files.is_empty() {
+        imports::cycles(&imports::between_siblings(edges))
+    } else {
+        between_files
+    }
 }
 
 #[test]
@@ -196,20 +298,33 @@ fn sources_contain_no_forbidden_code() {
     let mut found = Vec::new();
     for (file, text) in LAYERED.into_iter().flat_map(sources) {
         let Some(layer) = layer_of(&file) else { continue };
-        assert!(MAY_USE.iter().any(|(known, _)| *known == layer), "add {layer} to MAY_USE");
+        assert!(
+            MAY_USE.iter().any(|(known, _)| *known == layer),
+            "add {layer} to MAY_USE"
+        );
         found.extend(forbidden_code(layer, &file, &text));
     }
     for (layer, root) in FLAT {
-        found.extend(sources(root).iter().flat_map(|(file, text)| forbidden_code(layer, file, text)));
+        found.extend(
+            sources(root)
+                .iter()
+                .flat_map(|(file, text)| forbidden_code(layer, file, text)),
+        );
     }
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
 #[test]
 fn imports_follow_the_layers() {
-    let edges: Edges = LAYERED.into_iter().flat_map(|root| imports::between_files(&sources(root))).collect();
+    let edges: Edges = LAYERED
+        .into_iter()
+        .flat_map(|root| imports::between_files(&sources(root)))
+        .collect();
     for (layer, _) in MAY_USE {
-        assert!(edges.keys().any(|(_, to)| layer_of(to) == Some(layer)), "found no import of {layer}");
+        assert!(
+            edges.keys().any(|(_, to)| layer_of(to) == Some(layer)),
+            "found no import of {layer}"
+        );
     }
     let found = forbidden_imports(&edges);
     assert!(found.is_empty(), "{}", found.join("\n"));
@@ -218,7 +333,9 @@ fn imports_follow_the_layers() {
 #[test]
 fn the_data_of_the_core_imports_no_decision() {
     let edges = imports::between_files(&sources("crates/core/src"));
-    let mut found = edges.keys().filter(|(from, to)| layer_of(from) == Some("model") && layer_of(to) != Some("model"));
+    let mut found = edges
+        .keys()
+        .filter(|(from, to)| layer_of(from) == Some("model") && layer_of(to) != Some("model"));
     assert_eq!(found.next(), None);
 }
 
@@ -233,11 +350,20 @@ fn imports_form_no_cycle() {
 #[test]
 fn crates_need_no_agent_dependency() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates");
-    assert_eq!(fs::read_dir(&crates).unwrap().count(), CRATES.len(), "add the new crate to CRATES");
+    assert_eq!(
+        fs::read_dir(&crates).unwrap().count(),
+        CRATES.len(),
+        "add the new crate to CRATES"
+    );
     for (name, allowed) in CRATES {
         let manifest = fs::read_to_string(crates.join(name).join("Cargo.toml")).unwrap();
-        let section = manifest.split("\n[").find_map(|text| text.strip_prefix("dependencies]")).unwrap_or_default();
-        let lines = section.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let section = manifest
+            .split("\n[")
+            .find_map(|text| text.strip_prefix("dependencies]"))
+            .unwrap_or_default();
+        let lines = section
+            .lines()
+            .filter(|line| !line.is_empty() && !line.starts_with('#'));
         let found: Vec<&str> = lines.filter_map(|line| line.split(['.', ' ']).next()).collect();
         assert_eq!(found, *allowed, "the dependencies of crates/{name}");
     }
@@ -256,7 +382,10 @@ fn forbidden_code_is_detected() {
         ("os", "#[allow(unsafe_code)]"),
         ("agent", "notifier.cycle_completed(now());"),
     ] {
-        assert!(!forbidden_code(layer, "made_up.rs", line).is_empty(), "not detected in {layer}: {line}");
+        assert!(
+            !forbidden_code(layer, "made_up.rs", line).is_empty(),
+            "not detected in {layer}: {line}"
+        );
     }
     for (layer, line) in [
         ("core", "// tokio and std::fs are spoken of here"),
@@ -272,7 +401,12 @@ fn forbidden_code_is_detected() {
 }
 
 fn imports_of(files: &[(&str, &str)]) -> Edges {
-    imports::between_files(&files.iter().map(|(file, text)| ((*file).to_owned(), (*text).to_owned())).collect())
+    imports::between_files(
+        &files
+            .iter()
+            .map(|(file, text)| ((*file).to_owned(), (*text).to_owned()))
+            .collect(),
+    )
 }
 
 #[test]
@@ -337,7 +471,10 @@ fn cycles_are_detected_in_every_form_of_import() {
     for (parent, second) in [
         ("struct Parent;", "use super::Parent;"),
         ("fn f(a: u8) { a.A }", "use super::f;"),
-        ("", "/// [`super::a::A`]\nconst TEXT: &str = \"super::a::A\"; // super::a::A"),
+        (
+            "",
+            "/// [`super::a::A`]\nconst TEXT: &str = \"super::a::A\"; // super::a::A",
+        ),
         ("", "#[cfg(test)] mod tests { use super::super::a::A; }"),
     ] {
         assert_eq!(cycles(parent, second), Vec::<String>::new(), "{parent} {second}");

@@ -12,7 +12,10 @@ fn documented_dependency_matches_the_library() {
         .lines()
         .find_map(|line| line.strip_prefix("mysql_async = "))
         .expect("the documentation lists the dependency");
-    assert!(own.contains(&format!("\nmysql_async = {{ version = {version},")), "the documentation has {version}");
+    assert!(
+        own.contains(&format!("\nmysql_async = {{ version = {version},")),
+        "the documentation has {version}"
+    );
 }
 
 /// The snippet must come from the example, which `python_example_follows_the_primary` runs on a real ensemble.
@@ -35,11 +38,25 @@ fn documented_settings_are_valid() {
     let mut settings = blocks("yaml");
     // Skip the Prometheus configuration.
     settings.retain(|block| !block.starts_with("scrape_configs:"));
-    assert!(settings.len() > 1, "the router's configuration with ZooKeeper TLS: {settings:?}");
+    assert!(
+        settings.len() > 1,
+        "the router's configuration with ZooKeeper TLS: {settings:?}"
+    );
     for block in settings {
-        let cluster = if block.starts_with("cluster:") { "" } else { "cluster: orders\n" };
-        let ensemble = if block.contains("zookeeper:") { "" } else { "zookeeper: {hosts: [zk1:2181]}\n" };
-        let block = block.replace("/etc/mysql-ha-agent/zookeeper.password", &password.display().to_string());
+        let cluster = if block.starts_with("cluster:") {
+            ""
+        } else {
+            "cluster: orders\n"
+        };
+        let ensemble = if block.contains("zookeeper:") {
+            ""
+        } else {
+            "zookeeper: {hosts: [zk1:2181]}\n"
+        };
+        let block = block.replace(
+            "/etc/mysql-ha-agent/zookeeper.password",
+            &password.display().to_string(),
+        );
         std::fs::write(&file, format!("{cluster}{ensemble}{block}")).expect("the file is writable");
         load_as(&file, Program::Router).unwrap_or_else(|faults| panic!("{faults}\n{block}"));
     }

@@ -66,12 +66,20 @@ fn names_and_formats_are_stable_and_remove_all_leaves_nothing() {
     });
     let parsed: AgentState = serde_json::from_value(state.clone()).unwrap();
     assert_eq!(serde_json::to_value(&parsed).unwrap(), state);
-    round_trip(agent_state(config), "agent.json", &serde_json::to_string(&parsed).unwrap());
+    round_trip(
+        agent_state(config),
+        "agent.json",
+        &serde_json::to_string(&parsed).unwrap(),
+    );
     round_trip(writable_incarnation(config), "opened", "boot/7/9");
     round_trip(filtered(config), "left_out", &format!("{UUID} Replicate_Do_DB: app"));
     round_trip(relaxed(dir), "relaxed", "boot");
     round_trip(commit_delay_floor(config), "c-db1.commit_delay.floor", "500");
-    round_trip(member(dir), "member.json", r#"{"cluster":"c","server_uuid":"u","adopted":true}"#);
+    round_trip(
+        member(dir),
+        "member.json",
+        r#"{"cluster":"c","server_uuid":"u","adopted":true}"#,
+    );
     let marker = "set by 'mysql-ha-agent fence', removed by 'mysql-ha-agent unfence'\n";
     round_trip(manual_fence(dir), "fenced_by_hand", marker);
     let request = RejoinRequest {
@@ -82,16 +90,48 @@ fn names_and_formats_are_stable_and_remove_all_leaves_nothing() {
         from: None,
         epoch: None,
     };
-    round_trip(rejoin_request(dir), "rejoin.json", &serde_json::to_string(&request).unwrap());
-    round_trip(clone_state(dir), "copy.json", &serde_json::to_string(&CloneRecord::unknown()).unwrap());
-    let start = round_trip(started_on(dir), "started_on", r#"{"path":"/b.7","id":{"inode":1,"born":2}}"#);
+    round_trip(
+        rejoin_request(dir),
+        "rejoin.json",
+        &serde_json::to_string(&request).unwrap(),
+    );
+    round_trip(
+        clone_state(dir),
+        "copy.json",
+        &serde_json::to_string(&CloneRecord::unknown()).unwrap(),
+    );
+    let start = round_trip(
+        started_on(dir),
+        "started_on",
+        r#"{"path":"/b.7","id":{"inode":1,"born":2}}"#,
+    );
     assert_eq!(start.id, Some(FileId { inode: 1, born: 2 }));
-    round_trip(channel_options::<serde_json::Value>(dir), "channel.json", r#"{"name":""}"#);
-    for name in ["server.json", "server.new", "c-db1.opened.pending", "holdings", "c-db1.fenced.pending"] {
+    round_trip(
+        channel_options::<serde_json::Value>(dir),
+        "channel.json",
+        r#"{"name":""}"#,
+    );
+    for name in [
+        "server.json",
+        "server.new",
+        "c-db1.opened.pending",
+        "holdings",
+        "c-db1.fenced.pending",
+    ] {
         fs::write(dir.join(name), "{").unwrap();
     }
-    assert!(last_seen(dir).try_read().unwrap_err().to_string().contains("server.json"));
-    assert_eq!(writable_incarnation(config).read().as_deref(), Some("{"), "the journal takes precedence");
+    assert!(
+        last_seen(dir)
+            .try_read()
+            .unwrap_err()
+            .to_string()
+            .contains("server.json")
+    );
+    assert_eq!(
+        writable_incarnation(config).read().as_deref(),
+        Some("{"),
+        "the journal takes precedence"
+    );
     assert_eq!(topology_cache::<()>(dir).path(), dir.join("topology.json"));
 
     fs::write(LeaseFile::path_in(dir, "c", "db1"), "").unwrap();
@@ -103,7 +143,13 @@ fn names_and_formats_are_stable_and_remove_all_leaves_nothing() {
 #[test]
 fn a_later_version_may_add_or_drop_fields_of_agent_json() {
     let state: AgentState = serde_json::from_str(r#"{"fence": "begun", "new": 1, "controller": {"new": 1}}"#).unwrap();
-    assert_eq!(state, AgentState { fence: Some(FenceState::Begun), ..AgentState::default() });
+    assert_eq!(
+        state,
+        AgentState {
+            fence: Some(FenceState::Begun),
+            ..AgentState::default()
+        }
+    );
 }
 
 #[test]
@@ -115,7 +161,10 @@ fn a_file_is_private_and_links_are_not_followed() {
     symlink(&foreign, directory.path().join("copy.new")).unwrap();
     file.write(&CloneRecord::unknown()).unwrap();
     let metadata = fs::symlink_metadata(file.path()).unwrap();
-    assert!(metadata.is_file() && metadata.permissions().mode() & 0o007 == 0, "{metadata:?}");
+    assert!(
+        metadata.is_file() && metadata.permissions().mode() & 0o007 == 0,
+        "{metadata:?}"
+    );
     assert_eq!(fs::read_to_string(&foreign).unwrap(), "not ours");
 }
 
@@ -125,8 +174,15 @@ fn a_malformed_file_is_named_and_can_be_replaced() {
     let file = member(directory.path());
     fs::write(file.path(), "{").unwrap();
     let error = file.try_read().unwrap_err().to_string();
-    assert!(error.contains("member.json") && error.contains("hint: remove the file"), "{error}");
-    let marker = Member { cluster: "c".into(), server_uuid: UUID.into(), adopted: true };
+    assert!(
+        error.contains("member.json") && error.contains("hint: remove the file"),
+        "{error}"
+    );
+    let marker = Member {
+        cluster: "c".into(),
+        server_uuid: UUID.into(),
+        adopted: true,
+    };
     file.write(&marker).unwrap();
     assert_eq!(file.read(), Some(marker));
 }
@@ -137,8 +193,16 @@ async fn the_epoch_is_restored_and_its_time_restarts_after_a_reboot() {
     let config = configuration(directory.path());
     let files = AgentFiles::open(&config, "boot", Moment(1));
     assert_eq!(files.controller().writable_epoch, None);
-    let writable = WritableEpoch { epoch: 7, primary: "db 1".into(), at: Moment(5), failover: true };
-    files.save_controller(DurableState { writable_epoch: Some(writable.clone()), ..DurableState::default() });
+    let writable = WritableEpoch {
+        epoch: 7,
+        primary: "db 1".into(),
+        at: Moment(5),
+        failover: true,
+    };
+    files.save_controller(DurableState {
+        writable_epoch: Some(writable.clone()),
+        ..DurableState::default()
+    });
     files.state.update(|state| state.promoted_epoch = Some(7));
     assert!(files.state.stored().await);
     let restart = |boot_id| {
@@ -146,7 +210,16 @@ async fn the_epoch_is_restored_and_its_time_restarts_after_a_reboot() {
         (state.controller.writable_epoch, state.promoted_epoch)
     };
     assert_eq!(restart("boot"), (Some(writable.clone()), Some(7)));
-    assert_eq!(restart("later"), (Some(WritableEpoch { at: Moment(9), ..writable }), None));
+    assert_eq!(
+        restart("later"),
+        (
+            Some(WritableEpoch {
+                at: Moment(9),
+                ..writable
+            }),
+            None
+        )
+    );
 }
 
 #[tokio::test]
@@ -160,7 +233,10 @@ async fn observe_mode_writes_and_removes_nothing() {
     server.update(|server| server.relaxed_in = Some("boot".into()));
     server.settle().await;
     assert!(!server.files().state.stored().await && !server.files().relaxed.stored().await);
-    let names: Vec<_> = fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    let names: Vec<_> = fs::read_dir(directory.path())
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name())
+        .collect();
     assert_eq!(names, ["until"]);
 }
 
@@ -169,7 +245,10 @@ async fn observe_mode_writes_and_removes_nothing() {
 #[test]
 fn removing_a_durable_file_syncs_its_directory() {
     let directory = tempfile::tempdir().unwrap();
-    let (durable, volatile) = (rejoin_request(directory.path()), commit_delay_floor(&configuration(directory.path())));
+    let (durable, volatile) = (
+        rejoin_request(directory.path()),
+        commit_delay_floor(&configuration(directory.path())),
+    );
     for path in [durable.path(), volatile.path()] {
         fs::write(path, "content").unwrap();
     }
@@ -184,7 +263,11 @@ fn removing_a_durable_file_syncs_its_directory() {
 /// Runs an agent until it has persisted its first reading, if any, of an empty server.
 async fn run_agent(config: &Config, reads: bool) -> Server {
     let server = restore_server(config, "boot");
-    let facts = ServerFacts { server_uuid: UUID.into(), incarnation: "boot/7/9".into(), ..ServerFacts::default() };
+    let facts = ServerFacts {
+        server_uuid: UUID.into(),
+        incarnation: "boot/7/9".into(),
+        ..ServerFacts::default()
+    };
     if reads {
         server.update(|server| server.take_reading(facts, Moment(1), None, Moment(1)));
     }
@@ -204,7 +287,12 @@ async fn the_loss_count_of_an_empty_server_survives_a_restart() {
     let config = configuration(directory.path());
     assert_eq!(incarnation_after_restart(&config).await, "boot");
     let high_water = HighWaterMark::new(UUID.into(), format!("{UUID}:1-9").parse().unwrap(), 1);
-    agent_state(&config).write(&AgentState { high_water, ..AgentState::default() }).unwrap();
+    agent_state(&config)
+        .write(&AgentState {
+            high_water,
+            ..AgentState::default()
+        })
+        .unwrap();
     for _ in 0..2 {
         assert_eq!(incarnation_after_restart(&config).await, "boot+2");
     }
@@ -212,15 +300,27 @@ async fn the_loss_count_of_an_empty_server_survives_a_restart() {
 
 #[tokio::test]
 async fn a_malformed_high_water_mark_starts_an_incarnation_that_topology_cannot_contain() {
-    let contents = [&b""[..], b"\xff", b"\0\0\0", b"1", b"1 uuid no-set", br#"{"high_water": {"losses": 1}}"#];
-    for (name, content) in contents.into_iter().flat_map(|content| [("agent.json", content), ("holdings", content)]) {
+    let contents = [
+        &b""[..],
+        b"\xff",
+        b"\0\0\0",
+        b"1",
+        b"1 uuid no-set",
+        br#"{"high_water": {"losses": 1}}"#,
+    ];
+    for (name, content) in contents
+        .into_iter()
+        .flat_map(|content| [("agent.json", content), ("holdings", content)])
+    {
         let directory = tempfile::tempdir().unwrap();
         let config = configuration(directory.path());
         fs::write(directory.path().join(name), content).unwrap();
         // An agent that stops before its first reading must leave the evidence in place.
         run_agent(&config, false).await;
         let incarnation = incarnation_after_restart(&config).await;
-        let losses = incarnation.strip_prefix("boot+").map(|losses| losses.parse::<u64>().unwrap());
+        let losses = incarnation
+            .strip_prefix("boot+")
+            .map(|losses| losses.parse::<u64>().unwrap());
         assert!(losses > Some(1_000_000), "{name} {content:?}: {incarnation}");
     }
 }
@@ -272,6 +372,9 @@ async fn a_failed_write_of_a_released_lease_is_retried() {
     leases.send_replace(None);
     forwarded.changed().await.unwrap();
     fs::remove_dir(&path).unwrap();
-    tokio::time::timeout(Duration::from_secs(10), forwarded.changed()).await.expect("a retry").unwrap();
+    tokio::time::timeout(Duration::from_secs(10), forwarded.changed())
+        .await
+        .expect("a retry")
+        .unwrap();
     assert_eq!(lease_file::read(&path).unwrap().unwrap().until, None);
 }

@@ -79,12 +79,16 @@ prop_compose! {
 
 /// Runs one agent process, and returns the state that it started with. It is killed when `work` returns.
 fn process(config: &Config, work: impl AsyncFnOnce(&AgentFiles)) -> AgentState {
-    tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
-        let files = AgentFiles::open(config, BOOT, Moment(0));
-        let state = files.state.get().unwrap();
-        work(&files).await;
-        state
-    })
+    tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()
+        .unwrap()
+        .block_on(async {
+            let files = AgentFiles::open(config, BOOT, Moment(0));
+            let state = files.state.get().unwrap();
+            work(&files).await;
+            state
+        })
 }
 
 proptest! {

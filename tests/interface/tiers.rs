@@ -44,7 +44,11 @@ impl Checkout {
     fn run(&self, arguments: &[&str]) -> Run {
         let calls = self.0.path().join("calls");
         fs::write(&calls, "").unwrap();
-        let output = Command::new("python3").arg(self.0.path().join("tests/tiers")).args(arguments).output().unwrap();
+        let output = Command::new("python3")
+            .arg(self.0.path().join("tests/tiers"))
+            .args(arguments)
+            .output()
+            .unwrap();
         Run {
             passed: output.status.success(),
             output: String::from_utf8(output.stdout).unwrap(),
@@ -65,22 +69,40 @@ fn the_full_tier_continues_after_a_failure_and_repeats_only_that() {
     let second = checkout.run(&["--full", "--failed", "core"]);
     assert!(second.passed);
     assert_eq!(second.calls, "unit bad cancelled\nmodel\n");
-    assert_eq!(second.output.matches("passed at attempt 2").count(), 2, "{}", second.output);
+    assert_eq!(
+        second.output.matches("passed at attempt 2").count(),
+        2,
+        "{}",
+        second.output
+    );
 }
 
 #[test]
 fn the_soak_reports_a_failed_search_with_its_command() {
     let run = Checkout::broken().run(&["--soak", "60", "model"]);
     assert!(!run.passed);
-    assert!(run.output.contains("repeat: EXHAUSTIVE=full tests/run model"), "{}", run.output);
+    assert!(
+        run.output.contains("repeat: EXHAUSTIVE=full tests/run model"),
+        "{}",
+        run.output
+    );
 }
 
 #[test]
 fn every_suite_is_in_the_full_tier() {
-    let steps = Checkout::broken().run(&["--full", "--list"]).output.replace("--release ", "");
+    let steps = Checkout::broken()
+        .run(&["--full", "--list"])
+        .output
+        .replace("--release ", "");
     let not_suites = ["support", "fixtures", "oracle", "generated", "router"];
 
-    for parent in ["tests", "tests/generated", "tests/router", "crates/core/tests", "crates/model/tests"] {
+    for parent in [
+        "tests",
+        "tests/generated",
+        "tests/router",
+        "crates/core/tests",
+        "crates/model/tests",
+    ] {
         for entry in fs::read_dir(repository().join(parent)).unwrap().flatten() {
             let name = entry.file_name().into_string().unwrap();
             let is_router_script = parent == "tests/router" && entry.path().is_file() && !name.contains('.');
@@ -88,7 +110,10 @@ fn every_suite_is_in_the_full_tier() {
             let is_suite_file = parent.ends_with("tests") && name.ends_with(".rs");
             let name = name.trim_end_matches(".rs");
             if is_router_script || is_suite_file || is_suite_directory {
-                assert!(steps.contains(&format!("tests/run {name}")), "add {parent}/{name} to tests/tiers");
+                assert!(
+                    steps.contains(&format!("tests/run {name}")),
+                    "add {parent}/{name} to tests/tiers"
+                );
             }
         }
     }

@@ -7,11 +7,16 @@ use super::accounts::kill_agents_connections;
 use super::rehearsals::forecast_is;
 
 fn options() -> ClusterOptions {
-    ClusterOptions { own_accounts: true, ..lossless().standalone() }
+    ClusterOptions {
+        own_accounts: true,
+        ..lossless().standalone()
+    }
 }
 
 async fn init(cluster: &Cluster, host: &str) -> CommandOutput {
-    cluster.subcommand(host, &["init", "--defaults-file", "/dev/null"]).await
+    cluster
+        .subcommand(host, &["init", "--defaults-file", "/dev/null"])
+        .await
 }
 
 /// Runs `sql` on db1, and makes every agent and replica log in again once all servers have applied it.
@@ -19,11 +24,16 @@ async fn break_everywhere(cluster: &Cluster, sql: &str) {
     cluster.host("db1").execute(&[sql]).await;
     let executed: String = cluster.host("db1").value("SELECT @@global.gtid_executed").await;
     for host in &cluster.hosts {
-        assert_eq!(host.value::<u8>(&format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{executed}', 30)")).await, 0);
+        assert_eq!(
+            host.value::<u8>(&format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{executed}', 30)"))
+                .await,
+            0
+        );
         kill_agents_connections(&mut host.hold("DO 1").await).await;
     }
     for host in &cluster.hosts[1..] {
-        host.execute(&["STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"]).await;
+        host.execute(&["STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"])
+            .await;
     }
 }
 
@@ -33,7 +43,12 @@ async fn repairs(cluster: &Cluster, host: &str) {
     at_rest(cluster, "db1").await;
     forecast_is(cluster, "ready", "").await;
     for host in &cluster.hosts[1..] {
-        assert!(!host.value::<bool>("SELECT LOCATE(@@server_uuid, @@global.gtid_executed) > 0").await, "errant");
+        assert!(
+            !host
+                .value::<bool>("SELECT LOCATE(@@server_uuid, @@global.gtid_executed) > 0")
+                .await,
+            "errant"
+        );
     }
 }
 
@@ -70,7 +85,10 @@ fn a_wrong_file_and_an_eviction_are_left_alone() {
         let cluster = &bed.cluster;
         let (db1, db3) = (cluster.host("db1"), cluster.host("db3"));
         for host in [db1, db3] {
-            for (key, right) in [("mysql.password", "agent-secret"), ("mysql.replication.password", "repl-secret")] {
+            for (key, right) in [
+                ("mysql.password", "agent-secret"),
+                ("mysql.replication.password", "repl-secret"),
+            ] {
                 host.configure(key, "mistyped");
                 let refused = init(cluster, &host.name).await.expect_code(5);
                 assert!(refused.stderr.contains(key), "{refused:?}");
@@ -80,20 +98,36 @@ fn a_wrong_file_and_an_eviction_are_left_alone() {
 
         // Only db3 has the wrong password, and its agent has never logged in.
         db3.kill(Kind::Agent);
-        let locked = format!("SELECT account_locked FROM mysql.user WHERE User = '{}'", cluster.options.account("db3"));
+        let locked = format!(
+            "SELECT account_locked FROM mysql.user WHERE User = '{}'",
+            cluster.options.account("db3")
+        );
         support::wait_for("db3 is evicted", LIMIT, async || {
-            (db1.value::<String>(&locked).await == "Y").then_some(()).ok_or_else(|| "not yet".to_owned())
+            (db1.value::<String>(&locked).await == "Y")
+                .then_some(())
+                .ok_or_else(|| "not yet".to_owned())
         })
         .await;
-        let (lift, restore) = ("SET sql_log_bin=0, GLOBAL super_read_only=OFF", "SET GLOBAL super_read_only=ON");
-        db3.execute(&[lift, "ALTER USER agent IDENTIFIED BY 'x'", restore]).await;
+        let (lift, restore) = (
+            "SET sql_log_bin=0, GLOBAL super_read_only=OFF",
+            "SET GLOBAL super_read_only=ON",
+        );
+        db3.execute(&[lift, "ALTER USER agent IDENTIFIED BY 'x'", restore])
+            .await;
         db1.execute(&["ALTER USER agent IDENTIFIED BY 'x'"]).await;
         let partial = init(cluster, "db1").await.expect_code(1);
-        assert!(partial.stderr.contains("run 'mysql-ha-agent init' on db3"), "{partial:?}");
+        assert!(
+            partial.stderr.contains("run 'mysql-ha-agent init' on db3"),
+            "{partial:?}"
+        );
         assert_eq!(db1.value::<String>(&locked).await, "Y");
         db3.start(Kind::Agent);
         support::wait_for("the agent has registered", LIMIT, async || {
-            cluster.tree.get("agents/db3").await?.ok_or_else(|| "not yet".to_owned())
+            cluster
+                .tree
+                .get("agents/db3")
+                .await?
+                .ok_or_else(|| "not yet".to_owned())
         })
         .await;
         repairs(cluster, "db3").await;
@@ -122,7 +156,10 @@ fn mistyped_password_is_refused_while_the_other_host_is_down() {
     run("account_repair_alone", async |sandbox| {
         let bed = TestBed::start(&sandbox, ClusterOptions { hosts: 2, ..options() }).await;
         let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
-        cluster.subcommand("db2", &["maintenance", "on", "--allow-degraded"]).await.expect_code(0);
+        cluster
+            .subcommand("db2", &["maintenance", "on", "--allow-degraded"])
+            .await
+            .expect_code(0);
         cluster.host("db2").stop(Kind::Agent).await;
         cluster.host("db2").stop(Kind::Mysqld).await;
         // A guard that kept running would still know the right password.
@@ -132,7 +169,11 @@ fn mistyped_password_is_refused_while_the_other_host_is_down() {
         cluster.start_agent("db1");
         support::wait_for("only the restarted agent is a witness", LIMIT, async || {
             let refused = init(cluster, "db1").await.expect_code(5);
-            refused.stderr.contains("no other agent confirms").then_some(()).ok_or(refused.stderr)
+            refused
+                .stderr
+                .contains("no other agent confirms")
+                .then_some(())
+                .ok_or(refused.stderr)
         })
         .await;
     });

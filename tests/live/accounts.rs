@@ -19,7 +19,11 @@ pub(super) async fn kill_agents_connections(root: &mut Conn) {
 
 /// Returns the eligibility problems that the agent of `host` publishes.
 async fn eligibility_problems(cluster: &Cluster, host: &str) -> Result<String, String> {
-    let agent = cluster.tree.get(&format!("agents/{host}")).await?.ok_or("the agent is not registered")?;
+    let agent = cluster
+        .tree
+        .get(&format!("agents/{host}"))
+        .await?
+        .ok_or("the agent is not registered")?;
     Ok(agent["server"]["unfit"].to_string())
 }
 
@@ -28,7 +32,11 @@ async fn eligibility_problems(cluster: &Cluster, host: &str) -> Result<String, S
 pub(super) async fn wait_for_problem(cluster: &Cluster, host: &str, why: &str) {
     wait_for(&format!("the agent of {host} publishes: {why}"), LIMIT, async || {
         let eligibility_problems = eligibility_problems(cluster, host).await?;
-        if eligibility_problems.contains(why) { Ok(()) } else { Err(eligibility_problems) }
+        if eligibility_problems.contains(why) {
+            Ok(())
+        } else {
+            Err(eligibility_problems)
+        }
     })
     .await;
 }
@@ -64,8 +72,10 @@ fn agent_password_rotated() {
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let before = epoch(&bed.cluster).await;
         let db1 = bed.cluster.host("db1");
-        let (another, right) =
-            ("ALTER USER agent IDENTIFIED BY 'another'", "ALTER USER agent IDENTIFIED BY 'agent-secret'");
+        let (another, right) = (
+            "ALTER USER agent IDENTIFIED BY 'another'",
+            "ALTER USER agent IDENTIFIED BY 'agent-secret'",
+        );
         let mut root = db1.hold("DO 1").await;
         db1.execute(&[another]).await;
         kill_agents_connections(&mut root).await;
@@ -77,7 +87,11 @@ fn agent_password_rotated() {
         // A failed login check is reported until the next one runs.
         wait_for("the login problem is no longer reported", LIMIT, async || {
             let eligibility_problems = eligibility_problems(&bed.cluster, "db1").await?;
-            if eligibility_problems.contains("refuses new connections") { Err(eligibility_problems) } else { Ok(()) }
+            if eligibility_problems.contains("refuses new connections") {
+                Err(eligibility_problems)
+            } else {
+                Ok(())
+            }
         })
         .await;
         // This time the connections survive. The agent checks its login regularly.
@@ -85,8 +99,10 @@ fn agent_password_rotated() {
         wait_for_problem(&bed.cluster, "db1", "refuses new connections").await;
         wait_until_settled("status reports the login problem", LIMIT, async || {
             let status = bed.cluster.subcommand("db1", &["status", "--json"]).await;
-            let reported =
-                status.stdout.lines().any(|line| line.contains("db1") && line.contains("refuses new connections"));
+            let reported = status
+                .stdout
+                .lines()
+                .any(|line| line.contains("db1") && line.contains("refuses new connections"));
             if reported { Ok(()) } else { Err(status.stdout) }
         })
         .await;
@@ -106,16 +122,29 @@ fn replication_password_rotated() {
     run("replication_password", async |sandbox| {
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let before = epoch(&bed.cluster).await;
-        bed.cluster.host("db1").execute(&["ALTER USER repl IDENTIFIED BY 'another'"]).await;
+        bed.cluster
+            .host("db1")
+            .execute(&["ALTER USER repl IDENTIFIED BY 'another'"])
+            .await;
         let db3 = bed.cluster.host("db3");
         let has_it = "SELECT COUNT(*) FROM performance_schema.replication_connection_status WHERE SERVICE_STATE = 'ON'";
-        db3.execute(&["STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"]).await;
+        db3.execute(&["STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"])
+            .await;
         // The agent may first report the stopped IO thread.
         wait_for("db3 reports its replication login error", LIMIT, async || {
-            let agent = bed.cluster.tree.get("agents/db3").await?.ok_or("the agent is not registered")?;
+            let agent = bed
+                .cluster
+                .tree
+                .get("agents/db3")
+                .await?
+                .ok_or("the agent is not registered")?;
             let detail = agent["detail"].to_string();
             let reported = detail.contains("Access denied") && detail.contains("mysql.replication");
-            if reported && agent["reason"] == "replication_broken" { Ok(()) } else { Err(agent.to_string()) }
+            if reported && agent["reason"] == "replication_broken" {
+                Ok(())
+            } else {
+                Err(agent.to_string())
+            }
         })
         .await;
         db3.kill(Kind::Agent);
@@ -123,9 +152,11 @@ fn replication_password_rotated() {
         db3.start(Kind::Agent);
         says(&bed.cluster, "db3", "following").await;
         // The agent reports `following` before the IO thread has logged in.
-        wait_for("db3 replicates again", LIMIT, async || match db3.try_query::<(u32,)>(has_it).await?.first() {
-            Some((1,)) => Ok(()),
-            other => Err(format!("{other:?}")),
+        wait_for("db3 replicates again", LIMIT, async || {
+            match db3.try_query::<(u32,)>(has_it).await?.first() {
+                Some((1,)) => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
         })
         .await;
         nothing_happened(bed, before).await;
@@ -152,8 +183,17 @@ fn primary_runs_out_of_connections() {
             fill(&mut taken).await;
             kill_agents_connections(&mut root).await;
             fill(&mut taken).await;
-            let agent = bed.cluster.tree.get("agents/db1").await?.ok_or("the agent is not registered")?;
-            if agent["reason"] == "unhealthy" { Ok(()) } else { Err(agent.to_string()) }
+            let agent = bed
+                .cluster
+                .tree
+                .get("agents/db1")
+                .await?
+                .ok_or("the agent is not registered")?;
+            if agent["reason"] == "unhealthy" {
+                Ok(())
+            } else {
+                Err(agent.to_string())
+            }
         })
         .await;
         // 8 s, longer than failure detection takes.

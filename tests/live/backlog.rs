@@ -43,7 +43,11 @@ async fn interrupt_catch_up(sandbox: &Sandbox) -> TestBed {
     db1.execute(&statements).await;
     wait_until_settled("status warns of the backlog", LIMIT, async || {
         let status = bed.cluster.subcommand("db1", &["status"]).await.stdout;
-        if status.contains("failover ready but possibly SLOW") { Ok(()) } else { Err(status) }
+        if status.contains("failover ready but possibly SLOW") {
+            Ok(())
+        } else {
+            Err(status)
+        }
     })
     .await;
     // The priority only breaks a tie, so no heartbeat or write may be in transit.
@@ -54,7 +58,11 @@ async fn interrupt_catch_up(sandbox: &Sandbox) -> TestBed {
                         FROM performance_schema.replication_connection_status";
         let sets = [db2.value::<String>(received).await, db3.value(received).await];
         let written = db1.value::<String>("SELECT @@global.gtid_executed").await;
-        if sets.iter().all(|set| *set == written) { Ok(()) } else { Err(format!("{sets:?} of {written}")) }
+        if sets.iter().all(|set| *set == written) {
+            Ok(())
+        } else {
+            Err(format!("{sets:?} of {written}"))
+        }
     })
     .await;
     db1.kill(Kind::Mysqld);
@@ -107,7 +115,8 @@ fn leave_restores_flushing_but_keeps_what_an_operator_has_set() {
     run("backlog_leave", async |sandbox| {
         let bed = interrupt_catch_up(&sandbox).await;
         let db2 = bed.cluster.host("db2");
-        db2.execute(&["SET GLOBAL innodb_flush_log_at_trx_commit = 2", OPEN_GATE]).await;
+        db2.execute(&["SET GLOBAL innodb_flush_log_at_trx_commit = 2", OPEN_GATE])
+            .await;
         resume_old_primary(&bed.cluster).await;
         bed.cluster.subcommand("db2", &["leave"]).await.expect_code(0);
         assert_eq!(db2.value::<String>(&format!("SELECT {SETTINGS}")).await, "1 2");
@@ -130,18 +139,38 @@ fn a_server_that_rebooted_halfway_needs_an_operator() {
         says(cluster, "db2", "not_trusted").await;
         resume_old_primary(cluster).await;
         let status = cluster.subcommand("db1", &["status", "--json"]).await.json();
-        assert!(status["not_promoted"]["db2"].as_str().unwrap().contains("rejoin --clone"), "{status}");
+        assert!(
+            status["not_promoted"]["db2"]
+                .as_str()
+                .unwrap()
+                .contains("rejoin --clone"),
+            "{status}"
+        );
         wait_for("db2 replicates again", LIMIT, async || {
             let agent = cluster.tree.get("agents/db2").await?.unwrap_or_default();
-            if agent["reason"] == "following" { Ok(()) } else { Err(agent.to_string()) }
+            if agent["reason"] == "following" {
+                Ok(())
+            } else {
+                Err(agent.to_string())
+            }
         })
         .await;
         renewed(cluster, 3).await;
-        assert_eq!(cluster.tree.get("topology").await.unwrap().unwrap()["members"]["db2"]["state"], "NA");
+        assert_eq!(
+            cluster.tree.get("topology").await.unwrap().unwrap()["members"]["db2"]["state"],
+            "NA"
+        );
         let answer = ask(db2, "/replica").await.unwrap();
-        assert!(answer.code == 503 && answer.body.contains("may lack rows"), "{}", answer.body);
+        assert!(
+            answer.code == 503 && answer.body.contains("may lack rows"),
+            "{}",
+            answer.body
+        );
 
-        cluster.subcommand("db2", &["rejoin", "--data-complete"]).await.expect_code(0);
+        cluster
+            .subcommand("db2", &["rejoin", "--data-complete"])
+            .await
+            .expect_code(0);
         wait_for_settings(db2, "1 1").await;
         steady_state_published(cluster, "db1", &["db2", "db3"]).await;
         bed.end().await;

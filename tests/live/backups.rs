@@ -14,7 +14,10 @@ async fn wait_a_while(bed: &TestBed, length: Duration) {
     let began = Instant::now();
     while began.elapsed() < length {
         renewed(&bed.cluster, 10).await;
-        let topology = bed.cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await;
+        let topology = bed
+            .cluster
+            .wait_for_topology("the topology exists", LIMIT, |_| true)
+            .await;
         assert_eq!(topology["durability"]["degraded"], false, "{topology}");
     }
 }
@@ -25,7 +28,10 @@ async fn wait_a_while(bed: &TestBed, length: Duration) {
 fn a_backup_holds_the_global_read_lock() {
     run("backup_read_lock", async |sandbox| {
         // The client's timeout must outlast the backup.
-        let client = WriterOptions { timeout: Duration::from_secs(180), ..WriterOptions::default() };
+        let client = WriterOptions {
+            timeout: Duration::from_secs(180),
+            ..WriterOptions::default()
+        };
         let bed = TestBed::with(Cluster::start(&sandbox, lossless().standalone()).await, client).await;
         let before = epoch(&bed.cluster).await;
         let db1 = bed.cluster.host("db1");

@@ -46,7 +46,12 @@ impl Clients {
             tokio::spawn(write(balancer.clone(), written.clone(), stopped.clone())),
             tokio::spawn(read_on(balancer.clone(), read.clone(), stopped)),
         ];
-        Self { written, read, stop, tasks }
+        Self {
+            written,
+            read,
+            stop,
+            tasks,
+        }
     }
 
     fn newest(answers: &Answers, count: usize) -> Vec<Answer> {
@@ -82,7 +87,11 @@ impl Clients {
     /// Returns the times at which `host` acknowledged writes.
     fn writes_of(&self, host: &str) -> Vec<Instant> {
         let answers = locked(&self.written);
-        answers.values().filter(|answer| answer.server == number(host)).map(|answer| answer.at).collect()
+        answers
+            .values()
+            .filter(|answer| answer.server == number(host))
+            .map(|answer| answer.at)
+            .collect()
     }
 
     fn first_write(&self, since: Instant, new: &str) -> Instant {
@@ -94,15 +103,26 @@ impl Clients {
     fn read_before(&self, since: Instant, new: &str) -> usize {
         let first = self.first_write(since, new);
         let before = first - Duration::from_secs(3)..first;
-        locked(&self.read).values().filter(|answer| before.contains(&answer.at)).count()
+        locked(&self.read)
+            .values()
+            .filter(|answer| before.contains(&answer.at))
+            .count()
     }
 
     /// Returns the time between the last write on `old` and the first on `new` after `since`. Panics if `old` accepted
     /// a later write.
     fn gap(&self, since: Instant, old: &str, new: &str) -> Duration {
         let first = self.first_write(since, new);
-        let last = self.writes_of(old).into_iter().max().expect("the old primary acknowledged a write");
-        assert!(last < first, "{old} acknowledged a write {:?} after {new} did", last - first);
+        let last = self
+            .writes_of(old)
+            .into_iter()
+            .max()
+            .expect("the old primary acknowledged a write");
+        assert!(
+            last < first,
+            "{old} acknowledged a write {:?} after {new} did",
+            last - first
+        );
         first - last
     }
 
@@ -128,14 +148,27 @@ async fn write(balancer: Arc<Balancer>, written: Answers, stopped: watch::Receiv
     let mut id = FIRST_ID;
     while !*stopped.borrow() {
         tokio::time::sleep(Duration::from_millis(5)).await;
-        let Ok(mut conn) = balancer.for_writes().await else { continue };
-        let Some(Some(server)) = soon(conn.query_first::<u32, _>("SELECT @@server_id")).await else { continue };
+        let Ok(mut conn) = balancer.for_writes().await else {
+            continue;
+        };
+        let Some(Some(server)) = soon(conn.query_first::<u32, _>("SELECT @@server_id")).await else {
+            continue;
+        };
         while !*stopped.borrow() {
             id += 1;
-            if soon(conn.query_drop(format!("INSERT INTO app.t (id) VALUES ({id})"))).await.is_none() {
+            if soon(conn.query_drop(format!("INSERT INTO app.t (id) VALUES ({id})")))
+                .await
+                .is_none()
+            {
                 break;
             }
-            locked(&written).insert(id, Answer { server, at: Instant::now() });
+            locked(&written).insert(
+                id,
+                Answer {
+                    server,
+                    at: Instant::now(),
+                },
+            );
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -145,17 +178,30 @@ async fn read_on(balancer: Arc<Balancer>, read: Answers, stopped: watch::Receive
     let mut count = 0;
     while !*stopped.borrow() {
         tokio::time::sleep(Duration::from_millis(20)).await;
-        let Ok(mut conn) = balancer.for_reads().await else { continue };
+        let Ok(mut conn) = balancer.for_reads().await else {
+            continue;
+        };
         if let Some(Some(server)) = soon(conn.query_first::<u32, _>("SELECT @@server_id")).await {
             count += 1;
-            locked(&read).insert(count, Answer { server, at: Instant::now() });
+            locked(&read).insert(
+                count,
+                Answer {
+                    server,
+                    at: Instant::now(),
+                },
+            );
         }
         let _ = conn.disconnect().await;
     }
 }
 
 fn others<'a>(cluster: &'a Cluster, primary: &str) -> Vec<&'a str> {
-    cluster.hosts.iter().map(|host| host.name.as_str()).filter(|name| *name != primary).collect()
+    cluster
+        .hosts
+        .iter()
+        .map(|host| host.name.as_str())
+        .filter(|name| *name != primary)
+        .collect()
 }
 
 /// Covers a mysqld crash, a suspended host and a switchover. Writes go only to the new primary, and no acknowledged
@@ -184,10 +230,19 @@ fn haproxy_routes_writes_to_the_primary_and_reads_to_replicas() {
         let third = bed.failed_over_from(&second).await;
         clients.write_to(&third).await;
         // Without heartbeats the replicas' lag keeps growing.
-        assert!(clients.read_before(since, &third) > 0, "no replica was readable while there was no primary");
+        assert!(
+            clients.read_before(since, &third) > 0,
+            "no replica was readable while there was no primary"
+        );
         let thawed = Instant::now();
         bed.cluster.thaw_host(&second);
-        bed.exempt_from_writer_check(&second, Span { from: thawed, to: Instant::now() + Duration::from_secs(1) });
+        bed.exempt_from_writer_check(
+            &second,
+            Span {
+                from: thawed,
+                to: Instant::now() + Duration::from_secs(1),
+            },
+        );
         bed.returns(&second, &third).await;
         eprintln!("host frozen: gap {:?}", clients.gap(since, &second, &third));
         // Let both replicas catch up, because a switchover waits for its target.
@@ -195,7 +250,10 @@ fn haproxy_routes_writes_to_the_primary_and_reads_to_replicas() {
 
         let target = others(&bed.cluster, &third)[0].to_owned();
         let since = Instant::now();
-        bed.cluster.subcommand(&third, &["promote", &target]).await.expect_code(0);
+        bed.cluster
+            .subcommand(&third, &["promote", &target])
+            .await
+            .expect_code(0);
         clients.write_to(&target).await;
         at_rest(&bed.cluster, &target).await;
         eprintln!("switchover: gap {:?}", clients.gap(since, &third, &target));
@@ -210,8 +268,15 @@ fn haproxy_routes_writes_to_the_primary_and_reads_to_replicas() {
         clients.read_from(&replicas).await;
 
         let acknowledged = clients.stop().await.into_iter().collect();
-        let lost = missing(bed.cluster.host(&target), &acknowledged).await.expect("the primary answers");
-        assert!(lost.is_empty(), "{} of {} acknowledged writes are lost: {lost:?}", lost.len(), acknowledged.len());
+        let lost = missing(bed.cluster.host(&target), &acknowledged)
+            .await
+            .expect("the primary answers");
+        assert!(
+            lost.is_empty(),
+            "{} of {} acknowledged writes are lost: {lost:?}",
+            lost.len(),
+            acknowledged.len()
+        );
         bed.end().await;
     });
 }

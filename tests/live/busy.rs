@@ -13,12 +13,20 @@ async fn start(sandbox: &Sandbox, options: ClusterOptions) -> Cluster {
     let cluster = Cluster::start(sandbox, options.standalone()).await;
     cluster.start_agents();
     at_rest(&cluster, "db1").await;
-    cluster.host("db1").execute(&["CREATE TABLE app.one (id INT PRIMARY KEY)", "INSERT INTO app.one VALUES (1)"]).await;
+    cluster
+        .host("db1")
+        .execute(&[
+            "CREATE TABLE app.one (id INT PRIMARY KEY)",
+            "INSERT INTO app.one VALUES (1)",
+        ])
+        .await;
     cluster
 }
 
 fn logged(host: &Host, event: &str) -> bool {
-    std::fs::read_to_string(host.log(Kind::Agent)).expect("the agent has a log").contains(&format!("event=\"{event}\""))
+    std::fs::read_to_string(host.log(Kind::Agent))
+        .expect("the agent has a log")
+        .contains(&format!("event=\"{event}\""))
 }
 
 async fn assert_never_fenced(host: &Host) {
@@ -31,7 +39,11 @@ async fn saturate_innodb(host: &Host, seconds: u32) {
     host.execute(&["SET GLOBAL innodb_thread_concurrency=2"]).await;
     for _ in 0..2 {
         let mut session = host.hold("DO 0").await;
-        tokio::spawn(async move { session.query_drop(format!("SELECT SLEEP({seconds}) FROM app.one LIMIT 1")).await });
+        tokio::spawn(async move {
+            session
+                .query_drop(format!("SELECT SLEEP({seconds}) FROM app.one LIMIT 1"))
+                .await
+        });
     }
 }
 
@@ -50,18 +62,30 @@ async fn pause_until_failed(cluster: &Cluster) {
 fn a_large_commit_keeps_the_primary() {
     run_on_disk("busy_large_commit", async |sandbox| {
         let rows = std::env::var("LARGE_ROWS").unwrap_or_else(|_| "100".into());
-        let mut options = ClusterOptions { hosts: 2, ..lossless().default_timing() };
-        options.mysqld.extend(["--innodb-redo-log-capacity=256M".into(), "--innodb-log-buffer-size=16M".into()]);
+        let mut options = ClusterOptions {
+            hosts: 2,
+            ..lossless().default_timing()
+        };
+        options.mysqld.extend([
+            "--innodb-redo-log-capacity=256M".into(),
+            "--innodb-log-buffer-size=16M".into(),
+        ]);
         let cluster = start(&sandbox, options).await;
         let db1 = cluster.host("db1");
         let fill = format!(
             "INSERT INTO app.big WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < {rows}) \
              SELECT i, '' FROM n"
         );
-        db1.execute(&["CREATE TABLE app.big (id INT PRIMARY KEY, v LONGTEXT)", &fill]).await;
+        db1.execute(&["CREATE TABLE app.big (id INT PRIMARY KEY, v LONGTEXT)", &fill])
+            .await;
         let started = Instant::now();
-        db1.execute(&["UPDATE app.big SET v = REPEAT('x', 2000000)", "FLUSH BINARY LOGS"]).await;
-        println!("{rows} rows took {:.1?}; reported as slow: {}", started.elapsed(), logged(db1, "slow"));
+        db1.execute(&["UPDATE app.big SET v = REPEAT('x', 2000000)", "FLUSH BINARY LOGS"])
+            .await;
+        println!(
+            "{rows} rows took {:.1?}; reported as slow: {}",
+            started.elapsed(),
+            logged(db1, "slow")
+        );
         assert_never_fenced(db1).await;
         assert!(!cluster.hosts.iter().any(|host| logged(host, "failed")));
     });
@@ -106,12 +130,18 @@ fn progress_outlasts_the_stall_timeout_and_a_stall_does_not() {
     run("busy_then_stalled", async |sandbox| {
         let bed = TestBed::start(
             &sandbox,
-            lossless().default_timing().standalone().set("*", "heartbeat.stall_timeout", "5s"),
+            lossless()
+                .default_timing()
+                .standalone()
+                .set("*", "heartbeat.stall_timeout", "5s"),
         )
         .await;
         let db1 = bed.cluster.host("db1");
-        db1.execute(&["CREATE TABLE app.one (id INT PRIMARY KEY, v LONGTEXT)", "INSERT INTO app.one VALUES (1, '')"])
-            .await;
+        db1.execute(&[
+            "CREATE TABLE app.one (id INT PRIMARY KEY, v LONGTEXT)",
+            "INSERT INTO app.one VALUES (1, '')",
+        ])
+        .await;
 
         // One statement keeps the only InnoDB slot for 10 s while it writes redo log.
         let paused = bed.writer.pause_between_writes().await;
@@ -155,9 +185,11 @@ fn a_long_clean_shutdown_fails_over_without_a_kill() {
         let pid = db1.pid(Kind::Mysqld).unwrap().try_into().unwrap();
         let started = Instant::now();
         db1.signal(Kind::Mysqld, Signal::TERM);
-        wait_for("mysqld has closed its sockets", LIMIT, async || match shutdown::phase(pid) {
-            Some(Shutdown::Disconnected) => Ok(()),
-            phase => Err(format!("{phase:?}")),
+        wait_for("mysqld has closed its sockets", LIMIT, async || {
+            match shutdown::phase(pid) {
+                Some(Shutdown::Disconnected) => Ok(()),
+                phase => Err(format!("{phase:?}")),
+            }
         })
         .await;
         // Stretch the rest of the shutdown beyond the old lease.

@@ -19,7 +19,15 @@ fn options() -> ClusterOptions {
 async fn stays_calm(sandbox: &Sandbox, options: ClusterOptions, disturb: impl AsyncFnOnce(&Cluster)) {
     sandbox.require_namespaces();
     let cluster = Cluster::start(sandbox, options).await;
-    let bed = TestBed::with(cluster, WriterOptions { workers: 4, rate: Some(400), ..WriterOptions::default() }).await;
+    let bed = TestBed::with(
+        cluster,
+        WriterOptions {
+            workers: 4,
+            rate: Some(400),
+            ..WriterOptions::default()
+        },
+    )
+    .await;
     let before = epoch(&bed.cluster).await;
     disturb(&bed.cluster).await;
     recovered(&bed.cluster).await;
@@ -67,7 +75,11 @@ fn each_host_is_cut_off_and_paused() {
     run("calm_blips", async |sandbox| {
         stays_calm(&sandbox, options(), async |cluster| {
             for host in &cluster.hosts {
-                println!("{}; ZooKeeper's leader is {}", host.name, cluster.zookeeper_leader().await.name);
+                println!(
+                    "{}; ZooKeeper's leader is {}",
+                    host.name,
+                    cluster.zookeeper_leader().await.name
+                );
                 before_renewal(cluster).await;
                 cluster.cut_host(&host.name);
                 sleep(BLIP).await;
@@ -101,7 +113,9 @@ async fn leaders_fail(cluster: &Cluster) {
 #[test]
 #[ignore = "needs root"]
 fn zookeeper_loses_its_leader() {
-    run("calm_leader", async |sandbox| stays_calm(&sandbox, options(), leaders_fail).await);
+    run("calm_leader", async |sandbox| {
+        stays_calm(&sandbox, options(), leaders_fail).await
+    });
 }
 
 /// The followers need 10 s to notice a silent leader.
@@ -109,7 +123,9 @@ fn zookeeper_loses_its_leader() {
 #[ignore = "needs root"]
 fn zookeeper_with_its_sample_timing_loses_its_leader() {
     run("calm_sample", async |sandbox| {
-        let zookeeper = ["tickTime=2000", "initLimit=10", "syncLimit=5", "cnxTimeout=5000"].map(String::from).into();
+        let zookeeper = ["tickTime=2000", "initLimit=10", "syncLimit=5", "cnxTimeout=5000"]
+            .map(String::from)
+            .into();
         stays_calm(&sandbox, ClusterOptions { zookeeper, ..options() }, leaders_fail).await;
     });
 }
@@ -141,7 +157,14 @@ fn hosts_are_60_ms_apart() {
         sandbox.require_namespaces();
         let cluster = Cluster::start(&sandbox, options()).await;
         let _relay = cluster.add_latency(Duration::from_millis(60)).await;
-        let bed = TestBed::with(cluster, WriterOptions { workers: 4, ..WriterOptions::default() }).await;
+        let bed = TestBed::with(
+            cluster,
+            WriterOptions {
+                workers: 4,
+                ..WriterOptions::default()
+            },
+        )
+        .await;
         let (cluster, before) = (&bed.cluster, epoch(&bed.cluster).await);
         recovered(cluster).await;
         cluster.host("db1").stop(Kind::Agent).await;
@@ -157,7 +180,11 @@ fn hosts_are_60_ms_apart() {
 #[ignore = "needs root"]
 fn members_have_different_session_timeouts() {
     run("calm_mixed", async |sandbox| {
-        let bed = TestBed::start(&sandbox, options().standalone().set("*", "zookeeper.session_timeout", "10s")).await;
+        let bed = TestBed::start(
+            &sandbox,
+            options().standalone().set("*", "zookeeper.session_timeout", "10s"),
+        )
+        .await;
         let (cluster, before) = (&bed.cluster, epoch(&bed.cluster).await);
         for host in ["db2", "db1"].map(|name| cluster.host(name)) {
             host.configure("zookeeper.session_timeout", "4s");
@@ -193,14 +220,26 @@ fn errors_of_the_heartbeat_are_reported_and_change_no_role() {
         let trigger = "CREATE TRIGGER mysql_ha.no BEFORE INSERT ON mysql_ha.heartbeat FOR EACH ROW \
              SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'forbidden'";
         for (statement, undo, cause) in [
-            ("ALTER DATABASE mysql_ha READ ONLY = 1", "ALTER DATABASE mysql_ha READ ONLY = 0", "read only"),
+            (
+                "ALTER DATABASE mysql_ha READ ONLY = 1",
+                "ALTER DATABASE mysql_ha READ ONLY = 0",
+                "read only",
+            ),
             (trigger, "DROP TRIGGER mysql_ha.no", "forbidden"),
         ] {
             db1.execute(&[statement]).await;
             // `heartbeat.stall_timeout` is 5 s.
             sleep(Duration::from_secs(8)).await;
             let status = cluster.subcommand("db2", &["status"]).await;
-            assert!(status.stdout.split_whitespace().collect::<Vec<_>>().join(" ").contains(cause), "{status:?}");
+            assert!(
+                status
+                    .stdout
+                    .split_whitespace()
+                    .collect::<Vec<_>>()
+                    .join(" ")
+                    .contains(cause),
+                "{status:?}"
+            );
             assert_eq!(epoch(cluster).await, before, "{statement}");
             db1.execute(&[undo]).await;
         }
@@ -224,7 +263,12 @@ fn an_idle_cluster_aborts_no_connections() {
         let mut counters = async || {
             let mut all: Vec<(String, u64)> = Vec::new();
             for session in &mut sessions {
-                all.extend(session.query::<(String, u64), _>("SHOW GLOBAL STATUS LIKE 'Aborted_c%'").await.unwrap());
+                all.extend(
+                    session
+                        .query::<(String, u64), _>("SHOW GLOBAL STATUS LIKE 'Aborted_c%'")
+                        .await
+                        .unwrap(),
+                );
             }
             all
         };

@@ -17,7 +17,8 @@ fn install(host: &Host, signed: &Signed) {
 }
 
 async fn loaded(host: &Host) -> String {
-    host.value("SELECT VALUE FROM performance_schema.tls_channel_status WHERE PROPERTY = 'Ssl_server_not_after'").await
+    host.value("SELECT VALUE FROM performance_schema.tls_channel_status WHERE PROPERTY = 'Ssl_server_not_after'")
+        .await
 }
 
 /// Waits until `status` has `text` among its `problems` or `warnings`. Without text, none may be about a certificate.
@@ -25,7 +26,11 @@ async fn status_has(cluster: &Cluster, list: &str, text: Option<&str>) {
     wait_until_settled(&format!("status has {text:?} in its {list}"), LIMIT, async || {
         let status = cluster.subcommand("db1", &["status", "--json"]).await.json();
         let is_there = status[list].to_string().contains(text.unwrap_or("certificate"));
-        if is_there == text.is_some() { Ok(()) } else { Err(format!("{} {}", status["problems"], status["warnings"])) }
+        if is_there == text.is_some() {
+            Ok(())
+        } else {
+            Err(format!("{} {}", status["problems"], status["warnings"]))
+        }
     })
     .await;
 }
@@ -34,7 +39,14 @@ async fn status_has(cluster: &Cluster, list: &str, text: Option<&str>) {
 #[ignore = "needs servers"]
 fn a_renewed_certificate_is_loaded_and_a_bad_one_is_not() {
     run("renewed_certificates", async |sandbox| {
-        let bed = TestBed::start(&sandbox, ClusterOptions { secure: true, ..lossless() }).await;
+        let bed = TestBed::start(
+            &sandbox,
+            ClusterOptions {
+                secure: true,
+                ..lossless()
+            },
+        )
+        .await;
         let (cluster, before, ca) = (&bed.cluster, epoch(&bed.cluster).await, Authority::new("next"));
         for host in &cluster.hosts {
             let old = std::fs::read_to_string(host.folder.join("tls/ca.pem")).expect("the file exists");
@@ -46,8 +58,20 @@ fn a_renewed_certificate_is_loaded_and_a_bad_one_is_not() {
             (ca.sign_expired(&[&name]), "it is valid from"),
             (ca.sign(&["elsewhere"]), "not valid for name"),
             (Authority::new("untrusted").sign(&[&name]), "UnknownIssuer"),
-            (Signed { certificate: "half of it".to_owned(), ..ca.sign(&[&name]) }, "cannot be read as PEM"),
-            (Signed { key: ca.sign(&[&name]).key, ..ca.sign(&[&name]) }, "Failed to set up SSL"),
+            (
+                Signed {
+                    certificate: "half of it".to_owned(),
+                    ..ca.sign(&[&name])
+                },
+                "cannot be read as PEM",
+            ),
+            (
+                Signed {
+                    key: ca.sign(&[&name]).key,
+                    ..ca.sign(&[&name])
+                },
+                "Failed to set up SSL",
+            ),
         ] {
             install(db1, &bad);
             status_has(cluster, "warnings", Some(why)).await;
@@ -82,12 +106,20 @@ fn the_router_loads_a_renewed_certificate() {
         wait_for("the router is up", LIMIT, async || router.ask("/status").await).await;
         let verifies = async |ca: &Authority| {
             let tls = SslOpts::default().with_root_certs(vec![ca.pem.clone().into_bytes().into()]);
-            let login = OptsBuilder::default().user(Some("app")).pass(Some("app-secret")).prefer_socket(false);
-            Conn::new(login.ip_or_hostname("127.0.0.1").tcp_port(router.port).ssl_opts(tls)).await.is_ok()
+            let login = OptsBuilder::default()
+                .user(Some("app"))
+                .pass(Some("app-secret"))
+                .prefer_socket(false);
+            Conn::new(login.ip_or_hostname("127.0.0.1").tcp_port(router.port).ssl_opts(tls))
+                .await
+                .is_ok()
         };
         let renewed = new.sign(&["127.0.0.1"]);
         write(sandbox.folder(), "router-cert.pem", &renewed.certificate);
-        assert!(verifies(&old).await, "a certificate without its key has replaced the old one");
+        assert!(
+            verifies(&old).await,
+            "a certificate without its key has replaced the old one"
+        );
         renewed.write(sandbox.folder(), "router");
         assert!(verifies(&new).await);
     });

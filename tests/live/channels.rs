@@ -21,7 +21,10 @@ async fn create_named_channel(cluster: &Cluster, host: &str, zstd_level: u8) {
          PRIVILEGE_CHECKS_USER='root'@'localhost' FOR CHANNEL 'main'",
         cluster.host("db1").address
     );
-    cluster.host(host).execute(&["STOP REPLICA", "RESET REPLICA ALL", &change, "START REPLICA"]).await;
+    cluster
+        .host(host)
+        .execute(&["STOP REPLICA", "RESET REPLICA ALL", &change, "START REPLICA"])
+        .await;
     cluster.wait_for_replica(host, "db1").await;
 }
 
@@ -45,15 +48,21 @@ fn a_named_channel_keeps_its_options_through_failover_switchover_and_clone() {
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
         assert_eq!(bed.failed_over_from("db1").await, "db2");
-        wait_for("db2 has deleted its channel", LIMIT, async || match options(cluster, "db2").await.pop() {
-            None => Ok(()),
-            Some(channel) => Err(channel),
+        wait_for("db2 has deleted its channel", LIMIT, async || {
+            match options(cluster, "db2").await.pop() {
+                None => Ok(()),
+                Some(channel) => Err(channel),
+            }
         })
         .await;
         cluster.start_mysqld("db1").await;
         bed.returns("db1", "db2").await;
         assert_eq!(options(cluster, "db3").await, of_db3);
-        assert_eq!(options(cluster, "db1").await, of_db3, "the old primary must inherit a replica's channel options");
+        assert_eq!(
+            options(cluster, "db1").await,
+            of_db3,
+            "the old primary must inherit a replica's channel options"
+        );
 
         // db2 gets its own options back from the state file.
         cluster.host("db2").kill(Kind::Agent);
@@ -108,17 +117,30 @@ fn check_and_promote_report_side_effects() {
         let expected = options(cluster, "db2").await.remove(0);
         db1.start(Kind::Agent);
         db2.start(Kind::Agent);
-        cluster.wait_for_topology("db2 acknowledges", LIMIT, |it| it["durability"]["sync"][0] == "db2").await;
-        db1.execute(&["CREATE EVENT app.nightly ON SCHEDULE EVERY 1 DAY DO SET @a = 1"]).await;
+        cluster
+            .wait_for_topology("db2 acknowledges", LIMIT, |it| it["durability"]["sync"][0] == "db2")
+            .await;
+        db1.execute(&["CREATE EVENT app.nightly ON SCHEDULE EVERY 1 DAY DO SET @a = 1"])
+            .await;
         support::test_bed::renewed(cluster, 10).await;
-        db1.execute(&["CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.2' FOR CHANNEL 'sales'"]).await;
-        db2.execute(&["SET GLOBAL event_scheduler = OFF, GLOBAL time_zone = '+03:00'"]).await;
+        db1.execute(&["CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.2' FOR CHANNEL 'sales'"])
+            .await;
+        db2.execute(&["SET GLOBAL event_scheduler = OFF, GLOBAL time_zone = '+03:00'"])
+            .await;
 
         let unmanaged = format!("unmanaged replica repl@{}", cluster.host("db3").address);
         for command in [&["check"][..], &["promote", "db2", "--dry-run"], &["promote", "db2"]] {
             let output = cluster.subcommand("db2", command).await;
-            for part in [unmanaged.as_str(), "event_scheduler is off on db2", "channel 'sales'", "time_zone"] {
-                assert!(output.stdout.contains(part), "{command:?} does not name {part}: {output:?}");
+            for part in [
+                unmanaged.as_str(),
+                "event_scheduler is off on db2",
+                "channel 'sales'",
+                "time_zone",
+            ] {
+                assert!(
+                    output.stdout.contains(part),
+                    "{command:?} does not name {part}: {output:?}"
+                );
             }
         }
         says(cluster, "db1", "following").await;
@@ -135,7 +157,11 @@ async fn promotion_warnings(cluster: &Cluster) -> Vec<String> {
     let check = cluster.subcommand("db1", &["check", "--json"]).await;
     let findings = check.findings("promotion-effects");
     assert!(!findings.is_empty(), "{check:?}");
-    findings.iter().filter(|finding| finding["verdict"] != "pass").map(|finding| finding["found"].to_string()).collect()
+    findings
+        .iter()
+        .filter(|finding| finding["verdict"] != "pass")
+        .map(|finding| finding["found"].to_string())
+        .collect()
 }
 
 #[test]
@@ -148,17 +174,41 @@ fn different_settings_give_one_warning_that_can_be_accepted() {
         assert_eq!(promotion_warnings(cluster).await, [""; 0]);
 
         // This component has no variables.
-        cluster.host("db1").execute(&["INSTALL COMPONENT 'file://component_log_sink_json'"]).await;
-        cluster.host("db2").execute(&["SET GLOBAL div_precision_increment = 6, GLOBAL init_connect = 'DO 4711'"]).await;
-        cluster.host("db3").execute(&["ALTER INSTANCE DISABLE INNODB REDO_LOG"]).await;
+        cluster
+            .host("db1")
+            .execute(&["INSTALL COMPONENT 'file://component_log_sink_json'"])
+            .await;
+        cluster
+            .host("db2")
+            .execute(&["SET GLOBAL div_precision_increment = 6, GLOBAL init_connect = 'DO 4711'"])
+            .await;
+        cluster
+            .host("db3")
+            .execute(&["ALTER INSTANCE DISABLE INNODB REDO_LOG"])
+            .await;
         let warnings = promotion_warnings(cluster).await;
-        let [warning] = &warnings[..] else { panic!("{warnings:?}") };
-        let names = ["component_log_sink_json", "div_precision_increment", "init_connect", "innodb_redo_log_enabled"];
-        assert!(names.iter().all(|name| warning.contains(name)) && !warning.contains("4711"), "{warning}");
+        let [warning] = &warnings[..] else {
+            panic!("{warnings:?}")
+        };
+        let names = [
+            "component_log_sink_json",
+            "div_precision_increment",
+            "init_connect",
+            "innodb_redo_log_enabled",
+        ];
+        assert!(
+            names.iter().all(|name| warning.contains(name)) && !warning.contains("4711"),
+            "{warning}"
+        );
         let plan = cluster.subcommand("db1", &["promote", "db2", "--dry-run"]).await.stdout;
-        assert!(plan.contains("div_precision_increment changes from '4' to '6'") && !plan.contains("redo"), "{plan}");
+        assert!(
+            plan.contains("div_precision_increment changes from '4' to '6'") && !plan.contains("redo"),
+            "{plan}"
+        );
 
-        cluster.host("db1").configure("failover.accepted_differences", serde_json::json!(names));
+        cluster
+            .host("db1")
+            .configure("failover.accepted_differences", serde_json::json!(names));
         assert_eq!(promotion_warnings(cluster).await, [""; 0]);
     });
 }
@@ -178,7 +228,11 @@ fn promote_names_the_member_that_purged_logs_would_strand() {
 
         next_heartbeat(cluster.host("db1")).await;
         next_heartbeat(cluster.host("db1")).await;
-        db2.execute(&["FLUSH LOCAL BINARY LOGS", "PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY"]).await;
+        db2.execute(&[
+            "FLUSH LOCAL BINARY LOGS",
+            "PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY",
+        ])
+        .await;
         let known = plan().await;
         assert!(known.contains("db3 needs binary logs that db2 has purged"), "{known}");
         db3.kill(Kind::Agent);

@@ -6,14 +6,19 @@ use support::{Cluster, ClusterOptions, Direction, Host, Kind, Writer, run, wait_
 
 /// Stops the heartbeat, but no client.
 async fn reject_heartbeats(cluster: &Cluster) {
-    cluster.host("db1").execute(&["ALTER DATABASE mysql_ha READ ONLY = 1"]).await;
+    cluster
+        .host("db1")
+        .execute(&["ALTER DATABASE mysql_ha READ ONLY = 1"])
+        .await;
     says(cluster, "db1", "blocked").await;
 }
 
 async fn wait_until(host: &Host, condition: &str) {
-    wait_for(condition, LIMIT, async || match host.try_query::<(bool,)>(&format!("SELECT {condition}")).await?[..] {
-        [(true,)] => Ok(()),
-        _ => Err("it does not hold".to_owned()),
+    wait_for(condition, LIMIT, async || {
+        match host.try_query::<(bool,)>(&format!("SELECT {condition}")).await?[..] {
+            [(true,)] => Ok(()),
+            _ => Err("it does not hold".to_owned()),
+        }
     })
     .await;
 }
@@ -23,7 +28,11 @@ async fn wait_until(host: &Host, condition: &str) {
 fn a_hung_disk_is_noticed_while_the_heartbeat_is_rejected() {
     run("rejected_and_hung", async |sandbox| {
         sandbox.require_namespaces();
-        let options = ClusterOptions { small_disks: Some(400), ext4: true, ..lossless().standalone() };
+        let options = ClusterOptions {
+            small_disks: Some(400),
+            ext4: true,
+            ..lossless().standalone()
+        };
         let bed = TestBed::start(&sandbox, options).await;
         reject_heartbeats(&bed.cluster).await;
 
@@ -43,7 +52,9 @@ fn the_cluster_degrades_while_the_heartbeat_is_rejected() {
 
         bed.cluster.host("db2").kill(Kind::Mysqld);
         bed.cluster.host("db3").kill(Kind::Mysqld);
-        bed.cluster.wait_for_topology("the cluster degrades", LIMIT, |it| it["durability"]["degraded"] == true).await;
+        bed.cluster
+            .wait_for_topology("the cluster degrades", LIMIT, |it| it["durability"]["degraded"] == true)
+            .await;
         bed.end().await;
     });
 }
@@ -52,7 +63,14 @@ fn the_cluster_degrades_while_the_heartbeat_is_rejected() {
 #[ignore = "needs servers"]
 fn a_new_primary_without_replicas_removes_its_channel() {
     run("alone_and_clean", async |sandbox| {
-        let bed = TestBed::start(&sandbox, ClusterOptions { hosts: 2, ..lossless().standalone() }).await;
+        let bed = TestBed::start(
+            &sandbox,
+            ClusterOptions {
+                hosts: 2,
+                ..lossless().standalone()
+            },
+        )
+        .await;
         bed.cluster.host("db1").kill(Kind::Mysqld);
         bed.failed_over_from("db1").await;
 
@@ -80,7 +98,10 @@ fn the_connection_limits_are_restored_even_without_the_agent() {
         db1.kill(Kind::Agent);
 
         wait_for("the limits are as before", LIMIT, async || {
-            match operator.query_first("SELECT @@global.max_connections, @@global.max_user_connections").await {
+            match operator
+                .query_first("SELECT @@global.max_connections, @@global.max_user_connections")
+                .await
+            {
                 Ok(Some((151_u32, 0_u32))) => Ok(()),
                 other => Err(format!("{other:?}")),
             }

@@ -8,9 +8,11 @@ use support::{Cluster, Follow, Host, Kind, Writer, WriterOptions, run, wait_for}
 
 /// Waits until the agent or the guard has logged a containment.
 async fn is_contained(host: &Host, by: Kind) {
-    wait_for(&format!("{} is contained", host.name), LIMIT, async || match host.log_tail(by, 50) {
-        log if log.contains("\"contained\"") => Ok(()),
-        log => Err(log),
+    wait_for(&format!("{} is contained", host.name), LIMIT, async || {
+        match host.log_tail(by, 50) {
+            log if log.contains("\"contained\"") => Ok(()),
+            log => Err(log),
+        }
     })
     .await;
 }
@@ -24,8 +26,13 @@ fn privileged_clients_of_a_replaced_primary_get_no_acknowledgement() {
         let bed = TestBed::start(&sandbox, lossless().default_timing().standalone()).await;
         let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
         db1.execute(&["GRANT CONNECTION_ADMIN ON *.* TO app, repl"]).await;
-        let stubborn =
-            Writer::start(cluster, WriterOptions { follow: Follow::Fixed("db1".into()), ..Default::default() });
+        let stubborn = Writer::start(
+            cluster,
+            WriterOptions {
+                follow: Follow::Fixed("db1".into()),
+                ..Default::default()
+            },
+        );
         stubborn.wait_for_acknowledged(20).await;
 
         // The test's clients still reach db1.
@@ -63,7 +70,10 @@ fn a_restarted_agent_resumes_what_the_guard_has_contained() {
         db1.kill(Kind::Guard);
 
         db1.start(Kind::Agent);
-        wait_for("db1 is writable", LIMIT, async || db1.is_writable().await?.then_some(()).ok_or("no".into())).await;
+        wait_for("db1 is writable", LIMIT, async || {
+            db1.is_writable().await?.then_some(()).ok_or("no".into())
+        })
+        .await;
         ["db2", "db3"].into_iter().for_each(|name| cluster.thaw_host(name));
         at_rest(cluster, "db1").await;
         assert_eq!(epoch(cluster).await, before);
@@ -88,7 +98,9 @@ fn a_pair_survives_the_loss_of_its_replica_together_with_zookeeper() {
         is_contained(db1, Kind::Agent).await;
         cluster.host("db3").resume(Kind::Zookeeper);
 
-        cluster.wait_for_topology("the cluster degrades", LIMIT, |it| it["durability"]["degraded"] == true).await;
+        cluster
+            .wait_for_topology("the cluster degrades", LIMIT, |it| it["durability"]["degraded"] == true)
+            .await;
         assert_eq!(epoch(cluster).await, before);
         bed.end().await;
     });
@@ -100,7 +112,10 @@ fn a_pair_survives_the_loss_of_its_replica_together_with_zookeeper() {
 fn replicas_with_a_long_retry_interval_return_after_a_containment() {
     run("contained_slow_retry", async |sandbox| {
         sandbox.require_namespaces();
-        let options = lossless().default_timing().standalone().set("*", "degrade.allow_times", 0);
+        let options = lossless()
+            .default_timing()
+            .standalone()
+            .set("*", "degrade.allow_times", 0);
         let cluster = Cluster::start(&sandbox, options).await;
         for replica in &cluster.hosts[1..] {
             let change = "CHANGE REPLICATION SOURCE TO SOURCE_CONNECT_RETRY = 3600";

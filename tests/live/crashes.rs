@@ -10,7 +10,13 @@ const OF_A_PRIMARY: &str = "[mysqld]\nread_only=OFF\nsuper_read_only=OFF\nrpl_se
 /// Returns the enabled scheduled events on `host`.
 async fn running_events(cluster: &Cluster, host: &str) -> Result<Vec<String>, String> {
     let sql = "SELECT EVENT_NAME FROM information_schema.EVENTS WHERE STATUS = 'ENABLED'";
-    Ok(cluster.host(host).try_query::<(String,)>(sql).await?.into_iter().map(|(name,)| name).collect())
+    Ok(cluster
+        .host(host)
+        .try_query::<(String,)>(sql)
+        .await?
+        .into_iter()
+        .map(|(name,)| name)
+        .collect())
 }
 
 /// The primary's mysqld is killed. It restarts as a read-only replica regardless of its option file. The enabled
@@ -21,7 +27,9 @@ fn mysqld_killed_and_back_as_a_replica() {
     run("mysqld_killed", async |sandbox| {
         let (mut options, own_file) = (lossless().standalone(), sandbox.folder().join("my.cnf"));
         std::fs::write(&own_file, "").expect("the file is writable");
-        options.environment.push(("MYSQLD_OPTION_FILE".into(), own_file.display().to_string()));
+        options
+            .environment
+            .push(("MYSQLD_OPTION_FILE".into(), own_file.display().to_string()));
         let bed = TestBed::start(&sandbox, options).await;
         // Create the event disabled. A new event runs at once, and when mysqld 9.7 records that run it can undo a
         // concurrent ALTER EVENT … DISABLE (190 of 4,000 times on a busy machine).
@@ -32,7 +40,13 @@ fn mysqld_killed_and_back_as_a_replica() {
         for replica in ["db2", "db3"] {
             wait_for("the record of the disabled event has replicated", LIMIT, async || {
                 let recorded_events = "SELECT name FROM mysql_ha.heartbeat WHERE server_uuid LIKE 'event-%'";
-                match bed.cluster.host(replica).try_query::<(String,)>(recorded_events).await?.len() {
+                match bed
+                    .cluster
+                    .host(replica)
+                    .try_query::<(String,)>(recorded_events)
+                    .await?
+                    .len()
+                {
                     1 => Ok(()),
                     count => Err(format!("{count} records")),
                 }
@@ -40,7 +54,10 @@ fn mysqld_killed_and_back_as_a_replica() {
             .await;
         }
         // Replication and the election must treat a tagged GTID like any other.
-        let tagged = ["SET gtid_next='AUTOMATIC:nightly'", "INSERT INTO app.t (id) VALUES (1000000000)"];
+        let tagged = [
+            "SET gtid_next='AUTOMATIC:nightly'",
+            "INSERT INTO app.t (id) VALUES (1000000000)",
+        ];
         let has_tags = !bed.cluster.host("db1").is_mysql_8_0().await;
         if has_tags {
             bed.cluster.host("db1").execute(&tagged).await;
@@ -57,10 +74,18 @@ fn mysqld_killed_and_back_as_a_replica() {
         assert_failover_is_logged(&bed.cluster, &primary, before).await;
         // History is written in the background, and retried after a second if ZooKeeper stalls.
         let history = wait_for("history is written", LIMIT, async || {
-            bed.cluster.tree.get("history/2").await?.ok_or_else(|| "not yet".to_owned())
+            bed.cluster
+                .tree
+                .get("history/2")
+                .await?
+                .ok_or_else(|| "not yet".to_owned())
         })
         .await;
-        assert_eq!((&history["cause"], &history["from"]), (&"mysql_down".into(), &"db1".into()), "{history}");
+        assert_eq!(
+            (&history["cause"], &history["from"]),
+            (&"mysql_down".into(), &"db1".into()),
+            "{history}"
+        );
         assert_eq!(
             history["executed"].to_string().contains(":nightly:1"),
             has_tags,
@@ -83,8 +108,10 @@ fn mysqld_killed_and_back_as_a_replica() {
         .await;
         wait_for("the event runs only on the new primary", LIMIT, async || {
             for host in ["db1", "db2", "db3"] {
-                let (runs, expected) =
-                    (running_events(&bed.cluster, host).await?, &["nightly"][..usize::from(host == primary)]);
+                let (runs, expected) = (
+                    running_events(&bed.cluster, host).await?,
+                    &["nightly"][..usize::from(host == primary)],
+                );
                 if runs != expected {
                     return Err(format!("on {host}: {runs:?}"));
                 }
@@ -101,7 +128,10 @@ async fn assert_failover_is_logged(cluster: &Cluster, primary: &str, before: &st
     let new_lines = wait_for("the new primary logs the failover", LIMIT, async || {
         let log = cluster.host(primary).log_tail(Kind::Agent, usize::MAX);
         let new_lines: Vec<String> = log.lines().skip(before.lines().count()).map(str::to_owned).collect();
-        match new_lines.iter().position(|line| line.contains("became primary of epoch 2 in")) {
+        match new_lines
+            .iter()
+            .position(|line| line.contains("became primary of epoch 2 in"))
+        {
             Some(last) => Ok(new_lines[..=last].to_vec()),
             None => Err(log),
         }
@@ -113,9 +143,20 @@ async fn assert_failover_is_logged(cluster: &Cluster, primary: &str, before: &st
     // `Claim`. A ZooKeeper stall adds more, so count per connection. Scheduled events may also be logged if publishing
     // the primary is slow.
     let parts = new_lines.split(|line| line.contains("event=\"connected\""));
-    let beside = |line: &&String| ["slowly", "event=\"scheduled_events\""].iter().any(|part| line.contains(part));
-    let line_count = parts.map(|part| part.iter().filter(|line| !beside(line)).count()).max().unwrap_or(0);
-    assert!(line_count <= 12, "the failover log is too long: {line_count} lines\n{}", new_lines.join("\n"));
+    let beside = |line: &&String| {
+        ["slowly", "event=\"scheduled_events\""]
+            .iter()
+            .any(|part| line.contains(part))
+    };
+    let line_count = parts
+        .map(|part| part.iter().filter(|line| !beside(line)).count())
+        .max()
+        .unwrap_or(0);
+    assert!(
+        line_count <= 12,
+        "the failover log is too long: {line_count} lines\n{}",
+        new_lines.join("\n")
+    );
     let quickly_done = |line: &&String| {
         let done = line.contains("event=\"done\"") || line.contains("event=\"written\"");
         done && !line.contains("slowly")
@@ -126,7 +167,11 @@ async fn assert_failover_is_logged(cluster: &Cluster, primary: &str, before: &st
         "a quick action was logged although its decision already was"
     );
     for part in ["decided", "racing", "opening"] {
-        assert!(new_lines.iter().any(|line| line.contains(part)), "{part} is missing: {}", new_lines.join("\n"));
+        assert!(
+            new_lines.iter().any(|line| line.contains(part)),
+            "{part} is missing: {}",
+            new_lines.join("\n")
+        );
     }
 }
 
@@ -184,7 +229,11 @@ pub(super) async fn votes_first_with_less(bed: &TestBed, primary: &str, behind: 
 pub(super) async fn votes(cluster: &Cluster, host: &str) {
     wait_for(&format!("{host} votes"), LIMIT, async || {
         let locks = cluster.tree.children("election").await?;
-        if locks.values().any(|lock| lock["name"] == host) { Ok(()) } else { Err(format!("{locks:?}")) }
+        if locks.values().any(|lock| lock["name"] == host) {
+            Ok(())
+        } else {
+            Err(format!("{locks:?}"))
+        }
     })
     .await;
 }
@@ -208,17 +257,29 @@ fn leader_with_fewer_transactions_fetches_the_rest() {
 fn leader_yields_after_the_catch_up_timeout() {
     run("catch_up_timeout", async |sandbox| {
         let options =
-            lossless().standalone().set("*", "failover.catch_up_timeout", "1s").set("db2", "failover.priority", 200);
+            lossless()
+                .standalone()
+                .set("*", "failover.catch_up_timeout", "1s")
+                .set("db2", "failover.priority", 200);
         let bed = TestBed::start(&sandbox, options).await;
         let cluster = &bed.cluster;
         // With statement-based replication this is slow only on db2, where it takes six times the timeout.
         let slow = "INSERT INTO app.late SELECT IF(@@server_id = 2, SLEEP(6), 0)";
         let make = "CREATE TABLE app.late (n INT)";
-        cluster.host("db1").execute(&[make, "SET SESSION binlog_format = STATEMENT", slow]).await;
+        cluster
+            .host("db1")
+            .execute(&[make, "SET SESSION binlog_format = STATEMENT", slow])
+            .await;
         let paused = bed.writer.pause_between_writes().await;
         // A leader that alone has a transaction does not yield.
         let all: String = cluster.host("db1").value("SELECT @@global.gtid_executed").await;
-        assert_eq!(cluster.host("db3").value::<u8>(&format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{all}', 3)")).await, 0);
+        assert_eq!(
+            cluster
+                .host("db3")
+                .value::<u8>(&format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{all}', 3)"))
+                .await,
+            0
+        );
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
         assert_eq!(bed.failed_over_from("db1").await, "db3");
@@ -233,11 +294,17 @@ fn leader_yields_after_the_catch_up_timeout() {
 fn crash_with_two_members_degrades_at_once() {
     run("crash_of_two", async |sandbox| {
         // Waiting for missed acknowledgements would outlast the test.
-        let options = ClusterOptions { hosts: 2, ..lossless().standalone() }.set("*", "degrade.allow_times", 100);
+        let options = ClusterOptions {
+            hosts: 2,
+            ..lossless().standalone()
+        }
+        .set("*", "degrade.allow_times", 100);
         let bed = TestBed::start(&sandbox, options).await;
         bed.cluster.host("db1").kill(Kind::Mysqld);
         assert_eq!(bed.failed_over_from("db1").await, "db2");
-        bed.cluster.wait_for_topology("degraded", LIMIT, |topology| topology["durability"]["degraded"] == true).await;
+        bed.cluster
+            .wait_for_topology("degraded", LIMIT, |topology| topology["durability"]["degraded"] == true)
+            .await;
         bed.end().await;
     });
 }

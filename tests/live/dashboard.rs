@@ -23,7 +23,10 @@ async fn start_proxy(host: Arc<Host>) -> String {
         copy_bidirectional(&mut client, &mut agent).await.ok().map(drop)
     }
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-    let url = format!("http://{}{PREFIX}", listener.local_addr().expect("the listener has an address"));
+    let url = format!(
+        "http://{}{PREFIX}",
+        listener.local_addr().expect("the listener has an address")
+    );
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
             tokio::spawn(forward(client, host.clone()));
@@ -34,9 +37,11 @@ async fn start_proxy(host: Arc<Host>) -> String {
 
 /// Waits until a visible element that matches `selector` contains `text`.
 async fn shows(browser: &Browser, selector: &str, text: &str) {
-    wait_for(&format!("{selector} shows {text}"), LIMIT, async || match browser.texts(selector).await {
-        texts if texts.iter().any(|found| found.contains(text)) => Ok(()),
-        texts => Err(format!("{texts:?}; the page: {:?}", browser.texts("body").await)),
+    wait_for(&format!("{selector} shows {text}"), LIMIT, async || {
+        match browser.texts(selector).await {
+            texts if texts.iter().any(|found| found.contains(text)) => Ok(()),
+            texts => Err(format!("{texts:?}; the page: {:?}", browser.texts("body").await)),
+        }
     })
     .await;
 }
@@ -46,9 +51,11 @@ async fn shows_edges(browser: &Browser, expected: Value) {
     const EDGES: &str = "[...document.querySelectorAll('.edge')].filter(edge => edge.textContent == 'semi-sync')
         .map(edge => edge.closest('li'))
         .map(item => [item.parentElement.closest('li'), item].map(each => each.querySelector('.name').textContent))";
-    wait_for(&format!("the edges are {expected}"), LIMIT, async || match browser.evaluate(EDGES).await {
-        edges if edges == expected => Ok(()),
-        edges => Err(edges.to_string()),
+    wait_for(&format!("the edges are {expected}"), LIMIT, async || {
+        match browser.evaluate(EDGES).await {
+            edges if edges == expected => Ok(()),
+            edges => Err(edges.to_string()),
+        }
     })
     .await;
 }
@@ -61,7 +68,11 @@ async fn shows_the_problems_of_status(browser: &Browser, cluster: &Cluster) {
         // The page puts each hint in its own paragraph, and shows a quoted command as code.
         let plain = |texts: &[String]| texts.concat().replace("; hint: ", "hint: ").replace('\'', "");
         let shown = browser.texts(".notice.problem .message").await;
-        if plain(&shown) == plain(&problems) { Ok(()) } else { Err(format!("{shown:?} instead of {problems:?}")) }
+        if plain(&shown) == plain(&problems) {
+            Ok(())
+        } else {
+            Err(format!("{shown:?} instead of {problems:?}"))
+        }
     })
     .await;
 }
@@ -76,7 +87,10 @@ async fn is_live(browser: &Browser) {
 fn dashboard_follows_a_failover_and_marks_stale_data() {
     run("dashboard", async |sandbox| {
         let options = lossless().standalone().default_timing().set("db3", "zone", HOSTILE);
-        let options = options.set("db1", "zone", "a").set("db2", "zone", "b").set("db2", "tags.note", HOSTILE);
+        let options = options
+            .set("db1", "zone", "a")
+            .set("db2", "zone", "b")
+            .set("db2", "tags.note", HOSTILE);
         let cluster = Cluster::start(&sandbox, options).await;
         let browser = &cluster.start_browser().await;
         let bed = TestBed::of(cluster).await;
@@ -97,31 +111,60 @@ fn dashboard_follows_a_failover_and_marks_stale_data() {
             "epoch": 0, "at": HOSTILE, "cause": HOSTILE, "from": HOSTILE, "to": "db1", "asked_by": HOSTILE,
             "phases": phases, "received": "", "executed": "",
         });
-        let (client, node) = (cluster.tree.client().await.unwrap(), format!("{}/history/0", cluster.options.node()));
+        let (client, node) = (
+            cluster.tree.client().await.unwrap(),
+            format!("{}/history/0", cluster.options.node()),
+        );
         let persistent = CreateMode::Persistent.with_acls(Acls::anyone_all());
         wait_for("a forged history record exists", LIMIT, async || {
             let _ = client.create(&node, forged.to_string().as_bytes(), &persistent).await;
-            cluster.tree.get("history/0").await?.ok_or_else(|| "no such znode".to_owned())
+            cluster
+                .tree
+                .get("history/0")
+                .await?
+                .ok_or_else(|| "no such znode".to_owned())
         })
         .await;
 
         cluster.host("db1").kill(Kind::Mysqld);
         let primary = bed.failed_over_from("db1").await;
-        shows_edges(browser, json!([[primary, if primary == "db2" { "db3" } else { "db2" }]])).await;
+        shows_edges(
+            browser,
+            json!([[primary, if primary == "db2" { "db3" } else { "db2" }]]),
+        )
+        .await;
         shows(browser, ".tile:first-child .value", &primary).await;
         shows(browser, ".card.problem .name", "db1").await;
         shows(browser, "details[open] summary", &format!("db1 → {primary}")).await;
         shows(browser, "details[open] summary", "write downtime: ≤ ").await;
         let phases = browser.texts("details:first-child .timeline li > :first-child").await;
-        assert_eq!(phases, ["election", "catch-up", "lease acquisition", "lease wait", "promotion", "publication"]);
+        assert_eq!(
+            phases,
+            [
+                "election",
+                "catch-up",
+                "lease acquisition",
+                "lease wait",
+                "promotion",
+                "publication"
+            ]
+        );
         shows(browser, ".notice.problem", "db1: ").await;
         shows_the_problems_of_status(browser, cluster).await;
 
-        cluster.subcommand(&primary, &["pause", "--reason", HOSTILE]).await.expect_code(0);
+        cluster
+            .subcommand(&primary, &["pause", "--reason", HOSTILE])
+            .await
+            .expect_code(0);
         for selector in [".notice", ".card", "#servers", "summary"] {
             shows(browser, selector, HOSTILE).await;
         }
-        assert_eq!(browser.evaluate("document.querySelectorAll('#injected, body script').length").await, 0);
+        assert_eq!(
+            browser
+                .evaluate("document.querySelectorAll('#injected, body script').length")
+                .await,
+            0
+        );
         let (cluster, _) = bed.end().await;
 
         // A frozen agent accepts connections, so only a timeout can detect it.

@@ -41,7 +41,9 @@ async fn delay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, round_trip: watc
     tokio::spawn(async move {
         let mut buffer = [0; 4096];
         while let Ok(length @ 1..) = from.read(&mut buffer).await {
-            queue.send((Instant::now() + *round_trip.borrow() / 2, buffer[..length].to_vec())).unwrap_or_default();
+            queue
+                .send((Instant::now() + *round_trip.borrow() / 2, buffer[..length].to_vec()))
+                .unwrap_or_default();
         }
     });
     while let Some((due, bytes)) = queued.recv().await {
@@ -76,7 +78,11 @@ async fn leads_to(router: &Router, server: &str) -> Value {
     wait_for(&format!("the router leads to {server}"), LIMIT, async || {
         let status: Value = serde_json::from_str(&router.ask("/status").await?.body).expect("JSON");
         let port = &status["ports"]["writes"];
-        if port["leads_to"] == json!([server]) { Ok(port.clone()) } else { Err(port.to_string()) }
+        if port["leads_to"] == json!([server]) {
+            Ok(port.clone())
+        } else {
+            Err(port.to_string())
+        }
     })
     .await
 }
@@ -97,7 +103,11 @@ type Results = Vec<mysql_async::Result<()>>;
 
 impl Client {
     fn parts(self) -> u64 {
-        if matches!(self, Self::Text | Self::Prepared) { 1 } else { 2 }
+        if matches!(self, Self::Text | Self::Prepared) {
+            1
+        } else {
+            2
+        }
     }
 
     async fn write(self, conn: &mut Conn, n: usize) -> mysql_async::Result<()> {
@@ -108,7 +118,11 @@ impl Client {
             Self::Prepared => conn.exec_drop(insert("?", 1), (n,)).await,
             Self::Call => conn.query_drop(format!("CALL two_commits({n})")).await,
             Self::Transaction | Self::NoAutocommit | Self::Reconnecting => {
-                let begin = if self == Self::NoAutocommit { "SET autocommit = 0" } else { "BEGIN" };
+                let begin = if self == Self::NoAutocommit {
+                    "SET autocommit = 0"
+                } else {
+                    "BEGIN"
+                };
                 for statement in [begin, &first, &second] {
                     conn.query_drop(statement).await?;
                     sleep(Duration::from_millis(20)).await;
@@ -123,7 +137,11 @@ impl Client {
         let (mut results, mut kept) = (Vec::new(), None);
         while !*stop.borrow() {
             let write = async {
-                let mut conn = if let Some(conn) = kept.take() { conn } else { router.writes().await? };
+                let mut conn = if let Some(conn) = kept.take() {
+                    conn
+                } else {
+                    router.writes().await?
+                };
                 self.write(&mut conn, results.len()).await?;
                 kept = (self != Self::Reconnecting).then_some(conn);
                 Ok(())
@@ -147,9 +165,16 @@ impl Client {
                 Some((1, 1)) if self == Self::Call => result.is_err(),
                 Some(found) => *found == complete,
             };
-            assert!(is_correct, "{self:?} {n} returned {result:?}. Its rows and their sum: {:?}", stored.get(&n));
+            assert!(
+                is_correct,
+                "{self:?} {n} returned {result:?}. Its rows and their sum: {:?}",
+                stored.get(&n)
+            );
         }
-        assert!(self != Self::Call || stored.values().any(|rows| *rows == (1, 1)), "no CALL was interrupted halfway");
+        assert!(
+            self != Self::Call || stored.values().any(|rows| *rows == (1, 1)),
+            "no CALL was interrupted halfway"
+        );
     }
 }
 
@@ -160,7 +185,11 @@ async fn wait_for_writes(cluster: &Cluster, primary: &str, clients: &[Client]) {
         let wanted = cluster.host(primary).value::<u64>(&query).await + 4;
         wait_for(&format!("{client:?} writes on {primary}"), LIMIT, async || {
             let count: u64 = cluster.host(primary).value(&query).await;
-            if count >= wanted { Ok(()) } else { Err(format!("{count} rows")) }
+            if count >= wanted {
+                Ok(())
+            } else {
+                Err(format!("{count} rows"))
+            }
         })
         .await;
     }
@@ -192,7 +221,12 @@ async fn switch_over(
     let mut errors = Vec::new();
     for (client, results) in clients.iter().zip(all) {
         client.check_writes(&cluster, &results).await;
-        errors.extend(results.into_iter().filter_map(Result::err).map(|error| (*client, error)));
+        errors.extend(
+            results
+                .into_iter()
+                .filter_map(Result::err)
+                .map(|error| (*client, error)),
+        );
     }
     let mut counts = BTreeMap::<String, usize>::new();
     for (client, error) in &errors {
@@ -203,7 +237,11 @@ async fn switch_over(
 }
 
 fn code(error: &Error) -> Option<u16> {
-    if let Error::Server(error) = error { Some(error.code) } else { None }
+    if let Error::Server(error) = error {
+        Some(error.code)
+    } else {
+        None
+    }
 }
 
 #[test]
@@ -213,8 +251,15 @@ fn clients_of_a_router_100_ms_from_zookeeper_see_no_error() {
     run("router_100_ms", async |sandbox| {
         let clients = [Text, Prepared, Transaction, NoAutocommit, Reconnecting];
         let (errors, status) = switch_over(&sandbox, Duration::from_millis(100), 10, &clients).await;
-        assert!(errors.is_empty(), "{} errors, the first is {:?}", errors.len(), errors[0]);
-        let closed = status["sessions_closed"].as_object().expect("it has a count for each reason");
+        assert!(
+            errors.is_empty(),
+            "{} errors, the first is {:?}",
+            errors.len(),
+            errors[0]
+        );
+        let closed = status["sessions_closed"]
+            .as_object()
+            .expect("it has a count for each reason");
         assert!(closed.values().all(|count| count == 0), "{status}");
     });
 }
@@ -228,7 +273,10 @@ fn a_router_that_misses_the_drain_hides_error_1290_and_repeats_no_write() {
         let (errors, _) = switch_over(&sandbox, Duration::from_secs(2), 3, &clients).await;
         for (client, error) in &errors {
             let is_closed = matches!(code(error), None | Some(SESSION_CLOSED));
-            assert!(*client == Call || (client.parts() > 1 && is_closed), "{client:?}: {error}");
+            assert!(
+                *client == Call || (client.parts() > 1 && is_closed),
+                "{client:?}: {error}"
+            );
         }
     });
 }
@@ -240,7 +288,12 @@ fn sessions_of_a_router_without_zookeeper_do_not_stay_on_the_old_primary() {
         let (cluster, router, round_trip) = start(&sandbox).await;
         let connect = async || router.writes().await.expect("the login succeeds");
         let repeat = async |mut conn: Conn, sql: &'static str| {
-            while conn.query_drop(sql).await.err().is_none_or(|error| code(&error) == Some(READ_ONLY)) {
+            while conn
+                .query_drop(sql)
+                .await
+                .err()
+                .is_none_or(|error| code(&error) == Some(READ_ONLY))
+            {
                 sleep(Duration::from_millis(20)).await;
             }
         };
@@ -249,13 +302,17 @@ fn sessions_of_a_router_without_zookeeper_do_not_stay_on_the_old_primary() {
         tokio::spawn(repeat(connect().await, "INSERT INTO writes () VALUES ()"));
         round_trip.send_replace(Duration::from_secs(3600));
         cluster.subcommand("db2", &["promote", "db2"]).await.expect_code(0);
-        wait_for("db1 has no session of the router", Duration::from_secs(13), async || {
-            let sessions = "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE USER = 'app'";
-            match cluster.host("db1").value::<u64>(sessions).await {
-                0 => Ok(()),
-                count => Err(format!("{count} sessions")),
-            }
-        })
+        wait_for(
+            "db1 has no session of the router",
+            Duration::from_secs(13),
+            async || {
+                let sessions = "SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE USER = 'app'";
+                match cluster.host("db1").value::<u64>(sessions).await {
+                    0 => Ok(()),
+                    count => Err(format!("{count} sessions")),
+                }
+            },
+        )
         .await;
         let notice = tokio::time::timeout(Duration::from_secs(3), async { tokio::join!(reader, idle.ping()) });
         let (_, ping) = notice.await.expect("the router closes the clients' connections");

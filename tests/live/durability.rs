@@ -10,7 +10,10 @@ use support::{
 };
 
 fn quick() -> ClusterOptions {
-    lossless().standalone().set("*", "degrade.check_period", "300ms").set("*", "degrade.allow_times", 5)
+    lossless()
+        .standalone()
+        .set("*", "degrade.check_period", "300ms")
+        .set("*", "degrade.allow_times", 5)
 }
 
 fn degraded(topology: &Value) -> bool {
@@ -20,7 +23,11 @@ fn degraded(topology: &Value) -> bool {
 async fn commits_wait(bed: &TestBed) {
     wait_for("commits wait", LIMIT, async || {
         let agent = bed.cluster.tree.get("agents/db1").await?.ok_or("db1 has no agent")?;
-        if agent["reason"] == "blocked" { Ok(()) } else { Err(agent["detail"].to_string()) }
+        if agent["reason"] == "blocked" {
+            Ok(())
+        } else {
+            Err(agent["detail"].to_string())
+        }
     })
     .await;
 }
@@ -69,11 +76,15 @@ fn primary_lost_while_degraded_is_awaited() {
         writes_continue(&bed).await;
         let before = epoch(&bed.cluster).await;
         bed.cluster.host("db1").kill(Kind::Mysqld);
-        wait_until_settled("status reports which member the election waits for", LIMIT, async || {
-            let status = bed.cluster.subcommand("db2", &["status", "--json"]).await;
-            let reported = status.code == 1 && status.stdout.contains("only the last primary (db1)");
-            if reported { Ok(()) } else { Err(status.stdout) }
-        })
+        wait_until_settled(
+            "status reports which member the election waits for",
+            LIMIT,
+            async || {
+                let status = bed.cluster.subcommand("db2", &["status", "--json"]).await;
+                let reported = status.code == 1 && status.stdout.contains("only the last primary (db1)");
+                if reported { Ok(()) } else { Err(status.stdout) }
+            },
+        )
         .await;
         two_leases_pass().await;
         assert_eq!(epoch(&bed.cluster).await, before, "a replica was promoted");
@@ -81,7 +92,10 @@ fn primary_lost_while_degraded_is_awaited() {
         bed.cluster.start_mysqld("db1").await;
         // Any server may win, because the leader can fetch missing transactions from db1.
         let opened = |topology: &Value| topology["primary"].is_string();
-        let topology = bed.cluster.wait_for_topology("a server is writable", LIMIT, opened).await;
+        let topology = bed
+            .cluster
+            .wait_for_topology("a server is writable", LIMIT, opened)
+            .await;
         at_rest(&bed.cluster, topology["primary"].as_str().expect("a name")).await;
         bed.end().await;
     });
@@ -109,7 +123,11 @@ fn blocks_without_degrading_until_a_replica_returns() {
     run("block", async |sandbox| {
         let cluster = Cluster::start(&sandbox, quick().set("*", "degrade.allow_times", 0)).await;
         // The client must not time out, because its next write would do the marker's job.
-        let patient = WriterOptions { rate: Some(100), timeout: Duration::from_secs(600), ..WriterOptions::default() };
+        let patient = WriterOptions {
+            rate: Some(100),
+            timeout: Duration::from_secs(600),
+            ..WriterOptions::default()
+        };
         let bed = TestBed::with(cluster, patient).await;
         let db3 = bed.cluster.host("db3");
         db3.kill(Kind::Agent);
@@ -125,10 +143,15 @@ fn blocks_without_degrading_until_a_replica_returns() {
         db3_receives_waiting_commits(&bed.cluster).await;
         // Otherwise db1 might not notice that db3 stopped acknowledging.
         let gone = |topology: &Value| topology["members"]["db3"]["state"] == "NA";
-        bed.cluster.wait_for_topology("db1 detects that the agent of db3 is gone", LIMIT, gone).await;
+        bed.cluster
+            .wait_for_topology("db1 detects that the agent of db3 is gone", LIMIT, gone)
+            .await;
         db3.start(Kind::Agent);
         writes_continue(&bed).await;
-        let topology = bed.cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await;
+        let topology = bed
+            .cluster
+            .wait_for_topology("the topology exists", LIMIT, |_| true)
+            .await;
         assert!(!degraded(&topology), "{topology}");
         bed.cluster.start_mysqld("db2").await;
         at_rest(&bed.cluster, "db1").await;
@@ -155,16 +178,26 @@ fn blocked_account_statement_is_not_a_server_failure() {
         wait_for("the agent reports the waiting statement", LIMIT, async || {
             let agent = bed.cluster.tree.get("agents/db1").await?.ok_or("db1 has no agent")?;
             let detail = agent["detail"].as_str().unwrap_or_default();
-            if detail.contains("prevents all logins") { Ok(()) } else { Err(detail.to_owned()) }
+            if detail.contains("prevents all logins") {
+                Ok(())
+            } else {
+                Err(detail.to_owned())
+            }
         })
         .await;
-        assert!(db1.connect(true).await.is_err(), "the server still accepts logins, so this test proves nothing");
+        assert!(
+            db1.connect(true).await.is_err(),
+            "the server still accepts logins, so this test proves nothing"
+        );
         // 8 s, longer than failure detection takes.
         renewed(&bed.cluster, 20).await;
         assert!(!statement.is_finished());
         db1.reload_with("degrade.allow_times", 5);
         bed.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
-        statement.await.expect("the task does not panic").expect("the statement completes");
+        statement
+            .await
+            .expect("the task does not panic")
+            .expect("the statement completes");
         writes_continue(&bed).await;
         assert_eq!(
             (db1.pid(Kind::Mysqld), epoch(&bed.cluster).await),
@@ -191,14 +224,22 @@ fn degrading_is_switched_on_by_a_reload_while_commits_wait() {
         let says = |text: &'static str| {
             wait_for("the agent logs the event", LIMIT, async move || {
                 let log = std::fs::read_to_string(primary.log(Kind::Agent)).map_err(|error| error.to_string())?;
-                if log.contains(text) { Ok(()) } else { Err(format!("not yet: {text}")) }
+                if log.contains(text) {
+                    Ok(())
+                } else {
+                    Err(format!("not yet: {text}"))
+                }
             })
         };
         primary.reload_with("heartbeat.retries", 4);
         says("event=\"needs_restart\"").await;
         primary.reload_with("degrade.allow_times", "often");
         says("event=\"reload_failed\"").await;
-        assert!(!degraded(&bed.cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await));
+        assert!(!degraded(
+            &bed.cluster
+                .wait_for_topology("the topology exists", LIMIT, |_| true)
+                .await
+        ));
         primary.reload_with("degrade.allow_times", 5);
         bed.cluster.wait_for_topology("degraded", LIMIT, degraded).await;
         writes_continue(&bed).await;
@@ -216,14 +257,23 @@ fn a_replica_that_is_down_leaves_the_sync_set_and_the_other_alone_can_take_over(
         let bed = TestBed::start(&sandbox, quick()).await;
         bed.cluster.host("db3").kill(Kind::Mysqld);
         let alone = |topology: &Value| topology["durability"]["sync"] == serde_json::json!(["db2"]);
-        bed.cluster.wait_for_topology("db3 has left the sync set", LIMIT, alone).await;
+        bed.cluster
+            .wait_for_topology("db3 has left the sync set", LIMIT, alone)
+            .await;
         writes_continue(&bed).await;
         next_heartbeat(bed.cluster.host("db1")).await;
         let paused = bed.writer.pause_between_writes().await;
         bed.cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
-        let primary = bed.cluster.wait_for_topology("db2 takes over", LIMIT, |it| it["primary"] == "db2").await;
-        assert_eq!(primary["durability"]["sync"], serde_json::json!([]), "no other server may acknowledge: {primary}");
+        let primary = bed
+            .cluster
+            .wait_for_topology("db2 takes over", LIMIT, |it| it["primary"] == "db2")
+            .await;
+        assert_eq!(
+            primary["durability"]["sync"],
+            serde_json::json!([]),
+            "no other server may acknowledge: {primary}"
+        );
         for host in ["db1", "db3"] {
             bed.cluster.start_mysqld(host).await;
         }

@@ -11,8 +11,12 @@ async fn no_candidate_could_lead(cluster: &Cluster, against: &[(&str, &str)]) {
         let plan = cluster.subcommand("db3", &["promote", "--dry-run"]).await;
         let entries = plan.stdout.replace("\n  hint: ", " ");
         for (name, why) in against {
-            let in_status = status["not_promoted"][name].as_str().is_some_and(|text| text.contains(why));
-            let in_plan = entries.lines().any(|line| line.trim().starts_with(name) && line.contains(why));
+            let in_status = status["not_promoted"][name]
+                .as_str()
+                .is_some_and(|text| text.contains(why));
+            let in_plan = entries
+                .lines()
+                .any(|line| line.trim().starts_with(name) && line.contains(why));
             if !in_status || !in_plan {
                 return Err(format!("{name}: {}\n{}", status["not_promoted"], plan.stdout));
             }
@@ -31,22 +35,43 @@ pub(super) async fn both_report_problem(cluster: &Cluster, host: &str, why: &str
 
 /// Like `both_report_problem`, for warnings. Those exclude a server only while another candidate exists.
 pub(super) async fn both_warn(cluster: &Cluster, host: &str, why: &str) {
-    both_have(cluster, host, "warnings", &format!("{host} has an eligibility problem: "), why).await;
+    both_have(
+        cluster,
+        host,
+        "warnings",
+        &format!("{host} has an eligibility problem: "),
+        why,
+    )
+    .await;
 }
 
 /// `begins` is the start of an entry in the array `list` of `status --json`.
 async fn both_have(cluster: &Cluster, host: &str, list: &str, begins: &str, why: &str) {
     let candidate = format!("  {host} ");
-    wait_until_settled(&format!("status and promote --dry-run report for {host}: {why}"), LIMIT, async || {
-        let status = cluster.subcommand("db3", &["status", "--json"]).await.stdout;
-        let plan = cluster.subcommand("db3", &["promote", "--dry-run"]).await.stdout;
-        let json: serde_json::Value = serde_json::from_str(&status).map_err(|error| format!("{error}: {status}"))?;
-        let mut entries = json[list].as_array().into_iter().flatten().filter_map(|entry| entry.as_str());
-        let in_status = entries.any(|line| line.starts_with(begins) && line.contains(why));
-        let against =
-            |line: &str| line.starts_with(&candidate) && line.contains(" cannot be promoted: ") && line.contains(why);
-        if in_status && plan.lines().any(against) { Ok(()) } else { Err(format!("{status}{plan}")) }
-    })
+    wait_until_settled(
+        &format!("status and promote --dry-run report for {host}: {why}"),
+        LIMIT,
+        async || {
+            let status = cluster.subcommand("db3", &["status", "--json"]).await.stdout;
+            let plan = cluster.subcommand("db3", &["promote", "--dry-run"]).await.stdout;
+            let json: serde_json::Value =
+                serde_json::from_str(&status).map_err(|error| format!("{error}: {status}"))?;
+            let mut entries = json[list]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(|entry| entry.as_str());
+            let in_status = entries.any(|line| line.starts_with(begins) && line.contains(why));
+            let against = |line: &str| {
+                line.starts_with(&candidate) && line.contains(" cannot be promoted: ") && line.contains(why)
+            };
+            if in_status && plan.lines().any(against) {
+                Ok(())
+            } else {
+                Err(format!("{status}{plan}"))
+            }
+        },
+    )
     .await;
 }
 
@@ -55,25 +80,41 @@ async fn both_have(cluster: &Cluster, host: &str, list: &str, begins: &str, why:
 async fn data_is_reported_complete(cluster: &Cluster, primary: &str) {
     let (db3, say) = (cluster.host("db3"), ["rejoin", "--data-complete"]);
     let on_primary = cluster.subcommand(primary, &say).await.expect_code(5);
-    assert!(on_primary.stderr.contains("this server is the primary"), "{on_primary:?}");
+    assert!(
+        on_primary.stderr.contains("this server is the primary"),
+        "{on_primary:?}"
+    );
     let too_early = cluster.subcommand("db3", &say).await.expect_code(1);
     assert!(too_early.stderr.contains("filters are still set"), "{too_early:?}");
     let none = "CHANGE REPLICATION FILTER REPLICATE_IGNORE_TABLE=()";
-    db3.execute(&["STOP REPLICA SQL_THREAD", none, "START REPLICA SQL_THREAD"]).await;
+    db3.execute(&["STOP REPLICA SQL_THREAD", none, "START REPLICA SQL_THREAD"])
+        .await;
     wait_until_settled("db3 stays ineligible after its filter is removed", LIMIT, async || {
         let status = cluster.subcommand("db3", &["--json", "status"]).await.json();
         let against = &status["not_promoted"]["db3"];
-        let reported = against.as_str().is_some_and(|why| why.contains("earlier replication filter"));
+        let reported = against
+            .as_str()
+            .is_some_and(|why| why.contains("earlier replication filter"));
         if reported { Ok(()) } else { Err(against.to_string()) }
     })
     .await;
     let done = cluster.subcommand("db3", &say).await.expect_code(0);
     assert!(done.stdout.contains(&format!("replicating from {primary}")), "{done:?}");
     let in_sync_set = |topology: &serde_json::Value| {
-        topology["durability"]["sync"].as_array().is_some_and(|sync| sync.contains(&json!("db3")))
+        topology["durability"]["sync"]
+            .as_array()
+            .is_some_and(|sync| sync.contains(&json!("db3")))
     };
-    cluster.wait_for_topology("db3 is in the sync set again", LIMIT, in_sync_set).await;
-    let agent = async || cluster.tree.get("agents/db3").await?.ok_or_else(|| "db3 has no agent".to_owned());
+    cluster
+        .wait_for_topology("db3 is in the sync set again", LIMIT, in_sync_set)
+        .await;
+    let agent = async || {
+        cluster
+            .tree
+            .get("agents/db3")
+            .await?
+            .ok_or_else(|| "db3 has no agent".to_owned())
+    };
     let killed = agent().await.expect("the entry exists")["instance"].clone();
     db3.kill(Kind::Agent);
     db3.start(Kind::Agent);
@@ -99,21 +140,39 @@ async fn start_with_another_uuid(cluster: &Cluster, host: &str) {
 #[ignore = "needs servers"]
 fn ineligible_replicas_are_not_promoted() {
     run("unfit", async |sandbox| {
-        let bed = TestBed::start(&sandbox, ClusterOptions { hosts: 4, ..lossless().standalone() }).await;
+        let bed = TestBed::start(
+            &sandbox,
+            ClusterOptions {
+                hosts: 4,
+                ..lossless().standalone()
+            },
+        )
+        .await;
         let cluster = &bed.cluster;
         let change = "CHANGE REPLICATION SOURCE TO SOURCE_DELAY=3600";
-        cluster.host("db2").execute(&["STOP REPLICA SQL_THREAD", change, "START REPLICA SQL_THREAD"]).await;
+        cluster
+            .host("db2")
+            .execute(&["STOP REPLICA SQL_THREAD", change, "START REPLICA SQL_THREAD"])
+            .await;
         let filter = "CHANGE REPLICATION FILTER REPLICATE_IGNORE_TABLE=(app.left_out)";
-        cluster.host("db3").execute(&["STOP REPLICA SQL_THREAD", filter, "START REPLICA SQL_THREAD"]).await;
+        cluster
+            .host("db3")
+            .execute(&["STOP REPLICA SQL_THREAD", filter, "START REPLICA SQL_THREAD"])
+            .await;
         let channel = "CHANGE REPLICATION SOURCE TO SOURCE_HOST='192.0.2.1' FOR CHANNEL 'sales'";
         cluster.host("db4").execute(&[channel]).await;
         let (delay, filters) = (("db2", "a delay of 3600 s"), ("db3", "app.left_out"));
         no_candidate_could_lead(cluster, &[delay, filters, ("db4", "channels (sales)")]).await;
         let refused = cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(5);
-        assert!(refused.stdout.contains(delay.1) || refused.stderr.contains(delay.1), "{refused:?}");
+        assert!(
+            refused.stdout.contains(delay.1) || refused.stderr.contains(delay.1),
+            "{refused:?}"
+        );
         // Because of its filter, db3 could not supply everything that it acknowledges.
         let left = |topology: &serde_json::Value| topology["durability"]["sync"] == json!(["db2", "db4"]);
-        cluster.wait_for_topology("db3 has left the sync set", LIMIT, left).await;
+        cluster
+            .wait_for_topology("db3 has left the sync set", LIMIT, left)
+            .await;
 
         let before = epoch(cluster).await;
         let paused = bed.writer.pause_between_writes().await;
@@ -123,15 +182,27 @@ fn ineligible_replicas_are_not_promoted() {
         says(cluster, "db4", "not_trusted").await;
         cluster.host("db4").fake_version("9.8").await;
         wait_for("the agent reports the new version", LIMIT, async || {
-            let agent = cluster.tree.get("agents/db4").await?.ok_or("the agent is not registered")?;
-            let detected = agent["server"]["version"].as_str().is_some_and(|version| version.starts_with("9.8."));
+            let agent = cluster
+                .tree
+                .get("agents/db4")
+                .await?
+                .ok_or("the agent is not registered")?;
+            let detected = agent["server"]["version"]
+                .as_str()
+                .is_some_and(|version| version.starts_with("9.8."));
             if detected { Ok(()) } else { Err(agent.to_string()) }
         })
         .await;
-        cluster.host("db4").execute(&["RESET REPLICA ALL FOR CHANNEL 'sales'"]).await;
+        cluster
+            .host("db4")
+            .execute(&["RESET REPLICA ALL FOR CHANNEL 'sales'"])
+            .await;
         no_candidate_could_lead(cluster, &[delay, filters, ("db4", "--allow-newer")]).await;
         assert_eq!(epoch(cluster).await, before, "a replica was promoted");
-        cluster.subcommand("db2", &["promote", "db4", "--allow-newer"]).await.expect_code(0);
+        cluster
+            .subcommand("db2", &["promote", "db4", "--allow-newer"])
+            .await
+            .expect_code(0);
         assert_eq!(bed.failed_over_from("db1").await, "db4");
 
         for host in ["db2", "db3", "db1"] {
@@ -151,7 +222,11 @@ fn ineligible_replicas_are_not_promoted() {
         no_candidate_could_lead(cluster, &[delay, filters, ("db1", "server_uuid of db1 has changed")]).await;
         assert_eq!(epoch(cluster).await, before, "a replica was promoted");
         cluster.start_mysqld("db4").await;
-        cluster.wait_for_topology("the last writer is the primary again", LIMIT, |it| it["primary"] == "db4").await;
+        cluster
+            .wait_for_topology("the last writer is the primary again", LIMIT, |it| {
+                it["primary"] == "db4"
+            })
+            .await;
         // `rejoin` is refused until another replica acknowledges again.
         wait_until_settled("db1 may replicate again", LIMIT, async || {
             let done = cluster.subcommand("db1", &["rejoin"]).await;
@@ -163,7 +238,10 @@ fn ineligible_replicas_are_not_promoted() {
         data_is_reported_complete(cluster, "db4").await;
 
         let none = "CHANGE REPLICATION SOURCE TO SOURCE_DELAY=0";
-        cluster.host("db2").execute(&["STOP REPLICA SQL_THREAD", none, "START REPLICA SQL_THREAD"]).await;
+        cluster
+            .host("db2")
+            .execute(&["STOP REPLICA SQL_THREAD", none, "START REPLICA SQL_THREAD"])
+            .await;
         bed.end().await;
     });
 }
@@ -180,7 +258,10 @@ fn priority_zero_and_newer_versions_are_not_promoted() {
         db3.kill(Kind::Mysqld);
         let file = db3.folder.join("my.cnf");
         std::fs::write(&file, "[mysqld]\nlog_replica_updates=OFF\n").expect("the file is writable");
-        db3.start_with(Kind::Mysqld, &[("MYSQLD_OPTION_FILE".into(), file.display().to_string())]);
+        db3.start_with(
+            Kind::Mysqld,
+            &[("MYSQLD_OPTION_FILE".into(), file.display().to_string())],
+        );
         let against = [("db2", "failover.priority 0"), ("db3", "log_replica_updates")];
         no_candidate_could_lead(cluster, &against).await;
         let before = epoch(cluster).await;

@@ -8,25 +8,39 @@ use support::{ALONE_PORT, Cluster, Kind, ZOOKEEPER_PORT, run, wait_for};
 /// ensemble commits more transactions meanwhile, so on rejoining it receives only the later ones.
 async fn diverges(cluster: &Cluster) -> String {
     let leader = cluster.zookeeper_leader().await;
-    let member = cluster.hosts.iter().find(|host| host.name != leader.name).expect("three hosts");
+    let member = cluster
+        .hosts
+        .iter()
+        .find(|host| host.name != leader.name)
+        .expect("three hosts");
     let name = &member.name;
     member.kill(Kind::Zookeeper);
     member.start_zookeeper_alone();
-    wait_for("the standalone member expires all sessions", LIMIT, async || {
-        match cluster.ephemerals(name, ALONE_PORT).await? {
+    wait_for(
+        "the standalone member expires all sessions",
+        LIMIT,
+        async || match cluster.ephemerals(name, ALONE_PORT).await? {
             none if none.is_empty() => Ok(()),
             some => Err(format!("{some:?}")),
-        }
-    })
+        },
+    )
     .await;
     member.kill(Kind::Zookeeper);
     renewed(cluster, 30).await;
     member.start(Kind::Zookeeper);
     wait_for("the member serves without the `master` node", LIMIT, async || {
         let is_master = |node: &String| node.ends_with("/master");
-        let there = cluster.ephemerals(&leader.name, ZOOKEEPER_PORT).await?.iter().any(is_master);
+        let there = cluster
+            .ephemerals(&leader.name, ZOOKEEPER_PORT)
+            .await?
+            .iter()
+            .any(is_master);
         let here = cluster.ephemerals(name, ZOOKEEPER_PORT).await?.iter().any(is_master);
-        if there && !here { Ok(()) } else { Err(format!("present on the leader: {there}, on {name}: {here}")) }
+        if there && !here {
+            Ok(())
+        } else {
+            Err(format!("present on the leader: {there}, on {name}: {here}"))
+        }
     })
     .await;
     name.clone()
@@ -41,7 +55,11 @@ async fn reads_from(cluster: &Cluster, agent: &str, member: &str) {
     wait_for(&format!("{agent} rejects the data from {member}"), LIMIT, async || {
         let text = std::fs::read_to_string(&log).map_err(|error| error.to_string())?;
         let noticed = text.contains("disagrees with its leader");
-        if noticed { Ok(()) } else { Err(format!("connected to {:?}", cluster.members_used_by(agent).await)) }
+        if noticed {
+            Ok(())
+        } else {
+            Err(format!("connected to {:?}", cluster.members_used_by(agent).await))
+        }
     })
     .await;
     cluster.heal(agent);
@@ -65,7 +83,10 @@ fn inconsistent_zookeeper_member_changes_nothing() {
             let check = bed.cluster.subcommand("db3", &["check", "--json"]).await;
             check.findings("zookeeper-agrees").pop().unwrap_or_default()
         };
-        let address = format!("{}:{ZOOKEEPER_PORT} reports primary none", bed.cluster.host(&member).address);
+        let address = format!(
+            "{}:{ZOOKEEPER_PORT} reports primary none",
+            bed.cluster.host(&member).address
+        );
         let parts = [address.as_str(), "majority reports primary db1"];
         // `check` finds no majority if a healthy member responds late.
         wait_for("check reports the member", LIMIT, async || match rule().await {
@@ -95,14 +116,26 @@ fn zookeeper_member_changes_its_address() {
         let bed = TestBed::start(&sandbox, lossless()).await;
         let cluster = &bed.cluster;
         let before = epoch(cluster).await;
-        cluster.subcommand("db1", &["pause", "--for", "1h"]).await.expect_code(0);
+        cluster
+            .subcommand("db1", &["pause", "--for", "1h"])
+            .await
+            .expect_code(0);
         let db3 = cluster.host("db3");
         db3.stop(Kind::Zookeeper).await;
-        let (old, new) = (format!("{}:12888:13888", db3.address), format!("{}:12889:13889", db3.address));
+        let (old, new) = (
+            format!("{}:12888:13888", db3.address),
+            format!("{}:12889:13889", db3.address),
+        );
         for host in &cluster.hosts {
             let file = host.folder.join("zoo.cfg");
-            let text = std::fs::read_to_string(&file).expect("the file exists").replace(&old, &new);
-            let text = if host.name == "db3" { text.replace("/zookeeper\n", "/moved\n") } else { text };
+            let text = std::fs::read_to_string(&file)
+                .expect("the file exists")
+                .replace(&old, &new);
+            let text = if host.name == "db3" {
+                text.replace("/zookeeper\n", "/moved\n")
+            } else {
+                text
+            };
             std::fs::write(file, text).expect("the file is writable");
         }
         std::fs::create_dir(db3.folder.join("moved")).expect("the directory can be created");
@@ -154,7 +187,10 @@ fn empty_ensemble_is_restored_by_a_fenced_primary() {
         let before = epoch(&bed.cluster).await;
         returns_empty(&bed.cluster).await;
         let elected = |it: &serde_json::Value| it["primary"].is_string() && it["epoch"] == before + 1;
-        let topology = bed.cluster.wait_for_topology("a primary is elected", LIMIT, elected).await;
+        let topology = bed
+            .cluster
+            .wait_for_topology("a primary is elected", LIMIT, elected)
+            .await;
         at_rest(&bed.cluster, topology["primary"].as_str().unwrap()).await;
         bed.end().await;
     });

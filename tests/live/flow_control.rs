@@ -14,11 +14,20 @@ async fn overload(sandbox: &Sandbox) -> TestBed {
     for (name, delay) in [("db1", 500), ("db2", 10_000), ("db3", 10_000)] {
         set_delay(cluster.host(name), delay).await;
     }
-    TestBed::with(cluster, WriterOptions { workers: 2, rate: Some(200), ..WriterOptions::default() }).await
+    TestBed::with(
+        cluster,
+        WriterOptions {
+            workers: 2,
+            rate: Some(200),
+            ..WriterOptions::default()
+        },
+    )
+    .await
 }
 
 async fn set_delay(host: &Host, microseconds: u64) {
-    host.execute(&[&format!("SET GLOBAL binlog_group_commit_sync_delay = {microseconds}")]).await;
+    host.execute(&[&format!("SET GLOBAL binlog_group_commit_sync_delay = {microseconds}")])
+        .await;
 }
 
 async fn speed_up_replicas(cluster: &Cluster) {
@@ -30,7 +39,11 @@ async fn speed_up_replicas(cluster: &Cluster) {
 async fn wait_for_delay(host: &Host, what: &str, holds: impl Fn(u64) -> bool) {
     wait_for(what, LIMIT, async || {
         let delay = host.value::<u64>(DELAY).await;
-        if holds(delay) { Ok(()) } else { Err(format!("the delay is {delay}")) }
+        if holds(delay) {
+            Ok(())
+        } else {
+            Err(format!("the delay is {delay}"))
+        }
     })
     .await;
 }
@@ -84,7 +97,10 @@ fn the_delay_is_reported_and_never_outlives_the_agent() {
         db1.kill(Kind::Agent);
         db1.configure("flow_control.max_catch_up", serde_json::Value::Null);
         db1.start(Kind::Agent);
-        wait_for_delay(db1, "the next agent restores the operator's delay", |delay| delay == 773).await;
+        wait_for_delay(db1, "the next agent restores the operator's delay", |delay| {
+            delay == 773
+        })
+        .await;
         wait_for_answer(cluster.host("db2"), 200).await;
         assert_eq!(cluster.host("db2").value::<u64>(DELAY).await, 10_000);
         speed_up_replicas(cluster).await;

@@ -17,8 +17,11 @@ fn primary_host_frozen_and_thawed() {
         sandbox.require_namespaces();
         let mut bed = TestBed::start(&sandbox, lossless()).await;
         // This client ignores role changes, and its connections survive the suspension.
-        let direct_writer =
-            WriterOptions { workers: 4, follow: Follow::Fixed("db1".into()), ..WriterOptions::default() };
+        let direct_writer = WriterOptions {
+            workers: 4,
+            follow: Follow::Fixed("db1".into()),
+            ..WriterOptions::default()
+        };
         let direct_writer = Writer::start(&bed.cluster, direct_writer);
         direct_writer.wait_for_acknowledged(50).await;
         bed.cluster.freeze_host("db1");
@@ -28,7 +31,13 @@ fn primary_host_frozen_and_thawed() {
         let fenced = Instant::now() + THAWED;
         bed.returns("db1", &primary).await;
         let direct_writes = direct_writer.stop().await;
-        bed.exempt_from_writer_check("db1", Span { from: thawed, to: fenced });
+        bed.exempt_from_writer_check(
+            "db1",
+            Span {
+                from: thawed,
+                to: fenced,
+            },
+        );
         bed.remember(direct_writes);
         bed.end().await;
     });

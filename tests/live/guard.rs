@@ -25,18 +25,30 @@ fn guard_in_time() -> ClusterOptions {
 
 /// Waits until the agent of `host` publishes whether a guard runs beside it.
 pub(super) async fn sees_guard(cluster: &Cluster, host: &str, runs: bool) {
-    wait_for(&format!("the agent of {host} reports its guard as running: {runs}"), LIMIT, async || {
-        let agent = cluster.tree.get(&format!("agents/{host}")).await?.ok_or("no agent")?;
-        if agent["guard"] == Value::Bool(runs) { Ok(()) } else { Err(agent["guard"].to_string()) }
-    })
+    wait_for(
+        &format!("the agent of {host} reports its guard as running: {runs}"),
+        LIMIT,
+        async || {
+            let agent = cluster.tree.get(&format!("agents/{host}")).await?.ok_or("no agent")?;
+            if agent["guard"] == Value::Bool(runs) {
+                Ok(())
+            } else {
+                Err(agent["guard"].to_string())
+            }
+        },
+    )
     .await;
 }
 
 /// Returns the lease deadline from the file that the guard reads.
 pub(crate) fn lease_of(cluster: &Cluster, host: &Host) -> Moment {
-    let path =
-        host.log(Kind::Guard).with_file_name("run").join(format!("{}-{}.lease", cluster.options.name, host.name));
-    let state = lease_file::read(&path).expect("the lease file is readable and valid").expect("the entry exists");
+    let path = host
+        .log(Kind::Guard)
+        .with_file_name("run")
+        .join(format!("{}-{}.lease", cluster.options.name, host.name));
+    let state = lease_file::read(&path)
+        .expect("the lease file is readable and valid")
+        .expect("the entry exists");
     state.until.expect("the primary holds a lease")
 }
 
@@ -44,19 +56,23 @@ pub(crate) fn lease_of(cluster: &Cluster, host: &Host) -> Moment {
 /// it was first seen fenced.
 pub(crate) async fn closes(host: &Host) -> (Moment, Moment) {
     let mut last_open = Moment(0);
-    let closed = wait_for(&format!("the server of {} is read-only", host.name), LIMIT, async || {
-        let asked = now();
-        match host.try_query::<(bool,)>("SELECT @@global.super_read_only").await {
-            Ok(rows) if rows.first().is_some_and(|row| !row.0) => {
-                last_open = asked;
-                Err("the server is writable".to_owned())
+    let closed = wait_for(
+        &format!("the server of {} is read-only", host.name),
+        LIMIT,
+        async || {
+            let asked = now();
+            match host.try_query::<(bool,)>("SELECT @@global.super_read_only").await {
+                Ok(rows) if rows.first().is_some_and(|row| !row.0) => {
+                    last_open = asked;
+                    Err("the server is writable".to_owned())
+                }
+                Ok(_) => Ok(now()),
+                Err(_) if !host.is_running(Kind::Mysqld) => Ok(now()),
+                // A fence can block logins, but that does not prove read-only.
+                Err(failure) => Err(failure),
             }
-            Ok(_) => Ok(now()),
-            Err(_) if !host.is_running(Kind::Mysqld) => Ok(now()),
-            // A fence can block logins, but that does not prove read-only.
-            Err(failure) => Err(failure),
-        }
-    })
+        },
+    )
     .await;
     (last_open, closed)
 }
@@ -65,7 +81,11 @@ pub(crate) async fn closes(host: &Host) -> (Moment, Moment) {
 async fn guard_fenced(host: &Host) {
     wait_for(&format!("the guard of {} logs a fence", host.name), LIMIT, async || {
         let log = host.log_tail(Kind::Guard, 30);
-        if log.contains("event=\"fenced\"") { Ok(()) } else { Err(log) }
+        if log.contains("event=\"fenced\"") {
+            Ok(())
+        } else {
+            Err(log)
+        }
     })
     .await;
 }
@@ -80,8 +100,16 @@ fn agent_killed_and_kept_down() {
         db1.kill(Kind::Agent);
         let until = lease_of(&bed.cluster, db1);
         let (last_open, closed) = closes(db1).await;
-        assert!(closed >= until - BUDGET, "fenced {:?} too early", (until - BUDGET).since(closed));
-        assert!(last_open <= until, "writable {:?} after the lease expired", last_open.since(until));
+        assert!(
+            closed >= until - BUDGET,
+            "fenced {:?} too early",
+            (until - BUDGET).since(closed)
+        );
+        assert!(
+            last_open <= until,
+            "writable {:?} after the lease expired",
+            last_open.since(until)
+        );
         guard_fenced(db1).await;
         let primary = bed.failed_over_from("db1").await;
         // The restarted agent must not mistake the guard's fence for a manual read-only.
@@ -104,7 +132,11 @@ fn agent_killed_on_a_host_that_is_cut_off() {
         bed.cluster.cut_host("db1");
         let until = until.max(lease_of(&bed.cluster, db1));
         let (last_open, _) = closes(db1).await;
-        assert!(last_open <= until, "writable {:?} after the lease expired", last_open.since(until));
+        assert!(
+            last_open <= until,
+            "writable {:?} after the lease expired",
+            last_open.since(until)
+        );
         guard_fenced(db1).await;
         bed.failed_over_from("db1").await;
         bed.end().await;
@@ -121,7 +153,10 @@ fn agent_frozen() {
         db1.pause(Kind::Agent);
         let until = lease_of(&bed.cluster, db1);
         let (last_open, closed) = closes(db1).await;
-        assert!(closed >= until - BUDGET && last_open <= until, "{last_open:?} {closed:?} {until:?}");
+        assert!(
+            closed >= until - BUDGET && last_open <= until,
+            "{last_open:?} {closed:?} {until:?}"
+        );
         guard_fenced(db1).await;
         let primary = bed.failed_over_from("db1").await;
         db1.resume(Kind::Agent);
@@ -147,7 +182,9 @@ fn agent_frozen_and_back_before_another_takes_over() {
         bed.writer.wait_for_acknowledged(50).await;
         let topology = bed
             .cluster
-            .wait_for_topology("a server is writable", LIMIT, |topology| topology["primary"].is_string())
+            .wait_for_topology("a server is writable", LIMIT, |topology| {
+                topology["primary"].is_string()
+            })
             .await;
         at_rest(&bed.cluster, topology["primary"].as_str().unwrap_or_default()).await;
         bed.end().await;
@@ -170,15 +207,24 @@ fn agent_and_guard_frozen_and_thawed() {
         bed.cluster.cut_host("db1");
         drop(paused);
         let primary = bed.failed_over_from("db1").await;
-        assert!(db1.is_writable().await.expect("db1 answers"), "db1 was fenced although no process could fence it");
+        assert!(
+            db1.is_writable().await.expect("db1 answers"),
+            "db1 was fenced although no process could fence it"
+        );
         let thawed = now();
         db1.resume(Kind::Guard);
         db1.resume(Kind::Agent);
         let (last_open, _) = closes(db1).await;
-        assert!(last_open <= thawed + Duration::from_secs(1), "writable {:?} after resuming", last_open.since(thawed));
+        assert!(
+            last_open <= thawed + Duration::from_secs(1),
+            "writable {:?} after resuming",
+            last_open.since(thawed)
+        );
         bed.cluster.heal("db1");
         bed.cluster
-            .wait_for_topology("the roles are unchanged", LIMIT, |topology| topology["primary"] == primary.as_str())
+            .wait_for_topology("the roles are unchanged", LIMIT, |topology| {
+                topology["primary"] == primary.as_str()
+            })
             .await;
         // Skip the single-writer check in `end`: db1 stayed writable, though it acknowledged nothing.
         let written = bed.writer.stop().await;
@@ -239,7 +285,10 @@ fn guard_alone_killed() {
         let status = cluster.subcommand("db2", &["status"]).await.expect_code(0);
         assert!(!status.stdout.contains('~'), "{status:?}");
         let check = cluster.subcommand("db1", &["check", "--json"]).await.expect_code(0);
-        assert!(check.has_finding("guard", "pass") && check.has_finding("clock", "pass"), "{check:?}");
+        assert!(
+            check.has_finding("guard", "pass") && check.has_finding("clock", "pass"),
+            "{check:?}"
+        );
 
         db1.kill(Kind::Guard);
         sees_guard(cluster, "db1", false).await;
@@ -270,7 +319,8 @@ fn agent_never_started_after_a_crash() {
         for kind in [Kind::Agent, Kind::Guard] {
             db1.kill(kind);
         }
-        db1.execute(&["RESET PERSIST super_read_only", "RESET PERSIST IF EXISTS read_only"]).await;
+        db1.execute(&["RESET PERSIST super_read_only", "RESET PERSIST IF EXISTS read_only"])
+            .await;
         bed.cluster.kill_host("db1");
         bed.failed_over_from("db1").await;
         // Keep the host partitioned, or a remote fence would preempt the guard.
@@ -279,7 +329,8 @@ fn agent_never_started_after_a_crash() {
         closes(db1).await;
         // A fence in progress would also kill the next login.
         guard_fenced(db1).await;
-        db1.execute(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
+        db1.execute(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"])
+            .await;
         closes(db1).await;
         guard_fenced(db1).await;
         // Skip the single-writer check in `end`: db1 was made writable on purpose.
@@ -303,7 +354,11 @@ fn agent_restarted_in_time_under_the_guard() {
             db1.start(Kind::Agent);
             wait_for("the lease is renewed by the new process", LIMIT, async || {
                 let renewed = lease_of(&bed.cluster, db1);
-                if renewed > until { Ok(()) } else { Err(format!("{renewed:?}")) }
+                if renewed > until {
+                    Ok(())
+                } else {
+                    Err(format!("{renewed:?}"))
+                }
             })
             .await;
         }

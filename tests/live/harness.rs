@@ -11,7 +11,10 @@ use support::{
 const LIMIT: Duration = Duration::from_secs(30);
 
 fn fixed(host: &str) -> WriterOptions {
-    WriterOptions { follow: Follow::Fixed(host.into()), ..WriterOptions::default() }
+    WriterOptions {
+        follow: Follow::Fixed(host.into()),
+        ..WriterOptions::default()
+    }
 }
 
 #[test]
@@ -51,7 +54,10 @@ fn replication_and_semi_sync_work() {
         // db2 restarted writable, because no option or agent set read-only. The order of the names depends on timing.
         let (one, other, _) = probed.overlap().expect("the probe detects two writable servers");
         assert_eq!(
-            [&one, &other].iter().map(|name| name.as_str()).collect::<std::collections::BTreeSet<_>>(),
+            [&one, &other]
+                .iter()
+                .map(|name| name.as_str())
+                .collect::<std::collections::BTreeSet<_>>(),
             ["db1", "db2"].into()
         );
     });
@@ -62,8 +68,22 @@ fn replication_and_semi_sync_work() {
 fn a_paused_writer_has_nothing_in_flight() {
     const WATCHED: Duration = Duration::from_millis(300);
     support::run("paused", async |sandbox| {
-        let cluster = Cluster::start(&sandbox, ClusterOptions { hosts: 2, ..ClusterOptions::default() }).await;
-        let writer = Writer::start(&cluster, WriterOptions { workers: 4, rate: None, ..fixed("db1") });
+        let cluster = Cluster::start(
+            &sandbox,
+            ClusterOptions {
+                hosts: 2,
+                ..ClusterOptions::default()
+            },
+        )
+        .await;
+        let writer = Writer::start(
+            &cluster,
+            WriterOptions {
+                workers: 4,
+                rate: None,
+                ..fixed("db1")
+            },
+        );
         writer.wait_for_acknowledged(200).await;
         let db1 = cluster.host("db1");
 
@@ -71,9 +91,11 @@ fn a_paused_writer_has_nothing_in_flight() {
         let lock = db1.hold("LOCK TABLES app.t WRITE").await;
         let blocked = "SELECT COUNT(*) FROM performance_schema.processlist \
             WHERE STATE = 'Waiting for table metadata lock'";
-        wait_for("every worker waits for the lock", LIMIT, async || match db1.value::<u64>(blocked).await {
-            4 => Ok(()),
-            count => Err(format!("{count} wait")),
+        wait_for("every worker waits for the lock", LIMIT, async || {
+            match db1.value::<u64>(blocked).await {
+                4 => Ok(()),
+                count => Err(format!("{count} wait")),
+            }
         })
         .await;
         let early = tokio::time::timeout(WATCHED, writer.pause_between_writes()).await;
@@ -84,7 +106,11 @@ fn a_paused_writer_has_nothing_in_flight() {
         let (acknowledged, failed, unknown) = writer.so_far().counts();
         assert_eq!((failed, unknown), (0, 0), "a write has not completed");
         tokio::time::sleep(WATCHED).await;
-        assert_eq!(writer.so_far().counts(), (acknowledged, 0, 0), "the paused writer sent a write");
+        assert_eq!(
+            writer.so_far().counts(),
+            (acknowledged, 0, 0),
+            "the paused writer sent a write"
+        );
         drop(paused);
         writer.wait_for_acknowledged(50).await;
 
@@ -93,9 +119,15 @@ fn a_paused_writer_has_nothing_in_flight() {
         cluster.start_mysqld("db1").await;
         let (acknowledged, failed, unknown) = writer.so_far().counts();
         assert_eq!((failed, unknown), (0, 0), "the crash interrupted a write");
-        assert_eq!(db1.value::<u64>("SELECT COUNT(*) FROM app.t").await, acknowledged as u64);
+        assert_eq!(
+            db1.value::<u64>("SELECT COUNT(*) FROM app.t").await,
+            acknowledged as u64
+        );
         drop(paused);
-        assert!(writer.stop().await.longest_gap().length() >= WATCHED, "the pause is not reported as a gap");
+        assert!(
+            writer.stop().await.longest_gap().length() >= WATCHED,
+            "the pause is not reported as a gap"
+        );
     });
 }
 
@@ -109,7 +141,10 @@ fn the_writer_follows_the_topology() {
         let publish = async |primary: &str| {
             let client = cluster.tree.client().await.expect("ZooKeeper answers");
             let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
-            client.mkdir("/mysql-ha/live", &options).await.expect("the directories can be created");
+            client
+                .mkdir("/mysql-ha/live", &options)
+                .await
+                .expect("the directories can be created");
             let topology = serde_json::json!({
                 "format": 1, "cluster": "live", "epoch": 1, "primary": primary, "since": "2026-11-30T10:00:00.123Z",
                 "reason": "adopted", "members": {}, "last_writer": primary,
@@ -118,7 +153,10 @@ fn the_writer_follows_the_topology() {
             let (path, text) = ("/mysql-ha/live/topology", topology.to_string());
             match client.create(path, text.as_bytes(), &options).await {
                 Err(Error::NodeExists) => {
-                    client.set_data(path, text.as_bytes(), None).await.expect("the node can be written");
+                    client
+                        .set_data(path, text.as_bytes(), None)
+                        .await
+                        .expect("the node can be written");
                 }
                 created => drop(created.expect("the node can be created")),
             }
@@ -136,20 +174,37 @@ fn the_writer_follows_the_topology() {
             let hangs = |write: &support::Write| {
                 write.outcome == Outcome::Unknown && write.sent.elapsed() > Duration::from_millis(200)
             };
-            if writer.so_far().writes.values().any(hangs) { Ok(()) } else { Err("all writes have completed".into()) }
+            if writer.so_far().writes.values().any(hangs) {
+                Ok(())
+            } else {
+                Err("all writes have completed".into())
+            }
         })
         .await;
         for host in ["db2", "db3"] {
             cluster.host(host).execute(&["STOP REPLICA IO_THREAD"]).await;
         }
         let received = "SELECT RECEIVED_TRANSACTION_SET FROM performance_schema.replication_connection_status";
-        let (two, three): (String, String) =
-            (cluster.host("db2").value(received).await, cluster.host("db3").value(received).await);
+        let (two, three): (String, String) = (
+            cluster.host("db2").value(received).await,
+            cluster.host("db3").value(received).await,
+        );
         // The replica that has received more has every acknowledged write.
         let behind = format!("SELECT GTID_SUBSET('{two}', '{three}')");
-        let new = if cluster.host("db2").value::<bool>(&behind).await { "db3" } else { "db2" };
-        let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{}', 30)", if new == "db2" { &two } else { &three });
-        assert_eq!(cluster.host(new).value::<u8>(&wait).await, 0, "{new} did not apply its relay log");
+        let new = if cluster.host("db2").value::<bool>(&behind).await {
+            "db3"
+        } else {
+            "db2"
+        };
+        let wait = format!(
+            "SELECT WAIT_FOR_EXECUTED_GTID_SET('{}', 30)",
+            if new == "db2" { &two } else { &three }
+        );
+        assert_eq!(
+            cluster.host(new).value::<u8>(&wait).await,
+            0,
+            "{new} did not apply its relay log"
+        );
         cluster
             .host(new)
             .execute(&[
@@ -165,12 +220,25 @@ fn the_writer_follows_the_topology() {
         let written = writer.so_far();
         let gap = written.longest_gap_since(frozen);
         assert!(written.writes.values().any(|write| write.host == new) && gap.to > frozen);
-        assert!(cluster.tree.get("topology").await.expect("ZooKeeper answers").is_some_and(|t| t["primary"] == new));
+        assert!(
+            cluster
+                .tree
+                .get("topology")
+                .await
+                .expect("ZooKeeper answers")
+                .is_some_and(|t| t["primary"] == new)
+        );
         // The probe must detect the resumed server, which is still writable.
         cluster.host("db1").resume(Kind::Mysqld);
-        wait_for("the resumed server accepts a login", LIMIT, async || cluster.host("db1").is_writable().await).await;
+        wait_for("the resumed server accepts a login", LIMIT, async || {
+            cluster.host("db1").is_writable().await
+        })
+        .await;
         writer.wait_for_acknowledged(100).await;
-        assert!(probe.stop().await.overlap().is_some(), "the probe detects two writable servers");
+        assert!(
+            probe.stop().await.overlap().is_some(),
+            "the probe detects two writable servers"
+        );
         // Setting read-only would block behind the unacknowledged commit.
         cluster.host("db1").kill(Kind::Mysqld);
         assert_nothing_lost(&cluster, &writer.stop().await).await;
@@ -183,7 +251,10 @@ fn partitions_cut_what_they_say() {
     support::run("partitions", async |sandbox| {
         sandbox.require_namespaces();
         let cluster = Cluster::start(&sandbox, ClusterOptions::default()).await;
-        cluster.host("db1").execute(&["CREATE TABLE app.cut (id INT PRIMARY KEY)"]).await;
+        cluster
+            .host("db1")
+            .execute(&["CREATE TABLE app.cut (id INT PRIMARY KEY)"])
+            .await;
         let io_state = "SELECT SERVICE_STATE FROM performance_schema.replication_connection_status";
 
         // MySQL's traffic passes while ZooKeeper's does not.
@@ -199,7 +270,10 @@ fn partitions_cut_what_they_say() {
             status.expect("nsenter starts").success()
         };
         for to in ["db1", "db2", "db3"] {
-            assert!(!reach("db2", to, support::ZOOKEEPER_PORT), "db2 reaches ZooKeeper on {to}");
+            assert!(
+                !reach("db2", to, support::ZOOKEEPER_PORT),
+                "db2 reaches ZooKeeper on {to}"
+            );
         }
         assert!(reach("db2", "db1", support::MYSQL_PORT) && reach("db1", "db2", support::ZOOKEEPER_PORT));
         cluster.heal("db2");
@@ -211,10 +285,19 @@ fn partitions_cut_what_they_say() {
         cluster.cut_host("db2");
         cluster.host("db1").execute(&["INSERT INTO app.cut VALUES (1)"]).await;
         assert!(!reach("db2", "db1", support::MYSQL_PORT));
-        assert_eq!(cluster.host("db2").value::<u64>("SELECT COUNT(*) FROM app.cut").await, 0, "{io_state}");
+        assert_eq!(
+            cluster.host("db2").value::<u64>("SELECT COUNT(*) FROM app.cut").await,
+            0,
+            "{io_state}"
+        );
         cluster.heal("db2");
         wait_for("db2 catches up", LIMIT, async || {
-            match cluster.host("db2").try_query::<(u64,)>("SELECT COUNT(*) FROM app.cut").await?.as_slice() {
+            match cluster
+                .host("db2")
+                .try_query::<(u64,)>("SELECT COUNT(*) FROM app.cut")
+                .await?
+                .as_slice()
+            {
                 [(1,)] => Ok(()),
                 other => Err(format!("{other:?}")),
             }
@@ -226,15 +309,21 @@ fn partitions_cut_what_they_say() {
         cluster.kill_host(&leader);
         assert_ne!(cluster.zookeeper_leader().await.name, leader);
         cluster.start_host(&leader, false).await;
-        let topology = wait_for("the tree can be read", LIMIT, async || cluster.tree.get("topology").await).await;
+        let topology = wait_for("the tree can be read", LIMIT, async || {
+            cluster.tree.get("topology").await
+        })
+        .await;
         assert_eq!(topology, None);
     });
 }
 
 /// Returns the stage's remaining directories, and the processes whose command line mentions `folder`.
 fn leftovers(folder: &std::path::Path, sockets: &std::path::Path) -> Vec<String> {
-    let mut all: Vec<String> =
-        [folder, sockets].iter().filter(|path| path.exists()).map(|path| path.display().to_string()).collect();
+    let mut all: Vec<String> = [folder, sockets]
+        .iter()
+        .filter(|path| path.exists())
+        .map(|path| path.display().to_string())
+        .collect();
     for entry in std::fs::read_dir("/proc").expect("/proc can be read").flatten() {
         let line = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();
         let line = String::from_utf8_lossy(&line).replace('\0', " ");
@@ -253,7 +342,14 @@ fn nothing_is_left_behind() {
         let shared_places = Arc::clone(&places);
         let result = std::panic::catch_unwind(move || {
             support::run("cleanup", async |sandbox| {
-                let cluster = Cluster::start(&sandbox, ClusterOptions { hosts: 2, ..ClusterOptions::default() }).await;
+                let cluster = Cluster::start(
+                    &sandbox,
+                    ClusterOptions {
+                        hosts: 2,
+                        ..ClusterOptions::default()
+                    },
+                )
+                .await;
                 *shared_places.lock().expect("not poisoned") =
                     Some((sandbox.folder().into(), sandbox.sockets().into()));
                 assert!(
@@ -266,8 +362,16 @@ fn nothing_is_left_behind() {
         });
         assert_eq!(result.is_err(), fails);
         let (folder, sockets) = places.lock().expect("not poisoned").take().expect("the body ran");
-        let expected: Vec<String> = if fails { vec![folder.display().to_string()] } else { vec![] };
-        assert_eq!(leftovers(&folder, &sockets), expected, "a failed test must leave only its files");
+        let expected: Vec<String> = if fails {
+            vec![folder.display().to_string()]
+        } else {
+            vec![]
+        };
+        assert_eq!(
+            leftovers(&folder, &sockets),
+            expected,
+            "a failed test must leave only its files"
+        );
         std::fs::remove_dir_all(&folder).unwrap_or_default();
     }
 }
@@ -276,7 +380,11 @@ fn nothing_is_left_behind() {
 #[ignore = "needs servers"]
 fn a_server_is_rebuilt_from_another() {
     support::run("rebuilt", async |sandbox| {
-        let options = ClusterOptions { hosts: 2, semi_sync: false, ..ClusterOptions::default() };
+        let options = ClusterOptions {
+            hosts: 2,
+            semi_sync: false,
+            ..ClusterOptions::default()
+        };
         let cluster = Cluster::start(&sandbox, options).await;
         let db2 = cluster.host("db2");
         db2.execute(&[
@@ -285,16 +393,30 @@ fn a_server_is_rebuilt_from_another() {
             "SET PERSIST super_read_only = ON",
         ])
         .await;
-        cluster.host("db1").execute(&["INSERT INTO app.t (id) VALUES (77)"]).await;
+        cluster
+            .host("db1")
+            .execute(&["INSERT INTO app.t (id) VALUES (77)"])
+            .await;
         cluster.rebuild("db2", "db1").await.expect("the clone succeeds");
         wait_for("mysqld exits", LIMIT, async || {
-            if db2.is_running(Kind::Mysqld) { Err("the process is running".into()) } else { Ok(()) }
+            if db2.is_running(Kind::Mysqld) {
+                Err("the process is running".into())
+            } else {
+                Ok(())
+            }
         })
         .await;
         cluster.start_mysqld("db2").await;
         assert_eq!(db2.value::<u64>("SELECT COUNT(*) FROM app.t WHERE id = 77").await, 1);
         let extra = "SELECT COUNT(*) FROM information_schema.tables WHERE TABLE_NAME = 'extra'";
-        assert_eq!(db2.value::<u64>(extra).await, 0, "the clone must remove errant transactions");
-        assert!(!db2.is_writable().await.expect("the server responds"), "persisted settings must survive the clone");
+        assert_eq!(
+            db2.value::<u64>(extra).await,
+            0,
+            "the clone must remove errant transactions"
+        );
+        assert!(
+            !db2.is_writable().await.expect("the server responds"),
+            "persisted settings must survive the clone"
+        );
     });
 }

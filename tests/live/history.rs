@@ -29,8 +29,12 @@ fn replicas_of_a_reset_primary_are_cloned_before_they_count() {
         let had = bed.writer.so_far().counts().0;
         cluster.host("db2").reset_binary_logs().await;
         bed.writer.wait_for_acknowledged(had + 500).await;
-        status_reports(cluster, "db1", &["db1: this server's GTIDs", "db3: this server's GTIDs", "rejoin --clone"])
-            .await;
+        status_reports(
+            cluster,
+            "db1",
+            &["db1: this server's GTIDs", "db3: this server's GTIDs", "rejoin --clone"],
+        )
+        .await;
         forecast_is(cluster, "degraded", "").await;
         assert_eq!(epoch(cluster).await, before, "the primary is healthy");
         cluster.subcommand("db3", &["rejoin"]).await.expect_code(1);
@@ -74,8 +78,15 @@ fn a_reset_primary_that_may_not_degrade_is_replaced_without_loss() {
 #[ignore = "needs servers"]
 fn a_detached_replica_is_promoted_only_by_force() {
     run("reset_async", async |sandbox| {
-        let bed =
-            TestBed::start(&sandbox, ClusterOptions { semi_sync: false, ..Default::default() }.standalone()).await;
+        let bed = TestBed::start(
+            &sandbox,
+            ClusterOptions {
+                semi_sync: false,
+                ..Default::default()
+            }
+            .standalone(),
+        )
+        .await;
         let cluster = &bed.cluster;
         bed.writer.wait_for_acknowledged(300).await;
         cluster.host("db1").reset_binary_logs().await;
@@ -83,11 +94,21 @@ fn a_detached_replica_is_promoted_only_by_force() {
         cluster.host("db1").kill(Kind::Mysqld);
         status_reports(cluster, "db2", &["no server is writable", "not voting"]).await;
         cluster.subcommand("db2", &["promote", "db2"]).await.expect_code(5);
-        cluster.subcommand("db2", &["promote", "db2", "--allow-data-loss"]).await.expect_code(0);
+        cluster
+            .subcommand("db2", &["promote", "db2", "--allow-data-loss"])
+            .await
+            .expect_code(0);
         assert_eq!(bed.failed_over_from("db1").await, "db2");
         cluster.start_mysqld("db1").await;
         status_reports(cluster, "db2", &["db1: this server's GTIDs no longer match"]).await;
-        assert!(cluster.subcommand("db1", &["rejoin", "--clone"]).await.expect_code(5).stderr.contains("would lose"));
+        assert!(
+            cluster
+                .subcommand("db1", &["rejoin", "--clone"])
+                .await
+                .expect_code(5)
+                .stderr
+                .contains("would lose")
+        );
         bed.probe.stop().await.assert_one_writer();
     });
 }
@@ -101,14 +122,23 @@ fn a_reset_replica_waits_for_the_operator() {
         db3.execute(&["STOP REPLICA"]).await;
         let had: String = db3.value("SELECT @@gtid_executed").await;
         db3.reset_binary_logs().await;
-        cluster.wait_for_topology("db3 serves no reads", LIMIT, |t| t["members"]["db3"]["state"] == "NA").await;
+        cluster
+            .wait_for_topology("db3 serves no reads", LIMIT, |t| t["members"]["db3"]["state"] == "NA")
+            .await;
         status_reports(cluster, "db1", &["db3: this server's GTIDs no longer match"]).await;
         db3.kill(Kind::Agent);
         db3.start(Kind::Agent);
         renewed(cluster, 15).await;
-        assert_eq!(db3.value::<String>("SELECT @@gtid_executed").await, "", "old transactions were applied again");
+        assert_eq!(
+            db3.value::<String>("SELECT @@gtid_executed").await,
+            "",
+            "old transactions were applied again"
+        );
         db3.execute(&[&format!("SET GLOBAL gtid_purged='{had}'")]).await;
-        cluster.subcommand("db3", &["rejoin", "--data-complete"]).await.expect_code(0);
+        cluster
+            .subcommand("db3", &["rejoin", "--data-complete"])
+            .await
+            .expect_code(0);
         at_rest(cluster, "db1").await;
         bed.end().await;
     });
@@ -125,7 +155,9 @@ fn unlogged_commits_end_automatic_failover() {
         db1.run(&["touch", &obstacle]);
         db1.pause(Kind::Agent);
         db1.execute(&["SET GLOBAL binlog_error_action=IGNORE_ERROR"]).await;
-        db1.try_query::<u8>("FLUSH BINARY LOGS").await.expect_err("the log cannot be rotated");
+        db1.try_query::<u8>("FLUSH BINARY LOGS")
+            .await
+            .expect_err("the log cannot be rotated");
         db1.resume(Kind::Agent);
         status_reports(cluster, "db2", &["not written to the binary log", "restart mysqld"]).await;
         forecast_is(cluster, "degraded", "").await;

@@ -11,12 +11,18 @@ const VIRTUAL: &str = "10.77.0.100";
 
 /// Configures `packaging/hooks/virtual-ip` for all its events, and makes mysqld listen on all addresses.
 fn with_virtual_ip() -> ClusterOptions {
-    let hook = json!([repository().join("packaging/hooks/virtual-ip"), format!("{VIRTUAL}/24"), "eth0"]);
+    let hook = json!([
+        repository().join("packaging/hooks/virtual-ip"),
+        format!("{VIRTUAL}/24"),
+        "eth0"
+    ]);
     let tools = repository().join("target/servers/bin");
     let path = format!("{}:{}", tools.display(), std::env::var("PATH").expect("a PATH"));
     let options = ["post_promote", "post_demote", "fenced"]
         .iter()
-        .fold(lossless().standalone(), |options, event| options.set("*", &format!("hooks.{event}"), hook.clone()));
+        .fold(lossless().standalone(), |options, event| {
+            options.set("*", &format!("hooks.{event}"), hook.clone())
+        });
     ClusterOptions {
         environment: vec![("PATH".into(), path)],
         mysqld: vec!["--bind-address=0.0.0.0".into()],
@@ -27,15 +33,19 @@ fn with_virtual_ip() -> ClusterOptions {
 /// Returns the hosts that have the virtual IP.
 fn holders(cluster: &Cluster) -> Vec<String> {
     let has = |args: String| args.contains(VIRTUAL);
-    let hosts =
-        cluster.hosts.iter().filter(|host| has(host.run(&["ip", "-oneline", "address", "show", "dev", "eth0"])));
+    let hosts = cluster
+        .hosts
+        .iter()
+        .filter(|host| has(host.run(&["ip", "-oneline", "address", "show", "dev", "eth0"])));
     hosts.map(|host| host.name.clone()).collect()
 }
 
 /// Waits until only `host` has the address and the client's ARP cache points to it. The client sends nothing meanwhile,
 /// so only the hook's gratuitous ARP can update the cache.
 async fn moves_to(cluster: &Cluster, host: &str) {
-    let card = cluster.host(host).run(&["ip", "-oneline", "link", "show", "dev", "eth0"]);
+    let card = cluster
+        .host(host)
+        .run(&["ip", "-oneline", "link", "show", "dev", "eth0"]);
     let mac = card
         .split_whitespace()
         .skip_while(|field| *field != "link/ether")
@@ -45,7 +55,9 @@ async fn moves_to(cluster: &Cluster, host: &str) {
         let (holders, known) = (holders(cluster), neighbour());
         match holders == [host] && known.contains(mac) {
             true => Ok(()),
-            false => Err(format!("assigned to {holders:?}; the client has {known:?}, expected {mac}")),
+            false => Err(format!(
+                "assigned to {holders:?}; the client has {known:?}, expected {mac}"
+            )),
         }
     })
     .await;
@@ -53,21 +65,30 @@ async fn moves_to(cluster: &Cluster, host: &str) {
 
 /// Returns the client's ARP entry. The client and this thread are both in the hub's network namespace.
 fn neighbour() -> String {
-    let output = std::process::Command::new("ip").args(["neighbour", "show", VIRTUAL]).output().expect("ip runs");
+    let output = std::process::Command::new("ip")
+        .args(["neighbour", "show", VIRTUAL])
+        .output()
+        .expect("ip runs");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// Asserts that the virtual IP leads to the server on `host`.
 async fn reaches(cluster: &Cluster, host: &str) {
     let uuid: String = cluster.host(host).value("SELECT @@server_uuid").await;
-    let options = mysql_async::OptsBuilder::default().ip_or_hostname(VIRTUAL).tcp_port(MYSQL_PORT);
+    let options = mysql_async::OptsBuilder::default()
+        .ip_or_hostname(VIRTUAL)
+        .tcp_port(MYSQL_PORT);
     let options = options.user(Some("app")).pass(Some("app-secret")).prefer_socket(false);
     let found: Result<Option<String>, _> = async {
         let mut connection = mysql_async::Conn::new(options).await?;
         mysql_async::prelude::Queryable::query_first(&mut connection, "SELECT @@server_uuid").await
     }
     .await;
-    assert_eq!(found.expect("the server answers"), Some(uuid), "{VIRTUAL} does not point to {host}");
+    assert_eq!(
+        found.expect("the server answers"),
+        Some(uuid),
+        "{VIRTUAL} does not point to {host}"
+    );
 }
 
 #[test]
@@ -111,7 +132,11 @@ fn events(cluster: &Cluster, host: &str) -> Vec<String> {
 async fn wait_for_hook_call(cluster: &Cluster, host: &str, line: &str) {
     wait_for(&format!("a hook on {host} receives '{line}'"), LIMIT, async || {
         let events = events(cluster, host);
-        if events.iter().any(|event| event == line) { Ok(()) } else { Err(events.join("\n")) }
+        if events.iter().any(|event| event == line) {
+            Ok(())
+        } else {
+            Err(events.join("\n"))
+        }
     })
     .await;
 }
@@ -133,12 +158,22 @@ async fn has_logged(cluster: &Cluster, host: &str, parts: &[&str]) {
 #[ignore = "needs servers"]
 fn pre_promote_vetoes_and_the_other_hooks_run() {
     run("hooks", async |sandbox| {
-        let events_of_all = ["pre_promote", "post_promote", "post_demote", "fenced", "failover_failed"];
+        let events_of_all = [
+            "pre_promote",
+            "post_promote",
+            "post_demote",
+            "fenced",
+            "failover_failed",
+        ];
         let mut options = lossless().standalone();
         for host in ["db1", "db2", "db3"] {
             for event in events_of_all {
                 let folder = sandbox.folder().join(&options.name).join(host);
-                options = options.set(host, &format!("hooks.{event}"), json!(["sh", "-c", HOOK_SCRIPT, folder]));
+                options = options.set(
+                    host,
+                    &format!("hooks.{event}"),
+                    json!(["sh", "-c", HOOK_SCRIPT, folder]),
+                );
             }
         }
         let cluster = Cluster::start(&sandbox, options).await;
@@ -151,15 +186,30 @@ fn pre_promote_vetoes_and_the_other_hooks_run() {
         has_logged(cluster, "db1", &[r#"event="hook_output""#, "hears of post_promote"]).await;
 
         let refused = cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(5);
-        assert!(refused.stderr.contains("pre_promote on db2 refused the promotion: exit status: 1"), "{refused:?}");
+        assert!(
+            refused
+                .stderr
+                .contains("pre_promote on db2 refused the promotion: exit status: 1"),
+            "{refused:?}"
+        );
         assert_eq!(epoch(cluster).await, 1);
-        assert_eq!(events(cluster, "db2"), ["pre_promote epoch=2 reason=switchover old=db1 new=db2"]);
+        assert_eq!(
+            events(cluster, "db2"),
+            ["pre_promote epoch=2 reason=switchover old=db1 new=db2"]
+        );
 
         // A reload changes the command.
-        cluster.host("db2").reload_with("hooks.pre_promote", json!(["sh", "-c", "exit 3"]));
+        cluster
+            .host("db2")
+            .reload_with("hooks.pre_promote", json!(["sh", "-c", "exit 3"]));
         has_logged(cluster, "db2", &[RELOADED]).await;
         let refused = cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(5);
-        assert!(refused.stderr.contains("pre_promote on db2 refused the promotion: exit status: 3"), "{refused:?}");
+        assert!(
+            refused
+                .stderr
+                .contains("pre_promote on db2 refused the promotion: exit status: 3"),
+            "{refused:?}"
+        );
 
         next_heartbeat(cluster.host("db1")).await;
         let paused = bed.writer.pause_between_writes().await;
@@ -184,11 +234,21 @@ fn pre_promote_vetoes_and_the_other_hooks_run() {
         .await;
         cluster.start_mysqld("db3").await;
         at_rest(cluster, "db3").await;
-        assert!(cluster.tree.children("election").await.expect("ZooKeeper answers").is_empty(), "a lock remains");
+        assert!(
+            cluster
+                .tree
+                .children("election")
+                .await
+                .expect("ZooKeeper answers")
+                .is_empty(),
+            "a lock remains"
+        );
 
         // A hook that cannot be run blocks nothing, and is recorded as an incident.
         std::fs::write(cluster.host("db1").folder.join("verdict"), "0").expect("a verdict can be written");
-        cluster.host("db3").reload_with("hooks.post_demote", json!(["/no/such/hook"]));
+        cluster
+            .host("db3")
+            .reload_with("hooks.post_demote", json!(["/no/such/hook"]));
         has_logged(cluster, "db3", &[RELOADED]).await;
         cluster.subcommand("db1", &["promote", "db1"]).await.expect_code(0);
         wait_for("an incident records the veto", LIMIT, async || {
@@ -196,7 +256,11 @@ fn pre_promote_vetoes_and_the_other_hooks_run() {
             let reported = |it: &serde_json::Value| {
                 it["kind"] == "hook_failed" && it["detail"].as_str().is_some_and(|text| text.contains("No such file"))
             };
-            if incidents.values().any(reported) { Ok(()) } else { Err(format!("{incidents:?}")) }
+            if incidents.values().any(reported) {
+                Ok(())
+            } else {
+                Err(format!("{incidents:?}"))
+            }
         })
         .await;
         bed.end().await;

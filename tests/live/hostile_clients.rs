@@ -39,7 +39,11 @@ fn denied_dump_requests_are_not_counted_as_replicas() {
         )
         .await;
         renewed(&bed.cluster, 10).await;
-        assert_eq!(db1.value::<u32>("SELECT @@global.rpl_semi_sync_source_wait_for_replica_count").await, 1);
+        assert_eq!(
+            db1.value::<u32>("SELECT @@global.rpl_semi_sync_source_wait_for_replica_count")
+                .await,
+            1
+        );
         bed.cluster.subcommand("db2", &["status"]).await.expect_code(0);
         nothing_happened(bed, before).await;
     });
@@ -61,9 +65,19 @@ async fn replicating_without_errant(cluster: &Cluster, name: &str) {
     let executed: GtidSet = executed.parse().expect("a GTID set");
     wait_for(&format!("{name} has classified all"), LIMIT, async || {
         let agent = cluster.tree.get(&format!("agents/{name}")).await?.ok_or("no agent")?;
-        let set = |key: &str| agent["server"][key].as_str().unwrap_or_default().parse::<GtidSet>().expect("a set");
+        let set = |key: &str| {
+            agent["server"][key]
+                .as_str()
+                .unwrap_or_default()
+                .parse::<GtidSet>()
+                .expect("a set")
+        };
         let is_done = set("executed").contains(&executed) && set("errant").is_empty() && !set("no_ops").is_empty();
-        if is_done && agent["reason"] == "following" { Ok(()) } else { Err(agent.to_string()) }
+        if is_done && agent["reason"] == "following" {
+            Ok(())
+        } else {
+            Err(agent.to_string())
+        }
     })
     .await;
 }
@@ -76,7 +90,11 @@ fn many_and_large_maintenance_statements_leave_the_replicas_promotable() {
         for name in ["db2", "db3"] {
             let mut app = cluster.host(name).connect(true).await.unwrap();
             let large = format!("/* {} */ REPAIR TABLE app.t", "x".repeat(1 << 20)).into_bytes();
-            for sql in MAINTENANCE.into_iter().chain([&large[..]]).chain([MAINTENANCE[0]; 10_001]) {
+            for sql in MAINTENANCE
+                .into_iter()
+                .chain([&large[..]])
+                .chain([MAINTENANCE[0]; 10_001])
+            {
                 app.query_drop(sql).await.unwrap();
             }
         }
@@ -113,7 +131,10 @@ fn keep_logging(host: &Arc<Host>) -> JoinSet<()> {
 #[ignore = "needs servers"]
 fn continuous_maintenance_statements_block_no_role_change() {
     run("maintenance_flood", async |sandbox| {
-        let options = lossless().standalone().default_timing().set("*", "degrade.allow_times", 0);
+        let options = lossless()
+            .standalone()
+            .default_timing()
+            .set("*", "degrade.allow_times", 0);
         let bed = TestBed::start(&sandbox, options).await;
         let cluster = &bed.cluster;
         let clients: Vec<_> = cluster.hosts.iter().map(keep_logging).collect();
@@ -138,7 +159,11 @@ fn a_client_that_keeps_blocking_the_appliers_does_not_prevent_a_failover() {
     run("blocked_again", async |sandbox| {
         let bed = TestBed::start(&sandbox, lossless().standalone().default_timing()).await;
         let mut clients = JoinSet::new();
-        for host in ["db2", "db3"].repeat(4).into_iter().map(|name| bed.cluster.host(name).clone()) {
+        for host in ["db2", "db3"]
+            .repeat(4)
+            .into_iter()
+            .map(|name| bed.cluster.host(name).clone())
+        {
             clients.spawn(async move {
                 loop {
                     if let Ok(mut app) = host.connect(true).await {
@@ -150,10 +175,16 @@ fn a_client_that_keeps_blocking_the_appliers_does_not_prevent_a_failover() {
         }
         bed.writer.wait_for_acknowledged(500).await;
         bed.cluster.host("db1").kill(Kind::Mysqld);
-        let new_epoch = bed.cluster.wait_for_topology("a claim", LIMIT, |topology| topology["epoch"] == 2).await;
+        let new_epoch = bed
+            .cluster
+            .wait_for_topology("a claim", LIMIT, |topology| topology["epoch"] == 2)
+            .await;
         drop(clients);
         for name in ["db2", "db3"] {
-            bed.cluster.host(name).execute(&["SET GLOBAL offline_mode=ON", "SET GLOBAL offline_mode=OFF"]).await;
+            bed.cluster
+                .host(name)
+                .execute(&["SET GLOBAL offline_mode=ON", "SET GLOBAL offline_mode=OFF"])
+                .await;
         }
         assert_eq!(new_epoch["durability"]["degraded"], false);
         bed.failed_over_from("db1").await;
@@ -168,20 +199,39 @@ fn events_that_a_client_holds_up_are_reported() {
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let (cluster, db2) = (&bed.cluster, bed.cluster.host("db2"));
         let event = "CREATE EVENT app.billing ON SCHEDULE EVERY 1 DAY DO DO 1";
-        cluster.host("db1").execute(&[event, "CREATE TABLE app.held (id INT)"]).await;
-        wait_until(db2, "EXISTS (SELECT 1 FROM information_schema.TABLES WHERE TABLE_NAME = 'held')").await;
+        cluster
+            .host("db1")
+            .execute(&[event, "CREATE TABLE app.held (id INT)"])
+            .await;
+        wait_until(
+            db2,
+            "EXISTS (SELECT 1 FROM information_schema.TABLES WHERE TABLE_NAME = 'held')",
+        )
+        .await;
         let (mut holder, mut waiter) = (db2.connect(true).await.unwrap(), db2.connect(true).await.unwrap());
         holder.query_drop("LOCK TABLES app.held READ").await.unwrap();
         tokio::spawn(async move { waiter.query_drop("REPAIR TABLE app.held").await });
-        wait_until(db2, "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE INFO LIKE 'REPAIR%')").await;
+        wait_until(
+            db2,
+            "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE INFO LIKE 'REPAIR%')",
+        )
+        .await;
         cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
         wait_until_settled("status reports the events", LIMIT, async || {
             let status = cluster.subcommand("db3", &["status"]).await.stdout;
-            if status.contains("scheduled events") { Ok(()) } else { Err(status) }
+            if status.contains("scheduled events") {
+                Ok(())
+            } else {
+                Err(status)
+            }
         })
         .await;
         holder.query_drop("UNLOCK TABLES").await.unwrap();
-        wait_until(db2, "EXISTS (SELECT 1 FROM information_schema.EVENTS WHERE STATUS = 'ENABLED')").await;
+        wait_until(
+            db2,
+            "EXISTS (SELECT 1 FROM information_schema.EVENTS WHERE STATUS = 'ENABLED')",
+        )
+        .await;
         bed.end().await;
     });
 }
@@ -190,19 +240,26 @@ fn events_that_a_client_holds_up_are_reported() {
 #[ignore = "needs servers"]
 fn a_client_cannot_block_an_eviction() {
     run("eviction_lock", async |sandbox| {
-        let options = ClusterOptions { own_accounts: true, ..lossless().standalone() };
+        let options = ClusterOptions {
+            own_accounts: true,
+            ..lossless().standalone()
+        };
         let bed = TestBed::start(&sandbox, options).await;
         let cluster = &bed.cluster;
         let mut app = cluster.host("db1").connect(true).await.unwrap();
-        app.query_drop("SET @mysql_ha_changes_accounts = GET_LOCK('mysql_ha_agent.accounts', 1)").await.unwrap();
+        app.query_drop("SET @mysql_ha_changes_accounts = GET_LOCK('mysql_ha_agent.accounts', 1)")
+            .await
+            .unwrap();
         cluster.host("db3").kill(Kind::Agent);
         cluster.host("db3").kill(Kind::Mysqld);
         let only_db2 = |topology: &serde_json::Value| topology["durability"]["sync"] == serde_json::json!(["db2"]);
         cluster.wait_for_topology("db3 is evicted", LIMIT, only_db2).await;
         cluster.host("db1").kill(Kind::Mysqld);
-        wait_for("db2 is promoted", LIMIT, async || match cluster.host("db2").is_writable().await? {
-            true => Ok(()),
-            false => Err("read-only".into()),
+        wait_for("db2 is promoted", LIMIT, async || {
+            match cluster.host("db2").is_writable().await? {
+                true => Ok(()),
+                false => Err("read-only".into()),
+            }
         })
         .await;
     });
@@ -214,20 +271,30 @@ fn statements_and_rows_are_not_published() {
     run("no_data_published", async |sandbox| {
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let (cluster, db1, db2) = (&bed.cluster, bed.cluster.host("db1"), bed.cluster.host("db2"));
-        db1.execute(&["CREATE TABLE app.cards (number VARCHAR(20) PRIMARY KEY)"]).await;
+        db1.execute(&["CREATE TABLE app.cards (number VARCHAR(20) PRIMARY KEY)"])
+            .await;
 
         // The backup's lock waits for the statement, and the heartbeat waits for the backup.
         let mut app = db1.connect(true).await.unwrap();
         let session = app.id();
-        tokio::spawn(
-            async move { app.query_drop("INSERT INTO app.cards SELECT 'confidential' WHERE SLEEP(60)").await },
-        );
-        wait_until(db1, "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE STATE = 'User sleep')").await;
+        tokio::spawn(async move {
+            app.query_drop("INSERT INTO app.cards SELECT 'confidential' WHERE SLEEP(60)")
+                .await
+        });
+        wait_until(
+            db1,
+            "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE STATE = 'User sleep')",
+        )
+        .await;
         let mut backup = db1.hold("DO 0").await;
         let backup = tokio::spawn(async move { backup.query_drop("FLUSH TABLES WITH READ LOCK").await });
         let all = wait_for("the blocker is named", LIMIT, async || {
             let all = published(cluster).await;
-            if all.contains(&format!("session {session} of app")) { Ok(all) } else { Err(all) }
+            if all.contains(&format!("session {session} of app")) {
+                Ok(all)
+            } else {
+                Err(all)
+            }
         })
         .await;
         assert!(!all.contains("confidential"), "{all}");
@@ -244,7 +311,10 @@ fn statements_and_rows_are_not_published() {
         db1.execute(&[insert]).await;
         says(cluster, "db2", "replication_broken").await;
         let all = published(cluster).await;
-        assert!(all.contains("1062") && all.contains("app.cards") && !all.contains("confidential"), "{all}");
+        assert!(
+            all.contains("1062") && all.contains("app.cards") && !all.contains("confidential"),
+            "{all}"
+        );
     });
 }
 
@@ -259,7 +329,9 @@ fn another_users_socket_gets_no_login() {
         lchown(&forged, Some(65_534), None).unwrap();
         db1.kill(Kind::Mysqld);
         std::fs::rename(forged, db1.socket()).unwrap();
-        bed.cluster.wait_for_topology("the failover", LIMIT, |topology| topology["epoch"] == 2).await;
+        bed.cluster
+            .wait_for_topology("the failover", LIMIT, |topology| topology["epoch"] == 2)
+            .await;
         let check = bed.cluster.subcommand("db1", &["check"]).await;
         assert!(check.stdout.contains("uid 65534"), "{check:?}");
         renewed(&bed.cluster, 3).await;
@@ -267,7 +339,11 @@ fn another_users_socket_gets_no_login() {
         // The test's own probe connects too.
         let own = i32::try_from(std::process::id()).unwrap();
         while let Ok((stream, _)) = listener.accept() {
-            let pid = rustix::net::sockopt::socket_peercred(&stream).unwrap().pid.as_raw_nonzero().get();
+            let pid = rustix::net::sockopt::socket_peercred(&stream)
+                .unwrap()
+                .pid
+                .as_raw_nonzero()
+                .get();
             assert_eq!(pid, own, "a process has connected to the forged socket");
         }
     });
@@ -279,11 +355,21 @@ fn another_users_socket_gets_no_login() {
 fn check_does_not_copy_the_user_variables_of_clients() {
     run("user_variables", async |sandbox| {
         let mysqld = vec!["--optimizer-switch=subquery_to_derived=on".into()];
-        let cluster = Cluster::start(&sandbox, ClusterOptions { mysqld, ..lossless().standalone() }).await;
+        let cluster = Cluster::start(
+            &sandbox,
+            ClusterOptions {
+                mysqld,
+                ..lossless().standalone()
+            },
+        )
+        .await;
         let db1 = cluster.host("db1");
         let mut client = db1.connect(true).await.unwrap();
         for number in 0..200 {
-            client.query_drop(format!("SET @v{number} = REPEAT('x', 1 << 20)")).await.unwrap();
+            client
+                .query_drop(format!("SET @v{number} = REPEAT('x', 1 << 20)"))
+                .await
+                .unwrap();
         }
         let peak_mib = || {
             let status = std::fs::read_to_string(format!("/proc/{}/status", db1.pid(Kind::Mysqld).unwrap())).unwrap();
@@ -294,6 +380,10 @@ fn check_does_not_copy_the_user_variables_of_clients() {
 
         let check = cluster.subcommand("db1", &["check", "--json"]).await;
         assert!(!check.findings("primary-keys").is_empty(), "{check:?}");
-        assert!(peak_mib() < before + 100, "mysqld grew from {before} MiB to {} MiB", peak_mib());
+        assert!(
+            peak_mib() < before + 100,
+            "mysqld grew from {before} MiB to {} MiB",
+            peak_mib()
+        );
     });
 }

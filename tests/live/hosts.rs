@@ -20,7 +20,10 @@ fn bootstrap_makes_a_cluster_of_servers_that_do_not_replicate() {
             cluster.host(host).execute(&["STOP REPLICA", "RESET REPLICA ALL"]).await;
         }
         let without_agent = cluster.subcommand("db1", &["bootstrap"]).await.expect_code(5);
-        assert!(without_agent.stderr.contains("agent is not running"), "{without_agent:?}");
+        assert!(
+            without_agent.stderr.contains("agent is not running"),
+            "{without_agent:?}"
+        );
         cluster.start_agents();
         says(&cluster, "db1", "nothing_follows").await;
         // `bootstrap` needs an observation from every running agent.
@@ -31,7 +34,11 @@ fn bootstrap_makes_a_cluster_of_servers_that_do_not_replicate() {
         assert!(elsewhere.stderr.contains("db1 is writable"), "{elsewhere:?}");
         let early = cluster.subcommand("db2", &["rejoin", "--clone"]).await.expect_code(5);
         assert!(early.stderr.contains("bootstrap"), "{early:?}");
-        assert_eq!(cluster.tree.get("topology").await, Ok(None), "a refused subcommand changed something");
+        assert_eq!(
+            cluster.tree.get("topology").await,
+            Ok(None),
+            "a refused subcommand changed something"
+        );
         let done = cluster.subcommand("db1", &["bootstrap"]).await.expect_code(0);
         assert!(done.stdout.contains("db1 is the primary"), "{done:?}");
         assert!(cluster.host("db1").is_writable().await.expect("db1 answers"));
@@ -78,9 +85,17 @@ fn lost_topology_is_recreated() {
         let had: String = db1.value("SELECT @@global.gtid_executed").await;
         db1.reset_binary_logs().await;
         wait_for("the agent detects that its data was replaced", LIMIT, async || {
-            let agent = cluster.tree.get("agents/db1").await?.ok_or("the agent is not registered")?;
+            let agent = cluster
+                .tree
+                .get("agents/db1")
+                .await?
+                .ok_or("the agent is not registered")?;
             let incarnation = agent["server"]["incarnation"].as_str().unwrap_or_default();
-            if incarnation.ends_with("+1") { Ok(()) } else { Err(agent.to_string()) }
+            if incarnation.ends_with("+1") {
+                Ok(())
+            } else {
+                Err(agent.to_string())
+            }
         })
         .await;
         let emptied = cluster.subcommand("db1", &["bootstrap"]).await.expect_code(5);
@@ -102,16 +117,26 @@ fn lost_topology_is_recreated() {
 #[ignore = "needs servers"]
 fn dead_hosts_are_removed_only_outside_the_sync_set() {
     run("remove", async |sandbox| {
-        let options = ClusterOptions { hosts: 4, own_accounts: true, ..lossless().standalone() };
+        let options = ClusterOptions {
+            hosts: 4,
+            own_accounts: true,
+            ..lossless().standalone()
+        };
         // db2 ends up without replicas. Let it degrade after 5 s instead of 20 s.
         let bed = TestBed::start(&sandbox, options.set("db2", "degrade.check_period", "500ms")).await;
         let cluster = &bed.cluster;
         let recorded = json!({"db2": ["repl_db2"], "db3": ["repl_db3"], "db4": ["repl_db4"]});
         cluster
-            .wait_for_topology("the accounts are recorded", LIMIT, |it| it["durability"]["accounts"] == recorded)
+            .wait_for_topology("the accounts are recorded", LIMIT, |it| {
+                it["durability"]["accounts"] == recorded
+            })
             .await;
         at_rest(cluster, "db1").await;
-        for (name, why) in [("db3", "leave' on that host"), ("db1", "db1 is running"), ("db9", "not a member")] {
+        for (name, why) in [
+            ("db3", "leave' on that host"),
+            ("db1", "db1 is running"),
+            ("db9", "not a member"),
+        ] {
             let refused = cluster.subcommand("db2", &["remove", name]).await.expect_code(5);
             assert!(refused.stderr.contains(why), "{refused:?}");
         }
@@ -119,11 +144,19 @@ fn dead_hosts_are_removed_only_outside_the_sync_set() {
             cluster.host(gone).kill_all();
         }
         cluster
-            .wait_for_topology("both members are evicted", LIMIT, |it| it["durability"]["sync"] == json!(["db2"]))
+            .wait_for_topology("both members are evicted", LIMIT, |it| {
+                it["durability"]["sync"] == json!(["db2"])
+            })
             .await;
         let alone = cluster.subcommand("db2", &["remove", "db3"]).await.expect_code(5);
-        assert!(alone.stderr.contains("is evicted") || alone.stderr.contains("remove both"), "{alone:?}");
-        let refused = cluster.subcommand("db2", &["remove", "db3", "db4"]).await.expect_code(5);
+        assert!(
+            alone.stderr.contains("is evicted") || alone.stderr.contains("remove both"),
+            "{alone:?}"
+        );
+        let refused = cluster
+            .subcommand("db2", &["remove", "db3", "db4"])
+            .await
+            .expect_code(5);
         assert!(refused.stderr.contains("is evicted"), "{refused:?}");
         let before = epoch(cluster).await;
         cluster.host("db1").execute(&["DROP USER 'repl_db3', 'repl_db4'"]).await;
@@ -154,8 +187,9 @@ fn handover_switches_over_only_on_the_primary() {
         assert!(nothing.stdout.contains("db2 is not the primary"), "{nothing:?}");
         assert_eq!(epoch(cluster).await, before);
         cluster.subcommand("db1", &["handover"]).await.expect_code(0);
-        let topology =
-            cluster.wait_for_topology("another host is the primary", LIMIT, |it| it["primary"].is_string()).await;
+        let topology = cluster
+            .wait_for_topology("another host is the primary", LIMIT, |it| it["primary"].is_string())
+            .await;
         let primary = topology["primary"].as_str().unwrap_or_default().to_owned();
         assert_ne!(primary, "db1");
         at_rest(cluster, &primary).await;
@@ -170,7 +204,14 @@ fn handover_switches_over_only_on_the_primary() {
 fn a_dead_host_is_replaced_under_its_name() {
     run("replaced", async |sandbox| {
         sandbox.require_namespaces();
-        let bed = TestBed::start(&sandbox, ClusterOptions { own_accounts: true, ..lossless().standalone() }).await;
+        let bed = TestBed::start(
+            &sandbox,
+            ClusterOptions {
+                own_accounts: true,
+                ..lossless().standalone()
+            },
+        )
+        .await;
         let cluster = &bed.cluster;
         let db3 = cluster.host("db3");
         cluster.replace_host("db3").await;
@@ -204,7 +245,10 @@ fn replicas_with_only_read_only_are_adopted_and_keep_their_readers() {
         cluster.host("db3").start(Kind::Agent);
         at_rest(&cluster, "db1").await;
         for mut reader in readers {
-            assert_eq!(reader.query_first("SELECT @@global.super_read_only").await.unwrap(), Some(true));
+            assert_eq!(
+                reader.query_first("SELECT @@global.super_read_only").await.unwrap(),
+                Some(true)
+            );
         }
     });
 }
@@ -215,7 +259,14 @@ fn replicas_with_only_read_only_are_adopted_and_keep_their_readers() {
 fn host_is_a_copy_only_if_its_member_answers_at_the_old_address() {
     run("old_address", async |sandbox| {
         sandbox.require_namespaces();
-        let cluster = Cluster::start(&sandbox, ClusterOptions { secure: true, ..lossless().standalone() }).await;
+        let cluster = Cluster::start(
+            &sandbox,
+            ClusterOptions {
+                secure: true,
+                ..lossless().standalone()
+            },
+        )
+        .await;
         cluster.start_agents();
         at_rest(&cluster, "db1").await;
         let db2 = cluster.host("db2");
@@ -231,7 +282,10 @@ fn host_is_a_copy_only_if_its_member_answers_at_the_old_address() {
 
         let is_refused = async |evidence: &str| {
             let refused = cluster.subcommand("db2", &["run"]).await.expect_code(1);
-            assert!(refused.stderr.contains("is a copy of db3") && refused.stderr.contains(evidence), "{refused:?}");
+            assert!(
+                refused.stderr.contains("is a copy of db3") && refused.stderr.contains(evidence),
+                "{refused:?}"
+            );
         };
         // A copy of db3 from before a clone changed its UUID.
         db2.configure("name", "db3");

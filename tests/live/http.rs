@@ -41,10 +41,14 @@ async fn codes_fit(cluster: &Cluster, primary: &str) {
             ("/metrics", 200),
             ("/elsewhere", 404),
         ] {
-            wait_for(&format!("{}{target} is {code}", host.name), LIMIT, async || match ask(host, target).await? {
-                response if response.code == code => Ok(()),
-                response => Err(format!("{response:?}")),
-            })
+            wait_for(
+                &format!("{}{target} is {code}", host.name),
+                LIMIT,
+                async || match ask(host, target).await? {
+                    response if response.code == code => Ok(()),
+                    response => Err(format!("{response:?}")),
+                },
+            )
             .await;
         }
     }
@@ -74,14 +78,21 @@ impl Pollers {
                 while !*stopped.borrow() {
                     let sent = Instant::now();
                     if ask(&host, "/primary").await.is_ok_and(|response| response.code == 200) {
-                        all.push(PrimaryResponse { host: host.name.clone(), sent, received: Instant::now() });
+                        all.push(PrimaryResponse {
+                            host: host.name.clone(),
+                            sent,
+                            received: Instant::now(),
+                        });
                     }
                     tokio::time::sleep(Duration::from_millis(25)).await;
                 }
                 all
             })
         };
-        Self { stop, tasks: cluster.hosts.iter().map(asks).collect() }
+        Self {
+            stop,
+            tasks: cluster.hosts.iter().map(asks).collect(),
+        }
     }
 
     /// Stops polling and returns the sequence of hosts that reported being primary, without consecutive duplicates.
@@ -95,7 +106,9 @@ impl Pollers {
         let mut order: Vec<PrimaryResponse> = Vec::new();
         for yes in all {
             // Overlapping requests have no known order.
-            let ambiguous = order.last().is_some_and(|last| last.host != yes.host && yes.sent < last.received);
+            let ambiguous = order
+                .last()
+                .is_some_and(|last| last.host != yes.host && yes.sent < last.received);
             match order.last_mut() {
                 _ if ambiguous => {}
                 Some(last) if last.host == yes.host => *last = yes,
@@ -118,37 +131,56 @@ fn http_follows_the_roles() {
         cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
         at_rest(cluster, "db2").await;
         codes_fit(cluster, "db2").await;
-        assert!(metrics(cluster, "db2").await.contains("mysql_ha_switchovers_total{result=\"done\"} 1\n"));
+        assert!(
+            metrics(cluster, "db2")
+                .await
+                .contains("mysql_ha_switchovers_total{result=\"done\"} 1\n")
+        );
         same_as_the_subcommands(cluster, "db3").await;
 
         let paused = bed.writer.pause_between_writes().await;
         cluster.host("db2").kill(Kind::Mysqld);
         drop(paused);
         let primary = bed.failed_over_from("db2").await;
-        wait_for("the agent of the dead server reports unhealthy", LIMIT, async || {
-            match ask(cluster.host("db2"), "/health").await? {
+        wait_for(
+            "the agent of the dead server reports unhealthy",
+            LIMIT,
+            async || match ask(cluster.host("db2"), "/health").await? {
                 response if response.code == 503 => Ok(()),
                 response => Err(format!("{response:?}")),
-            }
-        })
+            },
+        )
         .await;
         bed.returns("db2", &primary).await;
         codes_fit(cluster, &primary).await;
         let page = metrics(cluster, &primary).await;
-        assert!(page.contains("mysql_ha_failovers_total{reason=\"mysql_down\"} 1\n"), "{page}");
+        assert!(
+            page.contains("mysql_ha_failovers_total{reason=\"mysql_down\"} 1\n"),
+            "{page}"
+        );
         wait_for("the time of the failover is known", LIMIT, async || {
             let page = metrics(cluster, "db2").await;
-            if page.contains("\nmysql_ha_last_failover_timestamp_seconds ") { Ok(()) } else { Err(page) }
+            if page.contains("\nmysql_ha_last_failover_timestamp_seconds ") {
+                Ok(())
+            } else {
+                Err(page)
+            }
         })
         .await;
         let order = pollers.assert_one_at_a_time().await;
-        assert_eq!(order, ["db1", "db2", &primary], "each host must report itself as primary only during its term");
+        assert_eq!(
+            order,
+            ["db1", "db2", &primary],
+            "each host must report itself as primary only during its term"
+        );
 
         // A reload disables the listener without other effects.
         cluster.host("db2").reload_with("http.listen", "off");
-        wait_for("the port on db2 is closed", LIMIT, async || match open_connection(cluster.host("db2")).await {
-            Ok(_) => Err("still true".to_owned()),
-            Err(_) => Ok(()),
+        wait_for("the port on db2 is closed", LIMIT, async || {
+            match open_connection(cluster.host("db2")).await {
+                Ok(_) => Err("still true".to_owned()),
+                Err(_) => Ok(()),
+            }
         })
         .await;
         at_rest(cluster, &primary).await;
@@ -169,20 +201,30 @@ async fn same_as_the_subcommands(cluster: &Cluster, host: &str) {
     wait_for("the topology over HTTP matches ZooKeeper", LIMIT, async || {
         let over_http = ask(of_host, "/topology").await?.json();
         let there = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
-        if over_http == there { Ok(()) } else { Err(format!("{over_http} and {there}")) }
+        if over_http == there {
+            Ok(())
+        } else {
+            Err(format!("{over_http} and {there}"))
+        }
     })
     .await;
     wait_until_settled("the history is read again", LIMIT, async || {
         let over_http = ask(of_host, "/history").await?.json();
-        let of_subcommand = cluster.subcommand(host, &["history", "--json"]).await.expect_code(0).json();
+        let of_subcommand = cluster
+            .subcommand(host, &["history", "--json"])
+            .await
+            .expect_code(0)
+            .json();
         if over_http == of_subcommand && of_subcommand.as_array().is_some_and(|list| !list.is_empty()) {
             return Ok(());
         }
         Err(format!("{over_http} and {of_subcommand}"))
     })
     .await;
-    let (status, of_subcommand) =
-        wait_until_settled("status over HTTP matches the subcommand and reports no problem", LIMIT, async || {
+    let (status, of_subcommand) = wait_until_settled(
+        "status over HTTP matches the subcommand and reports no problem",
+        LIMIT,
+        async || {
             let over_http = ask(of_host, "/status").await?.json();
             let subcommand = cluster.subcommand(host, &["status", "--json"]).await;
             let of_subcommand = subcommand.json();
@@ -193,8 +235,9 @@ async fn same_as_the_subcommands(cluster: &Cluster, host: &str) {
             } else {
                 Err(format!("{over_http} and {of_subcommand}"))
             }
-        })
-        .await;
+        },
+    )
+    .await;
     for json in [&status, &of_subcommand] {
         assert_is_status(json);
     }
@@ -232,7 +275,9 @@ fn a_thawed_agent_offers_no_writes() {
         }
         db1.resume(Kind::Agent);
         for stream in waiting {
-            let response = tokio::time::timeout(LIMIT, Response::read(stream)).await.expect("a response arrives");
+            let response = tokio::time::timeout(LIMIT, Response::read(stream))
+                .await
+                .expect("a response arrives");
             assert_eq!(
                 response.expect("the content is complete").code,
                 503,
@@ -276,12 +321,22 @@ fn a_flood_of_requests_delays_nothing() {
         for _ in 0..1000 {
             idle.push(open_connection(&db1).await.expect("the kernel accepts the connection"));
         }
-        assert_eq!(ask(&db1, "/primary").await.expect("the agent responds with a thousand idle connections").code, 200);
+        assert_eq!(
+            ask(&db1, "/primary")
+                .await
+                .expect("the agent responds with a thousand idle connections")
+                .code,
+            200
+        );
         let (stop, stopped) = tokio::sync::watch::channel(false);
         let floods: Vec<_> = [
             b"GET /primary HT".to_vec(),
             b"\x16\x03\x01garbage\r\n\r\n".to_vec(),
-            [b"POST /primary HTTP/1.1\r\nContent-Length: 1000000\r\n\r\n".as_slice(), &[b'x'; 100_000]].concat(),
+            [
+                b"POST /primary HTTP/1.1\r\nContent-Length: 1000000\r\n\r\n".as_slice(),
+                &[b'x'; 100_000],
+            ]
+            .concat(),
             [b"GET /".as_slice(), &[b'a'; 100_000]].concat(),
         ]
         .into_iter()
@@ -292,7 +347,10 @@ fn a_flood_of_requests_delays_nothing() {
         let most = resident_kb(&db1);
         stop.send_replace(true);
         for task in floods {
-            assert!(task.await.expect("the flood task does not panic") > 100, "the flood sent too few requests");
+            assert!(
+                task.await.expect("the flood task does not panic") > 100,
+                "the flood sent too few requests"
+            );
         }
         let (answered, unanswered) = regular_client.await.expect("the task does not panic");
         eprintln!("answered {answered}, unanswered {unanswered}; resident {initial} kB before, {most} kB in the flood");
@@ -307,8 +365,14 @@ fn a_flood_of_requests_delays_nothing() {
 fn resident_kb(host: &Host) -> u64 {
     let pid = host.pid(Kind::Agent).expect("the agent runs");
     let text = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("a process has a status");
-    let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a process has a resident size");
-    line.trim().trim_end_matches(" kB").parse().expect("the size is a number")
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix("VmHWM:"))
+        .expect("a process has a resident size");
+    line.trim()
+        .trim_end_matches(" kB")
+        .parse()
+        .expect("the size is a number")
 }
 
 /// Sends `bytes` on new connections, keeping up to 200 open. Returns the total number opened.
@@ -358,13 +422,20 @@ fn lag_is_zero_until_a_replica_stalls() {
         let shows = async |what: &str, expected: fn([Option<u64>; 2]) -> bool| {
             wait_for(what, LIMIT, async || {
                 let lags = lags().await;
-                if expected(lags) { Ok(()) } else { Err(format!("{lags:?}")) }
+                if expected(lags) {
+                    Ok(())
+                } else {
+                    Err(format!("{lags:?}"))
+                }
             })
             .await;
         };
         shows("both replicas are up to date", |lags| lags == [Some(0); 2]).await;
         let lock = cluster.host("db3").hold("LOCK TABLES app.t READ").await;
-        cluster.host("db1").execute(&["INSERT INTO app.t (id) VALUES (1)"]).await;
+        cluster
+            .host("db1")
+            .execute(&["INSERT INTO app.t (id) VALUES (1)"])
+            .await;
         shows("only db3 lags", |[db2, db3]| db2 == Some(0) && db3 > Some(2_000)).await;
         drop(lock);
         shows("db3 has caught up", |lags| lags == [Some(0); 2]).await;

@@ -13,7 +13,9 @@ fn options() -> ClusterOptions {
 
 pub(super) async fn wait_until(host: &Host, condition: &str) {
     wait_for(&format!("{condition} on {}", host.name), LIMIT, async || {
-        let rows = host.try_query::<(u8,)>(&format!("SELECT 1 FROM DUAL WHERE {condition}")).await?;
+        let rows = host
+            .try_query::<(u8,)>(&format!("SELECT 1 FROM DUAL WHERE {condition}"))
+            .await?;
         if rows.is_empty() { Err("false".into()) } else { Ok(()) }
     })
     .await;
@@ -23,7 +25,10 @@ pub(super) async fn wait_until(host: &Host, condition: &str) {
 async fn create_table(cluster: &Cluster) {
     let fill = "INSERT INTO app.big WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1000) \
                 SELECT i, '' FROM n";
-    cluster.host("db1").execute(&["CREATE TABLE app.big (id INT PRIMARY KEY, v LONGBLOB)", fill]).await;
+    cluster
+        .host("db1")
+        .execute(&["CREATE TABLE app.big (id INT PRIMARY KEY, v LONGBLOB)", fill])
+        .await;
     for host in &cluster.hosts {
         wait_until(host, "EXISTS (SELECT 1 FROM app.big)").await;
     }
@@ -32,7 +37,9 @@ async fn create_table(cluster: &Cluster) {
 async fn wait_for_promotion(cluster: &Cluster, old: &str) -> String {
     let start = Instant::now();
     let promoted = |topology: &serde_json::Value| topology["primary"].is_string() && topology["primary"] != old;
-    let topology = cluster.wait_for_topology("a replica is promoted", LIMIT, promoted).await;
+    let topology = cluster
+        .wait_for_topology("a replica is promoted", LIMIT, promoted)
+        .await;
     println!("promoted after {:?}", start.elapsed());
     topology["primary"].as_str().expect("a name").to_owned()
 }
@@ -45,13 +52,22 @@ fn leader_is_behind(name: &str, db3_priority: u32, expected: &'static str) {
         let cluster = &bed.cluster;
         create_table(cluster).await;
         cluster.throttle("db2", Some(40));
-        cluster.host("db1").execute(&["UPDATE app.big SET v = REPEAT('x', 30000)"]).await;
+        cluster
+            .host("db1")
+            .execute(&["UPDATE app.big SET v = REPEAT('x', 30000)"])
+            .await;
         cluster.host("db3").pause(Kind::Agent);
         cluster.host("db1").kill(Kind::Mysqld);
         votes(cluster, "db2").await;
         cluster.host("db3").resume(Kind::Agent);
         assert_eq!(wait_for_promotion(cluster, "db1").await, expected);
-        assert_eq!(cluster.host(expected).value::<u64>("SELECT SUM(LENGTH(v)) FROM app.big").await, 30_000_000);
+        assert_eq!(
+            cluster
+                .host(expected)
+                .value::<u64>("SELECT SUM(LENGTH(v)) FROM app.big")
+                .await,
+            30_000_000
+        );
         bed.end().await;
     });
 }
@@ -85,7 +101,9 @@ fn partial_transaction_leaves_no_row_locks() {
             }
             cluster.host("db1").kill(Kind::Mysqld);
         };
-        let update = cluster.host("db1").try_query::<(u8,)>("UPDATE app.big SET v = REPEAT('x', 50000)");
+        let update = cluster
+            .host("db1")
+            .try_query::<(u8,)>("UPDATE app.big SET v = REPEAT('x', 50000)");
         assert!(tokio::join!(update, crash).0.is_err());
 
         let start = Instant::now();
@@ -95,7 +113,11 @@ fn partial_transaction_leaves_no_row_locks() {
         for name in replicas {
             wait_until(cluster.host(name), "(SELECT SUM(LENGTH(v)) FROM app.big) = 3").await;
         }
-        wait_until(primary, "NOT EXISTS (SELECT 1 FROM performance_schema.replication_applier_status)").await;
+        wait_until(
+            primary,
+            "NOT EXISTS (SELECT 1 FROM performance_schema.replication_applier_status)",
+        )
+        .await;
         bed.end().await;
     });
 }

@@ -26,15 +26,35 @@ enum Loss {
 
 /// Each step, the `debug` log text that follows it, and the failure that leads to it.
 const STEPS: [(&str, &str, Loss); 9] = [
-    ("IO thread stopped", "event=\"done\" action=\"stop IO thread\"", Loss::Mysqld),
+    (
+        "IO thread stopped",
+        "event=\"done\" action=\"stop IO thread\"",
+        Loss::Mysqld,
+    ),
     ("voted", "event=\"written\" purpose=\"vote\"", Loss::Mysqld),
     ("applying the relay log", "rule=\"ApplyRelayLog\"", Loss::Unapplied),
     ("claiming", "rule=\"Claim\"", Loss::Mysqld),
-    ("claimed", "event=\"written\" purpose=\"claim primary role\"", Loss::Mysqld),
+    (
+        "claimed",
+        "event=\"written\" purpose=\"claim primary role\"",
+        Loss::Mysqld,
+    ),
     ("fencing the old primary", "rule=\"AwaitOldLease\"", Loss::AgentToo),
-    ("fencing a writable old primary", "rule=\"FenceBeforeVoting\"", Loss::Unwatched),
-    ("writes enabled", "event=\"done\" action=\"enable writes\"", Loss::Mysqld),
-    ("published", "event=\"written\" purpose=\"publish primary\"", Loss::Mysqld),
+    (
+        "fencing a writable old primary",
+        "rule=\"FenceBeforeVoting\"",
+        Loss::Unwatched,
+    ),
+    (
+        "writes enabled",
+        "event=\"done\" action=\"enable writes\"",
+        Loss::Mysqld,
+    ),
+    (
+        "published",
+        "event=\"written\" purpose=\"publish primary\"",
+        Loss::Mysqld,
+    ),
 ];
 /// The step at which the killed agent stays down until another wins. At earlier steps the quorum needs its vote.
 const STAYS_DOWN: &str = "published";
@@ -64,7 +84,10 @@ async fn kill_at(cluster: &Cluster, among: &[&str], what: &str) -> String {
                 return (*name).to_owned();
             }
         }
-        assert!(tokio::time::Instant::now() < deadline, "none of {among:?} logged {what}");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "none of {among:?} logged {what}"
+        );
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 }
@@ -83,7 +106,11 @@ async fn lose(bed: &TestBed, primary: &str, others: &[&str], how: Loss) {
         let taken = || bed.writer.so_far().acknowledged_by(&primary.name);
         let before = taken();
         bed.writer.wait_for_acknowledged(50).await;
-        assert!(taken() > before, "{} acknowledged no writes, so there is nothing to fence", primary.name);
+        assert!(
+            taken() > before,
+            "{} acknowledged no writes, so there is nothing to fence",
+            primary.name
+        );
         return;
     }
     if how == Loss::AgentToo {
@@ -125,11 +152,18 @@ async fn wait_for_next_primary(bed: &TestBed, others: &[&str], before: u64, dead
 fn a_leader_that_dies_at_any_step_is_followed_by_the_next() {
     run("leader_dies", async |sandbox| {
         // `recover_after: 1` saves a second on each of the ten rejoins.
-        let options = lossless().standalone().set("*", "log.level", "debug").set("*", "heartbeat.recover_after", 1);
+        let options = lossless()
+            .standalone()
+            .set("*", "log.level", "debug")
+            .set("*", "heartbeat.recover_after", 1);
         let bed = TestBed::start(&sandbox, options).await;
         let cluster = &bed.cluster;
-        let others =
-            |primary: &str| ["db1", "db2", "db3"].into_iter().filter(|name| *name != primary).collect::<Vec<_>>();
+        let others = |primary: &str| {
+            ["db1", "db2", "db3"]
+                .into_iter()
+                .filter(|name| *name != primary)
+                .collect::<Vec<_>>()
+        };
         let mut primary = "db1".to_owned();
         for (step, what, how) in STEPS {
             let (before, mut others) = (epoch(cluster).await, others(&primary));
@@ -143,8 +177,14 @@ fn a_leader_that_dies_at_any_step_is_followed_by_the_next() {
         votes_first_with_less(&bed, &primary, others[0], others[1]).await;
         let yields = kill_at(cluster, &others[..1], "rule=\"Yield\"");
         let (dead, ()) = tokio::join!(yields, async { cluster.host(others[1]).resume(Kind::Agent) });
-        let primary =
-            wait_for_next_primary(&bed, &others, before, &dead, "yielding to a voter with more transactions").await;
+        let primary = wait_for_next_primary(
+            &bed,
+            &others,
+            before,
+            &dead,
+            "yielding to a voter with more transactions",
+        )
+        .await;
         let mut replicas = vec!["db1", "db2", "db3"];
         for host in &replicas {
             sees_guard(cluster, host, true).await;

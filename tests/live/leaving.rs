@@ -43,7 +43,10 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         // Simulate an interrupted `leave`. The next one restarts the IO thread.
         db3.execute(&["STOP REPLICA IO_THREAD"]).await;
         let left = cluster.subcommand("db3", &["leave"]).await.expect_code(0);
-        assert!(left.stdout.contains("db3 still knows") && left.stdout.contains("mysql-ha-agent rotate"), "{left:?}");
+        assert!(
+            left.stdout.contains("db3 still knows") && left.stdout.contains("mysql-ha-agent rotate"),
+            "{left:?}"
+        );
         cluster.wait_for_replica("db3", "db1").await;
         let topology = cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await;
         assert!(topology["members"]["db3"].is_null(), "{topology}");
@@ -51,11 +54,17 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         assert_eq!(db3.value::<u64>(PERSISTED).await, 0);
         assert!(!db3.value::<bool>(ACKNOWLEDGES).await);
         // Repeating `leave` disables semi-sync on a server that is no longer a member.
-        let reenable_semi_sync =
-            ["SET GLOBAL rpl_semi_sync_replica_enabled=ON", "STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"];
+        let reenable_semi_sync = [
+            "SET GLOBAL rpl_semi_sync_replica_enabled=ON",
+            "STOP REPLICA IO_THREAD",
+            "START REPLICA IO_THREAD",
+        ];
         db3.execute(&reenable_semi_sync).await;
         let again = cluster.subcommand("db3", &["leave"]).await.expect_code(0);
-        assert!(again.stdout.contains("not a cluster member") && !db3.value::<bool>(ACKNOWLEDGES).await, "{again:?}");
+        assert!(
+            again.stdout.contains("not a cluster member") && !db3.value::<bool>(ACKNOWLEDGES).await,
+            "{again:?}"
+        );
         cluster.wait_for_replica("db3", "db1").await;
         steady_state_published(cluster, "db1", &["db2"]).await;
         cluster.subcommand("db2", &["status"]).await.expect_code(0);
@@ -65,7 +74,9 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
         // db2 has no semi-sync replica, so writes block until db1 returns.
-        cluster.wait_for_topology("db2 is the primary", LIMIT, |topology| topology["primary"] == "db2").await;
+        cluster
+            .wait_for_topology("db2 is the primary", LIMIT, |topology| topology["primary"] == "db2")
+            .await;
         cluster.start_mysqld("db1").await;
         bed.end().await;
     });
@@ -75,7 +86,11 @@ fn a_replica_leaves_and_nothing_acknowledged_depends_on_it() {
 #[ignore = "needs servers"]
 fn the_last_server_leaves_nothing_behind() {
     run("leave_last", async |sandbox| {
-        let options = ClusterOptions { hosts: 2, semi_sync: false, ..ClusterOptions::default().standalone() };
+        let options = ClusterOptions {
+            hosts: 2,
+            semi_sync: false,
+            ..ClusterOptions::default().standalone()
+        };
         let cluster = Cluster::start(&sandbox, options).await;
         cluster.start_agents();
         at_rest(&cluster, "db1").await;
@@ -96,7 +111,10 @@ fn the_last_server_leaves_nothing_behind() {
             assert_eq!(cluster.host(host).value::<u64>(PERSISTED).await, 0, "{host}");
         }
         for node in ["topology", "lease", "history", "control"] {
-            assert!(cluster.tree.get(node).await.is_ok_and(|found| found.is_none()), "{node} still exists");
+            assert!(
+                cluster.tree.get(node).await.is_ok_and(|found| found.is_none()),
+                "{node} still exists"
+            );
         }
         assert!(cluster.host("db1").is_writable().await.expect("db1 answers"));
         let schemas: u64 = cluster
@@ -104,8 +122,9 @@ fn the_last_server_leaves_nothing_behind() {
             .value("SELECT COUNT(*) FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = 'mysql_ha'")
             .await;
         assert_eq!(schemas, 0);
-        let left =
-            std::fs::read_dir(cluster.host("db1").config().with_file_name("state")).expect("the entry exists").count();
+        let left = std::fs::read_dir(cluster.host("db1").config().with_file_name("state"))
+            .expect("the entry exists")
+            .count();
         assert_eq!(left, 0, "state_dir is not empty");
     });
 }

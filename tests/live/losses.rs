@@ -11,7 +11,11 @@ use super::guard::closes;
 use super::operator::status_reports;
 
 fn asynchronous() -> ClusterOptions {
-    ClusterOptions { semi_sync: false, ..ClusterOptions::default() }.standalone()
+    ClusterOptions {
+        semi_sync: false,
+        ..ClusterOptions::default()
+    }
+    .standalone()
 }
 
 /// Stops replication on both replicas while clients keep writing.
@@ -32,25 +36,42 @@ fn promotion_reports_lost_transactions() {
         let bed = TestBed::start(&sandbox, asynchronous()).await;
         let cluster = &bed.cluster;
         fall_behind(&bed).await;
-        let lease = cluster.tree.get("lease").await.expect("ZooKeeper answers").expect("there is a lease");
+        let lease = cluster
+            .tree
+            .get("lease")
+            .await
+            .expect("ZooKeeper answers")
+            .expect("there is a lease");
         let watermark = lease["watermark"].as_str().expect("a set").to_owned();
         cluster.host("db1").kill(Kind::Mysqld);
         let primary = bed.failed_over_from("db1").await;
         let server = cluster.host(&primary);
         let epoch = epoch(cluster).await;
         let history = wait_for("the role change is recorded", LIMIT, async || {
-            cluster.tree.get(&format!("history/{epoch}")).await?.ok_or_else(|| "not yet".to_owned())
+            cluster
+                .tree
+                .get(&format!("history/{epoch}"))
+                .await?
+                .ok_or_else(|| "not yet".to_owned())
         })
         .await;
-        let lost = history["lost"].as_str().expect("the history lists lost transactions").to_owned();
+        let lost = history["lost"]
+            .as_str()
+            .expect("the history lists lost transactions")
+            .to_owned();
         let none_here = format!("SELECT GTID_SUBTRACT('{lost}', @@global.gtid_executed) = GTID_SUBTRACT('{lost}', '')");
         assert!(server.value::<bool>(&none_here).await, "{primary} has some of {lost}");
         let known = format!("SELECT GTID_SUBSET(GTID_SUBTRACT('{watermark}', @@global.gtid_executed), '{lost}')");
-        assert!(server.value::<bool>(&known).await, "more than {lost} is missing from {watermark}");
+        assert!(
+            server.value::<bool>(&known).await,
+            "more than {lost} is missing from {watermark}"
+        );
         // The incident is written separately, after the history.
         wait_for("an incident reports the lost transactions", LIMIT, async || {
             let incidents = cluster.tree.children("incidents").await?;
-            let mut of_loss = incidents.values().filter(|incident| incident["kind"] == "transactions_lost");
+            let mut of_loss = incidents
+                .values()
+                .filter(|incident| incident["kind"] == "transactions_lost");
             let named = of_loss.any(|incident| incident["detail"].to_string().contains(&lost));
             if named { Ok(()) } else { Err(format!("{incidents:?}")) }
         })
@@ -58,20 +79,34 @@ fn promotion_reports_lost_transactions() {
         // `status` omits the history if ZooKeeper stalls for half a second.
         wait_until_settled("status reports the lost transactions", LIMIT, async || {
             let status = cluster.subcommand("db2", &["--json", "status"]).await.json();
-            if status["lost"] == lost.as_str() { Ok(()) } else { Err(status.to_string()) }
+            if status["lost"] == lost.as_str() {
+                Ok(())
+            } else {
+                Err(status.to_string())
+            }
         })
         .await;
 
         cluster.start_mysqld("db1").await;
         let agent = wait_for("db1 reports its errant transactions", LIMIT, async || {
             let agent = cluster.tree.get("agents/db1").await?.ok_or("db1 has no agent")?;
-            if agent["reason"] == "diverged" { Ok(agent) } else { Err(agent["detail"].to_string()) }
+            if agent["reason"] == "diverged" {
+                Ok(agent)
+            } else {
+                Err(agent["detail"].to_string())
+            }
         })
         .await;
         let errant = agent["server"]["errant"].as_str().expect("a set").to_owned();
         let all = format!("SELECT GTID_SUBSET('{lost}', '{errant}')");
-        assert!(cluster.host("db1").value::<bool>(&all).await, "of {lost} only {errant} is on db1");
-        assert!(!cluster.host("db1").is_writable().await.expect("db1 answers"), "the server is writable");
+        assert!(
+            cluster.host("db1").value::<bool>(&all).await,
+            "of {lost} only {errant} is on db1"
+        );
+        assert!(
+            !cluster.host("db1").is_writable().await.expect("db1 answers"),
+            "the server is writable"
+        );
         bed.probe.stop().await.assert_one_writer();
     });
 }
@@ -109,7 +144,9 @@ fn replica_beyond_max_lag_is_not_promoted() {
         cluster.start_mysqld("db1").await;
         // The leader can fetch missing transactions from db1.
         let again = |topology: &Value| topology["primary"].is_string() && topology["epoch"].as_u64() > Some(before);
-        let topology = cluster.wait_for_topology("a server is writable again", LIMIT, again).await;
+        let topology = cluster
+            .wait_for_topology("a server is writable again", LIMIT, again)
+            .await;
         let primary = topology["primary"].as_str().expect("a name").to_owned();
         // Undo the manual STOP REPLICA.
         for host in ["db2", "db3"].into_iter().filter(|host| *host != primary) {
@@ -151,7 +188,13 @@ fn async_old_primary_is_fenced_in_time() {
         // This client ignores role changes. It starts only now, because older connections would spend seconds in TCP
         // retransmission backoff.
         let follow = Follow::Fixed(next.clone());
-        let direct_writer = Writer::start(cluster, WriterOptions { follow, ..WriterOptions::default() });
+        let direct_writer = Writer::start(
+            cluster,
+            WriterOptions {
+                follow,
+                ..WriterOptions::default()
+            },
+        );
         cluster.rejoin_with_errant(&next, &last, LIMIT).await;
         at_rest(cluster, &last).await;
         let direct_writes = direct_writer.stop().await;
@@ -160,6 +203,10 @@ fn async_old_primary_is_fenced_in_time() {
             0,
             "{next} acknowledged writes more than {THAWED:?} after it resumed"
         );
-        bed.probe.stop().await.without(&next, Span { from, to }).assert_one_writer();
+        bed.probe
+            .stop()
+            .await
+            .without(&next, Span { from, to })
+            .assert_one_writer();
     });
 }

@@ -21,15 +21,38 @@ fn failover_works_while_a_host_is_in_maintenance() {
     run("maintenance_failover", async |sandbox| {
         let bed = start(&sandbox).await;
         let cluster = &bed.cluster;
-        cluster.subcommand("db1", &["maintenance", "on", "bd3"]).await.expect_code(5);
-        cluster.subcommand("db1", &["maintenance", "on", "db3", "--reason", "new disk"]).await.expect_code(0);
+        cluster
+            .subcommand("db1", &["maintenance", "on", "bd3"])
+            .await
+            .expect_code(5);
+        cluster
+            .subcommand("db1", &["maintenance", "on", "db3", "--reason", "new disk"])
+            .await
+            .expect_code(0);
         let now = status(&bed).await;
         let db3 = &now["members"][2];
-        let found = json!([now["healthy"], now["failover"]["ready"], db3["state"], db3["maintenance"]["reason"]]);
+        let found = json!([
+            now["healthy"],
+            now["failover"]["ready"],
+            db3["state"],
+            db3["maintenance"]["reason"]
+        ]);
         assert_eq!(found, json!([true, true, "NA", "new disk"]), "{now}");
-        assert_eq!(ask(cluster.host("db3"), "/replica").await.expect("the agent answers").code, 503);
-        let metrics = ask(cluster.host("db1"), "/metrics").await.expect("the agent answers").body;
-        assert!(metrics.contains("mysql_ha_member_maintenance{member=\"db3\"} 1"), "{metrics}");
+        assert_eq!(
+            ask(cluster.host("db3"), "/replica")
+                .await
+                .expect("the agent answers")
+                .code,
+            503
+        );
+        let metrics = ask(cluster.host("db1"), "/metrics")
+            .await
+            .expect("the agent answers")
+            .body;
+        assert!(
+            metrics.contains("mysql_ha_member_maintenance{member=\"db3\"} 1"),
+            "{metrics}"
+        );
         for name in ["db1", "db2"] {
             let refused = cluster.subcommand(name, &["maintenance", "on"]).await.expect_code(5);
             assert!(refused.stderr.contains("commits would block"), "{refused:?}");
@@ -44,7 +67,10 @@ fn failover_works_while_a_host_is_in_maintenance() {
         says(cluster, "db3", "maintenance").await;
         cluster.subcommand("db3", &["maintenance", "off"]).await.expect_code(0);
         let now = status(&bed).await;
-        assert_eq!(json!([now["members"][2]["state"], now["members"][2]["in_sync_set"]]), json!(["READ", true]));
+        assert_eq!(
+            json!([now["members"][2]["state"], now["members"][2]["in_sync_set"]]),
+            json!(["READ", true])
+        );
         bed.end().await;
     });
 }
@@ -58,12 +84,21 @@ fn primary_switches_over_and_is_then_left_alone_until_maintenance_expires() {
         cluster.subcommand("db1", &["maintenance", "on"]).await.expect_code(0);
         let primary = bed.failed_over_from("db1").await;
         cluster.subcommand("db2", &["promote", "db1"]).await.expect_code(5);
-        db1.execute(&["STOP REPLICA IO_THREAD", "SET GLOBAL super_read_only=OFF"]).await;
+        db1.execute(&["STOP REPLICA IO_THREAD", "SET GLOBAL super_read_only=OFF"])
+            .await;
         two_leases_pass().await;
-        let io: String = db1.value("SELECT SERVICE_STATE FROM performance_schema.replication_connection_status").await;
-        assert_eq!((io.as_str(), db1.value::<bool>("SELECT @@global.super_read_only").await), ("OFF", true));
+        let io: String = db1
+            .value("SELECT SERVICE_STATE FROM performance_schema.replication_connection_status")
+            .await;
+        assert_eq!(
+            (io.as_str(), db1.value::<bool>("SELECT @@global.super_read_only").await),
+            ("OFF", true)
+        );
 
-        cluster.subcommand("db2", &["maintenance", "on", "db1", "--for", "5s"]).await.expect_code(0);
+        cluster
+            .subcommand("db2", &["maintenance", "on", "db1", "--for", "5s"])
+            .await
+            .expect_code(0);
         at_rest(cluster, &primary).await;
         bed.end().await;
     });
@@ -78,11 +113,19 @@ fn stopped_replica_leaves_the_sync_set_and_returns() {
         let now = status(&bed).await;
         assert_eq!(now["topology"]["durability"]["sync"], json!(["db2"]), "{now}");
         // The last replica stays, and its shutdown is not refused.
-        let last = bed.cluster.subcommand("db2", &["maintenance", "shutdown"]).await.expect_code(0);
+        let last = bed
+            .cluster
+            .subcommand("db2", &["maintenance", "shutdown"])
+            .await
+            .expect_code(0);
         assert!(last.stdout.contains("commits would block"), "{last:?}");
         bed.cluster.host("db3").stop(Kind::Mysqld).await;
         let now = status(&bed).await;
-        assert_eq!(json!([now["healthy"], now["failover"]["ready"]]), json!([false, true]), "{now}");
+        assert_eq!(
+            json!([now["healthy"], now["failover"]["ready"]]),
+            json!([false, true]),
+            "{now}"
+        );
         bed.cluster.start_mysqld("db3").await;
         at_rest(&bed.cluster, "db1").await;
         bed.end().await;
@@ -93,14 +136,26 @@ fn stopped_replica_leaves_the_sync_set_and_returns() {
 #[ignore = "needs servers"]
 fn pair_degrades_at_once_if_that_is_allowed() {
     run("maintenance_pair", async |sandbox| {
-        let options = ClusterOptions { hosts: 2, ..lossless().standalone() }.set("*", "degrade.allow_times", 2);
+        let options = ClusterOptions {
+            hosts: 2,
+            ..lossless().standalone()
+        }
+        .set("*", "degrade.allow_times", 2);
         let bed = TestBed::start(&sandbox, options).await;
         let cluster = &bed.cluster;
         for (name, primary) in [("db2", "db1"), ("db1", "db2")] {
             let refused = cluster.subcommand(name, &["maintenance", "on"]).await.expect_code(5);
             assert!(refused.stderr.contains("--allow-degraded"), "{refused:?}");
-            cluster.subcommand(name, &["maintenance", "on", "--allow-degraded"]).await.expect_code(0);
-            assert!(!cluster.host(primary).value::<bool>("SELECT @@rpl_semi_sync_source_enabled").await);
+            cluster
+                .subcommand(name, &["maintenance", "on", "--allow-degraded"])
+                .await
+                .expect_code(0);
+            assert!(
+                !cluster
+                    .host(primary)
+                    .value::<bool>("SELECT @@rpl_semi_sync_source_enabled")
+                    .await
+            );
             assert_eq!(status(&bed).await["failover"]["ready"], false);
             cluster.host(name).stop(Kind::Mysqld).await;
             bed.writer.wait_for_acknowledged(50).await;

@@ -11,7 +11,8 @@ use super::operator::status_reports;
 async fn ended(cluster: &Cluster, host: &str) -> (Option<i32>, String) {
     let host = cluster.host(host);
     let status = wait_for(&format!("the agent of {} exits", host.name), LIMIT, async || {
-        host.exit_status(Kind::Agent).ok_or_else(|| host.log_tail(Kind::Agent, 5))
+        host.exit_status(Kind::Agent)
+            .ok_or_else(|| host.log_tail(Kind::Agent, 5))
     })
     .await;
     (status.code(), host.log_tail(Kind::Agent, 5))
@@ -22,7 +23,10 @@ async fn ended(cluster: &Cluster, host: &str) -> (Option<i32>, String) {
 #[ignore = "needs servers"]
 fn two_writable_servers_are_refused() {
     run("two_writable", async |sandbox| {
-        let options = ClusterOptions { semi_sync: false, ..lossless().standalone() };
+        let options = ClusterOptions {
+            semi_sync: false,
+            ..lossless().standalone()
+        };
         let cluster = Cluster::start(&sandbox, options).await;
         cluster
             .host("db3")
@@ -38,7 +42,10 @@ fn two_writable_servers_are_refused() {
             let (code, log) = ended(&cluster, host).await;
             assert_eq!(code, Some(5), "{log}");
             assert!(log.contains("db1, db3"), "{log}");
-            assert!(cluster.host(host).is_writable().await.expect("the server answers"), "{host} was changed");
+            assert!(
+                cluster.host(host).is_writable().await.expect("the server answers"),
+                "{host} was changed"
+            );
         }
         assert_eq!(cluster.tree.get("topology").await.expect("ZooKeeper answers"), None);
     });
@@ -54,7 +61,9 @@ fn a_second_agent_of_the_same_name_is_refused() {
         for host in ["db1", "db2"] {
             cluster.host(host).start(Kind::Agent);
         }
-        cluster.wait_for_topology("db1 is adopted", LIMIT, |topology| topology["primary"] == "db1").await;
+        cluster
+            .wait_for_topology("db1 is adopted", LIMIT, |topology| topology["primary"] == "db1")
+            .await;
         cluster.host("db3").start(Kind::Agent);
         let (code, log) = ended(&cluster, "db3").await;
         assert_eq!(code, Some(5), "{log}");
@@ -74,7 +83,13 @@ fn duplicate_of_the_primary_agent_is_refused() {
         let text = std::fs::read_to_string(&file).expect("the agent's configuration can be read");
         let other: Vec<String> = text
             .lines()
-            .map(|line| if line.contains("_dir:") { format!("{line}-of-another") } else { line.to_owned() })
+            .map(|line| {
+                if line.contains("_dir:") {
+                    format!("{line}-of-another")
+                } else {
+                    line.to_owned()
+                }
+            })
             .collect();
         std::fs::write(&file, other.join("\n")).expect("the agent's configuration can be written");
         let second = bed.cluster.subcommand("db1", &["run"]).await;
@@ -95,7 +110,12 @@ fn an_unreadable_topology_changes_nothing() {
         let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
         cluster.start_agents();
         at_rest(&cluster, "db1").await;
-        let good = cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("the entry exists");
+        let good = cluster
+            .tree
+            .get("topology")
+            .await
+            .expect("ZooKeeper answers")
+            .expect("the entry exists");
         for (bad, expected) in [("not JSON", "JSON"), (r#"{"format": 99, "cluster": "live"}"#, "format")] {
             cluster.tree.put("topology", bad).await;
             wait_until_settled("status reports the problem", LIMIT, async || {
@@ -104,7 +124,10 @@ fn an_unreadable_topology_changes_nothing() {
                 if reported { Ok(()) } else { Err(status.stdout) }
             })
             .await;
-            assert!(cluster.host("db1").is_writable().await.expect("db1 answers"), "a role changed");
+            assert!(
+                cluster.host("db1").is_writable().await.expect("db1 answers"),
+                "a role changed"
+            );
         }
         cluster.tree.put("topology", &good.to_string()).await;
         at_rest(&cluster, "db1").await;
@@ -123,21 +146,36 @@ fn unreadable_records_are_repaired_or_named() {
             for garbage in ["[]", "{}"] {
                 tree.put(node, garbage).await;
             }
-            wait_for(&format!("{node} is rewritten"), LIMIT, async || match tree.get(node).await? {
-                Some(record) if record["name"].is_string() => Ok(()),
-                other => Err(format!("{other:?}")),
+            wait_for(&format!("{node} is rewritten"), LIMIT, async || {
+                match tree.get(node).await? {
+                    Some(record) if record["name"].is_string() => Ok(()),
+                    other => Err(format!("{other:?}")),
+                }
             })
             .await;
             renewed(cluster, 3).await;
         }
         tree.delete("lease").await;
-        wait_for("the lease is recreated", LIMIT, async || tree.get("lease").await?.ok_or_else(String::new)).await;
+        wait_for("the lease is recreated", LIMIT, async || {
+            tree.get("lease").await?.ok_or_else(String::new)
+        })
+        .await;
         renewed(cluster, 3).await;
         cluster.subcommand("db2", &["pause"]).await.expect_code(0);
         tree.put("control/pause", "{").await;
         renewed(cluster, 3).await;
-        status_reports(cluster, "db2", &["cannot read the control/pause znode", "failover is paused"]).await;
-        assert!(cluster.subcommand("db2", &["check", "--json"]).await.has_finding("zookeeper-records", "fail"));
+        status_reports(
+            cluster,
+            "db2",
+            &["cannot read the control/pause znode", "failover is paused"],
+        )
+        .await;
+        assert!(
+            cluster
+                .subcommand("db2", &["check", "--json"])
+                .await
+                .has_finding("zookeeper-records", "fail")
+        );
         cluster.subcommand("db2", &["resume"]).await.expect_code(0);
         at_rest(cluster, "db1").await;
         assert_eq!(epoch(cluster).await, before);
@@ -182,7 +220,9 @@ fn a_wrong_password_is_reported_and_changes_nothing() {
         let options = lossless().standalone().set("db2", "mysql.password", "wrong");
         let cluster = Cluster::start(&sandbox, options).await;
         cluster.start_agents();
-        cluster.wait_for_topology("db1 is adopted", LIMIT, |topology| topology["primary"] == "db1").await;
+        cluster
+            .wait_for_topology("db1 is adopted", LIMIT, |topology| topology["primary"] == "db1")
+            .await;
         let check = cluster.subcommand("db2", &["check"]).await;
         assert_eq!(check.code, 4, "{}", check.stdout);
         assert!(check.stdout.contains("access denied"), "{}", check.stdout);
@@ -214,10 +254,20 @@ fn check_finds_each_setting_that_breaks_a_guarantee() {
             ("--require-secure-transport=ON", "replication-tls"),
             ("--rpl-semi-sync-source-enabled=OFF", "acknowledgements"),
         ];
-        let options = ClusterOptions { hosts: 1, replicate: false, semi_sync: false, ..lossless().standalone() };
-        let cluster =
-            Cluster::start(&sandbox, ClusterOptions { mysqld: bad.map(|(option, _)| option.into()).into(), ..options })
-                .await;
+        let options = ClusterOptions {
+            hosts: 1,
+            replicate: false,
+            semi_sync: false,
+            ..lossless().standalone()
+        };
+        let cluster = Cluster::start(
+            &sandbox,
+            ClusterOptions {
+                mysqld: bad.map(|(option, _)| option.into()).into(),
+                ..options
+            },
+        )
+        .await;
         let report = cluster.subcommand("db1", &["check", "--json"]).await.json();
         let all = report["findings"].as_array().unwrap();
         for (option, rule) in bad {
@@ -226,10 +276,19 @@ fn check_finds_each_setting_that_breaks_a_guarantee() {
             assert_ne!(finding["verdict"], "pass", "{option}: {finding}");
         }
         for finding in all.iter().filter(|finding| finding["verdict"] != "pass") {
-            assert!(finding["mend"].as_str().is_some_and(|hint| !hint.is_empty()), "no hint: {finding}");
+            assert!(
+                finding["mend"].as_str().is_some_and(|hint| !hint.is_empty()),
+                "no hint: {finding}"
+            );
         }
-        let command_line = all.iter().find(|finding| finding["rule"] == "read-only-command-line").unwrap();
-        assert!(command_line.to_string().contains("skip_replica_start"), "{command_line}");
+        let command_line = all
+            .iter()
+            .find(|finding| finding["rule"] == "read-only-command-line")
+            .unwrap();
+        assert!(
+            command_line.to_string().contains("skip_replica_start"),
+            "{command_line}"
+        );
         check_finds_runtime_problems(&cluster).await;
     });
 }
@@ -272,13 +331,24 @@ async fn check_finds_runtime_problems(cluster: &Cluster) {
 #[ignore = "needs servers"]
 fn invalid_configuration_stops_every_subcommand() {
     run("broken_configuration", async |sandbox| {
-        let options = ClusterOptions { hosts: 1, replicate: false, semi_sync: false, ..lossless().standalone() };
-        let options = options.set("db1", "heartbeat.interva", "1s").set("db1", "zookeeper.session_timeout", "1s");
+        let options = ClusterOptions {
+            hosts: 1,
+            replicate: false,
+            semi_sync: false,
+            ..lossless().standalone()
+        };
+        let options = options
+            .set("db1", "heartbeat.interva", "1s")
+            .set("db1", "zookeeper.session_timeout", "1s");
         let cluster = Cluster::start(&sandbox, options.set("db1", "zookeeper.op_timeout", "500ms")).await;
         for subcommand in ["run", "status", "check"] {
             let end = cluster.subcommand("db1", &[subcommand]).await;
             assert_eq!(end.code, 2, "{}", end.stderr);
-            assert!(end.stderr.contains("did you mean") && end.stderr.contains("op_timeout"), "{}", end.stderr);
+            assert!(
+                end.stderr.contains("did you mean") && end.stderr.contains("op_timeout"),
+                "{}",
+                end.stderr
+            );
         }
     });
 }
@@ -287,8 +357,9 @@ fn invalid_configuration_stops_every_subcommand() {
 /// is missing (`tests/servers` installs it as root).
 fn fake_clock_environment(offset: &Path) -> Option<Vec<(String, String)>> {
     let libraries = std::fs::read_dir("/usr/lib").ok()?.flatten();
-    let library =
-        libraries.map(|folder| folder.path().join("faketime/libfaketimeMT.so.1")).find(|path| path.exists())?;
+    let library = libraries
+        .map(|folder| folder.path().join("faketime/libfaketimeMT.so.1"))
+        .find(|path| path.exists())?;
     let entry = |name: &str, value: String| (name.to_owned(), value);
     Some(vec![
         entry("LD_PRELOAD", library.display().to_string()),
@@ -316,7 +387,10 @@ fn the_clock_is_set_back_an_hour() {
             host.start_with(Kind::Guard, &fake_clock);
         }
         at_rest(cluster, "db1").await;
-        let (before, hour_ago) = (epoch(cluster).await, jiff::Timestamp::now() - jiff::SignedDuration::from_mins(50));
+        let (before, hour_ago) = (
+            epoch(cluster).await,
+            jiff::Timestamp::now() - jiff::SignedDuration::from_mins(50),
+        );
         std::fs::write(&offset, "-1h").expect("the file is writable");
         let is_an_hour_old = |line: &str| {
             let at = line.split(' ').next().and_then(|at| at.parse::<jiff::Timestamp>().ok());

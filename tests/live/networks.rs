@@ -83,7 +83,9 @@ fn replicas_partitioned_and_the_leader_is_behind() {
         cluster.cut_mysql("db2", "db3", &Direction::BOTH);
         votes_first_with_less(&bed, "db1", "db2", "db3").await;
         cluster.host("db3").resume(Kind::Agent);
-        cluster.wait_for_topology("db3 is the primary", LIMIT, |topology| topology["primary"] == "db3").await;
+        cluster
+            .wait_for_topology("db3 is the primary", LIMIT, |topology| topology["primary"] == "db3")
+            .await;
         // db3 needs acknowledgements from db2.
         cluster.heal("db2");
         bed.end().await;
@@ -113,8 +115,17 @@ fn partition(name: &str, ways: &[Direction]) {
             bed.cluster.cut_mysql("db1", replica, ways);
         }
         wait_for("commits wait", LIMIT, async || {
-            let agent = bed.cluster.tree.get("agents/db1").await?.ok_or("the agent is not registered")?;
-            if agent["reason"] == "blocked" { Ok(()) } else { Err(agent.to_string()) }
+            let agent = bed
+                .cluster
+                .tree
+                .get("agents/db1")
+                .await?
+                .ok_or("the agent is not registered")?;
+            if agent["reason"] == "blocked" {
+                Ok(())
+            } else {
+                Err(agent.to_string())
+            }
         })
         .await;
         renewed(&bed.cluster, 20).await;

@@ -6,14 +6,20 @@ use support::{Cluster, ClusterOptions, Direction, Kind, run, wait_for, wait_unti
 
 fn with_non_sync(hosts: u8, names: &[&str]) -> ClusterOptions {
     let options = ClusterOptions { hosts, ..lossless() }.standalone();
-    names.iter().fold(options, |options, name| options.set(name, "replica.sync", false))
+    names
+        .iter()
+        .fold(options, |options, name| options.set(name, "replica.sync", false))
 }
 
 /// Waits until `status --json` satisfies `condition`.
 async fn status_shows(cluster: &Cluster, what: &str, condition: impl Fn(&Value) -> bool) {
     wait_until_settled(what, LIMIT, async || {
         let status = cluster.subcommand("db2", &["status", "--json"]).await.json();
-        if condition(&status) { Ok(()) } else { Err(status.to_string()) }
+        if condition(&status) {
+            Ok(())
+        } else {
+            Err(status.to_string())
+        }
     })
     .await;
 }
@@ -103,7 +109,10 @@ fn non_sync_replica_is_promoted_by_name_after_the_main_site_is_lost() {
         let cluster = Cluster::start(&sandbox, with_non_sync(3, &["db3"])).await;
         cluster.start_agents();
         at_rest(&cluster, "db1").await;
-        let plan = cluster.subcommand("db3", &["promote", "--dry-run", "--json"]).await.json();
+        let plan = cluster
+            .subcommand("db3", &["promote", "--dry-run", "--json"])
+            .await
+            .json();
         assert!(plan.to_string().contains("promoted only by 'promote db3'"), "{plan}");
 
         cluster.host("db2").kill(Kind::Mysqld);
@@ -111,13 +120,20 @@ fn non_sync_replica_is_promoted_by_name_after_the_main_site_is_lost() {
         says(&cluster, "db3", "never_promoted").await;
         wait_for("both servers are reported as down", LIMIT, async || {
             let agents = cluster.tree.children("agents").await?;
-            let down = ["db1", "db2"].iter().all(|name| agents[*name]["server"]["healthy"] == false);
+            let down = ["db1", "db2"]
+                .iter()
+                .all(|name| agents[*name]["server"]["healthy"] == false);
             if down { Ok(()) } else { Err(format!("{agents:?}")) }
         })
         .await;
         cluster.subcommand("db3", &["promote", "db3"]).await.expect_code(5);
-        cluster.subcommand("db3", &["promote", "db3", "--allow-data-loss"]).await.expect_code(0);
+        cluster
+            .subcommand("db3", &["promote", "db3", "--allow-data-loss"])
+            .await
+            .expect_code(0);
         let writable = |topology: &Value| topology["primary"] == "db3" && topology["durability"]["degraded"] == true;
-        cluster.wait_for_topology("db3 is the primary, and does not wait for replicas", LIMIT, writable).await;
+        cluster
+            .wait_for_topology("db3 is the primary, and does not wait for replicas", LIMIT, writable)
+            .await;
     });
 }

@@ -22,23 +22,35 @@ pub(super) async fn status_reports(cluster: &Cluster, host: &str, parts: &[&str]
 }
 
 async fn agent(cluster: &Cluster, host: &str) -> Result<Value, String> {
-    cluster.tree.get(&format!("agents/{host}")).await?.ok_or_else(|| format!("the agent of {host} is not registered"))
+    cluster
+        .tree
+        .get(&format!("agents/{host}"))
+        .await?
+        .ok_or_else(|| format!("the agent of {host} is not registered"))
 }
 
 /// Waits until the ZooKeeper session of the agent on `host` has expired.
 async fn session_ends(cluster: &Cluster, host: &str) {
     let node = format!("agents/{host}");
-    wait_for(&format!("the session of {host} has ended"), LIMIT, async || match cluster.tree.get(&node).await? {
-        None => Ok(()),
-        Some(agent) => Err(agent.to_string()),
-    })
+    wait_for(
+        &format!("the session of {host} has ended"),
+        LIMIT,
+        async || match cluster.tree.get(&node).await? {
+            None => Ok(()),
+            Some(agent) => Err(agent.to_string()),
+        },
+    )
     .await;
 }
 
 /// Waits for the history record of `epoch` and returns it.
 pub(super) async fn history(cluster: &Cluster, epoch: u64) -> Value {
     wait_for("the history is written", LIMIT, async || {
-        cluster.tree.get(&format!("history/{epoch}")).await?.ok_or_else(|| "not yet".to_owned())
+        cluster
+            .tree
+            .get(&format!("history/{epoch}"))
+            .await?
+            .ok_or_else(|| "not yet".to_owned())
     })
     .await
 }
@@ -87,7 +99,12 @@ fn manual_mode_promotes_only_on_request() {
         let paused = bed.writer.pause_between_writes().await;
         cluster.host("db1").kill(Kind::Mysqld);
         drop(paused);
-        status_reports(cluster, "db2", &["no server is writable (mysql_down)", "failover.mode is manual"]).await;
+        status_reports(
+            cluster,
+            "db2",
+            &["no server is writable (mysql_down)", "failover.mode is manual"],
+        )
+        .await;
         keeps_its_role(cluster, "db1", "failover.mode").await;
         no_locks(cluster).await;
         cluster.start_mysqld("db1").await;
@@ -99,16 +116,26 @@ fn manual_mode_promotes_only_on_request() {
         cluster.kill_host("db1");
         drop(paused);
         // Even after the lease expires, no replica votes or stops its IO thread.
-        wait_for("db2 waits for the operator", LIMIT, async || match agent(cluster, "db2").await? {
-            agent if agent["reason"] == "not_automatic" => Ok(()),
-            agent => Err(agent.to_string()),
+        wait_for("db2 waits for the operator", LIMIT, async || {
+            match agent(cluster, "db2").await? {
+                agent if agent["reason"] == "not_automatic" => Ok(()),
+                agent => Err(agent.to_string()),
+            }
         })
         .await;
         no_locks(cluster).await;
-        assert!(io_runs(cluster, "db2").await && io_runs(cluster, "db3").await, "a replica's IO thread was stopped");
-        cluster.subcommand("db3", &["promote", "db3", "--dry-run"]).await.expect_code(0);
+        assert!(
+            io_runs(cluster, "db2").await && io_runs(cluster, "db3").await,
+            "a replica's IO thread was stopped"
+        );
+        cluster
+            .subcommand("db3", &["promote", "db3", "--dry-run"])
+            .await
+            .expect_code(0);
         cluster.subcommand("db3", &["promote", "db3"]).await.expect_code(0);
-        cluster.wait_for_topology("db3 is the primary", LIMIT, |topology| topology["primary"] == "db3").await;
+        cluster
+            .wait_for_topology("db3 is the primary", LIMIT, |topology| topology["primary"] == "db3")
+            .await;
         assert_eq!(epoch(cluster).await, before + 1);
         assert_eq!(history(cluster, 2).await["cause"], "promoted_by_hand");
         bed.end().await;
@@ -120,12 +147,14 @@ fn manual_mode_promotes_only_on_request() {
 async fn both_watch(host: &Host) {
     let sql = "SELECT COUNT(*) FROM (SELECT thread_id FROM mysql.general_log WHERE argument = 'DO 1' \
                GROUP BY thread_id HAVING COUNT(*) > 2) AS kept_open";
-    wait_for(&format!("the agent and the guard monitor {}", host.name), LIMIT, async || {
-        match host.try_query::<(u64,)>(sql).await?.first() {
+    wait_for(
+        &format!("the agent and the guard monitor {}", host.name),
+        LIMIT,
+        async || match host.try_query::<(u64,)>(sql).await?.first() {
             Some((lines,)) if *lines >= 4 => Ok(()),
             other => Err(format!("{other:?}")),
-        }
-    })
+        },
+    )
     .await;
 }
 
@@ -136,9 +165,14 @@ async fn assert_only_reads(host: &Host) {
                AND CONVERT(argument USING utf8mb4) NOT REGEXP '^(SELECT|WITH tls AS|SHOW|SET SESSION|SET NAMES|DO) ?'";
     let statements = host.query::<(String,)>(sql).await;
     assert!(statements.is_empty(), "{}: {statements:?}", host.name);
-    let agent_statements: u64 =
-        host.value("SELECT COUNT(*) FROM mysql.general_log WHERE user_host LIKE 'agent%'").await;
-    assert!(agent_statements > 0, "{}: the general log has no statement from the agent", host.name);
+    let agent_statements: u64 = host
+        .value("SELECT COUNT(*) FROM mysql.general_log WHERE user_host LIKE 'agent%'")
+        .await;
+    assert!(
+        agent_statements > 0,
+        "{}: the general log has no statement from the agent",
+        host.name
+    );
 }
 
 /// In `observe` mode, agents and guards change nothing in MySQL and write only `agents/*` in ZooKeeper. When the
@@ -148,11 +182,15 @@ async fn assert_only_reads(host: &Host) {
 fn observers_change_nothing() {
     run("observe", async |sandbox| {
         // Semi-sync is already set up correctly, so the agents have nothing to propose.
-        let options = ClusterOptions { semi_sync: true, ..lossless().standalone() };
+        let options = ClusterOptions {
+            semi_sync: true,
+            ..lossless().standalone()
+        };
         let cluster = Cluster::start(&sandbox, options.set("*", "failover.mode", "observe")).await;
         let mut before = Vec::new();
         for host in &cluster.hosts {
-            host.execute(&["SET GLOBAL log_output='TABLE'", "SET GLOBAL general_log=ON"]).await;
+            host.execute(&["SET GLOBAL log_output='TABLE'", "SET GLOBAL general_log=ON"])
+                .await;
             before.push(host.value::<String>("SELECT @@global.gtid_executed").await);
         }
         cluster.start_agents();
@@ -160,7 +198,11 @@ fn observers_change_nothing() {
             wait_for(&format!("{host} reports {part}"), LIMIT, async || {
                 let agent = agent(&cluster, host).await?;
                 let detail = agent["detail"].as_str().unwrap_or_default();
-                if detail.contains("observe mode") && detail.contains(part) { Ok(()) } else { Err(agent.to_string()) }
+                if detail.contains("observe mode") && detail.contains(part) {
+                    Ok(())
+                } else {
+                    Err(agent.to_string())
+                }
             })
             .await;
         };
@@ -173,7 +215,11 @@ fn observers_change_nothing() {
             assert_only_reads(host).await;
         }
         for node in ["topology", "master", "lease"] {
-            assert_eq!(cluster.tree.get(node).await.expect("ZooKeeper answers"), None, "{node} was written");
+            assert_eq!(
+                cluster.tree.get(node).await.expect("ZooKeeper answers"),
+                None,
+                "{node} was written"
+            );
         }
         cluster.host("db1").kill(Kind::Mysqld);
         wait_for_report("db2", "would do: stop IO thread").await;
@@ -206,8 +252,17 @@ fn cooldown_delays_the_second_failover() {
         let paused = bed.writer.pause_between_writes().await;
         cluster.kill_host(&second);
         drop(paused);
-        cluster.wait_for_topology("the topology has no primary", LIMIT, |topology| topology["primary"].is_null()).await;
-        status_reports(cluster, "db1", &["no server is writable", "failover.cooldown", "next failover in"]).await;
+        cluster
+            .wait_for_topology("the topology has no primary", LIMIT, |topology| {
+                topology["primary"].is_null()
+            })
+            .await;
+        status_reports(
+            cluster,
+            "db1",
+            &["no server is writable", "failover.cooldown", "next failover in"],
+        )
+        .await;
         no_locks(cluster).await;
         assert!(io_runs(cluster, "db1").await, "a replica's IO thread is still stopped");
         let third = bed.failed_over_from(&second).await;
@@ -226,7 +281,10 @@ fn pause_suspends_failover_and_resume_restores_it() {
         let cluster = &bed.cluster;
         let before = epoch(cluster).await;
         check_reports(cluster, "db3", "failover-ready", "pass").await;
-        cluster.subcommand("db2", &["pause", "--reason", "disk swap"]).await.expect_code(0);
+        cluster
+            .subcommand("db2", &["pause", "--reason", "disk swap"])
+            .await
+            .expect_code(0);
         status_reports(cluster, "db3", &["paused since", "disk swap"]).await;
         check_reports(cluster, "db3", "failover-ready", "warn").await;
         for member in &cluster.members {
@@ -282,9 +340,11 @@ fn resume_after_a_partition_has_one_writer() {
         // `pause` may see the extended lease before the primary does. Cut off then, the primary would use the old one.
         renewed(cluster, 1).await;
         cluster.cut_zookeeper("db1");
-        wait_for("the session of db1 expires", LIMIT, async || match cluster.tree.get("master").await? {
-            None => Ok(()),
-            Some(master) => Err(master.to_string()),
+        wait_for("the session of db1 expires", LIMIT, async || {
+            match cluster.tree.get("master").await? {
+                None => Ok(()),
+                Some(master) => Err(master.to_string()),
+            }
         })
         .await;
         let resumed = cluster.subcommand("db2", &["resume"]).await.expect_code(1);
@@ -307,16 +367,26 @@ fn resume_after_a_partition_has_one_writer() {
 #[ignore = "needs servers"]
 fn a_pause_that_is_not_acknowledged_is_not_in_force() {
     run("pause_unheard", async |sandbox| {
-        let bed = TestBed::start(&sandbox, lossless().standalone().set("*", "zookeeper.session_timeout", "20s")).await;
+        let bed = TestBed::start(
+            &sandbox,
+            lossless().standalone().set("*", "zookeeper.session_timeout", "20s"),
+        )
+        .await;
         let cluster = &bed.cluster;
         cluster.host("db1").pause(Kind::Agent);
         let answer = cluster.subcommand("db2", &["pause"]).await.expect_code(1);
         assert!(answer.stderr.contains("NOT paused"), "{}", answer.stderr);
-        assert_eq!(cluster.tree.get("control/pause").await.expect("ZooKeeper answers"), None);
+        assert_eq!(
+            cluster.tree.get("control/pause").await.expect("ZooKeeper answers"),
+            None
+        );
         cluster.host("db1").resume(Kind::Agent);
         at_rest(cluster, "db1").await;
         // A failed pause leaves an earlier one in effect.
-        cluster.subcommand("db2", &["pause", "--reason", "disk swap"]).await.expect_code(0);
+        cluster
+            .subcommand("db2", &["pause", "--reason", "disk swap"])
+            .await
+            .expect_code(0);
         cluster.host("db1").pause(Kind::Agent);
         let answer = cluster.subcommand("db3", &["pause"]).await.expect_code(1);
         assert!(answer.stderr.contains("earlier pause stays"), "{}", answer.stderr);
@@ -338,17 +408,29 @@ fn manual_fence_causes_a_failover() {
         let cluster = &bed.cluster;
         let client = idle_client(cluster.host("db1")).await;
         let lock = cluster.host("db1").hold("LOCK TABLES app.t WRITE").await;
-        let fenced = cluster.subcommand("db1", &["fence", "--json"]).await.expect_code(0).json();
+        let fenced = cluster
+            .subcommand("db1", &["fence", "--json"])
+            .await
+            .expect_code(0)
+            .json();
         drop(lock);
         assert_eq!(fenced["marked"], true, "{fenced}");
         let says = fenced["text"].as_str().unwrap_or_default();
-        assert!(fenced["lease"] == "given_up" && says.contains("lease released"), "{fenced}");
+        assert!(
+            fenced["lease"] == "given_up" && says.contains("lease released"),
+            "{fenced}"
+        );
         if let Ok(is_writable) = cluster.host("db1").is_writable().await {
             assert!(!is_writable, "still writable");
         } else {
             // A killed mysqld closes its socket before it has exited.
-            let has_exited =
-                async || if cluster.host("db1").is_running(Kind::Mysqld) { Err("running".into()) } else { Ok(()) };
+            let has_exited = async || {
+                if cluster.host("db1").is_running(Kind::Mysqld) {
+                    Err("running".into())
+                } else {
+                    Ok(())
+                }
+            };
             wait_for("the fence has killed mysqld", LIMIT, has_exited).await;
             cluster.start_mysqld("db1").await;
         }
@@ -363,10 +445,14 @@ fn manual_fence_causes_a_failover() {
         let killed = agent(cluster, "db1").await.expect("the entry exists")["instance"].clone();
         cluster.host("db1").kill(Kind::Agent);
         cluster.host("db1").start(Kind::Agent);
-        wait_for("the restarted agent of db1 is registered", LIMIT, async || match agent(cluster, "db1").await? {
-            next if next["instance"] != killed => Ok(()),
-            same => Err(same.to_string()),
-        })
+        wait_for(
+            "the restarted agent of db1 is registered",
+            LIMIT,
+            async || match agent(cluster, "db1").await? {
+                next if next["instance"] != killed => Ok(()),
+                same => Err(same.to_string()),
+            },
+        )
         .await;
         at_rest(cluster, &primary).await;
         cluster.subcommand("db2", &["promote", "db1"]).await.expect_code(5);
@@ -391,15 +477,23 @@ fn a_reelected_primary_does_not_degrade() {
         cluster.start_agents();
         at_rest(&cluster, "db1").await;
         for round in 1..=4 {
-            let steps: [(&[&str], u64); 5] =
-                [(&["pause"], 0), (&["fence"], 2), (&["unfence"], 1), (&["promote", "db1"], 0), (&["resume"], 0)];
+            let steps: [(&[&str], u64); 5] = [
+                (&["pause"], 0),
+                (&["fence"], 2),
+                (&["unfence"], 1),
+                (&["promote", "db1"], 0),
+                (&["resume"], 0),
+            ];
             for (command, seconds) in steps {
                 cluster.subcommand("db1", command).await.expect_code(0);
                 tokio::time::sleep(std::time::Duration::from_secs(seconds)).await;
             }
             at_rest(&cluster, "db1").await;
             let incidents = cluster.tree.children("incidents").await.expect("ZooKeeper answers");
-            assert!(incidents.values().all(|incident| incident["kind"] != "degraded"), "round {round}: {incidents:?}");
+            assert!(
+                incidents.values().all(|incident| incident["kind"] != "degraded"),
+                "round {round}: {incidents:?}"
+            );
         }
     });
 }
@@ -409,7 +503,12 @@ fn a_reelected_primary_does_not_degrade() {
 #[ignore = "needs servers"]
 fn fence_works_without_the_agent() {
     run("fence_alone", async |sandbox| {
-        let options = ClusterOptions { hosts: 1, replicate: false, semi_sync: false, ..lossless() };
+        let options = ClusterOptions {
+            hosts: 1,
+            replicate: false,
+            semi_sync: false,
+            ..lossless()
+        };
         let cluster = Cluster::start(&sandbox, options).await;
         cluster.host("db1").kill(Kind::Zookeeper);
         assert!(cluster.host("db1").is_writable().await.expect("db1 answers"));
@@ -436,7 +535,10 @@ fn disaster_recovery_requires_allow_data_loss() {
         let writer = Writer::start(&cluster, WriterOptions::default());
         let probe = ReadOnlyProbe::start(&cluster);
         writer.wait_for_acknowledged(50).await;
-        cluster.subcommand("db3", &["promote", "db3", "--allow-data-loss"]).await.expect_code(5);
+        cluster
+            .subcommand("db3", &["promote", "db3", "--allow-data-loss"])
+            .await
+            .expect_code(5);
         // ZooKeeper keeps running.
         for host in ["db1", "db2"] {
             cluster.host(host).kill(Kind::Agent);
@@ -445,7 +547,11 @@ fn disaster_recovery_requires_allow_data_loss() {
         for host in ["db1", "db2"] {
             session_ends(&cluster, host).await;
         }
-        let gone = ["waiting for votes: 1 of 2", "db1: the agent is not running", "db2: the agent is not running"];
+        let gone = [
+            "waiting for votes: 1 of 2",
+            "db1: the agent is not running",
+            "db2: the agent is not running",
+        ];
         status_reports(&cluster, "db3", &gone).await;
         let refused = cluster.subcommand("db3", &["promote", "db3"]).await.expect_code(5);
         assert!(refused.stderr.contains("1 of 2 votes"), "{}", refused.stderr);
@@ -454,11 +560,19 @@ fn disaster_recovery_requires_allow_data_loss() {
             .await
             .expect_code(0)
             .json();
-        assert_eq!((&plan["to"], &plan["forced"]), (&"db3".into(), &Value::Bool(true)), "{plan}");
+        assert_eq!(
+            (&plan["to"], &plan["forced"]),
+            (&"db3".into(), &Value::Bool(true)),
+            "{plan}"
+        );
         assert!(plan["second_writer"].is_string(), "{plan}");
-        cluster.subcommand("db3", &["promote", "--allow-data-loss"]).await.expect_code(0);
-        let topology =
-            cluster.wait_for_topology("db3 is the primary", LIMIT, |topology| topology["primary"] == "db3").await;
+        cluster
+            .subcommand("db3", &["promote", "--allow-data-loss"])
+            .await
+            .expect_code(0);
+        let topology = cluster
+            .wait_for_topology("db3 is the primary", LIMIT, |topology| topology["primary"] == "db3")
+            .await;
         assert_eq!(topology["forced"], topology["epoch"], "{topology}");
         assert_eq!(history(&cluster, 2).await["cause"], "forced");
         assert!(cluster.host("db3").is_writable().await.expect("db3 answers"));
@@ -476,15 +590,24 @@ fn host_lost_during_a_pause_is_replaced_manually() {
         sandbox.require_namespaces();
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let cluster = &bed.cluster;
-        cluster.subcommand("db2", &["pause", "--for", "1h"]).await.expect_code(0);
+        cluster
+            .subcommand("db2", &["pause", "--for", "1h"])
+            .await
+            .expect_code(0);
         next_heartbeat(cluster.host("db1")).await;
         let paused = bed.writer.pause_between_writes().await;
         cluster.kill_host("db1");
         drop(paused);
         session_ends(cluster, "db1").await;
-        let refused = cluster.subcommand("db2", &["promote", "db2", "--timeout", "8s"]).await.expect_code(1);
+        let refused = cluster
+            .subcommand("db2", &["promote", "db2", "--timeout", "8s"])
+            .await
+            .expect_code(1);
         assert!(refused.stderr.contains("--allow-data-loss"), "{refused:?}");
-        cluster.subcommand("db2", &["promote", "db2", "--allow-data-loss"]).await.expect_code(0);
+        cluster
+            .subcommand("db2", &["promote", "db2", "--allow-data-loss"])
+            .await
+            .expect_code(0);
         assert_eq!(bed.failed_over_from("db1").await, "db2");
         bed.end().await;
     });

@@ -16,7 +16,9 @@ use super::readme::printed_sql;
 const T: Duration = Duration::from_secs(7);
 
 fn options() -> ClusterOptions {
-    lossless().set("*", "zookeeper.session_timeout", "7s").set("*", "heartbeat.timeout", "1900ms")
+    lossless()
+        .set("*", "zookeeper.session_timeout", "7s")
+        .set("*", "heartbeat.timeout", "1900ms")
 }
 
 /// The session timeout of [`without_failsafe`], which need not cover a failsafe window.
@@ -132,8 +134,14 @@ fn isolated_primary_is_fenced_by_the_others() {
         bed.cluster.heal("db1");
         bed.cluster.comes_back("db1", &primary, LIMIT).await;
         let log = bed.cluster.host(&primary).log_tail(Kind::Agent, 400);
-        assert!(!log.contains("reason=frozen_early"), "IO threads were stopped early for a reachable host: {log}");
-        assert!(db1.is_running(Kind::Mysqld) && db1.pid(Kind::Mysqld) == mysqld, "mysqld was killed");
+        assert!(
+            !log.contains("reason=frozen_early"),
+            "IO threads were stopped early for a reachable host: {log}"
+        );
+        assert!(
+            db1.is_running(Kind::Mysqld) && db1.pid(Kind::Mysqld) == mysqld,
+            "mysqld was killed"
+        );
         at_rest(&bed.cluster, &primary).await;
         bed.end().await;
     });
@@ -174,15 +182,25 @@ fn without_ensemble_and_replicas_it_is_read_only_within_the_session_timeout() {
         let gone = now();
         let (last_open, _) = closes(db1).await;
         let until = lease_of(&bed.cluster, db1);
-        assert!(until <= gone + T, "allowed to write {:?} longer than the session timeout", until.since(gone + T));
-        assert!(last_open <= until, "writable {:?} after the deadline", last_open.since(until));
+        assert!(
+            until <= gone + T,
+            "allowed to write {:?} longer than the session timeout",
+            until.since(gone + T)
+        );
+        assert!(
+            last_open <= until,
+            "writable {:?} after the deadline",
+            last_open.since(until)
+        );
         start_ensemble(&bed.cluster);
         bed.cluster.heal("db1");
         // Until writes resume, `topology` may predate the outage.
         bed.writer.wait_for_acknowledged(20).await;
         let topology = bed
             .cluster
-            .wait_for_topology("a server is writable", LIMIT, |topology| topology["primary"].is_string())
+            .wait_for_topology("a server is writable", LIMIT, |topology| {
+                topology["primary"].is_string()
+            })
             .await;
         let primary = topology["primary"].as_str().unwrap_or_default().to_owned();
         for host in &bed.cluster.hosts {
@@ -209,7 +227,8 @@ fn manual_writes_without_zookeeper() {
             host.stop(Kind::Agent).await;
         }
         let statements = printed_sql(documented::MANUAL_WRITES);
-        db1.execute(&statements.iter().map(String::as_str).collect::<Vec<_>>()).await;
+        db1.execute(&statements.iter().map(String::as_str).collect::<Vec<_>>())
+            .await;
         bed.writer.wait_for_acknowledged(100).await;
         start_ensemble(cluster);
         db1.start(Kind::Agent);
@@ -233,7 +252,11 @@ fn without_the_failsafe_a_zookeeper_outage_fences_the_primary() {
         kill_ensemble(&bed.cluster);
         let gone = now();
         let (last_open, _) = closes(db1).await;
-        assert!(last_open <= gone + SHORT, "writable {:?} after the session timeout", last_open.since(gone + SHORT));
+        assert!(
+            last_open <= gone + SHORT,
+            "writable {:?} after the session timeout",
+            last_open.since(gone + SHORT)
+        );
         start_ensemble(&bed.cluster);
         bed.writer.wait_for_acknowledged(50).await;
         bed.end().await;

@@ -57,7 +57,9 @@ fn isolated_host_is_the_only_replica() {
         let bed = TestBed::start(&sandbox, lossless().standalone().set("*", "degrade.allow_times", 0)).await;
         bed.cluster.host("db3").kill(Kind::Mysqld);
         let left = |topology: &serde_json::Value| topology["durability"]["sync"] == serde_json::json!(["db2"]);
-        bed.cluster.wait_for_topology("db3 has left the sync set", LIMIT, left).await;
+        bed.cluster
+            .wait_for_topology("db3 has left the sync set", LIMIT, left)
+            .await;
         let primary = db1_dies_with_a_heartbeat(&bed).await;
         bed.cluster.comes_back("db1", &primary, LIMIT).await;
         bed.writer.wait_for_acknowledged(50).await;
@@ -78,13 +80,17 @@ async fn db1_dies_with_a_heartbeat(bed: &TestBed) -> String {
     next_heartbeat(db1).await;
     cluster.cut_host("db1");
     let another = |topology: &serde_json::Value| topology["primary"].is_string() && topology["primary"] != "db1";
-    let topology = cluster.wait_for_topology("another server is writable", LIMIT, another).await;
+    let topology = cluster
+        .wait_for_topology("another server is writable", LIMIT, another)
+        .await;
     let primary = topology["primary"].as_str().unwrap_or_default().to_owned();
     drop(paused);
     db1.kill(Kind::Mysqld);
     cluster.start_mysqld("db1").await;
     let there: String = cluster.host(&primary).value("SELECT @@global.gtid_executed").await;
-    let own: String = db1.value(&format!("SELECT GTID_SUBTRACT(@@global.gtid_executed, '{there}')")).await;
+    let own: String = db1
+        .value(&format!("SELECT GTID_SUBTRACT(@@global.gtid_executed, '{there}')"))
+        .await;
     assert_ne!(own, "", "no heartbeat was in flight");
     cluster.heal("db1");
     primary
@@ -100,7 +106,11 @@ fn silent_zookeeper_member() {
         let before = epoch(&bed.cluster).await;
         let members = wait_for("db1 is connected to a ZooKeeper member", LIMIT, async || {
             let members = bed.cluster.members_used_by("db1").await;
-            if members.is_empty() { Err("no member lists it".to_owned()) } else { Ok(members) }
+            if members.is_empty() {
+                Err("no member lists it".to_owned())
+            } else {
+                Ok(members)
+            }
         })
         .await;
         for member in members {
@@ -118,14 +128,19 @@ fn silent_zookeeper_member() {
 fn zookeeper_leader_killed() {
     run("leader_killed", async |sandbox| {
         // As in production, the session must outlast a ZooKeeper election.
-        let options = lossless().set("*", "zookeeper.session_timeout", "8s").set("*", "zookeeper.op_timeout", "900ms");
+        let options = lossless()
+            .set("*", "zookeeper.session_timeout", "8s")
+            .set("*", "zookeeper.op_timeout", "900ms");
         let bed = TestBed::start(&sandbox, options).await;
         let before = epoch(&bed.cluster).await;
         bed.cluster.zookeeper_leader().await.kill(Kind::Zookeeper);
         // Renewals show that a new leader was elected.
         renewed(&bed.cluster, 3).await;
         // This outlasts the previous lease. `check` spends part of that waiting for the dead member.
-        let (check, ()) = tokio::join!(bed.cluster.subcommand("db1", &["check", "--json"]), renewed(&bed.cluster, 12));
+        let (check, ()) = tokio::join!(
+            bed.cluster.subcommand("db1", &["check", "--json"]),
+            renewed(&bed.cluster, 12)
+        );
         assert!(check.has_finding("zookeeper-members", "warn"), "{check:?}");
         nothing_happened(bed, before).await;
     });

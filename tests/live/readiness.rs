@@ -6,7 +6,10 @@ use support::test_bed::{LIMIT, TestBed, at_rest, lossless, says};
 use support::{Cluster, ClusterOptions, Kind, Writer, WriterOptions, next_heartbeat, run, wait_for};
 
 fn with_options(options: &[&str]) -> ClusterOptions {
-    ClusterOptions { mysqld: options.iter().map(|&option| option.into()).collect(), ..lossless().standalone() }
+    ClusterOptions {
+        mysqld: options.iter().map(|&option| option.into()).collect(),
+        ..lossless().standalone()
+    }
 }
 
 /// Asserts that `check` on `host` has these findings: verdict and rule, and a part of the message or its hint.
@@ -39,8 +42,20 @@ fn errant_no_ops_are_reconciled_and_block_no_promotion() {
         let cluster = &bed.cluster;
         let [db1, db2, db3] = ["db1", "db2", "db3"].map(|name| cluster.host(name));
         let started = Instant::now();
-        db2.execute(&["FLUSH SLOW LOGS", "FLUSH BINARY LOGS", "USE app", "FLUSH PRIVILEGES", "FLUSH LOGS"]).await;
-        db3.execute(&["SET gtid_next='3e11fa47-71ca-11e1-9e33-c80aa9429562:1'", "BEGIN", "COMMIT"]).await;
+        db2.execute(&[
+            "FLUSH SLOW LOGS",
+            "FLUSH BINARY LOGS",
+            "USE app",
+            "FLUSH PRIVILEGES",
+            "FLUSH LOGS",
+        ])
+        .await;
+        db3.execute(&[
+            "SET gtid_next='3e11fa47-71ca-11e1-9e33-c80aa9429562:1'",
+            "BEGIN",
+            "COMMIT",
+        ])
+        .await;
         reconciled(cluster, "db2", "db1").await;
         reconciled(cluster, "db3", "db1").await;
         println!("reconciled after {:?}", started.elapsed());
@@ -69,23 +84,46 @@ fn errant_no_ops_are_reconciled_and_block_no_promotion() {
 fn old_no_ops_are_reconciled_but_data_changes_stay_errant() {
     run("errant_mixed", async |sandbox| {
         let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
-        for (host, last) in [("db2", "FLUSH TABLES"), ("db3", "INSERT INTO app.t (id) VALUES (1000000000)")] {
+        for (host, last) in [
+            ("db2", "FLUSH TABLES"),
+            ("db3", "INSERT INTO app.t (id) VALUES (1000000000)"),
+        ] {
             let host = cluster.host(host);
-            host.execute(&["SET GLOBAL super_read_only=OFF", "ANALYZE TABLE app.t", "OPTIMIZE TABLE app.t"]).await;
-            host.execute(&["FLUSH LOGS", last, "FLUSH LOGS", "SET GLOBAL super_read_only=ON"]).await;
+            host.execute(&[
+                "SET GLOBAL super_read_only=OFF",
+                "ANALYZE TABLE app.t",
+                "OPTIMIZE TABLE app.t",
+            ])
+            .await;
+            host.execute(&["FLUSH LOGS", last, "FLUSH LOGS", "SET GLOBAL super_read_only=ON"])
+                .await;
         }
         cluster.host("db2").execute(&["FLUSH STATUS"; 260]).await;
         cluster.start_agents();
-        cluster.wait_for_topology("the replica set is adopted", LIMIT, |topology| topology["primary"] == "db1").await;
+        cluster
+            .wait_for_topology("the replica set is adopted", LIMIT, |topology| {
+                topology["primary"] == "db1"
+            })
+            .await;
         // Only db2 acknowledges, and it skips its own GTIDs. That must not stall a client.
-        let writer = Writer::start(&cluster, WriterOptions { rate: Some(100), ..WriterOptions::default() });
+        let writer = Writer::start(
+            &cluster,
+            WriterOptions {
+                rate: Some(100),
+                ..WriterOptions::default()
+            },
+        );
         reconciled(&cluster, "db2", "db1").await;
         println!("longest write gap: {:?}", writer.stop().await.longest_gap().length());
         says(&cluster, "db2", "following").await;
         let insert: String = cluster.host("db3").value("SELECT CONCAT(@@server_uuid, ':3')").await;
         wait_for("only the INSERT is errant", LIMIT, async || {
             let agent = cluster.tree.get("agents/db3").await?.ok_or("no agent")?;
-            if agent["server"]["errant"] == insert { Ok(()) } else { Err(agent.to_string()) }
+            if agent["server"]["errant"] == insert {
+                Ok(())
+            } else {
+                Err(agent.to_string())
+            }
         })
         .await;
         let on_primary = format!("SELECT GTID_SUBSET('{insert}', @@gtid_executed)");
@@ -97,12 +135,17 @@ fn old_no_ops_are_reconciled_but_data_changes_stay_errant() {
 #[ignore = "needs servers"]
 fn identical_filters_allow_switchover_and_failover() {
     run("identical_filters", async |sandbox| {
-        let filters = ["--replicate-ignore-db=scratch", "--replicate-wild-ignore-table=app.tmp%"];
+        let filters = [
+            "--replicate-ignore-db=scratch",
+            "--replicate-wild-ignore-table=app.tmp%",
+        ];
         let bed = TestBed::start(&sandbox, with_options(&filters)).await;
         let cluster = &bed.cluster;
         cluster.host("db1").execute(&["CREATE DATABASE scratch"]).await;
-        let expected =
-            [("warn", "replication-filters", "replicate_ignore_db=scratch"), ("pass", "failover-ready", "filters")];
+        let expected = [
+            ("warn", "replication-filters", "replicate_ignore_db=scratch"),
+            ("pass", "failover-ready", "filters"),
+        ];
         assert_check(cluster, "db1", &expected).await;
         cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
         at_rest(cluster, "db2").await;
@@ -123,9 +166,18 @@ fn check_names_settings_that_spoil_a_failover() {
             "--binlog-format=STATEMENT",
             "--replica-skip-errors=1062",
         ]);
-        let cluster = Cluster::start(&sandbox, ClusterOptions { hosts: 1, replicate: false, ..options }).await;
+        let cluster = Cluster::start(
+            &sandbox,
+            ClusterOptions {
+                hosts: 1,
+                replicate: false,
+                ..options
+            },
+        )
+        .await;
         let db1 = cluster.host("db1");
-        db1.execute(&["CREATE TABLE app.cache (id INT PRIMARY KEY) ENGINE=MEMORY"]).await;
+        db1.execute(&["CREATE TABLE app.cache (id INT PRIMARY KEY) ENGINE=MEMORY"])
+            .await;
         db1.execute(&["ALTER INSTANCE DISABLE INNODB REDO_LOG"]).await;
         let expected = [
             ("fail", "durable-commits", "redo log is disabled"),
@@ -139,9 +191,13 @@ fn check_names_settings_that_spoil_a_failover() {
             ("pass", "replication-password", "repl"),
         ];
         assert_check(&cluster, "db1", &expected).await;
-        db1.execute(&["ALTER USER agent PASSWORD EXPIRE DEFAULT", "ALTER USER repl PASSWORD EXPIRE INTERVAL 7 DAY"])
+        db1.execute(&[
+            "ALTER USER agent PASSWORD EXPIRE DEFAULT",
+            "ALTER USER repl PASSWORD EXPIRE INTERVAL 7 DAY",
+        ])
+        .await;
+        db1.execute(&["SET GLOBAL replica_type_conversions = 'ALL_LOSSY'"])
             .await;
-        db1.execute(&["SET GLOBAL replica_type_conversions = 'ALL_LOSSY'"]).await;
         let expected = [
             ("warn", "risky-settings", "ALL_LOSSY"),
             ("warn", "password-expiry", "default_password_lifetime=90"),
@@ -178,7 +234,11 @@ fn failover_succeeds_after_the_agents_password_expired() {
 #[ignore = "needs servers"]
 fn check_names_large_tables_without_a_key() {
     run("readiness_keys", async |sandbox| {
-        let options = ClusterOptions { hosts: 1, replicate: false, ..with_options(&[]) };
+        let options = ClusterOptions {
+            hosts: 1,
+            replicate: false,
+            ..with_options(&[])
+        };
         let cluster = Cluster::start(&sandbox, options).await;
         let db1 = cluster.host("db1");
         let tables = [
@@ -192,14 +252,19 @@ fn check_names_large_tables_without_a_key() {
             db1.execute(&[&format!("CREATE TABLE app.{name} ({columns})")]).await;
         }
         // This caches the sizes of the empty tables.
-        db1.execute(&["DO (SELECT SUM(TABLE_ROWS) FROM information_schema.TABLES WHERE TABLE_SCHEMA = 'app')"]).await;
+        db1.execute(&["DO (SELECT SUM(TABLE_ROWS) FROM information_schema.TABLES WHERE TABLE_SCHEMA = 'app')"])
+            .await;
         assert_check(&cluster, "db1", &[("pass", "primary-keys", "no table")]).await;
         for (name, ..) in tables {
             let rows = "WITH RECURSIVE n (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n WHERE i < 199) \
                         SELECT x.i * 200 + y.i FROM n x, n y";
             db1.execute(&[&format!("INSERT INTO app.{name} (a) {rows}")]).await;
         }
-        let finding = cluster.subcommand("db1", &["check", "--json"]).await.findings("primary-keys").remove(0);
+        let finding = cluster
+            .subcommand("db1", &["check", "--json"])
+            .await
+            .findings("primary-keys")
+            .remove(0);
         for (name, _, is_named) in tables {
             let table = format!("app.{name}");
             assert_eq!(finding.to_string().contains(&table), is_named, "{name}: {finding}");
@@ -209,8 +274,14 @@ fn check_names_large_tables_without_a_key() {
             }
         }
         assert_check(&cluster, "db1", &[("pass", "primary-keys", "no table")]).await;
-        db1.execute(&["REVOKE SELECT, SHOW VIEW ON *.* FROM mysql_ha_agent"]).await;
-        assert_check(&cluster, "db1", &["primary-keys", "memory-tables"].map(|rule| ("warn", rule, "SHOW VIEW"))).await;
+        db1.execute(&["REVOKE SELECT, SHOW VIEW ON *.* FROM mysql_ha_agent"])
+            .await;
+        assert_check(
+            &cluster,
+            "db1",
+            &["primary-keys", "memory-tables"].map(|rule| ("warn", rule, "SHOW VIEW")),
+        )
+        .await;
     });
 }
 
@@ -219,7 +290,11 @@ fn check_names_large_tables_without_a_key() {
 #[ignore = "needs servers"]
 fn check_does_not_open_memory_tables() {
     run("check_memory", async |sandbox| {
-        let options = ClusterOptions { hosts: 1, replicate: false, ..lossless().standalone() };
+        let options = ClusterOptions {
+            hosts: 1,
+            replicate: false,
+            ..lossless().standalone()
+        };
         let cluster = Cluster::start(&sandbox, options).await;
         let db1 = cluster.host("db1");
         db1.execute(&["CREATE TABLE app.cache (id INT) ENGINE=MEMORY"]).await;
@@ -228,7 +303,12 @@ fn check_does_not_open_memory_tables() {
         let executed = async || db1.value::<String>("SELECT @@gtid_executed").await;
         let before = executed().await;
 
-        assert_check(&cluster, "db1", &[("warn", "memory-tables", "app.cache"), ("pass", "primary-keys", "")]).await;
+        assert_check(
+            &cluster,
+            "db1",
+            &[("warn", "memory-tables", "app.cache"), ("pass", "primary-keys", "")],
+        )
+        .await;
         assert_eq!(executed().await, before, "check caused a transaction");
 
         db1.execute(&["SELECT * FROM app.cache"]).await;

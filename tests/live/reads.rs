@@ -11,7 +11,11 @@ async fn gets_no_reads(cluster: &Cluster, name: &str) {
         let topology = cluster.wait_for_topology("the topology exists", LIMIT, |_| true).await;
         assert_eq!(topology["members"][name]["state"], "NA");
         // A restarted agent may not be listening yet.
-        assert!(!ask(cluster.host(name), "/replica").await.is_ok_and(|answer| answer.code == 200));
+        assert!(
+            !ask(cluster.host(name), "/replica")
+                .await
+                .is_ok_and(|answer| answer.code == 200)
+        );
         renewed(cluster, 1).await;
     }
 }
@@ -20,7 +24,14 @@ async fn gets_no_reads(cluster: &Cluster, name: &str) {
 #[ignore = "needs servers"]
 fn stalled_replicas_get_no_reads() {
     run("stalled_reads", async |sandbox| {
-        let bed = TestBed::start(&sandbox, ClusterOptions { hosts: 4, ..lossless().standalone() }).await;
+        let bed = TestBed::start(
+            &sandbox,
+            ClusterOptions {
+                hosts: 4,
+                ..lossless().standalone()
+            },
+        )
+        .await;
         let cluster = &bed.cluster;
         let [db1, db3, db4] = ["db1", "db3", "db4"].map(|name| cluster.host(name));
         let lock = db3.hold("LOCK TABLES mysql_ha.heartbeat READ").await;
@@ -33,7 +44,9 @@ fn stalled_replicas_get_no_reads() {
         db1.execute(&["PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY"]).await;
         cluster.subcommand("db1", &["resume"]).await.expect_code(0);
         for name in ["db3", "db4"] {
-            cluster.wait_for_topology("the replica is NA", LIMIT, |it| it["members"][name]["state"] == "NA").await;
+            cluster
+                .wait_for_topology("the replica is NA", LIMIT, |it| it["members"][name]["state"] == "NA")
+                .await;
             cluster.host(name).stop(Kind::Agent).await;
             cluster.host(name).start(Kind::Agent);
             gets_no_reads(cluster, name).await;
@@ -42,7 +55,9 @@ fn stalled_replicas_get_no_reads() {
         let status = cluster.subcommand("db1", &["status", "--json"]).await.stdout;
         assert!(status.contains("db3: no reads") && status.contains("1236"), "{status}");
         drop(lock);
-        cluster.wait_for_topology("db3 has caught up", LIMIT, |it| it["members"]["db3"]["state"] == "READ").await;
+        cluster
+            .wait_for_topology("db3 has caught up", LIMIT, |it| it["members"]["db3"]["state"] == "READ")
+            .await;
     });
 }
 
@@ -55,7 +70,10 @@ fn member_gets_no_reads_after_maintenance_until_it_has_caught_up() {
         cluster.subcommand("db3", &["maintenance", "on"]).await.expect_code(0);
         let lock = cluster.host("db3").hold("LOCK TABLES mysql_ha.heartbeat READ").await;
         renewed(cluster, 12).await;
-        cluster.subcommand("db3", &["maintenance", "off", "--timeout", "1s"]).await.expect_code(1);
+        cluster
+            .subcommand("db3", &["maintenance", "off", "--timeout", "1s"])
+            .await
+            .expect_code(1);
         gets_no_reads(cluster, "db3").await;
         drop(lock);
         at_rest(cluster, "db1").await;
@@ -68,13 +86,24 @@ fn member_gets_no_reads_after_maintenance_until_it_has_caught_up() {
 fn evicted_replica_without_zookeeper_gets_no_reads() {
     run("evicted_reads", async |sandbox| {
         sandbox.require_namespaces();
-        let bed = TestBed::start(&sandbox, ClusterOptions { own_accounts: true, ..lossless().standalone() }).await;
+        let bed = TestBed::start(
+            &sandbox,
+            ClusterOptions {
+                own_accounts: true,
+                ..lossless().standalone()
+            },
+        )
+        .await;
         let cluster = &bed.cluster;
         wait_for_separate_accounts(&bed).await;
         cluster.cut_zookeeper("db3");
         wait_for("/replica fails", LIMIT, async || {
             let answer = ask(cluster.host("db3"), "/replica").await.unwrap();
-            if answer.body.contains("no progress") { Ok(()) } else { Err(answer.body) }
+            if answer.body.contains("no progress") {
+                Ok(())
+            } else {
+                Err(answer.body)
+            }
         })
         .await;
         gets_no_reads(cluster, "db3").await;

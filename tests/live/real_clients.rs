@@ -27,11 +27,23 @@ const CLIENTS: [(&str, &str); 8] = [
         r#"java -Xmx128m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -cp "$SERVERS/java/*" "$SOURCES/Hikari.java" $PORT"#,
     ),
     ("pdo", r#"php "$SOURCES/pdo.php" $PORT"#),
-    ("pymysql", r#""$SERVERS/clients/bin/python" "$SOURCES/py_mysql.py" $PORT"#),
-    ("django", r#""$SERVERS/clients/bin/python" "$SOURCES/django_atomic.py" $PORT"#),
-    ("mysql2", r#"env NODE_PATH="$SERVERS/clients/node_modules" node "$SOURCES/mysql2.js" $PORT"#),
+    (
+        "pymysql",
+        r#""$SERVERS/clients/bin/python" "$SOURCES/py_mysql.py" $PORT"#,
+    ),
+    (
+        "django",
+        r#""$SERVERS/clients/bin/python" "$SOURCES/django_atomic.py" $PORT"#,
+    ),
+    (
+        "mysql2",
+        r#"env NODE_PATH="$SERVERS/clients/node_modules" node "$SOURCES/mysql2.js" $PORT"#,
+    ),
     ("go", "./database_sql $PORT"),
-    ("prompt", r#"env PATH="$SERVERS/bin:$PATH" sh "$SOURCES/prompt.sh" $PORT"#),
+    (
+        "prompt",
+        r#"env PATH="$SERVERS/bin:$PATH" sh "$SOURCES/prompt.sh" $PORT"#,
+    ),
 ];
 
 const SCHEMA: [&str; 2] = [
@@ -44,14 +56,22 @@ const SCHEMA: [&str; 2] = [
 
 fn build_go_client(folder: &Path) {
     let mut go = Command::new("go");
-    go.current_dir(folder).envs([("GO111MODULE", "off"), ("GOPATH", "/usr/share/gocode"), ("CGO_ENABLED", "0")]);
+    go.current_dir(folder).envs([
+        ("GO111MODULE", "off"),
+        ("GOPATH", "/usr/share/gocode"),
+        ("CGO_ENABLED", "0"),
+    ]);
     go.env("GOCACHE", repository().join("target/servers/clients/go-cache"));
-    go.arg("build").arg(repository().join("tests/live/real_clients/database_sql.go"));
+    go.arg("build")
+        .arg(repository().join("tests/live/real_clients/database_sql.go"));
     assert!(go.status().is_ok_and(|status| status.success()), "go build failed");
 }
 
 fn start_clients(cluster: &Cluster, folder: &Path, port: u16) -> [(&'static str, Program); 8] {
-    let (sources, servers) = (repository().join("tests/live/real_clients"), repository().join("target/servers"));
+    let (sources, servers) = (
+        repository().join("tests/live/real_clients"),
+        repository().join("target/servers"),
+    );
     let (folder, sources, servers) = (folder.display(), sources.display(), servers.display());
     CLIENTS.map(|(name, command)| {
         let script = format!("cd '{folder}'; SOURCES='{sources}' SERVERS='{servers}' PORT={port}; exec {command}");
@@ -72,8 +92,17 @@ async fn wait_for_writes(cluster: &Cluster, clients: &mut [(&str, Program)], whe
         for (name, program) in clients.iter_mut() {
             assert!(program.is_running(), "{name} exited {when}: {}", program.log());
         }
-        let wanted = |name: &str| if name == "prompt" { 1 } else { before.get(name).unwrap_or(&0) + 5 };
-        match clients.iter().find(|(name, _)| now.get(*name).is_none_or(|count| *count < wanted(name))) {
+        let wanted = |name: &str| {
+            if name == "prompt" {
+                1
+            } else {
+                before.get(name).unwrap_or(&0) + 5
+            }
+        };
+        match clients
+            .iter()
+            .find(|(name, _)| now.get(*name).is_none_or(|count| *count < wanted(name)))
+        {
             Some((name, _)) => Err(format!("{name} does not write: {now:?}")),
             None => Ok(()),
         }
@@ -83,15 +112,27 @@ async fn wait_for_writes(cluster: &Cluster, clients: &mut [(&str, Program)], whe
 
 /// Waits for a client to exit, and asserts that the primary has each of its writes exactly once.
 async fn check_writes(cluster: &Cluster, name: &str, program: &mut Program) {
-    let has_exited = async || if program.is_running() { Err(program.log()) } else { Ok(()) };
+    let has_exited = async || {
+        if program.is_running() {
+            Err(program.log())
+        } else {
+            Ok(())
+        }
+    };
     wait_for(&format!("{name} exits"), LIMIT, has_exited).await;
     let log = program.log();
-    let acknowledged = log.lines().find_map(|line| line.strip_prefix("acknowledged ")?.parse::<u64>().ok());
+    let acknowledged = log
+        .lines()
+        .find_map(|line| line.strip_prefix("acknowledged ")?.parse::<u64>().ok());
     let acknowledged = acknowledged.unwrap_or_else(|| panic!("{name} failed: {log}"));
     println!("{name}: {acknowledged} writes");
     let query = format!("SELECT COUNT(*), COUNT(DISTINCT n), MIN(n), MAX(n) FROM app.writes WHERE client = '{name}'");
     let (rows, distinct, min, max): (u64, u64, u64, u64) = cluster.writable_host().await.query(&query).await[0];
-    assert_eq!((rows, distinct), (acknowledged, acknowledged), "{name} lost or repeated a write");
+    assert_eq!(
+        (rows, distinct),
+        (acknowledged, acknowledged),
+        "{name} lost or repeated a write"
+    );
     if name != "sysbench" {
         assert_eq!((min, max), (1, acknowledged), "{name} wrote a wrong value");
     }
@@ -101,20 +142,37 @@ async fn check_writes(cluster: &Cluster, name: &str, program: &mut Program) {
 async fn check_metrics(router: &Router) {
     let metrics = router.ask("/metrics").await.expect("the router answers").body;
     let sum = |metric: &str| -> f64 {
-        let samples = metrics.lines().filter(|line| !line.starts_with('#') && line.contains(metric));
-        samples.map(|line| line.rsplit(' ').next().and_then(|value| value.parse::<f64>().ok()).expect("a number")).sum()
+        let samples = metrics
+            .lines()
+            .filter(|line| !line.starts_with('#') && line.contains(metric));
+        samples
+            .map(|line| {
+                line.rsplit(' ')
+                    .next()
+                    .and_then(|value| value.parse::<f64>().ok())
+                    .expect("a number")
+            })
+            .sum()
     };
     let moved = sum("router_sessions_moved_total");
     println!("{moved} sessions moved");
     assert!(moved > 0.0, "no session was moved:\n{metrics}");
-    assert!(sum("router_sessions_closed_total") == 0.0, "a session was closed:\n{metrics}");
+    assert!(
+        sum("router_sessions_closed_total") == 0.0,
+        "a session was closed:\n{metrics}"
+    );
 }
 
 #[test]
 #[ignore = "needs servers"]
 fn unmodified_clients_see_no_error_in_switchovers() {
-    let installed = Command::new(repository().join("tests/servers")).args(["java", "clients"]).status();
-    assert!(installed.is_ok_and(|status| status.success()), "'tests/servers java clients' failed");
+    let installed = Command::new(repository().join("tests/servers"))
+        .args(["java", "clients"])
+        .status();
+    assert!(
+        installed.is_ok_and(|status| status.success()),
+        "'tests/servers java clients' failed"
+    );
     run("real_clients", async |sandbox| {
         build_go_client(sandbox.folder());
         let cluster = Cluster::start(&sandbox, lossless().standalone()).await;

@@ -33,7 +33,14 @@ async fn unlogged(host: &Host, statement: &str) {
 #[ignore = "needs servers"]
 fn each_break_is_named_and_ends_with_its_cause() {
     run("rehearsals", async |sandbox| {
-        let bed = TestBed::start(&sandbox, ClusterOptions { own_accounts: true, ..lossless().standalone() }).await;
+        let bed = TestBed::start(
+            &sandbox,
+            ClusterOptions {
+                own_accounts: true,
+                ..lossless().standalone()
+            },
+        )
+        .await;
         let cluster = &bed.cluster;
         let [db1, db2, db3] = ["db1", "db2", "db3"].map(|name| cluster.host(name));
         let account = cluster.options.account("db3");
@@ -51,7 +58,13 @@ fn each_break_is_named_and_ends_with_its_cause() {
         for (host, action, undo, reason, text) in [
             (db1, revoke, grant, "login_refused", "REPLICATION SLAVE privilege"),
             (db1, expire, renew, "login_refused", "the password has expired"),
-            (db1, admin("REVOKE", "FROM"), admin("GRANT", "TO"), "login_refused", "lacks REPLICATION_SLAVE_ADMIN"),
+            (
+                db1,
+                admin("REVOKE", "FROM"),
+                admin("GRANT", "TO"),
+                "login_refused",
+                "lacks REPLICATION_SLAVE_ADMIN",
+            ),
             (
                 db2,
                 set("transaction_read_only=ON"),
@@ -59,8 +72,20 @@ fn each_break_is_named_and_ends_with_its_cause() {
                 "login_refused",
                 "read_only is ON",
             ),
-            (db2, set("gtid_mode=ON_PERMISSIVE"), set("gtid_mode=ON"), "unproven", "gtid_mode"),
-            (db2, compression("'zstd'"), compression("DEFAULT"), "login_refused", "db3 could not replicate from db2"),
+            (
+                db2,
+                set("gtid_mode=ON_PERMISSIVE"),
+                set("gtid_mode=ON"),
+                "unproven",
+                "gtid_mode",
+            ),
+            (
+                db2,
+                compression("'zstd'"),
+                compression("DEFAULT"),
+                "login_refused",
+                "db3 could not replicate from db2",
+            ),
         ] {
             let mut root = host.hold(&action).await;
             forecast_is(cluster, reason, text).await;
@@ -69,7 +94,11 @@ fn each_break_is_named_and_ends_with_its_cause() {
         }
 
         assert!(db3.stop(Kind::Agent).await.success());
-        assert_eq!(cluster.tree.get("agents/db3").await, Ok(None), "an orderly stop shows at once");
+        assert_eq!(
+            cluster.tree.get("agents/db3").await,
+            Ok(None),
+            "an orderly stop shows at once"
+        );
         db3.start(Kind::Agent);
         forecast_is(cluster, "ready", "").await;
 
@@ -88,10 +117,14 @@ fn each_break_is_named_and_ends_with_its_cause() {
 fn a_changed_password_locks_no_account_and_degrades_the_next_primary() {
     run("rehearsal_password", async |sandbox| {
         // The usual way to degrade would outlast the test.
-        let options = lossless().standalone().default_timing().set("*", "degrade.allow_times", 1000);
+        let options = lossless()
+            .standalone()
+            .default_timing()
+            .set("*", "degrade.allow_times", 1000);
         let bed = TestBed::start(&sandbox, options).await;
         let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
-        db1.execute(&["ALTER USER repl IDENTIFIED BY 'another' FAILED_LOGIN_ATTEMPTS 3 PASSWORD_LOCK_TIME 1"]).await;
+        db1.execute(&["ALTER USER repl IDENTIFIED BY 'another' FAILED_LOGIN_ATTEMPTS 3 PASSWORD_LOCK_TIME 1"])
+            .await;
         forecast_is(cluster, "login_refused", "Access denied for user 'repl'").await;
         renewed(cluster, 15).await;
         // This statement would not unlock the account.
@@ -106,7 +139,10 @@ fn a_changed_password_locks_no_account_and_degrades_the_next_primary() {
         forecast_is(cluster, "degraded", "").await;
         let (_, written) = (bed.probe.stop().await, bed.writer.stop().await);
         let primary = cluster.writable_host().await;
-        assert_eq!(support::missing(&primary, &written.acknowledged_ids()).await, Ok([].into()));
+        assert_eq!(
+            support::missing(&primary, &written.acknowledged_ids()).await,
+            Ok([].into())
+        );
     });
 }
 

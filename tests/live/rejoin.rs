@@ -34,13 +34,18 @@ impl Drop for KeptRunning {
 
 /// The record of a host's agent.
 async fn agent(cluster: &Cluster, host: &str) -> Result<Value, String> {
-    cluster.tree.get(&format!("agents/{host}")).await?.ok_or_else(|| format!("{host} has no agent"))
+    cluster
+        .tree
+        .get(&format!("agents/{host}"))
+        .await?
+        .ok_or_else(|| format!("{host} has no agent"))
 }
 
 /// Returns the start time of the server's last clone, or an empty string if it had none.
 async fn last_clone(host: &Host) -> String {
-    let all: Vec<(String,)> =
-        host.query("SELECT IFNULL(CAST(BEGIN_TIME AS CHAR), '') FROM performance_schema.clone_status").await;
+    let all: Vec<(String,)> = host
+        .query("SELECT IFNULL(CAST(BEGIN_TIME AS CHAR), '') FROM performance_schema.clone_status")
+        .await;
     all.into_iter().next().map(|row| row.0).unwrap_or_default()
 }
 
@@ -56,12 +61,28 @@ fn bare_path(host: &Host) -> (String, String) {
 async fn saves_a_copy(cluster: &Cluster) {
     let divergence = wait_for("a saved copy is reported", LIMIT, async || {
         let divergence = agent(cluster, "db1").await?["server"]["divergence"].clone();
-        if divergence["copy"].is_string() { Ok(divergence) } else { Err(divergence.to_string()) }
+        if divergence["copy"].is_string() {
+            Ok(divergence)
+        } else {
+            Err(divergence.to_string())
+        }
     })
     .await;
-    assert!(divergence["fault"].as_str().is_some_and(|fault| fault.contains("run mysqlbinlog")), "{divergence}");
+    assert!(
+        divergence["fault"]
+            .as_str()
+            .is_some_and(|fault| fault.contains("run mysqlbinlog")),
+        "{divergence}"
+    );
     let copy = divergence["copy"].as_str().expect("a directory");
-    let holding = ["grep", "--text", "--recursive", "--files-with-matches", "CREATE DATABASE of_its_own", copy];
+    let holding = [
+        "grep",
+        "--text",
+        "--recursive",
+        "--files-with-matches",
+        "CREATE DATABASE of_its_own",
+        copy,
+    ];
     let files = cluster.host("db1").run(&holding);
     assert!(files.lines().count() == 1 && files.contains("/binlog."), "{files}");
 }
@@ -78,7 +99,8 @@ async fn diverge_db1(bed: &TestBed) -> String {
     db1.kill(Kind::Agent);
     cluster.start_mysqld("db1").await;
     let extra = "CREATE DATABASE of_its_own";
-    db1.execute(&["SET GLOBAL super_read_only=OFF", extra, "SET GLOBAL super_read_only=ON"]).await;
+    db1.execute(&["SET GLOBAL super_read_only=OFF", extra, "SET GLOBAL super_read_only=ON"])
+        .await;
     assert_ne!(beyond(cluster, "db1", &primary).await, "");
     db1.start_with(Kind::Agent, &[bare_path(db1)]);
     primary
@@ -102,7 +124,10 @@ fn a_diverged_old_primary_is_rebuilt_manually() {
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let cluster = &bed.cluster;
         let on_primary = cluster.subcommand("db1", &["rejoin", "--clone"]).await.expect_code(5);
-        assert!(on_primary.stderr.contains("this server is the primary"), "{on_primary:?}");
+        assert!(
+            on_primary.stderr.contains("this server is the primary"),
+            "{on_primary:?}"
+        );
         let primary = diverge_db1(&bed).await;
         says(cluster, "db1", "diverged").await;
         saves_a_copy(cluster).await;
@@ -111,16 +136,28 @@ fn a_diverged_old_primary_is_rebuilt_manually() {
             let plain = cluster.subcommand("db1", args).await.expect_code(5);
             assert!(plain.stderr.contains("rejoin --clone"), "{plain:?}");
         }
-        cluster.subcommand("db1", &["rejoin", "--clone", "--data-complete"]).await.expect_code(2);
-        let strange = cluster.subcommand("db1", &["rejoin", "--clone", "--from", "db9"]).await.expect_code(5);
+        cluster
+            .subcommand("db1", &["rejoin", "--clone", "--data-complete"])
+            .await
+            .expect_code(2);
+        let strange = cluster
+            .subcommand("db1", &["rejoin", "--clone", "--from", "db9"])
+            .await
+            .expect_code(5);
         assert!(strange.stderr.contains("db9 is not another member"), "{strange:?}");
 
         let extra = beyond(cluster, "db1", &primary).await;
-        let replica = ["db2", "db3"].into_iter().find(|name| *name != primary).expect("one of the two hosts matches");
+        let replica = ["db2", "db3"]
+            .into_iter()
+            .find(|name| *name != primary)
+            .expect("one of the two hosts matches");
         let supervisor = KeptRunning::start(cluster.host("db1"));
         let done = cluster.subcommand("db1", &["rejoin", "--clone"]).await.expect_code(0);
         eprintln!("{}{}", done.stderr, done.stdout);
-        assert!(done.stderr.contains(&format!("cloning from {replica}")), "not cloned from the replica: {done:?}");
+        assert!(
+            done.stderr.contains(&format!("cloning from {replica}")),
+            "not cloned from the replica: {done:?}"
+        );
         drop(supervisor);
         matches_the_primary(cluster, &primary).await;
         cluster.subcommand("db1", &["promote", "db1"]).await.expect_code(0);
@@ -128,7 +165,9 @@ fn a_diverged_old_primary_is_rebuilt_manually() {
         bed.writer.wait_for_acknowledged(50).await;
         // An absent server may still hold the discarded GTIDs, and would skip new transactions that reused them.
         let db1 = cluster.host("db1");
-        let again: String = db1.value(&format!("SELECT GTID_SUBTRACT('{extra}', @@global.gtid_executed)")).await;
+        let again: String = db1
+            .value(&format!("SELECT GTID_SUBTRACT('{extra}', @@global.gtid_executed)"))
+            .await;
         assert_eq!(again, extra, "the GTIDs of discarded transactions were reused");
         let uuid: String = db1.value("SELECT @@global.server_uuid").await;
         let marker =
@@ -180,14 +219,21 @@ fn broken_clone_is_retried() {
             // The clone takes only two seconds, so pause the donor as soon as it starts.
             let mut session = db3.connect(false).await.expect("the server accepts a login");
             let begun = "SELECT COUNT(*) FROM performance_schema.clone_status WHERE STATE = 'In Progress'";
-            wait_for("the clone has started", LIMIT, async || match session.query_first::<u64, _>(begun).await {
-                Ok(Some(1)) => Ok(()),
-                other => Err(format!("{other:?}")),
+            wait_for("the clone has started", LIMIT, async || {
+                match session.query_first::<u64, _>(begun).await {
+                    Ok(Some(1)) => Ok(()),
+                    other => Err(format!("{other:?}")),
+                }
             })
             .await;
             db2.pause(Kind::Mysqld);
             copies("db2").await;
-            let topology = cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("the entry exists");
+            let topology = cluster
+                .tree
+                .get("topology")
+                .await
+                .expect("ZooKeeper answers")
+                .expect("the entry exists");
             assert_eq!(
                 topology["durability"]["sync"],
                 serde_json::json!(["db2"]),
@@ -212,7 +258,11 @@ fn broken_clone_is_retried() {
                 let source = "SELECT IFNULL(SOURCE, '') FROM performance_schema.clone_status";
                 let all: Vec<(String,)> = db3.try_query(source).await?;
                 let address = cluster.host("db1").address.to_string();
-                if all.iter().any(|row| row.0.starts_with(&address)) { Ok(()) } else { Err(format!("{all:?}")) }
+                if all.iter().any(|row| row.0.starts_with(&address)) {
+                    Ok(())
+                } else {
+                    Err(format!("{all:?}"))
+                }
             })
             .await;
             db3.kill(Kind::Mysqld);
@@ -264,11 +314,22 @@ fn a_restored_server_that_skips_transactions_serves_no_reads() {
         db1.kill(Kind::Agent);
         cluster.replace_host("db1").await;
         let (open, close) = ("SET GLOBAL super_read_only=OFF", "SET GLOBAL super_read_only=ON");
-        db1.execute(&[open, "SET sql_log_bin=0", "CREATE SCHEMA mysql_ha", "USE mysql_ha", &heartbeat, close]).await;
+        db1.execute(&[
+            open,
+            "SET sql_log_bin=0",
+            "CREATE SCHEMA mysql_ha",
+            "USE mysql_ha",
+            &heartbeat,
+            close,
+        ])
+        .await;
         db1.start(Kind::Agent);
         says(cluster, "db1", "not_member").await;
         let output = cluster.subcommand("db1", &["rejoin", "--data-complete"]).await;
-        assert!(output.code != 0 && output.stderr.contains("replication has skipped"), "{output:?}");
+        assert!(
+            output.code != 0 && output.stderr.contains("replication has skipped"),
+            "{output:?}"
+        );
         cluster.wait_for_replica("db1", &primary).await;
         renewed(cluster, 3).await;
         let topology = cluster.tree.get("topology").await.unwrap().unwrap();

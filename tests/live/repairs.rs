@@ -15,8 +15,12 @@ const REPAIR_LIMIT: Duration = Duration::from_secs(90);
 /// Returns the details of the repair incidents for `host`.
 async fn repairs(cluster: &Cluster, host: &str) -> Vec<String> {
     let incidents = cluster.tree.children("incidents").await.expect("ZooKeeper answers");
-    let of_host = incidents.values().filter(|incident| incident["kind"] == "repaired" && incident["subject"] == host);
-    of_host.filter_map(|incident| incident["detail"].as_str().map(str::to_owned)).collect()
+    let of_host = incidents
+        .values()
+        .filter(|incident| incident["kind"] == "repaired" && incident["subject"] == host);
+    of_host
+        .filter_map(|incident| incident["detail"].as_str().map(str::to_owned))
+        .collect()
 }
 
 /// Waits until `host` replicates from `source` and a repair incident contains `part`.
@@ -79,10 +83,18 @@ fn manually_read_only_primary_stays_so_and_another_can_be_promoted() {
         let cluster = &bed.cluster;
         cluster.host("db1").execute(&["SET GLOBAL super_read_only=ON"]).await;
         let named = |topology: &Value| topology["primary"].is_null() && topology["reason"] == "read_only_by_hand";
-        cluster.wait_for_topology("the topology has no primary", LIMIT, named).await;
+        cluster
+            .wait_for_topology("the topology has no primary", LIMIT, named)
+            .await;
         // This text comes from the agent's record, which is written separately from `topology`.
         status_reports(cluster, "db3", &["primary was manually set read-only"]).await;
-        assert_eq!(cluster.host("db1").value::<u64>("SELECT @@global.super_read_only").await, 1);
+        assert_eq!(
+            cluster
+                .host("db1")
+                .value::<u64>("SELECT @@global.super_read_only")
+                .await,
+            1
+        );
         cluster.subcommand("db3", &["promote", "db2"]).await.expect_code(0);
         let promoted = |topology: &Value| topology["primary"] == "db2";
         cluster.wait_for_topology("db2 is the primary", LIMIT, promoted).await;
@@ -103,7 +115,8 @@ fn an_until_condition_outlasts_repairs_and_a_failover() {
         db1.execute(&["CREATE TABLE app.precious (id INT PRIMARY KEY)"]).await;
         let until = format!("START REPLICA SQL_THREAD UNTIL SQL_BEFORE_GTIDS = '{mistake}'");
         db3.execute(&["STOP REPLICA SQL_THREAD", &until]).await;
-        db1.execute(&[&format!("SET gtid_next = '{mistake}'"), "DROP TABLE app.precious"]).await;
+        db1.execute(&[&format!("SET gtid_next = '{mistake}'"), "DROP TABLE app.precious"])
+            .await;
         tokio::time::sleep(REPAIR_CLEAN_STOP.delay + Duration::from_secs(5)).await;
         let status = cluster.subcommand("db2", &["status"]).await.stdout;
         assert!(status.contains("UNTIL"), "{status}");
@@ -135,7 +148,12 @@ fn an_applier_is_not_restarted_under_a_backup() {
         db2.execute(&["STOP REPLICA SQL_THREAD"]).await;
         let _backup = db2.hold("LOCK INSTANCE FOR BACKUP").await;
         tokio::time::sleep(REPAIR_CLEAN_STOP.delay + Duration::from_secs(3)).await;
-        status_reports(cluster, "db3", &["the applier is stopped during a backup", "LOCK INSTANCE FOR BACKUP"]).await;
+        status_reports(
+            cluster,
+            "db3",
+            &["the applier is stopped during a backup", "LOCK INSTANCE FOR BACKUP"],
+        )
+        .await;
         let running = "SELECT COUNT(*) FROM performance_schema.replication_applier_status WHERE SERVICE_STATE = 'ON'";
         assert_eq!(db2.value::<u64>(running).await, 0);
         // The old primary can acknowledge.

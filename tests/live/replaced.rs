@@ -30,7 +30,10 @@ async fn replace_without_agent(cluster: &Cluster, name: &str, statements: &[&str
 #[ignore = "needs servers"]
 fn primary_that_returns_empty_within_its_lease_is_fenced_and_cloned() {
     run("replaced_primary", async |sandbox| {
-        let options = lossless().standalone().default_timing().set("*", "rejoin.policy", "clone");
+        let options = lossless()
+            .standalone()
+            .default_timing()
+            .set("*", "rejoin.policy", "clone");
         let bed = TestBed::start(&sandbox, options).await;
         let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
         let written = bed.writer.stop().await;
@@ -62,7 +65,12 @@ fn server_without_an_agent_is_fenced_and_its_writes_are_saved() {
         db3.start(Kind::Agent);
         let _supervisor = KeptRunning::start(db3);
         at_rest(cluster, "db1").await;
-        assert_eq!(std::fs::read_dir(db3.state_directory().join("diverged")).unwrap().count(), 1);
+        assert_eq!(
+            std::fs::read_dir(db3.state_directory().join("diverged"))
+                .unwrap()
+                .count(),
+            1
+        );
         assert_nothing_lost(cluster, &written).await;
     });
 }
@@ -93,7 +101,12 @@ fn server_that_nobody_can_log_in_to_over_the_network_is_fenced() {
     run("replaced_no_login", async |sandbox| {
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let (cluster, db3) = (&bed.cluster, bed.cluster.host("db3"));
-        replace_without_agent(cluster, "db3", &["SET sql_log_bin=0", "RENAME USER agent TO agent@localhost"]).await;
+        replace_without_agent(
+            cluster,
+            "db3",
+            &["SET sql_log_bin=0", "RENAME USER agent TO agent@localhost"],
+        )
+        .await;
         assert_eq!(db3.is_writable().await, Ok(true));
         db3.start(Kind::Agent);
         becomes_read_only(db3).await;
@@ -105,7 +118,11 @@ fn server_that_nobody_can_log_in_to_over_the_network_is_fenced() {
 #[ignore = "needs servers"]
 fn mistyped_socket_does_not_harm_the_other_server() {
     run("mistyped_socket", async |sandbox| {
-        let alone = ClusterOptions { name: "other".into(), hosts: 1, ..lossless() };
+        let alone = ClusterOptions {
+            name: "other".into(),
+            hosts: 1,
+            ..lossless()
+        };
         let other = Cluster::start(&sandbox, alone).await;
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let mut client = other.host("db1").connect(true).await.unwrap();
@@ -113,11 +130,16 @@ fn mistyped_socket_does_not_harm_the_other_server() {
             host.stop(Kind::Agent).await;
             host.configure("mysql.socket", other.host("db1").socket().to_str().unwrap());
             host.start(Kind::Agent);
-            let exit = wait_for("the agent exits", LIMIT, async || host.exit_status(Kind::Agent).ok_or(String::new()));
+            let exit = wait_for("the agent exits", LIMIT, async || {
+                host.exit_status(Kind::Agent).ok_or(String::new())
+            });
             assert_eq!(exit.await.code(), Some(5));
         }
         two_leases_pass().await;
-        assert_eq!(client.query_first("SELECT @@global.read_only").await.unwrap(), Some(false));
+        assert_eq!(
+            client.query_first("SELECT @@global.read_only").await.unwrap(),
+            Some(false)
+        );
     });
 }
 
@@ -125,7 +147,11 @@ fn mistyped_socket_does_not_harm_the_other_server() {
 #[ignore = "needs servers"]
 fn mistyped_socket_does_not_kill_a_server_that_denies_the_login() {
     run("mistyped_socket_denied", async |sandbox| {
-        let alone = ClusterOptions { name: "other".into(), hosts: 1, ..lossless() };
+        let alone = ClusterOptions {
+            name: "other".into(),
+            hosts: 1,
+            ..lossless()
+        };
         let other = Cluster::start(&sandbox, alone).await;
         other.host("db1").execute(&["DROP USER agent"]).await;
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;

@@ -33,8 +33,15 @@ fn a_replica_that_stopped_long_ago_is_not_promoted() {
         cluster.start_mysqld("db3").await;
         says(cluster, "db3", "no_quorum").await;
         let status = cluster.subcommand("db3", &["status", "--json"]).await;
-        assert!(status.code == 1 && status.stdout.contains("waiting for votes"), "{}", status.stdout);
-        assert!(!cluster.host("db3").is_writable().await.expect("db3 answers"), "the server is writable");
+        assert!(
+            status.code == 1 && status.stdout.contains("waiting for votes"),
+            "{}",
+            status.stdout
+        );
+        assert!(
+            !cluster.host("db3").is_writable().await.expect("db3 answers"),
+            "the server is writable"
+        );
         assert_eq!(epoch(cluster).await, before, "the replica was promoted");
         cluster.start_mysqld("db2").await;
         let primary = bed.failed_over_from("db1").await;
@@ -57,8 +64,10 @@ fn higher_binlog_number_gives_no_advantage() {
         bed.writer.wait_for_acknowledged(100).await;
         renewed(cluster, 3).await;
         let file = "SELECT LOCAL->>'$.binary_log_file' FROM performance_schema.log_status";
-        let [of_db2, of_db3]: [String; 2] =
-            [cluster.host("db2").value(file).await, cluster.host("db3").value(file).await];
+        let [of_db2, of_db3]: [String; 2] = [
+            cluster.host("db2").value(file).await,
+            cluster.host("db3").value(file).await,
+        ];
         assert!(of_db2 > of_db3, "{of_db2} and {of_db3}");
         cluster.host("db1").kill(Kind::Mysqld);
         // db3 usually wins. On a busy machine db2 may vote first, but no write may be lost either way.
@@ -131,11 +140,21 @@ fn a_replica_whose_applier_was_stopped() {
 /// keeps acknowledging.
 async fn db2_lacks_a_row(sandbox: &Sandbox) -> TestBed {
     let cluster = Cluster::start(sandbox, db3_degrades_soon().set("db2", "failover.priority", 200)).await;
-    let made = ["CREATE TABLE app.missing (id INT PRIMARY KEY, n INT)", "INSERT INTO app.missing VALUES (1, 1)"];
+    let made = [
+        "CREATE TABLE app.missing (id INT PRIMARY KEY, n INT)",
+        "INSERT INTO app.missing VALUES (1, 1)",
+    ];
     cluster.host("db1").execute(&made).await;
     wait_for("db2 has the row", LIMIT, async || {
-        let rows = cluster.host("db2").try_query::<(u64,)>("SELECT id FROM app.missing").await?;
-        if rows.len() == 1 { Ok(()) } else { Err(format!("{} rows", rows.len())) }
+        let rows = cluster
+            .host("db2")
+            .try_query::<(u64,)>("SELECT id FROM app.missing")
+            .await?;
+        if rows.len() == 1 {
+            Ok(())
+        } else {
+            Err(format!("{} rows", rows.len()))
+        }
     })
     .await;
     without_replicating(&cluster, "db2", "DELETE FROM app.missing").await;
@@ -145,15 +164,28 @@ async fn db2_lacks_a_row(sandbox: &Sandbox) -> TestBed {
 /// Runs `statement` on a replica without writing to its binlog.
 async fn without_replicating(cluster: &Cluster, host: &str, statement: &str) {
     let (open, close) = ("SET GLOBAL super_read_only=OFF", "SET GLOBAL super_read_only=ON");
-    cluster.host(host).execute(&[open, "SET sql_log_bin=0", statement, close]).await;
+    cluster
+        .host(host)
+        .execute(&[open, "SET sql_log_bin=0", statement, close])
+        .await;
 }
 
 /// Waits until the agent of `host` names the table of the missing row.
 async fn reports_the_table(cluster: &Cluster, host: &str) {
     wait_for(&format!("{host} reports the table"), LIMIT, async || {
-        let agent = cluster.tree.get(&format!("agents/{host}")).await?.ok_or("the agent is not registered")?;
-        let named = agent["detail"].as_str().is_some_and(|detail| detail.contains("app.missing"));
-        if named { Ok(()) } else { Err(agent["detail"].to_string()) }
+        let agent = cluster
+            .tree
+            .get(&format!("agents/{host}"))
+            .await?
+            .ok_or("the agent is not registered")?;
+        let named = agent["detail"]
+            .as_str()
+            .is_some_and(|detail| detail.contains("app.missing"));
+        if named {
+            Ok(())
+        } else {
+            Err(agent["detail"].to_string())
+        }
     })
     .await;
 }
@@ -185,11 +217,19 @@ fn a_replica_whose_applier_is_broken_is_not_promoted() {
 /// Waits until `replica` has executed all that `primary` has.
 async fn has_all_of(cluster: &Cluster, replica: &str, primary: &str) {
     let all: String = cluster.host(primary).value("SELECT @@global.gtid_executed").await;
-    wait_for(&format!("{replica} has all transactions of {primary}"), LIMIT, async || {
-        let missing = format!("SELECT GTID_SUBTRACT('{all}', @@global.gtid_executed)");
-        let missing = cluster.host(replica).try_query::<(String,)>(&missing).await?;
-        if missing.iter().all(|(set,)| set.is_empty()) { Ok(()) } else { Err(format!("missing {missing:?}")) }
-    })
+    wait_for(
+        &format!("{replica} has all transactions of {primary}"),
+        LIMIT,
+        async || {
+            let missing = format!("SELECT GTID_SUBTRACT('{all}', @@global.gtid_executed)");
+            let missing = cluster.host(replica).try_query::<(String,)>(&missing).await?;
+            if missing.iter().all(|(set,)| set.is_empty()) {
+                Ok(())
+            } else {
+                Err(format!("missing {missing:?}"))
+            }
+        },
+    )
     .await;
 }
 
@@ -218,8 +258,16 @@ fn waits_for_a_broken_applier_with_the_only_copy() {
         db2_alone_receives(&bed, "UPDATE app.missing SET n = 2").await;
         reports_the_table(cluster, "db3").await;
         let status = cluster.subcommand("db3", &["status"]).await;
-        assert!(status.code == 1 && status.stdout.contains("app.missing"), "{}", status.stdout);
-        assert_eq!(epoch(cluster).await, before, "a replica was promoted without the transaction");
+        assert!(
+            status.code == 1 && status.stdout.contains("app.missing"),
+            "{}",
+            status.stdout
+        );
+        assert_eq!(
+            epoch(cluster).await,
+            before,
+            "a replica was promoted without the transaction"
+        );
         // The agent would fence the server while `super_read_only` is off.
         cluster.host("db2").pause(Kind::Agent);
         without_replicating(cluster, "db2", "INSERT INTO app.missing VALUES (1, 1)").await;
@@ -237,7 +285,10 @@ fn delayed_replica_with_the_only_copy_does_not_delay_the_failover() {
     run("delayed_alone", async |sandbox| {
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let change = "CHANGE REPLICATION SOURCE TO SOURCE_DELAY=3600";
-        bed.cluster.host("db2").execute(&["STOP REPLICA SQL_THREAD", change, "START REPLICA SQL_THREAD"]).await;
+        bed.cluster
+            .host("db2")
+            .execute(&["STOP REPLICA SQL_THREAD", change, "START REPLICA SQL_THREAD"])
+            .await;
         db2_alone_receives(&bed, "CREATE TABLE app.late (id INT PRIMARY KEY)").await;
         assert_eq!(bed.failed_over_from("db1").await, "db3");
         bed.end().await;
@@ -271,16 +322,28 @@ fn stuck_failover_is_undone_and_the_next_candidate_continues() {
         drop(paused);
         // Wait for the vote, because stopping the IO thread for it needs the same privilege.
         says(cluster, "db2", "no_quorum").await;
-        change_privileges(cluster, "db2", "REVOKE SYSTEM_VARIABLES_ADMIN ON *.* FROM mysql_ha_agent").await;
+        change_privileges(
+            cluster,
+            "db2",
+            "REVOKE SYSTEM_VARIABLES_ADMIN ON *.* FROM mysql_ha_agent",
+        )
+        .await;
         // Confirm that db2 still leads. On a slow machine its session and vote may have expired.
         says(cluster, "db2", "no_quorum").await;
         cluster.host("db3").resume(Kind::Agent);
         // Watch the epoch, because db3's vote is deleted as soon as it has been counted.
-        cluster.wait_for_topology("db2 has claimed the lease", LIMIT, |topology| topology["epoch"] == 2).await;
+        cluster
+            .wait_for_topology("db2 has claimed the lease", LIMIT, |topology| topology["epoch"] == 2)
+            .await;
         cluster.host("db3").pause(Kind::Agent);
-        cluster.wait_for_topology("db2 steps down", LIMIT, |topology| topology["reason"] == "cannot_open").await;
+        cluster
+            .wait_for_topology("db2 steps down", LIMIT, |topology| topology["reason"] == "cannot_open")
+            .await;
         let status = cluster.subcommand("db3", &["status", "--json"]).await;
-        assert!(status.code == 1 && status.stdout.contains("no server is writable (cannot_open)"), "{status:?}");
+        assert!(
+            status.code == 1 && status.stdout.contains("no server is writable (cannot_open)"),
+            "{status:?}"
+        );
         // Grant first: db2 needs the privilege to enable semi-sync and acknowledge db3's first commit.
         change_privileges(cluster, "db2", "GRANT SYSTEM_VARIABLES_ADMIN ON *.* TO mysql_ha_agent").await;
         cluster.host("db3").resume(Kind::Agent);
@@ -295,13 +358,17 @@ fn stuck_failover_is_undone_and_the_next_candidate_continues() {
 async fn purge_binary_logs(cluster: &Cluster, host: &str) {
     let host = cluster.host(host);
     host.execute(&["FLUSH BINARY LOGS"]).await;
-    wait_for(&format!("the old binary logs of {} are gone", host.name), LIMIT, async || {
-        host.execute(&["PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY"]).await;
-        match host.try_query::<mysql_async::Row>("SHOW BINARY LOGS").await?.len() {
-            1 => Ok(()),
-            count => Err(format!("{count} remain")),
-        }
-    })
+    wait_for(
+        &format!("the old binary logs of {} are gone", host.name),
+        LIMIT,
+        async || {
+            host.execute(&["PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY"]).await;
+            match host.try_query::<mysql_async::Row>("SHOW BINARY LOGS").await?.len() {
+                1 => Ok(()),
+                count => Err(format!("{count} remain")),
+            }
+        },
+    )
     .await;
 }
 
@@ -332,16 +399,25 @@ fn interrupted_clone_does_not_mislead_the_election() {
         })
         .await;
         let incarnation = agent["server"]["incarnation"].as_str().unwrap_or_default();
-        assert!(incarnation.ends_with("+1"), "the data was replaced, but the incarnation is unchanged: {incarnation}");
+        assert!(
+            incarnation.ends_with("+1"),
+            "the data was replaced, but the incarnation is unchanged: {incarnation}"
+        );
         cluster
-            .wait_for_topology("db2 has left the sync set", LIMIT, |t| t["durability"]["sync"] == json!(["db3"]))
+            .wait_for_topology("db2 has left the sync set", LIMIT, |t| {
+                t["durability"]["sync"] == json!(["db3"])
+            })
             .await;
         // Make db2 vote first.
         cluster.host("db3").pause(Kind::Agent);
         cluster.host("db1").kill(Kind::Mysqld);
         wait_for("db2 leads the election", LIMIT, async || {
             let agent = cluster.tree.get("agents/db2").await?.ok_or("db2 has no agent")?;
-            if agent["reason"] == "no_quorum" { Ok(()) } else { Err(agent.to_string()) }
+            if agent["reason"] == "no_quorum" {
+                Ok(())
+            } else {
+                Err(agent.to_string())
+            }
         })
         .await;
         cluster.host("db3").resume(Kind::Agent);
@@ -353,7 +429,11 @@ fn interrupted_clone_does_not_mislead_the_election() {
         db2.stop(Kind::Guard).await;
         cluster.rebuild("db2", "db3").await.expect("the clone succeeds");
         wait_for("mysqld of db2 exits after the clone", LIMIT, async || {
-            if db2.is_running(Kind::Mysqld) { Err("the process is running".to_owned()) } else { Ok(()) }
+            if db2.is_running(Kind::Mysqld) {
+                Err("the process is running".to_owned())
+            } else {
+                Ok(())
+            }
         })
         .await;
         cluster.start_mysqld("db2").await;
@@ -383,34 +463,63 @@ fn replica_with_errant_transactions_leaves_the_sync_set() {
         cluster.host("db2").execute(&written).await;
         cluster.host("db2").resume(Kind::Agent);
         says(cluster, "db2", "diverged").await;
-        wait_for("db2 reports its errant transactions, and that no copy was saved", LIMIT, async || {
-            let agent = cluster.tree.get("agents/db2").await?.ok_or("db2 has no agent")?;
-            let reported = agent["detail"].as_str().is_some_and(|detail| {
-                ["1 errant transaction", "no copy was saved", "No space left"].iter().all(|part| detail.contains(part))
-            });
-            if reported { Ok(()) } else { Err(agent.to_string()) }
-        })
+        wait_for(
+            "db2 reports its errant transactions, and that no copy was saved",
+            LIMIT,
+            async || {
+                let agent = cluster.tree.get("agents/db2").await?.ok_or("db2 has no agent")?;
+                let reported = agent["detail"].as_str().is_some_and(|detail| {
+                    ["1 errant transaction", "no copy was saved", "No space left"]
+                        .iter()
+                        .all(|part| detail.contains(part))
+                });
+                if reported { Ok(()) } else { Err(agent.to_string()) }
+            },
+        )
         .await;
         cluster
-            .wait_for_topology("db2 has left the sync set", LIMIT, |t| t["durability"]["sync"] == json!(["db3"]))
+            .wait_for_topology("db2 has left the sync set", LIMIT, |t| {
+                t["durability"]["sync"] == json!(["db3"])
+            })
             .await;
         let check = cluster.subcommand("db2", &["--json", "check"]).await.json();
         let all = check["findings"].as_array().expect("a list");
-        let reported =
-            all.iter().find(|finding| finding["rule"] == "own-transactions").expect("the rule has a finding");
+        let reported = all
+            .iter()
+            .find(|finding| finding["rule"] == "own-transactions")
+            .expect("the rule has a finding");
         assert_eq!(reported["verdict"], "warn", "{reported}");
         // A restarted agent must detect the errant transaction although replication is running.
-        let agent = async || cluster.tree.get("agents/db2").await?.ok_or_else(|| "db2 has no agent".to_owned());
+        let agent = async || {
+            cluster
+                .tree
+                .get("agents/db2")
+                .await?
+                .ok_or_else(|| "db2 has no agent".to_owned())
+        };
         let killed = agent().await.expect("the entry exists")["instance"].clone();
         cluster.host("db2").kill(Kind::Agent);
         cluster.host("db2").start(Kind::Agent);
         wait_for("the restarted agent of db2 also reports them", LIMIT, async || {
             let agent = agent().await?;
-            if agent["instance"] != killed && agent["reason"] == "diverged" { Ok(()) } else { Err(agent.to_string()) }
+            if agent["instance"] != killed && agent["reason"] == "diverged" {
+                Ok(())
+            } else {
+                Err(agent.to_string())
+            }
         })
         .await;
-        let topology = cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("the entry exists");
-        assert_eq!(topology["durability"]["sync"], json!(["db3"]), "an election would wait for the vote of db2");
+        let topology = cluster
+            .tree
+            .get("topology")
+            .await
+            .expect("ZooKeeper answers")
+            .expect("the entry exists");
+        assert_eq!(
+            topology["durability"]["sync"],
+            json!(["db3"]),
+            "an election would wait for the vote of db2"
+        );
         cluster.host("db1").kill(Kind::Mysqld);
         assert_eq!(bed.failed_over_from("db1").await, "db3");
         bed.end().await;
@@ -425,7 +534,10 @@ fn errant_transactions_from_before_adoption_are_reported() {
     run("written_before", async |sandbox| {
         let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
         let (open, close) = ("SET GLOBAL super_read_only=OFF", "SET GLOBAL super_read_only=ON");
-        cluster.host("db2").execute(&[open, "CREATE DATABASE written_by_hand", close]).await;
+        cluster
+            .host("db2")
+            .execute(&[open, "CREATE DATABASE written_by_hand", close])
+            .await;
         cluster.start_agents();
         says(&cluster, "db2", "diverged").await;
         cluster
@@ -433,10 +545,20 @@ fn errant_transactions_from_before_adoption_are_reported() {
                 t["durability"]["sync"] == json!(["db3"]) && t["durability"]["degraded"] == false
             })
             .await;
-        let agent = cluster.tree.get("agents/db2").await.expect("ZooKeeper answers").expect("the entry exists");
+        let agent = cluster
+            .tree
+            .get("agents/db2")
+            .await
+            .expect("ZooKeeper answers")
+            .expect("the entry exists");
         let number = agent["server"]["errant"].as_str().expect("a set");
         both_report_problem(&cluster, "db2", number).await;
-        execute_printed(cluster.host("db1"), documented::EMPTY_TRANSACTION, &[("UUID:NUMBER", number)]).await;
+        execute_printed(
+            cluster.host("db1"),
+            documented::EMPTY_TRANSACTION,
+            &[("UUID:NUMBER", number)],
+        )
+        .await;
         at_rest(&cluster, "db1").await;
         cluster.subcommand("db2", &["promote", "db2"]).await.expect_code(0);
         at_rest(&cluster, "db2").await;

@@ -24,7 +24,11 @@ fn agent_killed_and_back_in_time() {
         bed.cluster.host("db1").start(Kind::Agent);
         wait_for("the new process holds master", LIMIT, async || {
             let new = instance(&bed.cluster).await;
-            if new != old { Ok(()) } else { Err(format!("master belongs to {new}")) }
+            if new != old {
+                Ok(())
+            } else {
+                Err(format!("master belongs to {new}"))
+            }
         })
         .await;
         at_rest(&bed.cluster, "db1").await;
@@ -51,7 +55,11 @@ fn agent_stopped_and_started_in_time() {
         wait_for("the oldest incidents are removed", LIMIT, async || {
             let there = bed.cluster.tree.children("incidents").await?.len();
             // Allow for incidents written after the pruning.
-            if there < MAX_INCIDENTS + 30 { Ok(()) } else { Err(format!("{there} remain")) }
+            if there < MAX_INCIDENTS + 30 {
+                Ok(())
+            } else {
+                Err(format!("{there} remain"))
+            }
         })
         .await;
         assert_eq!(epoch(&bed.cluster).await, before, "a role changed");
@@ -67,7 +75,9 @@ async fn many_incidents(cluster: &Cluster) {
     wait_for("the incidents are written", LIMIT, async || {
         let client = cluster.tree.client().await?;
         // Pipeline the requests.
-        let calls: Vec<_> = (0..MAX_INCIDENTS + 30).map(|_| client.create(&path, b"{}", &options)).collect();
+        let calls: Vec<_> = (0..MAX_INCIDENTS + 30)
+            .map(|_| client.create(&path, b"{}", &options))
+            .collect();
         for call in calls {
             call.await.map_err(|error| error.to_string())?;
         }
@@ -91,7 +101,11 @@ fn agents_restarted_one_by_one_while_a_replica_is_down() {
             bed.cluster.host(host).start(Kind::Agent);
             wait_for("the new process is registered", LIMIT, async || {
                 let new = instance_of(&bed.cluster, &format!("agents/{host}")).await;
-                if new != old { Ok(()) } else { Err(format!("the instance is {new}")) }
+                if new != old {
+                    Ok(())
+                } else {
+                    Err(format!("the instance is {new}"))
+                }
             })
             .await;
         }
@@ -106,13 +120,18 @@ fn previous_version() -> PathBuf {
     let previous = match std::env::var_os("MYSQL_HA_AGENT_PREVIOUS") {
         Some(path) => PathBuf::from(path),
         None => {
-            let built = Command::new(repository().join("tests/support/previous")).output().expect("the script runs");
+            let built = Command::new(repository().join("tests/support/previous"))
+                .output()
+                .expect("the script runs");
             assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
             PathBuf::from(String::from_utf8_lossy(&built.stdout).trim_end())
         }
     };
     let [old, new] = [&previous, &binary()].map(|program| {
-        let output = Command::new(program).arg("--version").output().expect("the binary runs");
+        let output = Command::new(program)
+            .arg("--version")
+            .output()
+            .expect("the binary runs");
         assert!(output.status.success(), "{output:?}");
         String::from_utf8_lossy(&output.stdout).trim_end().to_owned()
     });
@@ -142,7 +161,11 @@ async fn upgrade(cluster: &Cluster, host: &str) {
     }
     wait_for("the new agent has registered", LIMIT, async || {
         let new = instance_of(cluster, &node).await;
-        if new != old { Ok(()) } else { Err(format!("the instance is {new}")) }
+        if new != old {
+            Ok(())
+        } else {
+            Err(format!("the instance is {new}"))
+        }
     })
     .await;
 }
@@ -196,7 +219,10 @@ async fn instance_of(cluster: &Cluster, node: &str) -> String {
         cluster.tree.get(node).await?.ok_or_else(|| "it is missing".to_owned())
     })
     .await;
-    record["instance"].as_str().expect("the record names an instance").to_owned()
+    record["instance"]
+        .as_str()
+        .expect("the record names an instance")
+        .to_owned()
 }
 
 /// No role changes when the primary's agent restarts with a renewal interval longer than the old lease, an empty
@@ -282,16 +308,33 @@ fn a_primary_that_is_stopped_hands_over_first() {
         // stall does not abort the switchover.
         db1.configure("heartbeat.interval", "3s");
         let output = bed.cluster.subcommand("db1", &["prestop"]).await.expect_code(0).stdout;
-        let topology = bed.cluster.tree.get("topology").await.expect("ZooKeeper answers").expect("the topology exists");
-        let primary = topology["primary"].as_str().expect("the topology has a primary").to_owned();
+        let topology = bed
+            .cluster
+            .tree
+            .get("topology")
+            .await
+            .expect("ZooKeeper answers")
+            .expect("the topology exists");
+        let primary = topology["primary"]
+            .as_str()
+            .expect("the topology has a primary")
+            .to_owned();
         assert!(
             primary != "db1" && output.starts_with(&format!("{primary} is the primary now\n")),
             "{output}: {topology}"
         );
         assert!(db1.stop(Kind::Mysqld).await.success(), "mysqld was killed");
         bed.returns("db1", &primary).await;
-        let history = bed.cluster.subcommand("db1", &["history", "--json"]).await.expect_code(0).stdout;
-        assert!(history.contains("prestop by") && !history.contains("mysql_down"), "{history}");
+        let history = bed
+            .cluster
+            .subcommand("db1", &["history", "--json"])
+            .await
+            .expect_code(0)
+            .stdout;
+        assert!(
+            history.contains("prestop by") && !history.contains("mysql_down"),
+            "{history}"
+        );
         bed.end().await;
     });
 }
@@ -302,7 +345,10 @@ fn a_primary_that_is_stopped_hands_over_first() {
 fn prestop_waits_for_a_change_of_source_that_is_under_way() {
     const CHANGING: &str = "SELECT COUNT(*) FROM performance_schema.processlist WHERE INFO LIKE 'CHANGE REPLICATION%'";
     run("changes_source_before_stop", async |sandbox| {
-        let mut options = lossless().standalone().default_timing().set("*", "fencing.spare_users", ["root"]);
+        let mut options = lossless()
+            .standalone()
+            .default_timing()
+            .set("*", "fencing.spare_users", ["root"]);
         // Otherwise `prestop` would also wait to leave the sync set.
         options = options.set("*", "failover.durability", "async");
         let bed = TestBed::start(&sandbox, options).await;
@@ -310,9 +356,11 @@ fn prestop_waits_for_a_change_of_source_that_is_under_way() {
         // Stands in for a slow disk.
         let lock = db1.hold("LOCK TABLES mysql.slave_master_info READ").await;
         let stop = async {
-            wait_for("the agent changes the source", LIMIT, async || match db1.value::<u8>(CHANGING).await {
-                0 => Err("it has not begun".to_owned()),
-                _ => Ok(()),
+            wait_for("the agent changes the source", LIMIT, async || {
+                match db1.value::<u8>(CHANGING).await {
+                    0 => Err("it has not begun".to_owned()),
+                    _ => Ok(()),
+                }
             })
             .await;
             let release = async {
@@ -326,7 +374,11 @@ fn prestop_waits_for_a_change_of_source_that_is_under_way() {
                 Instant::now()
             };
             let (released, returned) = tokio::join!(release, prestop);
-            assert!(returned > released, "prestop returned {:?} too early", released - returned);
+            assert!(
+                returned > released,
+                "prestop returned {:?} too early",
+                released - returned
+            );
         };
         let (promoted, ()) = tokio::join!(cluster.subcommand("db3", &["promote", "db2"]), stop);
         promoted.expect_code(0);
@@ -346,9 +398,11 @@ fn replication_is_not_started_after_prestop() {
         cluster.start_mysqld("db3").await;
         cluster.subcommand("db3", &["prestop"]).await.expect_code(0);
         db3.start(Kind::Agent);
-        wait_for("the agent refuses to start replication", LIMIT, async || match db3.log_tail(Kind::Agent, 20) {
-            log if log.contains("mysqld is being stopped") => Ok(()),
-            log => Err(log),
+        wait_for("the agent refuses to start replication", LIMIT, async || {
+            match db3.log_tail(Kind::Agent, 20) {
+                log if log.contains("mysqld is being stopped") => Ok(()),
+                log => Err(log),
+            }
         })
         .await;
         assert_eq!(db3.value::<u8>(THREADS).await, 0);
@@ -364,25 +418,37 @@ fn replication_is_not_started_after_prestop() {
 #[ignore = "needs servers"]
 fn busy_primary_shuts_down_cleanly() {
     run("orderly_stop", async |sandbox| {
-        let bed = TestBed::start(&sandbox, lossless().standalone().set("*", "heartbeat.exit_grace", "1ms")).await;
+        let bed = TestBed::start(
+            &sandbox,
+            lossless().standalone().set("*", "heartbeat.exit_grace", "1ms"),
+        )
+        .await;
         let db1 = bed.cluster.host("db1");
         let output = bed.cluster.subcommand("db1", &["prestop"]).await.expect_code(0);
         assert!(output.stdout.contains("mysqld can be stopped"), "{output:?}");
         // Simulate the second fencing step. The agent holds the lease but must not enable writes again, or the shutdown
         // could return OK for unacknowledged commits.
         db1.execute(&["SET GLOBAL offline_mode=ON"]).await;
-        wait_for("the agent keeps the server read-only", LIMIT, async || match db1.log_tail(Kind::Agent, usize::MAX) {
-            log if log.contains("mysqld is being stopped") => Ok(()),
-            log => Err(log.lines().last().unwrap_or_default().to_owned()),
+        wait_for("the agent keeps the server read-only", LIMIT, async || {
+            match db1.log_tail(Kind::Agent, usize::MAX) {
+                log if log.contains("mysqld is being stopped") => Ok(()),
+                log => Err(log.lines().last().unwrap_or_default().to_owned()),
+            }
         })
         .await;
-        assert!(!db1.is_writable().await.expect("db1 answers"), "writes were enabled again");
+        assert!(
+            !db1.is_writable().await.expect("db1 answers"),
+            "writes were enabled again"
+        );
         // Ignore the exit status. mysqld closes its socket first, and an agent that cannot verify read-only may kill
         // it.
         db1.stop(Kind::Mysqld).await;
         let primary = bed.failed_over_from("db1").await;
         bed.returns("db1", &primary).await;
-        assert!(!db1.value::<bool>("SELECT @@global.offline_mode").await, "offline_mode is still on");
+        assert!(
+            !db1.value::<bool>("SELECT @@global.offline_mode").await,
+            "offline_mode is still on"
+        );
         bed.end().await;
     });
 }

@@ -45,12 +45,18 @@ pub(super) async fn commits_wait(bed: &TestBed, primary: &str) {
     }
     for id in 0..3 {
         let mut session = host.connect(false).await.expect("the server accepts a login");
-        tokio::spawn(async move { session.query_drop(format!("INSERT INTO app.t (id) VALUES ({})", OWN + id)).await });
+        tokio::spawn(async move {
+            session
+                .query_drop(format!("INSERT INTO app.t (id) VALUES ({})", OWN + id))
+                .await
+        });
     }
     let waiting = "SELECT COUNT(*) FROM performance_schema.processlist WHERE STATE LIKE 'Waiting for semi-sync ACK%'";
-    wait_for("a commit waits", LIMIT, async || match host.try_query::<(u64,)>(waiting).await?.first() {
-        Some((count,)) if *count > 0 => Ok(()),
-        other => Err(format!("{other:?}")),
+    wait_for("a commit waits", LIMIT, async || {
+        match host.try_query::<(u64,)>(waiting).await?.first() {
+            Some((count,)) if *count > 0 => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
     })
     .await;
 }
@@ -59,26 +65,41 @@ pub(super) async fn commits_wait(bed: &TestBed, primary: &str) {
 pub(super) async fn beyond(cluster: &Cluster, host: &str, primary: &str) -> String {
     // Read `host` first, so that newly replicated transactions do not count.
     let has: String = cluster.host(host).value("SELECT @@global.gtid_executed").await;
-    cluster.host(primary).value(&format!("SELECT GTID_SUBTRACT('{has}', @@global.gtid_executed)")).await
+    cluster
+        .host(primary)
+        .value(&format!("SELECT GTID_SUBTRACT('{has}', @@global.gtid_executed)"))
+        .await
 }
 
 /// Waits until `primary` has all GTIDs of `host`. A replica can apply a commit while the primary still awaits its
 /// acknowledgement.
 pub(super) async fn nothing_beyond(cluster: &Cluster, host: &str, primary: &str) {
-    wait_for(&format!("{host} has no transactions that {primary} lacks"), LIMIT, async || {
-        let more = beyond(cluster, host, primary).await;
-        if more.is_empty() { Ok(()) } else { Err(more) }
-    })
+    wait_for(
+        &format!("{host} has no transactions that {primary} lacks"),
+        LIMIT,
+        async || {
+            let more = beyond(cluster, host, primary).await;
+            if more.is_empty() { Ok(()) } else { Err(more) }
+        },
+    )
     .await;
 }
 
 /// Waits for the `rewound` incident of `host`. `prestart` waits only 0.3 s for that write, so it can appear later.
 async fn rewound(cluster: &Cluster, host: &str) {
-    wait_for(&format!("an incident reports the rewound commits of {host}"), LIMIT, async || {
-        let incidents = cluster.tree.children("incidents").await?;
-        let rewound = |incident: &serde_json::Value| incident["kind"] == "rewound" && incident["subject"] == *host;
-        if incidents.values().any(rewound) { Ok(()) } else { Err(format!("{incidents:?}")) }
-    })
+    wait_for(
+        &format!("an incident reports the rewound commits of {host}"),
+        LIMIT,
+        async || {
+            let incidents = cluster.tree.children("incidents").await?;
+            let rewound = |incident: &serde_json::Value| incident["kind"] == "rewound" && incident["subject"] == *host;
+            if incidents.values().any(rewound) {
+                Ok(())
+            } else {
+                Err(format!("{incidents:?}"))
+            }
+        },
+    )
     .await;
 }
 
@@ -98,18 +119,39 @@ fn in_flight_commits_are_rewound_after_a_promotion() {
         let primary = dies_with_commits_in_flight(&bed, "db1").await;
         // An unreachable new primary is reported as such, not as a general timeout.
         cluster.cut_mysql("db1", &primary, &Direction::BOTH);
-        let silent = cluster.subcommand("db1", &["--json", "prestart", "--dry-run"]).await.expect_code(4).json();
-        assert!(silent["cut"] == false && silent["row"] == "SuccessorUnreachable", "{silent}");
+        let silent = cluster
+            .subcommand("db1", &["--json", "prestart", "--dry-run"])
+            .await
+            .expect_code(4)
+            .json();
+        assert!(
+            silent["cut"] == false && silent["row"] == "SuccessorUnreachable",
+            "{silent}"
+        );
         cluster.heal("db1");
-        let would = cluster.subcommand("db1", &["--json", "prestart", "--dry-run"]).await.expect_code(0).json();
+        let would = cluster
+            .subcommand("db1", &["--json", "prestart", "--dry-run"])
+            .await
+            .expect_code(0)
+            .json();
         assert!(would["cut"] == true && would["copy"].is_null(), "{would}");
         let begun = std::time::Instant::now();
-        let done = cluster.subcommand("db1", &["--json", "prestart"]).await.expect_code(0).json();
+        let done = cluster
+            .subcommand("db1", &["--json", "prestart"])
+            .await
+            .expect_code(0)
+            .json();
         eprintln!("prestart took {:?}: {done}", begun.elapsed());
         let mut warnings = done["warnings"].as_array().into_iter().flatten();
         let unreported = warnings.all(|warning| warning.to_string().contains("cannot record the rewind incident"));
-        assert!(done["cut"] == true && done["gtids"] == would["gtids"] && unreported, "{done}");
-        assert!(std::path::Path::new(done["copy"].as_str().expect("a path")).exists(), "{done}");
+        assert!(
+            done["cut"] == true && done["gtids"] == would["gtids"] && unreported,
+            "{done}"
+        );
+        assert!(
+            std::path::Path::new(done["copy"].as_str().expect("a path")).exists(),
+            "{done}"
+        );
         rewound(cluster, "db1").await;
         cluster.start_mysqld("db1").await;
         nothing_beyond(cluster, "db1", &primary).await;
@@ -117,13 +159,25 @@ fn in_flight_commits_are_rewound_after_a_promotion() {
         let rows = format!("SELECT COUNT(*) FROM app.t WHERE id >= {OWN}");
         assert_eq!(cluster.host("db1").value::<u64>(&rows).await, 0);
         // `prestart` leaves a replica unchanged. It relies on the state file, which the agent writes in the background.
-        wait_for("the agent has recorded that the server is read-only", LIMIT, async || {
-            let record = last_seen(cluster.host("db1"))?;
-            if record["wrote"].is_null() { Ok(()) } else { Err(record.to_string()) }
-        })
+        wait_for(
+            "the agent has recorded that the server is read-only",
+            LIMIT,
+            async || {
+                let record = last_seen(cluster.host("db1"))?;
+                if record["wrote"].is_null() {
+                    Ok(())
+                } else {
+                    Err(record.to_string())
+                }
+            },
+        )
         .await;
         cluster.host("db1").kill(Kind::Mysqld);
-        let replica = cluster.subcommand("db1", &["--json", "prestart"]).await.expect_code(0).json();
+        let replica = cluster
+            .subcommand("db1", &["--json", "prestart"])
+            .await
+            .expect_code(0)
+            .json();
         assert!(replica["cut"] == false && replica["row"] == "NotWritable", "{replica}");
         cluster.start_mysqld("db1").await;
         at_rest(cluster, &primary).await;
@@ -133,7 +187,11 @@ fn in_flight_commits_are_rewound_after_a_promotion() {
         assert_ne!(beyond(cluster, &primary, &next).await, "");
         wait_for("the old primary stays out and is reported", LIMIT, async || {
             let topology = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
-            let agent = cluster.tree.get(&format!("agents/{primary}")).await?.ok_or("the agent is not registered")?;
+            let agent = cluster
+                .tree
+                .get(&format!("agents/{primary}"))
+                .await?
+                .ok_or("the agent is not registered")?;
             match topology["members"][&primary]["state"] == "NA" && agent["reason"] == "diverged" {
                 true => Ok(()),
                 false => Err(format!("{topology}; {agent}")),
@@ -142,27 +200,46 @@ fn in_flight_commits_are_rewound_after_a_promotion() {
         .await;
         let extra = beyond(cluster, &primary, &next).await;
         // Logging is asynchronous.
-        wait_until_settled(&format!("status and the agent's log report {extra}"), LIMIT, async || {
-            let status = cluster.subcommand(&next, &["status"]).await.stdout;
-            let log = cluster.host(&primary).log_tail(Kind::Agent, usize::MAX);
-            if status.contains(&extra) && log.contains(&extra) { Ok(()) } else { Err(format!("{status}\n{log}")) }
-        })
+        wait_until_settled(
+            &format!("status and the agent's log report {extra}"),
+            LIMIT,
+            async || {
+                let status = cluster.subcommand(&next, &["status"]).await.stdout;
+                let log = cluster.host(&primary).log_tail(Kind::Agent, usize::MAX);
+                if status.contains(&extra) && log.contains(&extra) {
+                    Ok(())
+                } else {
+                    Err(format!("{status}\n{log}"))
+                }
+            },
+        )
         .await;
-        wait_for("the errant transactions are reported as unacknowledged and saved", LIMIT, async || {
-            let agent = cluster.tree.get(&format!("agents/{primary}")).await?.ok_or("the agent is not registered")?;
-            let (errant, reported) = (&agent["server"]["errant"], &agent["server"]["divergence"]);
-            let incidents = cluster.tree.children("incidents").await?;
-            let written = incidents.values().any(|incident| {
-                let named = incident["detail"].as_str().is_some_and(|detail| detail.contains(&extra));
-                incident["kind"] == "diverged" && incident["subject"] == *primary && named
-            });
-            let copy =
-                reported["copy"].as_str().is_some_and(|copy| std::path::Path::new(copy).join("about.json").exists());
-            match errant.is_string() && reported["unacknowledged"] == *errant && copy && written {
-                true => Ok(()),
-                false => Err(format!("{agent}; {incidents:?}")),
-            }
-        })
+        wait_for(
+            "the errant transactions are reported as unacknowledged and saved",
+            LIMIT,
+            async || {
+                let agent = cluster
+                    .tree
+                    .get(&format!("agents/{primary}"))
+                    .await?
+                    .ok_or("the agent is not registered")?;
+                let (errant, reported) = (&agent["server"]["errant"], &agent["server"]["divergence"]);
+                let incidents = cluster.tree.children("incidents").await?;
+                let written = incidents.values().any(|incident| {
+                    let named = incident["detail"]
+                        .as_str()
+                        .is_some_and(|detail| detail.contains(&extra));
+                    incident["kind"] == "diverged" && incident["subject"] == *primary && named
+                });
+                let copy = reported["copy"]
+                    .as_str()
+                    .is_some_and(|copy| std::path::Path::new(copy).join("about.json").exists());
+                match errant.is_string() && reported["unacknowledged"] == *errant && copy && written {
+                    true => Ok(()),
+                    false => Err(format!("{agent}; {incidents:?}")),
+                }
+            },
+        )
         .await;
         bed.end().await;
     });
@@ -174,15 +251,27 @@ fn in_flight_commits_are_rewound_after_a_promotion() {
 fn two_old_primaries_return_at_once() {
     run("two_return", async |sandbox| {
         sandbox.require_namespaces();
-        let bed = TestBed::start(&sandbox, ClusterOptions { hosts: 4, ..lossless().standalone() }).await;
+        let bed = TestBed::start(
+            &sandbox,
+            ClusterOptions {
+                hosts: 4,
+                ..lossless().standalone()
+            },
+        )
+        .await;
         let cluster = &bed.cluster;
         let second = dies_with_commits_in_flight(&bed, "db1").await;
         // The sync set may so far contain only one of the two remaining replicas.
         let whole =
             |topology: &serde_json::Value| topology["durability"]["sync"].as_array().is_some_and(|s| s.len() == 2);
-        cluster.wait_for_topology("the other replicas acknowledge", LIMIT, whole).await;
+        cluster
+            .wait_for_topology("the other replicas acknowledge", LIMIT, whole)
+            .await;
         let third = dies_with_commits_in_flight(&bed, &second).await;
-        tokio::join!(cluster.comes_back("db1", &third, LIMIT), cluster.comes_back(&second, &third, LIMIT));
+        tokio::join!(
+            cluster.comes_back("db1", &third, LIMIT),
+            cluster.comes_back(&second, &third, LIMIT)
+        );
         at_rest(cluster, &third).await;
         for old in ["db1", &second] {
             rewound(cluster, old).await;
@@ -239,12 +328,19 @@ fn interrupted_clean_shutdown_rewinds_nothing() {
         db1.pause(Kind::Mysqld);
         wait_for("the agent has recorded the shutdown", LIMIT, async || {
             let record = last_seen(db1)?;
-            if record["ending"] == true { Ok(()) } else { Err(record.to_string()) }
+            if record["ending"] == true {
+                Ok(())
+            } else {
+                Err(record.to_string())
+            }
         })
         .await;
         db1.kill(Kind::Mysqld);
         let left = cluster.may_start("db1").await;
-        assert!(left.code == 5 && left.stdout.contains("\"KilledInShutdown\""), "{left:?}");
+        assert!(
+            left.code == 5 && left.stdout.contains("\"KilledInShutdown\""),
+            "{left:?}"
+        );
     });
 }
 
@@ -260,7 +356,11 @@ fn kills() -> usize {
 fn repeatedly_killed_busy_primary_rejoins_automatically() {
     run("kills", async |sandbox| {
         let mut bed = TestBed::start(&sandbox, lossless().standalone()).await;
-        let busy = WriterOptions { workers: 16, rate: Some(500), ..WriterOptions::default() };
+        let busy = WriterOptions {
+            workers: 16,
+            rate: Some(500),
+            ..WriterOptions::default()
+        };
         let writer = Writer::start(&bed.cluster, busy);
         let (mut primary, mut back) = ("db1".to_owned(), Vec::new());
         for _ in 0..kills() {
@@ -276,14 +376,22 @@ fn repeatedly_killed_busy_primary_rejoins_automatically() {
             let (next, up) = tokio::join!(bed.failed_over_from(&primary), restarted);
             wait_for(&format!("{primary} replicates from {next}"), LIMIT, async || {
                 let topology = bed.cluster.tree.get("topology").await?.ok_or("there is no topology")?;
-                let agent =
-                    bed.cluster.tree.get(&format!("agents/{primary}")).await?.ok_or("the agent is not registered")?;
+                let agent = bed
+                    .cluster
+                    .tree
+                    .get(&format!("agents/{primary}"))
+                    .await?
+                    .ok_or("the agent is not registered")?;
                 let receives = agent["server"]["source"]["io_running"] == true && agent["reason"] == "following";
                 // Under this load it may not catch up, and then rightly gets no reads.
                 let serves =
                     topology["members"][&primary]["state"] == "READ" || agent["server"]["freshness"] == "behind";
                 let named = topology["primary"] == *next && serves;
-                if named && receives { Ok(()) } else { Err(format!("{topology}; {agent}")) }
+                if named && receives {
+                    Ok(())
+                } else {
+                    Err(format!("{topology}; {agent}"))
+                }
             })
             .await;
             back.push(up.elapsed());
@@ -291,7 +399,11 @@ fn repeatedly_killed_busy_primary_rejoins_automatically() {
             primary = next;
         }
         back.sort();
-        eprintln!("time from start to replica: median {:?}, maximum {:?}", back[back.len() / 2], back[back.len() - 1]);
+        eprintln!(
+            "time from start to replica: median {:?}, maximum {:?}",
+            back[back.len() / 2],
+            back[back.len() - 1]
+        );
         let written = writer.stop().await;
         eprintln!("{:?} written (acknowledged, failed, unknown)", written.counts());
         // Without that load, every replica must get its reads back.

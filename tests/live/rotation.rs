@@ -13,11 +13,12 @@ use super::documented;
 use super::rehearsals::forecast_is;
 
 pub(super) fn options() -> ClusterOptions {
-    ClusterOptions { own_accounts: true, ..lossless().standalone() }.set("*", "zookeeper.auth.user", "ha").set(
-        "*",
-        "zookeeper.auth.password",
-        "zookeeper-secret",
-    )
+    ClusterOptions {
+        own_accounts: true,
+        ..lossless().standalone()
+    }
+    .set("*", "zookeeper.auth.user", "ha")
+    .set("*", "zookeeper.auth.password", "zookeeper-secret")
 }
 
 pub(super) fn config(host: &Host) -> Config {
@@ -26,18 +27,40 @@ pub(super) fn config(host: &Host) -> Config {
 
 /// Runs `rotate` with `options`. The rotation starts on db2, which is a replica at first.
 async fn rotate(cluster: &Cluster, host: &str, options: &str) -> CommandOutput {
-    let file = cluster.host("db2").folder.join("agent.secrets.new").display().to_string();
-    let line = format!("rotate {} --defaults-file /dev/null", options.replace("agent.secrets.new", &file));
-    cluster.subcommand(host, &line.split_whitespace().collect::<Vec<_>>()).await
+    let file = cluster
+        .host("db2")
+        .folder
+        .join("agent.secrets.new")
+        .display()
+        .to_string();
+    let line = format!(
+        "rotate {} --defaults-file /dev/null",
+        options.replace("agent.secrets.new", &file)
+    );
+    cluster
+        .subcommand(host, &line.split_whitespace().collect::<Vec<_>>())
+        .await
 }
 
 /// Runs the documented commands, each twice. `more` is added to the first.
 pub(super) async fn both_rounds(cluster: &Cluster, more: &str) {
     let block = documented::ROTATE.text();
-    let commands: Vec<&str> = block.lines().filter_map(|line| line.strip_prefix("mysql-ha-agent rotate")).collect();
-    let [first, join, finish] = commands[..] else { panic!("expected three commands: {block}") };
+    let commands: Vec<&str> = block
+        .lines()
+        .filter_map(|line| line.strip_prefix("mysql-ha-agent rotate"))
+        .collect();
+    let [first, join, finish] = commands[..] else {
+        panic!("expected three commands: {block}")
+    };
     let first = format!("{first} {more}");
-    let steps = [("db2", &*first), ("db1", join), ("db3", join), ("db3", finish), ("db1", finish), ("db2", finish)];
+    let steps = [
+        ("db2", &*first),
+        ("db1", join),
+        ("db3", join),
+        ("db3", finish),
+        ("db1", finish),
+        ("db2", finish),
+    ];
     for (host, options) in steps {
         for _ in 0..2 {
             println!("{}", rotate(cluster, host, options).await.expect_code(0).stdout);
@@ -61,12 +84,20 @@ async fn stays_ready(host: &Host) {
 /// Verifies the server's name if `ca` is given.
 async fn logs_in(address: (&str, u16), user: &str, password: &str, ca: Option<&str>) -> bool {
     let tls = ca.map(|ca| SslOpts::default().with_root_certs(vec![ca.as_bytes().to_vec().into()]));
-    let options = OptsBuilder::default().ip_or_hostname(address.0).tcp_port(address.1).prefer_socket(false);
-    Conn::new(options.user(Some(user)).pass(Some(password)).ssl_opts(tls)).await.is_ok()
+    let options = OptsBuilder::default()
+        .ip_or_hostname(address.0)
+        .tcp_port(address.1)
+        .prefer_socket(false);
+    Conn::new(options.user(Some(user)).pass(Some(password)).ssl_opts(tls))
+        .await
+        .is_ok()
 }
 
 pub(super) fn tree(cluster: &Cluster, config: &Config) -> Tree {
-    let auth = config.zookeeper.auth().map(|auth| (auth.user.clone(), auth.password.reveal().to_owned()));
+    let auth = config
+        .zookeeper
+        .auth()
+        .map(|auth| (auth.user.clone(), auth.password.reveal().to_owned()));
     Tree::new(cluster.ensemble().join(","), cluster.options.node(), auth)
 }
 
@@ -76,7 +107,13 @@ fn tls_is_turned_on_and_every_secret_is_replaced_under_writes() {
     run("rotation", async |sandbox| {
         let mut bed = TestBed::start(&sandbox, options()).await;
         let (hosts, before) = (bed.cluster.hosts.clone(), epoch(&bed.cluster).await);
-        let pids = || Vec::from_iter(hosts.iter().map(|host| [Kind::Mysqld, Kind::Agent].map(|kind| host.pid(kind))));
+        let pids = || {
+            Vec::from_iter(
+                hosts
+                    .iter()
+                    .map(|host| [Kind::Mysqld, Kind::Agent].map(|kind| host.pid(kind))),
+            )
+        };
         let (started, mut old_ca) = (pids(), None::<String>);
         for more in ["--tls", ""] {
             let old: Vec<Config> = hosts.iter().map(|host| config(host)).collect();
@@ -87,29 +124,57 @@ fn tls_is_turned_on_and_every_secret_is_replaced_under_writes() {
             }
             bed.cluster.tree = Arc::new(tree(&bed.cluster, &config(&hosts[0])));
             assert!(bed.cluster.tree.get("lease").await.is_ok());
-            assert!(tree(&bed.cluster, &old[0]).is_denied("lease").await, "the old ZooKeeper password works");
+            assert!(
+                tree(&bed.cluster, &old[0]).is_denied("lease").await,
+                "the old ZooKeeper password works"
+            );
 
             let ca = std::fs::read_to_string(hosts[0].folder.join("agent.ca.pem")).unwrap();
             assert_eq!(ca.matches("BEGIN CERTIFICATE").count(), 1);
             let executed: String = hosts[0].value("SELECT @@global.gtid_executed").await;
             for (host, old) in hosts.iter().zip(&old) {
-                assert_eq!(host.value::<u8>(&format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{executed}', 30)")).await, 0);
+                assert_eq!(
+                    host.value::<u8>(&format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{executed}', 30)"))
+                        .await,
+                    0
+                );
                 let (address, old, new) = (host.address.to_string(), &old.mysql, config(host).mysql);
                 let at = (address.as_str(), MYSQL_PORT);
                 for (user, old, new) in [
                     (&new.user, &old.password, &new.password),
-                    (&new.replication.user, &old.replication.password, &new.replication.password),
+                    (
+                        &new.replication.user,
+                        &old.replication.password,
+                        &new.replication.password,
+                    ),
                 ] {
-                    assert!(logs_in(at, user, new.reveal(), Some(&ca)).await, "{user} on {}", host.name);
-                    assert!(!logs_in(at, user, old.reveal(), Some(&ca)).await, "the old password of {user} works");
-                    assert!(!logs_in(at, user, new.reveal(), None).await, "{user} does not require TLS");
+                    assert!(
+                        logs_in(at, user, new.reveal(), Some(&ca)).await,
+                        "{user} on {}",
+                        host.name
+                    );
+                    assert!(
+                        !logs_in(at, user, old.reveal(), Some(&ca)).await,
+                        "the old password of {user} works"
+                    );
+                    assert!(
+                        !logs_in(at, user, new.reveal(), None).await,
+                        "{user} does not require TLS"
+                    );
                 }
                 if let Some(old_ca) = &old_ca {
-                    assert!(!logs_in(at, &new.user, new.password.reveal(), Some(old_ca)).await, "the old CA verifies");
+                    assert!(
+                        !logs_in(at, &new.user, new.password.reveal(), Some(old_ca)).await,
+                        "the old CA verifies"
+                    );
                 }
-                let stored = host.query::<(String,)>("SELECT User_password FROM mysql.slave_master_info").await;
+                let stored = host
+                    .query::<(String,)>("SELECT User_password FROM mysql.slave_master_info")
+                    .await;
                 assert!(
-                    stored.iter().all(|(password,)| password == new.replication.password.reveal()),
+                    stored
+                        .iter()
+                        .all(|(password,)| password == new.replication.password.reveal()),
                     "{}",
                     host.name
                 );
@@ -127,10 +192,16 @@ fn tls_is_turned_on_and_every_secret_is_replaced_under_writes() {
         assert_eq!(pids(), started);
         let check = bed.cluster.subcommand("db1", &["check", "--json"]).await;
         assert!(
-            ["certificate-expiry", "zookeeper-acl"].iter().all(|rule| check.has_finding(rule, "pass")),
+            ["certificate-expiry", "zookeeper-acl"]
+                .iter()
+                .all(|rule| check.has_finding(rule, "pass")),
             "{check:?}"
         );
-        assert!(metrics(&hosts[0]).await.contains("\nmysql_ha_certificate_expiry_timestamp_seconds "));
+        assert!(
+            metrics(&hosts[0])
+                .await
+                .contains("\nmysql_ha_certificate_expiry_timestamp_seconds ")
+        );
         nothing_happened(bed, before).await;
     });
 }
@@ -147,13 +218,20 @@ fn mistakes_are_refused_and_a_failover_between_the_steps_works() {
         };
         refused("db2", "--finish", "first round").await;
         refused("db2", "--only ca", "--tls").await;
-        rotate(cluster, "db2", "--only agent,replication --tls").await.expect_code(0);
+        rotate(cluster, "db2", "--only agent,replication --tls")
+            .await
+            .expect_code(0);
         refused("db3", "", "--join").await;
         refused("db2", "--finish", "db1, db3").await;
         let add = ["init", "--replicas", "db4=127.0.0.1", "--defaults-file", "/dev/null"];
         let added = cluster.subcommand("db1", &add).await.expect_code(5);
         assert!(added.stderr.contains("rotate --finish"), "{added:?}");
-        assert!(cluster.subcommand("db2", &["check", "--json"]).await.has_finding("rotation", "warn"));
+        assert!(
+            cluster
+                .subcommand("db2", &["check", "--json"])
+                .await
+                .has_finding("rotation", "warn")
+        );
         for host in ["db3", "db1"] {
             rotate(cluster, host, "--join agent.secrets.new").await.expect_code(0);
         }
@@ -188,7 +266,10 @@ fn only_passwords_that_nothing_uses_are_revoked() {
             host.execute(&["SET GLOBAL password_history=5"]).await;
         }
         let planned = rotate(cluster, "db1", "--dry-run").await.expect_code(0);
-        assert!(planned.stdout.contains("add the new passwords to agent, "), "{planned:?}");
+        assert!(
+            planned.stdout.contains("add the new passwords to agent, "),
+            "{planned:?}"
+        );
         assert!(!db1.folder.join("agent.secrets.new").exists() && config(db1).rotation().is_none());
 
         // The password in use is the secondary one, in both rounds.
@@ -209,7 +290,10 @@ fn only_passwords_that_nothing_uses_are_revoked() {
                 wait_for("db3 has published its login", LIMIT, async || {
                     let output = rotate(cluster, "db2", "--finish --dry-run").await;
                     let text = if code == 0 { "Dry run" } else { "on db3 does not use" };
-                    format!("{output:?}").contains(text).then_some(()).ok_or(format!("{output:?}"))
+                    format!("{output:?}")
+                        .contains(text)
+                        .then_some(())
+                        .ok_or(format!("{output:?}"))
                 })
                 .await;
                 rotate(cluster, "db1", "--dry-run").await.expect_code(code);

@@ -10,11 +10,16 @@ use super::rejoin::KeptRunning;
 
 /// Enables TLS for all agent connections, and ZooKeeper authentication.
 fn secure() -> ClusterOptions {
-    with_password(ClusterOptions { secure: true, ..lossless() })
+    with_password(ClusterOptions {
+        secure: true,
+        ..lossless()
+    })
 }
 
 fn with_password(options: ClusterOptions) -> ClusterOptions {
-    options.set("*", "zookeeper.auth.user", "ha").set("*", "zookeeper.auth.password", "zookeeper-secret")
+    options
+        .set("*", "zookeeper.auth.user", "ha")
+        .set("*", "zookeeper.auth.password", "zookeeper-secret")
 }
 
 /// Fails over from db1, restarts it and switches back.
@@ -46,7 +51,9 @@ async fn checked_with_rights(cluster: &Cluster, host: &str) -> Value {
 
 /// Returns the finding for `rule`.
 fn verdict<'a>(report: &'a Value, rule: &str) -> &'a Value {
-    let found = report["findings"].as_array().and_then(|all| all.iter().find(|finding| finding["rule"] == rule));
+    let found = report["findings"]
+        .as_array()
+        .and_then(|all| all.iter().find(|finding| finding["rule"] == rule));
     found.unwrap_or_else(|| panic!("no rule {rule}: {report}"))
 }
 
@@ -54,12 +61,21 @@ fn verdict<'a>(report: &'a Value, rule: &str) -> &'a Value {
 async fn assert_all_is_encrypted(cluster: &Cluster) {
     for host in &cluster.hosts {
         let plain = "SELECT COUNT(*) FROM performance_schema.threads WHERE CONNECTION_TYPE = 'TCP/IP'";
-        assert_eq!(host.value::<u64>(plain).await, 0, "a client is connected to {} without TLS", host.name);
+        assert_eq!(
+            host.value::<u64>(plain).await,
+            0,
+            "a client is connected to {} without TLS",
+            host.name
+        );
     }
     for host in ["db2", "db3"] {
         let checks = "SELECT COUNT(*) FROM performance_schema.replication_connection_configuration \
                       WHERE SSL_ALLOWED = 'YES' AND SSL_VERIFY_SERVER_CERTIFICATE = 'YES' AND SSL_CA_FILE LIKE '%/tls/ca.pem'";
-        assert_eq!(cluster.host(host).value::<u64>(checks).await, 1, "{host} does not verify its source's certificate");
+        assert_eq!(
+            cluster.host(host).value::<u64>(checks).await,
+            1,
+            "{host} does not verify its source's certificate"
+        );
     }
 }
 
@@ -95,7 +111,10 @@ fn failover_and_switchover_over_tls() {
         let output = found["found"].as_str().unwrap_or_default();
         assert!(output.contains("not signed by a trusted CA"), "{found}");
         assert!(found.to_string().contains("zookeeper.tls.ca_file"), "{found}");
-        db3.configure("zookeeper.tls.ca_file", db3.folder.join("tls/ca.pem").display().to_string());
+        db3.configure(
+            "zookeeper.tls.ca_file",
+            db3.folder.join("tls/ca.pem").display().to_string(),
+        );
         bed.end().await;
     });
 }
@@ -105,7 +124,11 @@ const SECRETS: [&str; 3] = ["agent-secret", "repl-secret", "zookeeper-secret"];
 
 /// Supplies the passwords inline on db1, in files on db2 and in environment variables on db3.
 fn three_password_sources(sandbox: &Sandbox) -> ClusterOptions {
-    let keys = ["mysql.password", "mysql.replication.password", "zookeeper.auth.password"];
+    let keys = [
+        "mysql.password",
+        "mysql.replication.password",
+        "zookeeper.auth.password",
+    ];
     let mut options = secure().standalone().set("*", "log.level", "trace");
     for (key, secret) in keys.iter().zip(SECRETS) {
         let file = support::certificates::write(sandbox.folder(), key, secret);
@@ -121,7 +144,9 @@ fn three_password_sources(sandbox: &Sandbox) -> ClusterOptions {
     // MySQL masks only the passwords that it recognizes, so check its statement logs too.
     options.mysqld.push("--general-log=ON".into());
     options.mysqld.push("--general-log-file=general.log".into());
-    options.mysqld.push("--performance-schema-consumer-events-statements-history-long=ON".into());
+    options
+        .mysqld
+        .push("--performance-schema-consumer-events-statements-history-long=ON".into());
     options
 }
 
@@ -140,7 +165,12 @@ async fn rebuilt(cluster: &Cluster, host: &str) -> String {
     server.execute(&["SET GLOBAL clone_max_data_bandwidth = 30"]).await;
     let shown = wait_for("the process list shows CLONE", LIMIT, async || {
         let sql = "SELECT INFO FROM performance_schema.processlist WHERE INFO LIKE 'CLONE INSTANCE%'";
-        server.try_query::<(String,)>(sql).await?.pop().map(|(info,)| info).ok_or_else(|| "not yet".to_owned())
+        server
+            .try_query::<(String,)>(sql)
+            .await?
+            .pop()
+            .map(|(info,)| info)
+            .ok_or_else(|| "not yet".to_owned())
     });
     let supervisor = KeptRunning::start(server);
     let rejoin = async { cluster.subcommand(host, &["rejoin", "--clone"]).await.expect_code(0) };
@@ -156,7 +186,10 @@ fn command_lines() -> String {
     let all = std::fs::read_dir("/proc").expect("/proc can be read").flatten();
     let lines = all.filter_map(|process| std::fs::read(process.path().join("cmdline")).ok());
     let lines = lines.map(|line| String::from_utf8_lossy(&line).replace('\0', " "));
-    lines.filter(|line| line.contains(&binary)).collect::<Vec<_>>().join("\n")
+    lines
+        .filter(|line| line.contains(&binary))
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 #[test]
@@ -171,7 +204,10 @@ fn secrets_are_never_exposed() {
         let processes = command_lines();
         assert!(processes.lines().count() >= 6, "agents and guards: {processes}");
         nothing_secret("a command line", &processes);
-        nothing_secret("ZooKeeper", &cluster.tree.everything().await.expect("the tree can be read"));
+        nothing_secret(
+            "ZooKeeper",
+            &cluster.tree.everything().await.expect("the tree can be read"),
+        );
         for host in &cluster.hosts {
             let name = &host.name;
             for args in [
@@ -186,7 +222,10 @@ fn secrets_are_never_exposed() {
             ] {
                 let output = cluster.subcommand(name, args).await;
                 assert!([0, 1].contains(&output.code), "{name} {args:?}: {output:?}");
-                nothing_secret(&format!("{args:?} on {name}"), &format!("{}\n{}", output.stdout, output.stderr));
+                nothing_secret(
+                    &format!("{args:?} on {name}"),
+                    &format!("{}\n{}", output.stdout, output.stderr),
+                );
             }
             for path in ["/status", "/topology", "/history", "/metrics"] {
                 let output = wait_for("the agent answers", LIMIT, async || ask(host, path).await).await;
@@ -194,13 +233,28 @@ fn secrets_are_never_exposed() {
             }
             let statements = "SELECT SQL_TEXT FROM performance_schema.events_statements_history_long";
             let statements: Vec<(Option<String>,)> = host.query(statements).await;
-            assert!(statements.len() > 1, "performance_schema has no statement history on {name}");
-            statements.iter().flat_map(|(text,)| text).for_each(|text| nothing_secret("performance_schema", text));
+            assert!(
+                statements.len() > 1,
+                "performance_schema has no statement history on {name}"
+            );
+            statements
+                .iter()
+                .flat_map(|(text,)| text)
+                .for_each(|text| nothing_secret("performance_schema", text));
             let sessions: Vec<(Option<String>,)> = host.query("SELECT INFO FROM performance_schema.processlist").await;
-            sessions.iter().flat_map(|(text,)| text).for_each(|text| nothing_secret("the process list", text));
+            sessions
+                .iter()
+                .flat_map(|(text,)| text)
+                .for_each(|text| nothing_secret("the process list", text));
             let general = host.run(&["cat", &host.data_directory().join("general.log").display().to_string()]);
-            assert!(general.contains("CHANGE REPLICATION SOURCE"), "no source change was logged on {name}");
-            assert!(name != "db3" || general.contains("CLONE INSTANCE FROM"), "no clone was logged on {name}");
+            assert!(
+                general.contains("CHANGE REPLICATION SOURCE"),
+                "no source change was logged on {name}"
+            );
+            assert!(
+                name != "db3" || general.contains("CLONE INSTANCE FROM"),
+                "no clone was logged on {name}"
+            );
             nothing_secret("mysqld's statement log", &general);
             for kind in [Kind::Agent, Kind::Guard, Kind::Mysqld] {
                 let log = host.log_tail(kind, usize::MAX);
@@ -209,7 +263,10 @@ fn secrets_are_never_exposed() {
             }
             let log = host.log_tail(Kind::Agent, usize::MAX);
             // The log must include the ZooKeeper client, which is verbose and handles a password.
-            assert!(log.contains("DEBUG") && log.contains("sending request"), "{name} logs too little for this test");
+            assert!(
+                log.contains("DEBUG") && log.contains("sending request"),
+                "{name} logs too little for this test"
+            );
         }
         for member in &cluster.members {
             let log = member.log_tail(Kind::Zookeeper, usize::MAX);
@@ -236,7 +293,11 @@ fn wrong_zookeeper_password_is_reported() {
         wait_for("the log reports the problem", LIMIT, async || {
             let log = db3.log_tail(Kind::Agent, usize::MAX).replace("\nhint: ", " ");
             let named = |line: &str| line.contains("event=\"nameless\"") && line.contains("zookeeper.auth");
-            if log.lines().any(named) { Ok(()) } else { Err(log.lines().last().unwrap_or_default().to_owned()) }
+            if log.lines().any(named) {
+                Ok(())
+            } else {
+                Err(log.lines().last().unwrap_or_default().to_owned())
+            }
         })
         .await;
         let report = checked_with_rights(&bed.cluster, "db3").await;

@@ -27,28 +27,43 @@ const HUGE_RESULT: &str = "SELECT REPEAT('x', 1000000) FROM information_schema.C
 async fn start_router(cluster: &Cluster, max_connections: usize) -> Router {
     let router =
         cluster.start_router(json!({"keep_sessions": true, "drain": "1s", "max_connections": max_connections}));
-    wait_for("the router listens", LIMIT, async || router.ask("/status").await.map(drop)).await;
+    wait_for("the router listens", LIMIT, async || {
+        router.ask("/status").await.map(drop)
+    })
+    .await;
     router
 }
 
 /// Starts servers with the accounts `limited` and `unlimited`. Neither has a password.
 async fn start_servers(sandbox: &Sandbox) -> Cluster {
-    let cluster = ManualTopology::with(sandbox, vec!["--local-infile=ON".into()]).await.cluster;
-    let accounts =
-        ["CREATE USER limited WITH MAX_USER_CONNECTIONS 2", "CREATE USER unlimited", "GRANT ALL ON app.* TO limited"];
+    let cluster = ManualTopology::with(sandbox, vec!["--local-infile=ON".into()])
+        .await
+        .cluster;
+    let accounts = [
+        "CREATE USER limited WITH MAX_USER_CONNECTIONS 2",
+        "CREATE USER unlimited",
+        "GRANT ALL ON app.* TO limited",
+    ];
     cluster.host("db1").execute(&accounts).await;
     cluster
 }
 
 async fn sessions_of(host: &Host, user: &str) -> Vec<(u64, Option<String>)> {
-    host.query(&format!("SELECT ID, STATE FROM information_schema.PROCESSLIST WHERE USER = '{user}'")).await
+    host.query(&format!(
+        "SELECT ID, STATE FROM information_schema.PROCESSLIST WHERE USER = '{user}'"
+    ))
+    .await
 }
 
 async fn sessions_end(host: &Host, user: &str, limit: Duration) {
-    wait_for(&format!("{} has no session of {user}", host.name), limit, async || match sessions_of(host, user).await {
-        sessions if sessions.is_empty() => Ok(()),
-        sessions => Err(format!("{sessions:?}")),
-    })
+    wait_for(
+        &format!("{} has no session of {user}", host.name),
+        limit,
+        async || match sessions_of(host, user).await {
+            sessions if sessions.is_empty() => Ok(()),
+            sessions => Err(format!("{sessions:?}")),
+        },
+    )
     .await;
 }
 
@@ -64,7 +79,11 @@ struct RawClient(TcpStream);
 impl RawClient {
     /// Connects and reads the greeting.
     async fn connect(router: &Router) -> Self {
-        let mut client = Self(TcpStream::connect(("127.0.0.1", router.port)).await.expect("the router listens"));
+        let mut client = Self(
+            TcpStream::connect(("127.0.0.1", router.port))
+                .await
+                .expect("the router listens"),
+        );
         let greeting = client.receive().await;
         assert_eq!(greeting[0], 10, "{}", String::from_utf8_lossy(&greeting));
         client
@@ -85,7 +104,10 @@ impl RawClient {
             let mut payload = vec![0; (self.0.read_u32_le().await? & 0xff_ffff) as usize];
             self.0.read_exact(&mut payload).await.map(|_| payload)
         };
-        timeout(SOON, read).await.expect("the router replies in time").expect("the router replies")
+        timeout(SOON, read)
+            .await
+            .expect("the router replies in time")
+            .expect("the router replies")
     }
 
     /// Sends a packet, and asserts the first byte of the reply.
@@ -118,7 +140,14 @@ impl RawClient {
 fn handshake(user: &str, flags: u32) -> Vec<u8> {
     // LOCAL_FILES, PROTOCOL_41, SECURE_CONNECTION and PLUGIN_AUTH.
     let flags = (flags | 0x0008_8280).to_le_bytes();
-    [&flags[..], b"\0\0\0\x04\x2d", &[0; 23], user.as_bytes(), b"\0\0caching_sha2_password\0"].concat()
+    [
+        &flags[..],
+        b"\0\0\0\x04\x2d",
+        &[0; 23],
+        user.as_bytes(),
+        b"\0\0caching_sha2_password\0",
+    ]
+    .concat()
 }
 
 /// Counts the clients' sockets that the router has not closed.
@@ -126,7 +155,8 @@ fn client_sockets(router: &Router) -> usize {
     let table = std::fs::read_to_string(format!("/proc/{}/net/tcp", router.pid())).expect("the router runs");
     let rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     // The columns are the local address, the state (0A is listening) and the inode (0 once it is closed).
-    rows.filter(|row| row[1].ends_with(&format!(":{:04X}", router.port)) && row[3] != "0A" && row[9] != "0").count()
+    rows.filter(|row| row[1].ends_with(&format!(":{:04X}", router.port)) && row[3] != "0A" && row[9] != "0")
+        .count()
 }
 
 /// Who ends a stalled session on the server.
@@ -165,7 +195,10 @@ fn router_lets_go(name: &str, end: End, stall: impl AsyncFn(&mut RawClient) + Se
         }
         wait_for("the router closes the stalled sessions", 2 * SOON, async || {
             let status: Value = serde_json::from_str(&router.ask("/status").await?.body).expect("JSON");
-            match (status["ports"]["writes"]["open"]["db1"].as_u64(), client_sockets(&router)) {
+            match (
+                status["ports"]["writes"]["open"]["db1"].as_u64(),
+                client_sockets(&router),
+            ) {
                 (Some(0), 0) => Ok(()),
                 (open, sockets) => Err(format!("{open:?} sessions, {sockets} sockets")),
             }
@@ -179,7 +212,9 @@ fn router_lets_go(name: &str, end: End, stall: impl AsyncFn(&mut RawClient) + Se
 #[test]
 #[ignore = "needs servers"]
 fn an_unfinished_command_ends_with_wait_timeout() {
-    router_lets_go("stalled_command", End::Timeout("wait_timeout"), async |client| client.begin_huge_command().await);
+    router_lets_go("stalled_command", End::Timeout("wait_timeout"), async |client| {
+        client.begin_huge_command().await
+    });
 }
 
 #[test]
@@ -194,7 +229,9 @@ fn an_unread_result_ends_with_net_write_timeout() {
 #[ignore = "needs servers"]
 fn a_stalled_upload_ends_with_net_read_timeout() {
     router_lets_go("stalled_upload", End::Timeout("net_read_timeout"), async |client| {
-        client.expect(0, &query("LOAD DATA LOCAL INFILE 'ids' INTO TABLE app.t (id)"), 0xfb).await;
+        client
+            .expect(0, &query("LOAD DATA LOCAL INFILE 'ids' INTO TABLE app.t (id)"), 0xfb)
+            .await;
         client.send(&packet(2, &[b'1'; 1000])[..500]).await;
     });
 }
@@ -202,13 +239,17 @@ fn a_stalled_upload_ends_with_net_read_timeout() {
 #[test]
 #[ignore = "needs servers"]
 fn an_unread_result_ends_with_kill() {
-    router_lets_go("killed_result", End::Kill, async |client| client.send(&packet(0, &query(HUGE_RESULT))).await);
+    router_lets_go("killed_result", End::Kill, async |client| {
+        client.send(&packet(0, &query(HUGE_RESULT))).await
+    });
 }
 
 #[test]
 #[ignore = "needs servers"]
 fn an_unfinished_command_ends_with_kill() {
-    router_lets_go("killed_command", End::Kill, async |client| client.send(&packet(0, &query("DO 1 + 1"))[..8]).await);
+    router_lets_go("killed_command", End::Kill, async |client| {
+        client.send(&packet(0, &query("DO 1 + 1"))[..8]).await
+    });
 }
 
 #[test]
@@ -233,7 +274,10 @@ fn a_login_with_a_capability_that_is_not_offered_gets_an_error() {
     const SSL: u32 = 1 << 11;
     run("capabilities", async |sandbox| {
         let cluster = start_servers(&sandbox).await;
-        let disable_tls = ["SET GLOBAL tls_version = ''", "ALTER INSTANCE RELOAD TLS NO ROLLBACK ON ERROR"];
+        let disable_tls = [
+            "SET GLOBAL tls_version = ''",
+            "ALTER INSTANCE RELOAD TLS NO ROLLBACK ON ERROR",
+        ];
         cluster.host("db1").execute(&disable_tls).await;
         let router = start_router(&cluster, 100).await;
         let login = |flags| handshake("unlimited", flags);
@@ -262,7 +306,10 @@ fn a_login_with_a_capability_that_is_not_offered_gets_an_error() {
 #[ignore = "needs servers"]
 fn mysqli_is_told_that_compression_is_not_offered() {
     let installed = Command::new(repository().join("tests/servers")).arg("clients").status();
-    assert!(installed.is_ok_and(|status| status.success()), "'tests/servers clients' failed");
+    assert!(
+        installed.is_ok_and(|status| status.success()),
+        "'tests/servers clients' failed"
+    );
     run("mysqli_compression", async |sandbox| {
         let cluster = start_servers(&sandbox).await;
         let router = start_router(&cluster, 100).await;
@@ -271,9 +318,16 @@ fn mysqli_is_told_that_compression_is_not_offered() {
             catch (mysqli_sql_exception $error) { exit('refused: ' . $error->getMessage()); }
             $db->query('DO 1');";
         let mut php = cluster.start_program("mysqli", Path::new("php"), &["-r", script, &router.port.to_string()]);
-        wait_for("PHP exits", SOON, async || if php.is_running() { Err(php.log()) } else { Ok(()) }).await;
+        wait_for("PHP exits", SOON, async || {
+            if php.is_running() { Err(php.log()) } else { Ok(()) }
+        })
+        .await;
         let log = php.log().to_lowercase();
-        assert!(log.split_once("refused: ").is_some_and(|(_, error)| error.contains("compression")), "{log}");
+        assert!(
+            log.split_once("refused: ")
+                .is_some_and(|(_, error)| error.contains("compression")),
+            "{log}"
+        );
     });
 }
 
@@ -285,7 +339,10 @@ fn busy_sessions_leave_the_old_primary() {
         cluster.start_agents();
         at_rest(&cluster, "db1").await;
         let table = "CREATE TABLE app.counts (id INT PRIMARY KEY, row_count INT, found_rows INT, warning_count INT)";
-        cluster.host("db1").execute(&[table, "INSERT INTO app.counts VALUES (1, 0, 0, 0)"]).await;
+        cluster
+            .host("db1")
+            .execute(&[table, "INSERT INTO app.counts VALUES (1, 0, 0, 0)"])
+            .await;
         let router = start_router(&cluster, 100).await;
         let connect = async || router.writes().await.expect("the login succeeds");
         let stop = watch::Sender::new(false);
@@ -296,10 +353,14 @@ fn busy_sessions_leave_the_old_primary() {
         let names_a_column = async |column: &str| {
             let (mut conn, mut count) = (connect().await, 0);
             while goes_on(10).await {
-                conn.query_drop(format!("UPDATE counts SET {column} = {column} + 1")).await.expect(column);
+                conn.query_drop(format!("UPDATE counts SET {column} = {column} + 1"))
+                    .await
+                    .expect(column);
                 count += 1;
             }
-            let found = conn.query_first(format!("SELECT {column}, @@server_id FROM counts")).await;
+            let found = conn
+                .query_first(format!("SELECT {column}, @@server_id FROM counts"))
+                .await;
             assert_eq!(found.expect(column), Some((count, 2)), "{column}");
         };
         let pings = async {
@@ -307,7 +368,12 @@ fn busy_sessions_leave_the_old_primary() {
             while goes_on(50).await {
                 conn.ping().await.expect("a session that only pings is not closed");
             }
-            assert_eq!(conn.query_first("SELECT @@server_id").await.expect("the session is alive"), Some(2));
+            assert_eq!(
+                conn.query_first("SELECT @@server_id")
+                    .await
+                    .expect("the session is alive"),
+                Some(2)
+            );
         };
         // This session may be closed. After a SELECT, the only correct answer is -1.
         let calls_the_function = async {
@@ -320,9 +386,11 @@ fn busy_sessions_leave_the_old_primary() {
             }
         };
         let operator = async {
-            wait_for("all sessions are open", LIMIT, async || match sessions_of(cluster.host("db1"), "app").await {
-                sessions if sessions.len() == 5 => Ok(()),
-                sessions => Err(format!("{sessions:?}")),
+            wait_for("all sessions are open", LIMIT, async || {
+                match sessions_of(cluster.host("db1"), "app").await {
+                    sessions if sessions.len() == 5 => Ok(()),
+                    sessions => Err(format!("{sessions:?}")),
+                }
             })
             .await;
             sleep(Duration::from_millis(500)).await;

@@ -56,7 +56,16 @@ impl Stall {
         for filter in filters.split(',') {
             let parts: Vec<&str> = filter.split('/').collect();
             let selects = |at: usize, name: String| parts.get(at).is_none_or(|part| part.is_empty() || **part == name);
-            for what in [Network, Packets, Replication, Disk, SharedDisk, Processes, Zookeeper, ZookeeperTraffic] {
+            for what in [
+                Network,
+                Packets,
+                Replication,
+                Disk,
+                SharedDisk,
+                Processes,
+                Zookeeper,
+                ZookeeperTraffic,
+            ] {
                 for place in [Primary, Replica, Replicas, Everywhere] {
                     if !selects(0, format!("{what:?}")) || !selects(1, format!("{place:?}")) {
                         continue;
@@ -74,7 +83,11 @@ impl Stall {
     }
 
     fn hosts(self, cluster: &Cluster, primary: &str) -> Vec<String> {
-        let replicas = cluster.hosts.iter().map(|host| host.name.clone()).filter(|name| name != primary);
+        let replicas = cluster
+            .hosts
+            .iter()
+            .map(|host| host.name.clone())
+            .filter(|name| name != primary);
         match self.1 {
             Place::Primary => vec![primary.to_owned()],
             Place::Replica => replicas.take(1).collect(),
@@ -103,7 +116,11 @@ impl Stall {
 /// Starts three ZooKeeper servers and `members` agents with default timing, and returns the cluster.
 async fn start(sandbox: &Sandbox, members: usize) -> Cluster {
     sandbox.require_namespaces();
-    let options = ClusterOptions { small_disks: Some(400), ext4: true, ..lossless().default_timing() };
+    let options = ClusterOptions {
+        small_disks: Some(400),
+        ext4: true,
+        ..lossless().default_timing()
+    };
     let mut cluster = Cluster::start(sandbox, options).await;
     for host in cluster.hosts.split_off(members) {
         host.kill(Kind::Mysqld);
@@ -117,7 +134,12 @@ async fn trial(cluster: &Cluster, primary: &str, stall: Stall) -> (String, Vec<S
     at_rest(cluster, primary).await;
     cluster.wait_for_ensemble().await;
     let names = cluster.hosts.iter().map(|host| host.name.as_str());
-    steady_state_published(cluster, primary, &names.filter(|name| *name != primary).collect::<Vec<_>>()).await;
+    steady_state_published(
+        cluster,
+        primary,
+        &names.filter(|name| *name != primary).collect::<Vec<_>>(),
+    )
+    .await;
     // The client knows no topology, so any server can acknowledge its writes. It replaces a connection that hangs.
     let client = WriterOptions {
         workers: 4,
@@ -141,7 +163,9 @@ async fn trial(cluster: &Cluster, primary: &str, stall: Stall) -> (String, Vec<S
     // A few writes can succeed before a fence or an election that the stall has caused.
     tokio::time::sleep(RESUME).await;
     writer.wait_for_acknowledged(30).await;
-    let topology = cluster.wait_for_topology("there is a primary", LIMIT, |it| it["primary"].is_string()).await;
+    let topology = cluster
+        .wait_for_topology("there is a primary", LIMIT, |it| it["primary"].is_string())
+        .await;
     let next = topology["primary"].as_str().expect("a name").to_owned();
     let (written, probed) = (writer.stop().await, probe.stop().await);
 
@@ -152,22 +176,45 @@ async fn trial(cluster: &Cluster, primary: &str, stall: Stall) -> (String, Vec<S
     });
     let mut acknowledged: Vec<(Instant, &str)> = acknowledged.collect();
     acknowledged.sort();
-    let gaps = acknowledged.windows(2).filter(|pair| pair[1].0 - pair[0].0 > Duration::from_secs(1));
-    let resumed = gaps.map(|pair| pair[1].0.saturating_duration_since(ended)).max().unwrap_or_default();
+    let gaps = acknowledged
+        .windows(2)
+        .filter(|pair| pair[1].0 - pair[0].0 > Duration::from_secs(1));
+    let resumed = gaps
+        .map(|pair| pair[1].0.saturating_duration_since(ended))
+        .max()
+        .unwrap_or_default();
     if resumed > RESUME {
         findings.push(format!("writes resumed {resumed:?} after the stall"));
     }
     // A reply can be delayed by the stall, so the old primary is judged by the writes that were sent to it.
-    let replaced_at = acknowledged.iter().find(|(_, host)| *host != primary).map(|(at, _)| *at);
-    let mut late = written.writes.values().filter(|write| write.host == primary && Some(write.sent) > replaced_at);
+    let replaced_at = acknowledged
+        .iter()
+        .find(|(_, host)| *host != primary)
+        .map(|(at, _)| *at);
+    let mut late = written
+        .writes
+        .values()
+        .filter(|write| write.host == primary && Some(write.sent) > replaced_at);
     if replaced_at.is_some() && late.any(|write| matches!(write.outcome, Outcome::Acknowledged(_))) {
         findings.push(format!("{primary} acknowledged a write after another server had"));
     }
     // A suspended host has a second to fence itself.
-    let thaw = Span { from: ending, to: ended + Duration::from_secs(1) };
-    if stall.0 == What::Processes { probed.without(primary, thaw) } else { probed }.assert_one_writer();
-    let killed: Vec<&str> =
-        cluster.hosts.iter().filter(|host| !host.is_running(Kind::Mysqld)).map(|host| host.name.as_str()).collect();
+    let thaw = Span {
+        from: ending,
+        to: ended + Duration::from_secs(1),
+    };
+    if stall.0 == What::Processes {
+        probed.without(primary, thaw)
+    } else {
+        probed
+    }
+    .assert_one_writer();
+    let killed: Vec<&str> = cluster
+        .hosts
+        .iter()
+        .filter(|host| !host.is_running(Kind::Mysqld))
+        .map(|host| host.name.as_str())
+        .collect();
     if killed.iter().any(|name| *name != primary || next == primary) {
         findings.push(format!("{killed:?} killed, and the primary is {next}"));
     }
@@ -177,14 +224,25 @@ async fn trial(cluster: &Cluster, primary: &str, stall: Stall) -> (String, Vec<S
     );
 
     if let Some(leader) = ensemble::is_stalled(cluster).await {
-        println!("ZooKeeper commits nothing (ZOOKEEPER-4685); restarting its leader on {}", leader.name);
+        println!(
+            "ZooKeeper commits nothing (ZOOKEEPER-4685); restarting its leader on {}",
+            leader.name
+        );
         leader.kill(Kind::Zookeeper);
         leader.start(Kind::Zookeeper);
     }
-    for name in cluster.hosts.iter().map(|host| &host.name).filter(|name| **name != next) {
+    for name in cluster
+        .hosts
+        .iter()
+        .map(|host| &host.name)
+        .filter(|name| **name != next)
+    {
         cluster.comes_back(name, &next, LIMIT).await;
     }
-    wait_for("the primary is running", LIMIT, async || cluster.host(&next).is_writable().await).await;
+    wait_for("the primary is running", LIMIT, async || {
+        cluster.host(&next).is_writable().await
+    })
+    .await;
     assert_nothing_lost(cluster, &written).await;
     (next, findings)
 }
@@ -194,7 +252,11 @@ async fn survive(sandbox: &Sandbox, members: usize, stalls: &[Stall]) {
     let (mut primary, mut findings) = ("db1".to_owned(), Vec::new());
     for &stall @ Stall(what, place, ms) in stalls {
         let (next, found) = trial(&cluster, &primary, stall).await;
-        findings.extend(found.into_iter().map(|finding| format!("STALLS={what:?}/{place:?}/{ms}: {finding}")));
+        findings.extend(
+            found
+                .into_iter()
+                .map(|finding| format!("STALLS={what:?}/{place:?}/{ms}: {finding}")),
+        );
         primary = next;
     }
     assert!(findings.is_empty(), "{}", findings.join("\n"));
@@ -203,13 +265,17 @@ async fn survive(sandbox: &Sandbox, members: usize, stalls: &[Stall]) {
 #[test]
 #[ignore = "needs root"]
 fn every_stall_of_three_members() {
-    support::run("stalls_three", async |sandbox| survive(&sandbox, 3, &Stall::generate(false)).await);
+    support::run("stalls_three", async |sandbox| {
+        survive(&sandbox, 3, &Stall::generate(false)).await
+    });
 }
 
 #[test]
 #[ignore = "needs root"]
 fn every_stall_of_a_pair() {
-    support::run("stalls_pair", async |sandbox| survive(&sandbox, 2, &Stall::generate(true)).await);
+    support::run("stalls_pair", async |sandbox| {
+        survive(&sandbox, 2, &Stall::generate(true)).await
+    });
 }
 
 #[test]
@@ -221,12 +287,19 @@ fn sample_with_three_members() {
         Stall(What::Processes, Place::Replicas, 5000),
         Stall(What::Network, Place::Primary, 7000),
     ];
-    support::run("stalls_sample_three", async |sandbox| survive(&sandbox, 3, &stalls).await);
+    support::run("stalls_sample_three", async |sandbox| {
+        survive(&sandbox, 3, &stalls).await
+    });
 }
 
 #[test]
 #[ignore = "needs root"]
 fn sample_with_a_pair() {
-    let stalls = [Stall(What::Network, Place::Everywhere, 5000), Stall(What::Replication, Place::Replica, 7000)];
-    support::run("stalls_sample_pair", async |sandbox| survive(&sandbox, 2, &stalls).await);
+    let stalls = [
+        Stall(What::Network, Place::Everywhere, 5000),
+        Stall(What::Replication, Place::Replica, 7000),
+    ];
+    support::run("stalls_sample_pair", async |sandbox| {
+        survive(&sandbox, 2, &stalls).await
+    });
 }

@@ -25,16 +25,25 @@ fn writes_are_enabled_only_once_a_restarted_agent_would_know() {
         cluster.subcommand("db2", &["resume"]).await.expect_code(0);
         at_rest(cluster, "db2").await;
         std::fs::remove_dir(&state).unwrap();
-        wait_for("the write is retried", LIMIT, async || std::fs::read(&state).map_err(|error| error.to_string()))
-            .await;
+        wait_for("the write is retried", LIMIT, async || {
+            std::fs::read(&state).map_err(|error| error.to_string())
+        })
+        .await;
 
         // Neither directory works on db3, so it must yield without ever accepting a write.
         let db3 = cluster.host("db3");
         std::fs::create_dir(db3.state_directory().join("opened")).unwrap();
-        std::fs::create_dir(db3.folder.join(format!("run/{}-db3.opened.pending", cluster.options.name))).unwrap();
+        std::fs::create_dir(
+            db3.folder
+                .join(format!("run/{}-db3.opened.pending", cluster.options.name)),
+        )
+        .unwrap();
         cluster.subcommand("db2", &["promote", "db3", "--timeout", "10s"]).await;
         says(cluster, "db3", "following").await;
-        assert!(db3.log_tail(Kind::Agent, usize::MAX).contains("cannot persist the `opened` state"));
+        assert!(
+            db3.log_tail(Kind::Agent, usize::MAX)
+                .contains("cannot persist the `opened` state")
+        );
         let (_, written) = bed.end().await;
         assert_eq!(written.acknowledged_by("db3"), 0);
     });

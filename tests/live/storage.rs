@@ -13,7 +13,10 @@ use super::eligibility::both_warn;
 fn primary_disk_full() {
     run("disk_full", async |sandbox| {
         sandbox.require_namespaces();
-        let options = ClusterOptions { small_disks: Some(400), ..lossless().standalone() };
+        let options = ClusterOptions {
+            small_disks: Some(400),
+            ..lossless().standalone()
+        };
         let bed = TestBed::start(&sandbox, options).await;
         bed.cluster.fill_disk("db1");
         let primary = bed.failed_over_from("db1").await;
@@ -35,7 +38,10 @@ fn primary_disk_hangs() {
         let bed = TestBed::of(cluster).await;
         let frozen = bed.cluster.freeze_state_disk("db1");
         let primary = bed.failed_over_from("db1").await;
-        assert!(bed.cluster.host("db1").is_running(Kind::Mysqld), "mysqld exited while its disk hung");
+        assert!(
+            bed.cluster.host("db1").is_running(Kind::Mysqld),
+            "mysqld exited while its disk hung"
+        );
         drop(frozen);
         bed.returns("db1", &primary).await;
         bed.end().await;
@@ -70,7 +76,10 @@ async fn put_on_one_disk(cluster: &Cluster, name: &str) {
 fn a_nearly_full_disk_leaves_the_role_to_another() {
     run("disk_nearly_full", async |sandbox| {
         sandbox.require_namespaces();
-        let options = ClusterOptions { small_disks: Some(400), ..lossless().standalone() };
+        let options = ClusterOptions {
+            small_disks: Some(400),
+            ..lossless().standalone()
+        };
         let bed = TestBed::start(&sandbox, options.set("db2", "failover.priority", 200)).await;
         bed.cluster.nearly_fill_disk("db2", 50);
         wait_for_problem(&bed.cluster, "db2", "is nearly full").await;
@@ -89,10 +98,16 @@ fn state_dir_full() {
     run("state_dir_full", async |sandbox| {
         sandbox.require_namespaces();
         let cluster = Cluster::start(&sandbox, lossless().standalone()).await;
-        cluster.hosts.iter().for_each(|host| cluster.mount_state_disk(&host.name));
+        cluster
+            .hosts
+            .iter()
+            .for_each(|host| cluster.mount_state_disk(&host.name));
         let bed = TestBed::of(cluster).await;
         let before = epoch(&bed.cluster).await;
-        bed.cluster.hosts.iter().for_each(|host| bed.cluster.fill_state_disk(&host.name));
+        bed.cluster
+            .hosts
+            .iter()
+            .for_each(|host| bed.cluster.fill_state_disk(&host.name));
         let db1 = bed.cluster.host("db1");
         db1.stop(Kind::Agent).await;
         db1.start(Kind::Agent);
@@ -118,9 +133,17 @@ fn state_dir_hangs() {
     run("state_dir_hangs", async |sandbox| {
         sandbox.require_namespaces();
         let cluster = Cluster::start(&sandbox, lossless().standalone().without_guards()).await;
-        cluster.hosts.iter().for_each(|host| cluster.mount_state_file_system(&host.name));
+        cluster
+            .hosts
+            .iter()
+            .for_each(|host| cluster.mount_state_file_system(&host.name));
         let bed = TestBed::of(cluster).await;
-        let frozen: Vec<_> = bed.cluster.hosts.iter().map(|host| bed.cluster.freeze_state_disk(&host.name)).collect();
+        let frozen: Vec<_> = bed
+            .cluster
+            .hosts
+            .iter()
+            .map(|host| bed.cluster.freeze_state_disk(&host.name))
+            .collect();
         renewed(&bed.cluster, 20).await;
         bed.cluster.cut_zookeeper("db1");
         let primary = bed.failed_over_from("db1").await;
@@ -139,7 +162,11 @@ fn nobody_reads_the_log() {
     run("log_unread", async |sandbox| {
         sandbox.require_namespaces();
         let cluster = Cluster::start(&sandbox, lossless().standalone().without_guards()).await;
-        let _unread: Vec<Unread> = cluster.hosts.iter().map(|host| Unread::at(&host.log(Kind::Agent))).collect();
+        let _unread: Vec<Unread> = cluster
+            .hosts
+            .iter()
+            .map(|host| Unread::at(&host.log(Kind::Agent)))
+            .collect();
         let bed = TestBed::of(cluster).await;
         // This outlasts the lease.
         renewed(&bed.cluster, 15).await;

@@ -19,18 +19,35 @@ fn options() -> ClusterOptions {
 /// Waits until every replica could vote, and returns just after a renewal.
 async fn ready(bed: &TestBed, primary: &str) {
     let names = bed.cluster.hosts.iter().map(|host| host.name.as_str());
-    steady_state_published(&bed.cluster, primary, &names.filter(|name| *name != primary).collect::<Vec<_>>()).await;
+    steady_state_published(
+        &bed.cluster,
+        primary,
+        &names.filter(|name| *name != primary).collect::<Vec<_>>(),
+    )
+    .await;
 }
 
 /// Waits for a fast takeover from `old`, prints the write gap, and returns the new primary.
 async fn taken_over(bed: &TestBed, old: &str, since: Instant) -> String {
     let primary = bed.failed_over_from(old).await;
     let gap = bed.writer.so_far().longest_gap_since(since).length();
-    let history = bed.cluster.subcommand(&primary, &["history"]).await.expect_code(0).stdout;
-    let record = bed.cluster.tree.get(&format!("history/{}", epoch(&bed.cluster).await)).await;
+    let history = bed
+        .cluster
+        .subcommand(&primary, &["history"])
+        .await
+        .expect_code(0)
+        .stdout;
+    let record = bed
+        .cluster
+        .tree
+        .get(&format!("history/{}", epoch(&bed.cluster).await))
+        .await;
     let record = record.ok().flatten().expect("the role change is recorded");
     println!("write gap: {} ms; phases: {}", gap.as_millis(), record["phases"]);
-    assert!(record["cause"] == "fast_takeover" && history.contains("fast_takeover"), "{record}\n{history}");
+    assert!(
+        record["cause"] == "fast_takeover" && history.contains("fast_takeover"),
+        "{record}\n{history}"
+    );
     primary
 }
 
@@ -42,8 +59,15 @@ async fn hosts_die(bed: TestBed, with_zookeeper_leader: bool) {
         let leader = cluster.zookeeper_leader().await.name.clone();
         if (primary == leader) != with_zookeeper_leader {
             let follower = if leader == "db1" { "db2" } else { "db1" };
-            primary = if with_zookeeper_leader { leader } else { follower.to_owned() };
-            cluster.subcommand(&primary, &["promote", &primary]).await.expect_code(0);
+            primary = if with_zookeeper_leader {
+                leader
+            } else {
+                follower.to_owned()
+            };
+            cluster
+                .subcommand(&primary, &["promote", &primary])
+                .await
+                .expect_code(0);
             at_rest(cluster, &primary).await;
         }
         let mut clients = Vec::new();
@@ -109,7 +133,11 @@ fn isolated_primary_acknowledges_nothing() {
         sandbox.require_namespaces();
         let mut bed = TestBed::start(&sandbox, options().standalone()).await;
         let cluster = &bed.cluster;
-        let direct = WriterOptions { workers: 4, follow: Follow::Fixed("db1".into()), ..WriterOptions::default() };
+        let direct = WriterOptions {
+            workers: 4,
+            follow: Follow::Fixed("db1".into()),
+            ..WriterOptions::default()
+        };
         let (early, since) = (Writer::start(cluster, direct.clone()), Instant::now());
         ready(&bed, "db1").await;
         for replica in ["db2", "db3"] {
@@ -125,9 +153,18 @@ fn isolated_primary_acknowledges_nothing() {
         let late = late.stop().await;
         let (acknowledged, _, unknown) = late.counts();
         assert_eq!(acknowledged, 0);
-        assert!(unknown > 0, "no commit blocked, so db1 was not writable after the takeover");
+        assert!(
+            unknown > 0,
+            "no commit blocked, so db1 was not writable after the takeover"
+        );
         bed.remember(early.stop().await);
-        bed.exempt_from_writer_check("db1", Span { from: cut, to: cut + TTL });
+        bed.exempt_from_writer_check(
+            "db1",
+            Span {
+                from: cut,
+                to: cut + TTL,
+            },
+        );
         bed.end().await;
     });
 }
@@ -148,7 +185,10 @@ fn reachable_primary_is_not_deposed() {
         db1.kill(Kind::Agent);
         sleep(STALL).await;
         let pre_vote = async |name| cluster.tree.get(name).await.ok().flatten().expect("a record")["suspects"].is_i64();
-        assert_eq!((pre_vote("agents/db2").await, pre_vote("agents/db3").await), (true, false));
+        assert_eq!(
+            (pre_vote("agents/db2").await, pre_vote("agents/db3").await),
+            (true, false)
+        );
         db1.start(Kind::Agent);
         cluster.heal("db2");
         renewed(cluster, 2).await;

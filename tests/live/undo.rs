@@ -9,8 +9,12 @@ use super::restores::{DUMP, command, options, shell};
 /// Runs `restore` on db3, as the account in `login`. `@` stands for the folder that has that file, which is db1's.
 async fn restore(cluster: &Cluster, options: &str) -> CommandOutput {
     let folder = format!("{}/", cluster.host("db1").folder.display());
-    command(cluster, cluster.host("db3"), &format!("restore --defaults-file @login {options}").replace('@', &folder))
-        .await
+    command(
+        cluster,
+        cluster.host("db3"),
+        &format!("restore --defaults-file @login {options}").replace('@', &folder),
+    )
+    .await
 }
 
 async fn is_refused(cluster: &Cluster, options: &str, why: &str) {
@@ -24,7 +28,10 @@ async fn write(cluster: &Cluster, statements: &str) {
     db1.execute(&statements.split("; ").collect::<Vec<_>>()).await;
     let executed: String = db1.value("SELECT @@global.gtid_executed").await;
     assert!(
-        cluster.host("db3").value::<bool>(&format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{executed}', 15) = 0")).await
+        cluster
+            .host("db3")
+            .value::<bool>(&format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{executed}', 15) = 0"))
+            .await
     );
 }
 
@@ -36,18 +43,35 @@ fn a_faulty_backup_is_refused_or_never_serves() {
         let cluster = &bed.cluster;
         let db1 = cluster.host("db1");
 
-        write(cluster, "CREATE TABLE app.audit (id INT PRIMARY KEY); INSERT INTO app.audit VALUES (1)").await;
-        shell(db1, &format!("touch login; {DUMP} > whole; {DUMP} --ignore-table=app.audit > partial"));
-        shell(db1, "head -n -12 whole > cut; grep -av '^INSERT INTO `audit`' whole > emptied");
-        write(cluster, "XA START 'x'; INSERT INTO app.audit VALUES (2); XA END 'x'; XA PREPARE 'x'").await;
+        write(
+            cluster,
+            "CREATE TABLE app.audit (id INT PRIMARY KEY); INSERT INTO app.audit VALUES (1)",
+        )
+        .await;
+        shell(
+            db1,
+            &format!("touch login; {DUMP} > whole; {DUMP} --ignore-table=app.audit > partial"),
+        );
+        shell(
+            db1,
+            "head -n -12 whole > cut; grep -av '^INSERT INTO `audit`' whole > emptied",
+        );
+        write(
+            cluster,
+            "XA START 'x'; INSERT INTO app.audit VALUES (2); XA END 'x'; XA PREPARE 'x'",
+        )
+        .await;
         shell(db1, &format!("{DUMP} > prepared"));
         write(
             cluster,
             "XA COMMIT 'x'; CREATE INDEX i ON app.audit (id); CREATE TABLE IF NOT EXISTS app.audit (id INT)",
         )
         .await;
-        write(cluster, "CREATE TABLE IF NOT EXISTS app.new (id INT PRIMARY KEY); RENAME TABLE app.new TO app.newer")
-            .await;
+        write(
+            cluster,
+            "CREATE TABLE IF NOT EXISTS app.new (id INT PRIMARY KEY); RENAME TABLE app.new TO app.newer",
+        )
+        .await;
 
         is_refused(cluster, "--from @cut", "incomplete").await;
         is_refused(cluster, "--from @partial", "such as table app.audit\n").await;
@@ -57,7 +81,13 @@ fn a_faulty_backup_is_refused_or_never_serves() {
         is_refused(cluster, "", "no backup was named").await;
         is_refused(cluster, "--discard-later-writes", "no restored data").await;
 
-        assert!(restore(cluster, "--from @emptied").await.expect_code(1).stderr.contains("app.audit differs"));
+        assert!(
+            restore(cluster, "--from @emptied")
+                .await
+                .expect_code(1)
+                .stderr
+                .contains("app.audit differs")
+        );
         command(cluster, db1, "promote db3").await.expect_code(5);
         restore(cluster, "--rejoin").await.expect_code(0);
         command(cluster, db1, "verify").await.expect_code(0);
@@ -74,29 +104,68 @@ fn a_restore_outlasts_crashes_and_a_changed_password() {
         let db1 = cluster.host("db1");
         let db3 = cluster.host("db3");
 
-        shell(db1, &format!("{DUMP} > older; printf '[client]\\nuser=dba\\npassword=new\\n' > login"));
-        write(cluster, "CREATE USER dba IDENTIFIED BY 'old'; GRANT ALL ON *.* TO dba WITH GRANT OPTION").await;
-        shell(db1, &format!("{DUMP} > whole; sed '/^USE `app`;/a nonsense;' whole > broken"));
-        write(cluster, "ALTER USER dba IDENTIFIED BY 'new'; CREATE TABLESPACE space; CREATE SCHEMA frozen").await;
-        write(cluster, "CREATE TABLE frozen.t (id INT PRIMARY KEY) TABLESPACE space; ALTER SCHEMA frozen READ ONLY=1")
-            .await;
+        shell(
+            db1,
+            &format!("{DUMP} > older; printf '[client]\\nuser=dba\\npassword=new\\n' > login"),
+        );
+        write(
+            cluster,
+            "CREATE USER dba IDENTIFIED BY 'old'; GRANT ALL ON *.* TO dba WITH GRANT OPTION",
+        )
+        .await;
+        shell(
+            db1,
+            &format!("{DUMP} > whole; sed '/^USE `app`;/a nonsense;' whole > broken"),
+        );
+        write(
+            cluster,
+            "ALTER USER dba IDENTIFIED BY 'new'; CREATE TABLESPACE space; CREATE SCHEMA frozen",
+        )
+        .await;
+        write(
+            cluster,
+            "CREATE TABLE frozen.t (id INT PRIMARY KEY) TABLESPACE space; ALTER SCHEMA frozen READ ONLY=1",
+        )
+        .await;
         let target = jiff::Timestamp::now();
 
         is_refused(cluster, "--from @older", "dba is newer").await;
-        assert!(command(cluster, db3, "rejoin --clone").await.expect_code(5).stderr.contains("read-only schema"));
-        assert!(restore(cluster, "--from @broken").await.expect_code(1).stderr.contains("nonsense"));
+        assert!(
+            command(cluster, db3, "rejoin --clone")
+                .await
+                .expect_code(5)
+                .stderr
+                .contains("read-only schema")
+        );
+        assert!(
+            restore(cluster, "--from @broken")
+                .await
+                .expect_code(1)
+                .stderr
+                .contains("nonsense")
+        );
         db3.execute(&["FLUSH LOCAL ENGINE LOGS"]).await;
         db3.kill(Kind::Mysqld);
         db3.kill(Kind::Agent);
         cluster.start_mysqld("db3").await;
         db3.start(Kind::Agent);
         is_refused(cluster, &format!("--before {target}"), "incomplete").await;
-        restore(cluster, &format!("--from @whole --before {target}")).await.expect_code(0);
+        restore(cluster, &format!("--from @whole --before {target}"))
+            .await
+            .expect_code(0);
 
         db1.kill(Kind::Mysqld);
-        cluster.wait_for_topology("db2 is the primary", LIMIT, |topology| topology["primary"] == "db2").await;
+        cluster
+            .wait_for_topology("db2 is the primary", LIMIT, |topology| topology["primary"] == "db2")
+            .await;
         cluster.comes_back("db1", "db2", LIMIT).await;
-        assert!(restore(cluster, "--rejoin").await.expect_code(0).stdout.contains("has the primary's data"));
+        assert!(
+            restore(cluster, "--rejoin")
+                .await
+                .expect_code(0)
+                .stdout
+                .contains("has the primary's data")
+        );
         at_rest(cluster, "db2").await;
         bed.end().await;
     });
@@ -113,8 +182,13 @@ fn a_lagging_replica_hides_no_mistake_and_loses_no_row() {
 
         // Only db3 will have the row 2, and the oldest logs.
         shell(db1, "touch login");
-        write(cluster, "CREATE TABLE app.audit (id INT PRIMARY KEY); INSERT INTO app.audit VALUES (1), (2)").await;
-        db1.execute(&["SET sql_log_bin:=0", "DELETE FROM app.audit WHERE id = 2"]).await;
+        write(
+            cluster,
+            "CREATE TABLE app.audit (id INT PRIMARY KEY); INSERT INTO app.audit VALUES (1), (2)",
+        )
+        .await;
+        db1.execute(&["SET sql_log_bin:=0", "DELETE FROM app.audit WHERE id = 2"])
+            .await;
         bed.writer.wait_for_acknowledged(300).await;
         for host in [db1, cluster.host("db2")] {
             host.execute(&["FLUSH BINARY LOGS"]).await;
@@ -130,7 +204,13 @@ fn a_lagging_replica_hides_no_mistake_and_loses_no_row() {
         let gtid = found["transactions"][2]["gtid"].as_str().expect("it has a GTID");
         restore(cluster, &format!("--before {gtid}")).await.expect_code(0);
 
-        assert!(restore(cluster, "--rejoin").await.expect_code(1).stderr.contains("only copy"));
+        assert!(
+            restore(cluster, "--rejoin")
+                .await
+                .expect_code(1)
+                .stderr
+                .contains("only copy")
+        );
         assert_eq!(db3.query::<u8>("SELECT id FROM app.audit").await, [2]);
         restore(cluster, "--rejoin --allow-data-loss").await.expect_code(0);
         assert_eq!(bed.end().await.1.first_error(), None);
@@ -151,8 +231,14 @@ fn going_back_spares_a_primary_that_cannot_step_down() {
 
         let mut holder = db1.hold("LOCK TABLES app.audit WRITE").await;
         let stderr = restore(cluster, "--discard-later-writes").await.expect_code(1).stderr;
-        assert!(stderr.contains("db1 has not stepped down") && stderr.contains("called off"), "{stderr}");
-        holder.query_drop("UNLOCK TABLES").await.expect("the session has survived");
+        assert!(
+            stderr.contains("db1 has not stepped down") && stderr.contains("called off"),
+            "{stderr}"
+        );
+        holder
+            .query_drop("UNLOCK TABLES")
+            .await
+            .expect("the session has survived");
 
         restore(cluster, "--cancel").await.expect_code(0);
         at_rest(cluster, "db1").await;

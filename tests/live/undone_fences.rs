@@ -11,7 +11,9 @@ use super::guard::{closes, in_time};
 
 /// Repeats `statement` for `time`. Returns whether the session survived.
 async fn repeat(host: &Host, statement: &str, time: Duration) -> bool {
-    let Ok(mut session) = host.connect(false).await else { return false };
+    let Ok(mut session) = host.connect(false).await else {
+        return false;
+    };
     let end = Instant::now() + time;
     while Instant::now() < end {
         if session.query_drop(statement).await.is_err() {
@@ -31,9 +33,10 @@ fn replicas_survive_a_repair_script() {
         at_rest(&cluster, "db1").await;
         cluster.host("db3").kill(Kind::Agent);
 
-        for (subcommand, statement) in
-            [("pause", "SET GLOBAL super_read_only=OFF"), ("resume", "SET GLOBAL read_only=OFF")]
-        {
+        for (subcommand, statement) in [
+            ("pause", "SET GLOBAL super_read_only=OFF"),
+            ("resume", "SET GLOBAL read_only=OFF"),
+        ] {
             cluster.subcommand("db1", &[subcommand]).await.expect_code(0);
             let script = |name| repeat(cluster.host(name), statement, Duration::from_secs(5));
             assert_eq!(tokio::join!(script("db2"), script("db3")), (true, true), "{statement}");
@@ -61,7 +64,9 @@ fn former_primary_is_killed_only_if_the_script_reconnects() {
         db1.kill(Kind::Agent);
         assert!(!repeat(db1, UNDO, LIMIT).await, "the script was not disconnected");
         let has_successor = |it: &serde_json::Value| it["primary"].is_string() && it["primary"] != "db1";
-        cluster.wait_for_topology("db1 has a successor", LIMIT, has_successor).await;
+        cluster
+            .wait_for_topology("db1 has a successor", LIMIT, has_successor)
+            .await;
         assert!(db1.value::<bool>("SELECT @@global.super_read_only").await);
 
         let reconnecting = async {

@@ -18,7 +18,9 @@ const START_LIMIT: &str = "[Unit]\nStartLimitIntervalSec=4\nStartLimitBurst=2\n"
 async fn under_systemd(sandbox: &Sandbox, options: ClusterOptions, drop_ins: &[&str]) -> (TestBed, Systemd) {
     let (mut options, folder) = (options, sandbox.folder().join("systemd"));
     let path = std::env::var("PATH").unwrap_or_default();
-    options.environment.push(("PATH".into(), format!("{}:{path}", folder.display())));
+    options
+        .environment
+        .push(("PATH".into(), format!("{}:{path}", folder.display())));
     let cluster = Cluster::start(sandbox, options).await;
     let db1 = cluster.host("db1");
     db1.stop(Kind::Mysqld).await;
@@ -37,15 +39,24 @@ async fn under_systemd(sandbox: &Sandbox, options: ClusterOptions, drop_ins: &[&
 
 async fn repaired(cluster: &Cluster, host: &str) -> Vec<String> {
     let incidents = cluster.tree.children("incidents").await.expect("ZooKeeper answers");
-    let of_host = incidents.values().filter(|incident| incident["kind"] == "repaired" && incident["subject"] == host);
-    of_host.filter_map(|incident| incident["detail"].as_str().map(str::to_owned)).collect()
+    let of_host = incidents
+        .values()
+        .filter(|incident| incident["kind"] == "repaired" && incident["subject"] == host);
+    of_host
+        .filter_map(|incident| incident["detail"].as_str().map(str::to_owned))
+        .collect()
 }
 
 /// `check` must report the missing `prestart` drop-in, and that a TCP connection does not identify the process that a
 /// fence may have to kill.
 async fn check_reports_missing_settings(cluster: &Cluster) {
     let check = cluster.subcommand("db1", &["check", "--json"]).await;
-    let expected = [("mysqld-process", "pass"), ("advertise", "pass"), ("prestop", "pass"), ("prestart", "warn")];
+    let expected = [
+        ("mysqld-process", "pass"),
+        ("advertise", "pass"),
+        ("prestop", "pass"),
+        ("prestart", "warn"),
+    ];
     for (rule, verdict) in expected {
         assert!(check.has_finding(rule, verdict), "{rule} is not {verdict}: {check:?}");
     }
@@ -75,10 +86,12 @@ fn only_a_mysqld_killed_by_a_fence_is_restarted() {
         systemd.ctl(&["kill", "--kill-whom=main", "-s", "STOP", Systemd::UNIT]);
         drop(paused);
         let primary = bed.failed_over_from("db1").await;
-        wait_for("db1 is started by its unit", LIMIT, async || match systemd.property("ActiveState").as_str() {
-            // It must come up read-only.
-            "active" if !db1.is_writable().await? => Ok(()),
-            state => Err(format!("{state}: {}", db1.log_tail(Kind::Agent, 5))),
+        wait_for("db1 is started by its unit", LIMIT, async || {
+            match systemd.property("ActiveState").as_str() {
+                // It must come up read-only.
+                "active" if !db1.is_writable().await? => Ok(()),
+                state => Err(format!("{state}: {}", db1.log_tail(Kind::Agent, 5))),
+            }
         })
         .await;
         at_rest(cluster, &primary).await;
@@ -123,17 +136,35 @@ fn fenced_primary_stays_down_until_the_cluster_state_is_known() {
         commits_wait(&bed, "db1").await;
         cluster.cut_host("db1");
         let next = bed.failed_over_from("db1").await;
-        assert_eq!(systemd.property("NRestarts"), "0", "the fence should only have contained mysqld");
+        assert_eq!(
+            systemd.property("NRestarts"),
+            "0",
+            "the fence should only have contained mysqld"
+        );
         systemd.ctl(&["kill", "--kill-whom=main", "-s", "KILL", Systemd::UNIT]);
         wait_for("systemd has retried beyond its start limit", LIMIT, async || {
-            let tried: u32 = systemd.property("NRestarts").parse().map_err(|error| format!("{error}"))?;
-            assert_ne!(systemd.property("ActiveState"), "failed", "systemd has given up after {tried} tries");
-            if tried > LIMIT_OF_STARTS { Ok(()) } else { Err(format!("{tried} tries")) }
+            let tried: u32 = systemd
+                .property("NRestarts")
+                .parse()
+                .map_err(|error| format!("{error}"))?;
+            assert_ne!(
+                systemd.property("ActiveState"),
+                "failed",
+                "systemd has given up after {tried} tries"
+            );
+            if tried > LIMIT_OF_STARTS {
+                Ok(())
+            } else {
+                Err(format!("{tried} tries"))
+            }
         })
         .await;
         assert!(cluster.host("db1").is_writable().await.is_err(), "mysqld was started");
         cluster.heal("db1");
-        wait_for("systemd has started mysqld", LIMIT, async || cluster.host("db1").is_writable().await).await;
+        wait_for("systemd has started mysqld", LIMIT, async || {
+            cluster.host("db1").is_writable().await
+        })
+        .await;
         nothing_beyond(cluster, "db1", &next).await;
         at_rest(cluster, &next).await;
         bed.end().await;

@@ -22,11 +22,15 @@ async fn ack_count_becomes(primary: &Host, expected: u32, cause: &str) {
 fn unmanaged_replicas_neither_lose_writes_nor_block_the_primary() {
     run("unmanaged", async |sandbox| {
         sandbox.require_namespaces();
-        let options = ClusterOptions { hosts: 5, ..lossless().standalone().default_timing() };
+        let options = ClusterOptions {
+            hosts: 5,
+            ..lossless().standalone().default_timing()
+        };
         let mut cluster = Cluster::start(&sandbox, options.set("*", "degrade.allow_times", 0)).await;
         let unmanaged = cluster.hosts.split_off(3);
         for host in &unmanaged {
-            host.execute(&["STOP REPLICA", "SET GLOBAL rpl_semi_sync_replica_enabled = ON"]).await;
+            host.execute(&["STOP REPLICA", "SET GLOBAL rpl_semi_sync_replica_enabled = ON"])
+                .await;
         }
         let bed = TestBed::of(cluster).await;
         let (cluster, db1, db4, db5) = (&bed.cluster, bed.cluster.host("db1"), &unmanaged[0], &unmanaged[1]);
@@ -38,7 +42,10 @@ fn unmanaged_replicas_neither_lose_writes_nor_block_the_primary() {
         let uuid: String = db4.value("SELECT @@server_uuid").await;
         for command in ["status", "check"] {
             let output = cluster.subcommand("db2", &[command]).await.stdout;
-            assert!(output.contains("unmanaged semi-sync replica") && output.contains(&uuid), "{output}");
+            assert!(
+                output.contains("unmanaged semi-sync replica") && output.contains(&uuid),
+                "{output}"
+            );
         }
         let metrics = ask(db1, "/metrics").await.unwrap().body;
         assert!(metrics.contains("mysql_ha_unmanaged_semi_sync_replicas 2"), "{metrics}");
@@ -57,7 +64,11 @@ fn unmanaged_replicas_neither_lose_writes_nor_block_the_primary() {
         db1.start(Kind::Agent);
         renewed(cluster, 3).await;
         bed.writer.wait_for_acknowledged(50).await;
-        assert_eq!(db1.value::<u32>(ACK_COUNT).await, 2, "the restarted agent must expect db4 back");
+        assert_eq!(
+            db1.value::<u32>(ACK_COUNT).await,
+            2,
+            "the restarted agent must expect db4 back"
+        );
 
         // db4 reconnects as the only replica that the primary can reach.
         for member in ["db2", "db3"] {
@@ -77,15 +88,27 @@ fn unmanaged_replicas_neither_lose_writes_nor_block_the_primary() {
 #[ignore = "needs servers"]
 fn a_member_that_leaves_the_sync_set_is_not_taken_for_unmanaged() {
     run("retired", async |sandbox| {
-        let cluster = Cluster::start(&sandbox, ClusterOptions { hosts: 4, ..lossless().standalone() }).await;
+        let cluster = Cluster::start(
+            &sandbox,
+            ClusterOptions {
+                hosts: 4,
+                ..lossless().standalone()
+            },
+        )
+        .await;
         cluster.start_agents();
         at_rest(&cluster, "db1").await;
         for name in ["db3", "db4"] {
-            let errant =
-                ["SET GLOBAL super_read_only=0", "INSERT INTO app.t (id) VALUES (1)", "SET GLOBAL super_read_only=1"];
+            let errant = [
+                "SET GLOBAL super_read_only=0",
+                "INSERT INTO app.t (id) VALUES (1)",
+                "SET GLOBAL super_read_only=1",
+            ];
             cluster.host(name).execute(&errant).await;
             let left = |topology: &serde_json::Value| !topology["durability"]["sync"].to_string().contains(name);
-            cluster.wait_for_topology("the diverged member leaves the sync set", LIMIT, left).await;
+            cluster
+                .wait_for_topology("the diverged member leaves the sync set", LIMIT, left)
+                .await;
             renewed(&cluster, 2).await;
         }
         let log = std::fs::read_to_string(cluster.host("db1").log(Kind::Agent)).unwrap();

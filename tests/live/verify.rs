@@ -36,30 +36,53 @@ async fn verify(cluster: &Cluster, options: &str) -> CommandOutput {
 
 async fn unlogged(cluster: &Cluster, name: &str, statement: &str) {
     let host = cluster.host(name);
-    let restore = format!("SET GLOBAL super_read_only = {}", host.value::<bool>("SELECT @@super_read_only").await);
+    let restore = format!(
+        "SET GLOBAL super_read_only = {}",
+        host.value::<bool>("SELECT @@super_read_only").await
+    );
     host.pause(Kind::Agent);
-    host.execute(&["SET GLOBAL super_read_only = OFF", "SET sql_log_bin = 0", statement, &restore]).await;
+    host.execute(&[
+        "SET GLOBAL super_read_only = OFF",
+        "SET sql_log_bin = 0",
+        statement,
+        &restore,
+    ])
+    .await;
     host.resume(Kind::Agent);
 }
 
 async fn clone(cluster: &Cluster, host: &str, options: &[&str]) {
     let _unit = KeptRunning::start(cluster.host(host));
-    cluster.subcommand_within(host, &[&["rejoin", "--clone"], options].concat(), LIMIT * 2).await.expect_code(0);
+    cluster
+        .subcommand_within(host, &[&["rejoin", "--clone"], options].concat(), LIMIT * 2)
+        .await
+        .expect_code(0);
 }
 
 /// Waits until `status` has exactly these differing members, and these states.
 async fn shows(cluster: &Cluster, differing: &[&str], states: [&str; 3]) -> Value {
-    wait_until_settled(&format!("{differing:?} differ, and the states are {states:?}"), LIMIT, async || {
-        let status = cluster.subcommand("db3", &["status", "--json"]).await.json();
-        let members = status["members"].as_array().expect("a list");
-        let found: Vec<&Value> = members.iter().filter(|it| it["differs"] != json!([])).map(|it| &it["name"]).collect();
-        let problems = status["problems"].as_array().expect("a list").len();
-        let is_ready = status["failover"]["ready"] == true && problems == differing.len();
-        match is_ready && found == differing && members.iter().map(|it| &it["state"]).eq(states) {
-            true => Ok(status),
-            false => Err(format!("{found:?} {} {} {}", status["problems"], status["failover"], status["topology"])),
-        }
-    })
+    wait_until_settled(
+        &format!("{differing:?} differ, and the states are {states:?}"),
+        LIMIT,
+        async || {
+            let status = cluster.subcommand("db3", &["status", "--json"]).await.json();
+            let members = status["members"].as_array().expect("a list");
+            let found: Vec<&Value> = members
+                .iter()
+                .filter(|it| it["differs"] != json!([]))
+                .map(|it| &it["name"])
+                .collect();
+            let problems = status["problems"].as_array().expect("a list").len();
+            let is_ready = status["failover"]["ready"] == true && problems == differing.len();
+            match is_ready && found == differing && members.iter().map(|it| &it["state"]).eq(states) {
+                true => Ok(status),
+                false => Err(format!(
+                    "{found:?} {} {} {}",
+                    status["problems"], status["failover"], status["topology"]
+                )),
+            }
+        },
+    )
     .await
 }
 
@@ -71,16 +94,24 @@ fn a_replica_that_differs_is_passed_over_until_it_is_cloned() {
         let cluster = &bed.cluster;
         unlogged(cluster, "db2", DELETE).await;
         for line in documented::VERIFY.arguments::<2>() {
-            cluster.subcommand("db3", &line.split_whitespace().collect::<Vec<_>>()).await.expect_code(1);
+            cluster
+                .subcommand("db3", &line.split_whitespace().collect::<Vec<_>>())
+                .await
+                .expect_code(1);
         }
         let output = verify(cluster, "--json").await.expect_code(1);
         let report = output.json();
         assert!(!output.stderr.contains("private") && output.stderr.contains("db2: table shop.customers differs"));
         let mut found = 0;
         for difference in report["differences"].as_array().expect("a list") {
-            assert_eq!((&difference["member"], &difference["object"]), (&json!("db2"), &json!("table shop.customers")));
-            let count =
-                format!("SELECT COUNT(*) FROM shop.customers WHERE {}", difference["range"].as_str().expect("SQL"));
+            assert_eq!(
+                (&difference["member"], &difference["object"]),
+                (&json!("db2"), &json!("table shop.customers"))
+            );
+            let count = format!(
+                "SELECT COUNT(*) FROM shop.customers WHERE {}",
+                difference["range"].as_str().expect("SQL")
+            );
             found += cluster.host("db1").value::<u64>(&count).await - cluster.host("db2").value::<u64>(&count).await;
         }
         assert_eq!(found, 20);
@@ -89,12 +120,26 @@ fn a_replica_that_differs_is_passed_over_until_it_is_cloned() {
         assert!(
             !status.to_string().contains("private") && status["problems"][0].to_string().contains("rejoin --clone")
         );
-        assert!(status["failover"]["text"].as_str().is_some_and(|text| text.starts_with("db3 would be promoted")));
-        assert_eq!(status["topology"]["durability"]["sync"].as_array().map(Vec::len), Some(2));
+        assert!(
+            status["failover"]["text"]
+                .as_str()
+                .is_some_and(|text| text.starts_with("db3 would be promoted"))
+        );
+        assert_eq!(
+            status["topology"]["durability"]["sync"].as_array().map(Vec::len),
+            Some(2)
+        );
         assert_eq!(ask(cluster.host("db2"), "/replica").await.expect("an answer").code, 503);
         let metrics = ask(cluster.host("db2"), "/metrics").await.expect("an answer").body;
         assert!(metrics.contains("mysql_ha_data_differs 1") && metrics.contains("mysql_ha_last_verified_timestamp"));
-        assert!(cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(5).stderr.contains("last resort"));
+        assert!(
+            cluster
+                .subcommand("db1", &["promote", "db2"])
+                .await
+                .expect_code(5)
+                .stderr
+                .contains("last resort")
+        );
         // A comparison of something else clears nothing.
         verify(cluster, "--schema app").await.expect_code(0);
         verify(cluster, "--member db3").await.expect_code(0);
@@ -119,9 +164,19 @@ fn the_hint_repairs_a_primary_that_differs_from_all_replicas() {
         let bed = start(&sandbox, lossless().standalone()).await;
         let cluster = &bed.cluster;
         unlogged(cluster, "db1", DELETE).await;
-        assert!(verify(cluster, "").await.expect_code(1).stdout.contains("run 'mysql-ha-agent promote'"));
+        assert!(
+            verify(cluster, "")
+                .await
+                .expect_code(1)
+                .stdout
+                .contains("run 'mysql-ha-agent promote'")
+        );
         let status = shows(cluster, &["db1"], ["READ_WRITE", "READ", "READ"]).await;
-        assert!(status["failover"]["text"].to_string().contains("would lose db1's version of shop.customers"));
+        assert!(
+            status["failover"]["text"]
+                .to_string()
+                .contains("would lose db1's version of shop.customers")
+        );
         cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
         shows(cluster, &["db1"], ["NA", "READ_WRITE", "READ"]).await;
         clone(cluster, "db1", &[]).await;
@@ -134,7 +189,9 @@ fn the_hint_repairs_a_primary_that_differs_from_all_replicas() {
         clone(cluster, "db1", &[]).await;
         shows(cluster, &["db3"], ["READ", "READ_WRITE", "NA"]).await;
         unlogged(cluster, "db3", "INSERT INTO shop.customers (email) VALUES ('new')").await;
-        verify(cluster, "--table shop.customers --member db3").await.expect_code(0);
+        verify(cluster, "--table shop.customers --member db3")
+            .await
+            .expect_code(0);
         shows(cluster, &[], ["READ", "READ_WRITE", "READ"]).await;
         bed.end().await;
     });
@@ -144,13 +201,33 @@ fn the_hint_repairs_a_primary_that_differs_from_all_replicas() {
 #[ignore = "needs servers"]
 fn the_hint_repairs_a_pair() {
     run("verify_pair", async |sandbox| {
-        let bed = start(&sandbox, ClusterOptions { hosts: 2, ..lossless().standalone() }).await;
+        let bed = start(
+            &sandbox,
+            ClusterOptions {
+                hosts: 2,
+                ..lossless().standalone()
+            },
+        )
+        .await;
         let cluster = &bed.cluster;
         unlogged(cluster, "db2", DELETE).await;
-        assert!(verify(cluster, "").await.expect_code(1).stdout.contains("maintenance on --allow-degraded"));
-        let plan = cluster.subcommand("db1", &["promote", "--dry-run"]).await.expect_code(0).stdout;
+        assert!(
+            verify(cluster, "")
+                .await
+                .expect_code(1)
+                .stdout
+                .contains("maintenance on --allow-degraded")
+        );
+        let plan = cluster
+            .subcommand("db1", &["promote", "--dry-run"])
+            .await
+            .expect_code(0)
+            .stdout;
         assert!(plan.contains("would lose db1's version of shop.customers"), "{plan}");
-        cluster.subcommand("db2", &["maintenance", "on", "--allow-degraded"]).await.expect_code(0);
+        cluster
+            .subcommand("db2", &["maintenance", "on", "--allow-degraded"])
+            .await
+            .expect_code(0);
         clone(cluster, "db2", &[]).await;
         cluster.subcommand("db2", &["maintenance", "off"]).await.expect_code(0);
         cluster.subcommand("db2", &["status"]).await.expect_code(0);
@@ -196,14 +273,32 @@ fn replicas_that_all_differ_keep_their_reads_and_can_be_promoted() {
 #[ignore = "needs servers"]
 fn what_cannot_be_compared_is_named_and_is_not_equal() {
     run("verify_gaps", async |sandbox| {
-        let options =
-            ClusterOptions { mysqld: vec!["--replicate-ignore-table=shop.cache".into()], ..lossless().standalone() };
+        let options = ClusterOptions {
+            mysqld: vec!["--replicate-ignore-table=shop.cache".into()],
+            ..lossless().standalone()
+        };
         let bed = start(&sandbox, options).await;
         let (cluster, first) = (&bed.cluster, epoch(&bed.cluster).await);
         let (db1, db3) = (cluster.host("db1"), cluster.host("db3"));
-        db1.execute(&["CREATE TABLE shop.cache (id INT PRIMARY KEY)", "INSERT INTO shop.cache VALUES (1)"]).await;
-        assert!(verify(cluster, "").await.expect_code(0).stdout.contains("excluded: table shop.cache on db2"));
-        for options in ["--member db9", "--member db1", "--schema shoop", "--table shop.none", "--table customers"] {
+        db1.execute(&[
+            "CREATE TABLE shop.cache (id INT PRIMARY KEY)",
+            "INSERT INTO shop.cache VALUES (1)",
+        ])
+        .await;
+        assert!(
+            verify(cluster, "")
+                .await
+                .expect_code(0)
+                .stdout
+                .contains("excluded: table shop.cache on db2")
+        );
+        for options in [
+            "--member db9",
+            "--member db1",
+            "--schema shoop",
+            "--table shop.none",
+            "--table customers",
+        ] {
             verify(cluster, options).await.expect_code(2);
         }
         let is_incomplete = async |parts: &[&str]| {
@@ -214,7 +309,12 @@ fn what_cannot_be_compared_is_named_and_is_not_equal() {
         is_incomplete(&["NOT COMPARED on db2: table shop.customers", "Lock wait"]).await;
         lock.disconnect().await.expect("the lock is released");
         unlogged(cluster, "db3", "REVOKE TRIGGER ON *.* FROM mysql_ha_agent").await;
-        is_incomplete(&["NOT COMPARED on db3: everything", "lacks TRIGGER", "db2 is equal to db1"]).await;
+        is_incomplete(&[
+            "NOT COMPARED on db3: everything",
+            "lacks TRIGGER",
+            "db2 is equal to db1",
+        ])
+        .await;
         unlogged(cluster, "db3", "GRANT TRIGGER ON *.* TO mysql_ha_agent").await;
 
         // A replica that lags holds the comparison up, and is not taken to differ.
@@ -223,8 +323,10 @@ fn what_cannot_be_compared_is_named_and_is_not_equal() {
         is_incomplete(&["db3 has executed no transaction for 2 s", "db2 is equal to db1"]).await;
         let waits = async || {
             const WAITING: &str = "SELECT 1 FROM information_schema.PROCESSLIST WHERE INFO LIKE 'SELECT WAIT_FOR%'";
-            wait_for("verify waits", LIMIT, async || db3.try_query::<(u8,)>(WAITING).await?.pop().ok_or(String::new()))
-                .await
+            wait_for("verify waits", LIMIT, async || {
+                db3.try_query::<(u8,)>(WAITING).await?.pop().ok_or(String::new())
+            })
+            .await
         };
         let release = async {
             waits().await;
@@ -239,12 +341,22 @@ fn what_cannot_be_compared_is_named_and_is_not_equal() {
         let rename = async {
             const BLOCKED: &str = "SELECT 1 FROM information_schema.PROCESSLIST WHERE STATE LIKE '%metadata lock' \
                  AND INFO LIKE '%`customers`%'";
-            wait_for("verify waits", LIMIT, async || db1.try_query::<(u8,)>(BLOCKED).await?.pop().ok_or(String::new()))
-                .await;
-            lock.query_drop("RENAME TABLE shop.customers TO app.moved").await.expect("it is renamed");
+            wait_for("verify waits", LIMIT, async || {
+                db1.try_query::<(u8,)>(BLOCKED).await?.pop().ok_or(String::new())
+            })
+            .await;
+            lock.query_drop("RENAME TABLE shop.customers TO app.moved")
+                .await
+                .expect("it is renamed");
             lock.disconnect().await.expect("the lock is released");
         };
-        assert!(tokio::join!(verify(cluster, ""), rename).0.expect_code(1).stdout.contains("db2: table app.moved"));
+        assert!(
+            tokio::join!(verify(cluster, ""), rename)
+                .0
+                .expect_code(1)
+                .stdout
+                .contains("db2: table app.moved")
+        );
         db1.execute(&["DROP TABLE app.moved"]).await;
         verify(cluster, "").await.expect_code(0);
 
@@ -255,7 +367,13 @@ fn what_cannot_be_compared_is_named_and_is_not_equal() {
             cluster.subcommand("db1", &["promote", "db2"]).await.expect_code(0);
             drop(lock);
         };
-        assert!(tokio::join!(verify(cluster, ""), switch).0.expect_code(6).stdout.contains("the roles changed"));
+        assert!(
+            tokio::join!(verify(cluster, ""), switch)
+                .0
+                .expect_code(6)
+                .stdout
+                .contains("the roles changed")
+        );
         at_rest(cluster, "db2").await;
         shows(cluster, &[], ["READ", "READ_WRITE", "READ"]).await;
         bed.end().await;
@@ -276,7 +394,11 @@ fn a_lesser_difference_hides_no_missing_rows() {
         }
         unlogged(cluster, "db2", DELETE).await;
         let found = verify(cluster, "").await.expect_code(1).stdout;
-        for part in ["run on db1: ALTER USER 'salted'@'%' IDENTIFIED BY", "--accept shop.customers", "20 missing"] {
+        for part in [
+            "run on db1: ALTER USER 'salted'@'%' IDENTIFIED BY",
+            "--accept shop.customers",
+            "20 missing",
+        ] {
             assert!(found.contains(part), "{part}");
         }
         shows(cluster, &["db2", "db3"], ["READ_WRITE", "NA", "READ"]).await;
@@ -287,7 +409,10 @@ fn a_lesser_difference_hides_no_missing_rows() {
         assert_eq!(bed.failed_over_from("db1").await, "db3");
         cluster.restart_mysqld("db1").await;
         cluster.comes_back("db1", "db3", LIMIT).await;
-        cluster.host("db3").execute(&["ALTER USER salted IDENTIFIED BY 'same'"]).await;
+        cluster
+            .host("db3")
+            .execute(&["ALTER USER salted IDENTIFIED BY 'same'"])
+            .await;
         verify(cluster, "").await.expect_code(1);
         shows(cluster, &["db2"], ["READ", "NA", "READ_WRITE"]).await;
         verify(cluster, "--member db1").await.expect_code(0);
@@ -304,7 +429,10 @@ fn looking_at_memory_tables_causes_no_gtid() {
         let bed = start(&sandbox, lossless().standalone()).await;
         let cluster = &bed.cluster;
         let create = |name| format!("CREATE TABLE {name} (id INT) ENGINE=MEMORY");
-        cluster.host("db1").execute(&[&create("shop.idle"), &create("app.new"), "INSERT app.new VALUES (1)"]).await;
+        cluster
+            .host("db1")
+            .execute(&[&create("shop.idle"), &create("app.new"), "INSERT app.new VALUES (1)"])
+            .await;
         cluster.host("db1").execute(&["RENAME TABLE app.new TO app.used"]).await;
         verify(cluster, "").await.expect_code(0);
 
@@ -313,11 +441,27 @@ fn looking_at_memory_tables_causes_no_gtid() {
         cluster.restart_mysqld("db2").await;
         cluster.comes_back("db2", "db1", LIMIT).await;
         verify(cluster, "--schema shop").await.expect_code(0);
-        assert!(verify(cluster, "").await.expect_code(1).stdout.contains("db2: table app.used: a restart has emptied"));
-        let refused = cluster.subcommand("db2", &["rejoin", "--clone"]).await.expect_code(5).stderr;
-        assert!(refused.contains("app.used") && !refused.contains("shop.idle"), "{refused}");
+        assert!(
+            verify(cluster, "")
+                .await
+                .expect_code(1)
+                .stdout
+                .contains("db2: table app.used: a restart has emptied")
+        );
+        let refused = cluster
+            .subcommand("db2", &["rejoin", "--clone"])
+            .await
+            .expect_code(5)
+            .stderr;
+        assert!(
+            refused.contains("app.used") && !refused.contains("shop.idle"),
+            "{refused}"
+        );
         cluster.subcommand("db2", &["check"]).await;
-        assert!(!db2.value::<bool>("SELECT LOCATE(@@server_uuid, @@global.gtid_executed) > 0").await);
+        assert!(
+            !db2.value::<bool>("SELECT LOCATE(@@server_uuid, @@global.gtid_executed) > 0")
+                .await
+        );
         bed.end().await;
     });
 }
@@ -327,32 +471,57 @@ fn looking_at_memory_tables_causes_no_gtid() {
 fn a_clone_that_could_not_finish_is_refused_despite_the_override() {
     run("clone_obstacles", async |sandbox| {
         let options = lossless().standalone().set("*", "degrade.allow_times", 0);
-        let cluster = &Cluster::start(&sandbox, ClusterOptions { small_disks: Some(600), ..options }).await;
+        let cluster = &Cluster::start(
+            &sandbox,
+            ClusterOptions {
+                small_disks: Some(600),
+                ..options
+            },
+        )
+        .await;
         cluster.start_agents();
         at_rest(cluster, "db1").await;
-        cluster.subcommand("db3", &["maintenance", "on", "--allow-no-failover"]).await.expect_code(0);
+        cluster
+            .subcommand("db3", &["maintenance", "on", "--allow-no-failover"])
+            .await
+            .expect_code(0);
         let [db1, db2, db3] = ["db1", "db2", "db3"].map(|name| cluster.host(name));
         let is_refused = async |part: &str| {
-            let output = cluster.subcommand("db3", &["rejoin", "--clone", "--from", "db1", "--allow-data-loss"]).await;
+            let output = cluster
+                .subcommand("db3", &["rejoin", "--clone", "--from", "db1", "--allow-data-loss"])
+                .await;
             let message = output.expect_code(5).stderr;
             assert!(message.contains(part), "{message}");
         };
 
         db1.execute(&["CREATE TABLE app.`a``b` (id INT)"]).await;
-        db1.execute(&["XA START 'x'", "INSERT app.`a``b` VALUES (1)", "XA END 'x'", "XA PREPARE 'x'"]).await;
+        db1.execute(&[
+            "XA START 'x'",
+            "INSERT app.`a``b` VALUES (1)",
+            "XA END 'x'",
+            "XA PREPARE 'x'",
+        ])
+        .await;
         // A younger one may be about to commit.
         tokio::time::sleep(std::time::Duration::from_secs(4)).await;
         is_refused("cannot drop app.a`b, because of the backtick; a prepared XA").await;
 
         db3.execute(&["STOP REPLICA"]).await;
-        db1.execute(&["CREATE TABLE app.large (value LONGBLOB)", "INSERT app.large VALUES (REPEAT('x', 30000000))"])
-            .await;
+        db1.execute(&[
+            "CREATE TABLE app.large (value LONGBLOB)",
+            "INSERT app.large VALUES (REPEAT('x', 30000000))",
+        ])
+        .await;
         cluster.nearly_fill_disk("db3", 10);
         is_refused("the data directory has space for").await;
 
         db2.pause(Kind::Mysqld);
-        let is_waiting =
-            async || db1.try_query::<u8>("SELECT 1 WHERE @@global.gtid_owned <> ''").await?.pop().ok_or(String::new());
+        let is_waiting = async || {
+            db1.try_query::<u8>("SELECT 1 WHERE @@global.gtid_owned <> ''")
+                .await?
+                .pop()
+                .ok_or(String::new())
+        };
         wait_for("a commit waits", LIMIT, is_waiting).await;
         is_refused("commits on the donor do not finish").await;
     });

@@ -24,10 +24,18 @@ impl Logs {
     /// Returns the lines since the last call.
     fn read(&mut self, cluster: &Cluster) -> Vec<String> {
         let mut lines = Vec::new();
-        for (host, kind) in cluster.hosts.iter().flat_map(|host| [(host, Kind::Agent), (host, Kind::Guard)]) {
+        for (host, kind) in cluster
+            .hosts
+            .iter()
+            .flat_map(|host| [(host, Kind::Agent), (host, Kind::Guard)])
+        {
             let log = std::fs::read_to_string(host.log(kind)).expect("the log exists");
             let seen = self.lines_read.insert(host.log(kind), log.lines().count()).unwrap_or(0);
-            lines.extend(log.lines().skip(seen).map(|line| format!("{} {kind:?} {line}", host.name)));
+            lines.extend(
+                log.lines()
+                    .skip(seen)
+                    .map(|line| format!("{} {kind:?} {line}", host.name)),
+            );
         }
         println!("{}", lines.join("\n"));
         lines
@@ -46,14 +54,20 @@ impl Logs {
         // Whether memory can be locked depends on the machine.
         lines.retain(|line| !line.contains("event=\"memory\""));
         lines.retain(|line| is_warning(line) || ALARMS.iter().any(|alarm| line.contains(alarm)) || lasts_days(line));
-        self.unexpected.extend(lines.iter().map(|line| format!("{operation}: {line}")));
+        self.unexpected
+            .extend(lines.iter().map(|line| format!("{operation}: {line}")));
     }
 
     /// Like `check`, once the cluster is at rest. Returns the primary.
     async fn settled(&mut self, cluster: &Cluster, operation: &str, loud: &[&str]) -> Arc<Host> {
-        let topology = cluster.wait_for_topology("there is a primary", LIMIT, |now| now["primary"].is_string()).await;
+        let topology = cluster
+            .wait_for_topology("there is a primary", LIMIT, |now| now["primary"].is_string())
+            .await;
         let primary = topology["primary"].as_str().expect("a name");
-        let replicas: Vec<&str> = ["db1", "db2", "db3"].into_iter().filter(|name| *name != primary).collect();
+        let replicas: Vec<&str> = ["db1", "db2", "db3"]
+            .into_iter()
+            .filter(|name| *name != primary)
+            .collect();
         at_rest(cluster, primary).await;
         steady_state_published(cluster, primary, &replicas).await;
         self.check(cluster, operation, loud);
@@ -67,12 +81,17 @@ fn is_warning(line: &str) -> bool {
 
 /// Returns whether the line has a duration of more than a day, as `N s`, `Ns`, `N ms` or `…ms=N`.
 fn lasts_days(line: &str) -> bool {
-    line.replace(" ms", "ms").replace(" s", "s ").split([' ', ';', ',', '(', ')']).any(|word| {
-        let exceeds =
-            |number: Option<&str>, limit: f64| number.is_some_and(|n| n.parse().is_ok_and(|n: f64| n > limit));
-        let ms = word.strip_suffix("ms").or(word.split_once("ms=").map(|(_, number)| number));
-        exceeds(ms, 86_400_000.0) || (!word.contains('e') && exceeds(word.strip_suffix('s'), 86_400.0))
-    })
+    line.replace(" ms", "ms")
+        .replace(" s", "s ")
+        .split([' ', ';', ',', '(', ')'])
+        .any(|word| {
+            let exceeds =
+                |number: Option<&str>, limit: f64| number.is_some_and(|n| n.parse().is_ok_and(|n: f64| n > limit));
+            let ms = word
+                .strip_suffix("ms")
+                .or(word.split_once("ms=").map(|(_, number)| number));
+            exceeds(ms, 86_400_000.0) || (!word.contains('e') && exceeds(word.strip_suffix('s'), 86_400.0))
+        })
 }
 
 async fn restart(cluster: &Cluster, host: &Host, kind: Kind) {
@@ -85,7 +104,10 @@ async fn restart(cluster: &Cluster, host: &Host, kind: Kind) {
 }
 
 async fn operate(cluster: &Cluster, host: &str, line: &str) {
-    cluster.subcommand(host, &line.split(' ').collect::<Vec<_>>()).await.expect_code(0);
+    cluster
+        .subcommand(host, &line.split(' ').collect::<Vec<_>>())
+        .await
+        .expect_code(0);
 }
 
 #[test]
@@ -98,7 +120,13 @@ fn routine_operations_log_no_warning_and_faults_do() {
         let (mut bed, mut logs) = (TestBed::of(cluster).await, Logs::default());
         let [db1, db2, db3] = ["db1", "db2", "db3"].map(|name| bed.cluster.host(name).clone());
         logs.settled(&bed.cluster, "first start", &[]).await;
-        assert!(ask(&db1, "/metrics").await.expect("the agent answers").body.contains("\nmysql_ha_disk_free_bytes "));
+        assert!(
+            ask(&db1, "/metrics")
+                .await
+                .expect("the agent answers")
+                .body
+                .contains("\nmysql_ha_disk_free_bytes ")
+        );
 
         rotation::both_rounds(&bed.cluster, "").await;
         bed.cluster.tree = Arc::new(rotation::tree(&bed.cluster, &rotation::config(&db1)));
@@ -129,12 +157,14 @@ fn routine_operations_log_no_warning_and_faults_do() {
         restart(cluster, &db3, Kind::Agent).await;
         logs.check(cluster, "reloads, and restarts of a replica's agent and guard", &[]);
         restart(cluster, &primary, Kind::Agent).await;
-        logs.settled(cluster, "restart of the primary's agent", &[PRIMARY_STOPS]).await;
+        logs.settled(cluster, "restart of the primary's agent", &[PRIMARY_STOPS])
+            .await;
 
         operate(cluster, "db3", "pause").await;
         restart(cluster, &primary, Kind::Agent).await;
         operate(cluster, "db3", "resume").await;
-        logs.settled(cluster, "restart of the primary's agent in a pause", &[]).await;
+        logs.settled(cluster, "restart of the primary's agent in a pause", &[])
+            .await;
 
         // Without a write in flight, the server can rejoin.
         next_heartbeat(&primary).await;
@@ -143,9 +173,12 @@ fn routine_operations_log_no_warning_and_faults_do() {
         drop(paused);
         let successor = bed.failed_over_from(&primary.name).await;
         let lines = logs.read(cluster);
-        let failure = lines.iter().any(|line| is_warning(line) && line.contains("the server has failed"));
+        let failure = lines
+            .iter()
+            .any(|line| is_warning(line) && line.contains("the server has failed"));
         assert!(failure, "the crash of the primary logged no warning");
-        logs.unexpected.extend(lines.into_iter().filter(|line| line.contains("allow-data-loss")));
+        logs.unexpected
+            .extend(lines.into_iter().filter(|line| line.contains("allow-data-loss")));
         bed.returns(&primary.name, &successor).await;
         logs.read(cluster);
 
@@ -165,7 +198,10 @@ fn routine_operations_log_no_warning_and_faults_do() {
 fn disabling_semi_sync_after_a_switchover_logs_no_warning() {
     run("warnings_demoted", async |sandbox| {
         // With this interval, a probe starts early in that second.
-        let options = lossless().standalone().default_timing().set("*", "heartbeat.interval", "100ms");
+        let options = lossless()
+            .standalone()
+            .default_timing()
+            .set("*", "heartbeat.interval", "100ms");
         let (bed, mut logs) = (TestBed::start(&sandbox, options).await, Logs::default());
         let cluster = &bed.cluster;
         renewed(cluster, 4).await;
@@ -185,7 +221,11 @@ fn a_replica_that_crashes_and_then_denies_the_login_is_reported_as_such() {
     run("warnings_denied", async |sandbox| {
         let bed = TestBed::start(&sandbox, lossless().standalone()).await;
         let (cluster, db3) = (&bed.cluster, bed.cluster.host("db3"));
-        let lock = ["SET sql_log_bin=0", "SET GLOBAL super_read_only=OFF", "ALTER USER agent ACCOUNT LOCK"];
+        let lock = [
+            "SET sql_log_bin=0",
+            "SET GLOBAL super_read_only=OFF",
+            "ALTER USER agent ACCOUNT LOCK",
+        ];
         for kind in [Kind::Agent, Kind::Guard] {
             db3.pause(kind);
         }
@@ -198,7 +238,11 @@ fn a_replica_that_crashes_and_then_denies_the_login_is_reported_as_such() {
             for kind in [Kind::Agent, Kind::Guard] {
                 wait_for(&format!("{kind:?} warns: {phrase}"), LIMIT, async || {
                     let log = db3.log_tail(kind, usize::MAX);
-                    if log.lines().any(|line| is_warning(line) && line.contains(phrase)) { Ok(()) } else { Err(log) }
+                    if log.lines().any(|line| is_warning(line) && line.contains(phrase)) {
+                        Ok(())
+                    } else {
+                        Err(log)
+                    }
                 })
                 .await;
             }
@@ -208,8 +252,14 @@ fn a_replica_that_crashes_and_then_denies_the_login_is_reported_as_such() {
         warns("access denied").await;
         wait_until_settled("status reports the denial and nothing else", LIMIT, async || {
             let status = cluster.subcommand("db1", &["status", "--json"]).await.stdout;
-            let is_false = ["has exited", "not responding", "not running"].iter().any(|text| status.contains(text));
-            if status.contains("access denied") && !is_false { Ok(()) } else { Err(status) }
+            let is_false = ["has exited", "not responding", "not running"]
+                .iter()
+                .any(|text| status.contains(text));
+            if status.contains("access denied") && !is_false {
+                Ok(())
+            } else {
+                Err(status)
+            }
         })
         .await;
     });

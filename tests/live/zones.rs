@@ -6,7 +6,9 @@ use support::{ClusterOptions, Kind, run};
 
 fn in_zones(hosts: u8, zones: &[(&str, &str)]) -> ClusterOptions {
     let options = ClusterOptions { hosts, ..lossless() };
-    zones.iter().fold(options, |options, (host, zone)| options.set(host, "zone", *zone))
+    zones
+        .iter()
+        .fold(options, |options, (host, zone)| options.set(host, "zone", *zone))
 }
 
 /// Three zones have 2 + 2 + 1 hosts, each with a ZooKeeper member. The primary's zone loses power. The replica in that
@@ -46,9 +48,15 @@ fn primary_zone_acknowledges_while_no_other_zone_does() {
         // db2 must join before the cluster degrades, now after 5 s. Setting this earlier could delay adoption.
         bed.cluster.host("db1").reload_with("degrade.check_period", "500ms");
         bed.cluster.host("db3").kill(Kind::Mysqld);
-        let joined =
-            |topology: &Value| topology["durability"]["sync"].as_array().is_some_and(|s| s.contains(&json!("db2")));
-        let topology = bed.cluster.wait_for_topology("db2 joins the sync set", LIMIT, joined).await;
+        let joined = |topology: &Value| {
+            topology["durability"]["sync"]
+                .as_array()
+                .is_some_and(|s| s.contains(&json!("db2")))
+        };
+        let topology = bed
+            .cluster
+            .wait_for_topology("db2 joins the sync set", LIMIT, joined)
+            .await;
         assert_eq!(topology["durability"]["degraded"], false, "{topology}");
         bed.writer.wait_for_acknowledged(50).await;
         bed.cluster.start_mysqld("db3").await;

@@ -24,7 +24,12 @@ impl Host {
     fn debian(name: &str, more: &str) -> Self {
         let machine = Machine::boot();
         let mysql = Mysqld::install(&machine, "mysql", "", more);
-        let host = Self { machine, mysql, is_interrupted: false }.start(name, &DPKG.install(1));
+        let host = Self {
+            machine,
+            mysql,
+            is_interrupted: false,
+        }
+        .start(name, &DPKG.install(1));
         host.ask(
             "SET sql_log_bin=0; INSTALL PLUGIN auth_socket SONAME \"auth_socket.so\"; \
              ALTER USER root@localhost IDENTIFIED WITH auth_socket",
@@ -40,16 +45,26 @@ impl Host {
             "rm -r /etc/mysql && mkdir /etc/my.cnf.d && echo '!includedir /etc/my.cnf.d' > /etc/my.cnf && \
              sed -i s,/etc/mysql/my.cnf,/etc/my.cnf, /etc/systemd/system/mysqld.service && systemctl daemon-reload",
         );
-        Self { machine, mysql: Mysqld { socket, ..mysql }, is_interrupted: false }.start(name, &RPM.install(1))
+        Self {
+            machine,
+            mysql: Mysqld { socket, ..mysql },
+            is_interrupted: false,
+        }
+        .start(name, &RPM.install(1))
     }
 
     fn start(self, name: &str, install: &str) -> Self {
         let Self { machine, mysql, .. } = &self;
         // The containers share one network, and the servers differ in their ports.
-        machine.shell(&format!("hostname {name} && echo '127.0.0.1 localhost db1 db2 db3' > /etc/hosts"));
+        machine.shell(&format!(
+            "hostname {name} && echo '127.0.0.1 localhost db1 db2 db3' > /etc/hosts"
+        ));
         machine
             .shell("printf '[auto]\\nserver-uuid=%s\\n' $(cat /proc/sys/kernel/random/uuid) > /var/lib/mysql/auto.cnf");
-        machine.shell(&format!("chown mysql /var/lib/mysql/auto.cnf && systemctl start {}", mysql.unit));
+        machine.shell(&format!(
+            "chown mysql /var/lib/mysql/auto.cnf && systemctl start {}",
+            mysql.unit
+        ));
         copy_packages(machine, 1);
         machine.shell(install);
         wait_for("mysqld answers", || {
@@ -63,7 +78,10 @@ impl Host {
     }
 
     fn mysqld_pid(&self) -> String {
-        self.machine.shell(&format!("systemctl show --property MainPID --value {}", self.mysql.unit))
+        self.machine.shell(&format!(
+            "systemctl show --property MainPID --value {}",
+            self.mysql.unit
+        ))
     }
 
     /// Runs a documented `init` command twice. The second run must change nothing.
@@ -76,7 +94,9 @@ impl Host {
         }
         let command = format!("cd /root && umask 077 && {command}");
         println!("{}", self.machine.shell(&format!("cd /root && umask 077 && {first}")));
-        wait_for("the handover unit has started", || self.machine.attempt("systemctl is-active mysql-ha-handover"));
+        wait_for("the handover unit has started", || {
+            self.machine.attempt("systemctl is-active mysql-ha-handover")
+        });
         let (_, again) = self.machine.try_shell(&format!("{command} --json"));
         assert!(again.contains("\"changed\": false"), "{again}");
     }
@@ -87,8 +107,14 @@ impl Host {
         let (mut delay, mut fewest) = (0.001, usize::MAX);
         loop {
             let kill = format!("read pid; read title; sleep {delay}; kill -KILL $pid; cat");
-            let output = self.machine.shell(&format!("cd /root && sh -c 'echo $$; exec {command}' | {{ {kill}; }}"));
-            let is_step = |line: &&str| line.trim().split_once(". ").is_some_and(|(n, _)| n.parse::<u8>().is_ok());
+            let output = self
+                .machine
+                .shell(&format!("cd /root && sh -c 'echo $$; exec {command}' | {{ {kill}; }}"));
+            let is_step = |line: &&str| {
+                line.trim()
+                    .split_once(". ")
+                    .is_some_and(|(n, _)| n.parse::<u8>().is_ok())
+            };
             let left = output.lines().filter(is_step).count();
             if left == 0 {
                 assert!(output.contains("Nothing to change"), "{output}");
@@ -102,16 +128,30 @@ impl Host {
 
     /// Restarts mysqld with an option file that is read after ours.
     fn restart_with(&self, options: &str) {
-        let directory = if self.mysql.unit == "mysql" { "/etc/mysql/conf.d" } else { "/etc/my.cnf.d" };
-        std::fs::write(self.machine.path(&format!("{directory}/site.cnf")), format!("[mysqld]\n{options}\n")).unwrap();
-        self.machine.shell(&format!("chmod 644 {directory}/site.cnf && systemctl restart {}", self.mysql.unit));
+        let directory = if self.mysql.unit == "mysql" {
+            "/etc/mysql/conf.d"
+        } else {
+            "/etc/my.cnf.d"
+        };
+        std::fs::write(
+            self.machine.path(&format!("{directory}/site.cnf")),
+            format!("[mysqld]\n{options}\n"),
+        )
+        .unwrap();
+        self.machine.shell(&format!(
+            "chmod 644 {directory}/site.cnf && systemctl restart {}",
+            self.mysql.unit
+        ));
         wait_for("mysqld answers", || self.mysql.ask(&self.machine, "SELECT 1"));
     }
 
     fn loads_each_plugin_once(&self) {
         let sql = "SELECT (SELECT COUNT(*) FROM performance_schema.error_log WHERE DATA LIKE \"%already exists%\"), \
                    COUNT(*) FROM information_schema.PLUGINS WHERE PLUGIN_NAME REGEXP \"^(rpl_semi_sync|clone)\"";
-        assert_eq!(wait_for("mysqld answers", || self.mysql.ask(&self.machine, sql)), "0\t3");
+        assert_eq!(
+            wait_for("mysqld answers", || self.mysql.ask(&self.machine, sql)),
+            "0\t3"
+        );
     }
 
     fn replicate_from(&self, source: &Self, auto_position: u8) {
@@ -136,15 +176,24 @@ impl Host {
     fn warns_about(&self, rules: &[&str]) {
         wait_for(&format!("check warns only about {rules:?}"), || {
             let output = self.machine.attempt("mysql-ha-agent check")?;
-            let warnings = output.lines().filter_map(|line| line.strip_prefix("WARN")?.split_whitespace().next());
-            if warnings.eq(rules.iter().copied()) { Ok(()) } else { Err(output) }
+            let warnings = output
+                .lines()
+                .filter_map(|line| line.strip_prefix("WARN")?.split_whitespace().next());
+            if warnings.eq(rules.iter().copied()) {
+                Ok(())
+            } else {
+                Err(output)
+            }
         });
     }
 
     fn switches_over(&self) {
         let is_ready = "mysql-ha-agent status && mysql-ha-agent status | grep 'failover ready'";
-        wait_for("the cluster is healthy and failover is ready", || self.machine.attempt(is_ready));
-        self.machine.shell(&format!("set -e\n{}", documented::SWITCHOVER.text()));
+        wait_for("the cluster is healthy and failover is ready", || {
+            self.machine.attempt(is_ready)
+        });
+        self.machine
+            .shell(&format!("set -e\n{}", documented::SWITCHOVER.text()));
     }
 }
 
@@ -157,16 +206,21 @@ async fn is_adopted([db1, db2]: &[Host; 2], auto_position: u8) {
     let zookeeper = zookeeper::Server::start().await;
     db2.replicate_from(db1, auto_position);
     wait_for("the replica is connected", || {
-        db1.mysql.ask(&db1.machine, "SHOW REPLICAS").and_then(|rows| match rows.is_empty() {
-            true => Err(rows),
-            false => Ok(()),
-        })
+        db1.mysql
+            .ask(&db1.machine, "SHOW REPLICAS")
+            .and_then(|rows| match rows.is_empty() {
+                true => Err(rows),
+                false => Ok(()),
+            })
     });
     let writer = db1.mysql.start_writer().await;
     let [first, join] = documented::ADOPT.init_commands();
     db1.init(&first, &zookeeper);
     db2.join(db1, &join, &zookeeper);
-    assert_eq!(db2.ask("SELECT @@super_read_only, @@relay_log_purge, @@sync_binlog"), "1\t1\t1");
+    assert_eq!(
+        db2.ask("SELECT @@super_read_only, @@relay_log_purge, @@sync_binlog"),
+        "1\t1\t1"
+    );
     none_refused(writer).await;
     db1.switches_over();
     db1.machine.shell(&format!("systemctl restart {}", db1.mysql.unit));
@@ -203,8 +257,13 @@ async fn what_mha_leaves_is_adopted() {
 async fn what_ansible_roles_leave_is_adopted() {
     let hosts = [1, 2].map(|id| Host::debian(&format!("db{id}"), &with_gtids(id)));
     hosts[0].restart_with("binlog_do_db=app");
-    let (done, refusal) = hosts[0].machine.try_shell("mysql-ha-agent init --cluster orders --zookeeper localhost");
-    assert!(!done && refusal.contains("nothing was changed: binlog_do_db=app"), "{refusal}");
+    let (done, refusal) = hosts[0]
+        .machine
+        .try_shell("mysql-ha-agent init --cluster orders --zookeeper localhost");
+    assert!(
+        !done && refusal.contains("nothing was changed: binlog_do_db=app"),
+        "{refusal}"
+    );
     for host in &hosts {
         host.restart_with("sync_binlog=0\ninnodb_flush_log_at_trx_commit=2");
         host.ask(
@@ -218,7 +277,10 @@ async fn what_ansible_roles_leave_is_adopted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs root"]
 async fn interrupted_adoption_is_finished() {
-    let hosts = [1, 2].map(|id| Host { is_interrupted: true, ..Host::debian(&format!("db{id}"), &with_gtids(id)) });
+    let hosts = [1, 2].map(|id| Host {
+        is_interrupted: true,
+        ..Host::debian(&format!("db{id}"), &with_gtids(id))
+    });
     is_adopted(&hosts, 1).await;
 }
 
@@ -226,7 +288,13 @@ async fn interrupted_adoption_is_finished() {
 #[ignore = "needs root"]
 async fn interrupted_clone_is_finished() {
     let zookeeper = zookeeper::Server::start().await;
-    let (db1, db2) = (Host::debian("db1", ""), Host { is_interrupted: true, ..Host::red_hat("db2", "") });
+    let (db1, db2) = (
+        Host::debian("db1", ""),
+        Host {
+            is_interrupted: true,
+            ..Host::red_hat("db2", "")
+        },
+    );
     db1.ask("INSERT INTO app.t (id) VALUES (1)");
     let [first, join] = documented::BOOTSTRAP.init_commands();
     db1.init(&first, &zookeeper);
@@ -268,10 +336,16 @@ async fn running_replica_set_is_adopted() {
     assert_ne!(crate::pids(&db1.machine), agents);
     tokio::time::sleep(Duration::from_secs(5)).await;
     assert_eq!(crate::epoch(&db1.machine), epoch);
-    println!("{} writes during the adoption and an upgrade, none refused", none_refused(writer).await.writes.len());
+    println!(
+        "{} writes during the adoption and an upgrade, none refused",
+        none_refused(writer).await.writes.len()
+    );
     assert_eq!(hosts.each_ref().map(Host::mysqld_pid), before);
     let modes = "cd /etc/mysql-ha-agent && stat -c '%a %U:%G' agent.secrets agent.yaml /etc/mysql/conf.d/mysql-ha.cnf";
-    assert_eq!(db1.machine.shell(modes), "600 root:mysql-ha\n640 root:mysql-ha\n644 root:root");
+    assert_eq!(
+        db1.machine.shell(modes),
+        "600 root:mysql-ha\n640 root:mysql-ha\n644 root:root"
+    );
     db1.switches_over();
     db1.machine.shell("systemctl restart mysql");
     // `skip_name_resolve` is now on, and differs from the others' until they restart too.
@@ -287,7 +361,9 @@ async fn new_cluster_is_started() {
     for host in [&db1, &db2] {
         // The default before MySQL 9.5.
         for mode in ["ON_PERMISSIVE", "OFF_PERMISSIVE", "OFF"] {
-            host.ask(&format!("SET GLOBAL gtid_mode=IF(@@gtid_mode = \"OFF\", \"OFF\", \"{mode}\")"));
+            host.ask(&format!(
+                "SET GLOBAL gtid_mode=IF(@@gtid_mode = \"OFF\", \"OFF\", \"{mode}\")"
+            ));
         }
     }
     db1.ask("INSERT INTO app.t (id) VALUES (1)");
@@ -300,5 +376,8 @@ async fn new_cluster_is_started() {
     // `init` cannot know whether the cloned accounts need host names.
     db2.warns_about(&["name-resolution"]);
     db2.switches_over();
-    assert_eq!(db2.ask("INSERT INTO app.t (id) VALUES (2); SELECT COUNT(*) FROM app.t"), "2");
+    assert_eq!(
+        db2.ask("INSERT INTO app.t (id) VALUES (2); SELECT COUNT(*) FROM app.t"),
+        "2"
+    );
 }

@@ -11,13 +11,21 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Returns `target/servers`, which a container sees at the same path. Symbolic links would not resolve there.
 pub(crate) fn servers() -> PathBuf {
-    repository().join("target/servers").canonicalize().expect("tests/servers has run")
+    repository()
+        .join("target/servers")
+        .canonicalize()
+        .expect("tests/servers has run")
 }
 
 /// Runs a command and returns its stdout and stderr. Panics if it fails.
 pub(crate) fn must(command: &mut Command) -> String {
-    let output = command.stdin(Stdio::null()).output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    let message = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
+    let output = command
+        .stdin(Stdio::null())
+        .output()
+        .unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    let message = [output.stdout, output.stderr]
+        .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+        .concat();
     assert!(output.status.success(), "{command:?}: {}\n{message}", output.status);
     message
 }
@@ -47,7 +55,12 @@ impl Machine {
         let servers = servers();
         let folder = tempfile::tempdir_in(repository().join("target")).expect("a directory");
         let root = folder.path().join("root");
-        must(Command::new("cp").args(["-a", "--reflink=auto"]).arg(servers.join("debian")).arg(&root));
+        must(
+            Command::new("cp")
+                .args(["-a", "--reflink=auto"])
+                .arg(servers.join("debian"))
+                .arg(&root),
+        );
         let boot = Command::new("setpriv")
             .args(["--pdeathsig", "KILL"])
             .arg(repository().join("tests/packaging/boot"))
@@ -59,9 +72,11 @@ impl Machine {
         let mut machine = Self { boot, init: 0, folder };
         machine.init = wait_for("systemd runs", || machine.systemd());
         // Accept `degraded`: some Debian units fail in a container and are not needed.
-        wait_for("the machine is up", || match machine.try_shell("systemctl is-system-running --wait") {
-            (_, message) if message.contains("running") || message.contains("degraded") => Ok(()),
-            (_, message) => Err(message),
+        wait_for("the machine is up", || {
+            match machine.try_shell("systemctl is-system-running --wait") {
+                (_, message) if message.contains("running") || message.contains("degraded") => Ok(()),
+                (_, message) => Err(message),
+            }
         });
         machine
     }
@@ -88,13 +103,30 @@ impl Machine {
     /// Runs a shell command in the container. Returns whether it succeeded, and its output.
     pub(crate) fn try_shell(&self, line: &str) -> (bool, String) {
         let output = Command::new("nsenter")
-            .args(["--target", &self.init.to_string(), "--mount", "--pid", "--uts", "--ipc", "--cgroup", "--root"])
-            .args(["--wd", "env", "-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "DEBIAN_FRONTEND=noninteractive"])
+            .args([
+                "--target",
+                &self.init.to_string(),
+                "--mount",
+                "--pid",
+                "--uts",
+                "--ipc",
+                "--cgroup",
+                "--root",
+            ])
+            .args([
+                "--wd",
+                "env",
+                "-i",
+                "PATH=/usr/sbin:/usr/bin:/sbin:/bin",
+                "DEBIAN_FRONTEND=noninteractive",
+            ])
             .args(["sh", "-c", line])
             .stdin(Stdio::null())
             .output()
             .expect("nsenter runs");
-        let message = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
+        let message = [output.stdout, output.stderr]
+            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+            .concat();
         (output.status.success(), message)
     }
 
@@ -120,7 +152,11 @@ impl Machine {
     /// Like `try_shell`, but panics on failure.
     pub(crate) fn shell(&self, line: &str) -> String {
         let (done, message) = self.try_shell(line);
-        assert!(done, "`{line}` failed:\n{message}\n{}", self.try_shell("journalctl --no-pager --lines=40").1);
+        assert!(
+            done,
+            "`{line}` failed:\n{message}\n{}",
+            self.try_shell("journalctl --no-pager --lines=40").1
+        );
         message.trim_end().to_owned()
     }
 
@@ -139,7 +175,9 @@ impl Machine {
     /// Reads the end of the journal from the host, which also works during shutdown.
     fn journal(&self) -> String {
         let mut command = Command::new("journalctl");
-        command.args(["--no-pager", "--lines=80", "--directory"]).arg(self.path("/var/log/journal"));
+        command
+            .args(["--no-pager", "--lines=80", "--directory"])
+            .arg(self.path("/var/log/journal"));
         String::from_utf8_lossy(&command.output().expect("journalctl runs").stdout).into_owned()
     }
 }

@@ -45,10 +45,17 @@ impl Manager {
     /// Returns the documented install command, run in this version's directory.
     fn install(&self, version: u8) -> String {
         let block = documented::INSTALL.text();
-        let (deb, rpm) = block.lines().last().and_then(|line| line.split_once("# or: ")).expect("a line for both");
+        let (deb, rpm) = block
+            .lines()
+            .last()
+            .and_then(|line| line.split_once("# or: "))
+            .expect("a line for both");
         // rpm cannot see dependencies that dpkg installed.
         let rpm = rpm.replace("rpm --upgrade", "rpm --force-debian --nodeps --upgrade");
-        format!("cd /root/{version} && {}", if self.ending == DPKG.ending { deb } else { rpm.as_str() })
+        format!(
+            "cd /root/{version} && {}",
+            if self.ending == DPKG.ending { deb } else { rpm.as_str() }
+        )
     }
 }
 
@@ -129,18 +136,29 @@ fn copy_packages(machine: &Machine, version: u8) {
         build.arg(support::binary()).arg(version.to_string());
         must(build.env("DPKG_DEB_COMPRESSOR_TYPE", "none"));
         let _ = std::fs::remove_dir_all(&folder);
-        must(Command::new("cp").arg("-a").arg(repository().join("target/packages")).arg(&folder));
+        must(
+            Command::new("cp")
+                .arg("-a")
+                .arg(repository().join("target/packages"))
+                .arg(&folder),
+        );
         std::fs::write(stamp, this_run).unwrap();
     }
-    must(Command::new("cp").arg("-a").arg(folder).arg(machine.path(&format!("/root/{version}"))));
+    must(
+        Command::new("cp")
+            .arg("-a")
+            .arg(folder)
+            .arg(machine.path(&format!("/root/{version}"))),
+    );
 }
 
 fn installed(machine: &Machine, manager: &Manager) {
     machine.shell(&manager.install(1));
     // Installation must not start or enable any unit.
     for unit in ["agent", "guard", "handover", "route"] {
-        let (_, output) =
-            machine.try_shell(&format!("systemctl is-enabled mysql-ha-{unit}; systemctl is-active mysql-ha-{unit}"));
+        let (_, output) = machine.try_shell(&format!(
+            "systemctl is-enabled mysql-ha-{unit}; systemctl is-active mysql-ha-{unit}"
+        ));
         assert_eq!(output, "disabled\ninactive\n", "{unit}");
     }
     // Only `init` installs the drop-ins for mysqld's unit.
@@ -154,14 +172,22 @@ fn installed(machine: &Machine, manager: &Manager) {
     let units = UNITS.join(" ");
     assert_eq!(machine.shell(&format!("systemd-analyze verify {units} 2>&1")), "");
     for unit in UNITS.into_iter().filter(|unit| unit.contains('@')) {
-        let programs = machine.shell(&format!("systemctl cat {unit} | grep '^Exec.*=/usr/bin/mysql-ha-agent '"));
+        let programs = machine.shell(&format!(
+            "systemctl cat {unit} | grep '^Exec.*=/usr/bin/mysql-ha-agent '"
+        ));
         let own = |line: &str| line.ends_with(" --config /etc/mysql-ha-agent/%i.yaml");
-        assert!(programs.lines().all(own), "{unit} would manage the server of agent.yaml: {programs}");
+        assert!(
+            programs.lines().all(own),
+            "{unit} would manage the server of agent.yaml: {programs}"
+        );
     }
     // Check the effective values, because systemd ignores unknown settings.
     let retained = "systemctl show --property RestartPreventExitStatus --property WatchdogUSec mysql-ha-agent";
     let retained = machine.shell(retained);
-    assert!(retained.contains("RestartPreventExitStatus=2") && !retained.contains("WatchdogUSec=0"), "{retained}");
+    assert!(
+        retained.contains("RestartPreventExitStatus=2") && !retained.contains("WatchdogUSec=0"),
+        "{retained}"
+    );
     for unit in UNITS {
         // systemd rates an exposure score below 5 as OK.
         let output = machine.shell(&format!("systemd-analyze security --no-pager {unit} | tail -n 1"));
@@ -196,7 +222,11 @@ fn becomes_primary(machine: &Machine, zookeeper: u16, mysql: &Mysqld) {
     accepts_writes(machine, || drop(machine.try_shell("mysql-ha-agent bootstrap")));
     // Group members can query ZooKeeper without root. Other users cannot read the configuration.
     let as_nobody = |group: &str| {
-        machine.try_shell(&format!("setpriv --reuid nobody --regid {group} --clear-groups mysql-ha-agent history")).0
+        machine
+            .try_shell(&format!(
+                "setpriv --reuid nobody --regid {group} --clear-groups mysql-ha-agent history"
+            ))
+            .0
     };
     assert!(as_nobody("mysql-ha") && !as_nobody("nogroup"));
 }
@@ -235,14 +265,24 @@ async fn upgraded(machine: &Machine, manager: &Manager, mysql: &Mysqld) {
     machine.shell(&upgrade);
     let after = pids(machine);
     // Compare whole lines, because an old PID may be a prefix of a new one.
-    assert!(before.lines().all(|pid| after.lines().all(|now| now != pid)), "not restarted: {before} {after}");
-    assert_eq!(std::fs::read_to_string(&file).unwrap(), config, "the configuration was replaced");
+    assert!(
+        before.lines().all(|pid| after.lines().all(|now| now != pid)),
+        "not restarted: {before} {after}"
+    );
+    assert_eq!(
+        std::fs::read_to_string(&file).unwrap(),
+        config,
+        "the configuration was replaced"
+    );
     accepts_writes(machine, || ());
     assert_eq!(epoch(machine), epoch_before);
 
     std::fs::write(&file, format!("{config}no_such_key: 1\n")).unwrap();
     let again = machine.shell(&format!("{upgrade} {}", manager.again));
-    assert!(again.contains("no_such_key") && again.contains("NOT restarted"), "{again}");
+    assert!(
+        again.contains("no_such_key") && again.contains("NOT restarted"),
+        "{again}"
+    );
     assert_eq!(pids(machine), after);
     std::fs::write(&file, config).unwrap();
     let written = none_refused(writer).await.writes.len();
@@ -331,7 +371,10 @@ fn moves_an_address(machine: &Machine) {
 /// The `dns-name` hook works in the sandbox without a drop-in. The DNS server runs on the host, whose network the
 /// container shares.
 fn changes_a_dns_name(machine: &Machine) {
-    let (unit, key) = ("/etc/systemd/system/mysql-ha-hook.service", "/etc/mysql-ha-agent/dns.key");
+    let (unit, key) = (
+        "/etc/systemd/system/mysql-ha-hook.service",
+        "/etc/mysql-ha-agent/dns.key",
+    );
     let bind = Bind::start();
     std::fs::copy(bind.path("key"), machine.path(key)).unwrap();
     let text = format!(
@@ -363,19 +406,30 @@ fn routes(machine: &Machine, zookeeper: u16) {
     machine.shell("systemctl start mysql-ha-route");
     let client = servers().join("bin/mysql");
     let account = "--user=app --password=app-secret --host=127.0.0.1 --port=6446";
-    let ask = format!("{} {account} --execute='REPLACE INTO app.t (id) VALUES (0)'", client.display());
+    let ask = format!(
+        "{} {account} --execute='REPLACE INTO app.t (id) VALUES (0)'",
+        client.display()
+    );
     wait_for("the router forwards to the primary", || machine.attempt(&ask));
-    wait_for("the router has cached the topology", || machine.attempt("test -s /var/lib/mysql-ha-route/topology.json"));
+    wait_for("the router has cached the topology", || {
+        machine.attempt("test -s /var/lib/mysql-ha-route/topology.json")
+    });
     // Must not be inside the plain unit's directory, which is deleted when that unit stops.
     let sockets = machine.shell("systemctl show --property RuntimeDirectory --value mysql-ha-route@orders");
     assert_eq!(sockets, "mysql-ha-route-orders");
     machine.shell("systemctl stop mysql-ha-route && systemctl clean --what=state mysql-ha-route");
 
-    let file = documented::ROUTER_CONFIG.text().replace(HOSTS, &format!("127.0.0.1:{zookeeper}"));
+    let file = documented::ROUTER_CONFIG
+        .text()
+        .replace(HOSTS, &format!("127.0.0.1:{zookeeper}"));
     std::fs::write(machine.path("/root/router.yaml"), file).unwrap();
     let line = documented::ROUTE.text();
-    machine.shell(&format!("systemd-run --unit=printed --working-directory=/root sh -c '{line}'"));
-    wait_for("the documented router command forwards to the primary", || machine.attempt(&ask));
+    machine.shell(&format!(
+        "systemd-run --unit=printed --working-directory=/root sh -c '{line}'"
+    ));
+    wait_for("the documented router command forwards to the primary", || {
+        machine.attempt(&ask)
+    });
     machine.shell("systemctl stop printed");
 }
 
@@ -383,20 +437,34 @@ fn routes(machine: &Machine, zookeeper: u16) {
 fn logs_to_the_journal(machine: &Machine) {
     machine.shell("systemctl reload mysql-ha-agent mysql-ha-guard");
     for (fields, others) in [
-        ("EVENT=decided CLUSTER=orders NAME=db1 REASON=primary", &["RULE", "ROLE", "EPOCH", "PRIORITY", "MESSAGE"][..]),
-        ("EVENT=done ACTION='enable writes' _SYSTEMD_UNIT=mysql-ha-agent.service", &["MS"]),
-        ("EVENT=fenced _SYSTEMD_UNIT=mysql-ha-guard.service", &["REASON", "RULE", "STEP", "MS"]),
+        (
+            "EVENT=decided CLUSTER=orders NAME=db1 REASON=primary",
+            &["RULE", "ROLE", "EPOCH", "PRIORITY", "MESSAGE"][..],
+        ),
+        (
+            "EVENT=done ACTION='enable writes' _SYSTEMD_UNIT=mysql-ha-agent.service",
+            &["MS"],
+        ),
+        (
+            "EVENT=fenced _SYSTEMD_UNIT=mysql-ha-guard.service",
+            &["REASON", "RULE", "STEP", "MS"],
+        ),
         ("EVENT=reloaded _SYSTEMD_UNIT=mysql-ha-agent.service", &["APPLIED"]),
         ("EVENT=reloaded _SYSTEMD_UNIT=mysql-ha-guard.service", &["MESSAGE"]),
     ] {
         let record = wait_for("the record is in the journal", || recorded(machine, fields));
-        assert!(others.iter().all(|field| record[field].is_string()), "{fields}, and {others:?}: {record}");
+        assert!(
+            others.iter().all(|field| record[field].is_string()),
+            "{fields}, and {others:?}: {record}"
+        );
     }
     let (before, epoch_before) = (pids(machine), epoch(machine));
 
     // Overfill the socket for longer than a lease. A blocked agent would lose its role and trip the watchdog.
     machine.shell("systemctl kill --signal STOP systemd-journald");
-    machine.shell(&format!("{AGENT}; for time in $(seq 600); do kill -HUP $agent; sleep 0.02; done"));
+    machine.shell(&format!(
+        "{AGENT}; for time in $(seq 600); do kill -HUP $agent; sleep 0.02; done"
+    ));
     machine.shell("systemctl kill --signal CONT systemd-journald");
     assert_eq!((pids(machine), epoch(machine)), (before.clone(), epoch_before.clone()));
     accepts_writes(machine, || ());
@@ -423,8 +491,18 @@ fn removed(machine: &Machine, manager: &Manager) {
     let output = wait_for("the package can be removed", || machine.attempt(manager.remove));
     assert!(output.contains("is still a cluster member"), "{output}");
     assert!(!machine.try_shell(manager.is_installed).0);
-    assert_eq!(machine.try_shell("systemctl list-units --all --plain --no-legend 'mysql-ha*'").1, "");
-    assert_eq!(machine.try_shell("ls /etc/systemd/system/multi-user.target.wants | grep mysql-ha").1, "");
+    assert_eq!(
+        machine
+            .try_shell("systemctl list-units --all --plain --no-legend 'mysql-ha*'")
+            .1,
+        ""
+    );
+    assert_eq!(
+        machine
+            .try_shell("ls /etc/systemd/system/multi-user.target.wants | grep mysql-ha")
+            .1,
+        ""
+    );
     if manager.ending == "deb" {
         machine
             .shell("dpkg --purge mysql-ha-agent && test ! -e /var/lib/mysql-ha-agent && test ! -e /etc/mysql-ha-agent");
@@ -436,17 +514,20 @@ fn prestop_and_prestart_run(machine: &Machine, mysql: &Mysqld) {
     machine.shell("mysql-ha-agent init");
     machine.shell("systemctl restart mysql");
     for expected in ["mysqld can be stopped", "nothing was changed: "] {
-        wait_for(&format!("the journal has the subcommand's output: {expected}"), || {
-            match machine.shell("journalctl --quiet --output cat --unit mysql") {
+        wait_for(
+            &format!("the journal has the subcommand's output: {expected}"),
+            || match machine.shell("journalctl --quiet --output cat --unit mysql") {
                 output if output.contains(expected) => Ok(()),
                 output => Err(output),
-            }
-        });
+            },
+        );
     }
     // mysqld starts read-only. The agent enables writes only under a lease.
-    wait_for("mysqld is writable again", || match mysql.ask(machine, "SELECT @@global.read_only")?.as_str() {
-        "0" => Ok(()),
-        output => Err(output.to_owned()),
+    wait_for("mysqld is writable again", || {
+        match mysql.ask(machine, "SELECT @@global.read_only")?.as_str() {
+            "0" => Ok(()),
+            output => Err(output.to_owned()),
+        }
     });
     machine.shell("rm -r /etc/systemd/system/mysql.service.d && systemctl daemon-reload");
 }
@@ -454,16 +535,22 @@ fn prestop_and_prestart_run(machine: &Machine, mysql: &Mysqld) {
 /// Starts a second server and its agent, and waits until it can be promoted. `instance` is the units' name suffix.
 fn joins(machine: &Machine, mysql: &Mysqld, instance: &str, file: &str) {
     machine.shell(&format!("systemctl start {}", mysql.unit));
-    wait_for("the second server is read-only", || mysql.ask(machine, "SET PERSIST super_read_only=ON"));
-    machine.shell(&format!("systemctl enable --now mysql-ha-guard{instance} mysql-ha-agent{instance}"));
+    wait_for("the second server is read-only", || {
+        mysql.ask(machine, "SET PERSIST super_read_only=ON")
+    });
+    machine.shell(&format!(
+        "systemctl enable --now mysql-ha-guard{instance} mysql-ha-agent{instance}"
+    ));
     machine.once_allowed(&format!("mysql-ha-agent rejoin --config {file}"));
     replica_has_caught_up(machine);
 }
 
 fn replica_has_caught_up(machine: &Machine) {
-    wait_for("the replica has caught up", || match machine.try_shell("mysql-ha-agent promote --dry-run") {
-        (_, output) if output.contains(" can be promoted: ") => Ok(()),
-        (_, output) => Err(output),
+    wait_for("the replica has caught up", || {
+        match machine.try_shell("mysql-ha-agent promote --dry-run") {
+            (_, output) if output.contains(" can be promoted: ") => Ok(()),
+            (_, output) => Err(output),
+        }
     });
 }
 
@@ -471,12 +558,22 @@ fn replica_has_caught_up(machine: &Machine) {
 fn hands_over_to_a_second_server(machine: &Machine, zookeeper: u16) {
     let two = Mysqld::install(machine, "mysql@two", "-two", "--server-id=2");
     let file = "/etc/mysql-ha-agent/two.yaml";
-    configure(machine, file, "db2", zookeeper, &two, "state_dir: /var/lib/mysql-ha-agent/two\n");
+    configure(
+        machine,
+        file,
+        "db2",
+        zookeeper,
+        &two,
+        "state_dir: /var/lib/mysql-ha-agent/two\n",
+    );
     joins(machine, &two, "@two", file);
 
     machine.shell("systemctl stop mysql-ha-handover");
     assert_eq!(status(machine)["primary"], "db2");
-    let fields = format!("EVENT=done PEER=127.0.0.1:{} _SYSTEMD_UNIT=mysql-ha-agent.service", two.port);
+    let fields = format!(
+        "EVENT=done PEER=127.0.0.1:{} _SYSTEMD_UNIT=mysql-ha-agent.service",
+        two.port
+    );
     wait_for("the journal identifies the server", || recorded(machine, &fields));
 
     // The unit has announced a shutdown that does not follow.
@@ -492,7 +589,12 @@ fn hands_over_to_a_second_server(machine: &Machine, zookeeper: u16) {
 /// units do not know the name of mysqld's unit.
 async fn hands_over_when_its_host_is_shut_down(machine: &Machine, manager: &Manager, zookeeper: u16, mysql: &Mysqld) {
     let host = Machine::boot();
-    must(Command::new("cp").arg("-a").arg(machine.path("/root/2")).arg(host.path("/root")));
+    must(
+        Command::new("cp")
+            .arg("-a")
+            .arg(machine.path("/root/2"))
+            .arg(host.path("/root")),
+    );
     host.shell(&manager.install(2));
     let database = Mysqld::install(&host, "database", "", "--server-id=3");
     host.shell("install -m 0644 /usr/share/mysql-ha-agent/mysql-ha.cnf /etc/mysql/conf.d/");

@@ -19,8 +19,16 @@ impl Mysqld {
     pub(crate) fn install(machine: &Machine, unit: &'static str, suffix: &str, more: &str) -> Self {
         let port = support::ports::free();
         let servers = servers();
-        let (data, socket) = (format!("/var/lib/mysql{suffix}"), format!("/run/mysqld{suffix}/mysqld.sock"));
-        must(Command::new("cp").arg("-a").arg(servers.join("data-template")).arg(machine.path(&data)));
+        let (data, socket) = (
+            format!("/var/lib/mysql{suffix}"),
+            format!("/run/mysqld{suffix}/mysqld.sock"),
+        );
+        must(
+            Command::new("cp")
+                .arg("-a")
+                .arg(servers.join("data-template"))
+                .arg(machine.path(&data)),
+        );
         std::fs::create_dir_all(machine.path("/etc/mysql/conf.d")).unwrap();
         std::fs::write(machine.path("/etc/mysql/my.cnf"), "!includedir /etc/mysql/conf.d/\n").unwrap();
         let text = format!(
@@ -31,7 +39,9 @@ impl Mysqld {
         );
         std::fs::write(machine.path(&format!("/etc/systemd/system/{unit}.service")), text).unwrap();
         machine.shell("id mysql || useradd --system mysql");
-        machine.shell(&format!("chown -R mysql:mysql {data} && chmod 750 {data} && systemctl daemon-reload"));
+        machine.shell(&format!(
+            "chown -R mysql:mysql {data} && chmod 750 {data} && systemctl daemon-reload"
+        ));
         Self { unit, socket, port }
     }
 
@@ -44,7 +54,12 @@ impl Mysqld {
 
     /// Starts writing one row after the other on one connection.
     pub(crate) async fn start_writer(&self) -> Writer {
-        let options = WriterOptions { rate: None, timeout: PATIENCE, stops_at_error: true, ..WriterOptions::default() };
+        let options = WriterOptions {
+            rate: None,
+            timeout: PATIENCE,
+            stops_at_error: true,
+            ..WriterOptions::default()
+        };
         let writer = Writer::at(SocketAddrV4::new(Ipv4Addr::LOCALHOST, self.port), options);
         writer.wait_for_acknowledged(1).await;
         writer
@@ -52,10 +67,17 @@ impl Mysqld {
 
     /// Fails if the server lacks an acknowledged write.
     pub(crate) fn has_all(&self, machine: &Machine, written: &Written) -> Result<(), String> {
-        let present = self.ask(machine, "SELECT id FROM app.t")?.lines().filter_map(|id| id.parse().ok()).collect();
+        let present = self
+            .ask(machine, "SELECT id FROM app.t")?
+            .lines()
+            .filter_map(|id| id.parse().ok())
+            .collect();
         match written.acknowledged_ids().difference(&present).count() {
             0 => Ok(()),
-            lost => Err(format!("{lost} of {} acknowledged writes are missing", written.counts().0)),
+            lost => Err(format!(
+                "{lost} of {} acknowledged writes are missing",
+                written.counts().0
+            )),
         }
     }
 }
@@ -63,12 +85,23 @@ impl Mysqld {
 /// Stops the writer. Panics if a write has failed.
 pub(crate) async fn none_refused(writer: Writer) -> Written {
     let written = writer.stop().await;
-    assert_eq!(written.first_error(), None, "write {} was refused", written.writes.len());
+    assert_eq!(
+        written.first_error(),
+        None,
+        "write {} was refused",
+        written.writes.len()
+    );
     written
 }
 
 /// Waits until a write has failed, and stops the writer.
 pub(crate) async fn until_refused(writer: Writer) -> Written {
-    wait_for("a write fails", || writer.so_far().first_error().map(drop).ok_or_else(|| "none has".to_owned()));
+    wait_for("a write fails", || {
+        writer
+            .so_far()
+            .first_error()
+            .map(drop)
+            .ok_or_else(|| "none has".to_owned())
+    });
     writer.stop().await
 }

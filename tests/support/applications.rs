@@ -31,8 +31,10 @@ impl Applications {
             router.writes().await.map(drop).map_err(|error| error.to_string())
         })
         .await;
-        let tasks =
-            [tokio::spawn(with_the_library(pool, by_library)), tokio::spawn(with_the_router(router, by_router))];
+        let tasks = [
+            tokio::spawn(with_the_library(pool, by_library)),
+            tokio::spawn(with_the_router(router, by_router)),
+        ];
         Self { progress, tasks }
     }
 
@@ -40,19 +42,23 @@ impl Applications {
     pub async fn wait_for_progress(&self) {
         for (progress, which) in self.progress.iter().zip(["library", "router"]) {
             let before = progress.so_far();
-            wait_for(&format!("the application using the {which} makes progress"), LIMIT, async || {
-                match progress.so_far() - before {
+            wait_for(
+                &format!("the application using the {which} makes progress"),
+                LIMIT,
+                async || match progress.so_far() - before {
                     20.. => Ok(()),
                     more => Err(format!("{more} more rows")),
-                }
-            })
+                },
+            )
             .await;
         }
     }
 
     /// Stops both after their current write. Panics if either saw an unexpected error.
     pub async fn stop(self) -> [Arc<Progress>; 2] {
-        self.progress.iter().for_each(|progress| progress.ends.store(true, Ordering::Relaxed));
+        self.progress
+            .iter()
+            .for_each(|progress| progress.ends.store(true, Ordering::Relaxed));
         for application in self.tasks {
             application.await.expect("the application saw no error");
         }
@@ -99,7 +105,11 @@ impl Progress {
 
     /// Returns a query that counts this application's rows.
     pub fn count(&self) -> String {
-        format!("SELECT COUNT(*) FROM app.t WHERE id BETWEEN {} AND {}", self.first, self.first + self.so_far() - 1)
+        format!(
+            "SELECT COUNT(*) FROM app.t WHERE id BETWEEN {} AND {}",
+            self.first,
+            self.first + self.so_far() - 1
+        )
     }
 
     fn is_over(&self) -> bool {
@@ -108,13 +118,18 @@ impl Progress {
 
     /// Returns whether the connection was lost, or the server is disabling writes before `topology` shows it.
     fn is_closing(&self, error: &Error) -> bool {
-        let Error::Server(output) = error else { return error.is_fatal() };
+        let Error::Server(output) = error else {
+            return error.is_fatal();
+        };
         self.refused.fetch_add(1, Ordering::Relaxed);
         [1053, 1290, 1317, 3032, 3169].contains(&output.code)
     }
 
     fn next(&self) -> String {
-        format!("INSERT INTO t (id) VALUES ({}) ON DUPLICATE KEY UPDATE id = id", self.first + self.so_far())
+        format!(
+            "INSERT INTO t (id) VALUES ({}) ON DUPLICATE KEY UPDATE id = id",
+            self.first + self.so_far()
+        )
     }
 
     async fn wrote(&self) {

@@ -27,12 +27,19 @@ impl Balancer {
         let address = network.own_address(0);
         let packaged = repository().join("packaging/haproxy.cfg");
         let mut text = std::fs::read_to_string(&packaged).expect("the packaged file exists");
-        for (from, host) in ["10.0.0.11:3306", "10.0.0.12:3306", "10.0.0.13:3306"].iter().zip(&cluster.hosts) {
+        for (from, host) in ["10.0.0.11:3306", "10.0.0.12:3306", "10.0.0.13:3306"]
+            .iter()
+            .zip(&cluster.hosts)
+        {
             assert!(text.contains(from), "{} does not contain {from}", packaged.display());
             text = text.replace(from, &format!("{}:{MYSQL_PORT}", host.address));
         }
         // Halve the lag limit, because a test waits for a replica to exceed it. It still outlasts a failover.
-        assert!(text.contains("lag=30s"), "{} has a different lag limit", packaged.display());
+        assert!(
+            text.contains("lag=30s"),
+            "{} has a different lag limit",
+            packaged.display()
+        );
         text = text.replace("lag=30s", "lag=15s");
         for port in [WRITES, READS] {
             text = text.replace(&format!("bind :{port}"), &format!("bind {address}:{port}"));
@@ -42,7 +49,10 @@ impl Balancer {
             .replace("    mode tcp\n", "    mode tcp\n    log global\n");
         std::fs::write(&file, logged).expect("the configuration can be written");
         let args = ["-db", "-f", &file.display().to_string()];
-        Self { program: cluster.start_program("haproxy", &cluster.sandbox.servers("bin/haproxy"), &args), address }
+        Self {
+            program: cluster.start_program("haproxy", &cluster.sandbox.servers("bin/haproxy"), &args),
+            address,
+        }
     }
 
     /// Connects to the primary through HAProxy. Fails if no backend is up.

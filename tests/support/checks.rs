@@ -33,7 +33,10 @@ async fn poll_every<T>(
         match condition().await {
             Ok(value) => return value,
             Err(last) => {
-                assert!(since.elapsed() < limit, "timed out after {limit:?} waiting until: {what}. Last result: {last}")
+                assert!(
+                    since.elapsed() < limit,
+                    "timed out after {limit:?} waiting until: {what}. Last result: {last}"
+                )
             }
         }
         tokio::time::sleep(interval).await;
@@ -44,7 +47,9 @@ async fn poll_every<T>(
 pub async fn assert_nothing_lost(cluster: &Cluster, written: &Written) {
     let acknowledged = written.acknowledged_ids();
     let primary = cluster.writable_host().await;
-    let missing = missing(&primary, &acknowledged).await.unwrap_or_else(|failure| panic!("{failure}"));
+    let missing = missing(&primary, &acknowledged)
+        .await
+        .unwrap_or_else(|failure| panic!("{failure}"));
     assert!(
         missing.is_empty(),
         "{} of {} acknowledged writes are not on the primary {}: {:?}",
@@ -57,7 +62,11 @@ pub async fn assert_nothing_lost(cluster: &Cluster, written: &Written) {
         let what = format!("every acknowledged write is on the replica {}", replica.name);
         wait_for(&what, Duration::from_secs(30), async || {
             let missing = self::missing(&replica, &acknowledged).await?;
-            if missing.is_empty() { Ok(()) } else { Err(format!("{} are missing", missing.len())) }
+            if missing.is_empty() {
+                Ok(())
+            } else {
+                Err(format!("{} are missing", missing.len()))
+            }
         })
         .await;
     }
@@ -68,19 +77,27 @@ pub async fn assert_nothing_lost(cluster: &Cluster, written: &Written) {
 pub async fn next_heartbeat(host: &Host) {
     const SEQUENCE: &str = "SELECT MAX(sequence) FROM mysql_ha.heartbeat WHERE server_uuid = @@server_uuid";
     let before: Option<u64> = host.value(SEQUENCE).await;
-    wait_for(&format!("a heartbeat is committed on {}", host.name), Duration::from_secs(30), async || {
-        match host.try_query::<(Option<u64>,)>(SEQUENCE).await?.first() {
-            // Any change counts, because a restarted agent resets the sequence.
-            Some((now,)) if *now != before => Ok(()),
-            _ => Err(format!("still {before:?}")),
-        }
-    })
+    wait_for(
+        &format!("a heartbeat is committed on {}", host.name),
+        Duration::from_secs(30),
+        async || {
+            match host.try_query::<(Option<u64>,)>(SEQUENCE).await?.first() {
+                // Any change counts, because a restarted agent resets the sequence.
+                Some((now,)) if *now != before => Ok(()),
+                _ => Err(format!("still {before:?}")),
+            }
+        },
+    )
     .await;
 }
 
 /// Returns the row ids that the server lacks.
 pub async fn missing(host: &Host, ids: &BTreeSet<u64>) -> Result<BTreeSet<u64>, String> {
-    let present: BTreeSet<u64> =
-        host.try_query::<(u64,)>("SELECT id FROM app.t").await?.into_iter().map(|row| row.0).collect();
+    let present: BTreeSet<u64> = host
+        .try_query::<(u64,)>("SELECT id FROM app.t")
+        .await?
+        .into_iter()
+        .map(|row| row.0)
+        .collect();
     Ok(ids.difference(&present).copied().collect())
 }

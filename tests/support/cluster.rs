@@ -26,14 +26,20 @@ const START: Duration = Duration::from_secs(60);
 /// Serializes cluster startup. One startup saturates two cores for seconds, and more load could expire the sessions of
 /// a running cluster.
 pub(super) async fn lock_startup() -> std::fs::File {
-    tokio::task::spawn_blocking(|| super::lock("startup")).await.expect("the lock can be taken")
+    tokio::task::spawn_blocking(|| super::lock("startup"))
+        .await
+        .expect("the lock can be taken")
 }
 
 /// Repeats `query` until it succeeds, or returns `None` if mysqld is not running. Skipping a silent server
 /// would exempt it from the checks that end a test.
 async fn answer_unless_exited<T>(host: &Host, query: impl AsyncFn() -> Result<T, String>) -> Option<T> {
     wait_for(&format!("{} answers or has exited", host.name), START, async || {
-        if host.is_running(Kind::Mysqld) { query().await.map(Some) } else { Ok(None) }
+        if host.is_running(Kind::Mysqld) {
+            query().await.map(Some)
+        } else {
+            Ok(None)
+        }
     })
     .await
 }
@@ -57,16 +63,40 @@ impl Cluster {
         let number = sandbox.next_cluster();
         sandbox.network().add_bridge(number);
         let own = 1..=options.hosts;
-        let with_member = if options.standalone { options.hosts + 1..=options.hosts + 1 } else { own.clone() };
-        let ensemble: Vec<Ipv4Addr> = with_member.clone().map(|host| sandbox.network().address(number, host)).collect();
+        let with_member = if options.standalone {
+            options.hosts + 1..=options.hosts + 1
+        } else {
+            own.clone()
+        };
+        let ensemble: Vec<Ipv4Addr> = with_member
+            .clone()
+            .map(|host| sandbox.network().address(number, host))
+            .collect();
         let folder = sandbox.folder().join(&options.name);
         let authority = Authority::new("live");
-        let make = |host| Arc::new(make_host(sandbox, &options, &authority, number, host, &ensemble, &folder));
+        let make = |host| {
+            Arc::new(make_host(
+                sandbox, &options, &authority, number, host, &ensemble, &folder,
+            ))
+        };
         let hosts: Vec<Arc<Host>> = own.map(make).collect();
-        let members = if options.standalone { with_member.map(make).collect() } else { hosts.clone() };
-        let addresses: Vec<String> = ensemble.iter().map(|member| format!("{member}:{ZOOKEEPER_PORT}")).collect();
+        let members = if options.standalone {
+            with_member.map(make).collect()
+        } else {
+            hosts.clone()
+        };
+        let addresses: Vec<String> = ensemble
+            .iter()
+            .map(|member| format!("{member}:{ZOOKEEPER_PORT}"))
+            .collect();
         let tree = Arc::new(Tree::new(addresses.join(","), options.node(), options.zookeeper_auth()));
-        let cluster = Self { hosts, members, tree, sandbox: sandbox.clone(), options };
+        let cluster = Self {
+            hosts,
+            members,
+            tree,
+            sandbox: sandbox.clone(),
+            options,
+        };
 
         let starting = lock_startup().await;
         for member in &cluster.members {
@@ -111,26 +141,40 @@ impl Cluster {
         for host in self.hosts.iter().filter(|_| self.options.own_accounts) {
             let user = self.options.account(&host.name);
             let create = format!("CREATE USER {user} IDENTIFIED BY 'repl-secret'");
-            self.hosts[0].execute(&[&create, &format!("GRANT REPLICATION SLAVE ON *.* TO {user}")]).await;
+            self.hosts[0]
+                .execute(&[&create, &format!("GRANT REPLICATION SLAVE ON *.* TO {user}")])
+                .await;
         }
     }
 
     /// Returns the `host:port` of each ZooKeeper member.
     pub fn ensemble(&self) -> Vec<String> {
-        self.members.iter().map(|member| format!("{}:{ZOOKEEPER_PORT}", member.address)).collect()
+        self.members
+            .iter()
+            .map(|member| format!("{}:{ZOOKEEPER_PORT}", member.address))
+            .collect()
     }
 
     /// Sets the nice value of this cluster's processes and of this test's threads. Raising the priority needs root,
     /// and has no effect otherwise.
     pub fn renice(&self, nice: i32) {
-        let threads = |pid: u32| std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+        let threads = |pid: u32| {
+            std::fs::read_dir(format!("/proc/{pid}/task"))
+                .into_iter()
+                .flatten()
+                .flatten()
+        };
         let name = |thread: &std::path::Path| std::fs::read(thread.join("comm")).ok();
         let test = name("/proc/thread-self".as_ref());
         let own = threads(std::process::id()).filter(|thread| name(&thread.path()) == test);
         let hosts = self.hosts.iter().chain(&self.members);
         let pids = hosts.flat_map(|host| Kind::ALL.map(|kind| host.pid(kind)));
         for thread in pids.flatten().flat_map(threads).chain(own) {
-            if let Some(id) = thread.file_name().to_str().and_then(|id| Pid::from_raw(id.parse().ok()?)) {
+            if let Some(id) = thread
+                .file_name()
+                .to_str()
+                .and_then(|id| Pid::from_raw(id.parse().ok()?))
+            {
                 // The thread may have ended.
                 setpriority_process(Some(id), nice).unwrap_or_default();
             }
@@ -172,14 +216,20 @@ impl Cluster {
         self.heal(name);
         self.start_member_of(host);
         self.start_mysqld(name).await;
-        assert!(!host.is_writable().await.expect("the server responds"), "the new server of {name} started writable");
+        assert!(
+            !host.is_writable().await.expect("the server responds"),
+            "the new server of {name} started writable"
+        );
     }
 
     /// Kills a host, deletes its state and gives it a new data directory, with which mysqld starts writable.
     pub fn erase_host(&self, name: &str) {
         self.kill_host(name);
         empty_directories(self.host(name));
-        fill_data_directory(self.host(name), &self.sandbox.mysql(self.options.version, "data-template"));
+        fill_data_directory(
+            self.host(name),
+            &self.sandbox.mysql(self.options.version, "data-template"),
+        );
     }
 
     /// Starts the host's member of ZooKeeper, if it has one.
@@ -219,12 +269,16 @@ impl Cluster {
 
     /// Undoes [`Cluster::wait_for_acknowledgements`]. Commits that wait return as if they had been acknowledged.
     pub async fn stop_waiting(&self, host: &str) {
-        self.host(host).execute(&["SET GLOBAL rpl_semi_sync_source_enabled = OFF"]).await;
+        self.host(host)
+            .execute(&["SET GLOBAL rpl_semi_sync_source_enabled = OFF"])
+            .await;
     }
 
     /// Enables replica-side semi-sync until the next restart. It takes effect when the IO thread next starts.
     pub async fn acknowledge(&self, host: &str) {
-        self.host(host).execute(&["SET GLOBAL rpl_semi_sync_replica_enabled = ON"]).await;
+        self.host(host)
+            .execute(&["SET GLOBAL rpl_semi_sync_replica_enabled = ON"])
+            .await;
     }
 
     /// Manually makes `host` replicate from `source`.
@@ -235,14 +289,18 @@ impl Cluster {
             self.host(source).address,
             if self.options.secure { ", SOURCE_SSL=1" } else { "" },
         );
-        self.host(host).execute(&["STOP REPLICA", &change, "START REPLICA"]).await;
+        self.host(host)
+            .execute(&["STOP REPLICA", &change, "START REPLICA"])
+            .await;
     }
 
     /// Waits until both replication threads of `host` run and its source is `source`.
     pub async fn wait_for_replica(&self, host: &str, source: &str) {
         let (host, address) = (self.host(host), self.host(source).address.to_string());
         wait_for(&format!("{} replicates from {source}", host.name), START, async || {
-            let state = host.try_query::<(String, String, String, String)>(REPLICA_STATE).await?;
+            let state = host
+                .try_query::<(String, String, String, String)>(REPLICA_STATE)
+                .await?;
             match state.first() {
                 Some((from, io, sql, _)) if *from == address && io == "ON" && sql == "ON" => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -258,7 +316,10 @@ impl Cluster {
         for host in self.hosts.iter().filter(|host| host.name != primary) {
             let query = async || host.try_query::<(String, String, String, String)>(REPLICA_STATE).await;
             let state = answer_unless_exited(host, query).await.unwrap_or_default();
-            if state.iter().any(|(from, io, sql, _)| *from == address && io == "ON" && sql == "ON") {
+            if state
+                .iter()
+                .any(|(from, io, sql, _)| *from == address && io == "ON" && sql == "ON")
+            {
                 all.push(Arc::clone(host));
             }
         }
@@ -280,10 +341,12 @@ impl Cluster {
 
     /// Waits until the published topology satisfies `condition`, and returns it.
     pub async fn wait_for_topology(&self, what: &str, limit: Duration, condition: impl Fn(&Value) -> bool) -> Value {
-        wait_for(&format!("topology: {what}"), limit, async || match self.tree.get("topology").await? {
-            Some(topology) if condition(&topology) => Ok(topology),
-            Some(topology) => Err(topology.to_string()),
-            None => Err("there is no topology".into()),
+        wait_for(&format!("topology: {what}"), limit, async || {
+            match self.tree.get("topology").await? {
+                Some(topology) if condition(&topology) => Ok(topology),
+                Some(topology) => Err(topology.to_string()),
+                None => Err("there is no topology".into()),
+            }
         })
         .await
     }
@@ -293,7 +356,10 @@ impl Cluster {
         wait_for("the ensemble has a leader", START, async || {
             let mut responses = Vec::new();
             for host in self.members.iter().filter(|host| host.is_running(Kind::Zookeeper)) {
-                let answer = self.four_letters(&host.name, "srvr").await.unwrap_or_else(|error| error);
+                let answer = self
+                    .four_letters(&host.name, "srvr")
+                    .await
+                    .unwrap_or_else(|error| error);
                 if answer.contains("Mode: leader") {
                     return Ok(Arc::clone(host));
                 }
@@ -329,7 +395,12 @@ impl Cluster {
         if !answer.contains("ephemeral nodes dump") {
             return Err(answer);
         }
-        Ok(answer.lines().map(str::trim).filter(|line| line.starts_with('/')).map(Into::into).collect())
+        Ok(answer
+            .lines()
+            .map(str::trim)
+            .filter(|line| line.starts_with('/'))
+            .map(Into::into)
+            .collect())
     }
 
     async fn four_letters_at(&self, host: &str, port: u16, command: &str) -> Result<String, String> {
@@ -439,7 +510,11 @@ fn make_host(
     folder: &Path,
 ) -> Host {
     let id = options.first + number - 1;
-    let name = if number > options.hosts { "zk".to_owned() } else { format!("db{id}") };
+    let name = if number > options.hosts {
+        "zk".to_owned()
+    } else {
+        format!("db{id}")
+    };
     let address = sandbox.network().address(cluster, number);
     let folder = folder.join(&name);
     let socket = sandbox.sockets().join(format!("{cluster}-{name}.sock"));
@@ -457,9 +532,16 @@ fn make_host(
     }
     write("zookeeper/myid", number.to_string());
     let zoo_cfg = write("zoo.cfg", options.zoo_cfg(ensemble, address, &folder));
-    let agent_yaml = write("agent.yaml", options.agent_yaml(&name, ensemble, address, &folder, &socket));
-    let subcommand =
-        |subcommand: &str| (options.binary.clone(), vec![subcommand.into(), "--config".into(), agent_yaml.clone()]);
+    let agent_yaml = write(
+        "agent.yaml",
+        options.agent_yaml(&name, ensemble, address, &folder, &socket),
+    );
+    let subcommand = |subcommand: &str| {
+        (
+            options.binary.clone(),
+            vec![subcommand.into(), "--config".into(), agent_yaml.clone()],
+        )
+    };
     Host {
         launches: [
             (sandbox.servers("bin/zookeeper"), vec![zoo_cfg]),

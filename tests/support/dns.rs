@@ -20,7 +20,13 @@ const ZONE: &str = "$TTL 60\n@ SOA ns hostmaster 1 60 60 60 60\n@ NS ns\nns A 12
 
 impl Bind {
     pub fn start() -> Self {
-        assert!(Command::new(repository().join("tests/servers")).arg("tools").status().unwrap().success());
+        assert!(
+            Command::new(repository().join("tests/servers"))
+                .arg("tools")
+                .status()
+                .unwrap()
+                .success()
+        );
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
         let port = free_port();
@@ -47,7 +53,10 @@ impl Bind {
         while bind.address("db") != "192.0.2.9" {
             let log = std::fs::read_to_string(bind.path("log")).unwrap();
             assert!(bind.process.try_wait().unwrap().is_none(), "named exited:\n{log}");
-            assert!(since.elapsed() < Duration::from_secs(30), "named does not answer:\n{log}");
+            assert!(
+                since.elapsed() < Duration::from_secs(30),
+                "named does not answer:\n{log}"
+            );
         }
         bind
     }
@@ -59,7 +68,14 @@ impl Bind {
     /// Resolves a name in the zone.
     pub fn address(&self, name: &str) -> String {
         let output = Command::new(repository().join("target/servers/bin/dig"))
-            .args(["@127.0.0.1", "-p", &self.port.to_string(), "+short", "+timeout=1", "+tries=1"])
+            .args([
+                "@127.0.0.1",
+                "-p",
+                &self.port.to_string(),
+                "+short",
+                "+timeout=1",
+                "+tries=1",
+            ])
             .arg(format!("{name}.example.org"))
             .output()
             .unwrap();

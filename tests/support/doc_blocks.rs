@@ -23,7 +23,10 @@ const PAGES: &[&str] = &[
 /// All blocks in this language.
 pub fn blocks(language: &str) -> Vec<String> {
     let root = crate::repository();
-    let text: String = PAGES.iter().map(|page| std::fs::read_to_string(root.join(page)).expect(page)).collect();
+    let text: String = PAGES
+        .iter()
+        .map(|page| std::fs::read_to_string(root.join(page)).expect(page))
+        .collect();
     let begins = format!("```{language}\n");
     let blocks = text.split(&begins).skip(1).filter_map(|rest| rest.split_once("\n```"));
     blocks.map(|(block, _)| block.to_owned()).collect()
@@ -49,7 +52,10 @@ impl Block {
 
     /// The only YAML block that contains all of `parts`.
     pub const fn yaml(parts: &'static [&'static str]) -> Self {
-        Self { language: "yaml", parts }
+        Self {
+            language: "yaml",
+            parts,
+        }
     }
 
     /// Returns the block as it is printed.
@@ -60,16 +66,21 @@ impl Block {
     /// Returns the arguments of the block's `N` calls of `mysql-ha-agent`.
     pub fn arguments<const N: usize>(self) -> [String; N] {
         let block = self.text();
-        let lines = block.lines().filter_map(|line| line.strip_prefix("mysql-ha-agent ")?.split('#').next());
-        Vec::from_iter(lines.map(|line| line.trim().to_owned())).try_into().expect("the block has that many commands")
+        let lines = block
+            .lines()
+            .filter_map(|line| line.strip_prefix("mysql-ha-agent ")?.split('#').next());
+        Vec::from_iter(lines.map(|line| line.trim().to_owned()))
+            .try_into()
+            .expect("the block has that many commands")
     }
 
     /// Returns the block's two `init` commands: for the primary, and for another host.
     pub fn init_commands(self) -> [String; 2] {
         let block = self.text();
         let lines = block.lines().filter(|line| line.starts_with("mysql-ha-agent init"));
-        let commands: Vec<String> =
-            lines.map(|line| line.split('#').next().unwrap_or(line).trim().to_owned()).collect();
+        let commands: Vec<String> = lines
+            .map(|line| line.split('#').next().unwrap_or(line).trim().to_owned())
+            .collect();
         commands.try_into().expect("the block has two commands")
     }
 }
@@ -78,6 +89,10 @@ impl Block {
 pub fn block_in(language: &str, parts: &[&str]) -> String {
     let mut found = blocks(language);
     found.retain(|block| parts.iter().all(|part| block.contains(part)));
-    assert_eq!(found.len(), 1, "exactly one documented block must contain {parts:?}: {found:?}");
+    assert_eq!(
+        found.len(),
+        1,
+        "exactly one documented block must contain {parts:?}: {found:?}"
+    );
     found.remove(0)
 }

@@ -45,7 +45,12 @@ async fn last_applied(cluster: &Cluster) -> Option<(Arc<Host>, String)> {
     let mut found = None;
     for host in &cluster.members {
         let answer = cluster.four_letters(&host.name, "srvr").await.ok()?;
-        let of = |what: &str| answer.lines().find_map(|line| line.strip_prefix(what)).map(str::to_owned);
+        let of = |what: &str| {
+            answer
+                .lines()
+                .find_map(|line| line.strip_prefix(what))
+                .map(str::to_owned)
+        };
         if of("Mode: ")? == "leader" {
             found = Some((Arc::clone(host), of("Zxid: ")?));
         }
@@ -68,5 +73,7 @@ async fn differs(cluster: &Cluster) -> Option<Arc<Host>> {
         all.push((Arc::clone(host), nodes));
     }
     let like = |nodes: &BTreeSet<String>| all.iter().filter(|(_, other)| other == nodes).count();
-    all.iter().find(|(_, nodes)| like(nodes) == 1 && all.len() > 2).map(|(host, _)| Arc::clone(host))
+    all.iter()
+        .find(|(_, nodes)| like(nodes) == 1 && all.len() > 2)
+        .map(|(host, _)| Arc::clone(host))
 }

@@ -14,7 +14,10 @@ impl Cluster {
     fn namespace(&self, host: &str) -> &Namespace {
         let host: &Host = self.host(host);
         host.namespace.as_ref().unwrap_or_else(|| {
-            panic!("the network of {} cannot be cut with loopback addresses: run as root", host.name)
+            panic!(
+                "the network of {} cannot be cut with loopback addresses: run as root",
+                host.name
+            )
         })
     }
 
@@ -26,12 +29,14 @@ impl Cluster {
 
     /// Drops everything between `host` and the client port of the ZooKeeper member on `member`: no answer, no reset.
     pub fn silence_member(&self, host: &str, member: &str) {
-        self.namespace(host).drop_traffic_to(Some(self.host(member).address), ZOOKEEPER_PORT);
+        self.namespace(host)
+            .drop_traffic_to(Some(self.host(member).address), ZOOKEEPER_PORT);
     }
 
     /// Drops one direction of this host's ZooKeeper client traffic: requests (`Out`) or replies (`In`).
     pub fn cut_zookeeper_one_way(&self, host: &str, way: Direction) {
-        self.namespace(host).drop_packets(way, None, End::Theirs, ZOOKEEPER_PORT);
+        self.namespace(host)
+            .drop_packets(way, None, End::Theirs, ZOOKEEPER_PORT);
     }
 
     /// Drops MySQL traffic between `host` and `peer` in the given directions, whichever side connected.
@@ -67,14 +72,17 @@ impl Cluster {
         let place = self.host(host).data_directory();
         std::fs::create_dir_all(&place).unwrap_or_else(|error| panic!("cannot create {}: {error}", place.display()));
         match self.options.ext4 {
-            true => self.namespace(host).mount_file_system(&place, &place.with_extension("image"), megabytes),
+            true => self
+                .namespace(host)
+                .mount_file_system(&place, &place.with_extension("image"), megabytes),
             false => self.namespace(host).mount_small_disk(&place, megabytes),
         }
     }
 
     /// Mounts a small tmpfs on `state_dir`. Call it before the agent starts.
     pub fn mount_state_disk(&self, host: &str) {
-        self.namespace(host).mount_small_disk(&self.host(host).state_directory(), 1);
+        self.namespace(host)
+            .mount_small_disk(&self.host(host).state_directory(), 1);
     }
 
     /// Mounts an ext4 image, which can be frozen, on `state_dir`.
@@ -100,7 +108,12 @@ impl Cluster {
     /// Remounts `state_dir` read-only, as after a file system error. No file there may be open for writing.
     pub fn protect_state_disk(&self, host: &str) {
         let host = self.host(host);
-        host.run(&["mount", "-o", "remount,bind,ro", &host.state_directory().display().to_string()]);
+        host.run(&[
+            "mount",
+            "-o",
+            "remount,bind,ro",
+            &host.state_directory().display().to_string(),
+        ]);
     }
 
     /// Fills the disk of `state_dir`.

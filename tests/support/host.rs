@@ -85,10 +85,22 @@ impl Host {
 
     /// Like `start`, with another build of the agent or the guard.
     pub fn start_build(&self, kind: Kind, program: &Path) {
-        let (namespace, arguments) = (self.namespace.as_ref().map(Namespace::pid), &self.launches[kind as usize].1);
-        let process =
-            Process::start(self.orphan_policy, namespace, program, arguments, &self.environment, &self.log(kind));
-        assert!(self.processes()[kind as usize].replace(process).is_none(), "{kind:?} was already started");
+        let (namespace, arguments) = (
+            self.namespace.as_ref().map(Namespace::pid),
+            &self.launches[kind as usize].1,
+        );
+        let process = Process::start(
+            self.orphan_policy,
+            namespace,
+            program,
+            arguments,
+            &self.environment,
+            &self.log(kind),
+        );
+        assert!(
+            self.processes()[kind as usize].replace(process).is_none(),
+            "{kind:?} was already started"
+        );
     }
 
     fn spawn(&self, kind: Kind, arguments: &[String], more: &[(String, String)]) -> Process {
@@ -107,8 +119,11 @@ impl Host {
     /// Restarts a killed ZooKeeper member in standalone mode with its existing data, on a port that no agent uses.
     pub fn start_zookeeper_alone(&self) {
         let text = std::fs::read_to_string(self.folder.join("zoo.cfg")).expect("the file exists");
-        let text: String =
-            text.lines().filter(|line| !line.starts_with("server.")).map(|line| format!("{line}\n")).collect();
+        let text: String = text
+            .lines()
+            .filter(|line| !line.starts_with("server."))
+            .map(|line| format!("{line}\n"))
+            .collect();
         let file = self.folder.join("alone.cfg");
         let port = |port: u16| format!("clientPort={port}\n");
         std::fs::write(&file, text.replace(&port(ZOOKEEPER_PORT), &port(ALONE_PORT))).expect("the file is writable");
@@ -180,7 +195,9 @@ impl Host {
 
     /// Returns whether the process is running.
     pub fn is_running(&self, kind: Kind) -> bool {
-        self.processes()[kind as usize].as_mut().is_some_and(Process::is_running)
+        self.processes()[kind as usize]
+            .as_mut()
+            .is_some_and(Process::is_running)
     }
 
     /// Returns the exit status if the process has exited.
@@ -195,12 +212,18 @@ impl Host {
 
     /// Pauses all processes, as in a suspended VM.
     pub fn pause_all(&self) {
-        self.processes().iter_mut().flatten().for_each(|process| process.signal(Signal::STOP));
+        self.processes()
+            .iter_mut()
+            .flatten()
+            .for_each(|process| process.signal(Signal::STOP));
     }
 
     /// Resumes all processes.
     pub fn resume_all(&self) {
-        self.processes().iter_mut().flatten().for_each(|process| process.signal(Signal::CONT));
+        self.processes()
+            .iter_mut()
+            .flatten()
+            .for_each(|process| process.signal(Signal::CONT));
     }
 
     /// Kills all processes at once, by signalling all of them before waiting for any.
@@ -261,27 +284,37 @@ impl Host {
 
     /// Runs a query as root.
     pub async fn try_query<T: FromRow + Send + 'static>(&self, statement: &str) -> Result<Vec<T>, sql::Failure> {
-        sql::query(&self.socket, statement).await.map_err(|failure| format!("{}: {failure}", self.name))
+        sql::query(&self.socket, statement)
+            .await
+            .map_err(|failure| format!("{}: {failure}", self.name))
     }
 
     /// Runs a query as root. Panics on failure.
     pub async fn query<T: FromRow + Send + 'static>(&self, statement: &str) -> Vec<T> {
-        self.try_query(statement).await.unwrap_or_else(|failure| panic!("{failure}"))
+        self.try_query(statement)
+            .await
+            .unwrap_or_else(|failure| panic!("{failure}"))
     }
 
     /// Runs a single-value query as root. Panics if it fails or returns no row.
     pub async fn value<T: mysql_async::prelude::FromValue + Send + 'static>(&self, statement: &str) -> T {
         let rows: Vec<(T,)> = self.query(statement).await;
-        rows.into_iter().next().unwrap_or_else(|| panic!("{}: `{statement}` returned no row", self.name)).0
+        rows.into_iter()
+            .next()
+            .unwrap_or_else(|| panic!("{}: `{statement}` returned no row", self.name))
+            .0
     }
 
     /// Runs statements as root on one connection.
     pub async fn execute(&self, statements: &[&str]) {
         use mysql_async::prelude::Queryable;
-        let mut conn =
-            sql::connect_root(&self.socket).await.unwrap_or_else(|failure| panic!("{}: {failure}", self.name));
+        let mut conn = sql::connect_root(&self.socket)
+            .await
+            .unwrap_or_else(|failure| panic!("{}: {failure}", self.name));
         for statement in statements {
-            conn.query_drop(*statement).await.unwrap_or_else(|error| panic!("{}: `{statement}`: {error}", self.name));
+            conn.query_drop(*statement)
+                .await
+                .unwrap_or_else(|error| panic!("{}: `{statement}`: {error}", self.name));
         }
         let _ = conn.disconnect().await;
     }
@@ -312,28 +345,39 @@ impl Host {
     /// Connects as the application over TCP if `client` is set, otherwise as root through the socket.
     pub async fn connect(&self, client: bool) -> Result<mysql_async::Conn, sql::Failure> {
         let address = std::net::SocketAddrV4::new(self.address, super::MYSQL_PORT);
-        if client { sql::connect_app(address, self.secure).await } else { sql::connect_root(&self.socket).await }
+        if client {
+            sql::connect_app(address, self.secure).await
+        } else {
+            sql::connect_root(&self.socket).await
+        }
     }
 
     /// Runs a statement as root and returns the open connection, for example to hold a lock.
     pub async fn hold(&self, statement: &str) -> mysql_async::Conn {
         use mysql_async::prelude::Queryable;
-        let mut conn =
-            sql::connect_root(&self.socket).await.unwrap_or_else(|failure| panic!("{}: {failure}", self.name));
-        conn.query_drop(statement).await.unwrap_or_else(|error| panic!("{}: `{statement}`: {error}", self.name));
+        let mut conn = sql::connect_root(&self.socket)
+            .await
+            .unwrap_or_else(|failure| panic!("{}: {failure}", self.name));
+        conn.query_drop(statement)
+            .await
+            .unwrap_or_else(|error| panic!("{}: `{statement}`: {error}", self.name));
         conn
     }
 
     /// Whether clients may write: neither read-only nor offline. An error when the server does not answer.
     pub async fn is_writable(&self) -> Result<bool, sql::Failure> {
-        let rows: Vec<(bool,)> = self.try_query("SELECT NOT @@global.read_only AND NOT @@global.offline_mode").await?;
+        let rows: Vec<(bool,)> = self
+            .try_query("SELECT NOT @@global.read_only AND NOT @@global.offline_mode")
+            .await?;
         Ok(rows.first().is_some_and(|row| row.0))
     }
 
     /// The last lines of a log, for a failure's report.
     pub fn log_tail(&self, kind: Kind, lines: usize) -> String {
         // Skip a FIFO, which a test uses to block logging.
-        let text = Some(self.log(kind)).filter(|path| path.is_file()).and_then(|path| std::fs::read(path).ok());
+        let text = Some(self.log(kind))
+            .filter(|path| path.is_file())
+            .and_then(|path| std::fs::read(path).ok());
         let text = text.unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
         let all: Vec<&str> = text.lines().collect();

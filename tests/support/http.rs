@@ -29,22 +29,34 @@ impl Response {
     /// Reads a response until the connection closes.
     pub async fn read(mut stream: TcpStream) -> Result<Self, String> {
         let mut bytes = Vec::new();
-        stream.read_to_end(&mut bytes).await.map_err(|error| error.to_string())?;
+        stream
+            .read_to_end(&mut bytes)
+            .await
+            .map_err(|error| error.to_string())?;
         let text = String::from_utf8_lossy(&bytes);
-        let (head, body) = text.split_once("\r\n\r\n").ok_or_else(|| format!("no answer: {text:?}"))?;
+        let (head, body) = text
+            .split_once("\r\n\r\n")
+            .ok_or_else(|| format!("no answer: {text:?}"))?;
         let code = head.split(' ').nth(1).and_then(|code| code.parse().ok());
-        Ok(Self { code: code.ok_or_else(|| format!("no status: {head}"))?, body: body.to_owned() })
+        Ok(Self {
+            code: code.ok_or_else(|| format!("no status: {head}"))?,
+            body: body.to_owned(),
+        })
     }
 }
 
 /// A connection to the agent of `host`.
 pub async fn open_connection(host: &Host) -> Result<TcpStream, String> {
-    TcpStream::connect((host.address, PORT)).await.map_err(|error| error.to_string())
+    TcpStream::connect((host.address, PORT))
+        .await
+        .map_err(|error| error.to_string())
 }
 
 /// Sends a GET request to the host's agent, with a 2 s timeout.
 pub async fn ask(host: &Host, target: &str) -> Result<Response, String> {
-    ask_at((host.address, PORT), target).await.map_err(|error| format!("{}: {error}", host.name))
+    ask_at((host.address, PORT), target)
+        .await
+        .map_err(|error| format!("{}: {error}", host.name))
 }
 
 /// Like `ask`, for any address.
@@ -52,7 +64,10 @@ pub(super) async fn ask_at(address: impl ToSocketAddrs, target: &str) -> Result<
     let exchange = async {
         let mut stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
         let request = format!("GET {target} HTTP/1.1\r\nHost: test\r\n\r\n");
-        stream.write_all(request.as_bytes()).await.map_err(|error| error.to_string())?;
+        stream
+            .write_all(request.as_bytes())
+            .await
+            .map_err(|error| error.to_string())?;
         Response::read(stream).await
     };
     let answer = tokio::time::timeout(Duration::from_secs(2), exchange).await;

@@ -13,12 +13,17 @@ impl Interrupt {
         let interrupt = Self(watch::channel(None).0);
         let (ours, (ready, listening)) = (interrupt.clone(), std::sync::mpsc::channel());
         std::thread::spawn(move || {
-            let runtime =
-                tokio::runtime::Builder::new_current_thread().enable_io().build().expect("a runtime can be built");
+            let runtime = tokio::runtime::Builder::new_current_thread()
+                .enable_io()
+                .build()
+                .expect("a runtime can be built");
             runtime.block_on(async {
                 let open = |kind| signal(kind).unwrap_or_else(|error| panic!("cannot listen for signals: {error}"));
-                let (mut int, mut term, mut hup) =
-                    (open(SignalKind::interrupt()), open(SignalKind::terminate()), open(SignalKind::hangup()));
+                let (mut int, mut term, mut hup) = (
+                    open(SignalKind::interrupt()),
+                    open(SignalKind::terminate()),
+                    open(SignalKind::hangup()),
+                );
                 let _ = ready.send(());
                 loop {
                     // By shell convention, the exit code is 128 plus the signal number.

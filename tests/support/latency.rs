@@ -38,10 +38,18 @@ impl Cluster {
         let script = repository().join("tests/support/delay.py").display().to_string();
         let one_way = (round_trip / 2).as_secs_f64().to_string();
         let relay = self.start_program(&device, Path::new("python3"), &[&script, &device, &one_way]);
-        wait_for("the relay has created its device", Duration::from_secs(30), async || {
-            let links = self.in_hub("ip -brief link");
-            if links.contains(&device) { Ok(()) } else { Err(relay.log()) }
-        })
+        wait_for(
+            "the relay has created its device",
+            Duration::from_secs(30),
+            async || {
+                let links = self.in_hub("ip -brief link");
+                if links.contains(&device) {
+                    Ok(())
+                } else {
+                    Err(relay.log())
+                }
+            },
+        )
         .await;
         // Packets return from the relay with a source address that belongs to the bridge, which `rp_filter` rejects.
         let forward = format!(

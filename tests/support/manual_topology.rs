@@ -20,7 +20,10 @@ pub struct ManualTopology {
 
 /// The account of the applications.
 pub fn app() -> OptsBuilder {
-    OptsBuilder::default().user(Some("app")).pass(Some("app-secret")).db_name(Some("app"))
+    OptsBuilder::default()
+        .user(Some("app"))
+        .pass(Some("app-secret"))
+        .db_name(Some("app"))
 }
 
 /// How an application finds the cluster.
@@ -40,18 +43,29 @@ impl ManualTopology {
 
     /// Starts both servers with the extra options in `mysqld`.
     pub async fn with(sandbox: &Sandbox, mysqld: Vec<String>) -> Self {
-        let options = ClusterOptions { hosts: 2, semi_sync: false, mysqld, ..ClusterOptions::default() };
+        let options = ClusterOptions {
+            hosts: 2,
+            semi_sync: false,
+            mysqld,
+            ..ClusterOptions::default()
+        };
         let cluster = Cluster::start(sandbox, options).await;
         let client = cluster.tree.client().await.expect("ZooKeeper can be reached");
         let mut path = String::new();
         for part in cluster.options.node().split('/').skip(1).chain(["topology"]) {
             path = format!("{path}/{part}");
-            match client.create(&path, b"{}", &CreateMode::Persistent.with_acls(Acls::anyone_all())).await {
+            match client
+                .create(&path, b"{}", &CreateMode::Persistent.with_acls(Acls::anyone_all()))
+                .await
+            {
                 Ok(_) | Err(Error::NodeExists) => {}
                 Err(error) => panic!("cannot create {path}: {error}"),
             }
         }
-        let manual = Self { cluster, epoch: AtomicU64::new(0) };
+        let manual = Self {
+            cluster,
+            epoch: AtomicU64::new(0),
+        };
         manual.publish(["READ_WRITE", "READ"]).await;
         manual
     }
@@ -70,7 +84,10 @@ impl ManualTopology {
             json!({"address": format!("{}:{}", host.address, crate::MYSQL_PORT), "server_uuid": host.name,
                    "state": states[at]})
         };
-        let primary = states.iter().position(|state| state.contains("WRITE")).map(|at| format!("db{}", at + 1));
+        let primary = states
+            .iter()
+            .position(|state| state.contains("WRITE"))
+            .map(|at| format!("db{}", at + 1));
         let topology = json!({
             "format": 1, "cluster": self.cluster.options.name, "epoch": epoch, "primary": primary, "since": "",
             "reason": "switchover", "members": {"db1": member(0), "db2": member(1)}, "last_writer": null,
@@ -81,8 +98,13 @@ impl ManualTopology {
 
     /// Sets `closing` in `topology`, which tells clients to drain before a switchover.
     pub async fn start_draining(&self) {
-        let mut topology =
-            self.cluster.tree.get("topology").await.expect("the read succeeds").expect("the entry exists");
+        let mut topology = self
+            .cluster
+            .tree
+            .get("topology")
+            .await
+            .expect("the read succeeds")
+            .expect("the entry exists");
         topology["closing"] = json!(true);
         self.cluster.tree.put("topology", &topology.to_string()).await;
     }

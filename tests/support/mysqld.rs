@@ -39,12 +39,26 @@ impl Server {
         assert!(copied.unwrap().success(), "no data template: run tests/servers first");
         // Servers that start simultaneously may generate the same UUID, which prevents replication between them.
         let uuid = mysql_ha_agent::os::clock::new_instance().unwrap();
-        std::fs::write(folder.path().join("data/auto.cnf"), format!("[auto]\nserver-uuid={uuid}\n")).unwrap();
+        std::fs::write(
+            folder.path().join("data/auto.cnf"),
+            format!("[auto]\nserver-uuid={uuid}\n"),
+        )
+        .unwrap();
         let port = ports::free();
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
         let options = options(folder.path());
-        let child = launch(folder.path(), port, id, &options.iter().map(String::as_str).collect::<Vec<_>>());
-        let server = Self { folder, child, id, port };
+        let child = launch(
+            folder.path(),
+            port,
+            id,
+            &options.iter().map(String::as_str).collect::<Vec<_>>(),
+        );
+        let server = Self {
+            folder,
+            child,
+            id,
+            port,
+        };
         server.ready().await;
         server
     }
@@ -101,7 +115,9 @@ impl Server {
 
     /// Sends a signal. For `STOP`, waits until all threads have stopped, since each first finishes its kernel work.
     pub fn signal(&self, name: &str) {
-        let sent = Command::new("kill").args(["-s", name, &self.child.id().to_string()]).status();
+        let sent = Command::new("kill")
+            .args(["-s", name, &self.child.id().to_string()])
+            .status();
         assert!(sent.unwrap().success());
         while name == "STOP" && !process::is_stalled(self.child.id()) {
             std::thread::sleep(Duration::from_millis(1));
@@ -159,7 +175,9 @@ impl Server {
     pub async fn root_runs(&self, statements: &[&str]) {
         let mut root = self.login().await;
         for sql in statements {
-            root.run(sql, LONG).await.unwrap_or_else(|fault| panic!("{sql}: {fault}"));
+            root.run(sql, LONG)
+                .await
+                .unwrap_or_else(|fault| panic!("{sql}: {fault}"));
         }
     }
 
@@ -187,7 +205,8 @@ impl Server {
 
     /// Undoes a fence: enables writes and clears `offline_mode`.
     pub async fn reopen(&self) {
-        self.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF, GLOBAL offline_mode=OFF"]).await;
+        self.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF, GLOBAL offline_mode=OFF"])
+            .await;
     }
 
     pub async fn uuid(&self) -> String {
@@ -210,13 +229,15 @@ impl Server {
              SOURCE_RETRY_COUNT=1000",
             source.port
         );
-        self.root_runs(&[&change, "START REPLICA", "SET GLOBAL super_read_only=ON"]).await;
+        self.root_runs(&[&change, "START REPLICA", "SET GLOBAL super_read_only=ON"])
+            .await;
         self.catch_up(source).await;
     }
 
     pub async fn catch_up(&self, source: &Server) {
         let executed = source.value("@@global.gtid_executed").await;
-        self.until(&format!("WAIT_FOR_EXECUTED_GTID_SET('{executed}', 1) = 0")).await;
+        self.until(&format!("WAIT_FOR_EXECUTED_GTID_SET('{executed}', 1) = 0"))
+            .await;
     }
 }
 
@@ -233,7 +254,9 @@ pub async fn until(connection: &mut Connection, condition: &str) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(LONG, waiting).await.unwrap_or_else(|_| panic!("timed out waiting for: {condition}"));
+    tokio::time::timeout(LONG, waiting)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting for: {condition}"));
 }
 
 impl Drop for Server {
@@ -246,7 +269,11 @@ impl Drop for Server {
 /// Writes a keyring configuration in `folder` and returns the options for binary log encryption.
 pub fn encrypted(folder: &Path) -> Vec<String> {
     let (keys, data) = (folder.join("keys"), folder.join("data"));
-    std::fs::write(data.join("mysqld.my"), r#"{"components": "file://component_keyring_file"}"#).unwrap();
+    std::fs::write(
+        data.join("mysqld.my"),
+        r#"{"components": "file://component_keyring_file"}"#,
+    )
+    .unwrap();
     let config = format!(r#"{{"path": "{}", "read_only": false}}"#, keys.display());
     std::fs::write(data.join("component_keyring_file.cnf"), config).unwrap();
     vec!["--binlog-encryption=ON".to_owned()]
@@ -259,8 +286,17 @@ fn launch(folder: &Path, port: u16, id: u32, options: &[&str]) -> Child {
         .args(["--pdeathsig", "KILL"])
         .arg(path("MYSQLD", "target/servers/bin/mysqld"))
         .args([format!("--datadir={}", at("data")), format!("--socket={}", at("s"))])
-        .args([format!("--log-error={}", at("log.err")), format!("--port={port}"), format!("--server-id={id}")])
-        .args(["--bind-address=127.0.0.1", "--gtid-mode=ON", "--enforce-gtid-consistency=ON", "--log-bin=binlog"])
+        .args([
+            format!("--log-error={}", at("log.err")),
+            format!("--port={port}"),
+            format!("--server-id={id}"),
+        ])
+        .args([
+            "--bind-address=127.0.0.1",
+            "--gtid-mode=ON",
+            "--enforce-gtid-consistency=ON",
+            "--log-bin=binlog",
+        ])
         .args(["--relay-log=relay", "--relay-log-recovery=OFF", "--event-scheduler=OFF"])
         .args(mysqld_options::QUICK)
         // These tests do not use the statement history.

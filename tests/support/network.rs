@@ -40,7 +40,9 @@ impl Network {
         if asked || !able {
             static NEXT: AtomicU32 = AtomicU32::new(0);
             // The factor separates the ranges of processes with adjacent ids.
-            let subnet = std::process::id().wrapping_mul(613).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
+            let subnet = std::process::id()
+                .wrapping_mul(613)
+                .wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
             return Self::Loopback((subnet >> 8) as u8 | 0x80, subnet as u8);
         }
         let hub = holder(orphan_policy);
@@ -103,7 +105,12 @@ impl Network {
         let address = self.address(cluster, number);
         let script = format!("ip link set lo up && ip addr add {address}/24 dev eth0 && ip link set eth0 up");
         within(pid, &["sh", "-c", &script]);
-        Some(Namespace { holder, orphan_policy, hub: hub.pid(), cable })
+        Some(Namespace {
+            holder,
+            orphan_policy,
+            hub: hub.pid(),
+            cable,
+        })
     }
 }
 
@@ -123,13 +130,21 @@ impl Namespace {
 
     /// Sets the host's link up or down. Traffic within the host is unaffected.
     pub(crate) fn set_cable(&self, plugged: bool) {
-        within(self.hub, &["ip", "link", "set", &self.cable, if plugged { "up" } else { "down" }]);
+        within(
+            self.hub,
+            &["ip", "link", "set", &self.cable, if plugged { "up" } else { "down" }],
+        );
     }
 
     /// Limits the bandwidth towards the host, in Mbit/s. `None` removes the limit.
     pub(crate) fn throttle(&self, megabits: Option<u32>) {
-        let queue = megabits.map_or("pfifo".into(), |rate| format!("tbf rate {rate}mbit burst 64kb latency 50ms"));
-        within(self.hub, &["sh", "-c", &format!("tc qdisc replace dev {} root {queue}", self.cable)]);
+        let queue = megabits.map_or("pfifo".into(), |rate| {
+            format!("tbf rate {rate}mbit burst 64kb latency 50ms")
+        });
+        within(
+            self.hub,
+            &["sh", "-c", &format!("tc qdisc replace dev {} root {queue}", self.cable)],
+        );
     }
 
     /// Drops packets in direction `way` for connections to `port` on `end`. A `peer` of `None` matches all peers.
@@ -154,7 +169,10 @@ impl Namespace {
     /// Drops all traffic with other hosts, while the link stays up.
     pub(crate) fn drop_everything(&self) {
         for (chain, interface) in [("INPUT", "-i"), ("OUTPUT", "-o")] {
-            within(self.pid(), &["iptables", "-w", "-A", chain, "!", interface, "lo", "-j", "DROP"]);
+            within(
+                self.pid(),
+                &["iptables", "-w", "-A", chain, "!", interface, "lo", "-j", "DROP"],
+            );
         }
     }
 
@@ -168,7 +186,15 @@ impl Namespace {
     /// Mounts a tmpfs of the given size at `place`.
     pub(crate) fn mount_small_disk(&self, place: &Path, megabytes: u32) {
         let options = format!("size={megabytes}m,mode=755");
-        self.run(&["mount", "-t", "tmpfs", "-o", &options, "tmpfs", &place.display().to_string()]);
+        self.run(&[
+            "mount",
+            "-t",
+            "tmpfs",
+            "-o",
+            &options,
+            "tmpfs",
+            &place.display().to_string(),
+        ]);
     }
 
     /// Mounts an ext4 image, which [`Namespace::freeze_disk`] can freeze.
@@ -187,7 +213,10 @@ impl Namespace {
     /// Blocks writes to the disk, like a hung controller, until the returned value is dropped.
     pub(crate) fn freeze_disk(&self, place: &Path) -> FrozenDisk {
         self.run(&["fsfreeze", "--freeze", &place.display().to_string()]);
-        FrozenDisk { host: self.pid(), place: place.to_owned() }
+        FrozenDisk {
+            host: self.pid(),
+            place: place.to_owned(),
+        }
     }
 
     /// Runs a command in the host's namespaces.
@@ -210,7 +239,10 @@ pub struct FrozenDisk {
 
 impl Drop for FrozenDisk {
     fn drop(&mut self) {
-        within(self.host, &["fsfreeze", "--unfreeze", &self.place.display().to_string()]);
+        within(
+            self.host,
+            &["fsfreeze", "--unfreeze", &self.place.display().to_string()],
+        );
     }
 }
 
@@ -254,18 +286,31 @@ pub(super) fn within(pid: u32, args: &[&str]) -> String {
 
 /// Returns the `nsenter` arguments for a holder's namespaces.
 pub(super) fn enter(pid: u32) -> [String; 2] {
-    [format!("--net=/proc/{pid}/ns/net"), format!("--mount=/proc/{pid}/ns/mnt")]
+    [
+        format!("--net=/proc/{pid}/ns/net"),
+        format!("--mount=/proc/{pid}/ns/mnt"),
+    ]
 }
 
 /// Starts a process in new network and mount namespaces, and waits until they exist.
 fn holder(orphan_policy: OrphanPolicy) -> Process {
     let args = ["--net", "--mount", "sleep", "infinity"].map(String::from);
-    let holder = Process::start(orphan_policy, None, Path::new("unshare"), &args, &[], Path::new("/dev/null"));
+    let holder = Process::start(
+        orphan_policy,
+        None,
+        Path::new("unshare"),
+        &args,
+        &[],
+        Path::new("/dev/null"),
+    );
     // Once `unshare` has executed `sleep`, both namespaces exist and mounts are private.
     let name = format!("/proc/{}/comm", holder.pid());
     let since = Instant::now();
     while std::fs::read_to_string(&name).map_or(true, |name| name.trim() != "sleep") {
-        assert!(since.elapsed() < Duration::from_secs(10), "no namespaces after 10 s for the process behind {name}");
+        assert!(
+            since.elapsed() < Duration::from_secs(10),
+            "no namespaces after 10 s for the process behind {name}"
+        );
         std::thread::sleep(Duration::from_millis(1));
     }
     holder

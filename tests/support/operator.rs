@@ -13,12 +13,16 @@ impl Cluster {
     pub async fn inject_empty_transactions(&self, old: &str, primary: &str) -> usize {
         let primary = self.host(primary);
         let of_primary: String = primary.value("SELECT @@global.gtid_executed").await;
-        let extra: String =
-            self.host(old).value(&format!("SELECT GTID_SUBTRACT(@@global.gtid_executed, '{of_primary}')")).await;
+        let extra: String = self
+            .host(old)
+            .value(&format!("SELECT GTID_SUBTRACT(@@global.gtid_executed, '{of_primary}')"))
+            .await;
         let all = single_gtids(&extra);
         for gtid in &all {
             let named = format!("SET gtid_next = '{gtid}'");
-            primary.execute(&[&named, "BEGIN", "COMMIT", "SET gtid_next = AUTOMATIC"]).await;
+            primary
+                .execute(&[&named, "BEGIN", "COMMIT", "SET gtid_next = AUTOMATIC"])
+                .await;
         }
         all.len()
     }
@@ -35,7 +39,11 @@ impl Cluster {
             if topology["primary"] == primary && topology["members"][old]["state"] == "READ" {
                 return Ok(());
             }
-            let agent = self.tree.get(&format!("agents/{old}")).await?.ok_or("the agent is not registered")?;
+            let agent = self
+                .tree
+                .get(&format!("agents/{old}"))
+                .await?
+                .ok_or("the agent is not registered")?;
             if topology["primary"] == primary && agent["reason"] == "diverged" {
                 injected += self.inject_empty_transactions(old, primary).await;
             }
@@ -60,7 +68,8 @@ impl Cluster {
         let mut conn = host.connect(false).await?;
         let copy = async {
             conn.query_drop("SET GLOBAL super_read_only = OFF").await?;
-            conn.query_drop(format!("SET GLOBAL clone_valid_donor_list = '{donor}'")).await?;
+            conn.query_drop(format!("SET GLOBAL clone_valid_donor_list = '{donor}'"))
+                .await?;
             conn.query_drop(format!(
                 "CLONE INSTANCE FROM 'agent'@'{}':{MYSQL_PORT} IDENTIFIED BY 'agent-secret'",
                 self.host(primary).address

@@ -76,7 +76,10 @@ impl Default for ClusterOptions {
             small_disks: None,
             ext4: false,
             mysqld: Vec::new(),
-            settings: settings.into_iter().map(|(key, value)| ("*".into(), key.into(), value)).collect(),
+            settings: settings
+                .into_iter()
+                .map(|(key, value)| ("*".into(), key.into(), value))
+                .collect(),
         }
     }
 }
@@ -85,13 +88,17 @@ impl ClusterOptions {
     /// Uses a single ZooKeeper member on a dedicated host. This saves a third of the startup cost in tests that do not
     /// need an ensemble.
     pub fn standalone(self) -> Self {
-        Self { standalone: true, ..self }
+        Self {
+            standalone: true,
+            ..self
+        }
     }
 
     /// Has the agents report each decision to `socket`, and wait for an answer. Only a debug build can do that.
     pub fn with_breakpoints(mut self, socket: &Path) -> Self {
         self.binary = super::subcommands::cargo_binary();
-        self.environment.push(("MYSQL_HA_BREAKPOINT_SOCKET".to_owned(), socket.display().to_string()));
+        self.environment
+            .push(("MYSQL_HA_BREAKPOINT_SOCKET".to_owned(), socket.display().to_string()));
         self
     }
 
@@ -103,7 +110,8 @@ impl ClusterOptions {
     /// Uses the defaults of `heartbeat.stall_timeout`, and of the session timeout without the failsafe, which are longer.
     pub fn default_timing(mut self) -> Self {
         let shortened = Self::default().settings;
-        self.settings.retain(|setting| setting.1.starts_with("failover.") || !shortened.contains(setting));
+        self.settings
+            .retain(|setting| setting.1.starts_with("failover.") || !shortened.contains(setting));
         self
     }
 
@@ -120,7 +128,11 @@ impl ClusterOptions {
 
     /// Returns the replication account configured for a host.
     pub fn account(&self, host: &str) -> String {
-        if self.own_accounts { format!("repl_{host}") } else { "repl".into() }
+        if self.own_accounts {
+            format!("repl_{host}")
+        } else {
+            "repl".into()
+        }
     }
 
     /// Returns the cluster's root path in ZooKeeper.
@@ -137,7 +149,11 @@ impl ClusterOptions {
         folder: &Path,
         socket: &Path,
     ) -> String {
-        let port = if self.secure { ZOOKEEPER_SECURE_PORT } else { ZOOKEEPER_PORT };
+        let port = if self.secure {
+            ZOOKEEPER_SECURE_PORT
+        } else {
+            ZOOKEEPER_PORT
+        };
         let members: Vec<String> = ensemble.iter().map(|member| format!("{member}:{port}")).collect();
         let mut file = json!({
             "cluster": self.name,
@@ -170,11 +186,15 @@ impl ClusterOptions {
 
     /// The text of ZooKeeper's configuration for one member.
     pub(super) fn zoo_cfg(&self, ensemble: &[Ipv4Addr], address: Ipv4Addr, folder: &Path) -> String {
-        let servers: String =
-            (1..).zip(ensemble).map(|(id, member)| format!("server.{id}={member}:12888:13888\n")).collect();
+        let servers: String = (1..)
+            .zip(ensemble)
+            .map(|(id, member)| format!("server.{id}={member}:12888:13888\n"))
+            .collect();
         let is_timing = |line: &&str| {
             line.split_once('=').is_some_and(|(key, _)| {
-                ["Time", "Limit", "Timeout", "NotificationInterval"].iter().any(|end| key.ends_with(end))
+                ["Time", "Limit", "Timeout", "NotificationInterval"]
+                    .iter()
+                    .any(|end| key.ends_with(end))
             })
         };
         let timing = include_str!("../../packaging/zoo.cfg").lines().filter(is_timing);
@@ -229,7 +249,11 @@ impl ClusterOptions {
     /// The digest user of the agents, where they have one.
     pub(super) fn zookeeper_auth(&self) -> Option<(String, String)> {
         let last = |key: &str| {
-            let set = self.settings.iter().rev().find(|(host, name, _)| host == "*" && name == key);
+            let set = self
+                .settings
+                .iter()
+                .rev()
+                .find(|(host, name, _)| host == "*" && name == key);
             set.and_then(|(_, _, value)| value.as_str().map(str::to_owned))
         };
         last("zookeeper.auth.user").zip(last("zookeeper.auth.password"))
@@ -241,8 +265,13 @@ pub(super) fn change(file: &Path, key: &str, value: Value) {
     let text = std::fs::read_to_string(file).expect("the configuration can be read");
     let mut tree: Value = serde_yaml::from_str(&text).expect("the configuration is YAML");
     put(&mut tree, key, value);
-    let (new, text) = (file.with_extension("new"), serde_yaml::to_string(&tree).expect("JSON can be written as YAML"));
-    std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, file)).expect("the file is writable");
+    let (new, text) = (
+        file.with_extension("new"),
+        serde_yaml::to_string(&tree).expect("JSON can be written as YAML"),
+    );
+    std::fs::write(&new, text)
+        .and_then(|()| std::fs::rename(&new, file))
+        .expect("the file is writable");
 }
 
 /// Sets a dotted `key`, creating missing parents. A null value removes the key.

@@ -14,7 +14,9 @@ pub fn free() -> u16 {
     for port in PORTS {
         // The kernel keeps the name of an abstract socket unique, and releases it when the process ends.
         let name = SocketAddr::from_abstract_name(format!("mysql-ha-test-port-{port}")).expect("the name is short");
-        let Ok(reservation) = UnixDatagram::bind_addr(&name) else { continue };
+        let Ok(reservation) = UnixDatagram::bind_addr(&name) else {
+            continue;
+        };
 
         if TcpListener::bind(("127.0.0.1", port)).is_ok() {
             std::mem::forget(reservation);

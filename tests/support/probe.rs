@@ -62,7 +62,10 @@ impl Span {
 
     /// Returns the intersection of two spans.
     pub fn common(self, other: Self) -> Option<Self> {
-        let both = Self { from: self.from.max(other.from), to: self.to.min(other.to) };
+        let both = Self {
+            from: self.from.max(other.from),
+            to: self.to.min(other.to),
+        };
         (both.from <= both.to).then_some(both)
     }
 }
@@ -87,7 +90,11 @@ impl ReadOnlyProbe {
         for host in &cluster.hosts {
             tasks.spawn(probe(Arc::clone(host), round, stopped.clone()));
         }
-        Self { started: Instant::now(), stop, tasks }
+        Self {
+            started: Instant::now(),
+            stop,
+            tasks,
+        }
     }
 
     /// Stops probing and returns the samples.
@@ -98,7 +105,10 @@ impl ReadOnlyProbe {
             let (host, other_span) = result.expect("a probe does not panic");
             samples.insert(host, other_span);
         }
-        Probed { started: self.started, samples }
+        Probed {
+            started: self.started,
+            samples,
+        }
     }
 }
 
@@ -121,7 +131,13 @@ async fn probe(host: Arc<Host>, round: Duration, stopped: watch::Receiver<bool>)
         let asked = Instant::now();
         match tokio::time::timeout(PATIENCE, ask(&mut open, was_read_only)).await {
             Ok(Ok(Some((writable, sets)))) => {
-                samples.push(Sample { asked, answered: Instant::now(), writable, sets, connection });
+                samples.push(Sample {
+                    asked,
+                    answered: Instant::now(),
+                    writable,
+                    sets,
+                    connection,
+                });
                 conn = Some(open);
             }
             // Drop the connection, so that a late reply is not matched to a later query.
@@ -173,9 +189,16 @@ impl Probed {
         for one in self.samples.keys() {
             let spans = self.writable_spans(one);
             for (other, samples) in self.samples.iter().filter(|(other, _)| *other != one) {
-                let windows = samples.iter().filter(|s| s.writable).map(|s| Span { from: s.asked, to: s.answered });
+                let windows = samples.iter().filter(|s| s.writable).map(|s| Span {
+                    from: s.asked,
+                    to: s.answered,
+                });
                 let within = windows.filter(|window| spans.iter().any(|span| span.contains(*window)));
-                all.extend(within.chain(self.met(one, other)).map(|span| (one.clone(), other.clone(), span)));
+                all.extend(
+                    within
+                        .chain(self.met(one, other))
+                        .map(|span| (one.clone(), other.clone(), span)),
+                );
             }
         }
         all
@@ -184,7 +207,10 @@ impl Probed {
     /// Returns the spans in which both servers were writable.
     fn met(&self, one: &str, other: &str) -> Vec<Span> {
         let (spans, others) = (self.writable_spans(one), self.writable_spans(other));
-        spans.iter().flat_map(|span| others.iter().filter_map(|other_span| span.common(*other_span))).collect()
+        spans
+            .iter()
+            .flat_map(|span| others.iter().filter_map(|other_span| span.common(*other_span)))
+            .collect()
     }
 
     /// Returns the total time for which two servers were provably writable at once. An overlap shown by a single sample
@@ -212,10 +238,18 @@ impl Probed {
 
     /// Panics if two servers were provably writable at once, or if there are no usable samples.
     pub fn assert_one_writer(&self) {
-        let all = self.samples.values().flatten().filter(|sample| sample.sets.is_some()).count();
+        let all = self
+            .samples
+            .values()
+            .flatten()
+            .filter(|sample| sample.sets.is_some())
+            .count();
         assert!(all > 0, "no server answered the probe, so it proves nothing");
         if let Some((one, other, when)) = self.overlap() {
-            let (from, to) = (when.from.duration_since(self.started), when.to.duration_since(self.started));
+            let (from, to) = (
+                when.from.duration_since(self.started),
+                when.to.duration_since(self.started),
+            );
             panic!("{one} and {other} were both writable from {from:?} to {to:?} after the probe's start");
         }
     }
@@ -232,7 +266,10 @@ pub fn spans(samples: &[Sample]) -> Vec<Span> {
         let throughout = before.writable && after.writable && no_set && before.connection == after.connection;
         match all.last_mut() {
             Some(last) if throughout && joined => last.to = after.asked,
-            _ if throughout => all.push(Span { from: before.answered, to: after.asked }),
+            _ if throughout => all.push(Span {
+                from: before.answered,
+                to: after.asked,
+            }),
             _ => {}
         }
         joined = throughout;

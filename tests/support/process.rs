@@ -53,8 +53,15 @@ impl Process {
         };
         let mut command = Command::new(&args[0]);
         command.envs(environment.iter().cloned());
-        command.args(&args[1..]).stdin(Stdio::null()).stdout(open()).stderr(open()).process_group(0);
-        Self { child: spawn_from_spawner_thread(command) }
+        command
+            .args(&args[1..])
+            .stdin(Stdio::null())
+            .stdout(open())
+            .stderr(open())
+            .process_group(0);
+        Self {
+            child: spawn_from_spawner_thread(command),
+        }
     }
 
     pub(crate) fn pid(&self) -> u32 {
@@ -92,7 +99,11 @@ impl Process {
             if let Some(status) = self.exit_status() {
                 return status;
             }
-            assert!(since.elapsed() < limit, "{what} (pid {}) did not exit within {limit:?} of SIGTERM", self.pid());
+            assert!(
+                since.elapsed() < limit,
+                "{what} (pid {}) did not exit within {limit:?} of SIGTERM",
+                self.pid()
+            );
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -140,7 +151,10 @@ pub fn peak_resident_kb(pid: u32) -> u64 {
 
 fn memory_kb(pid: u32, field: &str) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the process is running");
-    let line = text.lines().find_map(|line| line.strip_prefix(field)).expect("a process has a resident size");
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix(field))
+        .expect("a process has a resident size");
     line.trim().trim_end_matches(" kB").parse().expect("a size is a number")
 }
 
@@ -150,7 +164,9 @@ pub fn cpu_time(pid: u32) -> Duration {
     // The name, in brackets, may contain anything.
     let (_, fields) = text.rsplit_once(')').expect("the name is in brackets");
     let user_and_system = fields.split_whitespace().skip(11).take(2);
-    let ticks: u64 = user_and_system.map(|field| field.parse::<u64>().expect("a number")).sum();
+    let ticks: u64 = user_and_system
+        .map(|field| field.parse::<u64>().expect("a number"))
+        .sum();
     // `USER_HZ` is 100 on every Linux that Rust runs on.
     Duration::from_millis(ticks * 10)
 }
@@ -176,7 +192,9 @@ pub(crate) fn command(args: &[&str]) -> String {
 /// Returns whether all threads have stopped. SIGSTOP is asynchronous: each thread first finishes its kernel work.
 pub fn is_stalled(pid: u32) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the process is running");
-    let mut states = threads.flatten().map(|thread| std::fs::read_to_string(thread.path().join("stat")));
+    let mut states = threads
+        .flatten()
+        .map(|thread| std::fs::read_to_string(thread.path().join("stat")));
     // "ID (NAME) STATE …"
     states.all(|stat| stat.is_ok_and(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('T'))))
 }

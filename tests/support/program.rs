@@ -16,8 +16,14 @@ impl Cluster {
     pub fn start_program(&self, name: &str, program: &Path, args: &[&str]) -> Program {
         let log = self.sandbox.folder().join(format!("{name}.log"));
         let args: Vec<String> = args.iter().map(ToString::to_string).collect();
-        let process =
-            Process::start(self.sandbox.orphan_policy(), self.sandbox.network().hub(), program, &args, &[], &log);
+        let process = Process::start(
+            self.sandbox.orphan_policy(),
+            self.sandbox.network().hub(),
+            program,
+            &args,
+            &[],
+            &log,
+        );
         Program { process, log }
     }
 }

@@ -50,14 +50,26 @@ impl Cluster {
         std::fs::write(&file, config.to_string()).expect("the router's configuration can be written");
         let args = ["route", "--config", &file.display().to_string()];
         let program = self.start_program(&format!("router-{writes}"), &binary(), &args);
-        Router { program, port: writes, reads, http, state }
+        Router {
+            program,
+            port: writes,
+            reads,
+            http,
+            state,
+        }
     }
 }
 
 impl Router {
     /// Opens a connection for writes, without retrying.
     pub async fn writes(&self) -> mysql_async::Result<Conn> {
-        Conn::new(app().ip_or_hostname("127.0.0.1").tcp_port(self.port).prefer_socket(false)).await
+        Conn::new(
+            app()
+                .ip_or_hostname("127.0.0.1")
+                .tcp_port(self.port)
+                .prefer_socket(false),
+        )
+        .await
     }
 
     /// Opens a connection for reads, without retrying.
@@ -82,5 +94,8 @@ impl Router {
 }
 
 fn app() -> OptsBuilder {
-    OptsBuilder::default().user(Some("app")).pass(Some("app-secret")).db_name(Some("app"))
+    OptsBuilder::default()
+        .user(Some("app"))
+        .pass(Some("app-secret"))
+        .db_name(Some("app"))
 }

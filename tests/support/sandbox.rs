@@ -58,13 +58,17 @@ fn run_bound<T: Send>(
     };
     // Use a new thread, so that the test runner's thread stays in its own namespace.
     std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().name(name.into()).spawn_scoped(scope, perform);
+        let thread = std::thread::Builder::new()
+            .name(name.into())
+            .spawn_scoped(scope, perform);
         thread.expect("a thread can be started").join()
     })
     .unwrap_or_else(|panic| {
         // Repeat the message after the diagnostics, because often only the end of a log is read or kept.
-        let reason =
-            panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
+        let reason = panic
+            .downcast_ref::<String>()
+            .map(String::as_str)
+            .or_else(|| panic.downcast_ref::<&str>().copied());
         eprintln!("\n{name} failed: {}", reason.unwrap_or("for a reason that is no text"));
         std::panic::resume_unwind(panic)
     })
@@ -109,7 +113,10 @@ impl Sandbox {
 
     /// Panics unless each host has its own network and mount namespaces.
     pub fn require_namespaces(&self) {
-        assert!(self.can_partition(), "this test needs namespaces: run it as root, without MYSQL_HA_NET=loopback");
+        assert!(
+            self.can_partition(),
+            "this test needs namespaces: run it as root, without MYSQL_HA_NET=loopback"
+        );
     }
 
     pub(super) fn network(&self) -> &Network {
@@ -137,7 +144,10 @@ impl Sandbox {
 
 /// Installs another MySQL version, with micromamba. Call it before [`run`], whose namespace has no network.
 pub fn install_mysql(version: &str) {
-    let place = format!("MYSQL_HA_SERVERS={}", repository().join("target/servers").join(version).display());
+    let place = format!(
+        "MYSQL_HA_SERVERS={}",
+        repository().join("target/servers").join(version).display()
+    );
     let script = repository().join("tests/servers").display().to_string();
     command(&["env", &format!("MYSQL_HA_TEST_VERSION={version}"), &place, &script]);
 }
@@ -173,7 +183,10 @@ const KEPT: &str = "FAILED";
 
 /// The repository's top folder.
 pub fn repository() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is in tests/support")
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .nth(2)
+        .expect("this crate is in tests/support")
 }
 
 /// Removes files left by killed runs and by earlier failures of this test. Their processes and namespaces are gone.
@@ -181,8 +194,12 @@ fn sweep(live: &Path, name: &str) {
     for (folder, prefix) in [(live.to_path_buf(), ""), (std::env::temp_dir(), SOCKETS)] {
         for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
             let file = entry.file_name().to_string_lossy().into_owned();
-            let Some((what, pid)) = file.rsplit_once('-').filter(|_| file.starts_with(prefix)) else { continue };
-            let dead = pid.parse::<u32>().is_ok_and(|pid| !Path::new(&format!("/proc/{pid}")).exists());
+            let Some((what, pid)) = file.rsplit_once('-').filter(|_| file.starts_with(prefix)) else {
+                continue;
+            };
+            let dead = pid
+                .parse::<u32>()
+                .is_ok_and(|pid| !Path::new(&format!("/proc/{pid}")).exists());
             let keep = what != name && entry.path().join(KEPT).exists();
             if dead && !keep && !entry.path().join(LEFT_RUNNING).exists() {
                 std::fs::remove_dir_all(entry.path()).unwrap_or_default();

@@ -40,8 +40,23 @@ impl Sites {
         time: Duration,
     ) -> Self {
         sandbox.require_namespaces();
-        let east = Cluster::start(sandbox, ClusterOptions { name: "east".into(), ..east }).await;
-        let west = Cluster::start(sandbox, ClusterOptions { name: "west".into(), first: 4, ..west }).await;
+        let east = Cluster::start(
+            sandbox,
+            ClusterOptions {
+                name: "east".into(),
+                ..east
+            },
+        )
+        .await;
+        let west = Cluster::start(
+            sandbox,
+            ClusterOptions {
+                name: "west".into(),
+                first: 4,
+                ..west
+            },
+        )
+        .await;
         let relay = east.delay_routed_packets(time).await;
         let [one, other] = [&east, &west].map(Cluster::number);
         east.in_hub(&format!("ip rule add iif br{other} table {}", 100 + u32::from(one)));
@@ -51,7 +66,11 @@ impl Sites {
                 host.run(&["ip", "route", "replace", "default", "via", &gateway]);
             }
         }
-        Self { east, west, _relay: relay }
+        Self {
+            east,
+            west,
+            _relay: relay,
+        }
     }
 
     pub fn both(&self) -> [&Cluster; 2] {
@@ -60,17 +79,24 @@ impl Sites {
 
     /// Returns every database host, with its cluster.
     pub fn hosts(&self) -> impl Iterator<Item = (&Cluster, &Arc<Host>)> {
-        self.both().into_iter().flat_map(|cluster| cluster.hosts.iter().map(move |host| (cluster, host)))
+        self.both()
+            .into_iter()
+            .flat_map(|cluster| cluster.hosts.iter().map(move |host| (cluster, host)))
     }
 
     /// Drops all packets between the sites.
     pub fn cut(&self) {
-        self.east.in_hub(&format!("ip route replace blackhole default table {}", self.table()));
+        self.east
+            .in_hub(&format!("ip route replace blackhole default table {}", self.table()));
     }
 
     /// Undoes [`Self::cut`].
     pub fn heal(&self) {
-        self.east.in_hub(&format!("ip route replace default dev delay{} table {}", self.east.number(), self.table()));
+        self.east.in_hub(&format!(
+            "ip route replace default dev delay{} table {}",
+            self.east.number(),
+            self.table()
+        ));
     }
 
     fn table(&self) -> u32 {
@@ -99,7 +125,13 @@ impl Cluster {
     }
 
     pub(super) fn in_hub(&self, script: &str) -> String {
-        within(self.sandbox.network().hub().expect("this needs namespaces: run as root"), &["sh", "-c", script])
+        within(
+            self.sandbox
+                .network()
+                .hub()
+                .expect("this needs namespaces: run as root"),
+            &["sh", "-c", script],
+        )
     }
 }
 
@@ -112,8 +144,13 @@ pub struct SiteWriters {
 impl SiteWriters {
     pub fn start(sites: &Sites, options: [WriterOptions; 2]) -> Self {
         let [east, west] = options;
-        let probes = sites.both().map(|cluster| ReadOnlyProbe::every(cluster, Duration::from_millis(25)));
-        Self { writers: [Writer::start(&sites.east, east), Writer::start(&sites.west, west)], probes }
+        let probes = sites
+            .both()
+            .map(|cluster| ReadOnlyProbe::every(cluster, Duration::from_millis(25)));
+        Self {
+            writers: [Writer::start(&sites.east, east), Writer::start(&sites.west, west)],
+            probes,
+        }
     }
 
     /// Returns the writes so far, on both sites.
@@ -134,7 +171,10 @@ impl SiteWriters {
 
     /// Pauses both writers, with no write in flight.
     pub async fn pause_between_writes(&self) -> [Paused; 2] {
-        [self.writers[0].pause_between_writes().await, self.writers[1].pause_between_writes().await]
+        [
+            self.writers[0].pause_between_writes().await,
+            self.writers[1].pause_between_writes().await,
+        ]
     }
 
     /// Returns all writes and samples.

@@ -14,7 +14,12 @@ pub(crate) type Failure = String;
 /// fence, a login may get a killed connection's handshake and hang (see `fence` in
 /// `src/mysql/peer.rs`).
 pub(crate) async fn connect_root(socket: &Path) -> Result<Conn, Failure> {
-    let login = || connect(OptsBuilder::default().user(Some("root")).socket(socket.to_str()), Duration::from_secs(2));
+    let login = || {
+        connect(
+            OptsBuilder::default().user(Some("root")).socket(socket.to_str()),
+            Duration::from_secs(2),
+        )
+    };
     match login().await {
         Ok(conn) => Ok(conn),
         Err(_) => login().await,
@@ -25,7 +30,9 @@ pub(crate) async fn connect_root(socket: &Path) -> Result<Conn, Failure> {
 pub(crate) async fn connect_app(address: SocketAddrV4, secure: bool) -> Result<Conn, Failure> {
     // Only the agents' certificate verification is under test.
     let tls = secure.then(|| SslOpts::default().with_danger_accept_invalid_certs(true));
-    let options = OptsBuilder::default().ip_or_hostname(address.ip().to_string()).tcp_port(address.port());
+    let options = OptsBuilder::default()
+        .ip_or_hostname(address.ip().to_string())
+        .tcp_port(address.port());
     let options = options.prefer_socket(false).user(Some("app")).pass(Some("app-secret"));
     connect(options.ssl_opts(tls), Duration::from_millis(500)).await
 }

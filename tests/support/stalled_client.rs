@@ -22,14 +22,22 @@ pub fn stall(socket: &Path, user: &str, statements: &[&str], command: &[u8]) -> 
     let mut stream = UnixStream::connect(socket).expect("mysqld listens");
     receive(&mut stream);
     let login = [HEADER, &[0; 23], user.as_bytes(), b"\0\0caching_sha2_password\0"].concat();
-    for packet in [packet(1, &login)].into_iter().chain(statements.iter().map(|sql| packet(0, &query(sql)))) {
+    for packet in [packet(1, &login)]
+        .into_iter()
+        .chain(statements.iter().map(|sql| packet(0, &query(sql))))
+    {
         stream.write_all(&packet).expect("mysqld reads");
         let reply = receive(&mut stream);
         assert_eq!(reply[0], 0, "{}", String::from_utf8_lossy(&reply));
     }
     stream.set_nonblocking(true).expect("the socket is open");
-    let sent = stream.write(&packet(0, command).repeat(5000)).expect("the buffer is empty");
-    assert!(sent > 1000 * command.len(), "too few commands to fill the buffer with replies");
+    let sent = stream
+        .write(&packet(0, command).repeat(5000))
+        .expect("the buffer is empty");
+    assert!(
+        sent > 1000 * command.len(),
+        "too few commands to fill the buffer with replies"
+    );
     stream
 }
 

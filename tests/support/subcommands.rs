@@ -55,7 +55,10 @@ pub fn binary() -> PathBuf {
 /// The binary that Cargo built with the same profile as this program.
 pub(crate) fn cargo_binary() -> PathBuf {
     let program = std::env::current_exe().expect("the test binary has a path");
-    let profile = program.ancestors().nth(2).expect("this program is in PROFILE/deps or PROFILE/examples");
+    let profile = program
+        .ancestors()
+        .nth(2)
+        .expect("this program is in PROFILE/deps or PROFILE/examples");
     profile.join("mysql-ha-agent")
 }
 
@@ -81,7 +84,8 @@ impl Cluster {
 
     /// Like [`Self::subcommand`], for one that may take up to `limit`.
     pub async fn subcommand_within(&self, host: &str, args: &[&str], limit: Duration) -> CommandOutput {
-        self.output_of(host, &self.subcommand_line(host, args), Stdio::null(), limit).await
+        self.output_of(host, &self.subcommand_line(host, args), Stdio::null(), limit)
+            .await
     }
 
     /// Like [`Self::subcommand`], with `input` in a pipe on stdin. It must fit the pipe's buffer.
@@ -91,7 +95,8 @@ impl Cluster {
             writer.write_all(input).expect("the pipe is open");
             reader.into()
         });
-        self.output_of(host, &self.subcommand_line(host, args), stdin, LIMIT).await
+        self.output_of(host, &self.subcommand_line(host, args), stdin, LIMIT)
+            .await
     }
 
     /// Like [`Self::subcommand`], as the last arguments of the command `wrapper`.
@@ -109,7 +114,10 @@ impl Cluster {
         let mut command = tokio::process::Command::new(&line[0]);
         // `restore` runs the `mysql` client.
         let clients = crate::repository().join("target/servers/bin");
-        command.env("PATH", format!("{}:{}", std::env::var("PATH").unwrap_or_default(), clients.display()));
+        command.env(
+            "PATH",
+            format!("{}:{}", std::env::var("PATH").unwrap_or_default(), clients.display()),
+        );
         command.envs(self.host(host).environment.iter().cloned());
         command.args(&line[1..]).stdin(stdin).kill_on_drop(true);
         let output = tokio::time::timeout(limit, command.output()).await;

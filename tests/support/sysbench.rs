@@ -30,5 +30,9 @@ fn execute(host: &Host, test: &str, command: &str) {
 /// Starts a test such as `oltp_read_write --threads=8`. sysbench exits when it loses a connection.
 pub fn start(cluster: &Cluster, primary: &Host, test: &str) -> Program {
     let line = format!("{test} {} run", connection(primary));
-    cluster.start_program("sysbench", Path::new("sysbench"), &line.split_whitespace().collect::<Vec<_>>())
+    cluster.start_program(
+        "sysbench",
+        Path::new("sysbench"),
+        &line.split_whitespace().collect::<Vec<_>>(),
+    )
 }

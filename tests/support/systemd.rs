@@ -47,8 +47,14 @@ impl Systemd {
     /// Starts systemd on `host`, without starting mysqld. Writes a `systemctl` wrapper for it to `folder`.
     pub async fn start(host: &Host, folder: &Path) -> Self {
         // Use a separate cgroup. systemd kills unknown processes in its group, which could be another test's mysqld.
-        let sandbox = folder.parent().and_then(Path::file_name).expect("the sandbox has a directory").display();
-        let group = groups().expect("cgroup v2 is available").join(format!("mysql-ha-live-{sandbox}"));
+        let sandbox = folder
+            .parent()
+            .and_then(Path::file_name)
+            .expect("the sandbox has a directory")
+            .display();
+        let group = groups()
+            .expect("cgroup v2 is available")
+            .join(format!("mysql-ha-live-{sandbox}"));
         for path in [folder, &group] {
             std::fs::create_dir_all(path).unwrap_or_else(|error| panic!("cannot create {}: {error}", path.display()));
         }
@@ -73,16 +79,29 @@ impl Systemd {
             &[],
             &host.folder.join("systemd.log"),
         );
-        let systemd = Self { process, group, folder: folder.to_owned() };
+        let systemd = Self {
+            process,
+            group,
+            folder: folder.to_owned(),
+        };
         wait_for("systemd answers", Duration::from_secs(30), async || {
             let children = format!("/proc/{0}/task/{0}/children", systemd.process.pid());
             let pid = std::fs::read_to_string(&children).map_err(|error| format!("{children}: {error}"))?;
-            let ask = format!("#!/bin/sh\nexec nsenter --target {} --mount --pid /bin/systemctl \"$@\"\n", pid.trim());
+            let ask = format!(
+                "#!/bin/sh\nexec nsenter --target {} --mount --pid /bin/systemctl \"$@\"\n",
+                pid.trim()
+            );
             write(&systemd.folder, "systemctl", &ask);
             let program = systemd.folder.join("systemctl");
-            let answer = std::process::Command::new(program).args(["is-active", "idle.target"]).output();
+            let answer = std::process::Command::new(program)
+                .args(["is-active", "idle.target"])
+                .output();
             let answer = answer.map_err(|error| error.to_string())?;
-            if answer.stdout.starts_with(b"active") { Ok(()) } else { Err(format!("{answer:?}")) }
+            if answer.stdout.starts_with(b"active") {
+                Ok(())
+            } else {
+                Err(format!("{answer:?}"))
+            }
         })
         .await;
         systemd
@@ -120,7 +139,9 @@ impl Drop for Systemd {
         let since = Instant::now();
         while self.group.exists() && since.elapsed() < Duration::from_secs(10) {
             let group = self.group.display().to_string();
-            let _ = std::process::Command::new("find").args([&group, "-depth", "-type", "d", "-delete"]).output();
+            let _ = std::process::Command::new("find")
+                .args([&group, "-depth", "-type", "d", "-delete"])
+                .output();
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -130,7 +151,9 @@ impl Drop for Systemd {
 fn groups() -> Option<PathBuf> {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     let mut mounts = mounts.lines().map(|line| line.split(' ').collect::<Vec<_>>());
-    mounts.find(|args| args.get(2) == Some(&"cgroup2")).map(|args| PathBuf::from(args[1]))
+    mounts
+        .find(|args| args.get(2) == Some(&"cgroup2"))
+        .map(|args| PathBuf::from(args[1]))
 }
 
 /// Writes an executable file.

@@ -22,7 +22,11 @@ pub fn lasting(usual: Duration) -> Duration {
 
 /// Returns the options of most tests: `lossless` mode, with semi-sync left to the agents.
 pub fn lossless() -> ClusterOptions {
-    ClusterOptions { semi_sync: false, ..ClusterOptions::default() }.set("*", "failover.durability", "lossless")
+    ClusterOptions {
+        semi_sync: false,
+        ..ClusterOptions::default()
+    }
+    .set("*", "failover.durability", "lossless")
 }
 
 /// A running cluster with its client and its probe.
@@ -43,7 +47,14 @@ impl TestBed {
     /// Like `start`, for a running cluster without agents.
     pub async fn of(cluster: Cluster) -> Self {
         // This is enough to detect lost writes. Tests of commits in flight bring their own load.
-        Self::with(cluster, WriterOptions { rate: Some(50), ..WriterOptions::default() }).await
+        Self::with(
+            cluster,
+            WriterOptions {
+                rate: Some(50),
+                ..WriterOptions::default()
+            },
+        )
+        .await
     }
 
     /// Like `of`, with the given writer options.
@@ -58,7 +69,13 @@ impl TestBed {
         let writer = Writer::start(&cluster, client);
         let probe = ReadOnlyProbe::start(&cluster);
         writer.wait_for_acknowledged(25).await;
-        Self { cluster, writer, probe, forgiven: Vec::new(), others: Vec::new() }
+        Self {
+            cluster,
+            writer,
+            probe,
+            forgiven: Vec::new(),
+            others: Vec::new(),
+        }
     }
 
     /// Waits until a primary other than `old` accepts the client's writes, and returns its name.
@@ -94,9 +111,15 @@ impl TestBed {
         self.writer.wait_for_acknowledged(20).await;
         let written = self.writer.stop().await;
         // For the documentation's table.
-        println!("the client's longest gap: {:.0} ms", written.longest_gap().length().as_secs_f64() * 1000.0);
+        println!(
+            "the client's longest gap: {:.0} ms",
+            written.longest_gap().length().as_secs_f64() * 1000.0
+        );
         let probed = self.probe.stop().await;
-        let probed = self.forgiven.iter().fold(probed, |probed, (host, span)| probed.without(host, *span));
+        let probed = self
+            .forgiven
+            .iter()
+            .fold(probed, |probed, (host, span)| probed.without(host, *span));
         probed.assert_one_writer();
         for written in self.others.iter().chain([&written]) {
             assert_nothing_lost(&self.cluster, written).await;
@@ -113,57 +136,80 @@ pub async fn two_leases_pass() {
 /// Waits until `primary` is published, all replicas have seen a heartbeat, the sync set is complete, and read-only is
 /// persisted everywhere.
 pub async fn at_rest(cluster: &Cluster, primary: &str) {
-    wait_until_settled(&format!("{primary} is the primary and all others replicate from it"), LIMIT, async || {
-        let topology = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
-        if topology["primary"] != primary || topology["durability"]["degraded"] != false {
-            return Err(topology.to_string());
-        }
-        let sync = in_sync_set(cluster, primary, &topology).await?;
-        if topology["durability"]["mode"] == "lossless" && topology["durability"]["sync"] != serde_json::json!(sync) {
-            return Err(format!("expected {sync:?} to acknowledge: {topology}"));
-        }
-        for host in &cluster.hosts {
-            let expected = if host.name == primary { "READ_WRITE" } else { "READ" };
-            let state = &topology["members"][&host.name]["state"];
-            if state != expected {
-                return Err(format!("{} is {state}", host.name));
+    wait_until_settled(
+        &format!("{primary} is the primary and all others replicate from it"),
+        LIMIT,
+        async || {
+            let topology = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
+            if topology["primary"] != primary || topology["durability"]["degraded"] != false {
+                return Err(topology.to_string());
             }
-            let agent = cluster.tree.get(&format!("agents/{}", host.name)).await?.ok_or("an agent is missing")?;
-            if host.is_running(Kind::Guard) && agent["guard"] != true {
-                return Err(format!("the agent of {} has not seen its guard yet", host.name));
-            }
-            let server = &agent["server"];
-            if host.name != primary
-                && !(server["lag_ms"].is_u64() && server["source"]["io_running"] == Value::Bool(true))
+            let sync = in_sync_set(cluster, primary, &topology).await?;
+            if topology["durability"]["mode"] == "lossless" && topology["durability"]["sync"] != serde_json::json!(sync)
             {
-                return Err(format!("{} has seen no heartbeat yet: {agent}", host.name));
+                return Err(format!("expected {sync:?} to acknowledge: {topology}"));
             }
-            if sync.contains(&host.name) && topology["durability"]["mode"] == "lossless" {
-                acknowledges(host).await?;
+            for host in &cluster.hosts {
+                let expected = if host.name == primary { "READ_WRITE" } else { "READ" };
+                let state = &topology["members"][&host.name]["state"];
+                if state != expected {
+                    return Err(format!("{} is {state}", host.name));
+                }
+                let agent = cluster
+                    .tree
+                    .get(&format!("agents/{}", host.name))
+                    .await?
+                    .ok_or("an agent is missing")?;
+                if host.is_running(Kind::Guard) && agent["guard"] != true {
+                    return Err(format!("the agent of {} has not seen its guard yet", host.name));
+                }
+                let server = &agent["server"];
+                if host.name != primary
+                    && !(server["lag_ms"].is_u64() && server["source"]["io_running"] == Value::Bool(true))
+                {
+                    return Err(format!("{} has seen no heartbeat yet: {agent}", host.name));
+                }
+                if sync.contains(&host.name) && topology["durability"]["mode"] == "lossless" {
+                    acknowledges(host).await?;
+                }
             }
-        }
-        persisted(cluster).await
-    })
+            persisted(cluster).await
+        },
+    )
     .await;
 }
 
 /// Waits until ZooKeeper shows `replicas` as voting sync set members, and the primary has reported an acknowledged
 /// heartbeat since. `status` and `check` read these records, which lag behind the servers.
 pub async fn steady_state_published(cluster: &Cluster, primary: &str, replicas: &[&str]) {
-    wait_until_settled(&format!("{replicas:?} are published as voting sync set members"), LIMIT, async || {
-        let topology = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
-        let durability = serde_json::from_value::<Topology>(topology).map_err(|error| error.to_string())?.durability;
-        for name in replicas {
-            let agent = cluster.tree.get(&format!("agents/{name}")).await?.ok_or("an agent is missing")?;
-            let server = &agent["server"];
-            let votes = durability.sync.iter().any(|member| member == name)
-                && durability.retains_all(name, server["incarnation"].as_str().unwrap_or_default());
-            if !(votes && agent["reason"] == "following" && server["acknowledging"] == true) {
-                return Err(format!("{durability:?}\n{agent}"));
+    wait_until_settled(
+        &format!("{replicas:?} are published as voting sync set members"),
+        LIMIT,
+        async || {
+            let topology = cluster.tree.get("topology").await?.ok_or("there is no topology")?;
+            let durability = serde_json::from_value::<Topology>(topology)
+                .map_err(|error| error.to_string())?
+                .durability;
+            for name in replicas {
+                let agent = cluster
+                    .tree
+                    .get(&format!("agents/{name}"))
+                    .await?
+                    .ok_or("an agent is missing")?;
+                let server = &agent["server"];
+                let votes = durability.sync.iter().any(|member| member == name)
+                    && durability.retains_all(name, server["incarnation"].as_str().unwrap_or_default());
+                if !(votes && agent["reason"] == "following" && server["acknowledging"] == true) {
+                    return Err(format!("{durability:?}\n{agent}"));
+                }
             }
-        }
-        if durability.degraded { Err(format!("{durability:?}")) } else { Ok(()) }
-    })
+            if durability.degraded {
+                Err(format!("{durability:?}"))
+            } else {
+                Ok(())
+            }
+        },
+    )
     .await;
     next_heartbeat(cluster.host(primary)).await;
     // The first renewal may carry an observation from before that heartbeat.
@@ -176,11 +222,23 @@ pub async fn in_sync_set(cluster: &Cluster, primary: &str, topology: &Value) -> 
     let agents = cluster.tree.children("agents").await?;
     let zone = |name: &str| agents.get(name).map_or(Value::Null, |agent| agent["zone"].clone());
     let is_sync = |name: &str| agents.get(name).is_none_or(|agent| agent["non_sync"] != true);
-    let replicas: Vec<String> =
-        cluster.hosts.iter().map(|host| host.name.clone()).filter(|name| name != primary && is_sync(name)).collect();
-    let elsewhere: Vec<String> = replicas.iter().filter(|name| zone(name) != zone(primary)).cloned().collect();
+    let replicas: Vec<String> = cluster
+        .hosts
+        .iter()
+        .map(|host| host.name.clone())
+        .filter(|name| name != primary && is_sync(name))
+        .collect();
+    let elsewhere: Vec<String> = replicas
+        .iter()
+        .filter(|name| zone(name) != zone(primary))
+        .cloned()
+        .collect();
     let k = topology["durability"]["sync_replicas"].as_u64().unwrap_or(1);
-    let mut expected = if elsewhere.len() as u64 >= k { elsewhere } else { replicas };
+    let mut expected = if elsewhere.len() as u64 >= k {
+        elsewhere
+    } else {
+        replicas
+    };
     // The record lists members in the order they joined.
     let recorded = topology["durability"]["sync"].as_array().cloned().unwrap_or_default();
     expected.sort_by_key(|name| recorded.iter().position(|member| member == name));
@@ -219,32 +277,44 @@ pub async fn epoch(cluster: &Cluster) -> u64 {
 /// Returns the lease's sequence number.
 async fn sequence(cluster: &Cluster) -> Result<u64, String> {
     let lease = cluster.tree.get("lease").await?.ok_or("there is no lease")?;
-    lease["sequence"].as_u64().ok_or_else(|| format!("no sequence in {lease}"))
+    lease["sequence"]
+        .as_u64()
+        .ok_or_else(|| format!("no sequence in {lease}"))
 }
 
 /// Waits for `times` more lease renewals.
 pub async fn renewed(cluster: &Cluster, times: u64) {
     let start = wait_for("the lease can be read", LIMIT, async || sequence(cluster).await).await;
-    wait_until_settled("the lease keeps being renewed", LIMIT, async || match sequence(cluster).await? {
-        now if now >= start + times => Ok(()),
-        now => Err(format!("at {now}, from {start}")),
+    wait_until_settled("the lease keeps being renewed", LIMIT, async || {
+        match sequence(cluster).await? {
+            now if now >= start + times => Ok(()),
+            now => Err(format!("at {now}, from {start}")),
+        }
     })
     .await;
 }
 
 /// Returns the reason code and detail that a host's agent publishes.
 async fn published_state(cluster: &Cluster, host: &str) -> Result<(String, String), String> {
-    let agent = cluster.tree.get(&format!("agents/{host}")).await?.ok_or("the agent is not registered")?;
+    let agent = cluster
+        .tree
+        .get(&format!("agents/{host}"))
+        .await?
+        .ok_or("the agent is not registered")?;
     let field = |key: &str| agent[key].as_str().unwrap_or_default().to_owned();
     Ok((field("reason"), field("detail")))
 }
 
 /// Waits until the agent of `host` publishes this reason code.
 pub async fn says(cluster: &Cluster, host: &str, reason: &str) {
-    wait_for(&format!("{host} reports {reason}"), LIMIT, async || match published_state(cluster, host).await? {
-        (now, _) if now == reason => Ok(()),
-        other => Err(format!("{other:?}")),
-    })
+    wait_for(
+        &format!("{host} reports {reason}"),
+        LIMIT,
+        async || match published_state(cluster, host).await? {
+            (now, _) if now == reason => Ok(()),
+            other => Err(format!("{other:?}")),
+        },
+    )
     .await;
 }
 

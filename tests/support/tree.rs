@@ -32,7 +32,13 @@ pub struct Tree {
 impl Tree {
     /// A reader of the tree below `base`; `members` is a list `host:port,…`. Connects at the first call.
     pub fn new(members: String, base: String, auth: Option<(String, String)>) -> Self {
-        Self { members, base, auth, second_password: None, client: Mutex::new(None) }
+        Self {
+            members,
+            base,
+            auth,
+            second_password: None,
+            client: Mutex::new(None),
+        }
     }
 
     /// Returns a node's content, or `None` if it does not exist. Fails if ZooKeeper does not reply.
@@ -91,7 +97,9 @@ impl Tree {
             while let Some(path) = paths.last().cloned() {
                 match limited(client.list_children(&path)).await {
                     Ok(names) if names.is_empty() => {
-                        limited(client.delete(&path, None)).await.map_err(|error| error.to_string())?;
+                        limited(client.delete(&path, None))
+                            .await
+                            .map_err(|error| error.to_string())?;
                     }
                     Ok(names) => paths.extend(names.iter().map(|name| format!("{path}/{name}"))),
                     Err(CallError::Answer(Error::NoNode)) => drop(paths.pop()),
@@ -109,7 +117,10 @@ impl Tree {
         // A stalled member can lose the reply. Repeating the write is harmless.
         wait_for(&format!("{path} is written"), ANSWERS, async || {
             let client = self.client().await?;
-            limited(client.set_data(&path, content.as_bytes(), None)).await.map(drop).map_err(|error| error.to_string())
+            limited(client.set_data(&path, content.as_bytes(), None))
+                .await
+                .map(drop)
+                .map_err(|error| error.to_string())
         })
         .await;
     }
@@ -146,7 +157,11 @@ impl Tree {
                 Err(error) => return Err(format!("cannot read {node}: {error}")),
             };
             text.push_str(&format!("{node} {}\n", String::from_utf8_lossy(&data)));
-            nodes.extend(names.iter().map(|name| format!("{}/{name}", node.trim_end_matches('/'))));
+            nodes.extend(
+                names
+                    .iter()
+                    .map(|name| format!("{}/{name}", node.trim_end_matches('/'))),
+            );
         }
         Ok(text)
     }
@@ -163,13 +178,21 @@ impl Tree {
                 .auth
                 .iter()
                 .cloned()
-                .map(|(user, password)| Auth { user, password, readers: Readers::World })
+                .map(|(user, password)| Auth {
+                    user,
+                    password,
+                    readers: Readers::World,
+                })
                 .collect(),
             tls: None,
             keep_session: false,
         };
         let session_handle = SessionHandle::open(options, now);
-        let viewer = watch_cluster(&session_handle, mysql_ha_agent::zookeeper::tree::Tree::new(root, cluster), now);
+        let viewer = watch_cluster(
+            &session_handle,
+            mysql_ha_agent::zookeeper::tree::Tree::new(root, cluster),
+            now,
+        );
         let (sender, receiver) = watch::channel(None);
         tokio::spawn(async move {
             let mut view = viewer.view();
@@ -205,7 +228,12 @@ impl Tree {
         }
         let connected = tokio::time::timeout(CALL, connector.connect(&self.members)).await;
         let client = connected
-            .map_err(|_| format!("no ZooKeeper member of {} accepted a session within {CALL:?}", self.members))?
+            .map_err(|_| {
+                format!(
+                    "no ZooKeeper member of {} accepted a session within {CALL:?}",
+                    self.members
+                )
+            })?
             .map_err(|error| format!("cannot connect to ZooKeeper at {}: {error}", self.members))?;
         Ok(slot.insert(client).clone())
     }
@@ -216,8 +244,12 @@ fn parse(path: &str, data: &[u8]) -> Value {
     if data.is_empty() {
         return Value::Null;
     }
-    serde_json::from_slice(data)
-        .unwrap_or_else(|error| panic!("{path} contains invalid JSON ({error}): {}", String::from_utf8_lossy(data)))
+    serde_json::from_slice(data).unwrap_or_else(|error| {
+        panic!(
+            "{path} contains invalid JSON ({error}): {}",
+            String::from_utf8_lossy(data)
+        )
+    })
 }
 
 enum CallError {

@@ -36,18 +36,26 @@ impl Cluster {
         if !self.host(old).is_running(Kind::Mysqld) {
             self.restart_mysqld(old).await;
         }
-        wait_until_settled(&format!("{old} replicates from {primary} automatically"), limit, async || {
-            // A fence may still kill mysqld.
-            if !self.host(old).is_running(Kind::Mysqld) {
-                self.restart_mysqld(old).await;
-            }
-            let topology = self.tree.get("topology").await?.ok_or("there is no topology")?;
-            if topology["primary"] == primary && topology["members"][old]["state"] == "READ" {
-                return Ok(());
-            }
-            let agent = self.tree.get(&format!("agents/{old}")).await?.ok_or("the agent is not registered")?;
-            Err(format!("{topology}; {agent}"))
-        })
+        wait_until_settled(
+            &format!("{old} replicates from {primary} automatically"),
+            limit,
+            async || {
+                // A fence may still kill mysqld.
+                if !self.host(old).is_running(Kind::Mysqld) {
+                    self.restart_mysqld(old).await;
+                }
+                let topology = self.tree.get("topology").await?.ok_or("there is no topology")?;
+                if topology["primary"] == primary && topology["members"][old]["state"] == "READ" {
+                    return Ok(());
+                }
+                let agent = self
+                    .tree
+                    .get(&format!("agents/{old}"))
+                    .await?
+                    .ok_or("the agent is not registered")?;
+                Err(format!("{topology}; {agent}"))
+            },
+        )
         .await;
     }
 }

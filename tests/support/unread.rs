@@ -14,8 +14,12 @@ impl Unread {
     pub fn at(path: &Path) -> Self {
         mknodat(CWD, path, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).expect("the FIFO can be created");
         let at_once = i32::try_from(OFlags::NONBLOCK.bits()).expect("a flag of open(2)");
-        let mut pipe =
-            File::options().read(true).write(true).custom_flags(at_once).open(path).expect("the FIFO can be opened");
+        let mut pipe = File::options()
+            .read(true)
+            .write(true)
+            .custom_flags(at_once)
+            .open(path)
+            .expect("the FIFO can be opened");
         for args in [&[b'.'; 4096][..], b"."] {
             while pipe.write(args).is_ok() {}
         }

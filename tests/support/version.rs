@@ -17,7 +17,12 @@ impl Host {
 
     /// Deletes the binary logs and the GTID history.
     pub async fn reset_binary_logs(&self) {
-        self.execute(&[if self.is_mysql_8_0().await { "RESET MASTER" } else { "RESET BINARY LOGS AND GTIDS" }]).await;
+        self.execute(&[if self.is_mysql_8_0().await {
+            "RESET MASTER"
+        } else {
+            "RESET BINARY LOGS AND GTIDS"
+        }])
+        .await;
     }
 
     /// Makes mysqld report the release `series` (such as `9.8`) until it exits.
@@ -34,13 +39,18 @@ impl Host {
 
 /// Overwrites the start of each occurrence of `text` in a process's writable memory.
 fn replace_in_memory(pid: u32, text: &[u8], by: &[u8]) {
-    let memory = std::fs::File::options().read(true).write(true).open(format!("/proc/{pid}/mem"));
+    let memory = std::fs::File::options()
+        .read(true)
+        .write(true)
+        .open(format!("/proc/{pid}/mem"));
     let memory = memory.expect("the child's memory can be opened");
     let maps = std::fs::read_to_string(format!("/proc/{pid}/maps")).expect("the child's memory maps can be read");
     for line in maps.lines() {
         let mut args = line.split_whitespace();
-        let (from, to) =
-            args.next().and_then(|range| range.split_once('-')).expect("the line starts with an address range");
+        let (from, to) = args
+            .next()
+            .and_then(|range| range.split_once('-'))
+            .expect("the line starts with an address range");
         let [from, to] = [from, to].map(|end| u64::from_str_radix(end, 16).expect("the address is hexadecimal"));
         if !args.next().is_some_and(|may| may.starts_with("rw")) || to - from > LARGEST {
             continue;
@@ -48,8 +58,14 @@ fn replace_in_memory(pid: u32, text: &[u8], by: &[u8]) {
         let mut bytes = vec![0; usize::try_from(to - from).expect("the size fits in usize")];
         // Skip a region that has been unmapped since.
         let read = memory.read_at(&mut bytes, from).unwrap_or(0);
-        for (at, _) in bytes[..read].windows(text.len()).enumerate().filter(|(_, window)| *window == text) {
-            memory.write_all_at(by, from + at as u64).expect("the memory can be written");
+        for (at, _) in bytes[..read]
+            .windows(text.len())
+            .enumerate()
+            .filter(|(_, window)| *window == text)
+        {
+            memory
+                .write_all_at(by, from + at as u64)
+                .expect("the memory can be written");
         }
     }
 }

@@ -49,7 +49,14 @@ pub struct WriterOptions {
 impl Default for WriterOptions {
     fn default() -> Self {
         let timeout = Duration::from_secs(20);
-        Self { workers: 1, rate: Some(200), follow: Follow::Topology, timeout, stops_at_error: false, first_id: 1 }
+        Self {
+            workers: 1,
+            rate: Some(200),
+            follow: Follow::Topology,
+            timeout,
+            stops_at_error: false,
+            first_id: 1,
+        }
     }
 }
 
@@ -125,7 +132,11 @@ impl Writer {
                 while !*stopped.borrow() {
                     ticks.tick().await;
                     let open = Arc::clone(&gate).read_owned().await;
-                    pool.send(Order { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), reply: oneshot::channel().0, open });
+                    pool.send(Order {
+                        id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
+                        reply: oneshot::channel().0,
+                        open,
+                    });
                 }
             });
         }
@@ -135,7 +146,15 @@ impl Writer {
     /// Starts writing to one server or proxy, without TLS. Ignores `options.follow`.
     pub fn at(address: SocketAddrV4, options: WriterOptions) -> Self {
         let name = address.to_string();
-        Self::spawn(&[Endpoint { name: name.clone(), address, secure: false }], &[fixed(&name)], &options)
+        Self::spawn(
+            &[Endpoint {
+                name: name.clone(),
+                address,
+                secure: false,
+            }],
+            &[fixed(&name)],
+            &options,
+        )
     }
 
     fn spawn(endpoints: &[Endpoint], topologies: &[watch::Receiver<Option<Value>>], options: &WriterOptions) -> Self {
@@ -144,7 +163,10 @@ impl Writer {
         let gate = Arc::new(RwLock::new(()));
         let (stop, stopped) = watch::channel(false);
         let mut workers = JoinSet::new();
-        for topology in topologies.iter().flat_map(|topology| (0..options.workers).map(move |_| topology)) {
+        for topology in topologies
+            .iter()
+            .flat_map(|topology| (0..options.workers).map(move |_| topology))
+        {
             let lines = endpoints
                 .iter()
                 .filter(|endpoint| !matches!(options.follow, Follow::All) || is_primary(topology, &endpoint.name))
@@ -158,7 +180,13 @@ impl Writer {
             };
             workers.spawn(worker.work());
         }
-        Self { log, started: Instant::now(), gate, stop, workers }
+        Self {
+            log,
+            started: Instant::now(),
+            gate,
+            stop,
+            workers,
+        }
     }
 
     /// Waits for all writes in flight, including abandoned ones, and pauses the writer. Call it before killing a server
@@ -169,20 +197,32 @@ impl Writer {
 
     /// Returns the writes so far.
     pub fn so_far(&self) -> Written {
-        Written { writes: entries(&self.log).clone(), started: self.started, ended: Instant::now() }
+        Written {
+            writes: entries(&self.log).clone(),
+            started: self.started,
+            ended: Instant::now(),
+        }
     }
 
     /// Waits until `count` more writes are acknowledged.
     pub async fn wait_for_acknowledged(&self, count: usize) {
-        let count_now =
-            || entries(&self.log).values().filter(|write| matches!(write.outcome, Outcome::Acknowledged(_))).count();
+        let count_now = || {
+            entries(&self.log)
+                .values()
+                .filter(|write| matches!(write.outcome, Outcome::Acknowledged(_)))
+                .count()
+        };
         let before = count_now();
         super::checks::wait_for(
             &format!("{count} more writes are acknowledged"),
             Duration::from_secs(120),
             async || {
                 let more = count_now() - before;
-                if more >= count { Ok(()) } else { Err(format!("only {more}")) }
+                if more >= count {
+                    Ok(())
+                } else {
+                    Err(format!("only {more}"))
+                }
             },
         )
         .await;
@@ -214,7 +254,10 @@ fn fixed(host: &str) -> watch::Receiver<Option<Value>> {
 }
 
 fn is_primary(topology: &watch::Receiver<Option<Value>>, host: &str) -> bool {
-    topology.borrow().as_ref().is_some_and(|topology| topology["primary"] == host)
+    topology
+        .borrow()
+        .as_ref()
+        .is_some_and(|topology| topology["primary"] == host)
 }
 
 struct Worker {
@@ -243,10 +286,20 @@ impl Worker {
 
     /// Sends one write to the current primary. Returns true if it succeeded or was abandoned for a new primary.
     async fn write(&mut self, open: OwnedRwLockReadGuard<()>) -> bool {
-        let primary = self.topology.borrow_and_update().as_ref().and_then(|t| t["primary"].as_str().map(String::from));
-        let Some(line) = primary.as_ref().and_then(|primary| self.lines.get(primary)) else { return false };
+        let primary = self
+            .topology
+            .borrow_and_update()
+            .as_ref()
+            .and_then(|t| t["primary"].as_str().map(String::from));
+        let Some(line) = primary.as_ref().and_then(|primary| self.lines.get(primary)) else {
+            return false;
+        };
         let (reply, mut answer) = oneshot::channel();
-        if !line.send(Order { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), reply, open }) {
+        if !line.send(Order {
+            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
+            reply,
+            open,
+        }) {
             return false; // Left behind with a hanging write; nothing changed since.
         }
         loop {
@@ -301,14 +354,19 @@ impl Gap {
 impl Written {
     /// Returns the ids of all acknowledged writes.
     pub fn acknowledged_ids(&self) -> BTreeSet<u64> {
-        let acknowledged = self.writes.iter().filter(|(_, write)| matches!(write.outcome, Outcome::Acknowledged(_)));
+        let acknowledged = self
+            .writes
+            .iter()
+            .filter(|(_, write)| matches!(write.outcome, Outcome::Acknowledged(_)));
         acknowledged.map(|(id, _)| *id).collect()
     }
 
     /// How many writes this host's server has acknowledged.
     pub fn acknowledged_by(&self, host: &str) -> usize {
         let host_writes = self.writes.values().filter(|write| write.host == host);
-        host_writes.filter(|write| matches!(write.outcome, Outcome::Acknowledged(_))).count()
+        host_writes
+            .filter(|write| matches!(write.outcome, Outcome::Acknowledged(_)))
+            .count()
     }
 
     /// How many were acknowledged later than `limit`.
@@ -338,7 +396,10 @@ impl Written {
     /// Returns the longest gap between the first acknowledgement after `since` and the writer's stop.
     pub fn longest_gap_since(&self, since: Instant) -> Gap {
         let longest = self.gaps_since(since).into_iter().max_by_key(|gap| gap.length());
-        longest.unwrap_or(Gap { from: since.min(self.ended), to: self.ended })
+        longest.unwrap_or(Gap {
+            from: since.min(self.ended),
+            to: self.ended,
+        })
     }
 
     /// Returns the gaps between the first acknowledgement after `since` and the writer's stop, in order.
@@ -351,7 +412,13 @@ impl Written {
         // Include the end, or a writer that never recovered would show no gap.
         times.push(self.ended);
         times.sort();
-        times.windows(2).map(|pair| Gap { from: pair[0], to: pair[1] }).collect()
+        times
+            .windows(2)
+            .map(|pair| Gap {
+                from: pair[0],
+                to: pair[1],
+            })
+            .collect()
     }
 
     /// Returns the gap that ended with the first acknowledgement from `host` after `since`.

@@ -74,7 +74,12 @@ impl Pool {
     const MAX_IDLE: usize = 10;
 
     pub(super) fn new(endpoint: Endpoint, log: &Log) -> Self {
-        Self { endpoint, log: log.clone(), idle: Vec::new(), busy: JoinSet::new() }
+        Self {
+            endpoint,
+            log: log.clone(),
+            idle: Vec::new(),
+            busy: JoinSet::new(),
+        }
     }
 
     /// Starts a write, without waiting for earlier ones.
@@ -139,8 +144,12 @@ impl Task {
             let _ = reply.send(Answer::Other);
             return;
         };
-        let write =
-            Write { host: self.endpoint.name.clone(), sent: Instant::now(), outcome: Outcome::Unknown, error: None };
+        let write = Write {
+            host: self.endpoint.name.clone(),
+            sent: Instant::now(),
+            outcome: Outcome::Unknown,
+            error: None,
+        };
         entries(&self.log).insert(id, write);
         let answer = tokio::time::timeout(
             self.options.timeout,
@@ -162,7 +171,11 @@ impl Task {
         drop(open);
         // The worker may have gone on to another primary.
         let acknowledged = matches!(outcome, Outcome::Acknowledged(_));
-        let _ = reply.send(if acknowledged { Answer::Acknowledged } else { Answer::Other });
+        let _ = reply.send(if acknowledged {
+            Answer::Acknowledged
+        } else {
+            Answer::Other
+        });
     }
 }
 

@@ -50,7 +50,11 @@ impl Server {
             more(directory.path()),
         );
         std::fs::write(directory.path().join("zoo.cfg"), config).unwrap();
-        let mut server = Server { java: None, directory, port };
+        let mut server = Server {
+            java: None,
+            directory,
+            port,
+        };
         server.up();
         server
     }
@@ -177,7 +181,14 @@ impl Agent {
         let own = Arc::new(Registration::new(writer.clone(), name.to_owned(), clock));
         let keeper = LeaseKeeper::new(writer.clone(), own.clone(), name.to_owned(), "first".to_owned(), clock);
         let view = viewer.view();
-        let mut agent = Agent { name: name.to_owned(), writer, viewer, own, keeper, view };
+        let mut agent = Agent {
+            name: name.to_owned(),
+            writer,
+            viewer,
+            own,
+            keeper,
+            view,
+        };
         agent.until(|view| view.complete).await;
         agent
     }
@@ -185,14 +196,19 @@ impl Agent {
     pub async fn ready(server: &Server, name: &str) -> Agent {
         let mut agent = Agent::new(server.options(), name).await;
         agent.writer.prepare().await.unwrap();
-        agent.own.claim(&record(name, "first"), false, &mut agent.view).await.unwrap();
+        agent
+            .own
+            .claim(&record(name, "first"), false, &mut agent.view)
+            .await
+            .unwrap();
         agent
     }
 
     /// Waits until the snapshot satisfies the predicate.
     pub async fn until(&mut self, mut predicate: impl FnMut(&Arc<ClusterSnapshot>) -> bool) -> Arc<ClusterSnapshot> {
-        let snapshot =
-            timeout(PATIENCE, self.view.wait_for(|view| predicate(view))).await.map(|view| view.unwrap().clone());
+        let snapshot = timeout(PATIENCE, self.view.wait_for(|view| predicate(view)))
+            .await
+            .map(|view| view.unwrap().clone());
         snapshot.unwrap_or_else(|_| panic!("{} still sees {:#?}", self.name, self.now()))
     }
 
@@ -292,8 +308,14 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         zone: None,
         priority: 100,
         mode: Default::default(),
-        proposes: DurabilitySettings { durability: DurabilityMode::Lossless, sync_replicas: 1 },
-        limits: Limits { cooldown_ms: 60_000, max_lag_ms: 30_000 },
+        proposes: DurabilitySettings {
+            durability: DurabilityMode::Lossless,
+            sync_replicas: 1,
+        },
+        limits: Limits {
+            cooldown_ms: 60_000,
+            max_lag_ms: 30_000,
+        },
         intervals: Default::default(),
         replication_user: "repl".into(),
         manually_fenced: false,
@@ -335,13 +357,25 @@ pub fn claim(name: &str, epoch: u64, snapshot: &ClusterSnapshot) -> Write {
     write(
         Purpose::Claim,
         vec![
-            Op::Set(Path::Topology, topology(epoch), snapshot.topology.present().unwrap().version),
+            Op::Set(
+                Path::Topology,
+                topology(epoch),
+                snapshot.topology.present().unwrap().version,
+            ),
             Op::Create(Path::Master, master(name, epoch)),
-            Op::Set(Path::Lease, Record::Lease(lease(name, epoch, 1)), snapshot.lease.present().unwrap().version),
+            Op::Set(
+                Path::Lease,
+                Record::Lease(lease(name, epoch, 1)),
+                snapshot.lease.present().unwrap().version,
+            ),
         ],
     )
 }
 
 pub fn auth() -> Auth {
-    Auth { user: "ha".into(), password: "secret".into(), readers: mysql_ha_agent::zookeeper::session::Readers::World }
+    Auth {
+        user: "ha".into(),
+        password: "secret".into(),
+        readers: mysql_ha_agent::zookeeper::session::Readers::World,
+    }
 }

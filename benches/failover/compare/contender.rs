@@ -13,8 +13,11 @@ use crate::cases::random_phase;
 use crate::timeline::{self, ms};
 
 /// One applier thread cannot keep up with 32 writers. The other two are MySQL's defaults, which the harness lowers.
-const SLOW_APPLIER: [&str; 3] =
-    ["--replica-parallel-workers=1", "--innodb-buffer-pool-size=128M", "--loose-innodb-redo-log-capacity=100M"];
+const SLOW_APPLIER: [&str; 3] = [
+    "--replica-parallel-workers=1",
+    "--innodb-buffer-pool-size=128M",
+    "--loose-innodb-redo-log-capacity=100M",
+];
 
 /// A running cluster of one system.
 pub(super) struct Contender<'a> {
@@ -44,11 +47,23 @@ impl<'a> Contender<'a> {
             prepare_tables(&cluster).await;
         }
         let is_distant = matches!(case, Case::DistantSwitchover | Case::DistantCrash);
-        let relay = if is_distant { Some(cluster.add_latency(plan.comparison.round_trip()).await) } else { None };
+        let relay = if is_distant {
+            Some(cluster.add_latency(plan.comparison.round_trip()).await)
+        } else {
+            None
+        };
         if system != System::Group {
             cluster.start_agents();
         }
-        Self { system, case, plan, cluster, primary: "db1".into(), crashed: None, _relay: relay }
+        Self {
+            system,
+            case,
+            plan,
+            cluster,
+            primary: "db1".into(),
+            crashed: None,
+            _relay: relay,
+        }
     }
 
     /// Brings back what the last run crashed, and waits until the cluster is ready for the next.
@@ -65,7 +80,14 @@ impl<'a> Contender<'a> {
             let leader = self.cluster.zookeeper_leader().await.name.clone();
             let fits = |name: &&String| (**name == leader) != (self.case == Case::Host);
             if !fits(&&self.primary) {
-                let next = self.cluster.hosts.iter().map(|host| &host.name).find(fits).expect("three hosts").clone();
+                let next = self
+                    .cluster
+                    .hosts
+                    .iter()
+                    .map(|host| &host.name)
+                    .find(fits)
+                    .expect("three hosts")
+                    .clone();
                 self.promote(&next).await;
                 at_rest(&self.cluster, &next).await;
                 self.primary = next;
@@ -101,7 +123,10 @@ impl<'a> Contender<'a> {
             Case::Backlog => self.start_load().await,
             _ => (None, String::new()),
         };
-        let mut client = WriterOptions { follow: Follow::All, ..WriterOptions::default() };
+        let mut client = WriterOptions {
+            follow: Follow::All,
+            ..WriterOptions::default()
+        };
         if self.case.is_outage() {
             // Otherwise the gap would be that of TCP's retransmissions on the client's connection.
             client.timeout = Duration::from_millis(500);
@@ -122,7 +147,10 @@ impl<'a> Contender<'a> {
         let before = &commits[..commits.partition_point(|commit| commit.acknowledged <= fault)];
         let gap = written.longest_gap_since(before.last().expect("writes preceded the fault").acknowledged);
         let next = commits.last().expect("writes followed the fault").host;
-        assert!(next != self.primary || self.case.is_outage(), "the primary did not change");
+        assert!(
+            next != self.primary || self.case.is_outage(),
+            "the primary did not change"
+        );
         if self.case.is_outage() {
             let runs = self.cluster.host(&self.primary).is_running(Kind::Mysqld);
             assert!(runs || next != self.primary, "the primary was killed");
@@ -133,9 +161,15 @@ impl<'a> Contender<'a> {
         if self.plan.setup.timeline {
             timeline::print(&self.cluster, &written, gap);
         }
-        let usual = percentile(&mut before.iter().map(|commit| ms(commit.took)).collect::<Vec<_>>(), 0.5);
+        let usual = percentile(
+            &mut before.iter().map(|commit| ms(commit.took)).collect::<Vec<_>>(),
+            0.5,
+        );
         let old = std::mem::replace(&mut self.primary, next.to_owned());
-        (ms(gap.length()), format!("{old} to {next}; before it, {usual:.1} ms per commit{throughput}"))
+        (
+            ms(gap.length()),
+            format!("{old} to {next}; before it, {usual:.1} ms per commit{throughput}"),
+        )
     }
 
     /// Starts sysbench, and returns it with its throughput once the backlog has had its time to grow.
@@ -155,7 +189,12 @@ impl<'a> Contender<'a> {
         match self.case {
             Case::Switchover | Case::DistantSwitchover => {
                 // Each host in turn, so that ZooKeeper's leader is in each position equally often.
-                let mut ring = self.cluster.hosts.iter().cycle().skip_while(|host| host.name != self.primary);
+                let mut ring = self
+                    .cluster
+                    .hosts
+                    .iter()
+                    .cycle()
+                    .skip_while(|host| host.name != self.primary);
                 return self.promote(&ring.nth(1).expect("the primary is a host").name).await;
             }
             Case::Backlog | Case::DistantCrash => self.cluster.host(&self.primary).kill(Kind::Mysqld),
@@ -183,7 +222,10 @@ impl<'a> Contender<'a> {
 }
 
 fn options(plan: &Plan, case: Case, system: System) -> ClusterOptions {
-    let mut options = ClusterOptions { name: format!("{system:?}").to_lowercase(), ..lossless().default_timing() };
+    let mut options = ClusterOptions {
+        name: format!("{system:?}").to_lowercase(),
+        ..lossless().default_timing()
+    };
     if let (System::Previous, Some(previous)) = (system, &plan.comparison.previous) {
         options.binary.clone_from(previous);
     }
@@ -203,7 +245,8 @@ async fn prepare_tables(cluster: &Cluster) {
     sysbench::prepare(primary);
     let prepared: String = primary.value("SELECT @@global.gtid_executed").await;
     for host in &cluster.hosts {
-        host.execute(&[&format!("DO WAIT_FOR_EXECUTED_GTID_SET('{prepared}')")]).await;
+        host.execute(&[&format!("DO WAIT_FOR_EXECUTED_GTID_SET('{prepared}')")])
+            .await;
     }
     // The setup's dirty pages are not part of the case.
     primary.run(&["sync"]);
@@ -218,7 +261,11 @@ struct Commit<'a> {
 /// Returns the acknowledged writes in the order of their acknowledgements.
 fn commits(written: &Written) -> Vec<Commit<'_>> {
     let acknowledged = written.writes.values().filter_map(|write| match write.outcome {
-        Outcome::Acknowledged(at) => Some(Commit { acknowledged: at, took: at - write.sent, host: &write.host }),
+        Outcome::Acknowledged(at) => Some(Commit {
+            acknowledged: at,
+            took: at - write.sent,
+            host: &write.host,
+        }),
         Outcome::Failed | Outcome::Unknown => None,
     });
     let mut commits: Vec<Commit> = acknowledged.collect();

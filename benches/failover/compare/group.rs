@@ -20,7 +20,14 @@ const OPTIONS: [&str; 8] = [
 /// Starts a group whose primary is db1.
 pub(super) async fn start(sandbox: &Sandbox, mut options: ClusterOptions) -> Cluster {
     options.mysqld.splice(0..0, OPTIONS.map(String::from));
-    let cluster = Cluster::start(sandbox, ClusterOptions { replicate: false, ..options.standalone() }).await;
+    let cluster = Cluster::start(
+        sandbox,
+        ClusterOptions {
+            replicate: false,
+            ..options.standalone()
+        },
+    )
+    .await;
     cluster.members.iter().for_each(|member| member.kill(Kind::Zookeeper));
     for host in &cluster.hosts {
         join(&cluster, host, host.name == "db1").await;
@@ -30,7 +37,11 @@ pub(super) async fn start(sandbox: &Sandbox, mut options: ClusterOptions) -> Clu
 
 /// Joins the group, or creates it if `bootstrap` is set.
 pub(super) async fn join(cluster: &Cluster, host: &Host, bootstrap: bool) {
-    let seeds: Vec<String> = cluster.hosts.iter().map(|seed| format!("{}:{PORT}", seed.address)).collect();
+    let seeds: Vec<String> = cluster
+        .hosts
+        .iter()
+        .map(|seed| format!("{}:{PORT}", seed.address))
+        .collect();
     host.execute(&[
         &format!("SET GLOBAL group_replication_local_address = '{}:{PORT}'", host.address),
         &format!("SET GLOBAL group_replication_group_seeds = '{}'", seeds.join(",")),
@@ -53,12 +64,17 @@ async fn sees_all_online(host: &Host) {
     const STATES: &str = "SELECT MEMBER_STATE FROM performance_schema.replication_group_members";
     wait_for(&format!("{} sees all members online", host.name), LIMIT, async || {
         let states = host.try_query::<(String,)>(STATES).await?;
-        if states.iter().all(|(state,)| state == "ONLINE") { Ok(()) } else { Err(format!("{states:?}")) }
+        if states.iter().all(|(state,)| state == "ONLINE") {
+            Ok(())
+        } else {
+            Err(format!("{states:?}"))
+        }
     })
     .await;
 }
 
 pub(super) async fn promote(host: &Host) {
     let uuid: String = host.value("SELECT @@server_uuid").await;
-    host.execute(&[&format!("SELECT group_replication_set_as_primary('{uuid}')")]).await;
+    host.execute(&[&format!("SELECT group_replication_set_as_primary('{uuid}')")])
+        .await;
 }

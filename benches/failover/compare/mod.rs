@@ -196,7 +196,12 @@ impl Plan {
     }
 
     fn title(&self, case: Case) -> String {
-        let Comparison { round_trip, load, max_catch_up, .. } = &self.comparison;
+        let Comparison {
+            round_trip,
+            load,
+            max_catch_up,
+            ..
+        } = &self.comparison;
         match case {
             Case::Backlog => format!("mysqld killed after {load} s of overload, `max_catch_up: {max_catch_up}`"),
             Case::DistantSwitchover => format!("Switchover, {round_trip} ms round trip"),
@@ -216,9 +221,16 @@ impl Plan {
         let titles: Vec<&str> = systems.iter().map(|system| system.title()).collect();
         println!("\n| Write gap in ms: median (range; runs) | {} |", titles.join(" | "));
         println!("| --- |{}", " ---: |".repeat(systems.len()));
-        for &case in Case::value_variants().iter().filter(|case| gaps.keys().any(|(measured, _)| measured == *case)) {
+        for &case in Case::value_variants()
+            .iter()
+            .filter(|case| gaps.keys().any(|(measured, _)| measured == *case))
+        {
             let cell = |system: &System| gaps.get(&(case, *system)).cloned().map(summary).unwrap_or_default();
-            println!("| {} | {} |", self.title(case), systems.iter().map(cell).collect::<Vec<_>>().join(" | "));
+            println!(
+                "| {} | {} |",
+                self.title(case),
+                systems.iter().map(cell).collect::<Vec<_>>().join(" | ")
+            );
         }
     }
 }
@@ -227,7 +239,11 @@ async fn record(gaps: &mut Gaps, case: Case, contender: &mut Contender<'_>) {
     let (gap, description) = contender.run().await;
     let runs = gaps.entry((case, contender.system)).or_default();
     runs.push(gap);
-    eprintln!("{case:?}, {}, run {}: {gap:.0} ms ({description})", contender.system.title(), runs.len());
+    eprintln!(
+        "{case:?}, {}, run {}: {gap:.0} ms ({description})",
+        contender.system.title(),
+        runs.len()
+    );
 }
 
 fn summary(mut gaps: Vec<f64>) -> String {
@@ -247,7 +263,12 @@ fn restart_on_tmpfs() {
         return;
     }
     let error = Command::new("unshare")
-        .args(["--mount", "sh", "-c", r#"mkdir -p "$0" && mount -t tmpfs tmpfs "$0" && exec "$@""#])
+        .args([
+            "--mount",
+            "sh",
+            "-c",
+            r#"mkdir -p "$0" && mount -t tmpfs tmpfs "$0" && exec "$@""#,
+        ])
         .arg(support::repository().join("target/live"))
         .args(std::env::args_os())
         .env(MARKER, "1")

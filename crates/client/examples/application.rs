@@ -17,12 +17,20 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let [hosts, cluster] = [1, 2].map(|at| env::args().nth(at).expect("usage: application HOST:PORT,… CLUSTER"));
-    let account = OptsBuilder::default().user(Some("app")).pass(env::var("APP_PASSWORD").ok()).db_name(Some("app"));
+    let account = OptsBuilder::default()
+        .user(Some("app"))
+        .pass(env::var("APP_PASSWORD").ok())
+        .db_name(Some("app"));
     let watcher = ZkWatcher::start(WatchOptions::new(&cluster, &hosts));
     let shop = RoutingDataSource::of_cluster(&watcher, account.clone(), PoolOptions::default());
-    tokio::spawn(by_router(account.ip_or_hostname("127.0.0.1").tcp_port(6446).prefer_socket(false)));
+    tokio::spawn(by_router(
+        account.ip_or_hostname("127.0.0.1").tcp_port(6446).prefer_socket(false),
+    ));
     for id in (0_u64..).step_by(2) {
-        run(&shop, Work::idempotent(), |mut visit| async move { visit.exec_drop(VISIT, (id,)).await }).await?;
+        run(&shop, Work::idempotent(), |mut visit| async move {
+            visit.exec_drop(VISIT, (id,)).await
+        })
+        .await?;
         sleep(PAUSE).await;
     }
     Ok(())

@@ -35,8 +35,16 @@ impl BinlogDsSelector {
     /// applied what the primary has now.
     #[must_use]
     pub fn new(watcher: &ZkWatcher) -> Self {
-        let primary = watcher.snapshot().borrow().last.as_ref().and_then(|last| last.topology.primary.clone());
-        Self { watcher: watcher.clone(), target: primary.and_then(|name| watcher.executed(&name)) }
+        let primary = watcher
+            .snapshot()
+            .borrow()
+            .last
+            .as_ref()
+            .and_then(|last| last.topology.primary.clone());
+        Self {
+            watcher: watcher.clone(),
+            target: primary.and_then(|name| watcher.executed(&name)),
+        }
     }
 }
 
@@ -47,7 +55,11 @@ impl DsSelector for BinlogDsSelector {
             let executed = self.watcher.executed(server.name());
             executed.is_some_and(|executed| has_caught_up(&snapshot, &executed, server.lag(), self.target.as_ref()))
         };
-        let ready = among.iter().copied().filter(|server| qualifies(&snapshot, server.name())).filter(is_ready);
+        let ready = among
+            .iter()
+            .copied()
+            .filter(|server| qualifies(&snapshot, server.name()))
+            .filter(is_ready);
         // A client's connections then share a server, and avoid a recent clone, which has no older binary logs.
         ready.min_by_key(|server| snapshot.servers[server.name()].available_since)
     }
@@ -58,7 +70,9 @@ impl DsSelector for BinlogDsSelector {
 }
 
 fn qualifies(snapshot: &Snapshot, name: &str) -> bool {
-    let Some(topology) = snapshot.last.as_ref().map(|last| &last.topology) else { return false };
+    let Some(topology) = snapshot.last.as_ref().map(|last| &last.topology) else {
+        return false;
+    };
     let is_replica = |name: &String| snapshot.state(name).is_readable() && topology.writer() != Some(name);
     let (name, durability) = (name.to_owned(), &topology.durability);
     if durability.is_enforced() {
@@ -72,7 +86,10 @@ fn qualifies(snapshot: &Snapshot, name: &str) -> bool {
 /// otherwise. The floor covers a former replica's promotion. A lag of zero spares each connection the wait for the next
 /// report, and is enough for a client that has paused for a few seconds.
 fn has_caught_up(snapshot: &Snapshot, executed: &GtidSet, lag: Option<Duration>, target: Option<&GtidSet>) -> bool {
-    snapshot.last.as_ref().is_some_and(|last| executed.contains(&last.topology.durability.floor))
+    snapshot
+        .last
+        .as_ref()
+        .is_some_and(|last| executed.contains(&last.topology.durability.floor))
         && (lag == Some(Duration::ZERO) || target.is_some_and(|target| executed.contains(target)))
 }
 
@@ -93,32 +110,66 @@ mod tests {
             "members": {"db1": member("READ_WRITE"), "db2": member(replicas[0]), "db3": member(replicas[1])},
             "last_writer": "db1", "durability": durability,
         });
-        let topology = Tree::new("/mysql-ha", "orders").topology(json.to_string().as_bytes()).unwrap();
-        Snapshot::default().next(Stamp { created: 1, version: 1, epoch: 1, site: 0 }, &topology).0
+        let topology = Tree::new("/mysql-ha", "orders")
+            .topology(json.to_string().as_bytes())
+            .unwrap();
+        Snapshot::default()
+            .next(
+                Stamp {
+                    created: 1,
+                    version: 1,
+                    epoch: 1,
+                    site: 0,
+                },
+                &topology,
+            )
+            .0
     }
 
     #[test]
     fn the_primary_qualifies_only_while_commits_wait_for_nobody() {
         for (replicas, durability, expected) in [
-            (["READ", "READ"], json!({"mode": "lossless", "sync": ["db2", "db3"]}), "db2 db3"),
+            (
+                ["READ", "READ"],
+                json!({"mode": "lossless", "sync": ["db2", "db3"]}),
+                "db2 db3",
+            ),
             (["READ", "READ"], json!({"mode": "lossless", "sync": ["db3"]}), "db3"),
-            (["READ", "READ"], json!({"mode": "lossless", "sync": ["db2", "db3"], "retiring": ["db3"]}), "db2"),
+            (
+                ["READ", "READ"],
+                json!({"mode": "lossless", "sync": ["db2", "db3"], "retiring": ["db3"]}),
+                "db2",
+            ),
             (["NA", "NA"], json!({"mode": "lossless", "sync": ["db2", "db3"]}), ""),
             (["NA", "NA"], json!({"mode": "lossless", "degraded": true}), "db1"),
             (["NA", "READ"], json!({"mode": "async"}), "db3"),
         ] {
             let snapshot = snapshot(replicas, durability.clone());
-            let names = Vec::from_iter(["db1", "db2", "db3"].into_iter().filter(|name| qualifies(&snapshot, name)));
+            let names = Vec::from_iter(
+                ["db1", "db2", "db3"]
+                    .into_iter()
+                    .filter(|name| qualifies(&snapshot, name)),
+            );
             assert_eq!(names.join(" "), expected, "{replicas:?} {durability}");
         }
     }
 
     #[test]
     fn a_replica_needs_the_floor_and_either_no_lag_or_the_target() {
-        let upto = |last: u32| format!("11111111-1111-1111-1111-111111111111:1-{last}").parse::<GtidSet>().unwrap();
-        let snapshot = snapshot(["READ", "NA"], json!({"mode": "lossless", "sync": ["db2"], "floor": upto(5)}));
+        let upto = |last: u32| {
+            format!("11111111-1111-1111-1111-111111111111:1-{last}")
+                .parse::<GtidSet>()
+                .unwrap()
+        };
+        let snapshot = snapshot(
+            ["READ", "NA"],
+            json!({"mode": "lossless", "sync": ["db2"], "floor": upto(5)}),
+        );
         let is_ready =
             |last, lag| has_caught_up(&snapshot, &upto(last), Some(Duration::from_secs(lag)), Some(&upto(9)));
-        assert_eq!([is_ready(4, 0), is_ready(5, 0), is_ready(8, 3), is_ready(9, 3)], [false, true, false, true]);
+        assert_eq!(
+            [is_ready(4, 0), is_ready(5, 0), is_ready(8, 3), is_ready(9, 3)],
+            [false, true, false, true]
+        );
     }
 }

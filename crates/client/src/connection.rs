@@ -158,7 +158,10 @@ impl Opened {
         if !self.origin.as_ref().is_some_and(has_left) {
             return false;
         }
-        reopen().await.map(|new| close(std::mem::replace(self, new).conn)).is_some()
+        reopen()
+            .await
+            .map(|new| close(std::mem::replace(self, new).conn))
+            .is_some()
     }
 
     /// Waits up to `limit` until the server takes no new work.
@@ -211,7 +214,13 @@ impl Origin {
 
     async fn wait_for(&self, holds: impl Fn(&Snapshot) -> bool) {
         // Cannot fail, because our own source keeps the watcher alive.
-        let _ = self.source.watcher().snapshot().wait_for(|now| holds(now)).await.map(drop);
+        let _ = self
+            .source
+            .watcher()
+            .snapshot()
+            .wait_for(|now| holds(now))
+            .await
+            .map(drop);
     }
 
     /// The server.
@@ -225,25 +234,30 @@ impl Origin {
     #[must_use]
     pub fn is_good(&self) -> bool {
         let snapshots = self.source.watcher().snapshot();
-        snapshots.borrow().still_good(self.source.member(), self.opened, self.writes)
+        snapshots
+            .borrow()
+            .still_good(self.source.member(), self.opened, self.writes)
     }
 
     /// Waits until `is_good` becomes false.
     pub(super) async fn unusable(&self) {
-        self.wait_for(|now| !now.still_good(self.source.member(), self.opened, self.writes)).await;
+        self.wait_for(|now| !now.still_good(self.source.member(), self.opened, self.writes))
+            .await;
     }
 
     /// Waits until the connection should be closed: the server is unavailable or, for a write connection, no longer
     /// the primary. A drain does not count, because open transactions may finish during it.
     pub async fn lost(&self) {
-        self.wait_for(|now| !now.still_valid(self.source.member(), self.opened, self.writes)).await;
+        self.wait_for(|now| !now.still_valid(self.source.member(), self.opened, self.writes))
+            .await;
     }
 
     /// Waits until the server becomes unavailable, so that pending statements may never be answered. Unlike `lost`, it
     /// ignores a change to read-only, and maintenance of a server that still answers.
     pub async fn gone(&self) {
         let name = self.source.member();
-        self.wait_for(|now| !now.still_valid(name, self.opened, false) && !now.is_drained_for_maintenance(name)).await;
+        self.wait_for(|now| !now.still_valid(name, self.opened, false) && !now.is_drained_for_maintenance(name))
+            .await;
     }
 
     /// Waits until the connection's session must not continue on another server. For a write connection, the server has
@@ -253,14 +267,16 @@ impl Origin {
         if !self.writes {
             return self.gone().await;
         }
-        self.wait_for(|now| now.failed_as_primary(self.source.member(), self.opened)).await;
+        self.wait_for(|now| now.failed_as_primary(self.source.member(), self.opened))
+            .await;
     }
 
     /// Waits until a read connection should move from the primary to a replica. Either its server was promoted, or it
     /// fell back to the primary and a replica has appeared. Readers that never move accumulate on the primary with each
     /// failure. Never returns for a write connection.
     pub async fn outgrown(&self) {
-        self.wait_for(|now| !self.writes && now.outgrown(self.source.member(), self.opened)).await;
+        self.wait_for(|now| !self.writes && now.outgrown(self.source.member(), self.opened))
+            .await;
     }
 
     /// Runs `call`, and fails as soon as the server becomes unavailable. `mysql_async` closes a connection whose call
@@ -281,7 +297,14 @@ impl Origin {
 
 impl Connection {
     pub(super) fn new(conn: Conn, origin: Option<Origin>) -> Self {
-        Self::of(Inner::Own(Opened { conn, origin, since: Instant::now() }), false)
+        Self::of(
+            Inner::Own(Opened {
+                conn,
+                origin,
+                since: Instant::now(),
+            }),
+            false,
+        )
     }
 
     pub(super) fn of_pool(object: impl Checkout + 'static, ends_when_lost: bool) -> Self {
@@ -289,7 +312,13 @@ impl Connection {
     }
 
     fn of(inner: Inner, ends_when_lost: bool) -> Self {
-        Self { inner: Some(inner), ends_when_lost, reading: None, route: None, reopen: None }
+        Self {
+            inner: Some(inner),
+            ends_when_lost,
+            reading: None,
+            route: None,
+            reopen: None,
+        }
     }
 
     /// Lets the first call follow a switchover, on a connection from `open`.
@@ -366,7 +395,11 @@ impl Connection {
 
     /// Classifies a statement. Only read-only scopes need that.
     fn classify(&self, statement: &[u8]) -> StatementClass {
-        if self.reading.is_some() { classify(statement) } else { StatementClass::Read }
+        if self.reading.is_some() {
+            classify(statement)
+        } else {
+            StatementClass::Read
+        }
     }
 
     /// Runs one call, enforcing a read-only scope and watching for server loss. `class` is that of its statement.
@@ -387,7 +420,9 @@ impl Connection {
             let Opened { conn, origin, .. } = opened;
             let origin = origin.as_ref();
             let call = async move {
-                let Some(reading) = reading else { return call(conn).await };
+                let Some(reading) = reading else {
+                    return call(conn).await;
+                };
                 let writable = origin.is_none_or(|origin| origin.source.member_state().is_writable());
                 reading.admit(class, writable, conn).await?;
                 call(conn).await.map_err(|error| reading.explain(error))
@@ -447,7 +482,9 @@ impl Queryable for Connection {
         F: FnMut(U, T) -> U + Send + 'a,
         U: Send + 'a,
     {
-        self.call(self.classify(&query.as_query()), |conn| conn.query_fold(query, init, fold))
+        self.call(self.classify(&query.as_query()), |conn| {
+            conn.query_fold(query, init, fold)
+        })
     }
 
     fn query_drop<'a, Q>(&'a mut self, query: Q) -> Call<'a, ()>
@@ -501,7 +538,9 @@ impl Queryable for Connection {
         F: FnMut(U, T) -> U + Send + 'a,
         U: Send + 'a,
     {
-        self.call(StatementClass::Hidden, |conn| conn.exec_fold(statement, params, init, fold))
+        self.call(StatementClass::Hidden, |conn| {
+            conn.exec_fold(statement, params, init, fold)
+        })
     }
 
     fn exec_drop<'a: 'b, 'b, S, P>(&'a mut self, statement: S, params: P) -> Call<'b, ()>
@@ -577,6 +616,12 @@ pub(super) fn close(conn: Conn) {
 
 impl fmt::Debug for Connection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Connection({} {}, good: {})", self.server().unwrap_or("unmanaged"), self.id(), self.is_good())
+        write!(
+            f,
+            "Connection({} {}, good: {})",
+            self.server().unwrap_or("unmanaged"),
+            self.id(),
+            self.is_good()
+        )
     }
 }

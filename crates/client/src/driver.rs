@@ -27,12 +27,16 @@ pub fn catches_panic() -> bool {
 
 /// Logs in. A panic counts as an I/O error, so the search for a server continues.
 pub async fn connect(options: Opts) -> Result<Conn> {
-    catch_panic(Conn::new(options)).await.unwrap_or_else(|why| Err(io::Error::other(why).into()))
+    catch_panic(Conn::new(options))
+        .await
+        .unwrap_or_else(|why| Err(io::Error::other(why).into()))
 }
 
 /// Runs a call on an open connection. A panic becomes an error that is never retried.
 pub async fn contained<T>(call: impl Future<Output = Result<T>>) -> Result<T> {
-    catch_panic(call).await.unwrap_or_else(|why| Err(Error::Other(why.into())))
+    catch_panic(call)
+        .await
+        .unwrap_or_else(|why| Err(Error::Other(why.into())))
 }
 
 async fn catch_panic<T>(call: impl Future<Output = T>) -> std::result::Result<T, String> {
@@ -46,7 +50,9 @@ async fn catch_panic<T>(call: impl Future<Output = T>) -> std::result::Result<T,
             Ok(poll) => poll.map(Ok),
             Err(panic) => {
                 let message = panic.downcast_ref::<String>().map(String::as_str);
-                let message = message.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("panic");
+                let message = message
+                    .or_else(|| panic.downcast_ref::<&str>().copied())
+                    .unwrap_or("panic");
                 Poll::Ready(Err(format!("cannot process the server's reply: {message:.200}")))
             }
         }

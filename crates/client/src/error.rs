@@ -75,7 +75,10 @@ pub enum Error {
 
 impl From<Mysql> for Error {
     fn from(error: Mysql) -> Self {
-        Self::Mysql { at: UNNAMED.to_owned(), error }
+        Self::Mysql {
+            at: UNNAMED.to_owned(),
+            error,
+        }
     }
 }
 
@@ -115,23 +118,39 @@ mod tests {
     #[test]
     fn classifies_errors_that_a_role_change_can_cause() {
         let server = |code: u16, message: &str| {
-            Mysql::Server(mysql_async::ServerError { code, message: message.into(), state: "HY000".into() })
+            Mysql::Server(mysql_async::ServerError {
+                code,
+                message: message.into(),
+                state: "HY000".into(),
+            })
         };
         let read_only =
             "The MySQL server is running with the --super-read-only option so it cannot execute this statement";
         for (error, transient, rejects_writes) in [
             (server(1290, read_only), true, true),
-            (server(1290, "The MySQL server is running with the --secure-file-priv option"), false, false),
+            (
+                server(1290, "The MySQL server is running with the --secure-file-priv option"),
+                false,
+                false,
+            ),
             (server(1836, "Running in read-only mode"), true, true),
             (server(3032, "The server is currently in offline mode"), true, false),
             (server(1045, "Access denied for user 'app'"), false, false),
             (server(1062, "Duplicate entry '1' for key 't.PRIMARY'"), false, false),
             (server(1213, "Deadlock found when trying to get lock"), false, false),
-            (std::io::Error::from(std::io::ErrorKind::ConnectionReset).into(), true, false),
+            (
+                std::io::Error::from(std::io::ErrorKind::ConnectionReset).into(),
+                true,
+                false,
+            ),
             (DriverError::ConnectionClosed.into(), true, false),
             (Mysql::Other("anything".into()), false, false),
         ] {
-            assert_eq!((is_transient(&error), is_read_only(&error)), (transient, rejects_writes), "{error}");
+            assert_eq!(
+                (is_transient(&error), is_read_only(&error)),
+                (transient, rejects_writes),
+                "{error}"
+            );
         }
     }
 }

@@ -79,13 +79,19 @@ impl GroupDataSource {
         });
         let sink: Weak<Group> = Arc::downgrade(&group);
         watcher.subscribe(sink);
-        Self { group, max_wait: DEFAULT_TIMEOUT }
+        Self {
+            group,
+            max_wait: DEFAULT_TIMEOUT,
+        }
     }
 
     /// Returns a handle to the same group that waits up to `limit` for a server.
     #[must_use]
     pub fn waiting_up_to(&self, limit: Duration) -> Self {
-        Self { group: Arc::clone(&self.group), max_wait: limit }
+        Self {
+            group: Arc::clone(&self.group),
+            max_wait: limit,
+        }
     }
 
     /// Returns a data source for each server in `topology`, sorted by name.
@@ -145,7 +151,9 @@ impl GroupDataSource {
     }
 
     async fn log_in(&self, account: &Opts) -> Result<Connection, Error> {
-        let (conn, origin) = self.find(|address| driver::connect(with_address(account, &address))).await?;
+        let (conn, origin) = self
+            .find(|address| driver::connect(with_address(account, &address)))
+            .await?;
         Ok(Connection::new(conn, Some(origin)))
     }
 
@@ -153,10 +161,24 @@ impl GroupDataSource {
     where
         F: Future<Output = mysql_async::Result<T>>,
     {
-        let Group { watcher, selector, suspects, .. } = &*self.group;
-        let search = Search { watcher, writes: selector.writes(), max_wait: self.max_wait, suspects };
+        let Group {
+            watcher,
+            selector,
+            suspects,
+            ..
+        } = &*self.group;
+        let search = Search {
+            watcher,
+            writes: selector.writes(),
+            max_wait: self.max_wait,
+            suspects,
+        };
         let wanted = || {
-            let what = if selector.writes() { "a writable server" } else { "a server matching the selector" };
+            let what = if selector.writes() {
+                "a writable server"
+            } else {
+                "a server matching the selector"
+            };
             format!("{what} in cluster {}", watcher.cluster())
         };
         search.run(wanted, || self.group.select(), open).await
@@ -179,7 +201,11 @@ impl Group {
         let servers = self.servers();
         let all = as_dyn(&servers);
         // Prefer servers without a recent connection failure.
-        let others: Vec<_> = all.iter().copied().filter(|server| !self.suspects.should_avoid(server.name())).collect();
+        let others: Vec<_> = all
+            .iter()
+            .copied()
+            .filter(|server| !self.suspects.should_avoid(server.name()))
+            .collect();
         let try_others = others.len() < all.len() && self.selector.takes_another();
         let other = try_others.then(|| self.selector.select(&others)).flatten();
         let name = other.or_else(|| self.selector.select(&all))?.name();
@@ -209,10 +235,16 @@ impl DataSource for GroupDataSource {
         let Group { selector, suspects, .. } = &*self.group;
         let servers = self.group.servers();
         let all = as_dyn(&servers);
-        let Some(server) = all.iter().copied().find(|other| other.name() == server) else { return false };
+        let Some(server) = all.iter().copied().find(|other| other.name() == server) else {
+            return false;
+        };
         // Also check without the suspect servers, as `select` does. Otherwise a reader that fell back to the primary
         // because a replica is unreachable would reconnect every time.
-        let others: Vec<_> = all.iter().copied().filter(|other| !suspects.is_suspect(other.name())).collect();
+        let others: Vec<_> = all
+            .iter()
+            .copied()
+            .filter(|other| !suspects.is_suspect(other.name()))
+            .collect();
         selector.keeps(server, &all) || selector.takes_another() && selector.keeps(server, &others)
     }
 }

@@ -43,8 +43,17 @@ impl<'a> Lexer<'a> {
     /// Reads `text` under a session's `sql_mode`.
     pub fn with_mode(text: &'a [u8], sql_mode: &str) -> Self {
         let strings: &[u8] = if sql_mode.contains("ANSI_QUOTES") { b"'" } else { b"'\"" };
-        let escaping = if sql_mode.contains("NO_BACKSLASH_ESCAPES") { b"" } else { strings };
-        Self { rest: text, escaping, is_in_executable: false, has_seen_word: false }
+        let escaping = if sql_mode.contains("NO_BACKSLASH_ESCAPES") {
+            b""
+        } else {
+            strings
+        };
+        Self {
+            rest: text,
+            escaping,
+            is_in_executable: false,
+            has_seen_word: false,
+        }
     }
 
     /// Returns the text that has not been read yet.
@@ -56,7 +65,10 @@ impl<'a> Lexer<'a> {
     fn measure(&self) -> Option<(Token, usize)> {
         let text = self.rest;
         let span = |from: usize, belongs: fn(&u8) -> bool| {
-            text[from..].iter().position(|byte| !belongs(byte)).map_or(text.len(), |length| from + length)
+            text[from..]
+                .iter()
+                .position(|byte| !belongs(byte))
+                .map_or(text.len(), |length| from + length)
         };
         Some(match text {
             [first, ..] if is_word(first) => (Token::Word, span(1, is_word)),
@@ -86,7 +98,10 @@ impl<'a> Lexer<'a> {
         let (quote, mut at) = (text[0], 1);
         let escapes = self.escaping.contains(&quote);
         loop {
-            at += text.get(at..)?.iter().position(|byte| *byte == quote || (escapes && *byte == b'\\'))?;
+            at += text
+                .get(at..)?
+                .iter()
+                .position(|byte| *byte == quote || (escapes && *byte == b'\\'))?;
             // A doubled quote stands for itself.
             if text[at] == quote && text.get(at + 1) != Some(&quote) {
                 return Some(at + 1);
@@ -128,7 +143,10 @@ fn is_space(byte: &u8) -> bool {
 /// executable comment or unclosed text may hide them.
 pub fn keywords(statement: &[u8]) -> Option<Vec<String>> {
     let mut words = Vec::new();
-    for (token, text) in Lexer::new(statement).filter(|(token, _)| *token != Token::Blank).take(2) {
+    for (token, text) in Lexer::new(statement)
+        .filter(|(token, _)| *token != Token::Blank)
+        .take(2)
+    {
         match token {
             Token::Word => words.push(String::from_utf8_lossy(text).to_ascii_uppercase()),
             Token::ExecutableStart | Token::Unclosed => return None,
@@ -157,9 +175,14 @@ mod tests {
             (r"a '\'", &[Word, Unclosed]),
             ("/*/", &[Unclosed]),
         ] {
-            let tokens = Lexer::new(sql.as_bytes()).map(|(token, _)| token).filter(|token| *token != Blank);
+            let tokens = Lexer::new(sql.as_bytes())
+                .map(|(token, _)| token)
+                .filter(|token| *token != Blank);
             assert_eq!(Vec::from_iter(tokens), expected, "{sql}");
-            assert_eq!(Vec::from_iter(Lexer::new(sql.as_bytes()).map(|(_, text)| text)).concat(), sql.as_bytes());
+            assert_eq!(
+                Vec::from_iter(Lexer::new(sql.as_bytes()).map(|(_, text)| text)).concat(),
+                sql.as_bytes()
+            );
         }
     }
 }

@@ -36,7 +36,12 @@ impl DsChangeEvent {
     /// Creates an event, for a custom data source or to test a listener.
     #[must_use]
     pub fn new(name: impl Into<String>, old: DsState, new: DsState, epoch: u64) -> Self {
-        Self { name: name.into(), old, new, epoch }
+        Self {
+            name: name.into(),
+            old,
+            new,
+            epoch,
+        }
     }
 }
 
@@ -81,7 +86,10 @@ struct EventQueue {
 
 impl Listeners {
     pub(super) fn add(&self, listener: Arc<dyn DsListener>) {
-        locked(&self.0).push(Arc::new(Subscription { listener, queue: Mutex::default() }));
+        locked(&self.0).push(Arc::new(Subscription {
+            listener,
+            queue: Mutex::default(),
+        }));
     }
 
     /// Queues the change without waiting for its delivery.
@@ -127,7 +135,12 @@ mod tests {
     use super::*;
 
     fn change(epoch: u64) -> DsChangeEvent {
-        DsChangeEvent { name: "db1".into(), old: DsState::Read, new: DsState::Na, epoch }
+        DsChangeEvent {
+            name: "db1".into(),
+            old: DsState::Read,
+            new: DsState::Na,
+            epoch,
+        }
     }
 
     /// Without per-listener queues and threads, the second listener starves. Without `catch_unwind`, it gets one event.

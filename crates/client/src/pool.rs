@@ -51,7 +51,12 @@ pub struct PoolOptions {
 impl Default for PoolOptions {
     /// At most 10 connections, none opened in advance, and a 30 s timeout.
     fn default() -> Self {
-        Self { max: 10, min: 0, max_wait: Duration::from_secs(30), ends_when_lost: false }
+        Self {
+            max: 10,
+            min: 0,
+            max_wait: Duration::from_secs(30),
+            ends_when_lost: false,
+        }
     }
 }
 
@@ -59,7 +64,10 @@ impl PoolOptions {
     /// Sets the maximum number of connections, idle or in use. 0 is treated as 1.
     #[must_use]
     pub fn max(self, max: usize) -> Self {
-        Self { max: max.max(1), ..self }
+        Self {
+            max: max.max(1),
+            ..self
+        }
     }
 
     /// Sets how many connections to open in advance, at creation and whenever a server becomes available.
@@ -71,7 +79,10 @@ impl PoolOptions {
     /// Sets how long a caller waits for a connection, including during a failover or while the pool is exhausted.
     #[must_use]
     pub fn waiting_up_to(self, limit: Duration) -> Self {
-        Self { max_wait: limit, ..self }
+        Self {
+            max_wait: limit,
+            ..self
+        }
     }
 
     pub(super) fn max_wait(&self) -> Duration {
@@ -81,7 +92,10 @@ impl PoolOptions {
     /// Fails pending statements as soon as their server is `NA` ([`Connection::ending_when_lost`]).
     #[must_use]
     pub fn ending_when_lost(self) -> Self {
-        Self { ends_when_lost: true, ..self }
+        Self {
+            ends_when_lost: true,
+            ..self
+        }
     }
 }
 
@@ -203,7 +217,11 @@ impl Manager for PoolManager {
         // Check again after the ping: the server may have been lost meanwhile.
         let alive = self.is_reusable(opened)
             && (fresh || matches!(timeout(PING_TIMEOUT, opened.ping()).await, Ok(Ok(()))) && self.is_reusable(opened));
-        if alive { Ok(()) } else { Err(RecycleError::message("the connection is no longer usable")) }
+        if alive {
+            Ok(())
+        } else {
+            Err(RecycleError::message("the connection is no longer usable"))
+        }
     }
 }
 
@@ -215,20 +233,33 @@ impl ConnectionPool {
     #[must_use]
     pub fn new(source: impl DataSource + 'static, options: PoolOptions) -> Self {
         let source: Arc<dyn DataSource> = Arc::new(source);
-        let pool =
-            Pool::builder(PoolManager(Arc::clone(&source))).max_size(options.max).queue_mode(QueueMode::Fifo).build();
+        let pool = Pool::builder(PoolManager(Arc::clone(&source)))
+            .max_size(options.max)
+            .queue_mode(QueueMode::Fifo)
+            .build();
         let pool = pool.expect("a pool without timeouts needs no runtime");
-        let pooled = Arc::new(Pooled { pool, options, runtime: Handle::current(), filling: Mutex::default() });
+        let pooled = Arc::new(Pooled {
+            pool,
+            options,
+            runtime: Handle::current(),
+            filling: Mutex::default(),
+        });
         // Register before the first fill, so that no change is missed.
         source.add_listener(Arc::new(PoolListener(Arc::downgrade(&pooled))));
         pooled.fill();
-        Self { pooled, max_wait: options.max_wait }
+        Self {
+            pooled,
+            max_wait: options.max_wait,
+        }
     }
 
     /// Returns a handle to the same pool that waits up to `limit` for a connection.
     #[must_use]
     pub fn waiting_up_to(&self, limit: Duration) -> Self {
-        Self { pooled: Arc::clone(&self.pooled), max_wait: limit }
+        Self {
+            pooled: Arc::clone(&self.pooled),
+            max_wait: limit,
+        }
     }
 
     /// Calls `acquire`, and retries its timeouts until the caller's timeout expires.
@@ -274,7 +305,10 @@ impl Pooled {
             for _ in 0..pooled.options.min.min(pooled.options.max) {
                 let pool = pooled.pool.clone();
                 // Callers have priority. If every slot is taken, there is nothing to fill.
-                let at_once = Timeouts { wait: Some(Duration::ZERO), ..Timeouts::default() };
+                let at_once = Timeouts {
+                    wait: Some(Duration::ZERO),
+                    ..Timeouts::default()
+                };
                 opening.spawn(async move { pool.timeout_get(&at_once).await });
             }
             // Do not withhold open connections for long. The rest may be waiting for a full server.
@@ -361,11 +395,18 @@ impl DataSource for ConnectionPool {
         Box::pin(async move {
             let object = self.with_retries(|| self.pooled.pool.get()).await?;
             let pool = self.clone();
-            Ok(Connection::of_pool(object, self.pooled.options.ends_when_lost).reopening_with(move || {
-                let pool = pool.clone();
-                // The new connection takes the old one's slot.
-                async move { timeout(pool.max_wait, pool.pooled.pool.manager().create()).await.ok()?.ok() }
-            }))
+            Ok(
+                Connection::of_pool(object, self.pooled.options.ends_when_lost).reopening_with(move || {
+                    let pool = pool.clone();
+                    // The new connection takes the old one's slot.
+                    async move {
+                        timeout(pool.max_wait, pool.pooled.pool.manager().create())
+                            .await
+                            .ok()?
+                            .ok()
+                    }
+                }),
+            )
         })
     }
 
@@ -373,9 +414,18 @@ impl DataSource for ConnectionPool {
     fn get_connection_as<'a>(&'a self, user: &'a str, password: &'a str) -> Connecting<'a> {
         Box::pin(async move {
             let source = &self.pooled.pool.manager().0;
-            let acquire = || async { source.get_connection_as(user, password).await.map_err(PoolError::Backend) };
+            let acquire = || async {
+                source
+                    .get_connection_as(user, password)
+                    .await
+                    .map_err(PoolError::Backend)
+            };
             let connection = self.with_retries(acquire).await?;
-            Ok(if self.pooled.options.ends_when_lost { connection.ending_when_lost() } else { connection })
+            Ok(if self.pooled.options.ends_when_lost {
+                connection.ending_when_lost()
+            } else {
+                connection
+            })
         })
     }
 
@@ -410,6 +460,11 @@ mod tests {
     fn connection_lifetimes_are_jittered() {
         let lifetimes: BTreeSet<Duration> = (1000..1010).map(lifetime).collect();
         assert_eq!(lifetimes.len(), 10, "{lifetimes:?}");
-        assert!(lifetimes.iter().all(|end| (MIN_LIFETIME..2 * MIN_LIFETIME).contains(end)), "{lifetimes:?}");
+        assert!(
+            lifetimes
+                .iter()
+                .all(|end| (MIN_LIFETIME..2 * MIN_LIFETIME).contains(end)),
+            "{lifetimes:?}"
+        );
     }
 }

@@ -16,7 +16,10 @@ pub(super) struct ReadOnlyScope {
 
 impl ReadOnlyScope {
     pub(super) fn new(key: Arc<str>) -> Self {
-        Self { key, session_read_only: false }
+        Self {
+            key,
+            session_read_only: false,
+        }
     }
 
     /// Rejects recognizable writes. For an unclassified statement it sets the session read-only, so that the server
@@ -53,6 +56,9 @@ impl ReadOnlyScope {
     }
 
     fn write_error(&self, what: String) -> Mysql {
-        Mysql::Other(Box::new(Error::WriteWhileReading { key: self.key.to_string(), what }))
+        Mysql::Other(Box::new(Error::WriteWhileReading {
+            key: self.key.to_string(),
+            what,
+        }))
     }
 }

@@ -84,14 +84,23 @@ impl RoutingDataSource {
     /// - A member's name: that member.
     #[must_use]
     pub fn of_cluster(watcher: &ZkWatcher, account: OptsBuilder, options: PoolOptions) -> Self {
-        let cluster = Cluster { watcher: watcher.clone(), account, options, servers: Mutex::default() };
+        let cluster = Cluster {
+            watcher: watcher.clone(),
+            account,
+            options,
+            servers: Mutex::default(),
+        };
         let master = cluster.pool(ActiveDsSelector);
         let any = cluster.pool(ReadingDsSelector::default().or_primary());
         Self::of(Some(cluster)).with(MASTER, master).with(SLAVE, any)
     }
 
     fn of(cluster: Option<Cluster>) -> Self {
-        Self(Arc::new(Routes { route: Route::default(), sources: Mutex::default(), cluster }))
+        Self(Arc::new(Routes {
+            route: Route::default(),
+            sources: Mutex::default(),
+            cluster,
+        }))
     }
 
     /// Routes `key` to `source` from now on.
@@ -111,7 +120,10 @@ impl RoutingDataSource {
         self.source(key)?;
         let bound = self.0.route.current().filter(|scope| scope.bound);
         if let Some(scope) = bound.as_ref().filter(|scope| *scope.key != *key) {
-            return Err(Error::Bound { key: key.to_owned(), to: scope.key.to_string() });
+            return Err(Error::Bound {
+                key: key.to_owned(),
+                to: scope.key.to_string(),
+            });
         }
         // A transaction pins nested scopes too.
         Ok(self.0.route.enter(key, bound.is_some(), work).await)
@@ -123,12 +135,18 @@ impl RoutingDataSource {
     /// [`Error::NoneInTime`] or [`Error::Bound`], as for `scope`.
     pub async fn scope_or_master<T>(&self, key: &str, work: impl Future<Output = T>) -> Result<T, Error> {
         self.wait_for_members(key).await?;
-        self.scope(if self.source(key).is_ok() { key } else { MASTER }, work).await
+        self.scope(if self.source(key).is_ok() { key } else { MASTER }, work)
+            .await
     }
 
     /// Waits for the first `topology` if `key` might refer to a member.
     async fn wait_for_members(&self, key: &str) -> Result<(), Error> {
-        let Some(cluster) = self.0.cluster.as_ref().filter(|_| !locked(&self.0.sources).contains_key(key)) else {
+        let Some(cluster) = self
+            .0
+            .cluster
+            .as_ref()
+            .filter(|_| !locked(&self.0.sources).contains_key(key))
+        else {
             return Ok(());
         };
         let (watcher, max_wait) = (&cluster.watcher, cluster.options.max_wait());
@@ -152,19 +170,29 @@ impl RoutingDataSource {
         let server = cluster.and_then(|cluster| Some(cluster.server(SingleServer::of(key, &members)?)));
         server.ok_or_else(|| {
             let known = sources.keys().chain(&members).cloned().collect::<Vec<_>>().join(", ");
-            Error::UnknownKey { key: key.to_owned(), known }
+            Error::UnknownKey {
+                key: key.to_owned(),
+                known,
+            }
         })
     }
 }
 
 impl Cluster {
     fn pool(&self, selector: impl DsSelector + 'static) -> ConnectionPool {
-        ConnectionPool::new(GroupDataSource::new(&self.watcher, self.account.clone(), selector), self.options)
+        ConnectionPool::new(
+            GroupDataSource::new(&self.watcher, self.account.clone(), selector),
+            self.options,
+        )
     }
 
     fn server(&self, single: SingleServer) -> Arc<dyn DataSource> {
         let mut servers = locked(&self.servers);
-        Arc::clone(servers.entry(single.clone()).or_insert_with(|| Arc::new(self.pool(single))))
+        Arc::clone(
+            servers
+                .entry(single.clone())
+                .or_insert_with(|| Arc::new(self.pool(single))),
+        )
     }
 }
 
@@ -258,7 +286,12 @@ mod tests {
 
     impl DataSource for Stub {
         fn get_connection(&self) -> Connecting<'_> {
-            Box::pin(async { Err(Error::UnknownKey { key: self.0.into(), known: String::new() }) })
+            Box::pin(async {
+                Err(Error::UnknownKey {
+                    key: self.0.into(),
+                    known: String::new(),
+                })
+            })
         }
 
         fn get_connection_as<'a>(&'a self, _: &'a str, _: &'a str) -> Connecting<'a> {
@@ -267,7 +300,9 @@ mod tests {
     }
 
     fn stubs() -> RoutingDataSource {
-        RoutingDataSource::new(Stub("master")).with("slave1", Stub("slave1")).with("slave2", Stub("slave2"))
+        RoutingDataSource::new(Stub("master"))
+            .with("slave1", Stub("slave1"))
+            .with("slave2", Stub("slave2"))
     }
 
     async fn routed_to(routing: &RoutingDataSource) -> String {
@@ -296,7 +331,11 @@ mod tests {
         });
         assert!(panicked.await.unwrap_err().is_panic());
         let next = routing.clone();
-        assert_eq!(tokio::spawn(async move { routed_to(&next).await }).await.unwrap(), "master", "after a panic");
+        assert_eq!(
+            tokio::spawn(async move { routed_to(&next).await }).await.unwrap(),
+            "master",
+            "after a panic"
+        );
 
         let mut cancelled = Box::pin(routing.scope("slave1", std::future::pending::<()>()));
         tokio::select! {
@@ -321,9 +360,20 @@ mod tests {
             let thread = std::thread::spawn(move || runtime.block_on(routed_to(&moved)));
             let thread = tokio::task::spawn_blocking(|| thread.join().unwrap()).await.unwrap();
             let back = routing.scope("master", routed_to(&routing)).await.unwrap();
-            [inside, routed_to(&routing).await, task, thread, back, routed_to(&other).await].join(" ")
+            [
+                inside,
+                routed_to(&routing).await,
+                task,
+                thread,
+                back,
+                routed_to(&other).await,
+            ]
+            .join(" ")
         };
-        assert_eq!(routing.scope("slave1", nested).await.unwrap(), "slave2 slave1 master master master master");
+        assert_eq!(
+            routing.scope("slave1", nested).await.unwrap(),
+            "slave2 slave1 master master master master"
+        );
         let both = other.scope("slave2", async { routed_to(&routing).await + &routed_to(&other).await });
         assert_eq!(routing.scope("slave1", both).await.unwrap().unwrap(), "slave1slave2");
     }
@@ -332,14 +382,23 @@ mod tests {
     async fn unknown_key_is_rejected_and_a_transaction_pins_its_key() {
         let routing = stubs();
         let message = routing.scope("slave7", async {}).await.unwrap_err().to_string();
-        assert!(message.contains("slave7") && message.contains("master, slave1, slave2"), "{message}");
-        assert_eq!(routing.scope_or_master("slave7", routed_to(&routing)).await.unwrap(), "master");
+        assert!(
+            message.contains("slave7") && message.contains("master, slave1, slave2"),
+            "{message}"
+        );
+        assert_eq!(
+            routing.scope_or_master("slave7", routed_to(&routing)).await.unwrap(),
+            "master"
+        );
         let inside = routing.0.route.bind(async {
             assert!(routing.scope("master", async {}).await.is_ok());
             routing.scope("slave1", async {}).await.unwrap_err().to_string()
         });
         let message = inside.await;
-        assert!(message.contains("slave1") && message.contains("transaction"), "{message}");
+        assert!(
+            message.contains("slave1") && message.contains("transaction"),
+            "{message}"
+        );
         let reading = routing.scope("slave1", routing.0.route.bind(async { routed_to(&routing).await }));
         assert_eq!(reading.await.unwrap(), "slave1");
     }
@@ -391,11 +450,22 @@ mod tests {
             ("slave2", [ReadWrite, Na, Read], Some("db3")),
         ] {
             let single = SingleServer::of(key, &members.map(str::to_owned)).expect("the key is valid");
-            let servers: Vec<Server> =
-                members.into_iter().zip(states).map(|(name, state)| Server(name, state, None)).collect();
+            let servers: Vec<Server> = members
+                .into_iter()
+                .zip(states)
+                .map(|(name, state)| Server(name, state, None))
+                .collect();
             let among: Vec<&dyn StateDataSource> = servers.iter().map(|server| server as _).collect();
-            assert_eq!(single.select(&among).map(|server| server.name()), expected, "{key} of {servers:?}");
-            let kept: Vec<&str> = servers.iter().filter(|it| single.keeps(*it, &among)).map(|it| it.0).collect();
+            assert_eq!(
+                single.select(&among).map(|server| server.name()),
+                expected,
+                "{key} of {servers:?}"
+            );
+            let kept: Vec<&str> = servers
+                .iter()
+                .filter(|it| single.keeps(*it, &among))
+                .map(|it| it.0)
+                .collect();
             assert_eq!(kept, Vec::from_iter(expected), "{key} of {servers:?}");
         }
     }

@@ -32,13 +32,19 @@ impl Work {
     /// key and `ON DUPLICATE KEY UPDATE`. It is retried after a role change, even if it may have committed.
     #[must_use]
     pub fn idempotent() -> Self {
-        Self { idempotent: true, limit: Duration::from_secs(30) }
+        Self {
+            idempotent: true,
+            limit: Duration::from_secs(30),
+        }
     }
 
     /// Retries only if the work had not started. After an error, the transaction may or may not have committed.
     #[must_use]
     pub fn once() -> Self {
-        Self { idempotent: false, ..Self::idempotent() }
+        Self {
+            idempotent: false,
+            ..Self::idempotent()
+        }
     }
 
     /// Sets the time limit for starting retries, including the wait for their connections. The default is 30 s. The
@@ -200,11 +206,22 @@ where
     let at = connection.server().unwrap_or(UNNAMED).to_owned();
     if let Err(error) = connection.begin().await {
         let lost = !connection.is_good();
-        return Err((Failure { error, started: false, lost, at }, Some(connection)));
+        return Err((
+            Failure {
+                error,
+                started: false,
+                lost,
+                at,
+            },
+            Some(connection),
+        ));
     }
     let route = connection.route().cloned();
     let (return_to, mut returned) = oneshot::channel();
-    let work = work(Transaction { connection: Some(connection), return_to: Some(return_to) });
+    let work = work(Transaction {
+        connection: Some(connection),
+        return_to: Some(return_to),
+    });
     let result = match route {
         Some(route) => route.bind(work).await,
         None => work.await,
@@ -213,7 +230,15 @@ where
         let error = result
             .err()
             .unwrap_or_else(|| Mysql::Other("the closure returned without dropping its Transaction".into()));
-        return Err((Failure { error, started: true, lost: false, at }, None));
+        return Err((
+            Failure {
+                error,
+                started: true,
+                lost: false,
+                at,
+            },
+            None,
+        ));
     };
     let error = match result {
         Ok(done) => match connection.query_drop("COMMIT").await {
@@ -225,7 +250,15 @@ where
     // Roll back now to release locks. If that fails, the connection was killed, usually by a fence that `topology` does
     // not show yet. The original error would only say "interrupted".
     let lost = !connection.is_good() || connection.query_drop("ROLLBACK").await.is_err();
-    Err((Failure { error, started: true, lost, at }, Some(connection)))
+    Err((
+        Failure {
+            error,
+            started: true,
+            lost,
+            at,
+        },
+        Some(connection),
+    ))
 }
 
 #[cfg(test)]
@@ -235,7 +268,11 @@ mod tests {
     #[test]
     fn only_harmless_work_is_retried() {
         let server = |code, message: &str| {
-            Mysql::Server(mysql_async::ServerError { code, message: message.into(), state: "HY000".into() })
+            Mysql::Server(mysql_async::ServerError {
+                code,
+                message: message.into(),
+                state: "HY000".into(),
+            })
         };
         let broken = || Mysql::from(std::io::Error::from(std::io::ErrorKind::ConnectionReset));
         let (soon, late) = (Duration::ZERO, Duration::from_secs(30));
@@ -243,15 +280,72 @@ mod tests {
             ("disconnected during the work", broken(), true, true, soon, true, false),
             ("disconnected before the work", broken(), false, true, soon, true, true),
             ("too late", broken(), false, true, late, false, false),
-            ("read-only, and `topology` does not know it yet", server(1836, ""), true, false, soon, true, false),
-            ("killed by a fence", server(1317, "Query execution was interrupted"), true, true, soon, true, false),
-            ("killed by an operator", server(1317, "Query execution was interrupted"), true, false, soon, false, false),
-            ("a statement error", server(1062, "Duplicate entry"), true, false, soon, false, false),
-            ("an application error while the server is lost", Mysql::Other("".into()), true, true, soon, false, false),
-            ("access denied at the start", server(1045, "Access denied"), false, false, soon, false, false),
+            (
+                "read-only, and `topology` does not know it yet",
+                server(1836, ""),
+                true,
+                false,
+                soon,
+                true,
+                false,
+            ),
+            (
+                "killed by a fence",
+                server(1317, "Query execution was interrupted"),
+                true,
+                true,
+                soon,
+                true,
+                false,
+            ),
+            (
+                "killed by an operator",
+                server(1317, "Query execution was interrupted"),
+                true,
+                false,
+                soon,
+                false,
+                false,
+            ),
+            (
+                "a statement error",
+                server(1062, "Duplicate entry"),
+                true,
+                false,
+                soon,
+                false,
+                false,
+            ),
+            (
+                "an application error while the server is lost",
+                Mysql::Other("".into()),
+                true,
+                true,
+                soon,
+                false,
+                false,
+            ),
+            (
+                "access denied at the start",
+                server(1045, "Access denied"),
+                false,
+                false,
+                soon,
+                false,
+                false,
+            ),
         ] {
-            let failure = Failure { error, started, lost, at: String::new() };
-            assert_eq!(Work::idempotent().should_retry(&failure, elapsed), idempotent, "idempotent: {what}");
+            let failure = Failure {
+                error,
+                started,
+                lost,
+                at: String::new(),
+            };
+            assert_eq!(
+                Work::idempotent().should_retry(&failure, elapsed),
+                idempotent,
+                "idempotent: {what}"
+            );
             assert_eq!(Work::once().should_retry(&failure, elapsed), once, "once: {what}");
         }
     }

@@ -41,7 +41,12 @@ impl Route {
     }
 
     pub(super) async fn enter<T>(&self, key: &str, bound: bool, work: impl Future<Output = T>) -> T {
-        let scope = Scope { route: self.clone(), key: key.into(), bound, outer: innermost() };
+        let scope = Scope {
+            route: self.clone(),
+            key: key.into(),
+            bound,
+            outer: innermost(),
+        };
         INNERMOST.scope(Some(Arc::new(scope)), work).await
     }
 
@@ -55,6 +60,7 @@ impl Route {
     }
 
     pub(super) fn key(&self) -> Arc<str> {
-        self.current().map_or_else(|| MASTER.into(), |scope| Arc::clone(&scope.key))
+        self.current()
+            .map_or_else(|| MASTER.into(), |scope| Arc::clone(&scope.key))
     }
 }

@@ -56,7 +56,11 @@ impl Search<'_> {
         loop {
             // Mark it seen *before* picking, so that any later change ends the wait below.
             let snapshot = Arc::clone(&snapshots.borrow_and_update());
-            let mut delay = if self.watcher.tracks_lag() { LAG_POLL_INTERVAL } else { max_wait };
+            let mut delay = if self.watcher.tracks_lag() {
+                LAG_POLL_INTERVAL
+            } else {
+                max_wait
+            };
             if let Some(source) = pick() {
                 let limit = if self.max_wait.is_zero() {
                     CONNECT_TIMEOUT
@@ -66,7 +70,8 @@ impl Search<'_> {
                 let name = source.member().to_owned();
                 let connected = self.connect(source, &snapshot, limit, &open).await;
                 if !matches!(connected, Ok(None)) {
-                    self.suspects.record_attempt(&name, connected.as_ref().err().map(|(_, error)| error));
+                    self.suspects
+                        .record_attempt(&name, connected.as_ref().err().map(|(_, error)| error));
                 }
                 match connected {
                     Ok(Some(opened)) => return Ok(opened),
@@ -87,7 +92,11 @@ impl Search<'_> {
             let _ = timeout_at(deadline.min(Instant::now() + delay), snapshots.changed()).await;
             if Instant::now() >= deadline {
                 let seen = format!("{}{}", last.unwrap_or_default(), self.watcher.describe());
-                return Err(Error::NoneInTime { wanted: wanted(), waited: started.elapsed(), seen });
+                return Err(Error::NoneInTime {
+                    wanted: wanted(),
+                    waited: started.elapsed(),
+                    seen,
+                });
             }
         }
     }
@@ -110,8 +119,14 @@ impl Search<'_> {
     where
         F: Future<Output = mysql_async::Result<T>>,
     {
-        let Some(server) = snapshot.servers.get(source.member()) else { return Ok(None) };
-        let origin = Origin { source, opened: snapshot.number, writes: self.writes };
+        let Some(server) = snapshot.servers.get(source.member()) else {
+            return Ok(None);
+        };
+        let origin = Origin {
+            source,
+            opened: snapshot.number,
+            writes: self.writes,
+        };
         let attempt = timeout(limit, open(server.address.clone()));
         let opened = tokio::select! {
             opened = self.suspect_if_slow(origin.source.member(), attempt) => opened,

@@ -55,7 +55,10 @@ pub struct ActiveDsSelector;
 
 impl DsSelector for ActiveDsSelector {
     fn select<'a>(&self, among: &[&'a dyn StateDataSource]) -> Option<&'a dyn StateDataSource> {
-        among.iter().copied().find(|server| server.is_available() && server.is_writable())
+        among
+            .iter()
+            .copied()
+            .find(|server| server.is_available() && server.is_writable())
     }
 
     fn writes(&self) -> bool {
@@ -84,21 +87,31 @@ impl ReadingDsSelector {
     /// Selects only replicas that lag by at most `bound`.
     #[must_use]
     pub fn within(self, bound: Duration) -> Self {
-        Self { bound: Some(bound), ..self }
+        Self {
+            bound: Some(bound),
+            ..self
+        }
     }
 
     /// Falls back to the primary if no replica qualifies.
     #[must_use]
     pub fn or_primary(self) -> Self {
-        Self { or_primary: true, ..self }
+        Self {
+            or_primary: true,
+            ..self
+        }
     }
 
     /// Returns the qualifying replicas, or the primary if there are none and fallback is enabled.
     fn candidates<'a>(&self, among: &[&'a dyn StateDataSource]) -> Vec<&'a dyn StateDataSource> {
-        let near =
-            |server: &dyn StateDataSource| self.bound.is_none_or(|bound| server.lag().is_some_and(|lag| lag <= bound));
+        let near = |server: &dyn StateDataSource| {
+            self.bound
+                .is_none_or(|bound| server.lag().is_some_and(|lag| lag <= bound))
+        };
         let readable = || among.iter().copied().filter(|server| server.is_readable());
-        let replicas: Vec<_> = readable().filter(|server| !is_primary(*server) && near(*server)).collect();
+        let replicas: Vec<_> = readable()
+            .filter(|server| !is_primary(*server) && near(*server))
+            .collect();
         if !replicas.is_empty() || !self.or_primary {
             return replicas;
         }
@@ -114,7 +127,9 @@ impl DsSelector for ReadingDsSelector {
     }
 
     fn keeps(&self, server: &dyn StateDataSource, among: &[&dyn StateDataSource]) -> bool {
-        self.candidates(among).iter().any(|candidates| candidates.name() == server.name())
+        self.candidates(among)
+            .iter()
+            .any(|candidates| candidates.name() == server.name())
     }
 }
 
@@ -137,23 +152,62 @@ mod tests {
         let all = [("db1", Na), ("db2", ReadWrite), ("db3", Read), ("db4", Read)];
         // `expected` lists the results of four consecutive calls.
         for (what, selector, servers, expected) in [
-            ("the primary", &ActiveDsSelector as &dyn DsSelector, &all[..], "db2 db2 db2 db2"),
-            ("a write-only server", &ActiveDsSelector, &[("db1", Read), ("db2", Write)], "db2 db2 db2 db2"),
-            ("no writable server", &ActiveDsSelector, &[("db1", Na), ("db2", Read)], "- - - -"),
+            (
+                "the primary",
+                &ActiveDsSelector as &dyn DsSelector,
+                &all[..],
+                "db2 db2 db2 db2",
+            ),
+            (
+                "a write-only server",
+                &ActiveDsSelector,
+                &[("db1", Read), ("db2", Write)],
+                "db2 db2 db2 db2",
+            ),
+            (
+                "no writable server",
+                &ActiveDsSelector,
+                &[("db1", Na), ("db2", Read)],
+                "- - - -",
+            ),
             ("round-robin", &reads(), &all, "db3 db4 db3 db4"),
             ("no replica", &reads(), &all[..2], "- - - -"),
-            ("fallback to the primary", &reads().or_primary(), &all[..2], "db2 db2 db2 db2"),
-            ("no fallback while a replica exists", &reads().or_primary(), &all, "db3 db4 db3 db4"),
+            (
+                "fallback to the primary",
+                &reads().or_primary(),
+                &all[..2],
+                "db2 db2 db2 db2",
+            ),
+            (
+                "no fallback while a replica exists",
+                &reads().or_primary(),
+                &all,
+                "db3 db4 db3 db4",
+            ),
             ("db4 lags by 9 s, db3's lag is unknown", &near(), &all, "- - - -"),
             ("the same with fallback", &near().or_primary(), &all, "db2 db2 db2 db2"),
-            ("a larger bound", &reads().within(Duration::from_secs(9)), &all, "db4 db4 db4 db4"),
-            ("no reads from a write-only server", &reads().or_primary(), &[("db1", Write)], "- - - -"),
+            (
+                "a larger bound",
+                &reads().within(Duration::from_secs(9)),
+                &all,
+                "db4 db4 db4 db4",
+            ),
+            (
+                "no reads from a write-only server",
+                &reads().or_primary(),
+                &[("db1", Write)],
+                "- - - -",
+            ),
         ] {
             let lag = |name| if name == "db4" { Some(9) } else { None };
-            let servers: Vec<Server> = servers.iter().map(|(name, state)| Server(name, *state, lag(*name))).collect();
+            let servers: Vec<Server> = servers
+                .iter()
+                .map(|(name, state)| Server(name, *state, lag(*name)))
+                .collect();
             let among: Vec<&dyn StateDataSource> = servers.iter().map(|server| server as _).collect();
-            let chosen: Vec<&str> =
-                (0..4).map(|_| selector.select(&among).map_or("-", |server| server.name())).collect();
+            let chosen: Vec<&str> = (0..4)
+                .map(|_| selector.select(&among).map_or("-", |server| server.name()))
+                .collect();
             assert_eq!(chosen.join(" "), expected, "{what}");
         }
     }

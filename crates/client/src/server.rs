@@ -68,14 +68,26 @@ impl ZkStateDataSource {
     pub(super) fn in_group(watcher: &ZkWatcher, name: &str, account: Opts) -> Self {
         let watcher = watcher.clone();
         let (listeners, suspects) = (Listeners::default(), Suspects::default());
-        let server = Server { name: name.to_owned(), watcher, account, listeners, suspects };
-        Self { server: Arc::new(server), max_wait: Duration::ZERO }
+        let server = Server {
+            name: name.to_owned(),
+            watcher,
+            account,
+            listeners,
+            suspects,
+        };
+        Self {
+            server: Arc::new(server),
+            max_wait: Duration::ZERO,
+        }
     }
 
     /// Returns a handle to the same server that waits up to `limit` for it to become available.
     #[must_use]
     pub fn waiting_up_to(&self, limit: Duration) -> Self {
-        Self { server: Arc::clone(&self.server), max_wait: limit }
+        Self {
+            server: Arc::clone(&self.server),
+            max_wait: limit,
+        }
     }
 
     /// Notifies all listeners without waiting. Each runs on its own thread.
@@ -119,6 +131,12 @@ impl Sink for Server {
 
 impl fmt::Debug for ZkStateDataSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ZkStateDataSource({} {}{})", self.member(), self.member_state(), self.server.suspects)
+        write!(
+            f,
+            "ZkStateDataSource({} {}{})",
+            self.member(),
+            self.member_state(),
+            self.server.suspects
+        )
     }
 }

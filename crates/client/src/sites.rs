@@ -16,24 +16,53 @@ pub(super) fn choose(current: Option<usize>, sites: &[Option<&Topology>]) -> Opt
         // Without a pair, one site is unknown or was rebuilt. Prefer one that is no standby. Of two, the rebuilt one has
         // never taken over, and has none of the data.
         let has_taken_over = link(*site).is_some_and(|link| link.generation > 1);
-        (rank, link(*site).is_none_or(|link| !link.standby), has_taken_over, current == Some(*site), *site == 0)
+        (
+            rank,
+            link(*site).is_none_or(|link| !link.standby),
+            has_taken_over,
+            current == Some(*site),
+            *site == 0,
+        )
     })
 }
 
 /// Returns the name under which clients know a member. The two clusters may use the same names.
 pub(super) fn member_name(site: usize, cluster: &str, name: &str) -> String {
-    if site == 0 { name.to_owned() } else { format!("{cluster}/{name}") }
+    if site == 0 {
+        name.to_owned()
+    } else {
+        format!("{cluster}/{name}")
+    }
 }
 
 /// Returns the `topology` of the `chosen` site as clients use it. After a site switchover, the other site's members
 /// take no new work, but may finish what is running.
 pub(super) fn merged(chosen: usize, topology: &Topology, sites: &[Option<&Topology>]) -> Topology {
     let name = |name: &String| member_name(chosen, &topology.cluster, name);
-    let members = topology.members.iter().map(|(key, member)| (name(key), member.clone())).collect();
-    let mut merged = Topology { primary: topology.primary.as_ref().map(name), members, ..topology.clone() };
-    let other = sites.get(1 - chosen).copied().flatten().filter(|_| topology.reason == Reason::SiteSwitchover);
-    for (cluster, (name, member)) in other.iter().flat_map(|it| it.members.iter().map(|member| (&it.cluster, member))) {
-        let drained = Member { state: MemberState::Na, draining: true, ..member.clone() };
+    let members = topology
+        .members
+        .iter()
+        .map(|(key, member)| (name(key), member.clone()))
+        .collect();
+    let mut merged = Topology {
+        primary: topology.primary.as_ref().map(name),
+        members,
+        ..topology.clone()
+    };
+    let other = sites
+        .get(1 - chosen)
+        .copied()
+        .flatten()
+        .filter(|_| topology.reason == Reason::SiteSwitchover);
+    for (cluster, (name, member)) in other
+        .iter()
+        .flat_map(|it| it.members.iter().map(|member| (&it.cluster, member)))
+    {
+        let drained = Member {
+            state: MemberState::Na,
+            draining: true,
+            ..member.clone()
+        };
         merged.members.insert(member_name(1 - chosen, cluster, name), drained);
     }
     merged

@@ -74,7 +74,11 @@ pub(super) fn compare_versions(in_use: Option<Stamp>, read: Stamp, rejected: Opt
     }
     let newer = (read.created, read.version) > (in_use.created, in_use.version) && read.epoch >= in_use.epoch;
     let settled = rejected.is_some_and(|(stamp, since)| stamp == read && since >= SETTLE_TIME);
-    if newer || settled { Verdict::Accept } else { Verdict::Reread }
+    if newer || settled {
+        Verdict::Accept
+    } else {
+        Verdict::Reread
+    }
 }
 
 /// A snapshot of the last accepted `topology`. It is replaced atomically, so that a partial update cannot show two
@@ -122,7 +126,10 @@ impl Snapshot {
 
     /// Whether `name` takes no new work because of maintenance, but still answers.
     pub(super) fn is_drained_for_maintenance(&self, name: &str) -> bool {
-        self.last.as_ref().and_then(|last| last.topology.members.get(name)).is_some_and(|member| member.draining)
+        self.last
+            .as_ref()
+            .and_then(|last| last.topology.members.get(name))
+            .is_some_and(|member| member.draining)
     }
 
     /// Returns the next snapshot and the state changes. A server removed from `topology` becomes `Na`.
@@ -134,10 +141,19 @@ impl Snapshot {
         let mut events = Vec::new();
         let mut change = |name: &str, old: DsState, new: DsState| {
             if old != new {
-                events.push(DsChangeEvent { name: name.to_owned(), old, new, epoch: stamp.epoch });
+                events.push(DsChangeEvent {
+                    name: name.to_owned(),
+                    old,
+                    new,
+                    epoch: stamp.epoch,
+                });
             }
         };
-        for (name, _) in self.servers.iter().filter(|(name, _)| !topology.members.contains_key(*name)) {
+        for (name, _) in self
+            .servers
+            .iter()
+            .filter(|(name, _)| !topology.members.contains_key(*name))
+        {
             change(name, self.state(name), DsState::Na);
         }
         // An epoch that was skipped may have begun with a failover.
@@ -164,9 +180,13 @@ impl Snapshot {
             }
             change(name, same.map_or(DsState::Na, |it| it.state), state);
             let available = same.filter(|it| it.state.is_available());
-            let primary_since = same.filter(|_| stamp.epoch == self.epoch()).and_then(|it| it.primary_since);
+            let primary_since = same
+                .filter(|_| stamp.epoch == self.epoch())
+                .and_then(|it| it.primary_since);
             let is_primary = DsState::of(member.state).is_writable();
-            let ended = before.and_then(|it| it.primary_since).filter(|_| !is_primary || primary_since.is_none());
+            let ended = before
+                .and_then(|it| it.primary_since)
+                .filter(|_| !is_primary || primary_since.is_none());
             let handed_over = match ended {
                 Some(since) if is_planned => since..number,
                 _ => before.map_or(0..0, |it| it.handed_over.clone()),
@@ -185,8 +205,18 @@ impl Snapshot {
         }
         // Report the loss of the old primary before the new primary.
         events.sort_by_key(|event| event.new.is_writable());
-        let last = LastTopology { stamp, topology: topology.clone() };
-        (Snapshot { number, last: Some(last), servers }, events)
+        let last = LastTopology {
+            stamp,
+            topology: topology.clone(),
+        };
+        (
+            Snapshot {
+                number,
+                last: Some(last),
+                servers,
+            },
+            events,
+        )
     }
 
     /// Whether a connection to `name` from snapshot `opened` is still valid, for writing if `writes` is set. Any loss
@@ -202,7 +232,10 @@ impl Snapshot {
     /// Whether `name` has lost the role that it had in snapshot `opened`, other than by a switchover.
     pub(super) fn failed_as_primary(&self, name: &str, opened: u64) -> bool {
         !self.still_valid(name, opened, true)
-            && self.servers.get(name).is_none_or(|it| !it.handed_over.contains(&opened))
+            && self
+                .servers
+                .get(name)
+                .is_none_or(|it| !it.handed_over.contains(&opened))
     }
 
     /// Whether that connection is valid and may start new work.
@@ -214,7 +247,10 @@ impl Snapshot {
     /// is new, the reader already passed over that replica, perhaps for lag or refused logins.
     pub(super) fn outgrown(&self, name: &str, opened: u64) -> bool {
         let primary = self.servers.get(name).and_then(|server| server.primary_since);
-        let mut replicas = self.servers.values().filter(|it| it.state.is_readable() && it.primary_since.is_none());
+        let mut replicas = self
+            .servers
+            .values()
+            .filter(|it| it.state.is_readable() && it.primary_since.is_none());
         primary.is_some_and(|since| replicas.any(|it| since.max(it.available_since) > opened))
     }
 }
@@ -222,7 +258,11 @@ impl Snapshot {
 /// Returns a member's state for clients. A draining primary counts as `Read`. It stays writable so that running work can
 /// finish, but new work might be rejected.
 fn state(topology: &Topology, name: &str, member: &Member) -> DsState {
-    if is_draining(topology, name) { DsState::Read } else { DsState::of(member.state) }
+    if is_draining(topology, name) {
+        DsState::Read
+    } else {
+        DsState::of(member.state)
+    }
 }
 
 fn is_draining(topology: &Topology, name: &str) -> bool {
@@ -231,9 +271,13 @@ fn is_draining(topology: &Topology, name: &str) -> bool {
 
 impl fmt::Display for Snapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(stamp) = self.stamp() else { return f.write_str("`topology` has not been read yet") };
+        let Some(stamp) = self.stamp() else {
+            return f.write_str("`topology` has not been read yet");
+        };
         write!(f, "epoch {}", stamp.epoch)?;
-        self.servers.iter().try_for_each(|(name, server)| write!(f, ", {name} {}", server.state))
+        self.servers
+            .iter()
+            .try_for_each(|(name, server)| write!(f, ", {name} {}", server.state))
     }
 }
 
@@ -264,14 +308,22 @@ mod tests {
     #[test]
     fn only_a_recent_report_proves_zero_lag() {
         let at = |published, age| {
-            let lag = Lag { published: Duration::from_millis(published), observed_at: Moment(0) };
+            let lag = Lag {
+                published: Duration::from_millis(published),
+                observed_at: Moment(0),
+            };
             lag.at(Moment(0) + Duration::from_millis(age)).as_millis()
         };
         assert_eq!([at(0, 2_000), at(0, 2_001), at(300, 1_000)], [0, 2_001, 1_300]);
     }
 
     fn stamp(created: i64, version: i32, epoch: u64) -> Stamp {
-        Stamp { created, version, epoch, site: 0 }
+        Stamp {
+            created,
+            version,
+            epoch,
+            site: 0,
+        }
     }
 
     #[test]
@@ -281,16 +333,46 @@ mod tests {
         let short = Some((stamp(5, 6, 2), SETTLE_TIME - Duration::from_millis(1)));
         for (what, in_use, read, rejected, expected) in [
             ("the first", None, stamp(5, 7, 3), None, Verdict::Accept),
-            ("read again after a reconnection", in_use, stamp(5, 7, 3), None, Verdict::Known),
-            ("a change within the epoch", in_use, stamp(5, 8, 3), None, Verdict::Accept),
+            (
+                "read again after a reconnection",
+                in_use,
+                stamp(5, 7, 3),
+                None,
+                Verdict::Known,
+            ),
+            (
+                "a change within the epoch",
+                in_use,
+                stamp(5, 8, 3),
+                None,
+                Verdict::Accept,
+            ),
             ("the next epoch", in_use, stamp(5, 8, 4), None, Verdict::Accept),
-            ("a member that lags behind", in_use, stamp(5, 6, 2), None, Verdict::Reread),
+            (
+                "a member that lags behind",
+                in_use,
+                stamp(5, 6, 2),
+                None,
+                Verdict::Reread,
+            ),
             ("the same, for a while", in_use, stamp(5, 6, 2), short, Verdict::Reread),
             ("a restored tree", in_use, stamp(5, 6, 2), long, Verdict::Accept),
             ("a different old version", in_use, stamp(5, 5, 2), long, Verdict::Reread),
-            ("an old epoch written manually", in_use, stamp(5, 8, 2), None, Verdict::Reread),
+            (
+                "an old epoch written manually",
+                in_use,
+                stamp(5, 8, 2),
+                None,
+                Verdict::Reread,
+            ),
             ("a recreated tree", in_use, stamp(9, 0, 1), None, Verdict::Reread),
-            ("the same, settled", in_use, stamp(9, 0, 1), Some((stamp(9, 0, 1), SETTLE_TIME)), Verdict::Accept),
+            (
+                "the same, settled",
+                in_use,
+                stamp(9, 0, 1),
+                Some((stamp(9, 0, 1), SETTLE_TIME)),
+                Verdict::Accept,
+            ),
         ] {
             assert_eq!(compare_versions(in_use, read, rejected), expected, "{what}");
         }
@@ -321,7 +403,11 @@ mod tests {
             let stamp = stamp(1, i32::try_from(at).unwrap(), epoch);
             last = last.0.next(stamp, &topology(step.trim_start_matches('!')));
         }
-        let events: Vec<String> = last.1.iter().map(|it| format!("{} {}>{}", it.name, it.old, it.new)).collect();
+        let events: Vec<String> = last
+            .1
+            .iter()
+            .map(|it| format!("{} {}>{}", it.name, it.old, it.new))
+            .collect();
         (last.0, events.join(", "))
     }
 
@@ -332,13 +418,22 @@ mod tests {
             (&["db1=READ_WRITE db2=READ", "db1=READ_WRITE db2=READ"], ""),
             (&["db1=READ_WRITE db2=READ", "db1=NA db2=READ"], "db1 READ_WRITE>NA"),
             // The new primary sorts first by name but is reported last.
-            (&["db1=READ db2=READ_WRITE", "db1=READ_WRITE db2=NA"], "db2 READ_WRITE>NA, db1 READ>READ_WRITE"),
+            (
+                &["db1=READ db2=READ_WRITE", "db1=READ_WRITE db2=NA"],
+                "db2 READ_WRITE>NA, db1 READ>READ_WRITE",
+            ),
             (&["db1=READ_WRITE db2=READ", "db1=READ_WRITE"], "db2 READ>NA"),
             (&["db1=READ", "db1=READ@new"], "db1 READ>NA, db1 NA>READ"),
             (&["db1=NA", "db1=READ@new"], "db1 NA>READ"),
             // A loss and a new promotion, coalesced into one update.
-            (&["db1=READ_WRITE", "!db1=READ_WRITE"], "db1 READ_WRITE>NA, db1 NA>READ_WRITE"),
-            (&["db1=READ_WRITE db2=READ", "!db1=READ db2=READ_WRITE"], "db1 READ_WRITE>READ, db2 READ>READ_WRITE"),
+            (
+                &["db1=READ_WRITE", "!db1=READ_WRITE"],
+                "db1 READ_WRITE>NA, db1 NA>READ_WRITE",
+            ),
+            (
+                &["db1=READ_WRITE db2=READ", "!db1=READ db2=READ_WRITE"],
+                "db1 READ_WRITE>READ, db2 READ>READ_WRITE",
+            ),
         ] {
             assert_eq!(after(steps).1, expected, "{steps:?}");
         }
@@ -349,11 +444,20 @@ mod tests {
         let mut topology = topology("db1=READ_WRITE db2=READ");
         (topology.primary, topology.draining) = (Some("db1".to_owned()), true);
         let (snapshot, _) = Snapshot::default().next(stamp(1, 0, 1), &topology);
-        assert_eq!((snapshot.state("db1"), snapshot.state("db2")), (DsState::Read, DsState::Read));
-        assert_eq!((snapshot.is_draining("db1"), snapshot.is_draining("db2")), (true, false));
+        assert_eq!(
+            (snapshot.state("db1"), snapshot.state("db2")),
+            (DsState::Read, DsState::Read)
+        );
+        assert_eq!(
+            (snapshot.is_draining("db1"), snapshot.is_draining("db2")),
+            (true, false)
+        );
         let last = snapshot.last.clone().unwrap().without_drain();
         let (offline, _) = snapshot.next(last.stamp, &last.topology);
-        assert_eq!((offline.state("db1"), offline.is_draining("db1")), (DsState::ReadWrite, false));
+        assert_eq!(
+            (offline.state("db1"), offline.is_draining("db1")),
+            (DsState::ReadWrite, false)
+        );
     }
 
     #[test]
@@ -367,7 +471,13 @@ mod tests {
             (Reason::AgentLost, 1, "db1=NA db2=READ", true),
             (Reason::AgentLost, 2, "db1=READ db2=READ_WRITE", true),
         ] {
-            let (next, _) = first.next(stamp(1, 1, epoch), &Topology { reason, ..topology(states) });
+            let (next, _) = first.next(
+                stamp(1, 1, epoch),
+                &Topology {
+                    reason,
+                    ..topology(states)
+                },
+            );
             let (later, _) = next.next(stamp(1, 2, epoch), &topology("db1=NA db2=READ_WRITE"));
             let failed = [next, later].map(|snapshot| snapshot.failed_as_primary("db1", 1));
             assert_eq!(failed, [expected; 2], "{reason:?} {epoch} {states}");
@@ -379,10 +489,22 @@ mod tests {
         let mut topology = topology("db1=READ_WRITE db2=READ");
         topology.primary = Some("db1".to_owned());
         let (before, _) = Snapshot::default().next(stamp(1, 0, 1), &topology);
-        let (draining, _) = before.next(stamp(1, 1, 1), &Topology { draining: true, ..topology.clone() });
+        let (draining, _) = before.next(
+            stamp(1, 1, 1),
+            &Topology {
+                draining: true,
+                ..topology.clone()
+            },
+        );
         assert!(draining.still_valid("db1", 1, true) && !draining.still_good("db1", 1, true));
-        assert!(draining.next(stamp(1, 2, 1), &topology).0.still_good("db1", 1, true), "the drain was aborted");
-        assert!(!draining.next(stamp(1, 5, 2), &topology).0.still_valid("db1", 1, true), "it was rolled back later");
+        assert!(
+            draining.next(stamp(1, 2, 1), &topology).0.still_good("db1", 1, true),
+            "the drain was aborted"
+        );
+        assert!(
+            !draining.next(stamp(1, 5, 2), &topology).0.still_valid("db1", 1, true),
+            "it was rolled back later"
+        );
     }
 
     #[test]
@@ -412,7 +534,14 @@ mod tests {
         for (steps, outgrown) in [
             (&["db1=READ db2=READ_WRITE"][..], false),
             (&["db1=READ db2=READ_WRITE", "!db1=READ_WRITE db2=NA"], false),
-            (&["db1=READ db2=READ_WRITE", "!db1=READ_WRITE db2=NA", "db1=READ_WRITE db2=READ"], true),
+            (
+                &[
+                    "db1=READ db2=READ_WRITE",
+                    "!db1=READ_WRITE db2=NA",
+                    "db1=READ_WRITE db2=READ",
+                ],
+                true,
+            ),
             // The reader fell back to the primary.
             (&["db1=READ_WRITE db2=NA", "db1=READ_WRITE db2=READ"], true),
             (&["db1=READ_WRITE db2=NA", "db1=READ_WRITE db2=NA"], false),

@@ -136,14 +136,34 @@ impl ZkStateDataSource {
         Box::pin(async move {
             // Just after startup, `topology` has not been read yet.
             let (started, mut snapshots) = (Instant::now(), self.watcher().snapshot());
-            let limit = if self.max_wait.is_zero() { DEFAULT_TIMEOUT } else { self.max_wait };
-            let _ = timeout(limit, snapshots.wait_for(|snapshot| !snapshot.servers.is_empty())).await.map(drop);
+            let limit = if self.max_wait.is_zero() {
+                DEFAULT_TIMEOUT
+            } else {
+                self.max_wait
+            };
+            let _ = timeout(limit, snapshots.wait_for(|snapshot| !snapshot.servers.is_empty()))
+                .await
+                .map(drop);
             let max_wait = self.max_wait.saturating_sub(started.elapsed());
-            let search = Search { watcher: self.watcher(), writes: false, max_wait, suspects: self.suspects() };
-            let wanted = || format!("a connection to {} in cluster {}", self.name(), self.watcher().cluster());
+            let search = Search {
+                watcher: self.watcher(),
+                writes: false,
+                max_wait,
+                suspects: self.suspects(),
+            };
+            let wanted = || {
+                format!(
+                    "a connection to {} in cluster {}",
+                    self.name(),
+                    self.watcher().cluster()
+                )
+            };
             let pick = || self.is_available().then(|| self.clone());
-            let (conn, origin) =
-                search.run(wanted, pick, |address| driver::connect(with_address(&account, &address))).await?;
+            let (conn, origin) = search
+                .run(wanted, pick, |address| {
+                    driver::connect(with_address(&account, &address))
+                })
+                .await?;
             Ok(Connection::new(conn, Some(origin)))
         })
     }
@@ -185,7 +205,10 @@ impl StateDataSource for ZkStateDataSource {
 
 /// The same account options for another user.
 pub(super) fn with_user(account: &Opts, user: &str, password: &str) -> Opts {
-    OptsBuilder::from_opts(account.clone()).user(Some(user)).pass(Some(password)).into()
+    OptsBuilder::from_opts(account.clone())
+        .user(Some(user))
+        .pass(Some(password))
+        .into()
 }
 
 /// Returns the options for connecting to `address`, which is `host:port` with IPv6 in brackets.

@@ -39,9 +39,14 @@ const WRITES: &[&str] = &[
 pub(super) fn classify(statement: &[u8]) -> StatementClass {
     let mut tokens = Lexer::new(statement);
     let first = tokens.find(|(token, text)| *token != Token::Blank && *text != b"(");
-    let Some((Token::Word, keyword)) = first else { return StatementClass::Hidden };
+    let Some((Token::Word, keyword)) = first else {
+        return StatementClass::Hidden;
+    };
     let among = |keywords: &[&'static str]| {
-        keywords.iter().copied().find(|known| keyword.eq_ignore_ascii_case(known.as_bytes()))
+        keywords
+            .iter()
+            .copied()
+            .find(|known| keyword.eq_ignore_ascii_case(known.as_bytes()))
     };
     match among(WRITES) {
         Some(keyword) => StatementClass::Write(keyword),
@@ -52,7 +57,10 @@ pub(super) fn classify(statement: &[u8]) -> StatementClass {
 
 /// Whether `statement` is a single statement that changes rows. If read-only rejects it, it has had no effect.
 pub(super) fn is_single_write(statement: &[u8]) -> bool {
-    let changes_rows = matches!(classify(statement), StatementClass::Write("INSERT" | "UPDATE" | "DELETE" | "REPLACE"));
+    let changes_rows = matches!(
+        classify(statement),
+        StatementClass::Write("INSERT" | "UPDATE" | "DELETE" | "REPLACE")
+    );
     changes_rows && !may_be_multiple(statement)
 }
 
@@ -68,7 +76,12 @@ mod tests {
     #[test]
     fn only_a_single_write_is_known_to_have_had_no_effect() {
         assert!(is_single_write(b"/* order */ insert into t values (1);"));
-        for statement in ["INSERT INTO t VALUES (1); DELETE FROM t", "CALL p()", "COMMIT", "DROP TABLE a, b"] {
+        for statement in [
+            "INSERT INTO t VALUES (1); DELETE FROM t",
+            "CALL p()",
+            "COMMIT",
+            "DROP TABLE a, b",
+        ] {
             assert!(!is_single_write(statement.as_bytes()), "{statement}");
         }
     }

@@ -63,7 +63,13 @@ impl Suspects {
         match failure.filter(|error| !is_account_error(error)) {
             None => drop(all.remove(name)),
             Some(error) => {
-                all.insert(name.to_owned(), Suspicion { since: Instant::now(), why: error.to_string() });
+                all.insert(
+                    name.to_owned(),
+                    Suspicion {
+                        since: Instant::now(),
+                        why: error.to_string(),
+                    },
+                );
             }
         }
     }
@@ -86,7 +92,11 @@ mod tests {
     use super::*;
 
     fn refusal(code: u16) -> Mysql {
-        Mysql::Server(ServerError { code, message: "on purpose".into(), state: "HY000".into() })
+        Mysql::Server(ServerError {
+            code,
+            message: "on purpose".into(),
+            state: "HY000".into(),
+        })
     }
 
     #[test]
@@ -108,8 +118,14 @@ mod tests {
         let suspects = Suspects::default();
         suspects.record_attempt("db2", Some(&refusal(1040)));
         locked(&suspects.0).get_mut("db2").unwrap().since -= SUSPECT_TIME;
-        assert!(suspects.is_suspect("db2"), "a pool would close its fallback connections");
-        assert_eq!([suspects.should_avoid("db2"), suspects.should_avoid("db2")], [false, true]);
+        assert!(
+            suspects.is_suspect("db2"),
+            "a pool would close its fallback connections"
+        );
+        assert_eq!(
+            [suspects.should_avoid("db2"), suspects.should_avoid("db2")],
+            [false, true]
+        );
         assert!(suspects.is_suspect("db2"), "no attempt has succeeded yet");
         suspects.record_attempt("db2", None);
         assert!(!suspects.is_suspect("db2"));

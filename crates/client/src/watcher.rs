@@ -59,26 +59,42 @@ impl WatchOptions {
             tls: None,
             keep_session: false,
         };
-        Self { tree: Tree::new("/mysql-ha", cluster), session, standby: None, lag: false, cached: None }
+        Self {
+            tree: Tree::new("/mysql-ha", cluster),
+            session,
+            standby: None,
+            lag: false,
+            cached: None,
+        }
     }
 
     /// Sets the agents' `zookeeper.root`. The default is `/mysql-ha`.
     #[must_use]
     pub fn root(self, root: &str) -> Self {
-        Self { tree: Tree::new(root, self.tree.cluster()), ..self }
+        Self {
+            tree: Tree::new(root, self.tree.cluster()),
+            ..self
+        }
     }
 
     /// Also watches the cluster at the other site, and uses whichever is active. It has the same root, credentials and
     /// TLS files. Its members are named `cluster/member`.
     #[must_use]
     pub fn standby(self, cluster: &str, hosts: &str) -> Self {
-        Self { standby: Some((cluster.to_owned(), split_hosts(hosts))), ..self }
+        Self {
+            standby: Some((cluster.to_owned(), split_hosts(hosts))),
+            ..self
+        }
     }
 
     /// Sets digest credentials for one of `zookeeper.auth.readers`. Needed if `topology` is not world-readable.
     #[must_use]
     pub fn user(mut self, user: &str, password: &str) -> Self {
-        self.session.logins = vec![Auth { user: user.into(), password: password.into(), readers: Readers::World }];
+        self.session.logins = vec![Auth {
+            user: user.into(),
+            password: password.into(),
+            readers: Readers::World,
+        }];
         self
     }
 
@@ -109,13 +125,22 @@ impl WatchOptions {
     /// another cluster is ignored.
     #[must_use]
     pub fn beginning_with(self, last: LastTopology, age: Duration) -> Self {
-        Self { cached: Some((last, age)), ..self }
+        Self {
+            cached: Some((last, age)),
+            ..self
+        }
     }
 
     /// Returns the tree and the session options of each site.
     fn sites(&self) -> impl Iterator<Item = (Tree, Options)> {
         let other = self.standby.iter().map(|(cluster, hosts)| {
-            (self.tree.sibling(cluster), Options { hosts: hosts.clone(), ..self.session.clone() })
+            (
+                self.tree.sibling(cluster),
+                Options {
+                    hosts: hosts.clone(),
+                    ..self.session.clone()
+                },
+            )
         });
         std::iter::once((self.tree.clone(), self.session.clone())).chain(other)
     }
@@ -200,7 +225,11 @@ impl ZkWatcher {
     /// Outside a tokio runtime.
     #[must_use]
     pub fn start(options: WatchOptions) -> Self {
-        let follow = if options.lag { Viewer::of_published } else { Viewer::of_topology };
+        let follow = if options.lag {
+            Viewer::of_published
+        } else {
+            Viewer::of_topology
+        };
         let (mut sessions, mut sites) = (Vec::new(), Vec::new());
         for (site, (tree, session)) in options.sites().enumerate() {
             let is_ours = |last: &LastTopology| last.stamp.site == site && last.topology.cluster == tree.cluster();
@@ -216,7 +245,14 @@ impl ZkWatcher {
             };
             let cached = options.cached.clone().filter(|(last, _)| is_ours(last));
             let (cluster, viewer) = (tree.cluster().to_owned(), follow(&session, tree, now));
-            sites.push(Site { cluster, view: viewer.view(), viewer, state, cached, rejected: None });
+            sites.push(Site {
+                cluster,
+                view: viewer.view(),
+                viewer,
+                state,
+                cached,
+                rejected: None,
+            });
             sessions.push(session);
         }
         let (publish, snapshot) = watch::channel(Arc::default());
@@ -232,7 +268,16 @@ impl ZkWatcher {
         tokio::spawn(task.run());
         let cluster = options.tree.cluster().to_owned();
         let (lag, runtime) = (options.lag, Handle::current());
-        Self(Arc::new(Shared { cluster, sessions, lag, snapshot, connectivity, sinks, refresh_requested, runtime }))
+        Self(Arc::new(Shared {
+            cluster,
+            sessions,
+            lag,
+            snapshot,
+            connectivity,
+            sinks,
+            refresh_requested,
+            runtime,
+        }))
     }
 
     /// The cluster's name.
@@ -251,14 +296,17 @@ impl ZkWatcher {
     #[must_use]
     pub fn age(&self) -> Duration {
         self.connectivity(|connectivity| {
-            connectivity.stale_since.map_or(Duration::ZERO, |stale_since| now().since(stale_since))
+            connectivity
+                .stale_since
+                .map_or(Duration::ZERO, |stale_since| now().since(stale_since))
         })
     }
 
     /// Returns the `topology` in use, if any, to persist for [`WatchOptions::beginning_with`].
     #[must_use]
     pub fn last_topology(&self) -> Option<LastTopology> {
-        self.connectivity(|connectivity| connectivity.last.clone()).map(LastTopology::without_drain)
+        self.connectivity(|connectivity| connectivity.last.clone())
+            .map(LastTopology::without_drain)
     }
 
     /// Requests a refresh from ZooKeeper. Call it when a rejected write suggests that the topology is stale.
@@ -297,7 +345,10 @@ impl ZkWatcher {
     pub(super) fn lag(&self, name: &str) -> Option<Duration> {
         // Stop ageing the lag while ZooKeeper is unreachable, since no update could lower it.
         self.connectivity(|connectivity| {
-            connectivity.lags.get(name).map(|lag| lag.at(connectivity.disconnected_since.unwrap_or_else(now)))
+            connectivity
+                .lags
+                .get(name)
+                .map(|lag| lag.at(connectivity.disconnected_since.unwrap_or_else(now)))
         })
     }
 
@@ -398,8 +449,13 @@ impl WatchTask {
         let site = &self.sites[sites::choose(in_use.or(cached), &known).unwrap_or(0)].state;
         // Do this first: a listener that persists the new `topology` checks its age.
         *self.connectivity.write().unwrap_or_else(PoisonError::into_inner) = site.clone();
-        let Some(LastTopology { stamp, topology }) = &site.last else { return };
-        let last = LastTopology { stamp: *stamp, topology: sites::merged(site.site, topology, &known) };
+        let Some(LastTopology { stamp, topology }) = &site.last else {
+            return;
+        };
+        let last = LastTopology {
+            stamp: *stamp,
+            topology: sites::merged(site.site, topology, &known),
+        };
         if self.snapshot.borrow().last.as_ref() == Some(&last) {
             return;
         }
@@ -407,7 +463,9 @@ impl WatchTask {
         info!(cluster = topology.cluster, topology = %snapshot, "the topology has changed");
         self.snapshot.send_replace(Arc::new(snapshot));
         for sink in self.sinks.live().iter().filter_map(Weak::upgrade) {
-            changes.iter().for_each(|change| sink.process(&Handle::current(), change));
+            changes
+                .iter()
+                .for_each(|change| sink.process(&Handle::current(), change));
         }
     }
 }
@@ -433,12 +491,19 @@ struct Site {
 impl Site {
     /// Returns the last known `topology`. A cached one keeps an outdated site from being used before this one answers.
     fn topology(&self) -> Option<&Topology> {
-        self.state.last.as_ref().or(self.cached.as_ref().map(|(last, _)| last)).map(|last| &last.topology)
+        self.state
+            .last
+            .as_ref()
+            .or(self.cached.as_ref().map(|(last, _)| last))
+            .map(|last| &last.topology)
     }
 
     fn use_cached(&mut self) {
         let Some((last, age)) = self.cached.take() else { return };
-        warn!(?age, "cannot read `topology` from ZooKeeper; starting with the cached topology");
+        warn!(
+            ?age,
+            "cannot read `topology` from ZooKeeper; starting with the cached topology"
+        );
         (self.state.last, self.state.stale_since) = (Some(last), Some(now() - age));
     }
 
@@ -462,32 +527,56 @@ impl Site {
     }
 
     fn update_connectivity(&mut self, cluster: &ClusterSnapshot) {
-        let unreadable = if cluster.is_usable() { why_unreadable(&cluster.topology) } else { None };
+        let unreadable = if cluster.is_usable() {
+            why_unreadable(&cluster.topology)
+        } else {
+            None
+        };
         let state = &mut self.state;
         let since = |before: Option<Moment>, over: bool| if over { None } else { before.or_else(|| Some(now())) };
         state.disconnected_since = since(state.disconnected_since, cluster.is_usable());
         state.stale_since = since(state.stale_since, cluster.is_usable() && unreadable.is_none());
         let name = |name| sites::member_name(state.site, &self.cluster, name);
-        state.lags = cluster.agents.iter().filter_map(|(key, it)| Some((name(key), published_lag(it)?))).collect();
-        let servers = cluster.agents.iter().filter_map(|(key, it)| Some((name(key), it.record.server.as_ref()?)));
+        state.lags = cluster
+            .agents
+            .iter()
+            .filter_map(|(key, it)| Some((name(key), published_lag(it)?)))
+            .collect();
+        let servers = cluster
+            .agents
+            .iter()
+            .filter_map(|(key, it)| Some((name(key), it.record.server.as_ref()?)));
         state.executed = servers.map(|(name, server)| (name, server.executed.clone())).collect();
         let before = std::mem::replace(&mut state.unreadable, unreadable.clone());
         if let Some(why) = unreadable.as_ref().filter(|_| unreadable != before) {
-            let meanwhile =
-                if state.last.is_some() { "using the last known topology" } else { "no topology is known yet" };
+            let meanwhile = if state.last.is_some() {
+                "using the last known topology"
+            } else {
+                "no topology is known yet"
+            };
             warn!(why, "cannot read `topology`; {meanwhile}");
         }
     }
 
     fn accept_if_newer(&mut self, read: &Versioned<Topology>) {
         let (created, version, site) = (read.created, read.version, self.state.site);
-        let stamp = Stamp { created, version, epoch: read.record.epoch, site };
+        let stamp = Stamp {
+            created,
+            version,
+            epoch: read.record.epoch,
+            site,
+        };
         let before = self.rejected.take();
         let rejected = before.map(|(stamp, since)| (stamp, now().since(since)));
         let in_use = self.state.last.as_ref().map(|last| last.stamp);
         match compare_versions(in_use, stamp, rejected) {
             Verdict::Known => {}
-            Verdict::Accept => self.state.last = Some(LastTopology { stamp, topology: read.record.clone() }),
+            Verdict::Accept => {
+                self.state.last = Some(LastTopology {
+                    stamp,
+                    topology: read.record.clone(),
+                })
+            }
             Verdict::Reread => {
                 let same = before.filter(|(rejected, _)| *rejected == stamp);
                 if same.is_none() {
@@ -512,7 +601,10 @@ fn why_unreadable(topology: &Node<Topology>) -> Option<String> {
 /// Returns `None` if the server is unhealthy or its lag is unknown.
 fn published_lag(agent: &Versioned<AgentRecord>) -> Option<Lag> {
     let server = agent.record.server.as_ref().filter(|server| server.healthy)?;
-    Some(Lag { published: Duration::from_millis(server.lag_ms?), observed_at: agent.first_seen })
+    Some(Lag {
+        published: Duration::from_millis(server.lag_ms?),
+        observed_at: agent.first_seen,
+    })
 }
 
 #[cfg(test)]

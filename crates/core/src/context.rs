@@ -45,9 +45,11 @@ impl<'a> Context<'a> {
     pub(crate) fn connected(&self) -> Option<(Moment, Duration)> {
         let snapshot = &self.view.snapshot;
         match snapshot.session {
-            Session::Connected { since, granted: session_timeout, id } if snapshot.complete => {
-                snapshot.agent_in(self.me(), id).map(|_| (since, session_timeout))
-            }
+            Session::Connected {
+                since,
+                granted: session_timeout,
+                id,
+            } if snapshot.complete => snapshot.agent_in(self.me(), id).map(|_| (since, session_timeout)),
             _ => None,
         }
     }
@@ -76,21 +78,35 @@ impl<'a> Context<'a> {
     /// Returns false if this cluster is a standby, or has seen that its standby was promoted.
     pub(crate) fn is_active_side(&self) -> bool {
         self.link().is_none_or(|link| {
-            !link.standby && self.view.server.remote.counterpart(link).is_none_or(|other| !link.is_superseded_by(other))
+            !link.standby
+                && self
+                    .view
+                    .server
+                    .remote
+                    .counterpart(link)
+                    .is_none_or(|other| !link.is_superseded_by(other))
         })
     }
 
     /// Returns whether the local server is as the holder of the lease should have it: open to applications' writes, or
     /// on a standby read-only.
     pub(crate) fn serves(&self) -> bool {
-        if self.standby().is_some() { !self.writable() } else { self.accepts_writes() }
+        if self.standby().is_some() {
+            !self.writable()
+        } else {
+            self.accepts_writes()
+        }
     }
 
     /// Returns the GTIDs of `set`, read on the server `uuid`, that cannot have come from the `writer` ahead of what it
     /// has published. The leader of a standby passes on the GTIDs of any other server.
     pub(crate) fn not_from_writer(&self, set: &GtidSet, uuid: &str, writer: &str) -> GtidSet {
         let others = set.of_others(writer);
-        if self.standby().is_some() { others.of_server(uuid) } else { others }
+        if self.standby().is_some() {
+            others.of_server(uuid)
+        } else {
+            others
+        }
     }
 
     /// Returns our entry in `topology`, unless its UUID differs from the local server's.
@@ -104,8 +120,18 @@ impl<'a> Context<'a> {
 
     /// Returns the local `server_uuid` if `topology`, or else `member.json`, expects another server at our address.
     pub fn unexpected_uuid(&self) -> Option<&'a String> {
-        let (uuid, View { config, snapshot, server, .. }) = (&self.facts()?.server_uuid, self.view);
-        let entry = snapshot.last_topology().and_then(|topology| topology.members.get(self.me()));
+        let (
+            uuid,
+            View {
+                config,
+                snapshot,
+                server,
+                ..
+            },
+        ) = (&self.facts()?.server_uuid, self.view);
+        let entry = snapshot
+            .last_topology()
+            .and_then(|topology| topology.members.get(self.me()));
         let entry = entry.filter(|member| member.address == config.address || member.server_uuid == *uuid);
         let marked = server.managed_uuid.as_ref().filter(|_| config.managed);
         (entry.map(|member| &member.server_uuid).or(marked)? != uuid).then_some(uuid)
@@ -140,7 +166,10 @@ impl<'a> Context<'a> {
 
     /// Returns our attempts at this kind of action.
     pub fn attempts(&self, kind: MysqlKind) -> Attempts<'a> {
-        Attempts { last: self.actions().last(kind), now: self.now }
+        Attempts {
+            last: self.actions().last(kind),
+            now: self.now,
+        }
     }
 
     /// Returns false while `action` backs off after a failure.
@@ -150,7 +179,9 @@ impl<'a> Context<'a> {
 
     /// Updates `since`, which holds when a condition began for each member. It now holds for exactly `names`.
     pub(crate) fn track<'n>(&self, since: &mut BTreeMap<String, Moment>, names: impl Iterator<Item = &'n String>) {
-        *since = names.map(|name| (name.clone(), since.get(name).copied().unwrap_or(self.now))).collect();
+        *since = names
+            .map(|name| (name.clone(), since.get(name).copied().unwrap_or(self.now)))
+            .collect();
     }
 
     /// Returns when the latest reading started.
@@ -160,7 +191,11 @@ impl<'a> Context<'a> {
 
     /// Returns whether the uptime shows a restart since `at`. If the process is unknown, nothing else does.
     pub(crate) fn started_after(&self, at: Moment) -> bool {
-        self.view.server.facts.as_ref().is_some_and(|(facts, read)| facts.uptime.is_some_and(|up| *read >= at + up))
+        self.view
+            .server
+            .facts
+            .as_ref()
+            .is_some_and(|(facts, read)| facts.uptime.is_some_and(|up| *read >= at + up))
     }
 
     /// Returns whether the latest reading started after the last fence completed. Only such a reading includes the
@@ -173,7 +208,11 @@ impl<'a> Context<'a> {
     /// released (`docs/internals/hazards.md#2-early-release`). Our statement that enables writes may still be in flight
     /// (case 12 in [`crate::fencing::tracking`]).
     pub(crate) fn stays_fenced(&self, lease: &LocalLease) -> bool {
-        lease.writes_enabled && self.actions().enabling_writes_until.is_none_or(|until| self.facts_at() > Some(until))
+        lease.writes_enabled
+            && self
+                .actions()
+                .enabling_writes_until
+                .is_none_or(|until| self.facts_at() > Some(until))
     }
 
     /// Returns the `master` record if another agent holds it for the current epoch.
@@ -217,7 +256,10 @@ impl<'a> Context<'a> {
 
     /// Returns our lease while it is usable. Fencing starts `fencing.budget` before it expires.
     pub(crate) fn lease(&self) -> Option<&'a LocalLease> {
-        self.view.lease.as_ref().filter(|lease| self.now + self.view.config.fencing_budget < lease.until)
+        self.view
+            .lease
+            .as_ref()
+            .filter(|lease| self.now + self.view.config.fencing_budget < lease.until)
     }
 
     /// Returns true if our server may be writable now, under its lease or the failsafe
@@ -233,15 +275,24 @@ impl<'a> Context<'a> {
         self.lease().is_some_and(|lease| {
             // An inherited lease has no epoch, so check instead that no other agent holds `master`.
             let is_our_epoch = |epoch: u64| {
-                if lease.inherited { self.others_master().is_none() } else { epoch == lease.epoch }
+                if lease.inherited {
+                    self.others_master().is_none()
+                } else {
+                    epoch == lease.epoch
+                }
             };
-            lease.writes_enabled && self.topology().is_none_or(|topology| is_our_epoch(topology.record.epoch))
+            lease.writes_enabled
+                && self
+                    .topology()
+                    .is_none_or(|topology| is_our_epoch(topology.record.epoch))
         })
     }
 
     /// Returns whether ZooKeeper still records this server as the writer of the current epoch. Its lease may have expired.
     pub(crate) fn is_lease_holder(&self) -> bool {
-        let Some((topology, lease)) = self.topology().zip(self.lease_node()) else { return false };
+        let Some((topology, lease)) = self.topology().zip(self.lease_node()) else {
+            return false;
+        };
         let lease = &lease.record;
         self.member().is_some()
             && lease.name == self.me()
@@ -269,7 +320,11 @@ impl<'a> Context<'a> {
 
     /// Returns `master` if another agent holds it.
     pub(crate) fn others_master(&self) -> Option<&'a Versioned<Master>> {
-        self.view.snapshot.master.present().filter(|master| master.record.name != self.me())
+        self.view
+            .snapshot
+            .master
+            .present()
+            .filter(|master| master.record.name != self.me())
     }
 
     pub fn lease_node(&self) -> Option<&'a Versioned<Lease>> {
@@ -290,7 +345,9 @@ impl<'a> Context<'a> {
     /// Returns whether the current epoch was claimed but never enabled writes. If so, every acknowledged write is in
     /// its floor, or was explicitly abandoned.
     fn never_enabled_writes(&self) -> bool {
-        let Some(topology) = self.topology().map(|topology| &topology.record) else { return false };
+        let Some(topology) = self.topology().map(|topology| &topology.record) else {
+            return false;
+        };
         let lease = self.lease_node().map(|lease| &lease.record);
         lease.is_some_and(|lease| lease.epoch == topology.epoch && !lease.writes_enabled) && topology.primary.is_none()
     }
@@ -308,7 +365,10 @@ impl<'a> Context<'a> {
         if self.never_enabled_writes() {
             durability.accept_any_boot();
         }
-        if let Some(unpublished) = self.last_writer().filter(|name| topology.last_writer.as_deref() != Some(*name)) {
+        if let Some(unpublished) = self
+            .last_writer()
+            .filter(|name| topology.last_writer.as_deref() != Some(*name))
+        {
             durability.sync.retain(|name| name != unpublished);
         }
         Some(durability)
@@ -323,7 +383,9 @@ impl<'a> Context<'a> {
     pub(crate) fn disqualifying_errant(&self, errant: &GtidSet) -> GtidSet {
         let floor = self.topology().map(|topology| &topology.record.durability.floor);
         let errant = &floor.map_or_else(|| errant.clone(), |floor| errant.subtract(floor));
-        let writer = self.last_writer().and_then(|name| self.topology()?.record.members.get(name));
+        let writer = self
+            .last_writer()
+            .and_then(|name| self.topology()?.record.members.get(name));
         match writer.filter(|_| self.never_enabled_writes()) {
             Some(writer) => errant.of_others(&writer.server_uuid),
             None => errant.clone(),
@@ -352,7 +414,12 @@ impl<'a> Context<'a> {
     /// Returns the records of the other registered agents.
     pub fn others(&self) -> impl Iterator<Item = &'a AgentRecord> {
         let me = self.me();
-        self.view.snapshot.agents.values().map(|node| &node.record).filter(move |agent| agent.name != me)
+        self.view
+            .snapshot
+            .agents
+            .values()
+            .map(|node| &node.record)
+            .filter(move |agent| agent.name != me)
     }
 
     pub fn agent(&self, name: &str) -> Option<&'a AgentRecord> {
@@ -379,14 +446,23 @@ impl<'a> Context<'a> {
     /// Returns our election locks with their sequence numbers, lowest first.
     pub(crate) fn own_locks(&self) -> impl Iterator<Item = (i64, &'a Versioned<Vote>)> {
         let me = self.me();
-        let locks = self.view.snapshot.locks.iter().map(|(sequence, lock)| (*sequence, lock));
+        let locks = self
+            .view
+            .snapshot
+            .locks
+            .iter()
+            .map(|(sequence, lock)| (*sequence, lock));
         locks.filter(move |(_, lock)| lock.record.name == me)
     }
 }
 
 /// Returns until when acknowledged heartbeats allow writes regardless of the lease, or `None` if they do not.
 pub fn failsafe_deadline(ctx: &Context<'_>) -> Option<Moment> {
-    let lease = ctx.view.lease.as_ref().filter(|lease| lease.writes_enabled && !lease.inherited)?;
+    let lease = ctx
+        .view
+        .lease
+        .as_ref()
+        .filter(|lease| lease.writes_enabled && !lease.inherited)?;
     let topology = ctx.view.snapshot.last_topology()?;
     let server = &ctx.view.server;
     let heartbeats = server.heartbeat.iter().chain(&server.earlier_heartbeats);
@@ -410,12 +486,23 @@ fn is_acknowledged(topology: &Topology, heartbeat: &Heartbeat) -> bool {
 
 /// How many members of the sync set have certainly acknowledged the heartbeat.
 pub(super) fn member_acks(topology: &Topology, heartbeat: &Heartbeat) -> u32 {
-    let unmanaged = heartbeat.ack_senders.iter().filter(|id| !in_sync_set(topology, id)).count();
-    heartbeat.acknowledged_by.unwrap_or(0).saturating_sub(saturate(unmanaged))
+    let unmanaged = heartbeat
+        .ack_senders
+        .iter()
+        .filter(|id| !in_sync_set(topology, id))
+        .count();
+    heartbeat
+        .acknowledged_by
+        .unwrap_or(0)
+        .saturating_sub(saturate(unmanaged))
 }
 
 pub(super) fn in_sync_set(topology: &Topology, uuid: &str) -> bool {
-    let mut members = topology.durability.sync.iter().filter_map(|name| topology.members.get(name));
+    let mut members = topology
+        .durability
+        .sync
+        .iter()
+        .filter_map(|name| topology.members.get(name));
     members.any(|member| member.server_uuid.eq_ignore_ascii_case(uuid))
 }
 

@@ -23,7 +23,10 @@ pub fn topology(snapshot: &ClusterSnapshot) -> Result<&Topology, Finding> {
                 true => "start the agent on each host",
                 false => "each agent's log says what it is waiting for",
             };
-            Err(Finding::new("no topology yet: the replica set has not been adopted", hint))
+            Err(Finding::new(
+                "no topology yet: the replica set has not been adopted",
+                hint,
+            ))
         }
         Node::Unreadable { why, .. } => Err(Finding::new(
             format!("role changes are blocked: cannot read the topology znode: {why}"),
@@ -35,24 +38,38 @@ pub fn topology(snapshot: &ClusterSnapshot) -> Result<&Topology, Finding> {
 /// Returns the primary's name, or since what there is none. The fix is in the agents' messages.
 pub fn primary(topology: &Topology) -> Result<&str, Finding> {
     topology.primary.as_deref().ok_or_else(|| {
-        let last = topology.last_writer.as_ref().map(|name| format!("; the last {} was {name}", topology.title()));
-        let problem = if topology.standby().is_some() { "the standby has no leader" } else { "no server is writable" };
-        Finding::new(format!("{problem} ({}){}", topology.reason, last.unwrap_or_default()), "")
+        let last = topology
+            .last_writer
+            .as_ref()
+            .map(|name| format!("; the last {} was {name}", topology.title()));
+        let problem = if topology.standby().is_some() {
+            "the standby has no leader"
+        } else {
+            "no server is writable"
+        };
+        Finding::new(
+            format!("{problem} ({}){}", topology.reason, last.unwrap_or_default()),
+            "",
+        )
     })
 }
 
 /// Returns the record of the agent on `name`, or why there is none.
 pub fn agent<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Result<&'a AgentRecord, Finding> {
-    snapshot.agents.get(name).map(|node| &node.record).ok_or_else(|| match snapshot.unreadable_agents.get(name) {
-        Some(why) => Finding::new(
-            format!("cannot read the agent's record: {why}"),
-            format!("check the agent's version on {name}, and what else writes the znode agents/{name}"),
-        ),
-        None => Finding::new(
-            "the agent is not running or cannot reach ZooKeeper",
-            format!("run 'systemctl start mysql-ha-agent' on {name}"),
-        ),
-    })
+    snapshot
+        .agents
+        .get(name)
+        .map(|node| &node.record)
+        .ok_or_else(|| match snapshot.unreadable_agents.get(name) {
+            Some(why) => Finding::new(
+                format!("cannot read the agent's record: {why}"),
+                format!("check the agent's version on {name}, and what else writes the znode agents/{name}"),
+            ),
+            None => Finding::new(
+                "the agent is not running or cannot reach ZooKeeper",
+                format!("run 'systemctl start mysql-ha-agent' on {name}"),
+            ),
+        })
 }
 
 /// Returns a finding for each node in [`ClusterSnapshot::damaged`].
@@ -89,12 +106,17 @@ pub fn poor_service(server: &ServerRecord) -> Vec<Finding> {
         ));
     }
     if server.logins_hang {
-        findings
-            .push(Finding::new("new logins time out", "check the server's load, and SHOW PROCESSLIST for ACL locks"));
+        findings.push(Finding::new(
+            "new logins time out",
+            "check the server's load, and SHOW PROCESSLIST for ACL locks",
+        ));
     }
     if server.commits_slow {
         findings.push(Finding::new(
-            format!("commits are slow: they keep taking more than {} ms", SLOW_COMMIT.as_millis()),
+            format!(
+                "commits are slow: they keep taking more than {} ms",
+                SLOW_COMMIT.as_millis()
+            ),
             "check the disk's latency (iostat -x), the server's load, and the network to the replicas",
         ));
     }
@@ -147,7 +169,12 @@ pub fn durability_differs<'a>(
     let list: Vec<String> = hosts
         .into_iter()
         .filter(|(_, settings)| !durability.matches(settings))
-        .map(|(name, settings)| format!("{name} {} with sync_replicas {}", settings.durability, settings.sync_replicas))
+        .map(|(name, settings)| {
+            format!(
+                "{name} {} with sync_replicas {}",
+                settings.durability, settings.sync_replicas
+            )
+        })
         .collect();
     let in_effect = match durability.mode {
         DurabilityMode::Async => "async".to_owned(),
@@ -160,7 +187,10 @@ pub fn durability_differs<'a>(
 
 /// Reports a rotation between its two rounds.
 pub fn unfinished_rotation<'a>(rotations: impl IntoIterator<Item = &'a Rotation>) -> Option<Finding> {
-    let id = &rotations.into_iter().find(|rotation| rotation.stage != Stage::Finished)?.id;
+    let id = &rotations
+        .into_iter()
+        .find(|rotation| rotation.stage != Stage::Finished)?
+        .id;
     Some(Finding::new(
         format!("rotation {id} is not finished, so the old secrets still work"),
         "run 'mysql-ha-agent rotate --finish' on each host",
@@ -174,8 +204,15 @@ pub const UNIQUE_NAME: &str =
 /// Reports that the agent called `name` manages another server than `uuid`.
 pub fn duplicate_name(snapshot: &ClusterSnapshot, name: &str, uuid: &str) -> Option<Finding> {
     let agent = &snapshot.agents.get(name)?.record;
-    let other = &agent.server.as_ref().filter(|server| server.server_uuid != uuid)?.server_uuid;
-    let problem = format!("the name {name} is in use by another server ({}, server_uuid {other})", agent.address);
+    let other = &agent
+        .server
+        .as_ref()
+        .filter(|server| server.server_uuid != uuid)?
+        .server_uuid;
+    let problem = format!(
+        "the name {name} is in use by another server ({}, server_uuid {other})",
+        agent.address
+    );
     Some(Finding::new(problem, UNIQUE_NAME))
 }
 
@@ -185,7 +222,9 @@ pub(crate) const NEW_UUID: &str =
 
 /// Reports that one of `others` has the `server_uuid` too. Their GTIDs would collide.
 pub fn duplicate_uuid<'a>(mut others: impl Iterator<Item = &'a AgentRecord>, uuid: &str) -> Option<Finding> {
-    let name = &others.find(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == uuid))?.name;
+    let name = &others
+        .find(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == uuid))?
+        .name;
     // The other server may be fine, and this configuration may be a copy that points at it.
     Some(Finding::new(
         format!("server_uuid {uuid} is already used by {name}"),
@@ -195,8 +234,13 @@ pub fn duplicate_uuid<'a>(mut others: impl Iterator<Item = &'a AgentRecord>, uui
 
 /// Reports that one of `others` has the `server_id` too.
 pub fn duplicate_server_id<'a>(mut others: impl Iterator<Item = &'a AgentRecord>, id: u32) -> Option<Finding> {
-    let name = &others.find(|agent| agent.server.as_ref().is_some_and(|server| server.server_id == id))?.name;
-    Some(Finding::new(format!("{id} is also used by {name}"), "give each server its own server_id in my.cnf"))
+    let name = &others
+        .find(|agent| agent.server.as_ref().is_some_and(|server| server.server_id == id))?
+        .name;
+    Some(Finding::new(
+        format!("{id} is also used by {name}"),
+        "give each server its own server_id in my.cnf",
+    ))
 }
 
 /// Begins a hint to repeat a subcommand. The records do not show whether it has ended.
@@ -208,16 +252,20 @@ pub fn restore(name: &str, restore: Option<&Restore>) -> Finding {
     const DISCARD: &str = "mysql-ha-agent restore --discard-later-writes";
 
     let repeat = |command: &str| format!("{UNLESS_RUNNING}run '{command}' on {name}");
-    let Some(Restore { phase, command, target, .. }) = restore else {
+    let Some(Restore {
+        phase, command, target, ..
+    }) = restore
+    else {
         return Finding::new("a restore is unfinished", repeat(REJOIN));
     };
 
     let repeat_or_cancel = |command| format!("{}; hint: to call it off, run '{REJOIN}' there", repeat(command));
     match phase {
         RestorePhase::Loading => Finding::new("restore: loading the backup", repeat_or_cancel(command)),
-        RestorePhase::RollingForward => {
-            Finding::new(format!("restore: rolling forward to {target}"), repeat_or_cancel(command))
-        }
+        RestorePhase::RollingForward => Finding::new(
+            format!("restore: rolling forward to {target}"),
+            repeat_or_cancel(command),
+        ),
         RestorePhase::Ready => Finding::new(
             format!("restored to {target}, and out of service"),
             format!(
@@ -226,9 +274,10 @@ pub fn restore(name: &str, restore: Option<&Restore>) -> Finding {
                  back instead, see what '{DISCARD} --dry-run' says there"
             ),
         ),
-        RestorePhase::StoppingWrites { .. } => {
-            Finding::new("restore: --discard-later-writes is unfinished", repeat_or_cancel(DISCARD))
-        }
+        RestorePhase::StoppingWrites { .. } => Finding::new(
+            "restore: --discard-later-writes is unfinished",
+            repeat_or_cancel(DISCARD),
+        ),
         RestorePhase::CatchingUp => Finding::new("restore: catching up with the primary", repeat(REJOIN)),
         RestorePhase::Verifying => Finding::new("restore: comparing the data with the primary's", repeat(REJOIN)),
         RestorePhase::NeedsClone => Finding::new("restore: returning to service with a clone", repeat(REJOIN)),

@@ -53,24 +53,42 @@ impl FlowControl {
         let is_well = server.health == Health::Healthy && !server.probe_retrying && server.unacknowledged.is_none();
         let backlogs = Some(backlogs(ctx)?).filter(|all| is_well && !all.is_empty())?;
         let (at, executed) = server.facts.as_ref().map(|(facts, at)| (*at, facts.executed.count()))?;
-        let sampled = Self { sample: Some((at, executed)), ..Self::default() };
-        let Some((before, executed_before)) = self.sample else { return Some(sampled) };
+        let sampled = Self {
+            sample: Some((at, executed)),
+            ..Self::default()
+        };
+        let Some((before, executed_before)) = self.sample else {
+            return Some(sampled);
+        };
         if at < before + SAMPLE_INTERVAL {
             return Some(self);
         }
         let commit_rate = executed.saturating_sub(executed_before) as f64 / at.since(before).as_secs_f64();
         let rate = |backlog: &Backlog| backlog.rate.unwrap_or(self.apply_rate.max(commit_rate as u64).max(1));
         let seconds = |backlog: &Backlog| backlog.transactions as f64 / rate(backlog) as f64;
-        let best = backlogs.iter().min_by(|one, other| seconds(one).total_cmp(&seconds(other)))?;
+        let best = backlogs
+            .iter()
+            .min_by(|one, other| seconds(one).total_cmp(&seconds(other)))?;
         let (apply_rate, catch_up, bound) = (rate(best), seconds(best), bound.as_secs_f64());
         if self.delay.is_zero() && (best.rate.is_none() || catch_up < bound / 4.0) {
             return Some(sampled);
         }
         let share = (1.0 + (bound / 2.0 - catch_up) / horizon(config).as_secs_f64()).max(MIN_SHARE);
         let excess = (commit_rate / (apply_rate as f64 * share)).clamp(1.0 / MAX_STEP, MAX_STEP);
-        let cycle = if self.delay.is_zero() { FIRST_WRITER_CYCLE } else { WRITER_CYCLE };
-        let delay = (self.delay + cycle).mul_f64(excess).saturating_sub(cycle).min(max_delay(config));
-        Some(Self { apply_rate, delay, ..sampled })
+        let cycle = if self.delay.is_zero() {
+            FIRST_WRITER_CYCLE
+        } else {
+            WRITER_CYCLE
+        };
+        let delay = (self.delay + cycle)
+            .mul_f64(excess)
+            .saturating_sub(cycle)
+            .min(max_delay(config));
+        Some(Self {
+            apply_rate,
+            delay,
+            ..sampled
+        })
     }
 }
 
@@ -79,12 +97,20 @@ fn backlogs(ctx: &Context<'_>) -> Option<Vec<Backlog>> {
     let (config, snapshot) = (&ctx.view.config, &ctx.view.snapshot);
     let topology = &ctx.topology().filter(|_| snapshot.is_usable())?.record;
     let works = |agent: &&AgentRecord| {
-        let Some((seen, server)) = snapshot.agents.get(&agent.name).zip(agent.server.as_ref()) else { return false };
-        let runs = server.source.as_ref().is_some_and(|source| source.io_running && source.sql_running);
+        let Some((seen, server)) = snapshot.agents.get(&agent.name).zip(agent.server.as_ref()) else {
+            return false;
+        };
+        let runs = server
+            .source
+            .as_ref()
+            .is_some_and(|source| source.io_running && source.sql_running);
         let is_fresh = !timing::has_missed(seen, 2, config.op_timeout, ctx.now);
         runs && is_fresh && !server.receives_nothing && server.apply_rate != Some(0)
     };
-    let candidates = readiness::candidates(ctx, topology, ctx.me()).into_iter().filter(works).collect();
+    let candidates = readiness::candidates(ctx, topology, ctx.me())
+        .into_iter()
+        .filter(works)
+        .collect();
     Some(readiness::backlogs(ctx, ctx.me(), candidates))
 }
 
@@ -97,12 +123,22 @@ fn horizon(config: &NodeConfig) -> Duration {
 /// Returns the cap of the delay, at most 100 ms. A commit can wait for it twice, behind the previous group and in
 /// its own. That leaves four fifths of every timeout that includes a commit.
 fn max_delay(config: &NodeConfig) -> Duration {
-    config.heartbeat_timeout.min(config.degrade.period).min(config.fencing_budget).min(Duration::from_secs(1)) / 10
+    config
+        .heartbeat_timeout
+        .min(config.degrade.period)
+        .min(config.fencing_budget)
+        .min(Duration::from_secs(1))
+        / 10
 }
 
 /// Describes the delay that the primary's agent has published, if any. There is none without ZooKeeper.
 pub fn describe(snapshot: &ClusterSnapshot) -> Option<String> {
-    let primary = snapshot.topology.record().filter(|_| snapshot.is_usable())?.primary.as_ref()?;
+    let primary = snapshot
+        .topology
+        .record()
+        .filter(|_| snapshot.is_usable())?
+        .primary
+        .as_ref()?;
     let ms = snapshot.agents.get(primary)?.record.server.as_ref()?.commit_delay_us? as f64 / 1000.0;
     Some(format!(
         "flow control delays commits on {primary} by {ms:.1} ms, because no replica keeps up; \

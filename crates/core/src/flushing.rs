@@ -29,7 +29,9 @@ pub(super) fn relax(
     let is_large = backlog.transactions >= MIN_TRANSACTIONS && backlog.duration().is_none_or(|t| t >= MIN_DURATION);
     // Any other values are an operator's tuning.
     let strict = ctx.facts().filter(|facts| facts.synced_commits && !is_relaxed(ctx));
-    let Some(facts) = strict.filter(|_| is_large) else { return Ok(None) };
+    let Some(facts) = strict.filter(|_| is_large) else {
+        return Ok(None);
+    };
     // Never risk the only candidate with all the data, or the server that is trusted without comparison.
     let (received, mut votes) = (facts.received(), counted.iter().map(|(_, lock)| &lock.record));
     if !votes.any(|vote| vote.name != ctx.me() && vote.priority > 0 && vote.received.contains(&received)) {
@@ -38,7 +40,9 @@ pub(super) fn relax(
     if ctx.last_writer() == Some(ctx.me()) {
         return Err("this server was the last primary");
     }
-    Ok(Some(MysqlAction::RelaxFlushing { boot_id: ctx.view.config.boot_id.clone() }))
+    Ok(Some(MysqlAction::RelaxFlushing {
+        boot_id: ctx.view.config.boot_id.clone(),
+    }))
 }
 
 /// Returns the action that restores flushing, if `outcome` leaves the MySQL executor idle.

@@ -103,7 +103,10 @@ impl LocalState {
     pub(crate) fn restore(persisted: DurableState) -> Self {
         Self {
             writable_incarnation: persisted.writable_incarnation,
-            epochs: Epochs { writable: persisted.writable_epoch, last_primary_epoch: None },
+            epochs: Epochs {
+                writable: persisted.writable_epoch,
+                last_primary_epoch: None,
+            },
             unmanaged: Tracker::restore(persisted.unmanaged),
             demotion_hooks: DemotionHooks::restore(persisted.demotion),
             link: persisted.link,
@@ -124,7 +127,11 @@ impl LocalState {
 
     /// Updates the state from the latest observations. Runs before every decision.
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
-        self.had_lease |= ctx.view.lease.as_ref().is_some_and(|lease| lease.writes_enabled && !lease.inherited);
+        self.had_lease |= ctx
+            .view
+            .lease
+            .as_ref()
+            .is_some_and(|lease| lease.writes_enabled && !lease.inherited);
         policy::record_writable_epoch(ctx, &mut self.epochs);
         policy::record_primary_epoch(ctx, &mut self.epochs);
         self.pause = policy::acknowledge(ctx, self.pause.as_ref());
@@ -151,8 +158,15 @@ impl LocalState {
     /// Returns whether mysqld has restarted since it was last writable.
     pub(crate) fn has_restarted(&self, ctx: &Context<'_>) -> bool {
         let is_another = |(facts, writable): (&ServerFacts, &String)| facts.incarnation != *writable;
-        ctx.view.server.fence.lifted_at().is_some_and(|at| ctx.started_after(at))
-            || ctx.facts().zip(self.writable_incarnation.as_ref()).is_some_and(is_another)
+        ctx.view
+            .server
+            .fence
+            .lifted_at()
+            .is_some_and(|at| ctx.started_after(at))
+            || ctx
+                .facts()
+                .zip(self.writable_incarnation.as_ref())
+                .is_some_and(is_another)
     }
 
     /// Returns whether we enabled writes in this mysqld process and no fence has completed since. Commits may then

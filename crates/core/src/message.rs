@@ -10,7 +10,13 @@ use crate::model::records::Incident;
 /// Returns the operation that records an incident.
 pub(super) fn incident(ctx: &Context<'_>, kind: Reason, subject: &str, detail: String) -> Op {
     let at = ctx.view.wall.clone();
-    let record = Incident { at, kind, subject: subject.to_owned(), noticed_by: ctx.me().to_owned(), detail };
+    let record = Incident {
+        at,
+        kind,
+        subject: subject.to_owned(),
+        noticed_by: ctx.me().to_owned(),
+        detail,
+    };
     Op::Create(Path::NewIncident, Record::Incident(record))
 }
 
@@ -38,7 +44,9 @@ pub(super) fn with_hint(message: &str, hint: &str) -> String {
 
 /// Joins two messages so that both problems come before any hint.
 pub(super) fn join(first: &str, second: &str) -> String {
-    let Some((problem, hint)) = first.split_once(HINT) else { return format!("{first}; {second}") };
+    let Some((problem, hint)) = first.split_once(HINT) else {
+        return format!("{first}; {second}");
+    };
     match second.split_once(HINT) {
         Some((other, other_hint)) => with_hint(&format!("{problem}; {other}{HINT}{hint}"), other_hint),
         None => format!("{problem}; {second}{HINT}{hint}"),

@@ -24,7 +24,12 @@ impl<'a> Plan<'a> {
     /// Starts with the ruling of the role's procedure, or with its steady state.
     pub(crate) fn new(ctx: &'a Context<'a>, mut lead: Ruling) -> Self {
         lead.outcome.withhold_retries(ctx);
-        Self { ctx, lead, acting: Vec::new(), failures: Vec::new() }
+        Self {
+            ctx,
+            lead,
+            acting: Vec::new(),
+            failures: Vec::new(),
+        }
     }
 
     /// Adds the outcome of a rule, which is logged when it acts. A retry is not logged again.
@@ -43,7 +48,9 @@ impl<'a> Plan<'a> {
     /// Adds a routine action on MySQL, which needs no explanation unless it fails. It may take long, so it waits while
     /// another rule acts: that rule may need the executor for its next step.
     pub(crate) fn mysql(&mut self, action: Option<MysqlAction>) {
-        let Some(action) = action.map(Action::Mysql) else { return };
+        let Some(action) = action.map(Action::Mysql) else {
+            return;
+        };
         self.report_failure(&action);
         if self.acting.is_empty() {
             self.act(action);
@@ -70,8 +77,11 @@ impl<'a> Plan<'a> {
     /// Reports that the last attempt at `action` failed, if it did.
     fn report_failure(&mut self, action: &Action) -> bool {
         let Action::Mysql(action) = action else { return false };
-        let Some(failure) = self.ctx.attempts(action.kind()).retried_failure() else { return false };
-        self.failures.push(format!("cannot {}: {}", failure.kind.name(), failure.why));
+        let Some(failure) = self.ctx.attempts(action.kind()).retried_failure() else {
+            return false;
+        };
+        self.failures
+            .push(format!("cannot {}: {}", failure.kind.name(), failure.why));
         true
     }
 
@@ -91,7 +101,11 @@ impl<'a> Plan<'a> {
     pub(crate) fn in_steady_state(mut self) -> Ruling {
         if !self.acting.is_empty() {
             let Ruling { rule, outcome } = self.acting.remove(0);
-            self.lead = Outcome { actions: self.lead.outcome.actions, ..outcome }.by(rule);
+            self.lead = Outcome {
+                actions: self.lead.outcome.actions,
+                ..outcome
+            }
+            .by(rule);
         }
         self.beside_procedure()
     }

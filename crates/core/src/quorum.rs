@@ -49,7 +49,9 @@ pub(super) fn leader<'a>(counted: &[Lock<'a>]) -> Option<Lock<'a>> {
 
 /// Returns the union of the voters' received sets.
 pub(super) fn received(counted: &[Lock<'_>]) -> GtidSet {
-    counted.iter().fold(GtidSet::new(), |all, (_, lock)| all.union(&lock.record.received))
+    counted
+        .iter()
+        .fold(GtidSet::new(), |all, (_, lock)| all.union(&lock.record.received))
 }
 
 /// Returns the voter other than `me` that has the largest part of `missing`.
@@ -94,8 +96,18 @@ impl Shortfall {
                  set is empty)",
                 name.as_ref().map(|name| format!(" ({name})")).unwrap_or_default()
             ),
-            Self::TooFewVotes { have, needed, sync, absent, rejected, .. } => {
-                let mut text = format!("{have} of {needed} votes received from the sync set ({})", sync.join(", "));
+            Self::TooFewVotes {
+                have,
+                needed,
+                sync,
+                absent,
+                rejected,
+                ..
+            } => {
+                let mut text = format!(
+                    "{have} of {needed} votes received from the sync set ({})",
+                    sync.join(", ")
+                );
                 if !absent.is_empty() {
                     text += &format!(", missing: {}", absent.join(", "));
                 }
@@ -115,9 +127,14 @@ impl fmt::Display for Shortfall {
         f.write_str(&self.problem())?;
         match self {
             Self::NeedsLastWriter(_) => write!(f, "{HINT}bring the last primary back"),
-            Self::TooFewVotes { rejected, last_writer, .. } if !rejected.is_empty() => match last_writer {
+            Self::TooFewVotes {
+                rejected, last_writer, ..
+            } if !rejected.is_empty() => match last_writer {
                 Some(name) => {
-                    write!(f, "{HINT}bring the last primary ({name}) back or, if it is permanently lost, {FORCE}")
+                    write!(
+                        f,
+                        "{HINT}bring the last primary ({name}) back or, if it is permanently lost, {FORCE}"
+                    )
                 }
                 None => write!(f, "{HINT}as a last resort, {FORCE}"),
             },
@@ -144,7 +161,11 @@ pub(super) fn check(counted: &[Lock<'_>], durability: &Durability, last_writer: 
     if durability.degraded || durability.sync.is_empty() {
         return Err(Shortfall::NeedsLastWriter(last_writer.map(str::to_owned)));
     }
-    let (have, needed, sync) = (sync_set_votes(counted, durability), durability.votes_needed(), &durability.sync);
+    let (have, needed, sync) = (
+        sync_set_votes(counted, durability),
+        durability.votes_needed(),
+        &durability.sync,
+    );
     if have >= needed {
         return Ok(());
     }
@@ -153,7 +174,11 @@ pub(super) fn check(counted: &[Lock<'_>], durability: &Durability, last_writer: 
         have,
         needed,
         sync: sync.clone(),
-        absent: sync.iter().filter(|name| !votes().any(|vote| vote.name == **name)).cloned().collect(),
+        absent: sync
+            .iter()
+            .filter(|name| !votes().any(|vote| vote.name == **name))
+            .cloned()
+            .collect(),
         rejected: rejected.map(|vote| vote.name.clone()).collect(),
         last_writer: last_writer.filter(|_| !votes().any(is_last_writer)).map(str::to_owned),
     })
@@ -161,7 +186,11 @@ pub(super) fn check(counted: &[Lock<'_>], durability: &Durability, last_writer: 
 
 /// Applies [`check`] with the durability settings and the last writer of the current view.
 pub(super) fn check_current(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Result<(), Shortfall> {
-    check(counted, &ctx.counted_by().ok_or(Shortfall::UnknownSyncSet)?, ctx.last_writer())
+    check(
+        counted,
+        &ctx.counted_by().ok_or(Shortfall::UnknownSyncSet)?,
+        ctx.last_writer(),
+    )
 }
 
 /// Returns how many votes count towards the quorum.
@@ -194,15 +223,31 @@ impl<'a> Ranking<'a> {
     /// Returns an agent's ranking. `no_ops` are ignored, because they say nothing about who is ahead.
     pub(crate) fn of(agent: &'a AgentRecord, no_ops: &GtidSet) -> Option<Self> {
         let server = agent.server.as_ref()?;
-        let (received, backlog) = (server.received().subtract(no_ops), Backlog::of(server, &server.retrieved));
-        Some(Self { name: &agent.name, priority: agent.priority, received, backlog })
+        let (received, backlog) = (
+            server.received().subtract(no_ops),
+            Backlog::of(server, &server.retrieved),
+        );
+        Some(Self {
+            name: &agent.name,
+            priority: agent.priority,
+            received,
+            backlog,
+        })
     }
 
     fn is_ahead_of(&self, other: &Ranking<'_>) -> bool {
         let key = |ranking: &Ranking<'_>| {
-            (ranking.priority > 0, ranking.received.count(), ranking.priority, Reverse(ranking.backlog.order()))
+            (
+                ranking.priority > 0,
+                ranking.received.count(),
+                ranking.priority,
+                Reverse(ranking.backlog.order()),
+            )
         };
-        key(self).cmp(&key(other)).then_with(|| other.name.cmp(self.name)).is_gt()
+        key(self)
+            .cmp(&key(other))
+            .then_with(|| other.name.cmp(self.name))
+            .is_gt()
     }
 }
 
@@ -239,7 +284,13 @@ mod tests {
             io_thread_stopped_ms: 0,
             yielded: false,
         };
-        Versioned { record, version: 0, owner: 1, created: 1, first_seen: Moment(0) }
+        Versioned {
+            record,
+            version: 0,
+            owner: 1,
+            created: 1,
+            first_seen: Moment(0),
+        }
     }
 
     fn lossless(sync: &[&str], k: u32) -> Durability {
@@ -263,7 +314,10 @@ mod tests {
         let all = [vote("a", 9, 3), vote("b", 9, 4), receiving];
         let locks: Vec<Lock<'_>> = all.iter().enumerate().map(|(at, lock)| (at as i64, lock)).collect();
         let counted = counted(locks.into_iter(), 4);
-        assert_eq!(counted.iter().map(|(_, l)| l.record.name.as_str()).collect::<Vec<_>>(), ["b"]);
+        assert_eq!(
+            counted.iter().map(|(_, l)| l.record.name.as_str()).collect::<Vec<_>>(),
+            ["b"]
+        );
     }
 
     #[test]
@@ -286,7 +340,11 @@ mod tests {
         assert_eq!(check(&locks, &lossless(&["b", "c"], 1), Some("a")), Ok(()));
         assert!(check(&locks[..1], &lossless(&["b", "c"], 1), Some("a")).is_err());
         assert_eq!(check(&locks[..1], &lossless(&["b", "c"], 2), Some("a")), Ok(()));
-        assert_eq!(check(&locks[..1], &lossless(&["c", "d"], 1), Some("b")), Ok(()), "the last writer alone is enough");
+        assert_eq!(
+            check(&locks[..1], &lossless(&["c", "d"], 1), Some("b")),
+            Ok(()),
+            "the last writer alone is enough"
+        );
         let mut degraded = lossless(&["b", "c"], 1);
         degraded.degraded = true;
         assert!(check(&locks, &degraded, Some("a")).is_err());
@@ -298,14 +356,28 @@ mod tests {
         let all = [vote("b", 5, 4), vote("c", 7, 4)];
         let locks: Vec<Lock<'_>> = all.iter().enumerate().map(|(at, lock)| (at as i64, lock)).collect();
         let in_incarnations = |entries: &[(&str, &str)]| {
-            let incarnations =
-                entries.iter().map(|(name, incarnation)| ((*name).to_owned(), (*incarnation).to_owned())).collect();
-            Durability { incarnations, ..lossless(&["b", "c"], 1) }
+            let incarnations = entries
+                .iter()
+                .map(|(name, incarnation)| ((*name).to_owned(), (*incarnation).to_owned()))
+                .collect();
+            Durability {
+                incarnations,
+                ..lossless(&["b", "c"], 1)
+            }
         };
-        assert_eq!(check(&locks, &in_incarnations(&[("b", "life"), ("c", "life")]), Some("a")), Ok(()));
-        let missing =
-            check(&locks, &in_incarnations(&[("b", "life"), ("c", "earlier")]), Some("a")).unwrap_err().to_string();
-        for part in ["1 of 2", "not counted: c (", "last primary (a) back", "--allow-data-loss"] {
+        assert_eq!(
+            check(&locks, &in_incarnations(&[("b", "life"), ("c", "life")]), Some("a")),
+            Ok(())
+        );
+        let missing = check(&locks, &in_incarnations(&[("b", "life"), ("c", "earlier")]), Some("a"))
+            .unwrap_err()
+            .to_string();
+        for part in [
+            "1 of 2",
+            "not counted: c (",
+            "last primary (a) back",
+            "--allow-data-loss",
+        ] {
             assert!(missing.contains(part), "{missing}");
         }
         assert!(!missing.contains("missing"), "it is there: {missing}");
@@ -316,9 +388,19 @@ mod tests {
             "the last writer needs nobody"
         );
         let unsynced = in_incarnations(&[("c", "earlier"), ("b", "earlier")]);
-        assert!(check(&locks, &unsynced, Some("b")).is_err(), "unless it may have lost commits");
-        let two = Durability { sync_replicas: 2, ..in_incarnations(&[("c", "earlier")]) };
-        assert_eq!(check(&locks, &two, Some("a")), Ok(()), "one vote of two is enough, and b's counts");
+        assert!(
+            check(&locks, &unsynced, Some("b")).is_err(),
+            "unless it may have lost commits"
+        );
+        let two = Durability {
+            sync_replicas: 2,
+            ..in_incarnations(&[("c", "earlier")])
+        };
+        assert_eq!(
+            check(&locks, &two, Some("a")),
+            Ok(()),
+            "one vote of two is enough, and b's counts"
+        );
     }
 
     #[test]
@@ -330,7 +412,18 @@ mod tests {
             backlog: Backlog::default(),
         };
         let me = ranking("b", 100, 5);
-        assert_eq!(rank(&me, &[ranking("a", 100, 5), ranking("c", 200, 5), ranking("d", 1, 6), ranking("e", 0, 9)]), 3);
+        assert_eq!(
+            rank(
+                &me,
+                &[
+                    ranking("a", 100, 5),
+                    ranking("c", 200, 5),
+                    ranking("d", 1, 6),
+                    ranking("e", 0, 9)
+                ]
+            ),
+            3
+        );
         assert_eq!(rank(&me, &[ranking("c", 100, 5)]), 0);
     }
 }

@@ -115,7 +115,10 @@ impl Forecast {
     pub fn finding(&self) -> Option<Finding> {
         if self.may_be_slow() {
             let hint = "check the replicas for locks, large transactions or overload";
-            return Some(Finding::new("a failover would wait for the replicas to apply their backlog", hint));
+            return Some(Finding::new(
+                "a failover would wait for the replicas to apply their backlog",
+                hint,
+            ));
         }
         (!self.ready).then(|| Finding::new(self.summary(), ""))
     }
@@ -153,8 +156,12 @@ fn election(ctx: &Context<'_>, cooling: bool) -> Readiness {
     if !ctx.view.snapshot.is_usable() {
         return Readiness::NoZookeeper;
     }
-    let Some(topology) = ctx.topology().map(|seen| &seen.record) else { return Readiness::NotAdopted };
-    let Some(primary) = &topology.primary else { return Readiness::NoPrimary };
+    let Some(topology) = ctx.topology().map(|seen| &seen.record) else {
+        return Readiness::NotAdopted;
+    };
+    let Some(primary) = &topology.primary else {
+        return Readiness::NoPrimary;
+    };
     match failover_from(ctx, topology, primary, cooling) {
         // Such a primary keeps its role if only mysqld fails (`policy::failover_blocker`).
         Readiness::Ready if is_manual(ctx, primary) => Readiness::NotAutomatic,
@@ -177,7 +184,10 @@ fn missing_proof(ctx: &Context<'_>) -> Option<(Readiness, String)> {
     let is_silent =
         |name: &&String| seen_by_primary.is_some_and(|seen| seen.results.get(*name) == Some(&Rehearsal::Silent));
     if let Some(name) = durability.sync.iter().find(is_silent) {
-        return Some((Readiness::Unproven, format!("the agent on {name} has stopped reporting")));
+        return Some((
+            Readiness::Unproven,
+            format!("the agent on {name} has stopped reporting"),
+        ));
     }
     // A report can be older than the watermark, so each replica must have seen for itself that it is behind.
     let is_behind = |agent: &&AgentRecord| agent.server.as_ref().is_some_and(|server| server.receives_nothing);
@@ -188,17 +198,33 @@ fn missing_proof(ctx: &Context<'_>) -> Option<(Readiness, String)> {
         return Some((Readiness::Unproven, format!("{why}, except {primary}; hint: {hint}")));
     }
     if let Some(name) = stalled_voter(ctx, topology, primary) {
-        return Some((Readiness::Unproven, format!("a failover needs the vote of {name}, whose IO thread is stalled")));
+        return Some((
+            Readiness::Unproven,
+            format!("a failover needs the vote of {name}, whose IO thread is stalled"),
+        ));
     }
     let (snapshot, candidates) = (&ctx.view.snapshot, automatic_candidates(ctx, topology, primary));
     // Any of them may win.
     for agent in &candidates {
-        if agent.standby_grace_s.is_some_and(|left| left <= failover_time(ctx).unwrap_or_default().as_secs()) {
-            let text = format!("{} would enable no writes without an answer from the standby", agent.name);
+        if agent
+            .standby_grace_s
+            .is_some_and(|left| left <= failover_time(ctx).unwrap_or_default().as_secs())
+        {
+            let text = format!(
+                "{} would enable no writes without an answer from the standby",
+                agent.name
+            );
             return Some((Readiness::AwaitingStandby, text));
         }
         if let Some(found) = rehearsals::obstacle(snapshot, &agent.name) {
-            return Some((if found.refused { Readiness::LoginRefused } else { Readiness::Unproven }, found.why));
+            return Some((
+                if found.refused {
+                    Readiness::LoginRefused
+                } else {
+                    Readiness::Unproven
+                },
+                found.why,
+            ));
         }
         let replicas = rehearsals::future_replicas(snapshot, &agent.name).len();
         if topology.is_lossless() && agent.never_degrades && !durability.is_enough(replicas) {
@@ -210,16 +236,25 @@ fn missing_proof(ctx: &Context<'_>) -> Option<(Readiness, String)> {
     }
     let text = "every candidate refuses new logins of its agent; hint: mysql-ha-agent check";
     let refuses_logins = |agent: &&AgentRecord| problems::has(agent, IneligibleKind::LoginRefused);
-    candidates.iter().all(refuses_logins).then(|| (Readiness::LoginRefused, text.to_owned()))
+    candidates
+        .iter()
+        .all(refuses_logins)
+        .then(|| (Readiness::LoginRefused, text.to_owned()))
 }
 
 /// Returns a stalled member of the sync set, if the others are no quorum. Its IO thread may not stop.
 fn stalled_voter<'a>(ctx: &Context<'_>, topology: &'a Topology, primary: &str) -> Option<&'a String> {
-    let name = topology.durability.sync.iter().find(|name| ctx.agent(name).is_some_and(stalls::is_stalled))?;
+    let name = topology
+        .durability
+        .sync
+        .iter()
+        .find(|name| ctx.agent(name).is_some_and(stalls::is_stalled))?;
 
     let mut others = voters(ctx, Some(primary), false);
     others.retain(|agent| !stalls::is_stalled(agent));
-    quorum::check_current(ctx, &ExpectedVotes::of(others).locks()).is_err().then_some(name)
+    quorum::check_current(ctx, &ExpectedVotes::of(others).locks())
+        .is_err()
+        .then_some(name)
 }
 
 fn is_manual(ctx: &Context<'_>, name: &str) -> bool {
@@ -257,17 +292,36 @@ fn failover_from(ctx: &Context<'_>, topology: &Topology, primary: &str, cooling:
 pub(super) fn failover_obstacle(ctx: &Context<'_>, since: Moment, cooldown: Option<Duration>) -> Option<String> {
     let mut view = ctx.view.clone();
     // The record of a dead host remains until its session expires.
-    view.snapshot.agents.retain(|_, seen| !timing::has_missed(seen, 2, ctx.view.config.op_timeout, ctx.now));
+    view.snapshot
+        .agents
+        .retain(|_, seen| !timing::has_missed(seen, 2, ctx.view.config.op_timeout, ctx.now));
     // A failed primary writes no heartbeats, so the published lag grows even on a replica that has everything.
-    let last_heartbeat = ctx.view.server.heartbeat.as_ref().map_or(since, |heartbeat| heartbeat.sent);
-    let watermark = ctx.lease_node().map(|lease| &lease.record.watermark).filter(|set| !set.is_empty());
+    let last_heartbeat = ctx
+        .view
+        .server
+        .heartbeat
+        .as_ref()
+        .map_or(since, |heartbeat| heartbeat.sent);
+    let watermark = ctx
+        .lease_node()
+        .map(|lease| &lease.record.watermark)
+        .filter(|set| !set.is_empty());
     for seen in view.snapshot.agents.values_mut() {
-        let Some(server) = &mut seen.record.server else { continue };
+        let Some(server) = &mut seen.record.server else {
+            continue;
+        };
         let silence = u64::try_from(seen.first_seen.since(last_heartbeat).as_millis()).unwrap_or(u64::MAX);
         let caught_up = watermark.is_some_and(|set| server.executed.contains(set));
-        server.lag_ms = if caught_up { Some(0) } else { server.lag_ms.map(|lag| lag.saturating_sub(silence)) };
+        server.lag_ms = if caught_up {
+            Some(0)
+        } else {
+            server.lag_ms.map(|lag| lag.saturating_sub(silence))
+        };
     }
-    let ctx = &Context { view: &view, now: ctx.now };
+    let ctx = &Context {
+        view: &view,
+        now: ctx.now,
+    };
     let topology = &ctx.topology()?.record;
     match failover_from(ctx, topology, ctx.me(), cooldown.is_some()) {
         Readiness::Ready => {}
@@ -276,15 +330,23 @@ pub(super) fn failover_obstacle(ctx: &Context<'_>, since: Moment, cooldown: Opti
         readiness => return Some(describe(ctx, readiness, None, cooldown)),
     }
     // Replicas apply their backlog whether or not the primary is fenced. Give the primary as long to recover.
-    let backlog =
-        automatic_candidates(ctx, topology, ctx.me()).into_iter().map(|agent| applier_backlog(ctx, agent)).min()?;
-    (backlog > ctx.now.since(since))
-        .then(|| format!("the best candidate has an applier backlog of about {} s", backlog.as_secs()))
+    let backlog = automatic_candidates(ctx, topology, ctx.me())
+        .into_iter()
+        .map(|agent| applier_backlog(ctx, agent))
+        .min()?;
+    (backlog > ctx.now.since(since)).then(|| {
+        format!(
+            "the best candidate has an applier backlog of about {} s",
+            backlog.as_secs()
+        )
+    })
 }
 
 /// Estimates how long a candidate needs to apply its relay log, and in `async` mode what it must fetch first.
 fn applier_backlog(ctx: &Context<'_>, agent: &AgentRecord) -> Duration {
-    let is_async = ctx.topology().is_some_and(|topology| topology.record.durability.mode == DurabilityMode::Async);
+    let is_async = ctx
+        .topology()
+        .is_some_and(|topology| topology.record.durability.mode == DurabilityMode::Async);
     let must_fetch = |lag: Option<u64>| is_async && lag.is_none_or(|lag| lag > agent.limits.max_lag_ms);
     let behind = agent
         .server
@@ -294,7 +356,10 @@ fn applier_backlog(ctx: &Context<'_>, agent: &AgentRecord) -> Duration {
     let timeout = ctx.view.config.catch_up_timeout;
     let lag = server.lag_ms.map_or(timeout, Duration::from_millis);
     let applying = server.source.as_ref().is_some_and(|source| source.sql_running)
-        && !server.ineligible.iter().any(|ineligible| ineligible.kind == IneligibleKind::NoProgress);
+        && !server
+            .ineligible
+            .iter()
+            .any(|ineligible| ineligible.kind == IneligibleKind::NoProgress);
     // Waiting does not help a stopped or blocked applier. An election restarts it and kills its blockers.
     if applying { lag } else { lag.min(timeout) }
 }
@@ -306,13 +371,20 @@ pub fn estimate_cooldown(ctx: &Context<'_>, ages: &Ages, newest: Option<&History
     let primary = topology.primary.as_ref()?;
     // Prefer `history`. A mysqld restart during a pause updates `topology` without a failover or a new epoch.
     let (failover, since) = match newest.filter(|record| record.epoch == topology.epoch) {
-        Some(record) => (record.cause.is_failover() && record.from.as_ref() != Some(&record.to), &record.at),
+        Some(record) => (
+            record.cause.is_failover() && record.from.as_ref() != Some(&record.to),
+            &record.at,
+        ),
         None => (topology.reason.is_failover(), &topology.since),
     };
     let age = (ages.between)(since, &ages.now).filter(|_| failover)?;
     // The first candidate whose cooldown ends starts the election.
     let left = |agent: &AgentRecord| Duration::from_millis(agent.limits.cooldown_ms).saturating_sub(age);
-    automatic_candidates(ctx, topology, primary).into_iter().map(left).min().filter(|left| !left.is_zero())
+    automatic_candidates(ctx, topology, primary)
+        .into_iter()
+        .map(left)
+        .min()
+        .filter(|left| !left.is_zero())
 }
 
 /// Estimates how long the fastest candidate would need to catch up if the primary failed now. A slower leader yields to
@@ -320,7 +392,10 @@ pub fn estimate_cooldown(ctx: &Context<'_>, ages: &Ages, newest: Option<&History
 pub fn failover_time(ctx: &Context<'_>) -> Option<Duration> {
     let topology = &ctx.topology()?.record;
     let primary = topology.primary.as_deref()?;
-    backlogs(ctx, primary, automatic_candidates(ctx, topology, primary)).into_iter().filter_map(Backlog::duration).min()
+    backlogs(ctx, primary, automatic_candidates(ctx, topology, primary))
+        .into_iter()
+        .filter_map(Backlog::duration)
+        .min()
 }
 
 /// Returns what each of `candidates` would have to apply if `primary` failed now.
@@ -342,13 +417,17 @@ pub fn forecast(ctx: &Context<'_>, cooldown: Option<Duration>) -> Forecast {
 
 fn explain(ctx: &Context<'_>, readiness: Readiness, cooldown: Option<Duration>) -> Forecast {
     let topology = ctx.topology().map(|seen| &seen.record);
-    let lost = topology.filter(|_| readiness == Readiness::Ready).and_then(|topology| would_be_lost(ctx, topology));
+    let lost = topology
+        .filter(|_| readiness == Readiness::Ready)
+        .and_then(|topology| would_be_lost(ctx, topology));
     Forecast {
         ready: readiness == Readiness::Ready,
         reason: readiness.code(),
         text: describe(ctx, readiness, lost, cooldown),
         would_be_lost: lost,
-        estimated_ms: failover_time(ctx).filter(|_| readiness == Readiness::Ready).map(milliseconds),
+        estimated_ms: failover_time(ctx)
+            .filter(|_| readiness == Readiness::Ready)
+            .map(milliseconds),
     }
 }
 
@@ -361,7 +440,10 @@ pub fn forecast_after_crash(ctx: &Context<'_>, ages: &Ages, newest: Option<&Hist
     {
         (topology.record.primary, topology.record.reason) = (Some(ctx.me().to_owned()), Reason::Primary);
     }
-    let ctx = &Context { view: &view, now: ctx.now };
+    let ctx = &Context {
+        view: &view,
+        now: ctx.now,
+    };
     let cooldown = estimate_cooldown(ctx, ages, newest);
     explain(ctx, election(ctx, cooldown.is_some()), cooldown)
 }
@@ -381,14 +463,20 @@ fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>, cooldown
                 None => differing.unwrap_or("the possible data loss is unknown".to_owned()),
             };
             let mut text = format!("{} would be promoted automatically; {lost}", names.join(" or "));
-            if let Some(downgrade) = names.iter().find_map(|name| candidates::downgrade(&ctx.view.snapshot, name)) {
+            if let Some(downgrade) = names
+                .iter()
+                .find_map(|name| candidates::downgrade(&ctx.view.snapshot, name))
+            {
                 text = format!("{text}; {downgrade}");
             }
             names.retain(|name| ctx.agent(name).is_some_and(|agent| agent.pre_promote.is_some()));
             if names.is_empty() {
                 return text;
             }
-            return format!("{text}; hooks.pre_promote can veto the promotion of {}", names.join(" and "));
+            return format!(
+                "{text}; hooks.pre_promote can veto the promotion of {}",
+                names.join(" and ")
+            );
         }
         Readiness::NoZookeeper => "ZooKeeper is unavailable, so failover readiness is unknown",
         Readiness::NotAdopted => "the replica set has not been adopted yet",
@@ -423,7 +511,10 @@ fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>, cooldown
 
 /// Returns the names of the candidates that could win an automatic election.
 fn successors<'a>(ctx: &Context<'a>, topology: &'a Topology) -> Vec<&'a str> {
-    let all = topology.primary.iter().flat_map(|primary| automatic_candidates(ctx, topology, primary));
+    let all = topology
+        .primary
+        .iter()
+        .flat_map(|primary| automatic_candidates(ctx, topology, primary));
     let mut names: Vec<&str> = all.map(|agent| agent.name.as_str()).collect();
     let is_preferred = |name: &&str| candidates::yields(&ctx.view.snapshot, topology, name).is_none();
     if names.iter().any(is_preferred) {
@@ -439,7 +530,9 @@ fn differing_data(ctx: &Context<'_>, topology: &Topology) -> Option<String> {
         return Some(format!("that would lose {data}"));
     }
 
-    let is_unverified = names.iter().any(|name| verification::unverified::reason(topology, name).is_some());
+    let is_unverified = names
+        .iter()
+        .any(|name| verification::unverified::reason(topology, name).is_some());
     // A standby is unverified against its source, whichever member leads it.
     (is_unverified && topology.standby().is_none())
         .then(|| "the data is unverified, so unlogged writes may be lost".to_owned())
@@ -459,13 +552,23 @@ pub(super) fn candidates<'a>(ctx: &Context<'a>, topology: &'a Topology, primary:
     };
     // A deposed primary's last record remains until its session expires.
     let is_read_only = |agent: &&AgentRecord| agent.server.as_ref().is_some_and(|server| !server.writable);
-    let agents = topology.members.keys().filter(eligible).filter_map(|name| ctx.agent(name));
-    agents.filter(is_read_only).filter(|agent| !stalls::cannot_write(agent)).collect()
+    let agents = topology
+        .members
+        .keys()
+        .filter(eligible)
+        .filter_map(|name| ctx.agent(name));
+    agents
+        .filter(is_read_only)
+        .filter(|agent| !stalls::cannot_write(agent))
+        .collect()
 }
 
 /// Returns `topology` as an election sees it: without a primary, whose MySQL version therefore holds no candidate back.
 pub(crate) fn as_in_election(topology: &Topology) -> Topology {
-    Topology { primary: None, ..topology.clone() }
+    Topology {
+        primary: None,
+        ..topology.clone()
+    }
 }
 
 /// Returns the candidates that could be promoted automatically.
@@ -491,7 +594,9 @@ fn automatic_candidates<'a>(ctx: &Context<'a>, topology: &'a Topology, primary: 
 fn voters<'a>(ctx: &Context<'a>, lost: Option<&str>, all: bool) -> Vec<&'a AgentRecord> {
     let agents = ctx.view.snapshot.agents.values().map(|seen| &seen.record);
     let agents = agents.filter(|agent| all || candidates::takes_part(ctx, agent));
-    agents.filter(|agent| Some(agent.name.as_str()) != lost && candidates::can_vote(ctx, agent)).collect()
+    agents
+        .filter(|agent| Some(agent.name.as_str()) != lost && candidates::can_vote(ctx, agent))
+        .collect()
 }
 
 /// Estimates the number of transactions that a failover would lose. The quorum makes that 0 in `lossless` mode. In
@@ -521,7 +626,11 @@ impl ExpectedVotes {
 
     /// Returns the votes in a manual promotion. `force` is `--allow-data-loss`.
     pub fn for_promotion(ctx: &Context<'_>, target: Option<&str>, force: bool) -> Self {
-        Self::of(voters(ctx, None, non_sync::all_vote(&ctx.view.snapshot, target.unwrap_or_default(), force)))
+        Self::of(voters(
+            ctx,
+            None,
+            non_sync::all_vote(&ctx.view.snapshot, target.unwrap_or_default(), force),
+        ))
     }
 
     fn of(voters: Vec<&AgentRecord>) -> Self {
@@ -537,7 +646,13 @@ impl ExpectedVotes {
                 io_thread_stopped_ms: 0,
                 yielded: false,
             };
-            Some(Versioned { record, version: 0, owner: 0, created: 0, first_seen: Moment(0) })
+            Some(Versioned {
+                record,
+                version: 0,
+                owner: 0,
+                created: 0,
+                first_seen: Moment(0),
+            })
         };
         Self(voters.into_iter().filter_map(vote).collect())
     }
@@ -550,11 +665,14 @@ impl ExpectedVotes {
     /// Returns why an election with these votes would refuse to promote any server, if it would.
     pub(crate) fn obstacle(&self, ctx: &Context<'_>, topology: &Topology) -> Option<String> {
         let locks = self.locks();
-        quorum::check_current(ctx, &locks).err().map(|shortfall| shortfall.to_string()).or_else(|| {
-            let lacking = topology::not_received(topology, ctx, &locks);
-            (topology.durability.has_sync_set() && !lacking.is_empty())
-                .then(|| format!("no available server has the acknowledged transactions {lacking}"))
-        })
+        quorum::check_current(ctx, &locks)
+            .err()
+            .map(|shortfall| shortfall.to_string())
+            .or_else(|| {
+                let lacking = topology::not_received(topology, ctx, &locks);
+                (topology.durability.has_sync_set() && !lacking.is_empty())
+                    .then(|| format!("no available server has the acknowledged transactions {lacking}"))
+            })
     }
 }
 
@@ -569,18 +687,26 @@ pub fn best_candidate<'a>(ctx: &Context<'a>, topology: &Topology, allow_newer: b
         .filter(|agent| candidates::yields_for_data(snapshot, topology, &agent.name, Mode::Manual).is_none())
         .filter(|agent| candidates::yields_for_series(snapshot, topology, &agent.name).is_none());
     let all: Vec<Ranking<'a>> = promotable.filter_map(|agent| Ranking::of(agent, &no_ops)).collect();
-    all.iter().find(|standing| quorum::rank(standing, &all) == 0).map(|standing| standing.name)
+    all.iter()
+        .find(|standing| quorum::rank(standing, &all) == 0)
+        .map(|standing| standing.name)
 }
 
 /// Returns how many sync set members report that they acknowledge and are connected to this server. `None` unless this
 /// server is a `lossless` primary.
 pub fn acknowledging(ctx: &Context<'_>) -> Option<usize> {
     let topology = &ctx.topology()?.record;
-    let facts = ctx.facts().filter(|_| topology.primary.as_deref() == Some(ctx.me()) && topology.is_lossless())?;
+    let facts = ctx
+        .facts()
+        .filter(|_| topology.primary.as_deref() == Some(ctx.me()) && topology.is_lossless())?;
     let connected = |name: &&String| {
         let server = ctx.agent(name).and_then(|agent| agent.server.as_ref());
         server.is_some_and(|server| {
-            server.acknowledging && facts.replicas.iter().any(|uuid| uuid.eq_ignore_ascii_case(&server.server_uuid))
+            server.acknowledging
+                && facts
+                    .replicas
+                    .iter()
+                    .any(|uuid| uuid.eq_ignore_ascii_case(&server.server_uuid))
         })
     };
     Some(topology.durability.sync.iter().filter(connected).count())
@@ -600,5 +726,12 @@ pub struct Ages {
 /// Returns what the primary's agent has published.
 pub fn unmanaged_on_primary(snapshot: &ClusterSnapshot) -> Option<&Report> {
     let primary = snapshot.topology.record()?.primary.as_ref()?;
-    snapshot.agents.get(primary)?.record.server.as_ref()?.unmanaged_semi_sync.as_ref()
+    snapshot
+        .agents
+        .get(primary)?
+        .record
+        .server
+        .as_ref()?
+        .unmanaged_semi_sync
+        .as_ref()
 }

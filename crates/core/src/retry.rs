@@ -65,7 +65,11 @@ pub(crate) const SWITCHOVER_BLOCKED: Retry = every(Duration::from_millis(500));
 // Semi-sync.
 
 /// Repeating a marker that had no effect. Each one may block a session.
-pub(crate) const MARKER: Retry = Retry { delay: secs(3), doublings: 6, finally: secs(300) };
+pub(crate) const MARKER: Retry = Retry {
+    delay: secs(3),
+    doublings: 6,
+    finally: secs(300),
+};
 /// Evicting a member that is still connected. It uses an account that is not recorded.
 pub(crate) const EVICT_AGAIN: Retry = every(secs(60));
 /// Ending the delayed logins of an evicted member. Its readmission waits for that.
@@ -114,12 +118,20 @@ pub struct Retry {
 
 /// Returns a policy with a fixed delay.
 pub(crate) const fn every(delay: Duration) -> Retry {
-    Retry { delay, doublings: 0, finally: delay }
+    Retry {
+        delay,
+        doublings: 0,
+        finally: delay,
+    }
 }
 
 /// Returns a policy whose delay doubles with each of [`TRIES`] attempts.
 const fn repair(delay: Duration) -> Retry {
-    Retry { delay, doublings: TRIES, finally: AFTER_GIVING_UP }
+    Retry {
+        delay,
+        doublings: TRIES,
+        finally: AFTER_GIVING_UP,
+    }
 }
 
 const fn secs(seconds: u64) -> Duration {
@@ -129,7 +141,11 @@ const fn secs(seconds: u64) -> Duration {
 impl Retry {
     /// Returns the delay that applies after `tries` attempts, as a fixed policy.
     pub(crate) fn after(self, tries: u32) -> Self {
-        every(if tries > self.doublings { self.finally } else { self.delay * (1 << tries) })
+        every(if tries > self.doublings {
+            self.finally
+        } else {
+            self.delay * (1 << tries)
+        })
     }
 
     /// Returns when the attempt after one at `last` is due.
@@ -161,7 +177,10 @@ impl<'a> Attempts<'a> {
     /// until there is a result.
     #[must_use]
     pub fn since(self, requested: Moment) -> Self {
-        Self { last: self.last.filter(|last| last.id >= ActionId(requested)), ..self }
+        Self {
+            last: self.last.filter(|last| last.id >= ActionId(requested)),
+            ..self
+        }
     }
 
     /// Returns the time of success, or the failure. `None` until an attempt has returned.
@@ -206,13 +225,16 @@ impl<'a> Attempts<'a> {
 
     /// Returns whether the controller withholds the action after a failure.
     pub(crate) fn is_withheld(self) -> bool {
-        self.failure().and_then(after_failure).is_some_and(|retry| !self.is_due(retry))
+        self.failure()
+            .and_then(after_failure)
+            .is_some_and(|retry| !self.is_due(retry))
     }
 
     /// Returns the failure for which the action is withheld, until a retry has returned.
     pub(crate) fn retried_failure(self) -> Option<&'a Failure> {
         let retry = after_failure(self.failure()?)?;
-        self.failure().filter(|_| self.returned_within(retry.delay + REPORT_FOR))
+        self.failure()
+            .filter(|_| self.returned_within(retry.delay + REPORT_FOR))
     }
 }
 

@@ -17,12 +17,20 @@ pub(super) struct LeastConnections {
 
 impl DsSelector for LeastConnections {
     fn select<'a>(&self, among: &[&'a dyn StateDataSource]) -> Option<&'a dyn StateDataSource> {
-        let mut candidates: Vec<_> =
-            among.iter().copied().filter(|server| self.reading.keeps(*server, among)).collect();
+        let mut candidates: Vec<_> = among
+            .iter()
+            .copied()
+            .filter(|server| self.reading.keeps(*server, among))
+            .collect();
         // Break ties round-robin. Connections count only once established, so a burst would all go to one server.
-        let first = self.next_index.fetch_add(1, Ordering::Relaxed).checked_rem(candidates.len())?;
+        let first = self
+            .next_index
+            .fetch_add(1, Ordering::Relaxed)
+            .checked_rem(candidates.len())?;
         candidates.rotate_left(first);
-        candidates.into_iter().min_by_key(|server| self.open.with(server.name(), |open| open.get()))
+        candidates
+            .into_iter()
+            .min_by_key(|server| self.open.with(server.name(), |open| open.get()))
     }
 
     fn keeps(&self, server: &dyn StateDataSource, among: &[&dyn StateDataSource]) -> bool {

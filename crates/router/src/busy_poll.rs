@@ -56,7 +56,11 @@ impl BusyPoll {
     }
 
     fn record_result(&mut self, in_time: bool) {
-        self.failures = if in_time { 0 } else { MAX_BACKOFF_EXPONENT.min(self.failures + 1) };
+        self.failures = if in_time {
+            0
+        } else {
+            MAX_BACKOFF_EXPONENT.min(self.failures + 1)
+        };
         self.skips_left = (1 << self.failures) - 1;
     }
 }
@@ -86,6 +90,9 @@ mod tests {
         let interleaved = polls(&mut poll, (29..200).step_by(2), true);
         assert!(!interleaved.contains('x'), "{interleaved}");
         let alone_again = polls(&mut poll, 200..2000, true);
-        assert!((1000..1024).contains(&alone_again.find('x').expect("polling resumes")), "{alone_again}");
+        assert!(
+            (1000..1024).contains(&alone_again.find('x').expect("polling resumes")),
+            "{alone_again}"
+        );
     }
 }

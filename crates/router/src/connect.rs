@@ -44,11 +44,15 @@ pub(super) async fn connect_until_handshake(address: String, header: &[u8], can_
     let server = Socket::new(with_keepalive(TcpStream::connect(&address).await?)?)?;
     server.write_all(header).await?;
     match server.wait_for_data().await? {
-        true if can_skip && server.sent_error_packet() => {
-            Err(io::Error::new(io::ErrorKind::ConnectionRefused, "the server rejects new connections"))
-        }
+        true if can_skip && server.sent_error_packet() => Err(io::Error::new(
+            io::ErrorKind::ConnectionRefused,
+            "the server rejects new connections",
+        )),
         true => Ok((server, address)),
-        false => Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the server disconnected before the handshake")),
+        false => Err(io::Error::new(
+            io::ErrorKind::ConnectionAborted,
+            "the server disconnected before the handshake",
+        )),
     }
 }
 

@@ -33,7 +33,9 @@ impl Router {
                 let mut servers = ports.iter().flat_map(|port| port.group.servers());
                 Event {
                     epoch: watcher.epoch(),
-                    draining: servers.find(StateDataSource::is_draining).map(|server| server.name().to_owned()),
+                    draining: servers
+                        .find(StateDataSource::is_draining)
+                        .map(|server| server.name().to_owned()),
                     ports: ports.iter().map(|port| (port.name, port.destinations())).collect(),
                 }
             });

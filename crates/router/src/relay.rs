@@ -20,7 +20,11 @@ pub(super) async fn relay(client: &Socket, server: &Socket, origin: &Origin, dra
     let mut busy_poll = BusyPoll::default();
     let requests = async {
         let after_request = || busy_poll.wait(client, server);
-        if client.forward(server, &metrics.bytes_to_servers, after_request).await.is_ok() {
+        if client
+            .forward(server, &metrics.bytes_to_servers, after_request)
+            .await
+            .is_ok()
+        {
             // The client half-closed. Keep forwarding the server's response.
             server.shutdown_write();
             pending::<()>().await;

@@ -70,7 +70,11 @@ impl Router {
         let watcher = &ZkWatcher::start(watching);
         let slots = Arc::new(Semaphore::new(options.max_connections));
         let mut ports = Vec::new();
-        for (name, listen) in [("writes", &options.writes), ("reads", &options.reads), ("changes", &options.changes)] {
+        for (name, listen) in [
+            ("writes", &options.writes),
+            ("reads", &options.reads),
+            ("changes", &options.changes),
+        ] {
             let (writes, streams) = (name == "writes", name == "changes");
             // A binary log stream cannot move.
             let sessions = sessions.clone().filter(|_| !streams);
@@ -81,13 +85,27 @@ impl Router {
                 } else {
                     "free the address"
                 };
-                BindError { port: name, listen: listen.clone(), error, hint }
+                BindError {
+                    port: name,
+                    listen: listen.clone(),
+                    error,
+                    hint,
+                }
             })?;
-            info!(event = "listening", cluster = watcher.cluster(), "listening for {name} on {listen}");
+            info!(
+                event = "listening",
+                cluster = watcher.cluster(),
+                "listening for {name} on {listen}"
+            );
             let moved = sessions.as_ref().map(|_| 0.into());
-            let metrics = PortMetrics { sessions_moved: moved, ..PortMetrics::default() };
+            let metrics = PortMetrics {
+                sessions_moved: moved,
+                ..PortMetrics::default()
+            };
             // A scraper sees the first increase only of a counter that exists.
-            ["max_connections", "no_server"].iter().for_each(|reason| metrics.refused.with(reason, |_| ()));
+            ["max_connections", "no_server"]
+                .iter()
+                .for_each(|reason| metrics.refused.with(reason, |_| ()));
             let reasons = Reason::VARIANTS.iter().filter(|_| sessions.is_some());
             reasons.for_each(|reason| metrics.sessions_closed.with(reason, |_| ()));
             let group = match (writes, streams) {
@@ -97,14 +115,27 @@ impl Router {
             };
             let (group, slots) = (group.waiting_up_to(options.wait), Arc::clone(&slots));
             let (watcher, options) = (watcher.clone(), options.clone());
-            let port = Arc::new(Port { name, writes, streams, watcher, listen, group, slots, options, metrics });
+            let port = Arc::new(Port {
+                name,
+                writes,
+                streams,
+                watcher,
+                listen,
+                group,
+                slots,
+                options,
+                metrics,
+            });
             tasks.spawn(Arc::clone(&port).serve(listener, sessions));
             ports.push(port);
         }
         if let Some(cache) = cache {
             tasks.spawn(cache.keep_updated(watcher.clone(), primary(watcher)));
         }
-        Ok(Self { watcher: watcher.clone(), ports })
+        Ok(Self {
+            watcher: watcher.clone(),
+            ports,
+        })
     }
 }
 
@@ -119,8 +150,14 @@ fn binlog_sources(watcher: &ZkWatcher) -> GroupDataSource {
 }
 
 fn replicas(watcher: &ZkWatcher, max_lag: Option<Duration>, metrics: &PortMetrics) -> GroupDataSource {
-    let reading = max_lag.into_iter().fold(ReadingDsSelector::default().or_primary(), ReadingDsSelector::within);
-    let selector = LeastConnections { reading, open: Arc::clone(&metrics.open), next_index: 0.into() };
+    let reading = max_lag
+        .into_iter()
+        .fold(ReadingDsSelector::default().or_primary(), ReadingDsSelector::within);
+    let selector = LeastConnections {
+        reading,
+        open: Arc::clone(&metrics.open),
+        next_index: 0.into(),
+    };
     GroupDataSource::new(watcher, Default::default(), selector)
 }
 
@@ -138,13 +175,23 @@ impl Port {
     }
 
     async fn route(self: Arc<Self>, client: Socket, sessions: Option<Arc<Sessions>>) {
-        let Self { writes, group, options, metrics, .. } = &*self;
+        let Self {
+            writes,
+            group,
+            options,
+            metrics,
+            ..
+        } = &*self;
         let Ok(_slot) = self.slots.try_acquire() else {
             let limit = options.max_connections;
             let text = format!("Too many connections through this router: route.max_connections is {limit}");
             return self.refuse(&client, "max_connections", 1040, &text).await;
         };
-        let proxy_header = &if options.proxy_protocol { proxied::header(client.addresses()) } else { Vec::new() };
+        let proxy_header = &if options.proxy_protocol {
+            proxied::header(client.addresses())
+        } else {
+            Vec::new()
+        };
         let own_group = self.streams.then(|| binlog_sources(&self.watcher));
         let waiting = metrics.waiting.count();
         let connect = |address| connect_until_handshake(address, proxy_header, !writes);
@@ -160,7 +207,11 @@ impl Port {
         };
         metrics.forwarded.fetch_add(1, Ordering::Relaxed);
         if let Some(sessions) = &sessions {
-            let route = Route { sessions, port: &self, proxy_header };
+            let route = Route {
+                sessions,
+                port: &self,
+                proxy_header,
+            };
             return Box::pin(session::serve(&route, client, server, origin)).await;
         }
         let _counted = metrics.open.with(origin.server().name(), |open| open.count());
@@ -180,7 +231,9 @@ impl Port {
 
 /// Encodes an error packet. It has no SQLSTATE, because that is negotiated in the handshake.
 fn refusal(code: u16, text: &str) -> Vec<u8> {
-    let end = (0..=MAX_MESSAGE_BYTES).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+    let end = (0..=MAX_MESSAGE_BYTES)
+        .rfind(|end| text.is_char_boundary(*end))
+        .unwrap_or(0);
     frame(0, &[&[0xff][..], &code.to_le_bytes(), &text.as_bytes()[..end]].concat()).0
 }
 

@@ -150,7 +150,9 @@ mod tests {
             };
             let mut got = Vec::new();
             let both = async { tokio::join!(forwarding, mysqld.read_to_end(&mut got)) };
-            let ((), read) = timeout(LIMIT, both).await.unwrap_or_else(|_| panic!("{length} bytes do not all arrive"));
+            let ((), read) = timeout(LIMIT, both)
+                .await
+                .unwrap_or_else(|_| panic!("{length} bytes do not all arrive"));
             assert_eq!((read.unwrap(), bytes.into_inner()), (length, length as u64));
             assert!(parts > 0 && got.iter().all(|byte| *byte == 7));
         }

@@ -42,14 +42,20 @@ impl Router {
         let ports = self.ports.iter().map(|port| {
             (
                 port.name,
-                PortStatus { listen: port.listen.to_string(), leads_to: port.destinations(), metrics: &port.metrics },
+                PortStatus {
+                    listen: port.listen.to_string(),
+                    leads_to: port.destinations(),
+                    metrics: &port.metrics,
+                },
             )
         });
         Status {
             cluster: self.watcher.cluster(),
             epoch: self.watcher.epoch(),
             topology_age_seconds: self.watcher.age().as_secs_f64(),
-            servers: servers.map(|server| (server.name().to_owned(), server.state().to_string())).collect(),
+            servers: servers
+                .map(|server| (server.name().to_owned(), server.state().to_string()))
+                .collect(),
             ports: ports.collect(),
         }
     }
@@ -64,18 +70,42 @@ impl Status<'_> {
         let counter_vec = |name: &str, help: &str, labels: &[&str]| {
             register(registry, IntCounterVec::new(Opts::new(name, help), labels))
         };
-        gauge("router_epoch", "The epoch of the topology in use; 0 before one was read.", self.epoch as f64);
+        gauge(
+            "router_epoch",
+            "The epoch of the topology in use; 0 before one was read.",
+            self.epoch as f64,
+        );
         let help = "How long the router has been unable to watch the topology; normally 0.";
         gauge("router_topology_age_seconds", help, self.topology_age_seconds);
         let help = "Whether new connections may go to this server.";
         let routable = gauge_vec("router_leads_to", help, &["port", "server"]);
-        let open = gauge_vec("router_connections", "Open connections to this server.", &["port", "server"]);
+        let open = gauge_vec(
+            "router_connections",
+            "Open connections to this server.",
+            &["port", "server"],
+        );
         let waiting = gauge_vec("router_held", "Connections waiting for a server.", &["port"]);
         let forwarded = counter_vec("router_led_total", "Connections forwarded to a server.", &["port"]);
-        let refused = counter_vec("router_refused_total", "Refused connections, by reason.", &["port", "reason"]);
-        let sent = counter_vec("router_to_servers_bytes_total", "Bytes sent by applications.", &["port"]);
-        let received = counter_vec("router_to_applications_bytes_total", "Bytes sent by servers.", &["port"]);
-        let moved = counter_vec("router_sessions_moved_total", "Sessions that moved to another server.", &["port"]);
+        let refused = counter_vec(
+            "router_refused_total",
+            "Refused connections, by reason.",
+            &["port", "reason"],
+        );
+        let sent = counter_vec(
+            "router_to_servers_bytes_total",
+            "Bytes sent by applications.",
+            &["port"],
+        );
+        let received = counter_vec(
+            "router_to_applications_bytes_total",
+            "Bytes sent by servers.",
+            &["port"],
+        );
+        let moved = counter_vec(
+            "router_sessions_moved_total",
+            "Sessions that moved to another server.",
+            &["port"],
+        );
         let help = "Sessions that were closed because they could not move, by reason.";
         let closed = counter_vec("router_sessions_closed_total", help, &["port", "reason"]);
         for (&port, PortStatus { leads_to, metrics, .. }) in &self.ports {
@@ -86,12 +116,20 @@ impl Status<'_> {
             add(&forwarded, &metrics.forwarded);
             add(&sent, &metrics.bytes_to_servers);
             add(&received, &metrics.bytes_to_clients);
-            metrics.sessions_closed.each(|reason, count| closed.with_label_values(&[port, reason]).inc_by(*count));
-            metrics.refused.each(|reason, count| refused.with_label_values(&[port, reason]).inc_by(*count));
-            metrics.open.each(|server, count| open.with_label_values(&[port, server]).set(count.get() as f64));
+            metrics
+                .sessions_closed
+                .each(|reason, count| closed.with_label_values(&[port, reason]).inc_by(*count));
+            metrics
+                .refused
+                .each(|reason, count| refused.with_label_values(&[port, reason]).inc_by(*count));
+            metrics
+                .open
+                .each(|server, count| open.with_label_values(&[port, server]).set(count.get() as f64));
             waiting.with_label_values(&[port]).set(metrics.waiting.get() as f64);
             for server in self.servers.keys() {
-                routable.with_label_values(&[port, server.as_str()]).set(f64::from(leads_to.contains(server)));
+                routable
+                    .with_label_values(&[port, server.as_str()])
+                    .set(f64::from(leads_to.contains(server)));
             }
         }
     }

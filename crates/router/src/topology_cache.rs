@@ -29,12 +29,19 @@ impl TopologyCache {
     pub fn new(path: PathBuf, read: io::Result<Option<LastTopology>>, write: WriteTopology) -> Self {
         let read =
             read.inspect_err(|error| warn!(event = "not_kept", %error, "ignoring the unreadable topology cache"));
-        Self { path, contents: read.ok().flatten(), write }
+        Self {
+            path,
+            contents: read.ok().flatten(),
+            write,
+        }
     }
 
     /// Makes a watcher begin with the cached topology, if there is one.
     pub(super) fn seed(&self, options: WatchOptions) -> WatchOptions {
-        match (&self.contents, fs::metadata(&self.path).and_then(|file| file.modified())) {
+        match (
+            &self.contents,
+            fs::metadata(&self.path).and_then(|file| file.modified()),
+        ) {
             (Some(last), Ok(at)) => options.beginning_with(last.clone(), at.elapsed().unwrap_or_default()),
             _ => options,
         }

@@ -27,7 +27,9 @@ pub(crate) async fn maintain(name: String, writer: Writer, view: watch::Receiver
         if !view.is_usable() || view.topology.record().and_then(|topology| topology.primary.as_ref()) != Some(&name) {
             continue;
         }
-        let (problem, pause) = repair(&writer, &view).await.unwrap_or_else(|why| (Some(why), Duration::ZERO));
+        let (problem, pause) = repair(&writer, &view)
+            .await
+            .unwrap_or_else(|why| (Some(why), Duration::ZERO));
         if let Some(why) = problem.as_ref().filter(|_| problem != last_problem) {
             warn!(event = "acl_not_repaired", why, "cannot repair ZooKeeper ACLs yet");
         }
@@ -40,12 +42,16 @@ pub(crate) async fn maintain(name: String, writer: Writer, view: watch::Receiver
 async fn repair(writer: &Writer, view: &ClusterSnapshot) -> Result<(Option<String>, Duration), String> {
     let blockers = writer.acl_blockers(view).await?;
     if !blockers.is_empty() {
-        return Err(format!("waiting for {} to run with the same zookeeper.auth", blockers.join(", ")));
+        return Err(format!(
+            "waiting for {} to run with the same zookeeper.auth",
+            blockers.join(", ")
+        ));
     }
     let audit = writer.audit_acls().await?;
     let denied = writer.repair_acls(&audit.wrong, false).await?;
-    let problem =
-        denied.first().map(|wrong| format!("no ADMIN permission on {}; hint: {}", wrong.node, wrong.admin_hint()));
+    let problem = denied
+        .first()
+        .map(|wrong| format!("no ADMIN permission on {}; hint: {}", wrong.node, wrong.admin_hint()));
     let nodes = audit.wrong.len() - denied.len();
     if nodes == 0 {
         return Ok((problem, AUDIT_INTERVAL.max(INTERVAL_PER_NODE * audit.nodes)));

@@ -90,15 +90,30 @@ impl Coordination {
             }
         }
         tokio::spawn(watch_timing(session_handle, config.clone(), fatal));
-        let executor = ZookeeperExecutor { busy: BusyFlag::default(), keeper, viewer, writer, refused: Arc::default() };
-        Self { executor, archive, renew, history, name }
+        let executor = ZookeeperExecutor {
+            busy: BusyFlag::default(),
+            keeper,
+            viewer,
+            writer,
+            refused: Arc::default(),
+        };
+        Self {
+            executor,
+            archive,
+            renew,
+            history,
+            name,
+        }
     }
 }
 
 /// Starts watching the cluster's tree.
 pub(crate) fn open_tree(config: &Config, session_handle: &SessionHandle) -> (Viewer, Writer) {
     let tree = Tree::new(&config.zookeeper.root, &config.cluster);
-    (watch_cluster(session_handle, tree.clone(), clock::now), Writer::new(session_handle, tree))
+    (
+        watch_cluster(session_handle, tree.clone(), clock::now),
+        Writer::new(session_handle, tree),
+    )
 }
 
 /// Starts connecting to the configured ensemble in the background. Set `keep_session` if the session must outlive
@@ -118,7 +133,9 @@ pub(crate) fn connect(config: &Config, keep_session: bool) -> SessionHandle {
 
 /// Returns an identity for each password in `zookeeper.auth`.
 pub(crate) fn logins(config: &Config) -> Vec<Auth> {
-    let Some(auth) = config.zookeeper.auth() else { return Vec::new() };
+    let Some(auth) = config.zookeeper.auth() else {
+        return Vec::new();
+    };
     let readers = match &auth.readers {
         Readers::World => session::Readers::World,
         Readers::Digests(digests) => session::Readers::Digest(digests.clone()),
@@ -144,8 +161,17 @@ async fn prune(session_handle: SessionHandle, writer: Writer) {
             Ok(_) => writer.prune().await,
             Err(why) => Err(why),
         };
-        debug!(event = "pruned", ?pruned, "removed the oldest incidents and role changes");
-        sleep(if pruned == Ok(0) { PRUNE_INTERVAL } else { PRUNE_BATCH_INTERVAL }).await;
+        debug!(
+            event = "pruned",
+            ?pruned,
+            "removed the oldest incidents and role changes"
+        );
+        sleep(if pruned == Ok(0) {
+            PRUNE_INTERVAL
+        } else {
+            PRUNE_BATCH_INTERVAL
+        })
+        .await;
     }
 }
 
@@ -159,8 +185,10 @@ async fn watch_timing(session_handle: SessionHandle, config: Config, fatal: mpsc
             match timing.check() {
                 Ok(()) => {}
                 Err(error) if first => {
-                    let text =
-                        format!("ZooKeeper granted a session timeout of {:.1} s: {error}", granted.as_secs_f64());
+                    let text = format!(
+                        "ZooKeeper granted a session timeout of {:.1} s: {error}",
+                        granted.as_secs_f64()
+                    );
                     let _ = fatal.send((Exit::Usage, text)).await;
                     return;
                 }
@@ -183,7 +211,10 @@ async fn cache_history(
     history_sender: watch::Sender<Option<Arc<Vec<HistoryRecord>>>>,
 ) {
     let primary_epoch = |snapshot: &ClusterSnapshot| {
-        let topology = snapshot.topology.record().filter(|topology| topology.primary.is_some())?;
+        let topology = snapshot
+            .topology
+            .record()
+            .filter(|topology| topology.primary.is_some())?;
         Some(topology.epoch)
     };
     let mut retry_delay = Duration::ZERO;
@@ -195,13 +226,23 @@ async fn cache_history(
         }
         // The history record is written shortly after the role change becomes visible.
         sleep(Duration::from_secs(1)).await;
-        let newest = history_sender.borrow().as_ref().and_then(|records| records.last().map(|record| record.epoch));
+        let newest = history_sender
+            .borrow()
+            .as_ref()
+            .and_then(|records| records.last().map(|record| record.epoch));
         let stale = history_sender.borrow().is_none() || (epoch.is_some_and(|epoch| epoch > 1) && newest != epoch);
         // Back off, because a record that the primary could not write never appears.
-        retry_delay = if stale { retry_delay * 2 + Duration::from_secs(1) } else { Duration::ZERO };
+        retry_delay = if stale {
+            retry_delay * 2 + Duration::from_secs(1)
+        } else {
+            Duration::ZERO
+        };
         retry_delay = retry_delay.min(HISTORY_REFRESH_INTERVAL);
         let delay = if stale { retry_delay } else { HISTORY_REFRESH_INTERVAL };
-        if timeout(delay, snapshot.wait_for(|snapshot| primary_epoch(snapshot) != epoch)).await.is_ok() {
+        if timeout(delay, snapshot.wait_for(|snapshot| primary_epoch(snapshot) != epoch))
+            .await
+            .is_ok()
+        {
             retry_delay = Duration::ZERO;
         }
     }

@@ -85,12 +85,17 @@ impl RenewalTask {
             clock::wall(),
             now(),
         );
-        AgentRecord { guard: *self.guard.borrow(), ..record }
+        AgentRecord {
+            guard: *self.guard.borrow(),
+            ..record
+        }
     }
 
     /// Registers below `agents` in each new session, because the node is ephemeral.
     async fn ensure_registered(&mut self, record: &AgentRecord) {
-        let Session::Connected { id, .. } = self.snapshot.borrow().session else { return };
+        let Session::Connected { id, .. } = self.snapshot.borrow().session else {
+            return;
+        };
         if id == self.session {
             return;
         }
@@ -110,7 +115,10 @@ impl RenewalTask {
     /// Logs why registration fails. An unregistered agent makes no decisions, and nothing else explains that.
     fn log_registration_failure(&mut self, why: String) {
         if self.registration_error.as_ref() != Some(&why) {
-            warn!(event = "nameless", why, "cannot register this agent in ZooKeeper, retrying");
+            warn!(
+                event = "nameless",
+                why, "cannot register this agent in ZooKeeper, retrying"
+            );
             self.registration_error = Some(why);
         }
     }
@@ -132,7 +140,9 @@ impl RenewalTask {
             self.missing_since = None;
         } else if now() >= *self.missing_since.get_or_insert_with(now) + grace {
             self.missing_since = None;
-            self.writer.suspect_server(&format!("agents/{name} exists, but is missing on this ZooKeeper server"));
+            self.writer.suspect_server(&format!(
+                "agents/{name} exists, but is missing on this ZooKeeper server"
+            ));
         }
     }
 
@@ -142,13 +152,27 @@ impl RenewalTask {
         self.ensure_registered(&record).await;
 
         let snapshot = self.snapshot.borrow().clone();
-        if self.shared.server.inspect(|server| containment::withholds_renewal(server, &snapshot)) {
-            return Renewal::NotDone { why: "the server is fenced, and ZooKeeper cannot be read".to_owned() };
+        if self
+            .shared
+            .server
+            .inspect(|server| containment::withholds_renewal(server, &snapshot))
+        {
+            return Renewal::NotDone {
+                why: "the server is fenced, and ZooKeeper cannot be read".to_owned(),
+            };
         }
 
         let decision = self.shared.decision.borrow().clone();
-        let topology = self.snapshot.borrow().topology.present().map(|node| (node.record.epoch, node.version));
-        let wanted = Wanted { topology, ..decision.as_deref().map_or_else(Wanted::default, Decision::wanted) };
+        let topology = self
+            .snapshot
+            .borrow()
+            .topology
+            .present()
+            .map(|node| (node.record.epoch, node.version));
+        let wanted = Wanted {
+            topology,
+            ..decision.as_deref().map_or_else(Wanted::default, Decision::wanted)
+        };
         let watermark = self.shared.watermark.borrow().clone();
         let renewal = self.keeper.renew(&record, &watermark, wanted).await;
         match &renewal {
@@ -174,8 +198,9 @@ impl RenewalTask {
 
 /// Waits for a session other than `known` and returns its id.
 async fn new_session(mut snapshot: watch::Receiver<Arc<ClusterSnapshot>>, known: i64) -> i64 {
-    let found =
-        snapshot.wait_for(|snapshot| matches!(snapshot.session, Session::Connected { id, .. } if id != known)).await;
+    let found = snapshot
+        .wait_for(|snapshot| matches!(snapshot.session, Session::Connected { id, .. } if id != known))
+        .await;
     match found.map(|snapshot| snapshot.session) {
         Ok(Session::Connected { id, .. }) => id,
         // The sender is gone, so the program is exiting.
@@ -213,8 +238,10 @@ pub async fn mirror(
             }
         }
         let lease = leases.borrow_and_update().clone();
-        let is_renewal =
-            lease.as_ref().zip(forward.borrow().as_ref()).is_some_and(|(new, old)| allows_no_more(new, old));
+        let is_renewal = lease
+            .as_ref()
+            .zip(forward.borrow().as_ref())
+            .is_some_and(|(new, old)| allows_no_more(new, old));
         if is_renewal {
             forward.send_replace(lease.clone());
         }
@@ -248,7 +275,12 @@ pub async fn watch_guard(path: std::path::PathBuf, guard: watch::Sender<Option<b
         let read = move || presence::holder(&guard_path).map(|_| presence::fingerprints(&guard_path));
         let loaded = tokio::task::spawn_blocking(read).await.ok().flatten();
         let running = loaded.is_some();
-        let loaded = loaded.flatten().unwrap_or_default().split_whitespace().map(str::to_owned).collect();
+        let loaded = loaded
+            .flatten()
+            .unwrap_or_default()
+            .split_whitespace()
+            .map(str::to_owned)
+            .collect();
         if server.inspect(|server| server.guard_fingerprints != loaded) {
             server.update(|server| server.guard_fingerprints = loaded);
         }
@@ -297,8 +329,11 @@ mod tests {
         let (leases, receiver) = watch::channel(None);
         let (forward, mut forwarded) = watch::channel(None);
         tokio::spawn(mirror(receiver, watch::channel(None).1, Some(file), forward));
-        for (lease, expected) in [(lease_until(5, false), None), (lease_until(5, true), Some(Moment(5))), (None, None)]
-        {
+        for (lease, expected) in [
+            (lease_until(5, false), None),
+            (lease_until(5, true), Some(Moment(5))),
+            (None, None),
+        ] {
             leases.send_replace(lease.clone());
             forwarded.changed().await.unwrap();
             assert_eq!(*forwarded.borrow_and_update(), lease);
@@ -330,7 +365,11 @@ mod tests {
         forwarded.changed().await.unwrap();
         leases.send_replace(lease_until(15, true));
         forwarded.changed().await.unwrap();
-        assert_eq!(file_deadline(), Some(Moment(20)), "a renewal does not shorten the deadline");
+        assert_eq!(
+            file_deadline(),
+            Some(Moment(20)),
+            "a renewal does not shorten the deadline"
+        );
         leases.send_replace(None);
         forwarded.changed().await.unwrap();
         assert_eq!(file_deadline(), None, "acknowledgements need a lease");
@@ -348,7 +387,10 @@ mod tests {
         tokio::spawn(mirror(receiver, watch::channel(None).1, Some(file), forward));
         for lease in [lease_until(5, true), lease_until(6, true), None] {
             leases.send_replace(lease.clone());
-            tokio::time::timeout(Duration::from_secs(30), forwarded.changed()).await.unwrap().unwrap();
+            tokio::time::timeout(Duration::from_secs(30), forwarded.changed())
+                .await
+                .unwrap()
+                .unwrap();
             assert_eq!(*forwarded.borrow_and_update(), lease);
         }
     }

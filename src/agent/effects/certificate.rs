@@ -21,8 +21,10 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) async fn watch_certificate(ctx: TaskContext, configs: watch::Receiver<Config>) {
     let (mut conn, mut renewal, mut incarnation) = (LazyConnection::new(ctx.target.clone()), Renewal::default(), None);
     loop {
-        let is_healthy =
-            ctx.shared.server.inspect(|server| server.health == Health::Healthy && server.login_refused.is_none());
+        let is_healthy = ctx
+            .shared
+            .server
+            .inspect(|server| server.health == Health::Healthy && server.login_refused.is_none());
         if !is_healthy {
             sleep(ctx.config.heartbeat.interval).await;
             continue;
@@ -54,7 +56,10 @@ async fn examine(
         let (trusted, host) = (conn.target().tls(), &config.mysql.advertise.host);
         match renewal.step(conn, before, trusted, host, TIMEOUT).await {
             Ok(true) => {
-                info!(event = "certificate_reloaded", "mysqld has loaded its changed TLS files");
+                info!(
+                    event = "certificate_reloaded",
+                    "mysqld has loaded its changed TLS files"
+                );
                 loaded = Loaded::read(conn, TIMEOUT).await;
             }
             result => refusal = result.err(),
@@ -63,5 +68,11 @@ async fn examine(
     let (now, expiry) = (jiff::Timestamp::now().as_second(), loaded.as_ref().map(Loaded::expiry));
     let finding = Finding::merge(loaded.and_then(|loaded| loaded.overdue(now)).into_iter().chain(refusal));
     let blocks_members = expiry.is_some_and(|expiry| expiry < now) && config.mysql.tls().is_some();
-    (expiry.map(i64::unsigned_abs), finding.map(|finding| CertificateReport { why: finding.into(), blocks_members }))
+    (
+        expiry.map(i64::unsigned_abs),
+        finding.map(|finding| CertificateReport {
+            why: finding.into(),
+            blocks_members,
+        }),
+    )
 }

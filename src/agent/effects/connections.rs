@@ -26,8 +26,12 @@ pub(crate) async fn watch_connections(ctx: TaskContext) {
             continue;
         };
 
-        let has_refused = refused.replace(connections.refused).is_some_and(|before| connections.refused > before);
-        ctx.shared.server.update(|server| server.service.connections.record(has_refused || connections.is_full()));
+        let has_refused = refused
+            .replace(connections.refused)
+            .is_some_and(|before| connections.refused > before);
+        ctx.shared
+            .server
+            .update(|server| server.service.connections.record(has_refused || connections.is_full()));
 
         let is_admitting = connections.is_nearly_full() && ctx.shared.server.inspect(Server::needs_replicas);
         if is_admitting && !was_admitting {
@@ -53,5 +57,8 @@ async fn read(ctx: &TaskContext, conn: &mut LazyConnection) -> Option<Connection
         return None;
     }
 
-    Connections::read(conn).await.inspect_err(|error| debug!(%error, "cannot count the connections")).ok()
+    Connections::read(conn)
+        .await
+        .inspect_err(|error| debug!(%error, "cannot count the connections"))
+        .ok()
 }

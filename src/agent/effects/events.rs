@@ -16,7 +16,11 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Runs until the program ends. This is a separate task because its writes can block like any commit.
-pub(crate) async fn record_disabled_events(TaskContext { config, shared, target, .. }: TaskContext) {
+pub(crate) async fn record_disabled_events(
+    TaskContext {
+        config, shared, target, ..
+    }: TaskContext,
+) {
     let schema = &config.heartbeat.schema;
     let mut conn = LazyConnection::new(target.clone());
     let (mut already_waited, mut refused) = (false, false);

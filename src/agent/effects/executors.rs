@@ -72,7 +72,9 @@ pub struct ZookeeperExecutor {
 /// Returns the backoff after `refused` consecutive rejections: zero for the few that an election causes, then doubling
 /// up to 1 s. A permanent rejection (a manually edited node, an ACL) must not flood ZooKeeper.
 fn pause_after(refused: u32) -> Duration {
-    Duration::from_millis(10).saturating_mul(1 << refused.saturating_sub(3).min(7)).min(Duration::from_secs(1))
+    Duration::from_millis(10)
+        .saturating_mul(1 << refused.saturating_sub(3).min(7))
+        .min(Duration::from_secs(1))
         * u32::from(refused > 3)
 }
 
@@ -109,7 +111,8 @@ impl ZookeeperExecutor {
                 let _ = self.viewer.refresh_all().await;
                 let refused = self.refused.fetch_add(1, Ordering::Relaxed).saturating_add(1);
                 if refused.is_multiple_of(RECONNECT_AFTER) {
-                    self.writer.suspect_server(&format!("{path}: {why}, {refused} times in a row"));
+                    self.writer
+                        .suspect_server(&format!("{path}: {why}, {refused} times in a row"));
                 }
                 tokio::time::sleep(pause_after(refused)).await;
             }
@@ -189,8 +192,17 @@ impl MysqlExecutor {
         let config = &ctx.config;
         let mut control = Control::new(ctx.target.clone(), control_settings(config));
         control.preserve_channel_options(&config.state_dir, ctx.snapshot.clone());
-        let stop_file = Arc::new(StopFile::at(presence::stop_path(&config.run_dir, &config.cluster, &config.name)));
-        Self { busy: BusyFlag::default(), control: Arc::new(Mutex::new(control)), ctx, stop_file }
+        let stop_file = Arc::new(StopFile::at(presence::stop_path(
+            &config.run_dir,
+            &config.cluster,
+            &config.name,
+        )));
+        Self {
+            busy: BusyFlag::default(),
+            control: Arc::new(Mutex::new(control)),
+            ctx,
+            stop_file,
+        }
     }
 
     /// Keeps the connections open, because connecting takes longer than most actions. The executor is not marked busy,
@@ -206,7 +218,11 @@ impl MysqlExecutor {
     /// Starts an action, which runs once `after` is durable. The executor must be idle.
     pub(crate) fn start(&self, id: ActionId, action: MysqlAction, after: Option<Prerequisite>) {
         let taken = self.busy.take();
-        let execution = self.ctx.shared.server.update(|server| Execution::start(server, id, action, now()));
+        let execution = self
+            .ctx
+            .shared
+            .server
+            .update(|server| Execution::start(server, id, action, now()));
         tokio::spawn(self.clone().run(execution, after, taken));
     }
 
@@ -226,12 +242,17 @@ impl MysqlExecutor {
         let took = now().since(started);
         if let Ok(result) = &result {
             log_success(action, took, result);
-            self.ctx.shared.server.update(|server| execution.confirm(server, result, now()));
+            self.ctx
+                .shared
+                .server
+                .update(|server| execution.confirm(server, result, now()));
         }
         let result = match (action, result) {
             (MysqlAction::FinishClone { operation }, Ok(done)) => {
                 let persisted = persist_clone_done(&self.ctx, operation).await;
-                persisted.map(|()| done).map_err(|error| ControlError::NotInForce(error.to_string()))
+                persisted
+                    .map(|()| done)
+                    .map_err(|error| ControlError::NotInForce(error.to_string()))
             }
             (_, result) => result,
         };
@@ -240,21 +261,40 @@ impl MysqlExecutor {
         }
         let sent = now();
         // A drain changes nothing, and clients are waiting for the action that follows it.
-        let facts = if action.kind() == MysqlKind::Drain { None } else { self.read_facts(&mut control).await };
+        let facts = if action.kind() == MysqlKind::Drain {
+            None
+        } else {
+            self.read_facts(&mut control).await
+        };
         drop(control);
         if let Err(error) = &result {
-            self.log_failure(action, took, error, facts.is_some() || action.kind() == MysqlKind::Drain);
+            self.log_failure(
+                action,
+                took,
+                error,
+                facts.is_some() || action.kind() == MysqlKind::Drain,
+            );
         }
-        let read = ReadBack { sent, fence_report: self.ctx.shared.prepare_reading(facts.as_ref()).await, facts };
+        let read = ReadBack {
+            sent,
+            fence_report: self.ctx.shared.prepare_reading(facts.as_ref()).await,
+            facts,
+        };
         let result = result.map_err(|error| (&error).into());
-        self.ctx.shared.server.update(|server| execution.finish(server, result, read, now()));
+        self.ctx
+            .shared
+            .server
+            .update(|server| execution.finish(server, result, read, now()));
         drop(taken);
     }
 
     /// Returns `None` if the server is unresponsive or unsupported, which the probes report.
     async fn read_facts(&self, control: &mut Control) -> Option<ServerFacts> {
         let reading = control.read(&self.ctx.incarnation(), READ_TIMEOUT).await;
-        match reading.inspect_err(|error| debug!(%error, "cannot read the server's state after an action")).ok()? {
+        match reading
+            .inspect_err(|error| debug!(%error, "cannot read the server's state after an action"))
+            .ok()?
+        {
             Reading::Facts(facts) => Some(*facts),
             Reading::Unsupported(_) => None,
         }
@@ -280,12 +320,20 @@ impl MysqlExecutor {
     /// An offline member may still have one of the dropped transactions. If its GTID were reused, that member would
     /// skip the new transaction and differ permanently.
     async fn forget_uuid(&self) {
-        let is_alive = self.ctx.mysqld.borrow().as_ref().is_some_and(|mysqld| !mysqld.has_exited());
+        let is_alive = self
+            .ctx
+            .mysqld
+            .borrow()
+            .as_ref()
+            .is_some_and(|mysqld| !mysqld.has_exited());
         let incarnation = self.ctx.incarnation();
         let known = self.ctx.shared.server.inspect(|server| {
             // Only for the incarnation that dropped the data. A restarted mysqld has already read its UUID, which
             // would then change at some later restart.
-            server.clone_record.as_ref().filter(|clone| is_alive && clone.incarnation == incarnation)?;
+            server
+                .clone_record
+                .as_ref()
+                .filter(|clone| is_alive && clone.incarnation == incarnation)?;
             let (facts, _) = server.facts.as_ref()?;
             Some((facts.files.clone()?, facts.server_uuid.clone()))
         });
@@ -304,7 +352,10 @@ impl MysqlExecutor {
 
     /// Returns whether `prestop` has fenced this incarnation for a shutdown.
     async fn is_being_stopped(&self, incarnation: &str) -> bool {
-        self.stop_file.read().await.is_some_and(|stopped| stopped.applies_to(incarnation, now()))
+        self.stop_file
+            .read()
+            .await
+            .is_some_and(|stopped| stopped.applies_to(incarnation, now()))
     }
 
     /// Returns the lock that `prestop` waits for, if the action may start replication. Fails once `prestop` has finished.
@@ -329,7 +380,10 @@ impl MysqlExecutor {
     /// 100 ms old, so a probe may see the read-only server first.
     async fn is_manually_fenced(&self) -> bool {
         let marker = store::manual_fence(&self.ctx.config.state_dir);
-        matches!(tokio::time::timeout(MARKER_TIMEOUT, tokio::fs::try_exists(marker.path())).await, Ok(Ok(true)))
+        matches!(
+            tokio::time::timeout(MARKER_TIMEOUT, tokio::fs::try_exists(marker.path())).await,
+            Ok(Ok(true))
+        )
     }
 
     /// Makes `after` durable. Returns whether to execute the action.
@@ -374,7 +428,13 @@ fn log_success(action: &MysqlAction, took: Duration, done: &ActionResult) {
         MysqlKind::WaitApplied => {}
         // `Diverged` is always slow, because the check waits for the primary's commits.
         _ if took >= SLOW && !matches!(done, ActionResult::Diverged { .. }) => {
-            info!(event = "done", action = kind.name(), peer, ms, "MySQL action completed slowly")
+            info!(
+                event = "done",
+                action = kind.name(),
+                peer,
+                ms,
+                "MySQL action completed slowly"
+            )
         }
         // No decision logs these, and their success is the last news of an old primary.
         _ if LOGGED_AT_INFO.contains(&kind) => {
@@ -389,5 +449,8 @@ const REPEATED_FAILURE: Duration = Duration::from_secs(5);
 
 /// Returns whether an action that is retried every second or two has failed again. `status` reports it.
 fn fails_again(server: &Server, kind: MysqlKind) -> bool {
-    server.actions.last(kind).is_some_and(|last| last.result.is_err() && now().since(last.at()) < REPEATED_FAILURE)
+    server
+        .actions
+        .last(kind)
+        .is_some_and(|last| last.result.is_err() && now().since(last.at()) < REPEATED_FAILURE)
 }

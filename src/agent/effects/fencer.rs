@@ -83,7 +83,15 @@ impl Fencer {
     /// Handles fence requests. Returns only after fencing in response to a panic.
     pub async fn run(mut self) {
         loop {
-            let Self { shared, fence, deadline, last_fence, requests, panic, .. } = &mut self;
+            let Self {
+                shared,
+                fence,
+                deadline,
+                last_fence,
+                requests,
+                panic,
+                ..
+            } = &mut self;
             let contained = shared.server.inspect(|server| server.fence.contained());
             let (reason, if_blocked) = tokio::select! {
                 // After a panic the server is unsupervised, even if the lease is valid.
@@ -104,7 +112,10 @@ impl Fencer {
             self.fence_now(reason, if_blocked).await;
             if self.panic.raised.load(Ordering::Acquire) {
                 self.shared.server.settle().await;
-                error!(event = "panic", "exiting after a panic; fencing was attempted unless failover.mode is observe");
+                error!(
+                    event = "panic",
+                    "exiting after a panic; fencing was attempted unless failover.mode is observe"
+                );
                 return;
             }
             while self.requests.try_recv().is_ok() {}
@@ -124,14 +135,17 @@ impl Fencer {
             warn!(event = "fencing", %reason, "fencing: making the server read-only");
         }
         // Record the start: the first steps take effect even if the fence is cancelled.
-        self.shared.server.update(|server| server.fence.begin(Some(reason), started));
+        self.shared
+            .server
+            .update(|server| server.fence.begin(Some(reason), started));
         // A renewal cancels a fence for lease expiry, but no other fence.
         let (shared, deadline) = (&self.shared, &self.deadline);
         let needed = || match if_blocked {
             IfBlocked::Contain => !has_lease(shared, deadline),
             IfBlocked::Kill => reason != Reason::LeaseLost || deadline.get() <= until,
         };
-        self.fence.set_kill_connections(self.shared.config.borrow().kill_connections);
+        self.fence
+            .set_kill_connections(self.shared.config.borrow().kill_connections);
         self.fence.set_if_undone(if_undone(shared, until));
         let report = self.fence.escalate(budget, if_blocked, needed).await;
         self.last_fence = Some(now());
@@ -139,14 +153,21 @@ impl Fencer {
         if is_contained && was_contained {
             return;
         }
-        let fence_step = if is_contained { CONTAINED } else { report.fence_step.map_or(NO_STEP, FenceStep::code) };
+        let fence_step = if is_contained {
+            CONTAINED
+        } else {
+            report.fence_step.map_or(NO_STEP, FenceStep::code)
+        };
         log_fence(reason, &report, fence_step, now().since(started));
         if let Some(incarnation) = &report.killed {
             self.killed.write_in_background(now());
             let incarnation = incarnation.in_boot(&self.shared.config.borrow().boot_id);
-            self.shared
-                .server
-                .update(|server| server.termination = Some(Termination { terminator: Terminator::Fence, incarnation }));
+            self.shared.server.update(|server| {
+                server.termination = Some(Termination {
+                    terminator: Terminator::Fence,
+                    incarnation,
+                })
+            });
         }
         let is_complete = matches!(report.fenced, Fenced::ReadOnly | Fenced::Dead);
         // The `fence` subcommand may have disabled writes first, but leaves the hook to the agent. Run it once, even if
@@ -175,15 +196,23 @@ impl Fencer {
 
 /// A former primary may have lost its deadline already, but it gets a source only after it has been fenced.
 fn if_undone(shared: &Shared, until: Option<Moment>) -> IfUndone {
-    let has_source =
-        shared.server.inspect(|server| server.facts.as_ref().is_some_and(|(facts, _)| facts.channel.is_some()));
-    if until.is_none() && has_source { IfUndone::Repeat } else { IfUndone::Escalate }
+    let has_source = shared
+        .server
+        .inspect(|server| server.facts.as_ref().is_some_and(|(facts, _)| facts.channel.is_some()));
+    if until.is_none() && has_source {
+        IfUndone::Repeat
+    } else {
+        IfUndone::Escalate
+    }
 }
 
 fn log_fence(reason: Reason, report: &Report, step: &str, took: Duration) {
     if !report.problems.is_empty() {
         let details = report.problems.join("; ");
-        warn!(event = "fence_slow", step, details, "the server did not become read-only immediately");
+        warn!(
+            event = "fence_slow",
+            step, details, "the server did not become read-only immediately"
+        );
     }
     let ms = in_ms(took);
     match &report.fenced {
@@ -228,7 +257,9 @@ fn time_before_fence(shared: &Shared, deadline: &Deadline) -> Duration {
 async fn lease_expiring(shared: &Shared, deadline: &Deadline, last_fence: Option<Moment>) {
     loop {
         let at = now();
-        let start = deadline.get().map(|until| until - shared.config.borrow().fencing_budget);
+        let start = deadline
+            .get()
+            .map(|until| until - shared.config.borrow().fencing_budget);
         let delay_passed = last_fence.is_none_or(|last_fence| at.since(last_fence) > REFENCE_DELAY);
         let writable = shared.server.may_be_writable();
         // The control loop handles a removed deadline, because it knows who the primary is now.
@@ -273,7 +304,9 @@ mod tests {
     fn panic_fences_unless_it_is_in_an_http_handler() {
         let flag = on_panic();
         let panics = |name: &str| {
-            let thread = std::thread::Builder::new().name(name.to_owned()).spawn(|| panic!("on purpose"));
+            let thread = std::thread::Builder::new()
+                .name(name.to_owned())
+                .spawn(|| panic!("on purpose"));
             assert!(thread.expect("a thread can be started").join().is_err());
         };
         panics(HTTP_THREAD);

@@ -66,9 +66,19 @@ pub(crate) fn start(
     }
     let (jobs, queue) = mpsc::channel(QUEUE_CAPACITY);
     let term = shared.server.files().state.get().and_then(|state| state.promoted_epoch);
-    let scheduler =
-        HookScheduler { tracker: HookTracker::new(term), snapshots, requests: receiver, jobs, shared: shared.clone() };
-    let runner = Runner { config: config.clone(), hooks, shared: shared.clone(), incidents };
+    let scheduler = HookScheduler {
+        tracker: HookTracker::new(term),
+        snapshots,
+        requests: receiver,
+        jobs,
+        shared: shared.clone(),
+    };
+    let runner = Runner {
+        config: config.clone(),
+        hooks,
+        shared: shared.clone(),
+        incidents,
+    };
     tokio::spawn(scheduler.run());
     tokio::spawn(runner.run(queue));
     requests
@@ -77,7 +87,11 @@ pub(crate) fn start(
 /// Requests a hook and records the request for the next step. If the queue is full, that step asks again.
 pub fn ask(requests: &mpsc::Sender<HookRequest>, server: &ServerCell, hook: AwaitedHook) {
     let Ok(permit) = requests.try_reserve() else { return };
-    let hook_run = HookRun { occasion: hook.occasion(), at: now(), answer: None };
+    let hook_run = HookRun {
+        occasion: hook.occasion(),
+        at: now(),
+        answer: None,
+    };
     // Record before sending. Otherwise a fast hook's result would find no request and be lost.
     server.update(|server| *server.actions.hook_run(&hook) = Some(hook_run.clone()));
     permit.send(HookRequest::Ask(hook, hook_run));
@@ -124,15 +138,22 @@ impl HookScheduler {
     fn call(&self, event: Event, reason: Option<Reason>) -> Call {
         let last_cycle = self.snapshots.borrow();
         let call = last_cycle.as_ref().map(|last_cycle| {
-            let ctx = Context { view: &last_cycle.view, now: last_cycle.at };
-            self.tracker.call(&ctx, event, reason.unwrap_or_else(|| HookTracker::cause(&ctx)))
+            let ctx = Context {
+                view: &last_cycle.view,
+                now: last_cycle.at,
+            };
+            self.tracker
+                .call(&ctx, event, reason.unwrap_or_else(|| HookTracker::cause(&ctx)))
         });
         call.unwrap_or_else(|| Call::without_topology(event, reason.unwrap_or(Reason::Unknown)))
     }
 
     fn job_for_cycle(&mut self) -> Option<Job> {
         let last_cycle = self.snapshots.borrow_and_update().clone()?;
-        let ctx = Context { view: &last_cycle.view, now: last_cycle.at };
+        let ctx = Context {
+            view: &last_cycle.view,
+            now: last_cycle.at,
+        };
         Some((self.tracker.observe(&ctx, &last_cycle.decision)?, None))
     }
 
@@ -142,7 +163,11 @@ impl HookScheduler {
             let _ = self.jobs.send(job).await;
         } else if let Err(error) = self.jobs.try_send(job) {
             let (call, hook_run) = error.into_inner();
-            warn!(event = "hook_dropped", hook = call.event.name(), "skipping a hook: the hook queue is full");
+            warn!(
+                event = "hook_dropped",
+                hook = call.event.name(),
+                "skipping a hook: the hook queue is full"
+            );
             record_result(&self.shared, hook_run, Err("the hook queue is full".to_owned()));
         }
     }
@@ -152,7 +177,12 @@ fn record_result(shared: &Shared, hook_run: Option<(AwaitedHook, HookRun)>, resu
     let Some((hook, finished)) = hook_run else { return };
     shared.server.update(|server| {
         // Ignore the result of a superseded request.
-        if let Some(hook_run) = server.actions.hook_run(&hook).as_mut().filter(|hook_run| **hook_run == finished) {
+        if let Some(hook_run) = server
+            .actions
+            .hook_run(&hook)
+            .as_mut()
+            .filter(|hook_run| **hook_run == finished)
+        {
             hook_run.answer = Some((result, now()));
         }
     });
@@ -186,16 +216,31 @@ impl Runner {
 
     async fn run_one(&self, call: &Call, hidden: &[String]) -> Result<(), String> {
         let hooks = self.hooks.borrow().clone();
-        let Some(CommandLine(words)) = command(&hooks, call.event) else { return Ok(()) };
+        let Some(CommandLine(words)) = command(&hooks, call.event) else {
+            return Ok(());
+        };
         // Otherwise a restarted agent would not know that it has to run `switchover_aborted`.
-        if call.event == Event::PreDemote && !self.shared.server.files().state.recoverable_within(PERSIST_TIMEOUT).await
+        if call.event == Event::PreDemote
+            && !self
+                .shared
+                .server
+                .files()
+                .state
+                .recoverable_within(PERSIST_TIMEOUT)
+                .await
         {
             return Err("cannot persist the attempt in state_dir or run_dir; hint: make state_dir writable".to_owned());
         }
         let environment = call.environment(&self.config.cluster, &self.config.name).to_vec();
-        Hook { name: call.event.name(), argv: words, environment, secret_variables: hidden, limit: hooks.timeout }
-            .run()
-            .await
+        Hook {
+            name: call.event.name(),
+            argv: words,
+            environment,
+            secret_variables: hidden,
+            limit: hooks.timeout,
+        }
+        .run()
+        .await
     }
 
     /// Records the failure as an incident, so that other hosts can see it.
@@ -208,8 +253,18 @@ impl Runner {
             detail: format!("hooks.{} failed: {why}", call.event.name()),
         };
         let ops = vec![Op::Create(Path::NewIncident, Record::Incident(incident))];
-        if self.incidents.try_send(Write { purpose: Purpose::Incident, ops }).is_err() {
-            warn!(event = "hook_failed", "cannot record the hook failure: the ZooKeeper write queue is full");
+        if self
+            .incidents
+            .try_send(Write {
+                purpose: Purpose::Incident,
+                ops,
+            })
+            .is_err()
+        {
+            warn!(
+                event = "hook_failed",
+                "cannot record the hook failure: the ZooKeeper write queue is full"
+            );
         }
     }
 }
@@ -229,7 +284,10 @@ mod tests {
 
     impl Wake for InstantHook {
         fn wake(self: Arc<Self>) {
-            self.found.store(self.server.inspect(|server| server.actions.pre_promote.is_some()), Ordering::Relaxed);
+            self.found.store(
+                self.server.inspect(|server| server.actions.pre_promote.is_some()),
+                Ordering::Relaxed,
+            );
         }
     }
 
@@ -237,14 +295,23 @@ mod tests {
     fn hook_request_is_recorded_before_it_is_queued() {
         let server = ServerCell::default();
         let (requests, mut receiver) = mpsc::channel(1);
-        let hook = Arc::new(InstantHook { server: server.clone(), found: AtomicBool::new(false) });
+        let hook = Arc::new(InstantHook {
+            server: server.clone(),
+            found: AtomicBool::new(false),
+        });
         let waker = Waker::from(hook.clone());
         assert!(receiver.poll_recv(&mut Context::from_waker(&waker)).is_pending());
         ask(&requests, &server, AwaitedHook::PrePromote("epoch 8".to_owned()));
-        assert!(hook.found.load(Ordering::Relaxed), "the request was queued before it was recorded");
+        assert!(
+            hook.found.load(Ordering::Relaxed),
+            "the request was queued before it was recorded"
+        );
 
         // The queue is still full, so the next step must ask again.
         ask(&requests, &server, AwaitedHook::PrePromote("epoch 9".to_owned()));
-        assert_eq!(server.get().actions.pre_promote.map(|hook_run| hook_run.occasion), Some("epoch 8".to_owned()));
+        assert_eq!(
+            server.get().actions.pre_promote.map(|hook_run| hook_run.occasion),
+            Some("epoch 8".to_owned())
+        );
     }
 }

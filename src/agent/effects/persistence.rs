@@ -26,7 +26,15 @@ pub fn restore_server(config: &Config, boot_id: &str) -> ServerCell {
     let files = AgentFiles::open(config, boot_id, now());
     let clone_record = store::clone_state(&config.state_dir).read();
     let has_restore_file = store::has_restore_state(&config.state_dir).unwrap_or(false);
-    ServerCell::new(Server { manually_fenced, clone_record, has_restore_file, ..files.server(now()) }, files)
+    ServerCell::new(
+        Server {
+            manually_fenced,
+            clone_record,
+            has_restore_file,
+            ..files.server(now())
+        },
+        files,
+    )
 }
 
 /// Tracks the manual fence marker. `fence` makes the server read-only itself. The marker tells the agent to keep it so
@@ -43,7 +51,11 @@ pub(crate) async fn watch_fence_marker(state_dir: PathBuf, mut changes: watch::R
                 warned = false;
                 // Compare with the view, so that each check corrects a wrong value.
                 if server.inspect(|server| server.manually_fenced) != exists {
-                    info!(event = "fence_marker", fenced = exists, "the manual fence was set or cleared");
+                    info!(
+                        event = "fence_marker",
+                        fenced = exists,
+                        "the manual fence was set or cleared"
+                    );
                     server.update(|server| server.manually_fenced = exists);
                 }
             }

@@ -62,7 +62,9 @@ pub(crate) async fn watch_rejoins(
 /// Tracks the state file of `restore`. What was known about the old data ends when it appears.
 async fn poll_restore(ctx: &TaskContext) {
     let state_dir = ctx.config.state_dir.clone();
-    let Ok(exists) = with_timeout(DISK_TIMEOUT, move || store::has_restore_state(&state_dir)).await else { return };
+    let Ok(exists) = with_timeout(DISK_TIMEOUT, move || store::has_restore_state(&state_dir)).await else {
+        return;
+    };
 
     let boot_id = ctx.shared.boot_id();
     ctx.shared.server.update(|server| {
@@ -84,7 +86,11 @@ async fn poll_request(ctx: &TaskContext) {
     };
     // `data_complete` needs a reading of the server. Without one, a later check picks the request up.
     let needs_facts = pending.as_ref().is_some_and(|pending| pending.data_complete);
-    if ctx.shared.server.inspect(|server| server.rejoin != pending && (server.facts.is_some() || !needs_facts)) {
+    if ctx
+        .shared
+        .server
+        .inspect(|server| server.rejoin != pending && (server.facts.is_some() || !needs_facts))
+    {
         match &pending {
             Some(pending) => info!(
                 event = "rejoin",
@@ -113,27 +119,37 @@ async fn poll_request(ctx: &TaskContext) {
 
 async fn poll_clone(ctx: &TaskContext, conn: &mut LazyConnection) {
     let incarnation = ctx.incarnation();
-    let Ok(status) = read_clone(ctx, conn).await else { return };
+    let Ok(status) = read_clone(ctx, conn).await else {
+        return;
+    };
     ctx.shared.server.update(|server| {
         let before = server
             .cloning
             .as_ref()
             .filter(|before| before.status.bytes == status.bytes && before.status.stage == status.stage);
         let grew = before.map_or_else(now, |before| before.grew);
-        server.cloning = Some(CloneProgress { incarnation, status, grew });
+        server.cloning = Some(CloneProgress {
+            incarnation,
+            status,
+            grew,
+        });
     });
 }
 
 /// Reads the clone's status and, once it is complete, what it has left out.
 async fn read_clone(ctx: &TaskContext, conn: &mut LazyConnection) -> Result<CloneStatus, MysqlError> {
     let mut status = clone::status(conn, QUERY_TIMEOUT).await?;
-    let Some(record) = ctx.shared.server.inspect(|server| server.clone_record.clone()) else { return Ok(status) };
+    let Some(record) = ctx.shared.server.inspect(|server| server.clone_record.clone()) else {
+        return Ok(status);
+    };
     if status.state != CloneState::Completed || status.began == record.before {
         return Ok(status);
     }
 
     let snapshot = ctx.snapshot.borrow().clone();
-    let primary = snapshot.last_topology().and_then(|topology| topology.members.get(topology.primary.as_ref()?));
+    let primary = snapshot
+        .last_topology()
+        .and_then(|topology| topology.members.get(topology.primary.as_ref()?));
     // A standby's seed has no primary, and knows its donor by address.
     let address = primary.map_or(&record.donor, |primary| &primary.address);
     status.omitted = clone_checks::omitted(conn.open(QUERY_TIMEOUT).await?, ctx.target.at(address).ok()).await?;
@@ -144,7 +160,10 @@ async fn read_clone(ctx: &TaskContext, conn: &mut LazyConnection) -> Result<Clon
 async fn end(ctx: &TaskContext, result: RejoinResult) {
     let (state_dir, operation) = (ctx.config.state_dir.clone(), result.operation.clone());
     let cleared = with_timeout(DISK_TIMEOUT, move || {
-        if store::rejoin_request(&state_dir).try_read()?.is_some_and(|request| request.operation == operation) {
+        if store::rejoin_request(&state_dir)
+            .try_read()?
+            .is_some_and(|request| request.operation == operation)
+        {
             store::rejoin_request(&state_dir).remove()?;
         }
         store::clone_state(&state_dir).remove()
@@ -152,7 +171,13 @@ async fn end(ctx: &TaskContext, result: RejoinResult) {
     if let Err(why) = cleared.await {
         return warn!(event = "note_kept", %why, "cannot remove the state files of a finished rejoin, retrying");
     }
-    info!(event = "rejoined", done = result.done, operation = result.operation, "{}", result.detail);
+    info!(
+        event = "rejoined",
+        done = result.done,
+        operation = result.operation,
+        "{}",
+        result.detail
+    );
     ctx.shared.server.update(|server| {
         let request = server.rejoin.take_if(|request| request.operation == result.operation);
         // The filter may still have been set when the request arrived.
@@ -179,15 +204,29 @@ pub(crate) async fn prepare_clone(
     before: Option<String>,
 ) -> Result<bool, ControlError> {
     let server = &ctx.shared.server;
-    let MysqlAction::Clone(params) = action else { return Ok(false) };
-    let CloneParams { address, operation, attempt, plan, .. } = params.as_ref();
+    let MysqlAction::Clone(params) = action else {
+        return Ok(false);
+    };
+    let CloneParams {
+        address,
+        operation,
+        attempt,
+        plan,
+        ..
+    } = params.as_ref();
     let same_attempt = |record: &CloneRecord| record.operation == *operation && record.attempt >= *attempt;
     let already_started = server.inspect(|server| server.clone_record.as_ref().is_some_and(same_attempt));
     if already_started {
         return Ok(false);
     }
 
-    let cleared = clone_checks::check(plan, &ctx.target, &ctx.target.at(address)?, &ctx.config.heartbeat.schema).await;
+    let cleared = clone_checks::check(
+        plan,
+        &ctx.target,
+        &ctx.target.at(address)?,
+        &ctx.config.heartbeat.schema,
+    )
+    .await;
     let cleared = cleared.map_err(|error| ControlError::NotInForce(error.to_string()))?;
 
     // The checks take time. Until the state file exists, an election may come to rely on this server.
@@ -195,18 +234,23 @@ pub(crate) async fn prepare_clone(
         return Ok(false);
     }
     let persisted = persist_clone_start(ctx, params, before, cleared).await;
-    persisted.map(|()| true).map_err(|error| ControlError::NotInForce(error.to_string()))
+    persisted
+        .map(|()| true)
+        .map_err(|error| ControlError::NotInForce(error.to_string()))
 }
 
 /// Returns whether the controller's latest decision asks for this clone, and the records still allow it.
 fn is_still_wanted(ctx: &TaskContext, operation: &str) -> bool {
     let decision = ctx.shared.decision.borrow();
-    decision.iter().flat_map(|decision| &decision.outcome.actions).any(|action| match action {
-        Action::Mysql(MysqlAction::Clone(params)) => {
-            params.operation == operation && gate::check(&params.plan, Inspection::default()).is_ok()
-        }
-        _ => false,
-    })
+    decision
+        .iter()
+        .flat_map(|decision| &decision.outcome.actions)
+        .any(|action| match action {
+            Action::Mysql(MysqlAction::Clone(params)) => {
+                params.operation == operation && gate::check(&params.plan, Inspection::default()).is_ok()
+            }
+            _ => false,
+        })
 }
 
 async fn persist_clone_start(
@@ -216,7 +260,14 @@ async fn persist_clone_start(
     cleared: Cleared,
 ) -> Result<(), StoreError> {
     let server = &ctx.shared.server;
-    let CloneParams { donor, operation, from, attempt, dropped, .. } = params;
+    let CloneParams {
+        donor,
+        operation,
+        from,
+        attempt,
+        dropped,
+        ..
+    } = params;
     if let Some(losses) = cleared.accepted_losses() {
         warn!(event = "rejoin", operation, "{losses}");
     }
@@ -247,7 +298,10 @@ async fn persist_clone_start(
 /// # Errors
 /// The state files cannot be written.
 pub(crate) async fn persist_clone_done(ctx: &TaskContext, operation: &str) -> Result<(), StoreError> {
-    let request = RejoinRequest { operation: operation.to_owned(), ..RejoinRequest::default() };
+    let request = RejoinRequest {
+        operation: operation.to_owned(),
+        ..RejoinRequest::default()
+    };
     let (state_dir, to_write) = (ctx.config.state_dir.clone(), request.clone());
     with_timeout(DISK_TIMEOUT, move || {
         store::rejoin_request(&state_dir).write(&to_write)?;
@@ -275,6 +329,9 @@ pub(crate) async fn persist_clone_done(ctx: &TaskContext, operation: &str) -> Re
 /// Returns whether the server kept its UUID through the clone and can therefore reuse GTIDs. This happens if `auto.cnf`
 /// could not be removed, mysqld restarted first, or no agent was running.
 fn keeps_uuid(server: &Server) -> bool {
-    let before = server.clone_record.as_ref().and_then(|record| record.server_uuid.as_ref());
+    let before = server
+        .clone_record
+        .as_ref()
+        .and_then(|record| record.server_uuid.as_ref());
     before.is_some() && before == server.facts.as_ref().map(|(facts, _)| &facts.server_uuid)
 }

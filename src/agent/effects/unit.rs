@@ -23,10 +23,25 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the program ends, if a unit is configured.
 pub(crate) async fn watch_unit(mysql: MysqlExecutor, mut start_requests: mpsc::Receiver<()>) {
-    let MysqlExecutor { ctx: TaskContext { config, shared, mysqld, .. }, control, stop_file, .. } = mysql;
-    let Some(name) = config.mysql.service_unit.clone() else { return };
+    let MysqlExecutor {
+        ctx: TaskContext {
+            config, shared, mysqld, ..
+        },
+        control,
+        stop_file,
+        ..
+    } = mysql;
+    let Some(name) = config.mysql.service_unit.clone() else {
+        return;
+    };
     let mut clone_done = control.lock().await.copied();
-    let unit = UnitWatcher { name, systemctl: Systemctl::default(), shared, mysqld, stop_file };
+    let unit = UnitWatcher {
+        name,
+        systemctl: Systemctl::default(),
+        shared,
+        mysqld,
+        stop_file,
+    };
     loop {
         tokio::select! {
             Some(()) = start_requests.recv() => unit.start().await,
@@ -52,7 +67,10 @@ impl UnitWatcher {
         self.shared.server.update(|server| {
             let incarnation = server.clone_record.as_ref().map(|copy| copy.incarnation.clone());
             server.termination = incarnation
-                .map(|incarnation| Termination { terminator: Terminator::Clone, incarnation })
+                .map(|incarnation| Termination {
+                    terminator: Terminator::Clone,
+                    incarnation,
+                })
                 .or(server.termination.take());
         });
     }
@@ -61,7 +79,9 @@ impl UnitWatcher {
         if !self.shared.server.inspect(Server::is_down) {
             return;
         }
-        let Some(termination) = self.termination().await else { return };
+        let Some(termination) = self.termination().await else {
+            return;
+        };
         let at = now();
         let unit = self.systemctl.query(&self.name).await;
         self.shared.server.update(|server| {
@@ -75,10 +95,16 @@ impl UnitWatcher {
     /// state file (cases 2 and 4 in [`mysql_ha_core::recovery::restart`]).
     async fn termination(&self) -> Option<Termination> {
         let known = self.shared.server.inspect(|server| server.termination.clone());
-        let report = if known.is_none() { self.shared.guard.report().await } else { None };
+        let report = if known.is_none() {
+            self.shared.guard.report().await
+        } else {
+            None
+        };
         let killed = report.and_then(|report| report.killed);
-        let by_guard =
-            killed.map(|killed| Termination { terminator: Terminator::Fence, incarnation: killed.incarnation });
+        let by_guard = killed.map(|killed| Termination {
+            terminator: Terminator::Fence,
+            incarnation: killed.incarnation,
+        });
         let boot_id = self.shared.boot_id();
         let stopped = self.stop_file.read().await.map(|stopped| stopped.incarnation);
         let last = self.mysqld.borrow().as_ref().map(|mysqld| mysqld.incarnation(&boot_id));
@@ -97,12 +123,23 @@ impl UnitWatcher {
 
     async fn start(&self) {
         // Check again: mysqld may have started, or `prestop` may have run, since the request.
-        let Some(termination) = self.termination().await.filter(|_| self.shared.server.inspect(Server::is_down)) else {
+        let Some(termination) = self
+            .termination()
+            .await
+            .filter(|_| self.shared.server.inspect(Server::is_down))
+        else {
             return;
         };
-        warn!(event = "starting_unit", unit = self.name, "starting mysqld, which is still down after a fence or clone");
+        warn!(
+            event = "starting_unit",
+            unit = self.name,
+            "starting mysqld, which is still down after a fence or clone"
+        );
         self.shared.server.update(|server| server.start = Start::UnderWay);
-        let answer = self.systemctl.start(&self.name, |unit| unit.may_start(termination.terminator)).await;
+        let answer = self
+            .systemctl
+            .start(&self.name, |unit| unit.may_start(termination.terminator))
+            .await;
         match &answer {
             Ok(()) => info!(event = "unit_started", unit = self.name, "started mysqld's unit"),
             Err(why) => warn!(event = "unit_not_started", unit = self.name, %why, "cannot start mysqld's unit"),
@@ -111,7 +148,11 @@ impl UnitWatcher {
         self.shared.server.update(|server| {
             // The result is irrelevant if mysqld is already back.
             let still_down = server.termination.is_some();
-            server.start = if still_down { Start::Answered { at, answer } } else { Start::None };
+            server.start = if still_down {
+                Start::Answered { at, answer }
+            } else {
+                Start::None
+            };
         });
     }
 }

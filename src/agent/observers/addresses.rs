@@ -38,8 +38,13 @@ impl Addresses {
         while self.last_cycle.changed().await.is_ok() {
             tasks.retain(|_, task| !task.is_finished());
             self.ask(|ctx| {
-                if let Some(uuid) = ctx.unexpected_uuid().filter(|_| replaced::is_advertised(ctx) != Some(true)) {
-                    tasks.entry(uuid.clone()).or_insert_with(|| tokio::spawn(self.clone().identify(uuid.clone())));
+                if let Some(uuid) = ctx
+                    .unexpected_uuid()
+                    .filter(|_| replaced::is_advertised(ctx) != Some(true))
+                {
+                    tasks
+                        .entry(uuid.clone())
+                        .or_insert_with(|| tokio::spawn(self.clone().identify(uuid.clone())));
                 }
                 // An entry in `topology` alone must not make us query a server
                 // (`docs/reference/security.md#untrusted-input`).
@@ -47,7 +52,9 @@ impl Addresses {
                 let is_trusted = |address: &&str| reported.contains(*address) || self.ctx.target.tls().is_some();
                 let addresses = replaced::unattended(ctx).into_iter().filter(is_trusted);
                 for address in addresses.filter(|_| ctx.view.config.mode != Mode::Observe) {
-                    tasks.entry(address.into()).or_insert_with(|| tokio::spawn(self.clone().watch(address.into())));
+                    tasks
+                        .entry(address.into())
+                        .or_insert_with(|| tokio::spawn(self.clone().watch(address.into())));
                 }
             });
         }
@@ -56,13 +63,22 @@ impl Addresses {
     /// Evaluates `query` on the control loop's last view.
     fn ask<T: Default>(&self, query: impl FnOnce(&Context<'_>) -> T) -> T {
         let cycle = self.last_cycle.borrow().clone();
-        cycle.map(|cycle| query(&Context { view: &cycle.view, now: now() })).unwrap_or_default()
+        cycle
+            .map(|cycle| {
+                query(&Context {
+                    view: &cycle.view,
+                    now: now(),
+                })
+            })
+            .unwrap_or_default()
     }
 
     /// Records whether the local server, which has this UUID, answers at `mysql.advertise`.
     async fn identify(self, uuid: String) {
         let address = self.ctx.config.mysql.advertise.to_string();
-        let Ok(target) = self.ctx.target.at(&address) else { return };
+        let Ok(target) = self.ctx.target.at(&address) else {
+            return;
+        };
         let answers = match peer::connect(&target, &uuid, TIMEOUT).await {
             Ok(_) => Some(true),
             Err(ControlError::WrongServer { .. }) => Some(false),
@@ -73,14 +89,21 @@ impl Addresses {
             // The name may not resolve yet.
             Err(_) => None,
         };
-        let Some(answers) = answers else { return sleep(INTERVAL).await };
-        self.ctx.shared.server.update(|server| server.advertised = Some((uuid, answers)));
+        let Some(answers) = answers else {
+            return sleep(INTERVAL).await;
+        };
+        self.ctx
+            .shared
+            .server
+            .update(|server| server.advertised = Some((uuid, answers)));
         sleep(RETRY_DELAY).await;
     }
 
     /// Fences any server that takes the place of the member at `address`, until an agent reports that member again.
     async fn watch(self, address: String) {
-        let Ok(mut conn) = self.ctx.target.at(&address).map(LazyConnection::new) else { return };
+        let Ok(mut conn) = self.ctx.target.at(&address).map(LazyConnection::new) else {
+            return;
+        };
         let mut was_denied = false;
         // A restarted agent is usually back by then.
         sleep(INTERVAL).await;

@@ -32,7 +32,11 @@ pub(crate) async fn watch_disk_space(server: ServerCell) {
         server.update(|server| server.disk_space = disk_space);
         sleep(SLOW_POLL_INTERVAL).await;
         let mut changes = server.changes();
-        let _ = timeout(POLL_INTERVAL, changes.wait_for(|server| matches!(server.health, Health::Slow { .. }))).await;
+        let _ = timeout(
+            POLL_INTERVAL,
+            changes.wait_for(|server| matches!(server.health, Health::Slow { .. })),
+        )
+        .await;
     }
 }
 
@@ -41,7 +45,9 @@ fn fullest_disk(files: &ServerFiles, uuid: &str) -> Option<DiskSpace> {
     let datadir = Path::new(&files.datadir);
     datadir::server_uuid(datadir).filter(|actual| actual == uuid)?;
     // A replica with a full relay log disk can neither receive nor acknowledge.
-    let logs = [&files.index, &files.relay].into_iter().filter_map(|file| Path::new(file).parent());
+    let logs = [&files.index, &files.relay]
+        .into_iter()
+        .filter_map(|file| Path::new(file).parent());
     std::iter::once(datadir)
         .chain(logs)
         .filter_map(|path| datadir::disk_space(path).ok())
@@ -60,9 +66,17 @@ mod tests {
         let datadir = dir.path().display().to_string();
         let fullest = |index: &str, relay: &str| {
             let (index, relay) = (index.to_owned(), relay.to_owned());
-            fullest_disk(&ServerFiles { datadir: datadir.clone(), index, relay, ..ServerFiles::default() }, "u")
-                .unwrap()
-                .path
+            fullest_disk(
+                &ServerFiles {
+                    datadir: datadir.clone(),
+                    index,
+                    relay,
+                    ..ServerFiles::default()
+                },
+                "u",
+            )
+            .unwrap()
+            .path
         };
         let here = format!("{datadir}/log");
         assert_eq!(fullest(&here, &here), datadir);

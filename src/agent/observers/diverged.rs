@@ -49,7 +49,10 @@ pub(crate) async fn watch_errant(ctx: TaskContext) {
         // Borrow the state: cloning it on every change is too costly for an idle agent.
         let (request, stale) = {
             let server = changes.borrow_and_update();
-            let known = server.examined.as_ref().filter(|examined| examined.extra == server.errant);
+            let known = server
+                .examined
+                .as_ref()
+                .filter(|examined| examined.extra == server.errant);
             // Retry a failure: the disk may have space now, or the binlog may be readable.
             let retry = known.is_some_and(|known| known.copy.is_none() && !known.heartbeats)
                 && last_attempt.is_none_or(|last_attempt| last_attempt.elapsed() >= RETRY_INTERVAL);
@@ -74,8 +77,14 @@ async fn examine_in_background(ctx: &TaskContext, request: ExamineRequest) {
     let examined = spawn_blocking(move || {
         // Only encrypted logs need the login. Without it, the tool fails and its error is reported.
         let verified = target.verified();
-        let login = verified.as_ref().map(|(target, _socket)| target.option_file()).unwrap_or_default();
-        let client = Client { tool: TOOL.as_ref(), login: &login };
+        let login = verified
+            .as_ref()
+            .map(|(target, _socket)| target.option_file())
+            .unwrap_or_default();
+        let client = Client {
+            tool: TOOL.as_ref(),
+            login: &login,
+        };
         examine(&state_dir, &request, topology.as_ref(), client)
     });
     let Ok(examined) = examined.await else { return };
@@ -90,7 +99,10 @@ async fn examine_in_background(ctx: &TaskContext, request: ExamineRequest) {
 
 /// Stores the result and returns whether it changed, so that repeated failures are logged once.
 fn store_result(server: &ServerCell, examined: &Examined) -> bool {
-    server.update(|server| server.examined.replace(examined.clone())).as_ref() != Some(examined)
+    server
+        .update(|server| server.examined.replace(examined.clone()))
+        .as_ref()
+        != Some(examined)
 }
 
 #[derive(Debug, Clone)]
@@ -107,7 +119,12 @@ pub struct ExamineRequest {
 fn examine_request(server: &Server, schema: &str) -> Option<ExamineRequest> {
     let (facts, _) = server.facts.as_ref().filter(|_| !server.errant.is_empty())?;
     let (server_uuid, files) = (facts.server_uuid.clone(), facts.files.clone());
-    Some(ExamineRequest { extra: server.errant.clone(), server_uuid, files, schema: schema.to_owned() })
+    Some(ExamineRequest {
+        extra: server.errant.clone(),
+        server_uuid,
+        files,
+        schema: schema.to_owned(),
+    })
 }
 
 /// Classifies and saves the errant transactions, unless a copy of this set exists. Blocks on disk I/O. `client` decodes
@@ -118,32 +135,69 @@ pub fn examine(
     topology: Option<&Topology>,
     client: Client<'_>,
 ) -> Examined {
-    let ExamineRequest { extra, server_uuid, files, schema } = request;
+    let ExamineRequest {
+        extra,
+        server_uuid,
+        files,
+        schema,
+    } = request;
     if let Some((path, about)) = diverged::existing(state_dir, server_uuid, extra) {
         return examined_from_copy(extra, &path, about);
     }
     let budget = datadir::copy_budget(state_dir).max(MAX_DECODE_BYTES);
     // Must live until the copy is made, which reads the decrypted files.
     let decrypted = Decrypted::new(state_dir, client);
-    let without_copy =
-        |verdict, error| Examined { extra: extra.clone(), verdict, copy: None, whole: false, error, heartbeats: false };
-    let files = files.clone().ok_or_else(|| "cannot locate the data files from the server's variables".to_owned());
+    let without_copy = |verdict, error| Examined {
+        extra: extra.clone(),
+        verdict,
+        copy: None,
+        whole: false,
+        error,
+        heartbeats: false,
+    };
+    let files = files
+        .clone()
+        .ok_or_else(|| "cannot locate the data files from the server's variables".to_owned());
     let findings = files.and_then(|files| {
-        let owner = store::last_seen(state_dir).read().and_then(|last_seen| last_seen.files.owner);
-        BinlogFindings::read(&ServerFiles { owner, ..files }, server_uuid, extra, schema, &decrypted, budget)
+        let owner = store::last_seen(state_dir)
+            .read()
+            .and_then(|last_seen| last_seen.files.owner);
+        BinlogFindings::read(
+            &ServerFiles { owner, ..files },
+            server_uuid,
+            extra,
+            schema,
+            &decrypted,
+            budget,
+        )
     });
     let findings = match findings {
         Ok(findings) => findings,
         Err(why) => {
-            let verdict = Verdict { unacknowledged: GtidSet::new(), why: "the binlog is unreadable".to_owned() };
+            let verdict = Verdict {
+                unacknowledged: GtidSet::new(),
+                why: "the binlog is unreadable".to_owned(),
+            };
             return without_copy(verdict, Some(why));
         }
     };
     if findings.heartbeats {
-        let verdict = Verdict { unacknowledged: extra.clone(), why: String::new() };
-        return Examined { heartbeats: true, ..without_copy(verdict, None) };
+        let verdict = Verdict {
+            unacknowledged: extra.clone(),
+            why: String::new(),
+        };
+        return Examined {
+            heartbeats: true,
+            ..without_copy(verdict, None)
+        };
     }
-    let verdict = classify(extra, server_uuid, topology, &former_incarnations(state_dir), &findings.traces);
+    let verdict = classify(
+        extra,
+        server_uuid,
+        topology,
+        &former_incarnations(state_dir),
+        &findings.traces,
+    );
     let about = About {
         server_uuid: server_uuid.clone(),
         extra: extra.clone(),
@@ -173,7 +227,10 @@ fn examined_from_copy(extra: &GtidSet, path: &Path, about: About) -> Examined {
     let errors: Vec<String> = about.cut.into_iter().chain(about.not_decoded).collect();
     Examined {
         extra: extra.clone(),
-        verdict: Verdict { unacknowledged: about.unacknowledged, why: about.why },
+        verdict: Verdict {
+            unacknowledged: about.unacknowledged,
+            why: about.why,
+        },
         copy: Some(path.display().to_string()),
         whole,
         error: (!errors.is_empty()).then(|| errors.join("; ")),
@@ -183,7 +240,9 @@ fn examined_from_copy(extra: &GtidSet, path: &Path, about: About) -> Examined {
 
 /// Returns the earlier incarnations in the state file, which may not describe the current one yet.
 fn former_incarnations(state_dir: &Path) -> Vec<FormerIncarnation> {
-    let Some(last_seen) = store::last_seen(state_dir).read() else { return Vec::new() };
+    let Some(last_seen) = store::last_seen(state_dir).read() else {
+        return Vec::new();
+    };
     last_seen.as_former().into_iter().chain(last_seen.former).collect()
 }
 
@@ -249,7 +308,12 @@ impl BinlogFindings {
             log.found = Some(read.map_err(|error| parse_error(&log.path, &error))?);
         }
         let (parts, cut) = parts(&logs, extra, budget);
-        Ok(Self { parts, traces: traces(&logs), cut, heartbeats: heartbeats(&logs, extra) })
+        Ok(Self {
+            parts,
+            traces: traces(&logs),
+            cut,
+            heartbeats: heartbeats(&logs, extra),
+        })
     }
 }
 
@@ -263,13 +327,23 @@ fn logs(files: &ServerFiles, extra: &GtidSet, decrypted: &Decrypted<'_>) -> Resu
             Err(BinlogError::Encrypted) => {
                 let head = |path: &Path| read_preamble(path, File::open(path))?.map_err(|error| error.to_string());
                 let read = decrypted.head(path, head);
-                (read.map_err(|why| manual_decryption_hint(&paths[0], extra, &why))?, true)
+                (
+                    read.map_err(|why| manual_decryption_hint(&paths[0], extra, &why))?,
+                    true,
+                )
             }
             found => (found.map_err(|error| parse_error(path, &error))?, false),
         };
         let done = preamble.at_start && extra.subtract(&preamble.previous) == *extra;
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        logs.push(BinlogFile { path: path.clone(), name, encrypted, preamble, found: None, source: None });
+        logs.push(BinlogFile {
+            path: path.clone(),
+            name,
+            encrypted,
+            preamble,
+            found: None,
+            source: None,
+        });
         if done {
             break;
         }
@@ -298,7 +372,10 @@ fn read_error(path: &Path, error: &dyn std::fmt::Display) -> String {
 }
 
 fn parse_error(path: &Path, error: &dyn std::fmt::Display) -> String {
-    format!("cannot parse {}: {error}; hint: read the file with mysqlbinlog --include-gtids", path.display())
+    format!(
+        "cannot parse {}: {error}; hint: read the file with mysqlbinlog --include-gtids",
+        path.display()
+    )
 }
 
 /// Explains how to read encrypted binlogs manually. Only mysqld has the key.
@@ -316,7 +393,9 @@ fn parts(logs: &[BinlogFile], extra: &GtidSet, budget: u64) -> (Vec<Part>, Optio
     let (mut parts, mut copied, mut bytes) = (Vec::new(), GtidSet::new(), 0);
     let (mut count, mut full) = (0, false);
     for log in logs {
-        let (Some(found), Some(source)) = (&log.found, &log.source) else { continue };
+        let (Some(found), Some(source)) = (&log.found, &log.source) else {
+            continue;
+        };
         let mut ranges: Vec<(u64, u64)> = Vec::new();
         for transaction in &found.wanted {
             full |= count >= MAX_TRANSACTIONS || bytes + (transaction.end - transaction.at) > budget;
@@ -333,7 +412,12 @@ fn parts(logs: &[BinlogFile], extra: &GtidSet, budget: u64) -> (Vec<Part>, Optio
         }
         full |= found.truncated;
         if !ranges.is_empty() {
-            parts.push(Part { file: log.path.clone(), source: source.clone(), head: log.preamble.head, ranges });
+            parts.push(Part {
+                file: log.path.clone(),
+                source: source.clone(),
+                head: log.preamble.head,
+                ranges,
+            });
         }
     }
     let missing = extra.subtract(&copied);
@@ -351,7 +435,10 @@ fn parts(logs: &[BinlogFile], extra: &GtidSet, budget: u64) -> (Vec<Part>, Optio
 
 /// Returns whether every transaction in `extra` is a heartbeat.
 fn heartbeats(logs: &[BinlogFile], extra: &GtidSet) -> bool {
-    let found = logs.iter().filter_map(|log| log.found.as_ref()).flat_map(|found| &found.wanted);
+    let found = logs
+        .iter()
+        .filter_map(|log| log.found.as_ref())
+        .flat_map(|found| &found.wanted);
     let heartbeat_gtids = found
         .filter(|transaction| transaction.heartbeat)
         .fold(GtidSet::new(), |all, transaction| all.union(&transaction.gtid));
@@ -367,8 +454,16 @@ fn traces(logs: &[BinlogFile]) -> Vec<Trace> {
             files.clear();
         }
         files.push(log.name.clone());
-        if let Some(found) = log.found.as_ref().filter(|found| next.preamble.at_start && !found.suffix.is_empty()) {
-            traces.push(Trace { files: files.clone(), closed: found.closed, suffix: found.suffix.clone() });
+        if let Some(found) = log
+            .found
+            .as_ref()
+            .filter(|found| next.preamble.at_start && !found.suffix.is_empty())
+        {
+            traces.push(Trace {
+                files: files.clone(),
+                closed: found.closed,
+                suffix: found.suffix.clone(),
+            });
         }
     }
     traces
@@ -406,11 +501,27 @@ mod tests {
             files: Some(files),
             schema: "mysql_ha".into(),
         };
-        let attempt = || examine(&at("state"), &request, None, Client { tool: "no-such-tool".as_ref(), login: "" });
+        let attempt = || {
+            examine(
+                &at("state"),
+                &request,
+                None,
+                Client {
+                    tool: "no-such-tool".as_ref(),
+                    login: "",
+                },
+            )
+        };
         let error = attempt().error.unwrap();
-        assert!(error.ends_with(&format!("--include-gtids='{extra}' --to-last-log binlog.000007")), "{error}");
+        assert!(
+            error.ends_with(&format!("--include-gtids='{extra}' --to-last-log binlog.000007")),
+            "{error}"
+        );
         let server = ServerCell::default();
-        assert_eq!([(); 3].map(|()| store_result(&server, &attempt())), [true, false, false]);
+        assert_eq!(
+            [(); 3].map(|()| store_result(&server, &attempt())),
+            [true, false, false]
+        );
     }
 
     #[tokio::test]
@@ -427,6 +538,8 @@ mod tests {
                 sleep(Duration::from_millis(1)).await;
             }
         };
-        timeout(RETRY_INTERVAL, gone).await.expect("the directory was not removed");
+        timeout(RETRY_INTERVAL, gone)
+            .await
+            .expect("the directory was not removed");
     }
 }

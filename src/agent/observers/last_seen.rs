@@ -36,9 +36,14 @@ pub(crate) async fn record_last_seen(ctx: TaskContext) {
     while changes.changed().await.is_ok() {
         let (answers, facts) = {
             let server = changes.borrow_and_update();
-            (is_responsive(&server), server.facts.as_ref().map(|(facts, _)| facts.clone()))
+            (
+                is_responsive(&server),
+                server.facts.as_ref().map(|(facts, _)| facts.clone()),
+            )
         };
-        let Some(mysqld) = ctx.mysqld.borrow().clone() else { continue };
+        let Some(mysqld) = ctx.mysqld.borrow().clone() else {
+            continue;
+        };
         if !answers {
             // A killed process closes its connections shortly before its exit is visible.
             sleep(EXIT_GRACE).await;
@@ -51,7 +56,10 @@ pub(crate) async fn record_last_seen(ctx: TaskContext) {
         let Some(facts) = facts.filter(|facts| facts.incarnation == mysqld.incarnation(&node.boot_id)) else {
             continue;
         };
-        if known.as_ref().is_none_or(|(incarnation, _)| *incarnation != facts.incarnation) {
+        if known
+            .as_ref()
+            .is_none_or(|(incarnation, _)| *incarnation != facts.incarnation)
+        {
             let new_info = read_info(&facts, mysqld.clone()).await.unwrap_or_else(|error| {
                 if !std::mem::replace(&mut warned, true) {
                     warn_not_recorded(&error);
@@ -62,11 +70,23 @@ pub(crate) async fn record_last_seen(ctx: TaskContext) {
         }
         let Some((_, info)) = &known else { continue };
         let ending = !answers && listener_closed(&ctx.config.mysql.endpoint()).await && !mysqld.has_exited();
-        let info = IncarnationInfo { answers, ending, ..info.clone() };
+        let info = IncarnationInfo {
+            answers,
+            ending,
+            ..info.clone()
+        };
         let topology = ctx.snapshot.borrow().topology.record().cloned();
         let primary = ctx.shared.role() == Role::Primary;
         let stored = file.get();
-        let record = last_seen(&node.name, &node.cluster, &facts, info, topology.as_ref(), primary, stored.as_ref());
+        let record = last_seen(
+            &node.name,
+            &node.cluster,
+            &facts,
+            info,
+            topology.as_ref(),
+            primary,
+            stored.as_ref(),
+        );
         file.set(record.or(stored));
     }
 }
@@ -112,13 +132,21 @@ struct IncarnationInfo {
 
 /// Reads the files, then checks that the process is alive. After its exit they could belong to a later incarnation.
 async fn read_info(facts: &ServerFacts, mysqld: Arc<Mysqld>) -> Result<Option<IncarnationInfo>, DatadirError> {
-    let Some(files) = facts.files.clone() else { return Ok(None) };
+    let Some(files) = facts.files.clone() else {
+        return Ok(None);
+    };
     let Ok(owner) = mysqld.uid() else { return Ok(None) };
     let result = spawn_blocking(move || {
         let newest = datadir::newest_binary_log(Path::new(&files.index), Path::new(&files.datadir)).ok();
         let log = newest.and_then(|path| Some(path.file_name()?.to_str()?.to_owned()));
         let file = datadir::file_id(Path::new(&files.temporary));
-        file.map(|file| IncarnationInfo { file, owner, log, answers: true, ending: false })
+        file.map(|file| IncarnationInfo {
+            file,
+            owner,
+            log,
+            answers: true,
+            ending: false,
+        })
     });
     match result.await {
         Ok(result) if !mysqld.has_exited() => result.map(Some),
@@ -142,13 +170,16 @@ fn last_seen(
     let before = same_server.filter(|stored| stored.incarnation == info.file);
     let as_primary = topology.filter(|topology| primary && topology.primary.as_deref() == Some(name));
     let wrote = match as_primary {
-        Some(topology) => {
-            Some(WriteConditions { epoch: topology.epoch, lossless: topology.durability.is_enforced(), waited })
-        }
+        Some(topology) => Some(WriteConditions {
+            epoch: topology.epoch,
+            lossless: topology.durability.is_enforced(),
+            waited,
+        }),
         // Disabling semi-sync releases the waiting commits.
-        None => before
-            .and_then(|before| before.wrote)
-            .map(|wrote| WriteConditions { waited: wrote.waited && waited, ..wrote }),
+        None => before.and_then(|before| before.wrote).map(|wrote| WriteConditions {
+            waited: wrote.waited && waited,
+            ..wrote
+        }),
     };
     let member = |uuid: &String| {
         topology.is_some_and(|topology| topology.members.values().any(|member| member.server_uuid == *uuid))
@@ -162,7 +193,10 @@ fn last_seen(
     Some(LastSeen {
         cluster: cluster.to_owned(),
         server_uuid: facts.server_uuid.clone(),
-        files: ServerFiles { owner: Some(info.owner), ..facts.files.clone()? },
+        files: ServerFiles {
+            owner: Some(info.owner),
+            ..facts.files.clone()?
+        },
         incarnation: info.file,
         synced: facts.synced_commits,
         wrote,
@@ -184,11 +218,18 @@ mod tests {
     use mysql_ha_core::recovery::rewind::FormerIncarnation;
 
     fn facts(waits: bool) -> ServerFacts {
-        let source = SemiSyncSource { on: waits, count: 1, strict: true };
+        let source = SemiSyncSource {
+            on: waits,
+            count: 1,
+            strict: true,
+        };
         ServerFacts {
             server_uuid: "u".into(),
             files: Some(ServerFiles::default()),
-            semi_sync: SemiSync { source: Some(source), replica: None },
+            semi_sync: SemiSync {
+                source: Some(source),
+                replica: None,
+            },
             ..ServerFacts::default()
         }
     }
@@ -206,20 +247,32 @@ mod tests {
     }
 
     fn stored_record(wrote: Option<WriteConditions>) -> LastSeen {
-        LastSeen { wrote, ..last_seen("db1", "c", &facts(true), incarnation(1), None, false, None).unwrap() }
+        LastSeen {
+            wrote,
+            ..last_seen("db1", "c", &facts(true), incarnation(1), None, false, None).unwrap()
+        }
     }
 
-    const WROTE: WriteConditions = WriteConditions { epoch: 7, lossless: true, waited: true };
+    const WROTE: WriteConditions = WriteConditions {
+        epoch: 7,
+        lossless: true,
+        waited: true,
+    };
 
     #[test]
     fn write_conditions_persist_for_the_incarnation() {
         let before = stored_record(Some(WROTE));
         let after = |waits, incarnation| {
-            last_seen("db1", "c", &facts(waits), incarnation, None, false, Some(&before)).unwrap().wrote
+            last_seen("db1", "c", &facts(waits), incarnation, None, false, Some(&before))
+                .unwrap()
+                .wrote
         };
         assert_eq!(after(true, incarnation(1)), Some(WROTE));
         // Demotion released the waiting commits, which is irreversible.
-        assert_eq!(after(false, incarnation(1)), Some(WriteConditions { waited: false, ..WROTE }));
+        assert_eq!(
+            after(false, incarnation(1)),
+            Some(WriteConditions { waited: false, ..WROTE })
+        );
         assert_eq!(after(true, incarnation(2)), None);
     }
 
@@ -227,15 +280,29 @@ mod tests {
     fn shutdown_flag_persists_for_the_incarnation() {
         let record_after =
             |info, before: &LastSeen| last_seen("db1", "c", &facts(true), info, None, false, Some(before)).unwrap();
-        let stopping = record_after(IncarnationInfo { ending: true, ..incarnation(1) }, &stored_record(Some(WROTE)));
+        let stopping = record_after(
+            IncarnationInfo {
+                ending: true,
+                ..incarnation(1)
+            },
+            &stored_record(Some(WROTE)),
+        );
         assert!(stopping.ending && record_after(incarnation(1), &stopping).ending);
         assert!(!record_after(incarnation(2), &stopping).ending);
     }
 
     #[test]
     fn replicas_outside_the_topology_are_unmanaged() {
-        let facts = ServerFacts { replicas: vec!["r".into()], ..facts(true) };
-        assert_eq!(last_seen("db1", "c", &facts, incarnation(1), None, false, None).unwrap().unmanaged_replicas, ["r"]);
+        let facts = ServerFacts {
+            replicas: vec!["r".into()],
+            ..facts(true)
+        };
+        assert_eq!(
+            last_seen("db1", "c", &facts, incarnation(1), None, false, None)
+                .unwrap()
+                .unmanaged_replicas,
+            ["r"]
+        );
     }
 
     #[test]
@@ -244,13 +311,28 @@ mod tests {
         let next = |before: &LastSeen, born| {
             last_seen("db1", "c", &facts(true), incarnation(born), None, false, Some(before)).unwrap()
         };
-        let former =
-            FormerIncarnation { log: "binlog.1".into(), wrote: WROTE, answers: true, unmanaged_replicas: false };
+        let former = FormerIncarnation {
+            log: "binlog.1".into(),
+            wrote: WROTE,
+            answers: true,
+            unmanaged_replicas: false,
+        };
         let second = next(&wrote, 2);
         assert_eq!((second.wrote, second.former.as_ref()), (None, Some(&former)));
-        assert_eq!(next(&second, 2).former.as_ref(), Some(&former), "the same incarnation again");
-        assert_eq!(next(&second, 3).former.as_ref(), Some(&former), "a later incarnation that wrote nothing");
-        let other = LastSeen { server_uuid: "another".into(), ..wrote };
+        assert_eq!(
+            next(&second, 2).former.as_ref(),
+            Some(&former),
+            "the same incarnation again"
+        );
+        assert_eq!(
+            next(&second, 3).former.as_ref(),
+            Some(&former),
+            "a later incarnation that wrote nothing"
+        );
+        let other = LastSeen {
+            server_uuid: "another".into(),
+            ..wrote
+        };
         assert_eq!(next(&other, 2).former, None);
     }
 }

@@ -40,7 +40,10 @@ pub(crate) async fn watch_no_ops(ctx: TaskContext, mut requests: mpsc::Receiver<
             else => return,
         };
         let snapshot = ctx.snapshot.borrow().clone();
-        let upcoming = request.as_ref().map(|request| request.gtids.clone()).unwrap_or_default();
+        let upcoming = request
+            .as_ref()
+            .map(|request| request.gtids.clone())
+            .unwrap_or_default();
         classifier.update(&ctx.shared.server, &snapshot, &upcoming).await;
     }
 }
@@ -57,9 +60,16 @@ struct Classifier {
 impl Classifier {
     /// `upcoming` are executed GTIDs that the next reading will show.
     async fn update(&mut self, cell: &ServerCell, snapshot: &ClusterSnapshot, upcoming: &GtidSet) {
-        let extract =
-            |server: &Server| Some((candidates(server, snapshot)?, server.facts.clone()?.0, server.no_ops.clone()));
-        let Some((candidates, facts, known)) = cell.inspect(extract) else { return };
+        let extract = |server: &Server| {
+            Some((
+                candidates(server, snapshot)?,
+                server.facts.clone()?.0,
+                server.no_ops.clone(),
+            ))
+        };
+        let Some((candidates, facts, known)) = cell.inspect(extract) else {
+            return;
+        };
         if !proofs_survive(&self.facts, &facts) {
             self.scanner.clear_checkpoints();
             (self.scanned, self.failed_at) = (GtidSet::new(), None);
@@ -70,7 +80,10 @@ impl Classifier {
         let (candidates, executed) = (candidates.union(&ahead), self.facts.executed.union(upcoming));
         self.scanned = self.scanned.intersection(&candidates);
         let mut proven = candidates.intersection(&known.union(&proven_by_peers(snapshot, &self.facts.server_uuid)));
-        let wanted = candidates.intersection(&executed).subtract(&proven).subtract(&self.scanned);
+        let wanted = candidates
+            .intersection(&executed)
+            .subtract(&proven)
+            .subtract(&self.scanned);
         let scans = !wanted.is_empty() && self.failed_at.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL);
         if scans {
             cell.update(|server| server.scanning_no_ops = true);
@@ -79,7 +92,11 @@ impl Classifier {
         if scans || proven != known {
             cell.update(|server| {
                 server.scanning_no_ops = false;
-                if server.facts.as_ref().is_some_and(|(now, _)| proofs_survive(&self.facts, now)) {
+                if server
+                    .facts
+                    .as_ref()
+                    .is_some_and(|(now, _)| proofs_survive(&self.facts, now))
+                {
                     server.errant = server.errant.subtract(&proven);
                     server.no_ops = proven;
                 }
@@ -118,7 +135,12 @@ impl Classifier {
 fn maintenance_among(truncated: &[Truncated], files: &ServerFiles) -> GtidSet {
     let is_no_op = |statement: &&Truncated| {
         let file = datadir::open_binary_log(files, &Path::new(&files.basename).with_file_name(&statement.file));
-        file.ok().and_then(|file| text_at(file, statement.at)).is_some_and(|text| is_maintenance(&text))
+        file.ok()
+            .and_then(|file| text_at(file, statement.at))
+            .is_some_and(|text| is_maintenance(&text))
     };
-    truncated.iter().filter(is_no_op).fold(GtidSet::new(), |all, statement| all.union(&statement.gtid))
+    truncated
+        .iter()
+        .filter(is_no_op)
+        .fold(GtidSet::new(), |all, statement| all.union(&statement.gtid))
 }

@@ -42,7 +42,9 @@ pub(crate) async fn rehearse(ctx: TaskContext, configs: watch::Receiver<Config>)
     loop {
         let config = configs.borrow().clone();
         let snapshot = snapshots.borrow().clone();
-        let process = server.inspect(|server| Some(server.facts.as_ref()?.0.incarnation.clone())).unwrap_or_default();
+        let process = server
+            .inspect(|server| Some(server.facts.as_ref()?.0.incarnation.clone()))
+            .unwrap_or_default();
         let local = LocalServer::read(&mut conn, &config.heartbeat.schema, &process, TIMEOUT).await;
         if let Err(error @ MysqlError::AccessDenied { .. }) = &local {
             report_own_login(&server, Some(error.to_string()));
@@ -51,15 +53,30 @@ pub(crate) async fn rehearse(ctx: TaskContext, configs: watch::Receiver<Config>)
         let local = local.ok();
         // The probes report why. Old results must not stand in for new ones.
         if std::mem::replace(&mut failed, local.is_none()) && failed {
-            server.update(|server| server.rehearsals.iter_mut().for_each(|rehearsals| rehearsals.results.clear()));
+            server.update(|server| {
+                server
+                    .rehearsals
+                    .iter_mut()
+                    .for_each(|rehearsals| rehearsals.results.clear())
+            });
         }
         check_own_login(&own, &server, local.as_ref(), &mut denied_at).await;
         if let Some(local) = local.filter(|_| rehearses) {
             server.update(|server| server.rehearsals.get_or_insert_default().source = local.state.clone());
-            let topology = snapshot.topology.present().filter(|topology| topology.record.primary.is_some());
+            let topology = snapshot
+                .topology
+                .present()
+                .filter(|topology| topology.record.primary.is_some());
             if let Some(topology) = topology.filter(|_| snapshot.is_usable()) {
                 let facts = server.inspect(|server| server.facts.as_ref().map(|(facts, _)| facts.clone()));
-                let round = Round { config: &config, own: &own, local, facts, snapshot: &snapshot, topology };
+                let round = Round {
+                    config: &config,
+                    own: &own,
+                    local,
+                    facts,
+                    snapshot: &snapshot,
+                    topology,
+                };
                 let results = round.run(&mut peers).await;
                 server.update(|server| server.rehearsals.get_or_insert_default().results = results);
             }
@@ -79,12 +96,19 @@ async fn check_own_login(
     local: Option<&LocalServer>,
     denied_at: &mut Option<String>,
 ) {
-    let Some(changes) = local.map(|local| &local.state.accounts_version).filter(|now| Some(*now) != denied_at.as_ref())
+    let Some(changes) = local
+        .map(|local| &local.state.accounts_version)
+        .filter(|now| Some(*now) != denied_at.as_ref())
     else {
         return;
     };
     let login = Connection::open(own, TIMEOUT).await;
-    server.update(|server| server.service.logins.record(matches!(login, Err(MysqlError::Timeout { .. }))));
+    server.update(|server| {
+        server
+            .service
+            .logins
+            .record(matches!(login, Err(MysqlError::Timeout { .. })))
+    });
 
     let refused = match login {
         Ok(mut conn) => {
@@ -94,7 +118,9 @@ async fn check_own_login(
         }
         Err(error) => {
             server.update(|server| server.has_replaced_accounts = false);
-            let Some(error) = Some(error).filter(MysqlError::is_login_refused) else { return };
+            let Some(error) = Some(error).filter(MysqlError::is_login_refused) else {
+                return;
+            };
             Some(error)
         }
     };
@@ -139,14 +165,24 @@ struct Round<'a> {
 
 impl Round<'_> {
     async fn run(&self, peers: &mut BTreeMap<String, Peer>) -> BTreeMap<String, Rehearsal> {
-        let others = self.topology.record.members.keys().filter(|name| **name != self.config.name);
-        *peers = others.map(|name| (name.clone(), peers.remove(name).unwrap_or_default())).collect();
+        let others = self
+            .topology
+            .record
+            .members
+            .keys()
+            .filter(|name| **name != self.config.name);
+        *peers = others
+            .map(|name| (name.clone(), peers.remove(name).unwrap_or_default()))
+            .collect();
         let material = match self.own.tls() {
             Some(files) => files.current().await.map(Some),
             None => Ok(None),
         };
         let login = match &material {
-            Ok(material) => Ok(self.local.login(self.config.mysql.replication.tls, material.as_deref()).await),
+            Ok(material) => Ok(self
+                .local
+                .login(self.config.mysql.replication.tls, material.as_deref())
+                .await),
             Err(error) => Err(error.to_string()),
         };
         let rehearsals = peers.iter_mut().map(async |(name, peer)| {
@@ -188,13 +224,22 @@ impl Round<'_> {
             let is_regular = server.is_some() && !is_primary(name) && !is_primary(&self.config.name);
             self.log_in(name, peer, login, is_regular, previous.as_ref()).await;
         }
-        match peer.attempt.as_ref().filter(|_| login.is_some()).map(|attempt| &attempt.result) {
+        match peer
+            .attempt
+            .as_ref()
+            .filter(|_| login.is_some())
+            .map(|attempt| &attempt.result)
+        {
             Some(Err(Failure::Denied(why))) => return Rehearsal::Refused(format!("{why}; hint: {RETRY_HINT}")),
             Some(Err(Failure::Refused(why))) => return Rehearsal::Refused(why.clone()),
             Some(Err(Failure::NoAnswer(why))) => return Rehearsal::Unproven(why.clone()),
             Some(Ok(()) | Err(Failure::Unverifiable)) | None => {}
         }
-        let own = self.snapshot.agents.get(&self.config.name).and_then(|agent| agent.record.server.as_ref());
+        let own = self
+            .snapshot
+            .agents
+            .get(&self.config.name)
+            .and_then(|agent| agent.record.server.as_ref());
         if let Some((own, _)) = own.zip(server).filter(|(own, other)| own.server_id == other.server_id) {
             return Rehearsal::Refused(format!("both have server_id {}; hint: set a unique one", own.server_id));
         }
@@ -202,7 +247,9 @@ impl Round<'_> {
             return Rehearsal::Silent;
         }
         // The previous round's state, because our own reading may be older than the latest purge.
-        previous.and_then(|source| self.mismatch(&source)).map_or(Rehearsal::Passed, Rehearsal::Refused)
+        previous
+            .and_then(|source| self.mismatch(&source))
+            .map_or(Rehearsal::Passed, Rehearsal::Refused)
     }
 
     /// Logs in, if that is due and can do no harm.
@@ -218,14 +265,18 @@ impl Round<'_> {
         if let Some(last) = &peer.attempt {
             let is_new_topology = last.topology_version != self.topology.version;
             // Only a change on either side can end a denial. Several statements in a row count as one change.
-            let has_changed =
-                changes.as_ref().map_or(is_new_topology, |_| changes != last.accounts_version && changes == earlier);
+            let has_changed = changes.as_ref().map_or(is_new_topology, |_| {
+                changes != last.accounts_version && changes == earlier
+            });
             let is_denied = matches!(last.result, Err(Failure::Denied(_) | Failure::Unverifiable));
             if !(is_regular || is_new_topology) || (is_denied && !has_changed && *login == last.login) {
                 return;
             }
         }
-        let (address, account) = (&self.topology.record.members[name].address, &self.config.mysql.replication);
+        let (address, account) = (
+            &self.topology.record.members[name].address,
+            &self.config.mysql.replication,
+        );
         let result = match self.own.account_at(address, &account.user, account.password.reveal()) {
             Ok(target) => match login.attempt(target.clone(), TIMEOUT).await {
                 // One slow answer is not a break.
@@ -235,19 +286,33 @@ impl Round<'_> {
             Err(error) => Err(Failure::Refused(error.to_string())),
         };
         let topology_version = self.topology.version;
-        peer.attempt = Some(Attempt { result, topology_version, accounts_version: changes, login: login.clone() });
+        peer.attempt = Some(Attempt {
+            result,
+            topology_version,
+            accounts_version: changes,
+            login: login.clone(),
+        });
     }
 
     /// Returns why attaching to `source` would fail although the login succeeds.
     fn mismatch(&self, source: &SourceState) -> Option<String> {
-        if let Some(wanted) = self.local.unsupported_compression(source).filter(|_| !source.compression.is_empty()) {
-            return Some(format!("its protocol_compression_algorithms does not include the channel's ({wanted})"));
+        if let Some(wanted) = self
+            .local
+            .unsupported_compression(source)
+            .filter(|_| !source.compression.is_empty())
+        {
+            return Some(format!(
+                "its protocol_compression_algorithms does not include the channel's ({wanted})"
+            ));
         }
         // The agent connects too, to compare GTIDs.
         if source.requires_tls && self.own.tls().is_none() {
             return Some("require_secure_transport is ON; hint: set mysql.tls in agent.yaml".to_owned());
         }
-        let missing = source.purged.subtract(&self.facts.as_ref()?.received()).first_intervals(3);
+        let missing = source
+            .purged
+            .subtract(&self.facts.as_ref()?.received())
+            .first_intervals(3);
         (!missing.is_empty()).then(|| format!("it has purged binary logs that this replica needs ({missing})"))
     }
 }

@@ -28,7 +28,11 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const CUT_OVER_INTERVAL: Duration = Duration::from_millis(20);
 
 fn watched(snapshot: &ClusterSnapshot) -> Option<(String, Remote)> {
-    snapshot.last_topology()?.link.as_ref().map(|link| (link.id.clone(), link.remote.clone()))
+    snapshot
+        .last_topology()?
+        .link
+        .as_ref()
+        .map(|link| (link.id.clone(), link.remote.clone()))
 }
 
 /// Maintains `Server::remote` until the program ends. `configs` has the current secrets.
@@ -78,7 +82,10 @@ async fn watch_cluster(ctx: &TaskContext, config: &Config, name: &str, zookeeper
             let (asked, pause) = (now(), sleep(INTERVAL));
             match viewer.refresh_all().await {
                 Ok(()) => publish(Some(asked)),
-                Err(_) => store(ctx, Err(session.why_down().unwrap_or("its ZooKeeper does not answer".to_owned()))),
+                Err(_) => store(
+                    ctx,
+                    Err(session.why_down().unwrap_or("its ZooKeeper does not answer".to_owned())),
+                ),
             }
             pause.await;
         }
@@ -99,10 +106,18 @@ async fn watch_server(ctx: &TaskContext, config: &Config, address: &str) {
     };
     let (mut connection, mut snapshots) = (LazyConnection::new(target), ctx.snapshot.clone());
     let is_cutting_over = |snapshot: &std::sync::Arc<ClusterSnapshot>| {
-        snapshot.switchover.record().is_some_and(|request| request.site && request.progress == Progress::Requested)
+        snapshot
+            .switchover
+            .record()
+            .is_some_and(|request| request.site && request.progress == Progress::Requested)
     };
     loop {
-        store(ctx, peer::outside_source(&mut connection, now()).await.map_err(|error| error.to_string()));
+        store(
+            ctx,
+            peer::outside_source(&mut connection, now())
+                .await
+                .map_err(|error| error.to_string()),
+        );
         sleep(CUT_OVER_INTERVAL).await;
         let _ = tokio::time::timeout(INTERVAL, async { snapshots.wait_for(is_cutting_over).await.map(drop) }).await;
     }

@@ -81,10 +81,19 @@ impl Round {
         } else {
             // A session may have written between our last look and its end.
             let has_ended = self.sessions.iter().any(|id| !sessions.contains_key(id));
-            sessions.values().chain(&counter.last_set).chain(has_ended.then_some(&self.at)).max().cloned()
+            sessions
+                .values()
+                .chain(&counter.last_set)
+                .chain(has_ended.then_some(&self.at))
+                .max()
+                .cloned()
         };
 
-        *self = Self { counter, sessions: sessions.into_keys().collect(), at };
+        *self = Self {
+            counter,
+            sessions: sessions.into_keys().collect(),
+            at,
+        };
         Ok(sign)
     }
 }

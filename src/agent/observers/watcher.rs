@@ -43,7 +43,11 @@ impl Watcher {
     /// Creates the probe loop. `watermarks` receives the GTIDs known to be acknowledged.
     pub(crate) fn new(ctx: TaskContext, watermarks: watch::Sender<GtidSet>) -> Self {
         let TaskContext { config, target, .. } = &ctx;
-        let admin = config.mysql.admin.as_ref().map(|address| target.at_location(tcp(address)));
+        let admin = config
+            .mysql
+            .admin
+            .as_ref()
+            .map(|address| target.at_location(tcp(address)));
         let detector = FailureDetector::new(detector::Config {
             retries: config.heartbeat.retries,
             recover_after: config.heartbeat.recover_after,
@@ -51,7 +55,14 @@ impl Watcher {
             stall_timeout: config.heartbeat.stall_timeout,
         });
         let prober = Prober::new(target.clone(), admin, config.heartbeat.schema.clone());
-        Self { prober, detector, ctx, watermarks, restarting_since: Some(now()), logged: "" }
+        Self {
+            prober,
+            detector,
+            ctx,
+            watermarks,
+            restarting_since: Some(now()),
+            logged: "",
+        }
     }
 
     /// Runs until the program ends.
@@ -94,7 +105,11 @@ impl Watcher {
     fn next_probe(&self, started: Instant, ended: Instant) -> Instant {
         let TaskContext { config, shared, .. } = &self.ctx;
         let writes = shared.heartbeat_epoch().is_some();
-        let is_target = shared.decision.borrow().as_ref().is_some_and(|decision| decision.target_probed_at.is_some());
+        let is_target = shared
+            .decision
+            .borrow()
+            .as_ref()
+            .is_some_and(|decision| decision.target_probed_at.is_some());
         match self.detector.next() {
             Next::Interval if writes => started + heartbeat_interval(&shared.config.borrow()),
             Next::Interval if is_target => started + TARGET_PROBE_INTERVAL,
@@ -104,13 +119,18 @@ impl Watcher {
     }
 
     fn known_exited(&self) -> bool {
-        matches!(self.detector.process(), mysql_ha_core::model::server::Process::Exited { .. })
+        matches!(
+            self.detector.process(),
+            mysql_ha_core::model::server::Process::Exited { .. }
+        )
     }
 
     /// Runs one probe, and cancels it if mysqld exits.
     async fn probe_once(&mut self) {
-        let heartbeat_row =
-            self.ctx.shared.heartbeat_epoch().map(|epoch| Beat { name: self.ctx.config.name.clone(), epoch });
+        let heartbeat_row = self.ctx.shared.heartbeat_epoch().map(|epoch| Beat {
+            name: self.ctx.config.name.clone(),
+            epoch,
+        });
         let incarnation = self.ctx.incarnation();
         let exit = self.ctx.mysqld.borrow().clone();
         let known_exited = self.known_exited();
@@ -122,18 +142,36 @@ impl Watcher {
                 return;
             }
         };
-        self.ctx.shared.metrics.probes.observe(now().since(started).as_secs_f64());
+        self.ctx
+            .shared
+            .metrics
+            .probes
+            .observe(now().since(started).as_secs_f64());
         if let Some(heartbeat) = &probe.heartbeat {
             self.watermarks.send_replace(heartbeat.executed.clone());
         } else if heartbeat_row.is_none() {
             // Otherwise a clone may replace this history before the next term.
-            let leads = self.ctx.shared.decision.borrow().as_ref().is_some_and(|decision| decision.leads_standby);
-            let executed = probe.facts.as_ref().filter(|_| leads).map(|(facts, _)| facts.executed.clone());
+            let leads = self
+                .ctx
+                .shared
+                .decision
+                .borrow()
+                .as_ref()
+                .is_some_and(|decision| decision.leads_standby);
+            let executed = probe
+                .facts
+                .as_ref()
+                .filter(|_| leads)
+                .map(|(facts, _)| facts.executed.clone());
             self.watermarks.send_replace(executed.unwrap_or_default());
         }
         // The guard may have fenced while the agent was paused or cut off. Without its report, read-only would be
         // attributed to an operator and never lifted.
-        let fence_report = self.ctx.shared.prepare_reading(probe.facts.as_ref().map(|(facts, _)| facts)).await;
+        let fence_report = self
+            .ctx
+            .shared
+            .prepare_reading(probe.facts.as_ref().map(|(facts, _)| facts))
+            .await;
         self.ctx.shared.server.update(|server| {
             server.unacknowledged = probe.unacknowledged;
             server.login_denied = matches!(probe.outcome, Outcome::Refused { login_denied: true, .. });
@@ -157,7 +195,10 @@ impl Watcher {
             }
         });
         let outcome = self.with_host_evidence(probe.outcome).await;
-        self.ctx.shared.server.update(|server| server.lingering = outcome == Outcome::Exited);
+        self.ctx
+            .shared
+            .server
+            .update(|server| server.lingering = outcome == Outcome::Exited);
         self.observe(outcome);
     }
 
@@ -166,9 +207,9 @@ impl Watcher {
         match &outcome {
             Outcome::Stalled { why } | Outcome::Rejected { why } => {
                 match self.ctx.shared.server.inspect(|server| server.disk_space.clone()) {
-                    Some(disk) if disk.is_full() => {
-                        Outcome::Failure { why: format!("the disk under {} is full: {why}", disk.path) }
-                    }
+                    Some(disk) if disk.is_full() => Outcome::Failure {
+                        why: format!("the disk under {} is full: {why}", disk.path),
+                    },
                     _ => outcome,
                 }
             }
@@ -182,7 +223,13 @@ impl Watcher {
     }
 
     async fn shutdown_phase(&self) -> Option<Shutdown> {
-        let pid = self.ctx.mysqld.borrow().as_ref().filter(|mysqld| !mysqld.has_exited())?.pid();
+        let pid = self
+            .ctx
+            .mysqld
+            .borrow()
+            .as_ref()
+            .filter(|mysqld| !mysqld.has_exited())?
+            .pid();
         let phase = tokio::task::spawn_blocking(move || shutdown::phase(pid));
         timeout(self.ctx.config.heartbeat.timeout, phase).await.ok()?.ok()?
     }
@@ -210,11 +257,17 @@ impl Watcher {
 
     /// Returns whether an unavailable server needs no attention. The process monitor still warns about a crash.
     fn is_outage_expected(&self) -> bool {
-        let TaskContext { config, shared, snapshot, .. } = &self.ctx;
+        let TaskContext {
+            config,
+            shared,
+            snapshot,
+            ..
+        } = &self.ctx;
         if shared.role() == Role::Primary && !shared.is_paused() {
             return false;
         }
-        self.restarting_since.is_some_and(|since| now().since(since) < RESTART_TIME)
+        self.restarting_since
+            .is_some_and(|since| now().since(since) < RESTART_TIME)
             || shared.server.inspect(|server| server.clone_record.is_some())
             || is_silenced(&snapshot.borrow(), &config.name)
     }
@@ -256,7 +309,10 @@ impl Watcher {
             server.probe_retrying = probe_retrying;
             server.recovering = self.detector.is_recovering();
             server.health = match health {
-                Health::Failed { since, .. } if server.lingering => Health::Failed { since, why: SHUTTING_DOWN.into() },
+                Health::Failed { since, .. } if server.lingering => Health::Failed {
+                    since,
+                    why: SHUTTING_DOWN.into(),
+                },
                 health => health,
             };
             server.process = process;
@@ -267,7 +323,8 @@ impl Watcher {
 /// Returns the primary's heartbeat interval under the current configuration. Heartbeats also test semi-sync.
 fn heartbeat_interval(node: &NodeConfig) -> Duration {
     // With `degrade.check_period: 0`, `period` is two heartbeat intervals and has no effect here.
-    node.heartbeat_interval.min(node.degrade.period.max(MIN_HEARTBEAT_INTERVAL))
+    node.heartbeat_interval
+        .min(node.degrade.period.max(MIN_HEARTBEAT_INTERVAL))
 }
 
 /// Completes when the process exits. Never completes for an unknown process.
@@ -334,7 +391,10 @@ mod tests {
             watcher.observe(outcome);
             watcher.logged
         });
-        assert_eq!(events, ["slow_probe", "healthy", "slow_probe", "slow", "slow", "healthy"]);
+        assert_eq!(
+            events,
+            ["slow_probe", "healthy", "slow_probe", "slow", "slow", "healthy"]
+        );
         watcher.ctx.shared.decision = watch::channel(Some(Arc::new(primary()))).1;
         watcher.observe(slow());
         assert_eq!(watcher.logged, "slow");
@@ -353,9 +413,16 @@ mod tests {
         let mut watcher = Watcher::new(ctx, watch::channel(GtidSet::new()).0);
         for (period, ms) in [("2s", 400), ("300ms", 300), ("1ms", 100), ("0", 400)] {
             reload.send_replace(node_config(&start.reloaded(&with_period(period))));
-            assert_eq!(watcher.next_probe(started, ended), started + Duration::from_millis(ms), "{period}");
+            assert_eq!(
+                watcher.next_probe(started, ended),
+                started + Duration::from_millis(ms),
+                "{period}"
+            );
         }
         watcher.observe(Outcome::Failure { why: "timeout".into() });
-        assert_eq!(watcher.next_probe(started, ended), ended + start.heartbeat.retry_interval);
+        assert_eq!(
+            watcher.next_probe(started, ended),
+            ended + start.heartbeat.retry_interval
+        );
     }
 }

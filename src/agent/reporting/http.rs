@@ -53,11 +53,18 @@ pub(crate) fn start(
     listen_at(&listen, config);
     // Reserve half of the file descriptors for the rest of the agent.
     let max_connections = (raise_open_files(2 * CONNECTIONS) / 2).min(CONNECTIONS);
-    let limits =
-        Limits { connections: usize::try_from(max_connections).unwrap_or(1), streams: 0, timeout: REQUEST_TIMEOUT };
+    let limits = Limits {
+        connections: usize::try_from(max_connections).unwrap_or(1),
+        streams: 0,
+        timeout: REQUEST_TIMEOUT,
+    };
     let server_name = server_header(&config.cluster, &config.name);
     let thread = std::thread::Builder::new().name(HTTP_THREAD.to_owned()).spawn(move || {
-        match tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build() {
+        match tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .max_blocking_threads(1)
+            .build()
+        {
             Ok(runtime) => runtime.block_on(serve(address, server_name, limits, handler)),
             Err(error) => error!(event = "http_failed", %error, "cannot start the HTTP server's runtime"),
         }
@@ -76,7 +83,14 @@ pub(crate) fn server_header(cluster: &str, name: &str) -> String {
 /// Applies the configured listen address and host names.
 pub(crate) fn listen_at(listen: &watch::Sender<Option<Endpoint>>, config: &Config) {
     // The host's own name often resolves to a loopback address.
-    let hosts = [&config.http.allowed_hosts[..], &[config.name.clone(), config.mysql.advertise.host.clone()]].concat();
-    let endpoint = config.http.listen.as_ref().map(|address| Endpoint { address: address.to_string(), hosts });
+    let hosts = [
+        &config.http.allowed_hosts[..],
+        &[config.name.clone(), config.mysql.advertise.host.clone()],
+    ]
+    .concat();
+    let endpoint = config.http.listen.as_ref().map(|address| Endpoint {
+        address: address.to_string(),
+        hosts,
+    });
     listen.send_if_modified(|before| std::mem::replace(before, endpoint.clone()) != endpoint);
 }

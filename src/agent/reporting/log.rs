@@ -42,10 +42,18 @@ impl Log {
 
 impl<S: Subscriber> Layer<S> for Log {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let mut fields = Fields { epoch: EPOCH.load(Ordering::Relaxed), ..Fields::default() };
+        let mut fields = Fields {
+            epoch: EPOCH.load(Ordering::Relaxed),
+            ..Fields::default()
+        };
         event.record(&mut fields);
         let metadata = event.metadata();
-        self.0.put(Entry { at: jiff::Timestamp::now(), level: *metadata.level(), target: metadata.target(), fields });
+        self.0.put(Entry {
+            at: jiff::Timestamp::now(),
+            level: *metadata.level(),
+            target: metadata.target(),
+            fields,
+        });
     }
 }
 
@@ -62,7 +70,9 @@ fn level_filter(level: LevelFilter) -> Targets {
         LevelFilter::DEBUG => LevelFilter::INFO,
         _ => LevelFilter::ERROR,
     };
-    Targets::new().with_default(dependency_level).with_target(OWN_CRATES, level)
+    Targets::new()
+        .with_default(dependency_level)
+        .with_target(OWN_CRATES, level)
 }
 
 /// Starts logging at this level. Called once.
@@ -73,7 +83,9 @@ pub(crate) fn start(level: LevelFilter, cluster: &str, name: &str) -> Log {
     } else {
         Queue::start("log", QUEUE_CAPACITY, || to_stderr)
     });
-    tracing_subscriber::registry().with(log.clone().with_filter(level_filter(level))).init();
+    tracing_subscriber::registry()
+        .with(log.clone().with_filter(level_filter(level)))
+        .init();
     log
 }
 
@@ -92,7 +104,11 @@ fn to_stderr(entry: Entry, dropped: u64) {
 /// Runs on the log thread, because connecting to the journal can block too. An unavailable journal must not stop the
 /// agent. Lines are dropped meanwhile, and their count is logged afterwards.
 fn to_journal(fields: [(&'static str, String); 2]) -> impl FnMut(Entry, u64) {
-    let find = move || JournalLog::new().ok().map(|journal| journal.with_extra_fields(fields.clone()));
+    let find = move || {
+        JournalLog::new()
+            .ok()
+            .map(|journal| journal.with_extra_fields(fields.clone()))
+    };
     let (mut journal, mut lost) = (find(), 0);
     move |entry, dropped| {
         lost += dropped;
@@ -104,9 +120,27 @@ fn to_journal(fields: [(&'static str, String); 2]) -> impl FnMut(Entry, u64) {
             return to_stderr(entry, std::mem::take(&mut lost));
         };
         if lost > 0 {
-            let pairs = vec![Pair { name: "event", value: "log_dropped".to_owned(), is_string: true }];
-            let fields = Fields { message: dropped_message(lost), pairs, epoch: 0 };
-            if send(journal, &Entry { at: entry.at, level: Level::WARN, target: entry.target, fields }).is_ok() {
+            let pairs = vec![Pair {
+                name: "event",
+                value: "log_dropped".to_owned(),
+                is_string: true,
+            }];
+            let fields = Fields {
+                message: dropped_message(lost),
+                pairs,
+                epoch: 0,
+            };
+            if send(
+                journal,
+                &Entry {
+                    at: entry.at,
+                    level: Level::WARN,
+                    target: entry.target,
+                    fields,
+                },
+            )
+            .is_ok()
+            {
                 lost = 0;
             }
         }
@@ -140,7 +174,10 @@ struct Entry {
 impl Entry {
     /// Formats the event for stderr. Text from a server must not send control sequences to a terminal.
     fn line(&self) -> String {
-        let text = self.fields.text(true).replace(|c: char| c.is_control() && c != '\n', " ");
+        let text = self
+            .fields
+            .text(true)
+            .replace(|c: char| c.is_control() && c != '\n', " ");
         format!("{:.6} {:>5} {text}\n", self.at, self.level)
     }
 }
@@ -202,7 +239,11 @@ impl log::kv::Source for Fields {
             visitor.visit_pair(Key::from_str(pair.name), Value::from(pair.value.as_str()))?;
         }
         let has_epoch = self.epoch == 0 || self.pairs.iter().any(|pair| pair.name == "epoch");
-        if has_epoch { Ok(()) } else { visitor.visit_pair(Key::from_str("epoch"), Value::from(self.epoch)) }
+        if has_epoch {
+            Ok(())
+        } else {
+            visitor.visit_pair(Key::from_str("epoch"), Value::from(self.epoch))
+        }
     }
 }
 
@@ -219,22 +260,41 @@ mod tests {
             tracing::warn!(event = "failed", error = %"full; hint: b", epoch = 2, "cannot write; hint: a");
         });
         let log = written.recv().unwrap();
-        assert_eq!(log.find("Z  WARN cannot"), Some("2026-11-30T10:00:00.123456".len()), "{log}");
-        assert!(log.ends_with("cannot write event=\"failed\" error=full epoch=2\nhint: a\nhint: b\n"), "{log}");
+        assert_eq!(
+            log.find("Z  WARN cannot"),
+            Some("2026-11-30T10:00:00.123456".len()),
+            "{log}"
+        );
+        assert!(
+            log.ends_with("cannot write event=\"failed\" error=full epoch=2\nhint: a\nhint: b\n"),
+            "{log}"
+        );
     }
 
     #[test]
     fn hints_follow_the_fields_in_the_journal() {
-        let pair = |name, value: &str| Pair { name, value: value.to_owned(), is_string: true };
+        let pair = |name, value: &str| Pair {
+            name,
+            value: value.to_owned(),
+            is_string: true,
+        };
         let pairs = vec![pair("error", "full; hint: b"), pair("epoch", "2")];
-        let fields = Fields { message: "cannot write; hint: a".into(), pairs, epoch: 0 };
+        let fields = Fields {
+            message: "cannot write; hint: a".into(),
+            pairs,
+            epoch: 0,
+        };
         assert_eq!(fields.text(false), "cannot write error=full epoch=2\nhint: a\nhint: b");
     }
 
     #[test]
     fn other_crates_log_at_a_higher_threshold() {
         let all = [Level::ERROR, Level::WARN, Level::INFO, Level::DEBUG, Level::TRACE];
-        let levels = [(Level::INFO, Level::ERROR), (Level::DEBUG, Level::INFO), (Level::TRACE, Level::TRACE)];
+        let levels = [
+            (Level::INFO, Level::ERROR),
+            (Level::DEBUG, Level::INFO),
+            (Level::TRACE, Level::TRACE),
+        ];
         for (level, dependency_level) in levels {
             let filter = level_filter(LevelFilter::from_level(level));
             for event_level in all {

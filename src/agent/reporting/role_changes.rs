@@ -29,7 +29,8 @@ impl RoleChanges {
     fn count_epoch(&mut self, view: &View, metrics: &Metrics) {
         let topology = view.snapshot.topology.record();
         let Some(topology) = topology.filter(|topology| topology.primary.is_some()) else {
-            self.epoch.get_or_insert(topology.map_or(0, |topology| topology.epoch.saturating_sub(1)));
+            self.epoch
+                .get_or_insert(topology.map_or(0, |topology| topology.epoch.saturating_sub(1)));
             return;
         };
         let before = self.epoch.replace(topology.epoch);

@@ -23,13 +23,21 @@ pub(crate) struct Printer {
 
 impl Printer {
     pub(crate) fn new(json: bool) -> Self {
-        Self { json, rejoin: RefCell::default(), progress_at: Cell::default() }
+        Self {
+            json,
+            rejoin: RefCell::default(),
+            progress_at: Cell::default(),
+        }
     }
 
     /// Prints `value` or `text`, and returns `exit`.
     pub(crate) fn show(&self, value: &impl Serialize, text: &str, exit: Exit) -> ExitCode {
         // Ignore a closed pipe (`| head`).
-        let _ = Screen::default().show(&if self.json { to_json(value) } else { hint::on_own_line(text) });
+        let _ = Screen::default().show(&if self.json {
+            to_json(value)
+        } else {
+            hint::on_own_line(text)
+        });
         exit.into()
     }
 
@@ -134,7 +142,12 @@ mod tests {
     #[test]
     fn progress_bar_is_proportional() {
         const GB: u64 = 1_000_000_000;
-        for (bytes, done, megabytes) in [(0, 0, "0"), (GB / 2, 10, "500"), (2 * GB, 40, "2000"), (3 * GB, 40, "3000")] {
+        for (bytes, done, megabytes) in [
+            (0, 0, "0"),
+            (GB / 2, 10, "500"),
+            (2 * GB, 40, "2000"),
+            (3 * GB, 40, "3000"),
+        ] {
             let expected = format!("[{}{}] {megabytes} of 2000 MB", "#".repeat(done), " ".repeat(40 - done));
             assert_eq!(bar(bytes, 2 * GB), expected);
         }
@@ -144,10 +157,16 @@ mod tests {
     fn progress_prints_a_line_when_more_than_the_numbers_change() {
         let mut display = ProgressDisplay::default();
         let cloning = |mb: u32| format!("cloning from db3 ({mb} MB)");
-        assert_eq!(display.changed_line(&cloning(7)).as_deref(), Some("cloning from db3 (7 MB) ..."));
+        assert_eq!(
+            display.changed_line(&cloning(7)).as_deref(),
+            Some("cloning from db3 (7 MB) ...")
+        );
         assert_eq!(display.changed_line(&cloning(1_024)), None);
         let exited = "cloning from db3: mysqld exited after the clone; hint: systemctl start mysql";
-        assert_eq!(display.changed_line(exited), Some(exited.replace("; hint: ", " ...; hint: ")));
+        assert_eq!(
+            display.changed_line(exited),
+            Some(exited.replace("; hint: ", " ...; hint: "))
+        );
         assert_eq!(display.changed_line(exited), None);
         assert!(display.changed_line("replicating from db1").is_some());
     }

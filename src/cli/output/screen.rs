@@ -21,13 +21,21 @@ impl Screen {
     /// Detects the mode for stdout. `watch` means that the output will be refreshed.
     pub(crate) fn of_stdout(watch: bool) -> Self {
         let variable = |name| std::env::var(name).ok();
-        Self::of(io::stdout().is_terminal(), watch, variable("NO_COLOR").as_deref(), variable("TERM").as_deref())
+        Self::of(
+            io::stdout().is_terminal(),
+            watch,
+            variable("NO_COLOR").as_deref(),
+            variable("TERM").as_deref(),
+        )
     }
 
     /// `NO_COLOR` applies if it is set and not empty (no-color.org).
     fn of(terminal: bool, watch: bool, no_color: Option<&str>, term: Option<&str>) -> Self {
         let supports_ansi = terminal && term != Some("dumb");
-        Self { colours: supports_ansi && no_color.is_none_or(str::is_empty), in_place: supports_ansi && watch }
+        Self {
+            colours: supports_ansi && no_color.is_none_or(str::is_empty),
+            in_place: supports_ansi && watch,
+        }
     }
 
     /// Writes `text` to stdout.
@@ -42,7 +50,11 @@ impl Screen {
 
     /// Redraws by overwriting each line and clearing the rest. Clearing the screen first would flicker.
     fn frame(self, text: &str) -> String {
-        if self.in_place { format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n")) } else { text.to_owned() }
+        if self.in_place {
+            format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n"))
+        } else {
+            text.to_owned()
+        }
     }
 }
 
@@ -60,7 +72,14 @@ mod tests {
 
     #[test]
     fn watch_redraws_in_place() {
-        assert_eq!(Screen::of(true, true, Some("1"), None).frame("a\nb\n"), "\x1b[Ha\x1b[K\nb\x1b[K\n\x1b[J");
-        assert_eq!(Screen::of(false, true, None, None).frame("a\n"), "a\n", "output to a file is appended");
+        assert_eq!(
+            Screen::of(true, true, Some("1"), None).frame("a\nb\n"),
+            "\x1b[Ha\x1b[K\nb\x1b[K\n\x1b[J"
+        );
+        assert_eq!(
+            Screen::of(false, true, None, None).frame("a\n"),
+            "a\n",
+            "output to a file is appended"
+        );
     }
 }

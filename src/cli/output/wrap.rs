@@ -7,8 +7,17 @@ pub(crate) const WIDTH: usize = 100;
 /// The start of a continuation line.
 pub(crate) const INDENT: &str = "   ";
 /// Words that start an unquoted command, which extends to the next comma or semicolon.
-const COMMANDS: [&str; 9] =
-    ["mysql-ha-agent", "systemctl", "journalctl", "ALTER", "CHANGE", "GRANT", "SET", "START", "STOP"];
+const COMMANDS: [&str; 9] = [
+    "mysql-ha-agent",
+    "systemctl",
+    "journalctl",
+    "ALTER",
+    "CHANGE",
+    "GRANT",
+    "SET",
+    "START",
+    "STOP",
+];
 /// Units that stay on the same line as their number.
 const UNITS: [&str; 7] = ["ms", "s", "min", "h", "MB", "GB", "%"];
 
@@ -23,9 +32,13 @@ pub(crate) fn wrap(message: &str) -> Vec<String> {
         let is_hint = rest.starts_with("hint: ");
         while !rest.is_empty() {
             // Outside a hint, a very long quotation is data, such as a failed query.
-            let command = command_length(rest).filter(|length| is_hint || INDENT.len() + length < WIDTH).unwrap_or(0);
+            let command = command_length(rest)
+                .filter(|length| is_hint || INDENT.len() + length < WIDTH)
+                .unwrap_or(0);
             let unbreakable = quantity_length(rest).unwrap_or(command);
-            let end = rest[unbreakable..].find([' ', ',']).map_or(rest.len(), |at| unbreakable + at + 1);
+            let end = rest[unbreakable..]
+                .find([' ', ','])
+                .map_or(rest.len(), |at| unbreakable + at + 1);
             let (piece, tail) = rest.split_at(end);
             let needed = piece.trim_end().chars().count();
             if needed > 0 && line.chars().count() + needed > WIDTH && !line.trim().is_empty() {
@@ -56,7 +69,9 @@ fn command_length(text: &str) -> Option<usize> {
         return Some(text.len() - after.len());
     }
     let (word, _) = start.split_once(' ')?;
-    COMMANDS.contains(&word).then(|| text.find([',', ';']).unwrap_or(text.len()))
+    COMMANDS
+        .contains(&word)
+        .then(|| text.find([',', ';']).unwrap_or(text.len()))
 }
 
 #[cfg(test)]
@@ -77,10 +92,15 @@ mod tests {
         let (quoted, bare) = ("'rejoin --clone --from db2'", "systemctl start mysql");
         for offset in 0..WIDTH {
             let filler = "x ".repeat(offset);
-            let lines = wrap(&format!("{filler}({gtid},{gtid},{gtid}); hint: {filler}{quoted} or {bare}"));
+            let lines = wrap(&format!(
+                "{filler}({gtid},{gtid},{gtid}); hint: {filler}{quoted} or {bare}"
+            ));
             assert!(lines.iter().all(|line| line.len() <= WIDTH), "{lines:#?}");
             let text = lines.join("\n");
-            assert_eq!([gtid, quoted, bare, "\n   hint: "].map(|part| text.matches(part).count()), [3, 1, 1, 1]);
+            assert_eq!(
+                [gtid, quoted, bare, "\n   hint: "].map(|part| text.matches(part).count()),
+                [3, 1, 1, 1]
+            );
         }
     }
 }

@@ -22,7 +22,13 @@ pub(crate) async fn summaries(config: &Config) -> Result<Vec<ClusterSummary>, Ex
     let mut node = session::node_config(config, "status")?;
     let clusters = read(config).await?;
     if clusters.is_empty() {
-        return Err((Exit::No, format!("no clusters under {}; hint: check zookeeper.root", config.zookeeper.root)));
+        return Err((
+            Exit::No,
+            format!(
+                "no clusters under {}; hint: check zookeeper.root",
+                config.zookeeper.root
+            ),
+        ));
     }
     let ages = session::ages(config);
     let summarize = |cluster: ClusterRecords| {
@@ -41,7 +47,12 @@ pub(crate) async fn summaries(config: &Config) -> Result<Vec<ClusterSummary>, Ex
 async fn read(config: &Config) -> Result<Vec<ClusterRecords>, ExitMessage> {
     let (root, limit) = (&config.zookeeper.root, session::connect_timeout(config));
     let session = crate::agent::cluster::coordination::connect(config, false);
-    let unreachable = |why| (Exit::ZooKeeperUnreachable, format!("cannot read the clusters under {root}: {why}"));
+    let unreachable = |why| {
+        (
+            Exit::ZooKeeperUnreachable,
+            format!("cannot read the clusters under {root}: {why}"),
+        )
+    };
     session.connected(limit).await.map_err(unreachable)?;
     // One slow ZooKeeper server is not an outage. Give the session time to move to another.
     let deadline = Instant::now() + limit;
@@ -50,7 +61,10 @@ async fn read(config: &Config) -> Result<Vec<ClusterRecords>, ExitMessage> {
             Ok(clusters) => return Ok(clusters),
             Err(FleetError::Denied) => {
                 let hint = "set zookeeper.auth to a user who may read it";
-                return Err((Exit::Usage, format!("cannot list {root}: permission denied; hint: {hint}")));
+                return Err((
+                    Exit::Usage,
+                    format!("cannot list {root}: permission denied; hint: {hint}"),
+                ));
             }
             Err(FleetError::Unavailable(why)) if Instant::now() >= deadline => return Err(unreachable(why)),
             Err(FleetError::Unavailable(_)) => sleep(config.zookeeper.op_timeout / 4).await,
@@ -69,13 +83,26 @@ pub(crate) fn exit(clusters: &[ClusterSummary]) -> Exit {
 
 /// Renders the sorted clusters as a table, and counts them by state.
 pub(crate) fn text(clusters: &[ClusterSummary], colours: bool) -> String {
-    let header = ["cluster", "state", "primary", "epoch", "available", "failover", "first issue"];
-    let rows: Vec<_> = once(header.map(str::to_owned)).chain(clusters.iter().map(row)).collect();
+    let header = [
+        "cluster",
+        "state",
+        "primary",
+        "epoch",
+        "available",
+        "failover",
+        "first issue",
+    ];
+    let rows: Vec<_> = once(header.map(str::to_owned))
+        .chain(clusters.iter().map(row))
+        .collect();
     let levels = once(Level::Normal).chain(clusters.iter().map(|cluster| label(cluster.state).1));
     let lines = aligned(rows.iter().map(|row| &row[..])).into_iter().zip(levels);
     let table: String = lines.map(|(line, level)| paint(colours, level, line) + "\n").collect();
     let count = |same: &[ClusterSummary]| format!("{} {}", same.len(), label(same[0].state).0.to_lowercase());
-    let counts: Vec<_> = clusters.chunk_by(|one, next| one.state == next.state).map(count).collect();
+    let counts: Vec<_> = clusters
+        .chunk_by(|one, next| one.state == next.state)
+        .map(count)
+        .collect();
     format!("{table}\nclusters: {}\n", counts.join(", "))
 }
 
@@ -100,10 +127,20 @@ fn row(cluster: &ClusterSummary) -> [String; 7] {
     [
         cell(&cluster.cluster),
         label(cluster.state).0.to_owned(),
-        if cluster.standby { "(standby)".to_owned() } else { cluster.primary.as_deref().map_or_else(dash, cell) },
+        if cluster.standby {
+            "(standby)".to_owned()
+        } else {
+            cluster.primary.as_deref().map_or_else(dash, cell)
+        },
         cluster.epoch.map_or_else(dash, |epoch| epoch.to_string()),
-        cluster.available.zip(cluster.members).map_or_else(dash, |(available, all)| format!("{available}/{all}")),
-        cluster.failover.as_ref().map_or_else(dash, |forecast| forecast.reason.to_owned()),
+        cluster
+            .available
+            .zip(cluster.members)
+            .map_or_else(dash, |(available, all)| format!("{available}/{all}")),
+        cluster
+            .failover
+            .as_ref()
+            .map_or_else(dash, |forecast| forecast.reason.to_owned()),
         cell(first) + &more,
     ]
 }

@@ -19,10 +19,18 @@ pub(crate) fn exit(status: &Status) -> Exit {
 
 /// Renders problems and warnings, a summary, the members, and any details that were not shown above.
 pub(crate) fn text(status: &Status, colours: bool) -> String {
-    let mut page = Page { colours, messages: Messages::new(&status.members), text: String::new() };
+    let mut page = Page {
+        colours,
+        messages: Messages::new(&status.members),
+        text: String::new(),
+    };
     page.add_once(Level::Problem, "!  ", &status.problems);
     page.add_once(Level::Warning, "~  ", &status.warnings);
-    let role = status.link.as_ref().filter(|link| link.standby).map(|link| ("leader", &link.leader));
+    let role = status
+        .link
+        .as_ref()
+        .filter(|link| link.standby)
+        .map(|link| ("leader", &link.leader));
     let (title, name) = role.unwrap_or(("primary", &status.primary));
     let name = name.as_deref().unwrap_or("none");
     let mut head = format!("cluster {}   epoch {}   {title} {name}", status.cluster, status.epoch);
@@ -31,7 +39,10 @@ pub(crate) fn text(status: &Status, colours: bool) -> String {
     }
     page.add(Level::Normal, &head);
     if let Some(link) = &status.link {
-        page.add(Level::of_link(link), &format!("{}: {}", link.sides(), link.details().join(", ")));
+        page.add(
+            Level::of_link(link),
+            &format!("{}: {}", link.sides(), link.details().join(", ")),
+        );
     }
     if let Some(forecast) = &status.failover {
         let (level, verdict) = (Level::of_forecast(forecast), forecast.verdict());
@@ -44,7 +55,10 @@ pub(crate) fn text(status: &Status, colours: bool) -> String {
         }
     }
     if status.epoch > 0 {
-        page.add(Level::Normal, &format!("data last verified: {}", display::verified(&status.members).join("; ")));
+        page.add(
+            Level::Normal,
+            &format!("data last verified: {}", display::verified(&status.members).join("; ")),
+        );
     }
     page.text.push('\n');
     add_table(&mut page, &status.members);
@@ -102,13 +116,22 @@ pub(super) fn aligned<'a>(rows: impl Iterator<Item = &'a [String]>) -> Vec<Strin
 
 /// Adds the member table. If it is too wide, each name and address gets a line above the other columns.
 fn add_table(page: &mut Page<'_>, members: &[MemberStatus]) {
-    let rows: Vec<_> = once(COLUMNS.map(str::to_owned)).chain(members.iter().map(display::row)).collect();
+    let rows: Vec<_> = once(COLUMNS.map(str::to_owned))
+        .chain(members.iter().map(display::row))
+        .collect();
     let mut lines = aligned(rows.iter().map(|row| &row[..]));
     if lines.iter().any(|line| line.chars().count() > WIDTH) {
         let rest = aligned(rows.iter().map(|row| &row[2..]));
-        lines = rows.iter().zip(rest).map(|(row, rest)| format!("{} ({})\n{rest}", row[0], row[1])).collect();
+        lines = rows
+            .iter()
+            .zip(rest)
+            .map(|(row, rest)| format!("{} ({})\n{rest}", row[0], row[1]))
+            .collect();
     }
-    for (line, level) in lines.iter().zip(once(Level::Normal).chain(members.iter().map(Level::of_member))) {
+    for (line, level) in lines
+        .iter()
+        .zip(once(Level::Normal).chain(members.iter().map(Level::of_member)))
+    {
         page.add(level, line);
     }
 }
@@ -116,7 +139,9 @@ fn add_table(page: &mut Page<'_>, members: &[MemberStatus]) {
 /// Adds each agent's latest decision and tags, and the members that cannot be promoted.
 fn add_details(page: &mut Page<'_>, status: &Status) {
     let reporting = status.members.iter().filter(|member| member.agent.is_some());
-    let decisions: Vec<_> = reporting.map(|member| format!("{}: {}", member.name, member.message())).collect();
+    let decisions: Vec<_> = reporting
+        .map(|member| format!("{}: {}", member.name, member.message()))
+        .collect();
     page.add_once(Level::Normal, "", &decisions);
     for member in &status.members {
         let tags = display::tags(member);
@@ -126,9 +151,15 @@ fn add_details(page: &mut Page<'_>, status: &Status) {
     }
     if !status.not_promoted.is_empty() {
         let names: Vec<_> = status.not_promoted.keys().map(String::as_str).collect();
-        page.add(Level::Normal, &format!("not eligible for promotion: {}", names.join(", ")));
+        page.add(
+            Level::Normal,
+            &format!("not eligible for promotion: {}", names.join(", ")),
+        );
     }
-    let reasons = status.members.iter().filter_map(|member| display::why_not_promoted(status, member));
+    let reasons = status
+        .members
+        .iter()
+        .filter_map(|member| display::why_not_promoted(status, member));
     page.add_once(Level::Normal, INDENT, &reasons.cloned().collect::<Vec<_>>());
 }
 
@@ -141,7 +172,17 @@ pub(crate) fn history_text(records: &[HistoryRecord]) -> String {
 }
 
 fn history_entry(record: &HistoryRecord) -> String {
-    let RoleChange { epoch, at, cause, servers, phases, downtime, impact, notes, .. } = RoleChange::of(record);
+    let RoleChange {
+        epoch,
+        at,
+        cause,
+        servers,
+        phases,
+        downtime,
+        impact,
+        notes,
+        ..
+    } = RoleChange::of(record);
     let phases = phases.map(|(name, ms)| format!("{name} {ms:.1}"));
     let mut lines = vec![
         format!("epoch {epoch}   {at}   {cause}   {servers}   {downtime}"),
@@ -168,7 +209,15 @@ mod tests {
 
     fn status_with_max_age(snapshot: &ClusterSnapshot, second: u32, max_age: u64) -> Status {
         let max_age = Duration::from_secs(max_age);
-        status("c", snapshot, &Ages { now: at(second), between: clock::between, fresh_within: max_age })
+        status(
+            "c",
+            snapshot,
+            &Ages {
+                now: at(second),
+                between: clock::between,
+                fresh_within: max_age,
+            },
+        )
     }
 
     fn status_at(snapshot: &ClusterSnapshot, second: u32) -> Status {
@@ -178,10 +227,19 @@ mod tests {
     #[test]
     fn member_gets_a_grace_period_after_a_switchover() {
         let status = status_at(&switched("repointing"), 12);
-        assert!(status.healthy && status.warnings[0].contains("rejoining as a replica"), "{status:?}");
+        assert!(
+            status.healthy && status.warnings[0].contains("rejoining as a replica"),
+            "{status:?}"
+        );
         let late = status_at(&switched("repointing"), 21);
-        assert!(!late.healthy && late.problems == ["db1: changing the source to db2"], "{late:?}");
-        assert!(!status_at(&switched("diverged"), 12).healthy, "a diverged member gets no grace period");
+        assert!(
+            !late.healthy && late.problems == ["db1: changing the source to db2"],
+            "{late:?}"
+        );
+        assert!(
+            !status_at(&switched("diverged"), 12).healthy,
+            "a diverged member gets no grace period"
+        );
     }
 
     #[test]
@@ -189,7 +247,9 @@ mod tests {
         let mut snapshot = switched("following");
         let agent = &mut snapshot.agents.get_mut("db1").unwrap().record;
         agent.tags.insert("rack".into(), "7".into());
-        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
+        let Node::Present(topology) = &mut snapshot.topology else {
+            panic!()
+        };
         topology.record.durability.sync = vec!["db1".into()];
         let forecast = Forecast {
             ready: false,
@@ -219,10 +279,20 @@ mod tests {
         assert!(!plain.contains('\x1b'));
         let coloured = text(&status, true);
         let coloured: Vec<&str> = coloured.lines().collect();
-        assert!(coloured[0].starts_with("\x1b[31m!") && coloured[1].starts_with("\x1b[33m~"), "{coloured:?}");
+        assert!(
+            coloured[0].starts_with("\x1b[31m!") && coloured[1].starts_with("\x1b[33m~"),
+            "{coloured:?}"
+        );
         // db2 is not in its desired role yet.
-        assert!(coloured[6].starts_with("\x1b[31mdb1") && coloured[7].starts_with("\x1b[33mdb2"), "{coloured:?}");
-        let stripped = coloured.join("\n").replace("\x1b[31m", "").replace("\x1b[33m", "").replace("\x1b[0m", "");
+        assert!(
+            coloured[6].starts_with("\x1b[31mdb1") && coloured[7].starts_with("\x1b[33mdb2"),
+            "{coloured:?}"
+        );
+        let stripped = coloured
+            .join("\n")
+            .replace("\x1b[31m", "")
+            .replace("\x1b[33m", "")
+            .replace("\x1b[0m", "");
         assert_eq!(stripped, plain.trim_end(), "colours change nothing else");
     }
 
@@ -243,13 +313,20 @@ mod tests {
            drain before the switchover: 1000 ms (timed out), in addition to the downtime
            requested by: ann on db3
         ");
-        let slow = history_text(&[HistoryRecord { writes_stopped_ms: Some(9_654.0), ..record.clone() }]);
+        let slow = history_text(&[HistoryRecord {
+            writes_stopped_ms: Some(9_654.0),
+            ..record.clone()
+        }]);
         assert_eq!(slow, full.replace("413 ms", "9.7 s"));
         // These fields are optional.
         (record.writes_stopped_ms, record.asked_by, record.drain) = (None, None, None);
-        let expected = full.replace("   requested by: ann on db3\n", "").replace("≤ 413 ms", "unknown");
-        let expected =
-            expected.replace("   drain before the switchover: 1000 ms (timed out), in addition to the downtime\n", "");
+        let expected = full
+            .replace("   requested by: ann on db3\n", "")
+            .replace("≤ 413 ms", "unknown");
+        let expected = expected.replace(
+            "   drain before the switchover: 1000 ms (timed out), in addition to the downtime\n",
+            "",
+        );
         assert_eq!(history_text(std::slice::from_ref(&record)), expected);
         record.from = Some(record.to.clone());
         assert_eq!(history_text(&[record]), expected.replace("db1 -> ", ""));
@@ -258,7 +335,9 @@ mod tests {
     /// db2 is the primary, and db1 replicates from it.
     fn healthy_cluster() -> ClusterSnapshot {
         let mut snapshot = switched("following");
-        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
+        let Node::Present(topology) = &mut snapshot.topology else {
+            panic!()
+        };
         let replica = topology.record.members.get_mut("db1").unwrap();
         (replica.state, replica.server_uuid) = (MemberState::Read, "db1".into());
         snapshot.agents.get_mut("db1").unwrap().record.detail = "replicating from db2".into();
@@ -270,8 +349,13 @@ mod tests {
     #[test]
     fn healthy_status() {
         let outcome = "db1 would be promoted automatically".to_owned();
-        let forecast =
-            Forecast { ready: true, reason: "ready", text: outcome, would_be_lost: Some(0), estimated_ms: Some(0) };
+        let forecast = Forecast {
+            ready: true,
+            reason: "ready",
+            text: outcome,
+            would_be_lost: Some(0),
+            estimated_ms: Some(0),
+        };
         let status = status_at(&healthy_cluster(), 11).with_failover(forecast);
         assert!(status.healthy, "{status:?}");
         insta::assert_snapshot!(text(&status, false), @r"
@@ -301,17 +385,28 @@ mod tests {
         agent.record.server.as_mut().unwrap().errant = errant.parse().unwrap();
         agent.record.guard = Some(false);
         snapshot.agents.insert(name.into(), agent);
-        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
+        let Node::Present(topology) = &mut snapshot.topology else {
+            panic!()
+        };
         let mut member = topology.record.members.remove("db1").unwrap();
         (member.state, member.address) = (MemberState::Na, format!("{name}:3306"));
         topology.record.members.insert(name.into(), member);
         let outcome = "no replica is eligible for promotion".to_owned();
-        let forecast =
-            Forecast { ready: false, reason: "no_candidate", text: outcome, would_be_lost: None, estimated_ms: None };
+        let forecast = Forecast {
+            ready: false,
+            reason: "no_candidate",
+            text: outcome,
+            would_be_lost: None,
+            estimated_ms: None,
+        };
 
         let output = text(&status_at(&snapshot, 11).with_failover(forecast), false);
         assert!(output.lines().all(|line| line.chars().count() <= 100), "{output}");
-        for fact in gtids.iter().map(String::as_str).chain(["no_candidate", "mysql-ha-agent rejoin --clone"]) {
+        for fact in gtids
+            .iter()
+            .map(String::as_str)
+            .chain(["no_candidate", "mysql-ha-agent rejoin --clone"])
+        {
             assert_eq!(output.matches(fact).count(), 1, "{fact}: {output}");
         }
         insta::assert_snapshot!(output, @r"
@@ -342,15 +437,31 @@ mod tests {
     #[test]
     fn members_with_the_same_problem_share_a_line() {
         let mut snapshot = healthy_cluster();
-        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
+        let Node::Present(topology) = &mut snapshot.topology else {
+            panic!()
+        };
         let replica = topology.record.members["db1"].clone();
-        topology.record.members.extend(["db10", "db3"].map(|name| (name.to_owned(), replica.clone())));
-        snapshot.agents.values_mut().for_each(|agent| agent.record.guard = Some(false));
+        topology
+            .record
+            .members
+            .extend(["db10", "db3"].map(|name| (name.to_owned(), replica.clone())));
+        snapshot
+            .agents
+            .values_mut()
+            .for_each(|agent| agent.record.guard = Some(false));
         let mut status = status_at(&snapshot, 11);
-        assert_eq!((status.problems.len(), status.warnings.len()), (2, 2), "the JSON form has one entry per member");
+        assert_eq!(
+            (status.problems.len(), status.warnings.len()),
+            (2, 2),
+            "the JSON form has one entry per member"
+        );
         for name in ["db1", "db2"] {
-            status.warnings.push(format!("{name} has an eligibility problem: the disk is full"));
-            status.warnings.push(format!("{name}: retired; hint: mysql-ha-agent remove {name}"));
+            status
+                .warnings
+                .push(format!("{name} has an eligibility problem: the disk is full"));
+            status
+                .warnings
+                .push(format!("{name}: retired; hint: mysql-ha-agent remove {name}"));
         }
         insta::assert_snapshot!(text(&status, false).split("cluster c").next().unwrap(), @r"
         !  db10, db3: the agent is not running or cannot reach ZooKeeper
@@ -368,7 +479,15 @@ mod tests {
     #[test]
     fn an_old_report_does_not_show_zero_lag() {
         let mut snapshot = healthy_cluster();
-        snapshot.agents.get_mut("db1").unwrap().record.server.as_mut().unwrap().lag_ms = Some(0);
+        snapshot
+            .agents
+            .get_mut("db1")
+            .unwrap()
+            .record
+            .server
+            .as_mut()
+            .unwrap()
+            .lag_ms = Some(0);
         let lag = |second| display::row(&status_at(&snapshot, second).members[0])[5].clone();
         assert_eq!([lag(11), lag(13)], ["0.0 s", "3.0 s"]);
     }
@@ -378,7 +497,10 @@ mod tests {
         let mut snapshot = healthy_cluster();
         snapshot.agents.clear();
         let problems = status_at(&snapshot, 11).problems;
-        assert!(problems.len() == 1 && problems[0].starts_with("no agent is running"), "{problems:?}");
+        assert!(
+            problems.len() == 1 && problems[0].starts_with("no agent is running"),
+            "{problems:?}"
+        );
     }
 
     #[test]

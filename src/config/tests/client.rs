@@ -24,7 +24,10 @@ fn client_uses_optional_keys() {
     let more = "name: desk\nfailover: {durability: async}\nroute: {writes: off, reads: off}\n";
     let config = client(&format!("{TWO_KEYS}{more}")).unwrap_or_else(|errors| panic!("{errors}"));
     assert!(!config.names_server());
-    assert_eq!((config.name.as_str(), config.failover.durability), ("desk", DurabilityMode::Async));
+    assert_eq!(
+        (config.name.as_str(), config.failover.durability),
+        ("desk", DurabilityMode::Async)
+    );
 }
 
 #[test]
@@ -32,11 +35,18 @@ fn client_reports_invalid_and_missing_keys() {
     for (text, key) in [
         ("cluster: orders\n".to_owned(), "zookeeper.hosts"),
         (TWO_KEYS.replace("cluster", "name"), "cluster"),
-        (format!("{TWO_KEYS}failover: {{durability: lossy}}\n"), "failover.durability"),
+        (
+            format!("{TWO_KEYS}failover: {{durability: lossy}}\n"),
+            "failover.durability",
+        ),
         (format!("{TWO_KEYS}mysq: {{user: agent}}\n"), "mysq"),
     ] {
         let errors = client(&text).expect_err(&text);
-        assert_eq!(errors.errors.iter().map(|error| error.key.as_str()).collect::<Vec<_>>(), [key], "{errors}");
+        assert_eq!(
+            errors.errors.iter().map(|error| error.key.as_str()).collect::<Vec<_>>(),
+            [key],
+            "{errors}"
+        );
     }
 }
 

@@ -103,7 +103,10 @@ fn example_is_valid_as_shipped_and_fully_uncommented() {
     let plain = read(EXAMPLE).unwrap_or_else(|errors| panic!("{errors}"));
     assert_eq!(plain.cluster, "orders");
     // The example's password file does not exist here.
-    let all = uncommented(false).replace("password_file: /etc/mysql-ha-agent/zookeeper.password", "password_env: SET");
+    let all = uncommented(false).replace(
+        "password_file: /etc/mysql-ha-agent/zookeeper.password",
+        "password_env: SET",
+    );
     // `replica.source` conflicts with the default of `replica.sync`.
     let all = all.replace("  sync: true", "  sync: false");
     let all = read(&all).unwrap_or_else(|errors| panic!("{errors}"));
@@ -125,12 +128,20 @@ fn example_shows_the_defaults() {
     let (shown, commented, defaults) = (leaves(EXAMPLE), leaves(&uncommented(false)), defaults());
     for key in keys::all() {
         if DERIVED.contains(&key.as_str()) {
-            assert_eq!((shown.get(&key), commented.get(&key)), (None, defaults.get(&key)), "{key}");
+            assert_eq!(
+                (shown.get(&key), commented.get(&key)),
+                (None, defaults.get(&key)),
+                "{key}"
+            );
         } else if let Some(default) = defaults.get(&key) {
             assert_eq!(shown.get(&key), Some(default), "{key}");
         } else {
             let sample_of_a_required_secret = key.starts_with("mysql.") && key.ends_with(".password");
-            assert_eq!(shown.contains_key(&key), is_required(&key) || sample_of_a_required_secret, "{key}");
+            assert_eq!(
+                shown.contains_key(&key),
+                is_required(&key) || sample_of_a_required_secret,
+                "{key}"
+            );
         }
     }
 }
@@ -143,9 +154,16 @@ fn reference_lists_every_key_with_its_default() {
         let line = REFERENCE.lines().find(|line| line.starts_with(&start)).expect(&key);
         if let Some(default) = defaults.get(&key) {
             let written = serde_json::to_string(default).unwrap().replace('"', "");
-            assert!(line.contains(&format!("| `{written}` |")), "the default is {written}: {line}");
+            assert!(
+                line.contains(&format!("| `{written}` |")),
+                "the default is {written}: {line}"
+            );
         }
-        assert_eq!(line.contains("| yes |"), is_reloadable(&key), "wrong reload column: {line}");
+        assert_eq!(
+            line.contains("| yes |"),
+            is_reloadable(&key),
+            "wrong reload column: {line}"
+        );
     }
 }
 
@@ -186,12 +204,24 @@ fn the_chart_accepts_every_key_that_it_does_not_depend_on() {
     let schema: serde_json::Value =
         serde_json::from_str(include_str!("../../../packaging/chart/values.schema.json")).unwrap();
     for key in keys::all() {
-        let (section, path) = key.strip_prefix("route.").map_or(("agent", key.as_str()), |path| ("router", path));
+        let (section, path) = key
+            .strip_prefix("route.")
+            .map_or(("agent", key.as_str()), |path| ("router", path));
         let mut names = Vec::from_iter(path.trim_end_matches(".<name>").split('.'));
-        let (last, config) = (names.pop().unwrap(), &schema["properties"][section]["properties"]["config"]);
+        let (last, config) = (
+            names.pop().unwrap(),
+            &schema["properties"][section]["properties"]["config"],
+        );
         let parent = names.iter().fold(config, |node, name| &node["properties"][name]);
-        let mut patterns = parent["patternProperties"].as_object().into_iter().flat_map(|it| it.keys());
+        let mut patterns = parent["patternProperties"]
+            .as_object()
+            .into_iter()
+            .flat_map(|it| it.keys());
         let is_accepted = patterns.any(|pattern| pattern.split(['(', '|', ')']).any(|name| name == last));
-        assert_ne!(is_accepted, SET_BY_THE_CHART.split(' ').any(|prefix| key.starts_with(prefix)), "{key}");
+        assert_ne!(
+            is_accepted,
+            SET_BY_THE_CHART.split(' ').any(|prefix| key.starts_with(prefix)),
+            "{key}"
+        );
     }
 }

@@ -27,7 +27,9 @@ failover:
 
 /// Parses `text` as `agent.yaml`, with only `SET=from-env` in the environment.
 pub(super) fn read(text: &str) -> Result<Config, ConfigErrors> {
-    parse(text, "agent.yaml", &|name| (name == "SET").then(|| "from-env".to_owned()))
+    parse(text, "agent.yaml", &|name| {
+        (name == "SET").then(|| "from-env".to_owned())
+    })
 }
 
 /// [`MINIMAL`] with one line replaced by others.

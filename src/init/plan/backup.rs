@@ -14,7 +14,9 @@ impl Backup {
         if self.purpose == Purpose::Copy {
             server.sources.clear();
             server.expects_replicas = false;
-            server.accounts.retain(|account| !self.leftovers.accounts.contains(account));
+            server
+                .accounts
+                .retain(|account| !self.leftovers.accounts.contains(account));
             if authority::is_issued(&server.certificate) {
                 server.certificate.clear();
             }
@@ -27,7 +29,10 @@ impl Plan {
     /// Deletes the other cluster's files. With a new `agent.yaml`, its state would look like ours.
     pub(super) fn delete_files(&mut self, input: &Input<'_>, backup: &Backup) {
         for file in &backup.files {
-            self.add(format!("delete {} (the old cluster's)", file.display()), Action::Remove(file.clone()));
+            self.add(
+                format!("delete {} (the old cluster's)", file.display()),
+                Action::Remove(file.clone()),
+            );
         }
         if backup.discards_state {
             let text = format!("discard the agent's old state in {}", input.config.state_dir.display());
@@ -51,12 +56,18 @@ impl Plan {
         let missing = PLUGINS.iter().filter(|(name, _)| !server.plugins.contains(*name));
         let plugins = missing.map(|(name, _)| format!("DELETE FROM mysql.plugin WHERE name = {}", literal(name)));
         let reload = Vec::from_iter(plugins.chain(found.reload.clone()));
-        self.local_sql("put the restored accounts into effect, and keep the administrator's login", around(&reload));
+        self.local_sql(
+            "put the restored accounts into effect, and keep the administrator's login",
+            around(&reload),
+        );
         if purpose == Purpose::Accounts {
             return;
         }
         if !found.accounts.is_empty() {
-            let accounts = found.accounts.iter().map(|(user, host)| format!("{}@{}", literal(user), literal(host)));
+            let accounts = found
+                .accounts
+                .iter()
+                .map(|(user, host)| format!("{}@{}", literal(user), literal(host)));
             let accounts = Vec::from_iter(accounts).join(", ");
             let text = format!("drop the old cluster's accounts {}", accounts.replace('\'', ""));
             self.local_sql(text, around(&[format!("DROP USER IF EXISTS {accounts}")]));
@@ -76,15 +87,34 @@ impl Plan {
             self.local_sql(format!("remove the replication channel to {sources}"), sql.into());
         }
         let is_on = |name: &&String| name.starts_with("rpl_semi_sync") && name.ends_with("_enabled");
-        for name in server.variables.keys().filter(is_on).map(String::as_str).chain(["offline_mode"]) {
+        for name in server
+            .variables
+            .keys()
+            .filter(is_on)
+            .map(String::as_str)
+            .chain(["offline_mode"])
+        {
             if server.is_on(name) {
                 self.statement(format!("SET GLOBAL {name}=OFF"));
             }
         }
-        let enabled = Vec::from_iter(found.events.iter().filter(|(_, is_off)| !is_off).map(|(name, _)| name.as_str()));
+        let enabled = Vec::from_iter(
+            found
+                .events
+                .iter()
+                .filter(|(_, is_off)| !is_off)
+                .map(|(name, _)| name.as_str()),
+        );
         if !enabled.is_empty() || (found.wants_scheduler && !server.is_on("event_scheduler")) {
-            let names = if enabled.is_empty() { "(none is enabled)".to_owned() } else { enabled.join(", ") };
-            self.add(format!("disable the scheduled events {names}"), Action::DisableEvents(found.wants_scheduler));
+            let names = if enabled.is_empty() {
+                "(none is enabled)".to_owned()
+            } else {
+                enabled.join(", ")
+            };
+            self.add(
+                format!("disable the scheduled events {names}"),
+                Action::DisableEvents(found.wants_scheduler),
+            );
         }
         if !found.events.is_empty() {
             self.next.push(format!(
@@ -97,7 +127,10 @@ impl Plan {
 
     fn reset_settings(&mut self, found: &Leftovers, server: &Server) {
         if !found.persisted.is_empty() {
-            let statements = found.persisted.iter().map(|name| format!("RESET PERSIST {}", identifier(name)));
+            let statements = found
+                .persisted
+                .iter()
+                .map(|name| format!("RESET PERSIST {}", identifier(name)));
             self.local_sql(
                 format!("reset the persisted settings {}", found.persisted.join(", ")),
                 statements.collect(),

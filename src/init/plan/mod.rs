@@ -185,7 +185,12 @@ pub(super) struct Plan {
 /// # Errors
 /// Why `init` must not run here, with a hint.
 pub(super) fn plan(input: &Input<'_>) -> Result<Plan, String> {
-    let mut plan = Plan { role: role(input)?, steps: Vec::new(), has_agent: false, next: Vec::new() };
+    let mut plan = Plan {
+        role: role(input)?,
+        steps: Vec::new(),
+        has_agent: false,
+        next: Vec::new(),
+    };
     check_role_change(input, plan.role)?;
     check_startup_options(input)?;
     if needs_restart(input) && units(input).is_none() && input.cluster.agents.contains_key(&input.config.name) {
@@ -196,9 +201,13 @@ pub(super) fn plan(input: &Input<'_>) -> Result<Plan, String> {
         );
     }
     // mysqld is not trusted, and the path goes into a unit that runs as root.
-    if input.server.variable("datadir").contains(|it: char| it.is_control() || "\"\\%".contains(it)) {
+    if input
+        .server
+        .variable("datadir")
+        .contains(|it: char| it.is_control() || "\"\\%".contains(it))
+    {
         return Err(
-            "the data directory's path has a quote, backslash, % or control character; hint: rename it".to_owned()
+            "the data directory's path has a quote, backslash, % or control character; hint: rename it".to_owned(),
         );
     }
     // The passwords must be on disk before any account uses them.
@@ -209,7 +218,11 @@ pub(super) fn plan(input: &Input<'_>) -> Result<Plan, String> {
     let options = plan.option_file(input);
     plan.variables(input)?;
     plan.certificate(input)?;
-    let broken = if plan.role == Role::Member { input.broken.clone()?.join(", ") } else { String::new() };
+    let broken = if plan.role == Role::Member {
+        input.broken.clone()?.join(", ")
+    } else {
+        String::new()
+    };
     if !broken.is_empty() {
         plan.add(format!("repair the MySQL accounts {broken}"), Action::RepairAccounts);
     }
@@ -229,9 +242,17 @@ pub(super) fn plan(input: &Input<'_>) -> Result<Plan, String> {
 
 /// Returns the agent of the writable server, or of a standby's leader, that this host would replicate from.
 pub(super) fn primary<'a>(cluster: &'a ClusterSnapshot, me: &str) -> Option<&'a AgentRecord> {
-    let is_named = |name: &String| cluster.topology.record().is_none_or(|it| it.primary.as_ref() == Some(name));
+    let is_named = |name: &String| {
+        cluster
+            .topology
+            .record()
+            .is_none_or(|it| it.primary.as_ref() == Some(name))
+    };
     let is_writable = |agent: &AgentRecord| agent.server.as_ref().is_some_and(|server| server.writable);
-    let is_standby = cluster.topology.record().is_some_and(|topology| topology.standby().is_some());
+    let is_standby = cluster
+        .topology
+        .record()
+        .is_some_and(|topology| topology.standby().is_some());
     let mut agents = cluster.agents.values().map(|node| &node.record);
     agents.find(|agent| agent.name != me && is_named(&agent.name) && (is_standby || is_writable(agent)))
 }
@@ -240,8 +261,11 @@ pub(super) fn primary<'a>(cluster: &'a ClusterSnapshot, me: &str) -> Option<&'a 
 /// `--replicas`.
 pub(super) fn accounts<'a>(args: &Options, config: &'a Config) -> Vec<(String, &'a Secret)> {
     let (mysql, replication) = (&config.mysql, &config.mysql.replication);
-    let others =
-        args.replicas.iter().filter(|name| !is_same_host(name, &config.name)).map(|name| replication_user(name));
+    let others = args
+        .replicas
+        .iter()
+        .filter(|name| !is_same_host(name, &config.name))
+        .map(|name| replication_user(name));
     let users = std::iter::once(replication.user.clone()).chain(others);
     std::iter::once((mysql.user.clone(), &mysql.password))
         .chain(users.map(|user| (user, &replication.password)))
@@ -254,7 +278,13 @@ pub(super) fn is_same_host(one: &str, other: &str) -> bool {
 }
 
 fn role(input: &Input<'_>) -> Result<Role, String> {
-    let Input { args, config, server, cluster, .. } = input;
+    let Input {
+        args,
+        config,
+        server,
+        cluster,
+        ..
+    } = input;
     let (name, uuid) = (&config.name, server.variable("server_uuid"));
     let exists = !matches!(cluster.topology, Node::Absent);
     if input.secrets.is_some() && (exists || !cluster.agents.is_empty()) {
@@ -264,11 +294,18 @@ fn role(input: &Input<'_>) -> Result<Role, String> {
             config.cluster
         ));
     }
-    if cluster.topology.record().and_then(|it| it.members.get(name)).is_some_and(|it| it.server_uuid == uuid) {
+    if cluster
+        .topology
+        .record()
+        .and_then(|it| it.members.get(name))
+        .is_some_and(|it| it.server_uuid == uuid)
+    {
         return match input.is_corrected {
-            true => Err("this host has joined, and its agent.yaml differs from the command; hint: correct the \
+            true => Err(
+                "this host has joined, and its agent.yaml differs from the command; hint: correct the \
                  command, or edit the file and restart the agent and the guard"
-                .to_owned()),
+                    .to_owned(),
+            ),
             false => Ok(Role::Member),
         };
     }
@@ -296,9 +333,11 @@ fn role(input: &Input<'_>) -> Result<Role, String> {
                  command; hint: if this server has no replicas, see 'mysql-ha-agent init --help' for a new cluster"
                     .to_owned(),
             ),
-            None => Err("this server has no connected replicas, or is read-only; hint: add --bootstrap to start a \
+            None => Err(
+                "this server has no connected replicas, or is read-only; hint: add --bootstrap to start a \
                  new cluster from it; this briefly interrupts its writes"
-                .to_owned()),
+                    .to_owned(),
+            ),
         };
     };
     joining_role(input, primary)
@@ -310,7 +349,12 @@ fn is_adoptable(server: &Server) -> bool {
 
 /// Returns the agents of the other hosts.
 fn others<'a>(input: &'a Input<'_>) -> impl Iterator<Item = &'a AgentRecord> {
-    input.cluster.agents.values().map(|node| &node.record).filter(|agent| agent.name != input.config.name)
+    input
+        .cluster
+        .agents
+        .values()
+        .map(|node| &node.record)
+        .filter(|agent| agent.name != input.config.name)
 }
 
 fn joining_role(input: &Input<'_>, primary: &AgentRecord) -> Result<Role, String> {
@@ -332,15 +376,20 @@ fn joining_role(input: &Input<'_>, primary: &AgentRecord) -> Result<Role, String
              STATUS, and try again when this server has caught up"
         )),
         [_, ..] => Err("this server has several replication channels; hint: remove the extra ones".to_owned()),
-        [] if server.replicas > 0 => {
-            Err(format!("this server has replicas of its own, but the primary is {name}; hint: check the host"))
-        }
+        [] if server.replicas > 0 => Err(format!(
+            "this server has replicas of its own, but the primary is {name}; hint: check the host"
+        )),
         [] if matches!(input.cluster.topology, Node::Absent) => Err(format!(
             "{name} is waiting for its replicas; hint: run 'init --join' on one of them first, or \
              'mysql-ha-agent bootstrap' on {name}"
         )),
         [] if input.args.clone => {
-            match input.args.from.as_ref().filter(|from| !input.cluster.agents.contains_key(*from)) {
+            match input
+                .args
+                .from
+                .as_ref()
+                .filter(|from| !input.cluster.agents.contains_key(*from))
+            {
                 Some(from) => Err(format!("{from} has no agent in this cluster; hint: correct --from")),
                 None => Ok(Role::New),
             }
@@ -373,9 +422,11 @@ fn check_role_change(input: &Input<'_>, role: Role) -> Result<(), String> {
         );
     }
     if bootstraps && failover.priority == 0 {
-        return Err("failover.priority is 0, so this server cannot be the first primary; hint: raise it, or use \
+        return Err(
+            "failover.priority is 0, so this server cannot be the first primary; hint: raise it, or use \
              --bootstrap on another host"
-            .to_owned());
+                .to_owned(),
+        );
     }
     Ok(())
 }
@@ -387,14 +438,21 @@ fn check_startup_options(input: &Input<'_>) -> Result<(), String> {
     let hidden =
         server.variable("bind_address").split(',').all(is_loopback) && !is_loopback(&input.config.mysql.advertise.host);
     let unmet = requirements::unmet(&server.variables, input.config.failover.durability);
-    let mut changes: Vec<_> = unmet.filter(|row| matches!(row.init, Some(Init::Refuse))).map(|row| row.fix).collect();
+    let mut changes: Vec<_> = unmet
+        .filter(|row| matches!(row.init, Some(Init::Refuse)))
+        .map(|row| row.fix)
+        .collect();
     // `check` needs no rule for these two, because it connects to `mysql.advertise`.
     changes.extend(server.is_on("skip_networking").then_some("remove skip_networking"));
     changes.extend(hidden.then_some("set bind_address to an address that the other hosts reach"));
     if changes.is_empty() {
         return Ok(());
     }
-    Err(Finding::new("mysqld needs other startup options", requirements::startup_hint(&changes)).into())
+    Err(Finding::new(
+        "mysqld needs other startup options",
+        requirements::startup_hint(&changes),
+    )
+    .into())
 }
 
 fn units<'a>(input: &'a Input<'_>) -> Option<&'a [String; 3]> {
@@ -407,7 +465,11 @@ fn needs_restart(input: &Input<'_>) -> bool {
 }
 
 fn unfinished_rotation(input: &Input<'_>) -> Option<Finding> {
-    let published = input.cluster.agents.values().filter_map(|node| node.record.rotation.as_ref());
+    let published = input
+        .cluster
+        .agents
+        .values()
+        .filter_map(|node| node.record.rotation.as_ref());
     findings::unfinished_rotation(published.chain(&input.config.rotation()))
 }
 
@@ -417,11 +479,17 @@ fn is_lossless(config: &Config) -> bool {
 
 impl Plan {
     fn add(&mut self, text: impl Into<String>, action: Action) {
-        self.steps.push(Step { text: text.into(), action });
+        self.steps.push(Step {
+            text: text.into(),
+            action,
+        });
     }
 
     fn write(&mut self, what: &str, path: PathBuf, text: String, mode: u32) {
-        self.add(format!("write {} ({what})", path.display()), Action::Write { path, text, mode });
+        self.add(
+            format!("write {} ({what})", path.display()),
+            Action::Write { path, text, mode },
+        );
     }
 
     /// Writes a public file unless it exists. Returns whether it is new.
@@ -435,7 +503,13 @@ impl Plan {
 
     /// Adds statements that affect only this server.
     fn local_sql(&mut self, text: impl Into<String>, statements: Vec<String>) {
-        self.add(text, Action::Sql { statements, logged: false });
+        self.add(
+            text,
+            Action::Sql {
+                statements,
+                logged: false,
+            },
+        );
     }
 
     fn statement(&mut self, sql: String) {
@@ -445,14 +519,26 @@ impl Plan {
     fn files(&mut self, input: &Input<'_>) {
         // Stop first. After an interruption, nothing would show that they run with the old file.
         if let Some(units) = units(input).filter(|_| needs_restart(input)) {
-            let why = if input.is_corrected { ", to correct agent.yaml" } else { "" };
-            self.add(format!("stop the agent and the guard{why}"), Action::Stop(units.clone()));
+            let why = if input.is_corrected {
+                ", to correct agent.yaml"
+            } else {
+                ""
+            };
+            self.add(
+                format!("stop the agent and the guard{why}"),
+                Action::Stop(units.clone()),
+            );
         }
         if let Some((backup, _)) = input.backup {
             self.delete_files(input, backup);
         }
         if let Some(text) = &input.secrets {
-            self.write("the secrets, for the other hosts", secrets_path(input.path), text.clone(), 0o600);
+            self.write(
+                "the secrets, for the other hosts",
+                secrets_path(input.path),
+                text.clone(),
+                0o600,
+            );
         }
         if let Some(text) = &input.agent_yaml {
             self.write("the agent's configuration", input.path.to_owned(), text.clone(), 0o640);
@@ -504,7 +590,11 @@ impl Plan {
             "clone" => !self.installs_plugins() || server.option_plugins.is_empty(),
             _ => !self.installs_plugins() && !is_lossless(input.config) && !server.has_old_semi_sync(),
         };
-        PLUGINS.into_iter().filter(|(name, _)| is_wanted(name)).map(|(_, library)| library).collect()
+        PLUGINS
+            .into_iter()
+            .filter(|(name, _)| is_wanted(name))
+            .map(|(_, library)| library)
+            .collect()
     }
 
     /// Persists the values, because an option file that is read after ours may set others.
@@ -546,9 +636,16 @@ impl Plan {
                  Transactions Online\" in the MySQL manual"
             ));
         }
-        let modes = MODES.into_iter().skip_while(|step| *step != mode).skip(1).map(|step| format!("gtid_mode={step}"));
+        let modes = MODES
+            .into_iter()
+            .skip_while(|step| *step != mode)
+            .skip(1)
+            .map(|step| format!("gtid_mode={step}"));
         let settings = std::iter::once("enforce_gtid_consistency=ON".to_owned()).chain(modes);
-        self.local_sql("enable GTIDs", settings.map(|setting| format!("SET PERSIST {setting}")).collect());
+        self.local_sql(
+            "enable GTIDs",
+            settings.map(|setting| format!("SET PERSIST {setting}")).collect(),
+        );
         Ok(())
     }
 
@@ -557,8 +654,11 @@ impl Plan {
         let server = input.server;
         let Some(tls) = &input.tls else {
             // An interrupted join has written agent.yaml. Only the secrets file has the CA's key.
-            let uses_our_ca =
-                input.config.mysql.tls().is_some_and(|it| it.ca_file == input.path.with_extension("ca.pem"));
+            let uses_our_ca = input
+                .config
+                .mysql
+                .tls()
+                .is_some_and(|it| it.ca_file == input.path.with_extension("ca.pem"));
             if uses_our_ca && self.role != Role::Member && !authority::is_issued(&server.certificate) {
                 return Err("this server has no certificate from the cluster's CA yet; hint: run \
                      'mysql-ha-agent init --join FILE' with the cluster's agent.secrets"
@@ -570,7 +670,11 @@ impl Plan {
         let is_ours = authority::is_issued(&server.certificate);
         // The files have several CAs during a rotation.
         let has_ca = |text: String| text.contains(tls.ca.trim());
-        let is_trusted = input.config.mysql.tls().is_some_and(|files| (input.read)(&files.ca_file).is_none_or(has_ca));
+        let is_trusted = input
+            .config
+            .mysql
+            .tls()
+            .is_some_and(|files| (input.read)(&files.ca_file).is_none_or(has_ca));
         // The member has moved to another CA since the secrets file was written, or is about to.
         if self.role == Role::Member
             && (unfinished_rotation(input).is_some() || (tls.has_certificate && !(is_ours && is_trusted)))
@@ -578,9 +682,11 @@ impl Plan {
             return Ok(());
         }
         if !is_trusted {
-            return Err("the CA in the secrets file is not this host's mysql.tls.ca_file; hint: use the secrets file \
+            return Err(
+                "the CA in the secrets file is not this host's mysql.tls.ca_file; hint: use the secrets file \
                  with which this host was set up"
-                .to_owned());
+                    .to_owned(),
+            );
         }
         // On a new host, the files came with a copy of another member's data directory.
         let is_issued = is_ours && input.agent_yaml.is_none() && (input.read)(Path::new(&server.certificate)).is_some();
@@ -603,7 +709,12 @@ impl Plan {
         }
         let (host, Identity { certificate, key }) = (&input.config.mysql.advertise.host, tls.identity.clone());
         self.write("mysqld's private key", path(KEY_FILE), key, 0o600);
-        self.write(&format!("a certificate for {host}"), path(CERT_FILE), certificate, 0o644);
+        self.write(
+            &format!("a certificate for {host}"),
+            path(CERT_FILE),
+            certificate,
+            0o644,
+        );
         self.write("the cluster's CA", path(CA_FILE), tls.ca.clone(), 0o644);
         self.add("use that certificate for new TLS connections", Action::UseCertificate);
         Ok(())
@@ -616,10 +727,16 @@ impl Plan {
         self.accounts(input)?;
         if self.installs_plugins() {
             self.plugins(server);
-            let loads =
-                |library: &str| options.lines().any(|line| line.starts_with("plugin") && line.ends_with(library));
-            let twice: Vec<String> =
-                PLUGINS.iter().filter(|(_, library)| loads(library)).map(|(name, _)| literal(name)).collect();
+            let loads = |library: &str| {
+                options
+                    .lines()
+                    .any(|line| line.starts_with("plugin") && line.ends_with(library))
+            };
+            let twice: Vec<String> = PLUGINS
+                .iter()
+                .filter(|(_, library)| loads(library))
+                .map(|(name, _)| literal(name))
+                .collect();
             // The plugins stay loaded, and count as `option_plugins` from then on.
             if !twice.is_empty() && server.option_plugins.is_empty() && !self.is_cloned(input) {
                 let sql = format!("DELETE FROM mysql.plugin WHERE name IN ({})", twice.join(", "));
@@ -634,7 +751,11 @@ impl Plan {
         // `read_only` alone lets administrators write, so the agents would count this server as a second writer.
         if lifted || (matches!(self.role, Role::Replica | Role::New) && !server.is_on("super_read_only")) {
             // Another tool may promote an observed server, and no agent would make it writable after a restart.
-            let scope = if input.config.failover.mode == Mode::Observe { "GLOBAL" } else { "PERSIST" };
+            let scope = if input.config.failover.mode == Mode::Observe {
+                "GLOBAL"
+            } else {
+                "PERSIST"
+            };
             self.statement(format!("SET {scope} super_read_only=ON"));
         }
         Ok(())
@@ -642,8 +763,11 @@ impl Plan {
 
     fn accounts(&mut self, input: &Input<'_>) -> Result<(), String> {
         let wanted = accounts(input.args, input.config);
-        let is_named =
-            input.cluster.topology.record().is_some_and(|it| it.primary.as_ref() == Some(&input.config.name));
+        let is_named = input
+            .cluster
+            .topology
+            .record()
+            .is_some_and(|it| it.primary.as_ref() == Some(&input.config.name));
         let is_primary =
             self.role == Role::Primary || (self.role == Role::Member && is_named && !input.server.is_on("read_only"));
         let (mysql, plaintext) = (&input.config.mysql, &input.server.plaintext_users);
@@ -654,7 +778,12 @@ impl Plan {
             }
             _ => input.tls.is_some(),
         };
-        let broken = input.broken.as_deref().ok().filter(|_| self.role == Role::Member).unwrap_or_default();
+        let broken = input
+            .broken
+            .as_deref()
+            .ok()
+            .filter(|_| self.role == Role::Member)
+            .unwrap_or_default();
         let mut users = Vec::new();
         let mut statements = Vec::new();
         for (index, (user, password)) in wanted.iter().enumerate() {
@@ -665,7 +794,11 @@ impl Plan {
                      dot in --replicas, or choose others with --set name=NAME"
                 ));
             }
-            let is_shadowed = input.server.accounts.iter().any(|(name, host)| name == user && host != "%");
+            let is_shadowed = input
+                .server
+                .accounts
+                .iter()
+                .any(|(name, host)| name == user && host != "%");
             match input.accounts.get(user) {
                 _ if broken.contains(user) => continue,
                 Some(Account::Ready) if requires_tls && is_primary && plaintext.contains(user) => {}
@@ -678,7 +811,11 @@ impl Plan {
                     statements.push(format!("ALTER USER {user}@'%' IDENTIFIED BY {password} ACCOUNT UNLOCK"));
                 }
                 Some(Account::Foreign) => {
-                    let other = if is_agent { "--set mysql.user=NAME" } else { "another name for that host" };
+                    let other = if is_agent {
+                        "--set mysql.user=NAME"
+                    } else {
+                        "another name for that host"
+                    };
                     return Err(format!(
                         "the MySQL account {user} exists and has another password; hint: drop it, or use {other}"
                     ));
@@ -686,7 +823,11 @@ impl Plan {
                 _ if is_primary || self.role == Role::New => {}
                 // It exists on the primary, and replication will bring it.
                 _ if self.role == Role::Replica || !broken.is_empty() => continue,
-                _ => return Err(format!("the account {user} is missing; hint: run this command on the primary")),
+                _ => {
+                    return Err(format!(
+                        "the account {user} is missing; hint: run this command on the primary"
+                    ));
+                }
             }
             users.push(user.as_str());
             statements.extend(match is_agent {
@@ -694,7 +835,11 @@ impl Plan {
                 false => provision::replication_account(user, password.reveal()),
             });
             if requires_tls {
-                statements.extend(provision::local_account(user, password.reveal()).into_iter().filter(|_| is_agent));
+                statements.extend(
+                    provision::local_account(user, password.reveal())
+                        .into_iter()
+                        .filter(|_| is_agent),
+                );
                 statements.push(format!("ALTER USER {}@'%' REQUIRE SSL", literal(user)));
             }
         }
@@ -705,7 +850,13 @@ impl Plan {
         if !users.is_empty() {
             let scope = if is_primary { "replicated" } else { "not logged" };
             let text = format!("create the MySQL accounts {} ({scope})", users.join(", "));
-            self.add(text, Action::Sql { statements, logged: is_primary });
+            self.add(
+                text,
+                Action::Sql {
+                    statements,
+                    logged: is_primary,
+                },
+            );
         }
         Ok(())
     }
@@ -731,23 +882,33 @@ impl Plan {
         if let Some(systemd) = &input.systemd {
             let mut changed = systemd.needs_reload;
             if input.config.failover.mode == Mode::Observe {
-                self.next.push("When you have left observe mode, run 'mysql-ha-agent init' again.".to_owned());
+                self.next
+                    .push("When you have left observe mode, run 'mysql-ha-agent init' again.".to_owned());
             } else {
                 let [start, stop] = layout::mysqld_drop_ins(&systemd.unit, input.path);
                 changed |= self.create(input, "rewind after a crash", start);
                 changed |= self.create(input, "switch over before a stop", stop);
             }
             let datadir = input.server.variable("datadir");
-            if let Some(drop_in) =
-                systemd.units.as_ref().and_then(|[_, agent, _]| layout::datadir_drop_in(agent, datadir))
+            if let Some(drop_in) = systemd
+                .units
+                .as_ref()
+                .and_then(|[_, agent, _]| layout::datadir_drop_in(agent, datadir))
             {
                 changed |= self.create(input, "access to the data directory", drop_in);
             }
             if changed {
                 self.add("systemctl daemon-reload", Action::ReloadSystemd);
             }
-            if let Some(units) = systemd.units.as_ref().filter(|_| !systemd.started || needs_restart(input)) {
-                self.add(format!("enable and start {}", units.join(", ")), Action::Start(units.clone()));
+            if let Some(units) = systemd
+                .units
+                .as_ref()
+                .filter(|_| !systemd.started || needs_restart(input))
+            {
+                self.add(
+                    format!("enable and start {}", units.join(", ")),
+                    Action::Start(units.clone()),
+                );
             }
             self.has_agent |= systemd.units.is_some();
         }
@@ -758,14 +919,26 @@ impl Plan {
                  mysql-ha-agent guard{option}\n  mysql-ha-agent run{option}"
             ));
         } else if self.role == Role::Primary && !is_adoptable(input.server) {
-            self.add("make this server the first primary; this briefly interrupts its writes", Action::Bootstrap);
+            self.add(
+                "make this server the first primary; this briefly interrupts its writes",
+                Action::Bootstrap,
+            );
         } else if let (Role::New, Some(primary)) = (self.role, primary(input.cluster, &input.config.name)) {
-            let donor = input.args.clone.then(|| input.args.from.clone().unwrap_or_else(|| primary.name.clone()));
+            let donor = input
+                .args
+                .clone
+                .then(|| input.args.from.clone().unwrap_or_else(|| primary.name.clone()));
             let text = match &donor {
                 Some(donor) => format!("REPLACE ALL DATA on this server with a clone of {donor}, and restart mysqld"),
                 None => format!("replicate from {}", primary.name),
             };
-            self.add(text, Action::Rejoin { donor, allow_data_loss: input.args.allow_data_loss });
+            self.add(
+                text,
+                Action::Rejoin {
+                    donor,
+                    allow_data_loss: input.args.allow_data_loss,
+                },
+            );
         }
     }
 
@@ -779,26 +952,45 @@ impl Plan {
             let has_secrets = input.secrets.is_some() || (input.read)(&secrets).is_some();
             // A new host needs a certificate, and agent.yaml lacks the CA's key.
             let is_elsewhere = !has_secrets && authority::is_issued(&input.server.certificate);
-            let file = if has_secrets || is_elsewhere { secrets.as_path() } else { input.path };
-            let from = if is_elsewhere { " from the host that ran the first init or the last rotate" } else { "" };
+            let file = if has_secrets || is_elsewhere {
+                secrets.as_path()
+            } else {
+                input.path
+            };
+            let from = if is_elsewhere {
+                " from the host that ran the first init or the last rotate"
+            } else {
+                ""
+            };
             let name = file.file_name().unwrap_or_default().to_string_lossy();
-            let hosts = if hosts.is_empty() { "each other host".to_owned() } else { hosts.join(", ") };
-            let clone = if self.role == Role::Primary && is_adoptable(input.server) { "" } else { " --clone" };
+            let hosts = if hosts.is_empty() {
+                "each other host".to_owned()
+            } else {
+                hosts.join(", ")
+            };
+            let clone = if self.role == Role::Primary && is_adoptable(input.server) {
+                ""
+            } else {
+                " --clone"
+            };
             let join = format!("mysql-ha-agent init --join {name}{clone}");
             // The accounts of a standby's hosts are created by the same command.
-            self.next.push(match self.role == Role::Member && input.args.share.is_none() {
-                true => format!(
-                    "Copy {}{from} to {hosts}. To make them a standby cluster (docs/guides/standby.md), run on the \
+            self.next
+                .push(match self.role == Role::Member && input.args.share.is_none() {
+                    true => format!(
+                        "Copy {}{from} to {hosts}. To make them a standby cluster (docs/guides/standby.md), run on the \
                      first:\n  mysql-ha-agent init --share {name} --cluster NAME --zookeeper HOSTS --replicas OTHERS \
                      --bootstrap\nTo add them to this cluster instead, run on each:\n  {join}",
-                    file.display()
-                ),
-                false => format!("Copy {}{from} to {hosts}, and run there:\n  {join}", file.display()),
-            });
+                        file.display()
+                    ),
+                    false => format!("Copy {}{from} to {hosts}, and run there:\n  {join}", file.display()),
+                });
         }
         if input.args.share.is_some() && input.cluster.topology.record().is_none_or(|it| it.link.is_none()) {
             let follow = format!("mysql-ha-agent standby follow SOURCE --zookeeper HOSTS{option}");
-            self.next.push(format!("When all hosts have joined, make this cluster the standby:\n  {follow}"));
+            self.next.push(format!(
+                "When all hosts have joined, make this cluster the standby:\n  {follow}"
+            ));
         }
         self.next.push(format!(
             "Some warnings are normal until all hosts have joined. Then wait for 'failover ready' in:\n  mysql-ha-agent status{option}"

@@ -58,12 +58,28 @@ struct Account {
 /// sent by a dead agent could complete after a later eviction was verified.
 async fn session(control: &Control) -> Result<Connection, ControlError> {
     const DOING: &str = "preparing to change accounts";
-    let mut session = Connection::open(control.conn.target(), STATEMENT_TIMEOUT).await.doing(DOING)?;
-    session.run(&format!("{DISABLE_LOGGING}, @mysql_ha_changes_accounts=1"), STATEMENT_TIMEOUT).await.doing(DOING)?;
+    let mut session = Connection::open(control.conn.target(), STATEMENT_TIMEOUT)
+        .await
+        .doing(DOING)?;
+    session
+        .run(
+            &format!("{DISABLE_LOGGING}, @mysql_ha_changes_accounts=1"),
+            STATEMENT_TIMEOUT,
+        )
+        .await
+        .doing(DOING)?;
     let deadline = Instant::now() + TURN_TIMEOUT;
-    while session.rows(ACCOUNT_SESSIONS, STATEMENT_TIMEOUT).await.doing(DOING)?.len() > 1 {
+    while session
+        .rows(ACCOUNT_SESSIONS, STATEMENT_TIMEOUT)
+        .await
+        .doing(DOING)?
+        .len()
+        > 1
+    {
         if Instant::now() >= deadline {
-            return Err(ControlError::NotInForce("another account change is in progress on this server".into()));
+            return Err(ControlError::NotInForce(
+                "another account change is in progress on this server".into(),
+            ));
         }
         sleep(POLL).await;
     }
@@ -83,7 +99,11 @@ pub(crate) async fn evict(
         )));
     }
     let mut session = session(control).await?;
-    for account in accounts(&mut session, users).await?.iter().filter(|account| !account.locked) {
+    for account in accounts(&mut session, users)
+        .await?
+        .iter()
+        .filter(|account| !account.locked)
+    {
         let sql = format!(
             "ALTER USER {} ACCOUNT LOCK ATTRIBUTE {}",
             account.name,
@@ -104,7 +124,10 @@ pub(crate) async fn readmit(control: &mut Control, member: &str) -> Result<Actio
     let mut session = session(control).await?;
     let locked = locked_for_members(&mut session, STATEMENT_TIMEOUT).await.doing(DOING)?;
     for (name, _) in locked.into_iter().filter(|(_, owner)| owner == member) {
-        let sql = format!("ALTER USER {name} ACCOUNT UNLOCK ATTRIBUTE {}", literal(&eviction_attribute(None)));
+        let sql = format!(
+            "ALTER USER {name} ACCOUNT UNLOCK ATTRIBUTE {}",
+            literal(&eviction_attribute(None))
+        );
         alter(&mut session, &sql, DOING).await?;
     }
     // The accounts are unlocked, so this failure only delays the login.
@@ -116,7 +139,9 @@ pub(crate) async fn readmit(control: &mut Control, member: &str) -> Result<Actio
 
 /// See `MysqlAction::EndLoginDelays`.
 pub(crate) async fn end_login_delays(conn: &mut LazyConnection) -> Result<ActionResult, ControlError> {
-    forget_failed_logins(conn).await.doing("resetting the counters of connection_control")?;
+    forget_failed_logins(conn)
+        .await
+        .doing("resetting the counters of connection_control")?;
     Ok(ActionResult::Done)
 }
 
@@ -126,16 +151,25 @@ async fn forget_failed_logins(session: &mut LazyConnection) -> Result<(), MysqlE
     // Matches the plugin and the component.
     const THRESHOLDS: &str = "SHOW GLOBAL VARIABLES LIKE '%connection_control_failed_connections_threshold'";
     const DELAYED: &str = "SELECT ID AS id FROM information_schema.PROCESSLIST WHERE STATE LIKE '%connection_control%'";
-    for name in session.rows(THRESHOLDS, STATEMENT_TIMEOUT).await?.iter().filter_map(Row::first_text) {
+    for name in session
+        .rows(THRESHOLDS, STATEMENT_TIMEOUT)
+        .await?
+        .iter()
+        .filter_map(Row::first_text)
+    {
         let deadline = Instant::now() + KILL_TIMEOUT;
         // A failed login counts when its delay ends, so the last reset must come after all of them.
         while Instant::now() < deadline {
             let delayed = session.rows(DELAYED, STATEMENT_TIMEOUT).await?;
-            session.run(&format!("SET GLOBAL {name} = @@global.{name}"), STATEMENT_TIMEOUT).await?;
+            session
+                .run(&format!("SET GLOBAL {name} = @@global.{name}"), STATEMENT_TIMEOUT)
+                .await?;
             if delayed.is_empty() {
                 break;
             }
-            session.kill(delayed.iter().filter_map(|row| row.number("id")).collect()).await?;
+            session
+                .kill(delayed.iter().filter_map(|row| row.number("id")).collect())
+                .await?;
             sleep(POLL).await;
         }
     }
@@ -152,15 +186,21 @@ async fn alter(session: &mut Connection, sql: &str, doing: &'static str) -> Resu
     if result.as_ref().is_err_and(MysqlError::is_lock_wait)
         && let Ok(Some(holder)) = holder(session, GRANT_TABLES, STATEMENT_TIMEOUT).await
     {
-        return Err(ControlError::NotInForce(format!("the grant tables are in use by {holder}")));
+        return Err(ControlError::NotInForce(format!(
+            "the grant tables are in use by {holder}"
+        )));
     }
     result.doing(doing)
 }
 
 /// See `MysqlAction::FindLocked`.
 pub(crate) async fn find_locked(conn: &mut LazyConnection) -> Result<ActionResult, ControlError> {
-    let locked = locked_for_members(conn, STATEMENT_TIMEOUT).await.doing("listing locked replication accounts")?;
-    Ok(ActionResult::Locked { members: locked.into_iter().map(|(_, member)| member).collect() })
+    let locked = locked_for_members(conn, STATEMENT_TIMEOUT)
+        .await
+        .doing("listing locked replication accounts")?;
+    Ok(ActionResult::Locked {
+        members: locked.into_iter().map(|(_, member)| member).collect(),
+    })
 }
 
 /// Returns the quoted name and the member of each account that an eviction has locked.
@@ -169,14 +209,22 @@ pub(crate) async fn locked_for_members(
     limit: Duration,
 ) -> Result<Vec<(String, String)>, MysqlError> {
     let name = |row: &Row| account_name(&row.text_or_empty("user"), &row.text_or_empty("host"));
-    Ok(conn.query(EVICTED_ACCOUNTS, limit).await?.iter().map(|row| (name(row), row.text_or_empty("member"))).collect())
+    Ok(conn
+        .query(EVICTED_ACCOUNTS, limit)
+        .await?
+        .iter()
+        .map(|row| (name(row), row.text_or_empty("member")))
+        .collect())
 }
 
 /// Returns the JSON patch for an account's attribute. `None` removes the mark.
 fn eviction_attribute(member: Option<&str>) -> String {
     match member {
         // Valid agent names contain no quotes or backslashes.
-        Some(member) => format!("{{\"mysql_ha_agent\": {{\"shut_out\": \"{}\"}}}}", member.replace(['"', '\\'], "")),
+        Some(member) => format!(
+            "{{\"mysql_ha_agent\": {{\"shut_out\": \"{}\"}}}}",
+            member.replace(['"', '\\'], "")
+        ),
         None => "{\"mysql_ha_agent\": null}".to_owned(),
     }
 }
@@ -192,14 +240,23 @@ async fn accounts(session: &mut Connection, users: &BTreeSet<String>) -> Result<
         "SELECT User AS user, Host AS host, account_locked = 'Y' AS locked FROM mysql.user WHERE User = '' OR User IN ({})",
         sql_list(users)
     );
-    let rows = session.rows(&sql, STATEMENT_TIMEOUT).await.doing("reading the replication accounts")?;
+    let rows = session
+        .rows(&sql, STATEMENT_TIMEOUT)
+        .await
+        .doing("reading the replication accounts")?;
     let account = |row: &Row| {
         let user = row.text_or_empty("user");
-        Account { name: account_name(&user, &row.text_or_empty("host")), user, locked: row.is_on("locked") }
+        Account {
+            name: account_name(&user, &row.text_or_empty("host")),
+            user,
+            locked: row.is_on("locked"),
+        }
     };
     let (anonymous, all): (Vec<Account>, Vec<Account>) =
         rows.iter().map(account).partition(|account| account.user.is_empty());
-    let missing = users.iter().find(|user| !all.iter().any(|account| account.user == **user));
+    let missing = users
+        .iter()
+        .find(|user| !all.iter().any(|account| account.user == **user));
     match missing.filter(|_| anonymous.iter().any(|account| !account.locked)) {
         Some(missing) => Err(ControlError::NotInForce(format!(
             "account '{missing}' does not exist, but an anonymous account accepts its logins; \
@@ -223,7 +280,11 @@ pub(crate) async fn remaining_access(
         sql_list(users)
     );
     // Accounts are read before connections, to catch a login that raced with DROP USER.
-    let row = peer::connect(target, server_uuid, limit).await?.row(&sql, limit).await.doing("reading the accounts")?;
+    let row = peer::connect(target, server_uuid, limit)
+        .await?
+        .row(&sql, limit)
+        .await
+        .doing("reading the accounts")?;
     let connections = row.number("connections").unwrap_or(0);
     Ok(match row.text("accounts") {
         Some(accounts) => Some(format!("the account {accounts}")),
@@ -233,10 +294,15 @@ pub(crate) async fn remaining_access(
 }
 
 async fn verify_locked(session: &mut Connection, users: &BTreeSet<String>) -> Result<(), ControlError> {
-    match accounts(session, users).await?.into_iter().find(|account| !account.locked) {
-        Some(account) => {
-            Err(ControlError::NotInForce(format!("account {} is unlocked despite ACCOUNT LOCK", account.name)))
-        }
+    match accounts(session, users)
+        .await?
+        .into_iter()
+        .find(|account| !account.locked)
+    {
+        Some(account) => Err(ControlError::NotInForce(format!(
+            "account {} is unlocked despite ACCOUNT LOCK",
+            account.name
+        ))),
         None => Ok(()),
     }
 }
@@ -260,7 +326,9 @@ async fn kill_connections(session: &mut Connection, users: &BTreeSet<String>) ->
     loop {
         let rows = session.rows(&sql, STATEMENT_TIMEOUT).await.doing(DOING)?;
         let ids = |of_users: bool| {
-            rows.iter().filter(move |row| row.is_on("of_users") == of_users).filter_map(|row| row.number("id"))
+            rows.iter()
+                .filter(move |row| row.is_on("of_users") == of_users)
+                .filter_map(|row| row.number("id"))
         };
         let unauthenticated: BTreeSet<u64> = ids(false).collect();
         let pending = pending_logins.get_or_insert_with(|| unauthenticated.clone());
@@ -271,7 +339,10 @@ async fn kill_connections(session: &mut Connection, users: &BTreeSet<String>) ->
             return Ok(());
         }
         if started.elapsed() >= KILL_TIMEOUT {
-            return Err(ControlError::NotInForce(format!("{} connection(s) still open after KILL", to_kill.len())));
+            return Err(ControlError::NotInForce(format!(
+                "{} connection(s) still open after KILL",
+                to_kill.len()
+            )));
         }
         session.kill(to_kill).await.doing(DOING)?;
         sleep(POLL).await;
@@ -286,6 +357,9 @@ mod tests {
     fn names_are_quoted() {
         assert_eq!(account_name("re'pl", "10.0.0.%"), r"'re''pl'@'10.0.0.%'");
         assert_eq!(sql_list(&["a".to_owned(), r"b\".to_owned()].into()), r"'a', 'b\\'");
-        assert_eq!(eviction_attribute(Some("db3")), r#"{"mysql_ha_agent": {"shut_out": "db3"}}"#);
+        assert_eq!(
+            eviction_attribute(Some("db3")),
+            r#"{"mysql_ha_agent": {"shut_out": "db3"}}"#
+        );
     }
 }

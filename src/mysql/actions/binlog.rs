@@ -15,10 +15,18 @@ pub(crate) const URGENT_ROTATE_BYTES: u64 = 16 << 20;
 
 /// Rotates the binlog if the current file exceeds `limit` bytes.
 pub(crate) async fn rotate(conn: &mut LazyConnection, limit: u64) -> Result<(), ControlError> {
-    let status = conn.binary_log_status(STATEMENT_TIMEOUT).await.doing("reading the binlog position")?;
-    if status.and_then(|row| row.number("Position")).is_none_or(|position| position <= limit) {
+    let status = conn
+        .binary_log_status(STATEMENT_TIMEOUT)
+        .await
+        .doing("reading the binlog position")?;
+    if status
+        .and_then(|row| row.number("Position"))
+        .is_none_or(|position| position <= limit)
+    {
         return Ok(());
     }
     // LOCAL: neither logged nor replicated.
-    conn.run("FLUSH LOCAL BINARY LOGS", STATEMENT_TIMEOUT).await.doing("rotating the binlog")
+    conn.run("FLUSH LOCAL BINARY LOGS", STATEMENT_TIMEOUT)
+        .await
+        .doing("rotating the binlog")
 }

@@ -42,9 +42,15 @@ const STATUS: &str = "SELECT s.STATE AS state, CAST(s.BEGIN_TIME AS CHAR) AS beg
 
 /// Reads the status of the server's last clone.
 pub async fn status(conn: &mut LazyConnection, limit: Duration) -> Result<CloneStatus, MysqlError> {
-    let none = |error: &str| CloneStatus { error: error.to_owned(), ..CloneStatus::default() };
+    let none = |error: &str| CloneStatus {
+        error: error.to_owned(),
+        ..CloneStatus::default()
+    };
     let rows = match conn.rows(STATUS, limit).await {
-        Err(MysqlError::Server { code: code::NO_SUCH_TABLE, .. }) => {
+        Err(MysqlError::Server {
+            code: code::NO_SUCH_TABLE,
+            ..
+        }) => {
             return Ok(none(
                 "the clone plugin is not loaded on this server; hint: include packaging/mysql-ha.cnf in my.cnf and restart mysqld",
             ));
@@ -74,7 +80,10 @@ pub async fn status(conn: &mut LazyConnection, limit: Duration) -> Result<CloneS
 impl Control {
     /// Returns the `BEGIN_TIME` of the last clone, if any. [`status`] reports a different one once a new clone starts.
     pub async fn last_clone(&mut self) -> Result<Option<String>, ControlError> {
-        Ok(status(&mut self.conn, STATEMENT_TIMEOUT).await.doing("reading performance_schema.clone_status")?.began)
+        Ok(status(&mut self.conn, STATEMENT_TIMEOUT)
+            .await
+            .doing("reading performance_schema.clone_status")?
+            .began)
     }
 }
 
@@ -90,7 +99,9 @@ pub(crate) async fn start(
     // Fails if a commit is waiting, so that the clone cannot cause a false OK.
     semisync::disable_source(&mut control.conn).await?;
     if !control.state().await?.fenced {
-        return Err(ControlError::NotInForce("clone not started: this server is not read-only".into()));
+        return Err(ControlError::NotInForce(
+            "clone not started: this server is not read-only".into(),
+        ));
     }
     // Persisted variables survive the clone, so the server restarts read-only.
     control.persist_read_only().await?;
@@ -113,7 +124,9 @@ pub(crate) async fn start(
     control.save_channel_options().await?;
     let started = lift_and_start(control, address).await;
     // Restore it even after a failure. It does not affect a clone that has dropped the local data.
-    let restored = control.run("SET GLOBAL super_read_only=ON", "making the server read-only again").await;
+    let restored = control
+        .run("SET GLOBAL super_read_only=ON", "making the server read-only again")
+        .await;
     started.and_then(|dropped| restored.map(|()| ActionResult::Cloning { dropped }))
 }
 
@@ -122,12 +135,18 @@ const INSTALL: &str = "INSTALL PLUGIN clone SONAME 'mysql_clone.so'";
 
 /// Returns whether a server has the plugin, without which it cannot receive a clone.
 pub(crate) async fn has_plugin(server: &Target) -> Result<bool, MysqlError> {
-    Ok(LazyConnection::new(server.clone()).row(LOADED, STATEMENT_TIMEOUT).await?.is_on("loaded"))
+    Ok(LazyConnection::new(server.clone())
+        .row(LOADED, STATEMENT_TIMEOUT)
+        .await?
+        .is_on("loaded"))
 }
 
 /// Installs the plugin on the donor if necessary. A read-only donor refuses, and needs `packaging/mysql-ha.cnf`.
 async fn load_plugin_on_donor(donor: &mut Connection) -> Result<(), ControlError> {
-    let row = donor.row(LOADED, STATEMENT_TIMEOUT).await.doing("checking for the clone plugin on the donor")?;
+    let row = donor
+        .row(LOADED, STATEMENT_TIMEOUT)
+        .await
+        .doing("checking for the clone plugin on the donor")?;
     if row.number("loaded") == Some(1) {
         return Ok(());
     }
@@ -139,10 +158,17 @@ async fn load_plugin_on_donor(donor: &mut Connection) -> Result<(), ControlError
 
 /// Disables `super_read_only`, but not `read_only`, and starts the clone. Returns whether local data was dropped.
 async fn lift_and_start(control: &mut Control, address: &str) -> Result<bool, ControlError> {
-    let Location::Tcp { host, port } = Location::tcp(address)? else { return Ok(false) };
+    let Location::Tcp { host, port } = Location::tcp(address)? else {
+        return Ok(false);
+    };
     let before = control.last_clone().await?;
-    control.run("SET GLOBAL super_read_only=OFF", "disabling super_read_only for CLONE").await?;
-    let donors = format!("SET GLOBAL clone_valid_donor_list={}", literal(&format!("{host}:{port}")));
+    control
+        .run("SET GLOBAL super_read_only=OFF", "disabling super_read_only for CLONE")
+        .await?;
+    let donors = format!(
+        "SET GLOBAL clone_valid_donor_list={}",
+        literal(&format!("{host}:{port}"))
+    );
     control.run(&donors, "setting clone_valid_donor_list").await?;
     let tls_clause = require_tls(control).await?;
     let target = control.conn.target();
@@ -152,8 +178,9 @@ async fn lift_and_start(control: &mut Control, address: &str) -> Result<bool, Co
         literal(&host),
         literal(&target.password())
     );
-    let conn =
-        Connection::open_waiting(target, STATEMENT_TIMEOUT, MAX_LOCK_WAIT).await.doing("connecting for CLONE")?;
+    let conn = Connection::open_waiting(target, STATEMENT_TIMEOUT, MAX_LOCK_WAIT)
+        .await
+        .doing("connecting for CLONE")?;
     let (sender, result_receiver) = oneshot::channel();
     tokio::spawn(run_clone(conn, sql, control.copied.clone()).map(|result| sender.send(result)));
     await_data_drop(control, before, result_receiver).await
@@ -163,7 +190,10 @@ async fn lift_and_start(control: &mut Control, address: &str) -> Result<bool, Co
 /// any. CLONE transfers all data, including accounts. By default it allows plaintext and verifies no certificate.
 async fn require_tls(control: &mut Control) -> Result<&'static str, ControlError> {
     let has_identity = control.conn.target().tls().as_ref().map(Files::has_identity);
-    let channel_tls = control.replica_status().await?.is_some_and(|row| row.is_on("Source_SSL_Allowed"));
+    let channel_tls = control
+        .replica_status()
+        .await?
+        .is_some_and(|row| row.is_on("Source_SSL_Allowed"));
     if has_identity.is_none() && !control.settings.replication_tls.unwrap_or(channel_tls) {
         return Ok("");
     }
@@ -206,10 +236,15 @@ async fn await_data_drop(
     let mut deadline = Instant::now() + START_TIMEOUT;
     let (mut started, mut dropped) = (false, false);
     loop {
-        let progress =
-            status(&mut control.conn, STATEMENT_TIMEOUT).await.ok().filter(|progress| progress.began != before);
+        let progress = status(&mut control.conn, STATEMENT_TIMEOUT)
+            .await
+            .ok()
+            .filter(|progress| progress.began != before);
         dropped |= progress.as_ref().is_some_and(|progress| progress.dropped);
-        if progress.as_ref().is_some_and(|progress| progress.emptied || progress.state != CloneState::InProgress) {
+        if progress
+            .as_ref()
+            .is_some_and(|progress| progress.emptied || progress.state != CloneState::InProgress)
+        {
             return Ok(dropped);
         }
         if progress.is_some() && !std::mem::replace(&mut started, true) {
@@ -235,10 +270,16 @@ async fn await_data_drop(
 /// See `MysqlAction::CancelClone`.
 pub(crate) async fn cancel(control: &mut Control) -> Result<ActionResult, ControlError> {
     let sql = "SELECT PID AS id FROM performance_schema.clone_status WHERE STATE = 'In Progress'";
-    let rows = control.conn.rows(sql, STATEMENT_TIMEOUT).await.doing("checking for a running clone")?;
+    let rows = control
+        .conn
+        .rows(sql, STATEMENT_TIMEOUT)
+        .await
+        .doing("checking for a running clone")?;
     if let Some(id) = rows.first().and_then(|row| row.number("id")) {
         let killed = control.conn.run(&format!("KILL QUERY {id}"), STATEMENT_TIMEOUT).await;
-        killed.or_empty_if(MysqlError::is_missing_session).doing("cancelling the running clone")?;
+        killed
+            .or_empty_if(MysqlError::is_missing_session)
+            .doing("cancelling the running clone")?;
     }
     Ok(ActionResult::Done)
 }
@@ -247,15 +288,22 @@ pub(crate) async fn cancel(control: &mut Control) -> Result<ActionResult, Contro
 /// if the clone's state file is unreadable, an old clone can be mistaken for a new one.
 pub(crate) async fn forget_channels(control: &mut Control) -> Result<ActionResult, ControlError> {
     if !control.state().await?.fenced {
-        return Err(ControlError::NotInForce("the server is not read-only after the clone".into()));
+        return Err(ControlError::NotInForce(
+            "the server is not read-only after the clone".into(),
+        ));
     }
     let missing = control.stop_io().await?.unapplied();
     if !missing.is_empty() {
         // The next attempt proceeds once the relay log is applied.
         control.start_applier().await?;
-        return Err(ControlError::Unapplied { what: "reset the cloned replication channels", missing });
+        return Err(ControlError::Unapplied {
+            what: "reset the cloned replication channels",
+            missing,
+        });
     }
     control.run("STOP REPLICA", "stopping replication").await?;
-    control.run("RESET REPLICA ALL", "resetting the cloned replication channels").await?;
+    control
+        .run("RESET REPLICA ALL", "resetting the cloned replication channels")
+        .await?;
     Ok(ActionResult::Done)
 }

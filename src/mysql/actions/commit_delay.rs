@@ -23,7 +23,9 @@ pub(crate) async fn set(conn: &mut LazyConnection, file: &StateFile<u64>, delay:
     const DOING: &str = "setting the commit delay";
     let file_error = |error: StoreError| ControlError::NotInForce(error.to_string());
     let (reader, writer) = (file.clone(), file.clone());
-    let recorded = store::with_timeout(STATEMENT_TIMEOUT, move || reader.try_read()).await.map_err(file_error)?;
+    let recorded = store::with_timeout(STATEMENT_TIMEOUT, move || reader.try_read())
+        .await
+        .map_err(file_error)?;
     if delay.is_zero() && recorded.is_none() {
         return Ok(());
     }
@@ -34,18 +36,31 @@ pub(crate) async fn set(conn: &mut LazyConnection, file: &StateFile<u64>, delay:
     );
     let row = conn.row(&sql, STATEMENT_TIMEOUT).await.doing(DOING)?;
     let current = row.number("delay").unwrap_or(0);
-    let floor = if current % 100 == SIGNATURE && !row.is_on("theirs") { recorded.unwrap_or(0) } else { current };
-    let ours = if delay.is_zero() { 0 } else { delay.as_micros() as u64 / 100 * 100 + SIGNATURE };
+    let floor = if current % 100 == SIGNATURE && !row.is_on("theirs") {
+        recorded.unwrap_or(0)
+    } else {
+        current
+    };
+    let ours = if delay.is_zero() {
+        0
+    } else {
+        delay.as_micros() as u64 / 100 * 100 + SIGNATURE
+    };
     if recorded != Some(floor) {
-        store::with_timeout(STATEMENT_TIMEOUT, move || writer.write(&floor)).await.map_err(file_error)?;
+        store::with_timeout(STATEMENT_TIMEOUT, move || writer.write(&floor))
+            .await
+            .map_err(file_error)?;
     }
     let next = ours.max(floor);
     if next != current {
         // Keep a value that has been set since the query.
         let value = format!("IF(@@global.{VARIABLE} = {current}, {next}, @@global.{VARIABLE})");
-        conn.run(&format!("SET GLOBAL {VARIABLE} = CAST({value} AS UNSIGNED)"), STATEMENT_TIMEOUT)
-            .await
-            .doing(DOING)?;
+        conn.run(
+            &format!("SET GLOBAL {VARIABLE} = CAST({value} AS UNSIGNED)"),
+            STATEMENT_TIMEOUT,
+        )
+        .await
+        .doing(DOING)?;
     }
     Ok(())
 }

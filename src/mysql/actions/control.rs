@@ -46,7 +46,11 @@ pub struct Settings {
 
 impl std::fmt::Debug for Settings {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Settings(schema {}, replication as {}, password hidden)", self.schema, self.replication_user)
+        write!(
+            f,
+            "Settings(schema {}, replication as {}, password hidden)",
+            self.schema, self.replication_user
+        )
     }
 }
 
@@ -87,11 +91,17 @@ pub(crate) struct Position {
 impl Position {
     /// Received and not executed.
     pub(crate) fn unapplied(&self) -> GtidSet {
-        self.channel.as_ref().map(|channel| channel.retrieved.subtract(&self.executed)).unwrap_or_default()
+        self.channel
+            .as_ref()
+            .map(|channel| channel.retrieved.subtract(&self.executed))
+            .unwrap_or_default()
     }
 
     pub(crate) fn received(&self) -> GtidSet {
-        self.channel.as_ref().map_or_else(|| self.executed.clone(), |channel| self.executed.union(&channel.retrieved))
+        self.channel.as_ref().map_or_else(
+            || self.executed.clone(),
+            |channel| self.executed.union(&channel.retrieved),
+        )
     }
 }
 
@@ -159,20 +169,31 @@ impl Control {
     }
 
     pub(super) async fn state(&mut self) -> Result<State, ControlError> {
-        self.conn.state(STATEMENT_TIMEOUT).await.doing("reading super_read_only")
+        self.conn
+            .state(STATEMENT_TIMEOUT)
+            .await
+            .doing("reading super_read_only")
     }
 
     /// Readmits the clients that a fence has disconnected.
     pub(super) async fn end_offline_mode(&mut self) -> Result<(), ControlError> {
-        if self.conn.is_on("offline_mode", STATEMENT_TIMEOUT).await.doing("reading offline_mode")? {
-            self.run("SET GLOBAL offline_mode=OFF", "disabling offline_mode").await?;
+        if self
+            .conn
+            .is_on("offline_mode", STATEMENT_TIMEOUT)
+            .await
+            .doing("reading offline_mode")?
+        {
+            self.run("SET GLOBAL offline_mode=OFF", "disabling offline_mode")
+                .await?;
         }
         Ok(())
     }
 
     pub(crate) async fn channel(&mut self) -> Result<Option<Channel>, ControlError> {
         let row = self.replica_status().await?;
-        row.map(|row| facts::channel(&row, &self.conn.address())).transpose().doing("reading the replication status")
+        row.map(|row| facts::channel(&row, &self.conn.address()))
+            .transpose()
+            .doing("reading the replication status")
     }
 
     /// Returns the status of the managed channel.
@@ -190,7 +211,10 @@ impl Control {
     pub(super) async fn save_channel_options(&mut self) -> Result<(), ControlError> {
         const DOING: &str = "reading the channel options";
         let status = self.replica_status().await?;
-        if let Some(options) = ChannelOptions::read(&mut self.conn, status.as_ref()).await.doing(DOING)? {
+        if let Some(options) = ChannelOptions::read(&mut self.conn, status.as_ref())
+            .await
+            .doing(DOING)?
+        {
             self.option_store.save(options).await;
         }
         Ok(())
@@ -198,11 +222,15 @@ impl Control {
 
     /// Runs a replication statement on the managed channel only. Does nothing if there is none.
     pub(super) async fn run_on_channel(&mut self, statement: &str, doing: &'static str) -> Result<(), ControlError> {
-        let Some(status) = self.replica_status().await? else { return Ok(()) };
+        let Some(status) = self.replica_status().await? else {
+            return Ok(());
+        };
 
         // The statement would wait too, and each attempt would leave another session behind.
         if facts::io_state(&status) == IoState::AwaitingDiskSpace && !statement.ends_with("SQL_THREAD") {
-            return Err(ControlError::NotInForce("the IO thread is waiting for disk space; hint: free some".into()));
+            return Err(ControlError::NotInForce(
+                "the IO thread is waiting for disk space; hint: free some".into(),
+            ));
         }
 
         let sql = format!("{statement} FOR CHANNEL {}", literal(&channel::name(&status)));
@@ -212,16 +240,26 @@ impl Control {
     pub(crate) async fn position(&mut self) -> Result<Position, ControlError> {
         // Read the channel first. See `facts` for the reason.
         let channel = self.channel().await?;
-        let executed = self.conn.gtids(STATEMENT_TIMEOUT).await.doing("reading gtid_executed")?.executed;
+        let executed = self
+            .conn
+            .gtids(STATEMENT_TIMEOUT)
+            .await
+            .doing("reading gtid_executed")?
+            .executed;
         Ok(Position { channel, executed })
     }
 
     /// Stops the IO thread and returns the position, whose received set is then final. Works without a channel too.
     pub(crate) async fn stop_io(&mut self) -> Result<Position, ControlError> {
         // Even if it appears stopped: a concurrent START may be in progress, and STOP waits for it.
-        self.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?;
+        self.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread")
+            .await?;
         let position = self.position().await?;
-        if position.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No) {
+        if position
+            .channel
+            .as_ref()
+            .is_some_and(|channel| channel.io != IoThread::No)
+        {
             return Err(ControlError::NotInForce(
                 "another client restarted the IO thread; hint: check for tools or operators running START REPLICA"
                     .into(),
@@ -236,7 +274,8 @@ impl Control {
         }
         // A former primary's applier would otherwise wait forever for semi-sync acknowledgements.
         crate::mysql::replication::semisync::disable_source(&mut self.conn).await?;
-        self.run_on_channel("START REPLICA SQL_THREAD", "starting the applier").await?;
+        self.run_on_channel("START REPLICA SQL_THREAD", "starting the applier")
+            .await?;
         match self.channel().await? {
             Some(channel) if !channel.sql_running => Err(ControlError::Replication(applier_error(&channel))),
             _ => Ok(ActionResult::Done),
@@ -255,7 +294,11 @@ impl Control {
                 literal(&part.to_string()),
                 slice.as_secs_f64().max(0.001)
             );
-            let row = self.conn.row(&sql, slice + STATEMENT_TIMEOUT).await.doing("waiting for the applier")?;
+            let row = self
+                .conn
+                .row(&sql, slice + STATEMENT_TIMEOUT)
+                .await
+                .doing("waiting for the applier")?;
             if row.number("timed_out") == Some(0) && part == wanted {
                 return Ok(ActionResult::Done);
             }
@@ -276,5 +319,9 @@ impl Control {
 }
 
 pub(crate) fn applier_error(channel: &Channel) -> String {
-    if channel.sql_error.is_empty() { "the applier is not running".into() } else { channel.sql_error.clone() }
+    if channel.sql_error.is_empty() {
+        "the applier is not running".into()
+    } else {
+        channel.sql_error.clone()
+    }
 }

@@ -12,13 +12,21 @@ use crate::mysql::connection::outcome::{ActionResult, ControlError};
 /// See `MysqlAction::LiftDelay`.
 pub(crate) async fn lift(control: &mut Control) -> Result<ActionResult, ControlError> {
     let position = control.stop_io().await?;
-    let Some(delay) = position.channel.map(|channel| channel.delay).filter(|delay| !delay.is_zero()) else {
+    let Some(delay) = position
+        .channel
+        .map(|channel| channel.delay)
+        .filter(|delay| !delay.is_zero())
+    else {
         return Ok(ActionResult::Done);
     };
-    control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await?;
+    control
+        .run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier")
+        .await?;
     let removed = remove_delay(control).await;
     // Restart the applier even if the change failed.
-    control.run_on_channel("START REPLICA SQL_THREAD", "starting the applier").await?;
+    control
+        .run_on_channel("START REPLICA SQL_THREAD", "starting the applier")
+        .await?;
     removed?;
     tracing::warn!(
         event = "delay_lifted",
@@ -31,7 +39,9 @@ pub(crate) async fn lift(control: &mut Control) -> Result<ActionResult, ControlE
 }
 
 async fn remove_delay(control: &mut Control) -> Result<(), ControlError> {
-    let Some(row) = control.replica_status().await? else { return Ok(()) };
+    let Some(row) = control.replica_status().await? else {
+        return Ok(());
+    };
     let sql = format!(
         "CHANGE REPLICATION SOURCE TO SOURCE_AUTO_POSITION=0, RELAY_LOG_FILE={}, RELAY_LOG_POS={}, SOURCE_DELAY=0",
         literal(&row.text_or_empty("Relay_Log_File")),

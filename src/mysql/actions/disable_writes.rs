@@ -36,38 +36,61 @@ pub(crate) async fn disable_writes_for_switchover(
     control: &mut Control,
     limit: Duration,
 ) -> Result<ActionResult, ControlError> {
-    let is_checked = control.checked_at.take().is_some_and(|at| at.elapsed() < PRECHECK_VALID);
+    let is_checked = control
+        .checked_at
+        .take()
+        .is_some_and(|at| at.elapsed() < PRECHECK_VALID);
     if !is_checked {
         record_disabled_events(control).await;
     }
     let started = Instant::now();
     set_read_only(control, limit, is_checked).await?;
     // Writes are down from here on, so use both connections at once.
-    let (after, counters) =
-        tokio::join!(control.conn.gtids(STATEMENT_TIMEOUT), control.killer.rows(COUNTERS, STATEMENT_TIMEOUT));
+    let (after, counters) = tokio::join!(
+        control.conn.gtids(STATEMENT_TIMEOUT),
+        control.killer.rows(COUNTERS, STATEMENT_TIMEOUT)
+    );
     let done = final_gtids(after.doing("verifying super_read_only")?)?;
     // XA transactions that start later cannot write. Those from before mysqld started failed the precheck.
     let counters = counters.doing("checking for XA transactions")?;
     let count = |name: &str| {
-        counters.iter().find(|row| row.text_or_empty("Variable_name") == name).and_then(|row| row.number("Value"))
+        counters
+            .iter()
+            .find(|row| row.text_or_empty("Variable_name") == name)
+            .and_then(|row| row.number("Value"))
     };
     control.newest_at_close = count("Connections");
     if count("Com_xa_start") == Some(0) {
         return Ok(done);
     }
     let remaining = limit.saturating_sub(started.elapsed());
-    if !xa::drain(&mut control.conn, remaining).await.doing("waiting for XA transactions")? {
+    if !xa::drain(&mut control.conn, remaining)
+        .await
+        .doing("waiting for XA transactions")?
+    {
         let limit = limit.as_millis();
         let why = format!("XA transactions did not finish within {limit} ms");
         return Err(ControlError::NotInForce(why));
     }
-    final_gtids(control.conn.gtids(STATEMENT_TIMEOUT).await.doing("reading the final GTID set")?)
+    final_gtids(
+        control
+            .conn
+            .gtids(STATEMENT_TIMEOUT)
+            .await
+            .doing("reading the final GTID set")?,
+    )
 }
 
 /// Makes the local server read-only.
 pub(crate) async fn disable_writes(control: &mut Control, limit: Duration) -> Result<ActionResult, ControlError> {
     set_read_only(control, limit, false).await?;
-    final_gtids(control.conn.gtids(STATEMENT_TIMEOUT).await.doing("verifying super_read_only")?)
+    final_gtids(
+        control
+            .conn
+            .gtids(STATEMENT_TIMEOUT)
+            .await
+            .doing("verifying super_read_only")?,
+    )
 }
 
 /// Runs the statement, which the caller must verify. `is_checked` skips the search for blockers.
@@ -99,7 +122,10 @@ async fn record_disabled_events(control: &mut Control) {
 /// See `MysqlAction::CheckBlockers`.
 pub(crate) async fn precheck_switchover(control: &mut Control) -> Result<ActionResult, ControlError> {
     check_blockers(control).await?;
-    match xa::count_abandoned(&mut control.conn).await.doing("checking for XA transactions")? {
+    match xa::count_abandoned(&mut control.conn)
+        .await
+        .doing("checking for XA transactions")?
+    {
         0 => {
             record_disabled_events(control).await;
             control.checked_at = Some(Instant::now());
@@ -117,19 +143,29 @@ pub(crate) async fn precheck_switchover(control: &mut Control) -> Result<ActionR
 
 pub(crate) async fn check_blockers(control: &mut Control) -> Result<(), ControlError> {
     // Connect in advance. A 25 ms login is too slow in the middle of a switchover.
-    control.killer.open(STATEMENT_TIMEOUT).await.doing("opening a second connection for KILL QUERY")?;
+    control
+        .killer
+        .open(STATEMENT_TIMEOUT)
+        .await
+        .doing("opening a second connection for KILL QUERY")?;
     // If sessions cannot be listed, proceed and rely on the timeout.
-    let sessions = blockers::long_blockers(&mut control.killer, STATEMENT_TIMEOUT).await.unwrap_or_default();
+    let sessions = blockers::long_blockers(&mut control.killer, STATEMENT_TIMEOUT)
+        .await
+        .unwrap_or_default();
     if sessions.is_empty() {
         return Ok(());
     }
-    Err(ControlError::Blocked { blockers: blockers::describe(&sessions) })
+    Err(ControlError::Blocked {
+        blockers: blockers::describe(&sessions),
+    })
 }
 
 /// Takes the final GTID set from the row that confirms read-only, so that no further query delays the release.
 fn final_gtids(Gtids { state, executed, .. }: Gtids) -> Result<ActionResult, ControlError> {
     if !state.fenced {
-        return Err(ControlError::NotInForce("another client turned super_read_only off again".into()));
+        return Err(ControlError::NotInForce(
+            "another client turned super_read_only off again".into(),
+        ));
     }
     Ok(ActionResult::WritesDisabled { executed })
 }
@@ -146,7 +182,9 @@ async fn resolve_timeout(control: &mut Control, limit: Duration, was_read_only: 
     }
     if after.read_only && !was_read_only {
         // Only read_only was set. Turning it off never blocks.
-        control.run("SET GLOBAL read_only=OFF", "making the server writable again").await?;
+        control
+            .run("SET GLOBAL read_only=OFF", "making the server writable again")
+            .await?;
     }
     Err(ControlError::WritesNotDisabled { limit, blockers })
 }

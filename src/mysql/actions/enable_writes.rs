@@ -45,16 +45,26 @@ pub(crate) async fn enable_writes(
     }
     // Clients that connect now briefly see a read-only server.
     control.end_offline_mode().await?;
-    let locks = if was_replica { lock_waits::of_readers(&mut control.killer).await } else { BTreeSet::new() };
+    let locks = if was_replica {
+        lock_waits::of_readers(&mut control.killer).await
+    } else {
+        BTreeSet::new()
+    };
     if was_replica
         && let Err(error) = lock_waits::make_room(&mut control.killer, &locks, &control.settings.spare_users).await
     {
         tracing::warn!(event = "make_room", %error, "cannot check for free connections");
     }
     clear_read_only(&mut control.conn, not_after).await?;
-    drop(tokio::spawn(lock_waits::unblock_first_writes(control.conn.target().clone(), locks)));
+    drop(tokio::spawn(lock_waits::unblock_first_writes(
+        control.conn.target().clone(),
+        locks,
+    )));
     // Enabling events must not delay the promotion.
-    drop(tokio::spawn(events::enable(control.conn.target().clone(), control.settings.schema.clone())));
+    drop(tokio::spawn(events::enable(
+        control.conn.target().clone(),
+        control.settings.schema.clone(),
+    )));
     Ok(ActionResult::Done)
 }
 
@@ -63,12 +73,17 @@ pub(crate) async fn enable_writes(
 async fn end_containment(conn: &mut LazyConnection) -> Result<(), ControlError> {
     let at = conn.address();
     let cancel = async {
-        while containment::cancel_read_only(conn, STATEMENT_TIMEOUT).await.or_empty_if(is_unlisted)? {
+        while containment::cancel_read_only(conn, STATEMENT_TIMEOUT)
+            .await
+            .or_empty_if(is_unlisted)?
+        {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         Ok(())
     };
-    within(STATEMENT_TIMEOUT, &at, cancel).await.doing("cancelling a pending fence")
+    within(STATEMENT_TIMEOUT, &at, cancel)
+        .await
+        .doing("cancelling a pending fence")
 }
 
 /// A server whose sessions cannot be listed is never contained.
@@ -83,7 +98,10 @@ async fn stop_io_and_check_applied(control: &mut Control) -> Result<bool, Contro
     let position = control.stop_io().await?;
     match position.unapplied() {
         missing if missing.is_empty() => Ok(position.channel.is_some()),
-        missing => Err(ControlError::Unapplied { what: "enable writes", missing }),
+        missing => Err(ControlError::Unapplied {
+            what: "enable writes",
+            missing,
+        }),
     }
 }
 
@@ -95,22 +113,34 @@ pub(crate) async fn forget_source(control: &mut Control) -> Result<ActionResult,
     if control.channel().await?.is_some() {
         control.save_channel_options().await?;
         control.run_on_channel("STOP REPLICA", "stopping replication").await?;
-        control.run_on_channel("RESET REPLICA ALL", "removing the replication channel").await?;
+        control
+            .run_on_channel("RESET REPLICA ALL", "removing the replication channel")
+            .await?;
     }
     Ok(ActionResult::Done)
 }
 
 async fn clear_read_only(conn: &mut LazyConnection, not_after: Moment) -> Result<(), ControlError> {
     let clock_sql = "SELECT UTC_TIMESTAMP(6) AS now";
-    let now = conn.row(clock_sql, STATEMENT_TIMEOUT).await.doing("reading the server's clock")?.text_or_empty("now");
+    let now = conn
+        .row(clock_sql, STATEMENT_TIMEOUT)
+        .await
+        .doing("reading the server's clock")?
+        .text_or_empty("now");
     let remaining = not_after.until(clock::now());
     if remaining.is_zero() {
         return Err(ControlError::TooLate);
     }
     let sql = statement(&now, remaining);
-    conn.run(&sql, STATEMENT_TIMEOUT).await.doing("making the server writable")?;
+    conn.run(&sql, STATEMENT_TIMEOUT)
+        .await
+        .doing("making the server writable")?;
     let state = conn.state(STATEMENT_TIMEOUT).await.doing("verifying super_read_only")?;
-    if state.writable { Ok(()) } else { Err(ControlError::TooLate) }
+    if state.writable {
+        Ok(())
+    } else {
+        Err(ControlError::TooLate)
+    }
 }
 
 /// Returns a statement that enables writes if it runs within `remaining` of `now`, a value of the server's
@@ -119,7 +149,10 @@ async fn clear_read_only(conn: &mut LazyConnection, not_after: Moment) -> Result
 /// Both variables are set from the same timestamp. Retries are safe, including automatic ones after a lost connection,
 /// because each execution checks the clock.
 pub fn statement(now: &str, remaining: Duration) -> String {
-    let too_late =
-        format!("(SELECT UTC_TIMESTAMP(6) > {} + INTERVAL {} MICROSECOND)", literal(now), remaining.as_micros());
+    let too_late = format!(
+        "(SELECT UTC_TIMESTAMP(6) > {} + INTERVAL {} MICROSECOND)",
+        literal(now),
+        remaining.as_micros()
+    );
     format!("SET GLOBAL super_read_only={too_late}, GLOBAL read_only={too_late}")
 }

@@ -66,14 +66,25 @@ async fn event_records(
     );
     let record = |row: &Row| {
         let number = row.number("number")?;
-        Some(EventRecord { number, event: row.text_or_empty("name"), is_disabled: row.is_on("off") })
+        Some(EventRecord {
+            number,
+            event: row.text_or_empty("name"),
+            is_disabled: row.is_on("off"),
+        })
     };
-    let rows = connection.rows(&sql, limit).await.or_empty_if(MysqlError::is_missing_table)?;
+    let rows = connection
+        .rows(&sql, limit)
+        .await
+        .or_empty_if(MysqlError::is_missing_table)?;
     Ok(rows.iter().filter_map(record).collect())
 }
 
 fn qualified_name(row: &Row) -> String {
-    format!("{}.{}", identifier(&row.text_or_empty("db")), identifier(&row.text_or_empty("name")))
+    format!(
+        "{}.{}",
+        identifier(&row.text_or_empty("db")),
+        identifier(&row.text_or_empty("name"))
+    )
 }
 
 /// Updates the primary's records of disabled events. `schema` is `heartbeat.schema`. Returns whether replica-side
@@ -85,15 +96,31 @@ pub async fn record_disabled(conn: &mut LazyConnection, schema: &str, limit: Dur
     let connection = conn.open(limit).await?;
     let (mut disabled, mut replica_disabled) = (BTreeSet::new(), BTreeSet::new());
     for row in connection.rows(NOT_ENABLED, limit).await? {
-        let set = if row.is_on("disabled_manually") { &mut disabled } else { &mut replica_disabled };
+        let set = if row.is_on("disabled_manually") {
+            &mut disabled
+        } else {
+            &mut replica_disabled
+        };
         set.insert(qualified_name(&row));
     }
-    let changed = changes(&disabled, &replica_disabled, &event_records(connection, schema, limit).await?);
+    let changed = changes(
+        &disabled,
+        &replica_disabled,
+        &event_records(connection, schema, limit).await?,
+    );
     if changed.is_empty() {
         return Ok(!replica_disabled.is_empty());
     }
-    let row = |EventRecord { number, event, is_disabled }: &EventRecord| {
-        format!("('event-{number}', {}, {}, 0, UTC_TIMESTAMP(6))", literal(event), u8::from(*is_disabled))
+    let row = |EventRecord {
+                   number,
+                   event,
+                   is_disabled,
+               }: &EventRecord| {
+        format!(
+            "('event-{number}', {}, {}, 0, UTC_TIMESTAMP(6))",
+            literal(event),
+            u8::from(*is_disabled)
+        )
     };
     // Omit INTO, because probes identify the heartbeat by `REPLACE INTO`.
     let sql = format!(
@@ -119,17 +146,32 @@ fn changes(
     let cleared = records.iter().filter(|record| {
         record.is_disabled && !disabled.contains(&record.event) && !replica_disabled.contains(&record.event)
     });
-    let cleared = cleared.map(|record| EventRecord { is_disabled: false, ..record.clone() });
-    let used: BTreeSet<u64> = records.iter().filter(|record| record.is_disabled).map(|record| record.number).collect();
+    let cleared = cleared.map(|record| EventRecord {
+        is_disabled: false,
+        ..record.clone()
+    });
+    let used: BTreeSet<u64> = records
+        .iter()
+        .filter(|record| record.is_disabled)
+        .map(|record| record.number)
+        .collect();
     let free = (1..).filter(|number| !used.contains(number));
     let added = disabled.difference(&recorded).zip(free);
     cleared
-        .chain(added.map(|(event, number)| EventRecord { number, event: event.clone(), is_disabled: true }))
+        .chain(added.map(|(event, number)| EventRecord {
+            number,
+            event: event.clone(),
+            is_disabled: true,
+        }))
         .collect()
 }
 
 fn disabled_in(records: &[EventRecord]) -> BTreeSet<String> {
-    records.iter().filter(|record| record.is_disabled).map(|record| record.event.clone()).collect()
+    records
+        .iter()
+        .filter(|record| record.is_disabled)
+        .map(|record| record.event.clone())
+        .collect()
 }
 
 /// Enables all events except those disabled on the old primary, and logs any that need manual action. Uses a separate
@@ -170,18 +212,32 @@ pub(crate) async fn disable_all(admin: &mut Connection, scheduler: bool) -> Resu
     let state = "SELECT @@super_read_only AS read_only, @@event_scheduler = 'ON' AS is_on";
     let state = admin.row(state, STATEMENT_TIMEOUT).await?;
     let stop = state.is_on("is_on").then_some("SET GLOBAL event_scheduler=OFF");
-    for sql in stop.into_iter().chain([DISABLE_LOGGING, "SET GLOBAL super_read_only=OFF"]) {
+    for sql in stop
+        .into_iter()
+        .chain([DISABLE_LOGGING, "SET GLOBAL super_read_only=OFF"])
+    {
         admin.run(sql, STATEMENT_TIMEOUT).await?;
     }
-    for row in admin.rows(&format!("{EVENTS} WHERE STATUS <> 'DISABLED'"), STATEMENT_TIMEOUT).await? {
+    for row in admin
+        .rows(&format!("{EVENTS} WHERE STATUS <> 'DISABLED'"), STATEMENT_TIMEOUT)
+        .await?
+    {
         // It must not run, even if that changes its character set.
         if !alter(admin, &row, "DISABLE").await? {
             let (definer, name) = (account(&row.text_or_empty("definer")), qualified_name(&row));
-            admin.run(&format!("ALTER DEFINER = {definer} EVENT {name} DISABLE"), STATEMENT_TIMEOUT).await?;
+            admin
+                .run(
+                    &format!("ALTER DEFINER = {definer} EVENT {name} DISABLE"),
+                    STATEMENT_TIMEOUT,
+                )
+                .await?;
         }
     }
     let read_only = state.is_on("read_only").then_some("SET GLOBAL super_read_only=ON");
-    for sql in read_only.into_iter().chain(scheduler.then_some("SET GLOBAL event_scheduler=ON")) {
+    for sql in read_only
+        .into_iter()
+        .chain(scheduler.then_some("SET GLOBAL event_scheduler=ON"))
+    {
         admin.run(sql, STATEMENT_TIMEOUT).await?;
     }
     Ok(())
@@ -189,7 +245,11 @@ pub(crate) async fn disable_all(admin: &mut Connection, scheduler: bool) -> Resu
 
 /// Makes the events of `server_id` look as if another server had created them. The server must have another id now.
 pub(crate) async fn disown(admin: &mut Connection, server_id: &str, version: Version) -> Result<(), MysqlError> {
-    let state = if version < Version(8, 2, 0) { "DISABLE ON SLAVE" } else { "DISABLE ON REPLICA" };
+    let state = if version < Version(8, 2, 0) {
+        "DISABLE ON SLAVE"
+    } else {
+        "DISABLE ON REPLICA"
+    };
     let sql = format!("{EVENTS} WHERE STATUS <> 'DISABLED' AND ORIGINATOR = {server_id}");
     for row in admin.rows(&sql, STATEMENT_TIMEOUT).await? {
         alter(admin, &row, state).await?;
@@ -201,11 +261,16 @@ pub(crate) async fn disown(admin: &mut Connection, server_id: &str, version: Ver
 /// replica that it waits for.
 async fn await_acknowledgement(connection: &mut Connection, schema: &str) -> Result<(), MysqlError> {
     let marker = super::heartbeats::marker(schema, "events", 0);
-    connection.run(&marker, STATEMENT_TIMEOUT).await.or_empty_if(MysqlError::is_missing_table)
+    connection
+        .run(&marker, STATEMENT_TIMEOUT)
+        .await
+        .or_empty_if(MysqlError::is_missing_table)
 }
 
 async fn untried(connection: &mut Connection, tried: &BTreeSet<String>) -> Result<Vec<Row>, MysqlError> {
-    let mut events = connection.rows(&format!("{EVENTS} WHERE {INHERITED}"), STATEMENT_TIMEOUT).await?;
+    let mut events = connection
+        .rows(&format!("{EVENTS} WHERE {INHERITED}"), STATEMENT_TIMEOUT)
+        .await?;
     events.retain(|row| !tried.contains(&qualified_name(row)));
     Ok(events)
 }
@@ -238,7 +303,11 @@ async fn take_over(connection: &mut Connection, row: &Row, is_disabled: bool) ->
 /// Sets the event's state. Returns false, without a change, if no safe statement exists.
 async fn alter(connection: &mut Connection, row: &Row, state: &str) -> Result<bool, MysqlError> {
     let text = |column| row.text_or_empty(column);
-    let alter = format!("ALTER DEFINER = {} EVENT {} {state}", account(&text("definer")), qualified_name(row));
+    let alter = format!(
+        "ALTER DEFINER = {} EVENT {} {state}",
+        account(&text("definer")),
+        qualified_name(row)
+    );
     let (charset, statement) = match encode(connection, &alter, &text("client")).await? {
         Some(encoded) => (text("client"), encoded),
         // An ASCII body means the same in utf8mb4.
@@ -254,7 +323,10 @@ async fn alter(connection: &mut Connection, row: &Row, state: &str) -> Result<bo
     let altered = connection.map_rows(&statement, STATEMENT_TIMEOUT, drop).await;
     // Reported as a lost connection so that the caller sends nothing more in the wrong character set.
     let restored = connection.run(&format!("SET {UTF8}"), STATEMENT_TIMEOUT).await;
-    restored.map_err(|error| MysqlError::Lost { at: connection.at().to_owned(), why: error.to_string() })?;
+    restored.map_err(|error| MysqlError::Lost {
+        at: connection.at().to_owned(),
+        why: error.to_string(),
+    })?;
     altered.map(|_| true)
 }
 
@@ -271,7 +343,9 @@ async fn encode(connection: &mut Connection, statement: &str, charset: &str) -> 
     let row = connection.row(&sql, STATEMENT_TIMEOUT).await?;
     let lossless = row.text_or_empty("decoded") == statement;
     let backticks = |bytes: &[u8]| bytes.iter().filter(|byte| **byte == b'`').count();
-    Ok(row.bytes("encoded").filter(|encoded| lossless && backticks(encoded) == backticks(statement.as_bytes())))
+    Ok(row
+        .bytes("encoded")
+        .filter(|encoded| lossless && backticks(encoded) == backticks(statement.as_bytes())))
 }
 
 /// Quotes `user@host` as an account. The user may contain an `@`, the host never does.
@@ -289,18 +363,29 @@ mod tests {
     }
 
     fn record(number: u64, event: &str, is_disabled: bool) -> EventRecord {
-        EventRecord { number, event: event.to_owned(), is_disabled }
+        EventRecord {
+            number,
+            event: event.to_owned(),
+            is_disabled,
+        }
     }
 
     #[test]
     fn only_changed_events_are_recorded() {
         let none = events([]);
-        assert_eq!(changes(&events(["a", "b"]), &none, &[]), [record(1, "a", true), record(2, "b", true)]);
+        assert_eq!(
+            changes(&events(["a", "b"]), &none, &[]),
+            [record(1, "a", true), record(2, "b", true)]
+        );
         let records = [record(1, "a", true), record(2, "b", true)];
         assert_eq!(changes(&events(["a", "b"]), &none, &records), []);
         assert_eq!(changes(&events(["b"]), &none, &records), [record(1, "a", false)]);
         let records = [record(1, "a", false), record(2, "b", true)];
-        assert_eq!(changes(&events(["b", "c"]), &none, &records), [record(1, "c", true)], "a cleared row is reused");
+        assert_eq!(
+            changes(&events(["b", "c"]), &none, &records),
+            [record(1, "c", true)],
+            "a cleared row is reused"
+        );
     }
 
     /// The new primary has processed neither event yet. On the old one, `a` was disabled and `b` enabled.

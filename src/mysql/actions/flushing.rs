@@ -17,14 +17,19 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
 /// See `MysqlAction::RelaxFlushing`.
 pub(super) async fn relax(conn: &mut LazyConnection) -> Result<ActionResult, ControlError> {
     let sql = "SELECT UTC_TIMESTAMP(6) + INTERVAL 1 SECOND AS deadline";
-    let row = conn.row(sql, STATEMENT_TIMEOUT).await.doing("reading the server's clock")?;
+    let row = conn
+        .row(sql, STATEMENT_TIMEOUT)
+        .await
+        .doing("reading the server's clock")?;
     // A statement that timed out must not take effect after the restore.
     let in_time = format!("UTC_TIMESTAMP(6) < {}", literal(&row.text_or_empty("deadline")));
     let assignments = RELAXED.map(|(name, value)| {
         let value = format!("IF({in_time} AND @@global.{name} = 1, {value}, @@global.{name})");
         format!("GLOBAL {name} = CAST({value} AS UNSIGNED)")
     });
-    conn.run(&format!("SET {}", assignments.join(", ")), STATEMENT_TIMEOUT).await.doing("relaxing log flushing")?;
+    conn.run(&format!("SET {}", assignments.join(", ")), STATEMENT_TIMEOUT)
+        .await
+        .doing("relaxing log flushing")?;
     Ok(ActionResult::Done)
 }
 
@@ -39,10 +44,14 @@ pub(crate) async fn restore(conn: &mut LazyConnection) -> Result<ActionResult, C
              WHERE VARIABLE_NAME = '{name}' AND (VARIABLE_SOURCE <> 'DYNAMIC' OR SET_USER <> {user})) AS ours"
         );
         if conn.row(&sql, STATEMENT_TIMEOUT).await.doing(DOING)?.is_on("ours") {
-            conn.run(&format!("SET GLOBAL {name} = 1"), STATEMENT_TIMEOUT).await.doing(DOING)?;
+            conn.run(&format!("SET GLOBAL {name} = 1"), STATEMENT_TIMEOUT)
+                .await
+                .doing(DOING)?;
         }
     }
     // Rotation syncs the old binary log file. LOCAL: neither logged nor replicated.
-    conn.run("FLUSH LOCAL ENGINE LOGS, BINARY LOGS", FLUSH_TIMEOUT).await.doing("flushing the logs")?;
+    conn.run("FLUSH LOCAL ENGINE LOGS, BINARY LOGS", FLUSH_TIMEOUT)
+        .await
+        .doing("flushing the logs")?;
     Ok(ActionResult::Done)
 }

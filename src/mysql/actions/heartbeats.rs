@@ -28,7 +28,9 @@ pub(crate) async fn open(
     let connection = conn.open(login).await?;
     // Continue if the variable is unknown or the account may not set it.
     if is_new
-        && let Err(error) = connection.run("SET SESSION binlog_transaction_compression=OFF", limit).await
+        && let Err(error) = connection
+            .run("SET SESSION binlog_transaction_compression=OFF", limit)
+            .await
         && error.is_connection_broken()
     {
         return Err(error);
@@ -61,7 +63,11 @@ pub(crate) async fn commit_on_primary(
         "SELECT server_uuid, name, epoch, sequence, written_at FROM {schema}.heartbeat WHERE server_uuid <> {}",
         literal(server_uuid)
     );
-    let rows = control.conn.rows(&sql, STATEMENT_TIMEOUT).await.doing("reading the local heartbeats")?;
+    let rows = control
+        .conn
+        .rows(&sql, STATEMENT_TIMEOUT)
+        .await
+        .doing("reading the local heartbeats")?;
     let rows = statement(&schema, &rows);
     let mut primary = control.connect_to(address, server_uuid).await?;
     let missing = primary.gtids(STATEMENT_TIMEOUT).await.doing(READING_GTIDS)?.lacks(set);
@@ -69,14 +75,26 @@ pub(crate) async fn commit_on_primary(
     let committed = async {
         for gtid in missing.each() {
             let set_gtid = format!("SET gtid_next = {}", literal(&gtid));
-            let change = if first.as_ref() == Some(&gtid) { rows.as_str() } else { "DO 0" };
-            for sql in [set_gtid.as_str(), "BEGIN", change, "COMMIT", "SET gtid_next = AUTOMATIC"] {
+            let change = if first.as_ref() == Some(&gtid) {
+                rows.as_str()
+            } else {
+                "DO 0"
+            };
+            for sql in [
+                set_gtid.as_str(),
+                "BEGIN",
+                change,
+                "COMMIT",
+                "SET gtid_next = AUTOMATIC",
+            ] {
                 primary.run(sql, COMMIT_TIMEOUT).await?;
             }
         }
         Ok(ActionResult::Done)
     };
-    within(COMMIT_TIMEOUT, address, committed).await.doing("committing this server's heartbeats on the primary")
+    within(COMMIT_TIMEOUT, address, committed)
+        .await
+        .doing("committing this server's heartbeats on the primary")
 }
 
 /// Returns an upsert that never overwrites a newer row.

@@ -56,7 +56,10 @@ impl Control {
         use MysqlAction::{EnableWrites, Fetch, LiftDelay, StartApplier, StopIo};
         // Writes are down until these finish. A statement may also be queued behind another session's STOP REPLICA,
         // which waits for a blocked applier.
-        let is_awaited = matches!(action, StopIo | StartApplier | LiftDelay | Fetch { .. } | EnableWrites { .. });
+        let is_awaited = matches!(
+            action,
+            StopIo | StartApplier | LiftDelay | Fetch { .. } | EnableWrites { .. }
+        );
         let watchdog = lock_waits::keep_unblocked(self.conn.target().clone(), self.conn.id());
         tokio::select! {
             result = self.perform(action) => result,
@@ -90,7 +93,13 @@ impl Control {
             MysqlAction::RestoreFlushing => flushing::restore(&mut self.conn).await,
             MysqlAction::LiftDelay => delay::lift(self).await,
             MysqlAction::Fetch { from, set, limit } => replicate::fetch(self, from, set, *limit).await,
-            MysqlAction::Replicate { address, server_uuid, via, known, acknowledge } => {
+            MysqlAction::Replicate {
+                address,
+                server_uuid,
+                via,
+                known,
+                acknowledge,
+            } => {
                 let source = via.as_ref().unwrap_or(address);
                 replicate::replicate(
                     self,
@@ -98,16 +107,28 @@ impl Control {
                     server_uuid,
                     source,
                     known,
-                    Route::Local { acknowledge: *acknowledge },
+                    Route::Local {
+                        acknowledge: *acknowledge,
+                    },
                 )
                 .await
             }
-            MysqlAction::FollowSource { address, server_uuid, via, known } => {
+            MysqlAction::FollowSource {
+                address,
+                server_uuid,
+                via,
+                known,
+            } => {
                 let source = via.as_ref().unwrap_or(address);
                 replicate::replicate(self, address, server_uuid, source, known, Route::Remote).await
             }
             MysqlAction::Compare { address, server_uuid } => replicate::compare(self, address, server_uuid).await,
-            MysqlAction::ReplicateFromTarget { address, server_uuid, final_set, acknowledge } => {
+            MysqlAction::ReplicateFromTarget {
+                address,
+                server_uuid,
+                final_set,
+                acknowledge,
+            } => {
                 // A rollback could not get the IO thread back from a frozen target.
                 peer::reach(&self.at(address)?, replicate::REACH_TIMEOUT, true, Tries::One).await?;
                 replicate::replicate(
@@ -116,16 +137,22 @@ impl Control {
                     server_uuid,
                     address,
                     final_set,
-                    Route::Local { acknowledge: *acknowledge },
+                    Route::Local {
+                        acknowledge: *acknowledge,
+                    },
                 )
                 .await
             }
-            MysqlAction::ReconcileHeartbeats { address, server_uuid, set } => {
-                heartbeats::commit_on_primary(self, address, server_uuid, set).await
-            }
-            MysqlAction::ReconcileNoOps { address, server_uuid, set } => {
-                no_ops::reconcile(self, address, server_uuid, set).await
-            }
+            MysqlAction::ReconcileHeartbeats {
+                address,
+                server_uuid,
+                set,
+            } => heartbeats::commit_on_primary(self, address, server_uuid, set).await,
+            MysqlAction::ReconcileNoOps {
+                address,
+                server_uuid,
+                set,
+            } => no_ops::reconcile(self, address, server_uuid, set).await,
             MysqlAction::Acknowledge { on } => replicate::acknowledge(self, *on).await,
             MysqlAction::AwaitAcknowledgements { count } => {
                 semisync::await_acknowledgements(&mut self.conn, *count).await
@@ -136,26 +163,37 @@ impl Control {
             }
             MysqlAction::CommitMarker => self.commit_marker().await,
             MysqlAction::RemoveSource => enable_writes::forget_source(self).await,
-            MysqlAction::EnableWrites { not_after, acknowledgements } => {
-                enable_writes::enable_writes(self, *not_after, *acknowledgements).await
-            }
+            MysqlAction::EnableWrites {
+                not_after,
+                acknowledgements,
+            } => enable_writes::enable_writes(self, *not_after, *acknowledgements).await,
             MysqlAction::CheckBlockers => disable_writes::precheck_switchover(self).await,
             MysqlAction::Drain { announced, limit } => {
                 Ok(drain::wait(&mut self.conn, &mut self.killer, &mut self.draining, *announced, *limit).await)
             }
             MysqlAction::DisableWrites { limit } => disable_writes::disable_writes_for_switchover(self, *limit).await,
-            MysqlAction::FenceRemote { address, server_uuid, limit, acknowledged } => {
-                peer::fence(&self.at(address)?, server_uuid, *limit, *acknowledged).await.map(|()| ActionResult::Done)
-            }
-            MysqlAction::Reach { address, limit, greeting, tries } => {
-                peer::reach(&self.at(address)?, *limit, *greeting, *tries).await.map(|()| ActionResult::Done)
-            }
-            MysqlAction::FlushBinaryLog => {
-                binlog::rotate(&mut self.conn, binlog::IDLE_ROTATE_BYTES).await.map(|()| ActionResult::Done)
-            }
-            MysqlAction::SetSuperReadOnly => {
-                disable_writes::disable_writes(self, STATEMENT_TIMEOUT).await.map(|_| ActionResult::Done)
-            }
+            MysqlAction::FenceRemote {
+                address,
+                server_uuid,
+                limit,
+                acknowledged,
+            } => peer::fence(&self.at(address)?, server_uuid, *limit, *acknowledged)
+                .await
+                .map(|()| ActionResult::Done),
+            MysqlAction::Reach {
+                address,
+                limit,
+                greeting,
+                tries,
+            } => peer::reach(&self.at(address)?, *limit, *greeting, *tries)
+                .await
+                .map(|()| ActionResult::Done),
+            MysqlAction::FlushBinaryLog => binlog::rotate(&mut self.conn, binlog::IDLE_ROTATE_BYTES)
+                .await
+                .map(|()| ActionResult::Done),
+            MysqlAction::SetSuperReadOnly => disable_writes::disable_writes(self, STATEMENT_TIMEOUT)
+                .await
+                .map(|_| ActionResult::Done),
             MysqlAction::PersistReadOnly => self.persist_read_only().await,
             MysqlAction::CreateHeartbeatTable => self.create_heartbeat_table().await,
             MysqlAction::DisconnectClients => self.end_client_connections().await,
@@ -175,10 +213,20 @@ impl Control {
     async fn unblock_applier(&mut self) -> Result<ActionResult, ControlError> {
         let killed = lock_waits::unblock(&mut self.conn, |session| session.replicates, "the applier").await;
         if killed.doing("killing sessions that block the applier")?
-            && self.unblocked_at.replace(Instant::now()).is_some_and(|at| at.elapsed() < RELAPSE)
+            && self
+                .unblocked_at
+                .replace(Instant::now())
+                .is_some_and(|at| at.elapsed() < RELAPSE)
         {
-            tracing::warn!(event = "applier_freed", "clients keep blocking the applier; enabling offline_mode");
-            self.run("SET GLOBAL offline_mode=ON", "disconnecting clients that block the applier").await?;
+            tracing::warn!(
+                event = "applier_freed",
+                "clients keep blocking the applier; enabling offline_mode"
+            );
+            self.run(
+                "SET GLOBAL offline_mode=ON",
+                "disconnecting clients that block the applier",
+            )
+            .await?;
         }
         Ok(ActionResult::Done)
     }
@@ -189,7 +237,8 @@ impl Control {
         }
         let sql = "SET PERSIST_ONLY super_read_only=ON, PERSIST_ONLY read_only=ON, PERSIST_ONLY skip_replica_start=ON";
         self.reader.forget();
-        self.run(sql, "persisting super_read_only and skip_replica_start").await?;
+        self.run(sql, "persisting super_read_only and skip_replica_start")
+            .await?;
         semisync::persist_replica_off(&mut self.conn).await?;
         if self.is_persisted().await? {
             return Ok(ActionResult::Done);
@@ -251,8 +300,9 @@ impl Control {
     /// Kills client sessions so that applications reconnect to the new primary. Busy sessions get a grace period, which
     /// runs in the background so that it does not block the executor.
     async fn end_client_connections(&mut self) -> Result<ActionResult, ControlError> {
-        let mut sessions =
-            blockers::sessions(&mut self.conn, STATEMENT_TIMEOUT).await.doing("reading the process list")?;
+        let mut sessions = blockers::sessions(&mut self.conn, STATEMENT_TIMEOUT)
+            .await
+            .doing("reading the process list")?;
         sessions.retain(|session| !is_exempt(session, self.conn.target().user(), &self.settings.spare_users));
         // The server counts as a replica as soon as it is read-only, so newer sessions are readers and may stay. After
         // an agent restart the cutoff is unknown, and they are killed too.
@@ -260,13 +310,18 @@ impl Control {
         sessions.retain(|session| !is_newer(session) && !session.is_system);
         // A router with `keep_sessions` reads each session's state, and then closes it. The read port has no name, and
         // its sessions may have a reason to stay.
-        let mut routed = drain::routed_sessions(&mut self.conn).await.doing("reading connection attributes")?;
+        let mut routed = drain::routed_sessions(&mut self.conn)
+            .await
+            .doing("reading connection attributes")?;
         let old: BTreeSet<u64> = sessions.iter().map(|session| session.id).collect();
         let spared: BTreeSet<u64> = routed.values().flatten().copied().collect();
         sessions.retain(|session| !spared.contains(&session.id));
         routed.remove("");
         routed.values_mut().for_each(|ids| ids.retain(|id| old.contains(id)));
-        tokio::spawn(end_abandoned_sessions(LazyConnection::new(self.conn.target().clone()), routed));
+        tokio::spawn(end_abandoned_sessions(
+            LazyConnection::new(self.conn.target().clone()),
+            routed,
+        ));
         let (idle, busy): (Vec<Session>, Vec<Session>) = sessions.into_iter().partition(Session::is_idle);
         let [mut idle, busy] =
             [idle, busy].map(|sessions| sessions.iter().map(|session| session.id).collect::<Vec<_>>());
@@ -290,7 +345,11 @@ async fn end_abandoned_sessions(
 ) -> Result<(), MysqlError> {
     while routed.values().any(|ids| !ids.is_empty()) {
         tokio::time::sleep(DRAIN_TIME).await;
-        let remaining: BTreeSet<u64> = drain::routed_sessions(&mut conn).await?.into_values().flatten().collect();
+        let remaining: BTreeSet<u64> = drain::routed_sessions(&mut conn)
+            .await?
+            .into_values()
+            .flatten()
+            .collect();
         for (router, ids) in routed.iter_mut().filter(|(_, ids)| !ids.is_empty()) {
             let before = ids.len();
             ids.retain(|id| remaining.contains(id));

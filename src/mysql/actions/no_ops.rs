@@ -55,7 +55,11 @@ pub(crate) struct Scanner {
 impl Scanner {
     /// Creates a scanner. It connects on first use.
     pub(crate) fn new(target: Target) -> Self {
-        Self { conn: LazyConnection::new(target), checkpoints: Default::default(), checkpointed_at: None }
+        Self {
+            conn: LazyConnection::new(target),
+            checkpoints: Default::default(),
+            checkpointed_at: None,
+        }
     }
 
     /// Forgets all log positions. Call this when the binary log may have been replaced.
@@ -65,7 +69,10 @@ impl Scanner {
 
     /// Records the end of the log if a checkpoint is due. A failure only makes the next scan longer.
     pub(crate) async fn checkpoint(&mut self) {
-        if self.checkpointed_at.is_some_and(|at| at.elapsed() < CHECKPOINT_INTERVAL) {
+        if self
+            .checkpointed_at
+            .is_some_and(|at| at.elapsed() < CHECKPOINT_INTERVAL)
+        {
             return;
         }
         if let Ok(Some(row)) = self.conn.binary_log_status(STATEMENT_TIMEOUT).await {
@@ -82,7 +89,13 @@ impl Scanner {
     pub(crate) async fn scan(&mut self, wanted: &GtidSet) -> Result<(Scan, Vec<Truncated>), MysqlError> {
         let mut search = Search::default();
         let mut remaining = wanted.clone();
-        for log in self.conn.rows("SHOW BINARY LOGS", STATEMENT_TIMEOUT).await?.iter().rev() {
+        for log in self
+            .conn
+            .rows("SHOW BINARY LOGS", STATEMENT_TIMEOUT)
+            .await?
+            .iter()
+            .rev()
+        {
             let (file, size) = (log.text_or_empty("Log_name"), log.number("File_size").unwrap_or(0));
             search.wanted = remaining.subtract(&self.previous_gtids(&file).await?);
             remaining = remaining.subtract(&search.wanted);
@@ -101,9 +114,16 @@ impl Scanner {
     }
 
     async fn previous_gtids(&mut self, file: &str) -> Result<GtidSet, MysqlError> {
-        let events =
-            self.conn.rows(&format!("SHOW BINLOG EVENTS IN {} LIMIT 2", literal(file)), STATEMENT_TIMEOUT).await?;
-        let previous = events.iter().find(|event| event.text_or_empty("Event_type") == "Previous_gtids");
+        let events = self
+            .conn
+            .rows(
+                &format!("SHOW BINLOG EVENTS IN {} LIMIT 2", literal(file)),
+                STATEMENT_TIMEOUT,
+            )
+            .await?;
+        let previous = events
+            .iter()
+            .find(|event| event.text_or_empty("Event_type") == "Previous_gtids");
         previous.map_or_else(|| Ok(GtidSet::new()), |event| event.gtids("Info", file))
     }
 
@@ -120,7 +140,12 @@ impl Scanner {
                 }
                 end
             };
-            let ends = self.conn.open(STATEMENT_TIMEOUT).await?.map_rows(sql.as_bytes(), PAGE_TIMEOUT, feed).await?;
+            let ends = self
+                .conn
+                .open(STATEMENT_TIMEOUT)
+                .await?
+                .map_rows(sql.as_bytes(), PAGE_TIMEOUT, feed)
+                .await?;
             match ends.into_iter().max() {
                 Some(next) if next > offset => offset = next,
                 _ => break,
@@ -152,7 +177,9 @@ impl Search {
             self.current = gtid.filter(|gtid| self.wanted.contains(gtid)).map(|gtid| (gtid, false));
             return false;
         }
-        let Some((gtid, in_body)) = self.current.take() else { return false };
+        let Some((gtid, in_body)) = self.current.take() else {
+            return false;
+        };
         match (event_type, in_body, without_use(info)) {
             ("Query", false, "BEGIN") => self.current = Some((gtid.clone(), true)),
             ("Query", true, "COMMIT") => self.found.empty = self.found.empty.union(&gtid),
@@ -160,7 +187,11 @@ impl Search {
                 self.found.maintenance = self.found.maintenance.union(&gtid);
             }
             ("Query", false, sql) if keyword(sql).is_none() => {
-                self.truncated.push(Truncated { gtid: gtid.clone(), file: file.to_owned(), at });
+                self.truncated.push(Truncated {
+                    gtid: gtid.clone(),
+                    file: file.to_owned(),
+                    at,
+                });
             }
             _ => self.changes += 1,
         }
@@ -173,7 +204,9 @@ impl Search {
 
 /// Removes the ``use `db`; `` prefix that MySQL adds for a session's default database.
 fn without_use(info: &str) -> &str {
-    let Some(mut rest) = info.strip_prefix("use ") else { return info };
+    let Some(mut rest) = info.strip_prefix("use ") else {
+        return info;
+    };
     // A doubled backtick in the name reads as two quoted parts.
     while let Some((_, after)) = rest.strip_prefix('`').and_then(|quoted| quoted.split_once('`')) {
         rest = after;
@@ -188,7 +221,9 @@ fn without_use(info: &str) -> &str {
 /// comment now ends early, and a replica would run something else than this server did (seen on 9.7).
 pub(crate) fn is_maintenance(sql: &str) -> bool {
     let is_known = |word: &[u8]| {
-        ["FLUSH", "ANALYZE", "OPTIMIZE", "REPAIR"].iter().any(|known| word.eq_ignore_ascii_case(known.as_bytes()))
+        ["FLUSH", "ANALYZE", "OPTIMIZE", "REPAIR"]
+            .iter()
+            .any(|known| word.eq_ignore_ascii_case(known.as_bytes()))
     };
     keyword(sql).is_some_and(is_known) && !sql.contains("(*/")
 }
@@ -224,14 +259,18 @@ pub(super) async fn reconcile(
             if primary.state(STATEMENT_TIMEOUT).await?.read_only {
                 break;
             }
-            primary.run(&format!("SET gtid_next = {}", literal(&gtid)), STATEMENT_TIMEOUT).await?;
+            primary
+                .run(&format!("SET gtid_next = {}", literal(&gtid)), STATEMENT_TIMEOUT)
+                .await?;
             primary.run("BEGIN", STATEMENT_TIMEOUT).await?;
             commit_with_markers(&mut primary, &mut markers, &control.settings.schema).await?;
             primary.run("SET gtid_next = AUTOMATIC", STATEMENT_TIMEOUT).await?;
         }
         Ok(ActionResult::Done)
     };
-    within(BATCH_TIMEOUT, address, commit).await.doing("committing empty transactions on the primary")
+    within(BATCH_TIMEOUT, address, commit)
+        .await
+        .doing("committing empty transactions on the primary")
 }
 
 /// Commits on `primary`, and writes markers on a second connection for as long as the commit waits.
@@ -259,8 +298,15 @@ mod tests {
 
     fn is_no_op(events: &[(&str, &str)]) -> bool {
         const GTID: &str = "3e11fa47-71ca-11e1-9e33-c80aa9429562:nightly:5";
-        let mut search = Search { wanted: GTID.parse().unwrap(), ..Search::default() };
-        search.feed("Gtid_tagged_log_event", &format!("SET @@SESSION.GTID_NEXT= '{GTID}'"), ("", 0));
+        let mut search = Search {
+            wanted: GTID.parse().unwrap(),
+            ..Search::default()
+        };
+        search.feed(
+            "Gtid_tagged_log_event",
+            &format!("SET @@SESSION.GTID_NEXT= '{GTID}'"),
+            ("", 0),
+        );
         for (event_type, info) in events {
             search.feed(event_type, info, ("", 0));
         }
@@ -302,7 +348,10 @@ mod tests {
             assert!(!is_no_op(&[("Query", sql)]), "{sql}");
         }
         for change in [("Write_rows", ""), ("Query", "DELETE FROM t"), ("Rows_query", "FLUSH")] {
-            assert!(!is_no_op(&[("Query", "BEGIN"), change, ("Query", "COMMIT")]), "{change:?}");
+            assert!(
+                !is_no_op(&[("Query", "BEGIN"), change, ("Query", "COMMIT")]),
+                "{change:?}"
+            );
         }
     }
 }

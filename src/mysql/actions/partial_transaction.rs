@@ -26,14 +26,24 @@ const POLL: Duration = Duration::from_millis(5);
 pub(crate) async fn roll_back(control: &mut Control) -> Result<bool, ControlError> {
     let deadline = Instant::now() + WAIT;
     let mut killed = false;
-    while let Some(status) = control.replica_status().await?.filter(|status| status.is_on("Replica_SQL_Running")) {
+    while let Some(status) = control
+        .replica_status()
+        .await?
+        .filter(|status| status.is_on("Replica_SQL_Running"))
+    {
         if !killed {
             let threads = threads_in_transaction(control, &status.text_or_empty("Channel_Name")).await?;
             if !threads.is_empty() {
-                tracing::info!(event = "partial_transaction", "rolling back a partly received transaction");
+                tracing::info!(
+                    event = "partial_transaction",
+                    "rolling back a partly received transaction"
+                );
                 control.conn.kill(threads).await.doing("stopping the applier")?;
                 killed = true;
-            } else if status.text_or_empty("Replica_SQL_Running_State").contains("has read all relay log") {
+            } else if status
+                .text_or_empty("Replica_SQL_Running_State")
+                .contains("has read all relay log")
+            {
                 break;
             }
         }
@@ -54,9 +64,16 @@ async fn threads_in_transaction(control: &mut Control, channel: &str) -> Result<
             literal(channel)
         )
     };
-    let sql =
-        [select("worker", "APPLYING_TRANSACTION"), select("coordinator", "PROCESSING_TRANSACTION")].join(" UNION ALL ");
-    let rows = control.conn.rows(&sql, STATEMENT_TIMEOUT).await.doing("checking for a partly received transaction")?;
+    let sql = [
+        select("worker", "APPLYING_TRANSACTION"),
+        select("coordinator", "PROCESSING_TRANSACTION"),
+    ]
+    .join(" UNION ALL ");
+    let rows = control
+        .conn
+        .rows(&sql, STATEMENT_TIMEOUT)
+        .await
+        .doing("checking for a partly received transaction")?;
     Ok(rows.iter().filter_map(|row| row.number("id")).collect())
 }
 
@@ -65,5 +82,7 @@ pub(crate) async fn ensure_rolled_back(control: &mut Control) -> Result<(), Cont
     if roll_back(control).await? {
         return Ok(());
     }
-    Err(ControlError::Replication("the applier is still rolling back a partly received transaction".into()))
+    Err(ControlError::Replication(
+        "the applier is still rolling back a partly received transaction".into(),
+    ))
 }

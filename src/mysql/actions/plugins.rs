@@ -13,8 +13,10 @@ type Missing = (&'static str, &'static str);
 
 /// Lists the sides that have no plugin loaded. Uses the new names, which all supported versions have.
 async fn missing(conn: &mut LazyConnection) -> Result<Vec<Missing>, ControlError> {
-    let sides: [(Side, &'static str); 2] =
-        [(SemiSync::source, "semisync_source.so"), (SemiSync::replica, "semisync_replica.so")];
+    let sides: [(Side, &'static str); 2] = [
+        (SemiSync::source, "semisync_source.so"),
+        (SemiSync::replica, "semisync_replica.so"),
+    ];
     let mut missing = Vec::new();
     for (side, library) in sides {
         if semisync::is_enabled(conn, side).await?.is_none() {
@@ -30,8 +32,9 @@ pub(crate) async fn load(control: &mut Control, lift: bool) -> Result<ActionResu
     if missing.is_empty() {
         return Ok(ActionResult::Done);
     }
-    let grants =
-        grants::of_session(&mut control.conn, STATEMENT_TIMEOUT).await.doing("reading the agent's privileges")?;
+    let grants = grants::of_session(&mut control.conn, STATEMENT_TIMEOUT)
+        .await
+        .doing("reading the agent's privileges")?;
     if !grants.can_insert("mysql", "plugin") {
         return Err(ControlError::NotInForce(
             "cannot load the semi-sync plugins: the agent lacks INSERT on mysql.plugin; \
@@ -50,7 +53,9 @@ pub(crate) async fn load(control: &mut Control, lift: bool) -> Result<ActionResu
 async fn install(conn: &mut LazyConnection, missing: &[Missing]) -> Result<(), ControlError> {
     for (plugin, library) in missing {
         let sql = format!("INSTALL PLUGIN {plugin} SONAME '{library}'");
-        conn.run(&sql, STATEMENT_TIMEOUT).await.doing("loading the semi-sync plugins (see packaging/mysql-ha.cnf)")?;
+        conn.run(&sql, STATEMENT_TIMEOUT)
+            .await
+            .doing("loading the semi-sync plugins (see packaging/mysql-ha.cnf)")?;
         // my.cnf may enable the plugin, but only the controller may decide that.
         let sql = format!("SET GLOBAL {plugin}_enabled=OFF");
         conn.run(&sql, STATEMENT_TIMEOUT).await.doing("disabling semi-sync")?;
@@ -65,20 +70,33 @@ async fn install_on_replica(control: &mut Control, missing: &[Missing]) -> Resul
     let applier_running = control.channel().await?.is_some_and(|channel| channel.sql_running);
     let installed = lift_and_install(control, missing, applier_running).await;
     // Restore it even after a failure.
-    let restored = control.run("SET GLOBAL super_read_only=ON", "making the server read-only again").await;
+    let restored = control
+        .run("SET GLOBAL super_read_only=ON", "making the server read-only again")
+        .await;
     // If STOP timed out, the applier stops later and rule `RepairReplication` restarts it.
-    let started = if applier_running { control.start_applier().await.map(drop) } else { Ok(()) };
+    let started = if applier_running {
+        control.start_applier().await.map(drop)
+    } else {
+        Ok(())
+    };
     installed.and(restored).and(started)
 }
 
 async fn lift_and_install(control: &mut Control, missing: &[Missing], stop_applier: bool) -> Result<(), ControlError> {
     if stop_applier {
-        control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await?;
+        control
+            .run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier")
+            .await?;
     }
     tracing::info!(
         event = "super_read_only_lifted",
         "briefly disabling super_read_only to load the semi-sync plugins; read_only stays ON"
     );
-    control.run("SET GLOBAL super_read_only=OFF", "disabling super_read_only for INSTALL PLUGIN").await?;
+    control
+        .run(
+            "SET GLOBAL super_read_only=OFF",
+            "disabling super_read_only for INSTALL PLUGIN",
+        )
+        .await?;
     install(&mut control.conn, missing).await
 }

@@ -10,7 +10,9 @@ use mysql_ha_core::model::gtid::GtidSet;
 
 /// Returns whether the applier stopped because it cannot open or read the relay log.
 fn is_damaged(channel: &Channel) -> bool {
-    let names_log = ["binary log", "relay log", "log file"].iter().any(|text| channel.sql_error.contains(text));
+    let names_log = ["binary log", "relay log", "log file"]
+        .iter()
+        .any(|text| channel.sql_error.contains(text));
     !channel.sql_running
         && RELAY_LOG_ERRORS.contains(&channel.sql_errno)
         && (channel.sql_errno != FATAL_ERROR || names_log)
@@ -23,23 +25,42 @@ pub(super) async fn reset_if_damaged(
     address: &str,
     server_uuid: &str,
 ) -> Result<GtidSet, ControlError> {
-    let Some(channel) = control.channel().await?.filter(is_damaged) else { return Ok(GtidSet::new()) };
+    let Some(channel) = control.channel().await?.filter(is_damaged) else {
+        return Ok(GtidSet::new());
+    };
     let mut primary = control.connect_to(address, server_uuid).await?;
     let unapplied = control.stop_io().await?.unapplied();
-    let missing = primary.gtids(STATEMENT_TIMEOUT).await.doing(READING_GTIDS)?.lacks(&unapplied);
+    let missing = primary
+        .gtids(STATEMENT_TIMEOUT)
+        .await
+        .doing(READING_GTIDS)?
+        .lacks(&unapplied);
     if !missing.is_empty() {
-        return Err(ControlError::Unapplied { what: "discard relay logs that the primary cannot replace", missing });
+        return Err(ControlError::Unapplied {
+            what: "discard relay logs that the primary cannot replace",
+            missing,
+        });
     }
     reset(control).await?;
-    tracing::warn!(event = "relay_log_reset", error = channel.sql_error, "discarded damaged relay logs");
+    tracing::warn!(
+        event = "relay_log_reset",
+        error = channel.sql_error,
+        "discarded damaged relay logs"
+    );
     control.start_applier().await?;
     Ok(unapplied)
 }
 
 /// Discards the relay logs and the applier's positions, and keeps the channel's options. Both threads must be stopped.
 pub(super) async fn reset(control: &mut Control) -> Result<(), ControlError> {
-    let delay = control.channel().await?.map(|channel| channel.delay).unwrap_or_default();
-    control.run_on_channel("RESET REPLICA", "discarding the relay logs").await?;
+    let delay = control
+        .channel()
+        .await?
+        .map(|channel| channel.delay)
+        .unwrap_or_default();
+    control
+        .run_on_channel("RESET REPLICA", "discarding the relay logs")
+        .await?;
     // The delay is the only option that RESET REPLICA clears.
     if !delay.is_zero() {
         let sql = format!("CHANGE REPLICATION SOURCE TO SOURCE_DELAY={}", delay.as_secs());

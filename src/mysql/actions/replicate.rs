@@ -78,14 +78,17 @@ pub(crate) async fn replicate(
             Route::Remote => {
                 let Account { user, password } = replication_account(control);
                 let login = control.conn.target().account_at(address, &user, &password)?.encrypted();
-                peer::connect(&login, server_uuid, STATEMENT_TIMEOUT).await.map_err(|error| match error {
-                    ControlError::Mysql { error: MysqlError::AccessDenied { message, .. }, .. } => {
-                        ControlError::NotInForce(format!(
+                peer::connect(&login, server_uuid, STATEMENT_TIMEOUT)
+                    .await
+                    .map_err(|error| match error {
+                        ControlError::Mysql {
+                            error: MysqlError::AccessDenied { message, .. },
+                            ..
+                        } => ControlError::NotInForce(format!(
                             "{message}; hint: give '{user}' on the source the password in mysql.replication"
-                        ))
-                    }
-                    error => error,
-                })?
+                        )),
+                        error => error,
+                    })?
             }
         };
         let errant = errant_gtids(primary, &local).await?;
@@ -99,7 +102,12 @@ pub(crate) async fn replicate(
             if route != Route::Remote && control.channel().await?.as_ref().is_some_and(sends_them) {
                 // If our view is stale, the current source is the new primary, and its commits wait for us.
                 let mut primary = connect_to_compare(control, address, server_uuid).await?;
-                if primary.state(STATEMENT_TIMEOUT).await.doing("reading read_only")?.read_only {
+                if primary
+                    .state(STATEMENT_TIMEOUT)
+                    .await
+                    .doing("reading read_only")?
+                    .read_only
+                {
                     return Err(ControlError::NotInForce(format!(
                         "{address} is read-only, and behind the current source"
                     )));
@@ -127,18 +135,24 @@ pub(crate) async fn replicate(
         // The applier is still running if the role moves back within a second. It would block on semi-sync.
         // Under a backup lock, the statement fails even if there is nothing to stop.
         if control.channel().await?.is_some_and(|channel| channel.sql_running) {
-            control.run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier").await?;
+            control
+                .run_on_channel("STOP REPLICA SQL_THREAD", "stopping the applier")
+                .await?;
         }
         // Disabling source-side semi-sync can take a second, the ack receiver's poll interval (observed on 9.7). Start
         // the IO thread first, because with two members the new primary's commits wait for this server.
-        control.run_on_channel("START REPLICA IO_THREAD", "starting the IO thread").await?;
+        control
+            .run_on_channel("START REPLICA IO_THREAD", "starting the IO thread")
+            .await?;
         semisync::disable_source(&mut control.conn).await?;
     }
     control.run_on_channel("START REPLICA", "starting replication").await?;
     match control.channel().await? {
         Some(channel) if !channel.sql_running => Err(ControlError::Replication(applier_error(&channel))),
         Some(_) => Ok(ActionResult::Done),
-        None => Err(ControlError::NotInForce("another client reset the new replication channel".into())),
+        None => Err(ControlError::NotInForce(
+            "another client reset the new replication channel".into(),
+        )),
     }
 }
 
@@ -151,7 +165,11 @@ pub(crate) async fn compare(
     let local = gtids_to_compare(control, server_uuid, &GtidSet::new()).await?;
     let primary = connect_to_compare(control, address, server_uuid).await?;
     let errant = errant_gtids(primary, &local).await?;
-    Ok(if errant.is_empty() { ActionResult::Done } else { ActionResult::Diverged { extra: errant } })
+    Ok(if errant.is_empty() {
+        ActionResult::Done
+    } else {
+        ActionResult::Diverged { extra: errant }
+    })
 }
 
 /// Returns the local received set, minus what the primary is known to have or is about to have.
@@ -161,8 +179,15 @@ async fn gtids_to_compare(
     assumed: &GtidSet,
 ) -> Result<GtidSet, ControlError> {
     let position = control.position().await?;
-    let local = position.received().subtract(assumed).subtract(&control.no_ops.of_others(server_uuid));
-    if position.channel.as_ref().is_none_or(|channel| channel.source_uuid != server_uuid) {
+    let local = position
+        .received()
+        .subtract(assumed)
+        .subtract(&control.no_ops.of_others(server_uuid));
+    if position
+        .channel
+        .as_ref()
+        .is_none_or(|channel| channel.source_uuid != server_uuid)
+    {
         return Ok(local);
     }
     // The source sends a transaction before adding it to gtid_executed, and a missing acknowledgement prolongs that
@@ -176,15 +201,29 @@ async fn errant_gtids(mut primary: Connection, local: &GtidSet) -> Result<GtidSe
         return Ok(GtidSet::new());
     }
     // A pending commit waits for an acknowledgement, possibly from this server.
-    let extra = primary.gtids(STATEMENT_TIMEOUT).await.doing(READING_GTIDS)?.lacks(local);
+    let extra = primary
+        .gtids(STATEMENT_TIMEOUT)
+        .await
+        .doing(READING_GTIDS)?
+        .lacks(local);
     if extra.is_empty() {
         return Ok(extra);
     }
     // Another replica may have relayed a transaction that the primary is still committing.
     let part = extra.first_intervals(MAX_INTERVALS_IN_SQL);
-    let wait = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET({}, {COMMIT_WAIT_SECONDS})", literal(&part.to_string()));
-    primary.rows(&wait, STATEMENT_TIMEOUT).await.doing("waiting for the primary's commits")?;
-    Ok(primary.gtids(STATEMENT_TIMEOUT).await.doing(READING_GTIDS)?.lacks(local))
+    let wait = format!(
+        "SELECT WAIT_FOR_EXECUTED_GTID_SET({}, {COMMIT_WAIT_SECONDS})",
+        literal(&part.to_string())
+    );
+    primary
+        .rows(&wait, STATEMENT_TIMEOUT)
+        .await
+        .doing("waiting for the primary's commits")?;
+    Ok(primary
+        .gtids(STATEMENT_TIMEOUT)
+        .await
+        .doing(READING_GTIDS)?
+        .lacks(local))
 }
 
 /// Connects to the primary to read its GTID sets, which needs no privileges.
@@ -193,8 +232,13 @@ async fn errant_gtids(mut primary: Connection, local: &GtidSet) -> Result<GtidSe
 /// would attach to a new primary, and its commits would block until it degrades.
 async fn connect_to_compare(control: &Control, address: &str, server_uuid: &str) -> Result<Connection, ControlError> {
     let result = control.connect_to(address, server_uuid).await;
-    if matches!(result, Err(ControlError::Mysql { error: MysqlError::AccessDenied { .. }, .. }))
-        && let Some(login) = replication_login(control, address)?
+    if matches!(
+        result,
+        Err(ControlError::Mysql {
+            error: MysqlError::AccessDenied { .. },
+            ..
+        })
+    ) && let Some(login) = replication_login(control, address)?
     {
         return peer::connect(&login, server_uuid, STATEMENT_TIMEOUT).await.or(result);
     }
@@ -216,7 +260,10 @@ struct Account {
 
 fn replication_account(control: &Control) -> Account {
     let settings = &control.settings;
-    Account { user: settings.replication_user.clone(), password: settings.replication_password.clone() }
+    Account {
+        user: settings.replication_user.clone(),
+        password: settings.replication_password.clone(),
+    }
 }
 
 /// Chooses the account for a fetch, falling back to the agent's cluster-wide account.
@@ -232,9 +279,16 @@ async fn account_for_fetching(control: &Control, from: &str, limit: Duration) ->
         return Ok(account);
     };
     match Connection::open(&login, limit).await {
-        Err(MysqlError::AccessDenied { .. } | MysqlError::Server { code: code::OFFLINE_MODE, .. }) => {
-            Ok(Account { user: agent.user().to_owned(), password: agent.password() })
-        }
+        Err(
+            MysqlError::AccessDenied { .. }
+            | MysqlError::Server {
+                code: code::OFFLINE_MODE,
+                ..
+            },
+        ) => Ok(Account {
+            user: agent.user().to_owned(),
+            password: agent.password(),
+        }),
         // The IO thread reports any other problem.
         _ => Ok(account),
     }
@@ -246,7 +300,11 @@ fn replication_login(control: &Control, address: &str) -> Result<Option<Target>,
     if settings.replication_tls == Some(true) && agent.tls().is_none() {
         return Ok(None);
     }
-    Ok(Some(agent.account_at(address, &settings.replication_user, &settings.replication_password)?))
+    Ok(Some(agent.account_at(
+        address,
+        &settings.replication_user,
+        &settings.replication_password,
+    )?))
 }
 
 /// Where and how the IO thread should connect.
@@ -268,7 +326,11 @@ impl Source {
     /// Returns whether the channel already has these settings. A rejected password counts as a mismatch, because the
     /// configured one may be new and MySQL does not show the stored one.
     fn matches(&self, status: &Row) -> bool {
-        let transport = if self.tls == Some(true) { "Source_SSL_Allowed" } else { "Get_Source_public_key" };
+        let transport = if self.tls == Some(true) {
+            "Source_SSL_Allowed"
+        } else {
+            "Get_Source_public_key"
+        };
         let verifies_with = |ca: &str| {
             status.is_on("Source_SSL_Verify_Server_Cert") && status.text_or_empty("Source_SSL_CA_File") == ca
         };
@@ -310,12 +372,24 @@ pub(crate) fn new_channel_statement(
     ca: String,
     options: ChannelOptions,
 ) -> String {
-    let Location::Tcp { host, port } = source.location().clone() else { unreachable!("a member has a TCP address") };
-    let account = Account { user: settings.replication_user.clone(), password: settings.replication_password.clone() };
+    let Location::Tcp { host, port } = source.location().clone() else {
+        unreachable!("a member has a TCP address")
+    };
+    let account = Account {
+        user: settings.replication_user.clone(),
+        password: settings.replication_password.clone(),
+    };
 
     let tls = settings.replication_tls;
     let ca = (tls == Some(true) && source.tls().is_some() && !ca.is_empty()).then_some(ca);
-    Source { host, port, account, tls, ca }.change_statement(options, true)
+    Source {
+        host,
+        port,
+        account,
+        tls,
+        ca,
+    }
+    .change_statement(options, true)
 }
 
 /// Returns the CA file with which mysqld should verify other servers. `None` without `mysql.tls` or `ssl_ca`.
@@ -344,10 +418,26 @@ async fn ensure_source(
     account: Account,
     route: Route,
 ) -> Result<(), ControlError> {
-    let tls = if route == Route::Remote { Some(true) } else { control.settings.replication_tls };
-    let Location::Tcp { host, port } = Location::tcp(address)? else { return Ok(()) };
-    let ca = if tls == Some(true) { ca_file(control).await? } else { None };
-    let source = Source { host, port, account, tls, ca };
+    let tls = if route == Route::Remote {
+        Some(true)
+    } else {
+        control.settings.replication_tls
+    };
+    let Location::Tcp { host, port } = Location::tcp(address)? else {
+        return Ok(());
+    };
+    let ca = if tls == Some(true) {
+        ca_file(control).await?
+    } else {
+        None
+    };
+    let source = Source {
+        host,
+        port,
+        account,
+        tls,
+        ca,
+    };
     let row = control.replica_status().await?;
     let existing = row.as_ref();
     if !control.has_old_password && existing.is_some_and(|row| source.matches(row)) {
@@ -379,7 +469,12 @@ async fn ensure_source(
     if let Some(row) = existing {
         options.name = channel::name(row);
     } else {
-        let Control { option_store, conn, settings, .. } = control;
+        let Control {
+            option_store,
+            conn,
+            settings,
+            ..
+        } = control;
         options = match route {
             Route::Local { .. } => {
                 channel_options::for_new_channel(option_store, conn, &settings.schema, address).await?
@@ -387,7 +482,13 @@ async fn ensure_source(
             Route::Remote => option_store.load().await.unwrap_or_default(),
         };
         // Never overwrite one of the operator's other channels.
-        if control.channels().await?.extra.iter().any(|name| name.eq_ignore_ascii_case(&options.name)) {
+        if control
+            .channels()
+            .await?
+            .extra
+            .iter()
+            .any(|name| name.eq_ignore_ascii_case(&options.name))
+        {
             options.name.clear();
         }
     }
@@ -496,9 +597,17 @@ pub(crate) async fn fetch(
 /// See `MysqlAction::Acknowledge`.
 pub(crate) async fn acknowledge(control: &mut Control, on: bool) -> Result<ActionResult, ControlError> {
     semisync::set_replica(&mut control.conn, on).await?;
-    if control.channel().await?.is_some_and(|channel| channel.io != IoThread::No) {
-        control.run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread").await?;
-        control.run_on_channel("START REPLICA IO_THREAD", "starting the IO thread").await?;
+    if control
+        .channel()
+        .await?
+        .is_some_and(|channel| channel.io != IoThread::No)
+    {
+        control
+            .run_on_channel("STOP REPLICA IO_THREAD", "stopping the IO thread")
+            .await?;
+        control
+            .run_on_channel("START REPLICA IO_THREAD", "starting the IO thread")
+            .await?;
         await_reconnect(control).await?;
     }
     Ok(ActionResult::Done)
@@ -509,7 +618,10 @@ pub(crate) async fn acknowledge(control: &mut Control, on: bool) -> Result<Actio
 async fn await_reconnect(control: &mut Control) -> Result<(), ControlError> {
     let deadline = Instant::now() + RECONNECT_TIMEOUT;
     while Instant::now() < deadline
-        && control.channel().await?.is_some_and(|channel| channel.io == IoThread::Connecting)
+        && control
+            .channel()
+            .await?
+            .is_some_and(|channel| channel.io == IoThread::Connecting)
     {
         sleep(POLL).await;
     }

@@ -58,7 +58,14 @@ pub(crate) async fn check_recipient(
 ) -> Result<Cleared, GateError> {
     let mut examiner = Examiner::connect(plan, recipient, primary).await?;
     examiner.recipient_tables(plan, heartbeat).await?;
-    gate::check(plan, Inspection { obstacles: Vec::new(), ..examiner.found }).map_err(GateError::Refused)
+    gate::check(
+        plan,
+        Inspection {
+            obstacles: Vec::new(),
+            ..examiner.found
+        },
+    )
+    .map_err(GateError::Refused)
 }
 
 /// Returns the tables whose rows a completed clone has left out, each `schema.name`. A table may have been filled since
@@ -116,7 +123,10 @@ impl Examiner {
             return Ok(());
         }
 
-        let sql = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{}', {COMMIT_TIMEOUT}) AS late", gtids.committing);
+        let sql = format!(
+            "SELECT WAIT_FOR_EXECUTED_GTID_SET('{}', {COMMIT_TIMEOUT}) AS late",
+            gtids.committing
+        );
         if self.donor.row(&sql, LIST_TIMEOUT).await?.is_on("late") {
             self.found.obstacles.push(Obstacle::CommitsBlocked);
         }
@@ -134,7 +144,12 @@ impl Examiner {
 
         // With a backtick in such a name, mysqld does not start after the clone (8.4.2).
         let is_broken = |table: &&StoredTable| table.storage == Storage::Other || table.name.to_string().contains('`');
-        let broken: Vec<_> = tables.iter().filter(is_broken).take(MAX_OBJECTS + 1).map(|it| it.name.clone()).collect();
+        let broken: Vec<_> = tables
+            .iter()
+            .filter(is_broken)
+            .take(MAX_OBJECTS + 1)
+            .map(|it| it.name.clone())
+            .collect();
         if !broken.is_empty() {
             self.found.obstacles.push(Obstacle::NotClonable(broken));
         }
@@ -152,16 +167,26 @@ impl Examiner {
         const BACKTICKS: &str = "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME LIKE '%`%' \
              UNION ALL SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES \
              WHERE TABLE_TYPE = 'BASE TABLE' AND TABLE_NAME LIKE '%`%' LIMIT 100";
-        let names: Vec<_> =
-            self.recipient.rows(BACKTICKS, LIST_TIMEOUT).await?.iter().filter_map(Row::first_text).collect();
+        let names: Vec<_> = self
+            .recipient
+            .rows(BACKTICKS, LIST_TIMEOUT)
+            .await?
+            .iter()
+            .filter_map(Row::first_text)
+            .collect();
         if !names.is_empty() {
             self.found.obstacles.push(Obstacle::BacktickInName(names));
         }
 
         const READ_ONLY: &str =
             "SELECT SCHEMA_NAME FROM information_schema.SCHEMATA_EXTENSIONS WHERE OPTIONS LIKE '%READ ONLY=1%'";
-        let names: Vec<_> =
-            self.recipient.rows(READ_ONLY, LIST_TIMEOUT).await?.iter().filter_map(Row::first_text).collect();
+        let names: Vec<_> = self
+            .recipient
+            .rows(READ_ONLY, LIST_TIMEOUT)
+            .await?
+            .iter()
+            .filter_map(Row::first_text)
+            .collect();
         if !names.is_empty() {
             self.found.obstacles.push(Obstacle::ReadOnlySchemas(names));
         }
@@ -176,8 +201,11 @@ impl Examiner {
     async fn recipient_tables(&mut self, plan: &ClonePlan, heartbeat: &str) -> Result<(), MysqlError> {
         // The primary has a copy's InnoDB rows, or newer ones. It may lack the others, if it is a clone.
         let is_copy = plan.recipient != Recipient::Unmanaged || self.is_older_copy().await?;
-        let condition =
-            if is_copy { OUTSIDE_INNODB.to_owned() } else { format!("TABLE_SCHEMA <> {}", literal(heartbeat)) };
+        let condition = if is_copy {
+            OUTSIDE_INNODB.to_owned()
+        } else {
+            format!("TABLE_SCHEMA <> {}", literal(heartbeat))
+        };
 
         let recipient = self.recipient.open(STATEMENT_TIMEOUT).await?;
         let mut objects = Vec::new();
@@ -202,7 +230,10 @@ impl Examiner {
             self.found.obstacles.push(Obstacle::FilesMissing(without_files));
         }
         if !objects.is_empty() {
-            self.found.losses.push(Loss::LastCopy { member: plan.name.clone(), objects });
+            self.found.losses.push(Loss::LastCopy {
+                member: plan.name.clone(),
+                objects,
+            });
         }
         Ok(())
     }
@@ -224,7 +255,11 @@ impl Examiner {
         };
 
         // The clone also deletes the binary logs.
-        let logs = self.recipient.rows("SHOW BINARY LOGS", LIST_TIMEOUT).await.or_empty_if(|it| it.code().is_some())?;
+        let logs = self
+            .recipient
+            .rows("SHOW BINARY LOGS", LIST_TIMEOUT)
+            .await
+            .or_empty_if(|it| it.code().is_some())?;
         let logs: u64 = logs.iter().filter_map(|row| row.number("File_size")).sum();
         let available = free + logs + own.number("size").unwrap_or(0);
 

@@ -31,25 +31,43 @@ pub async fn of_session(conn: &mut LazyConnection, limit: Duration) -> Result<Gr
 
 /// Returns the session's active roles as a list quoted by the server, if there are any.
 pub async fn active_roles(conn: &mut LazyConnection, limit: Duration) -> Result<Option<String>, MysqlError> {
-    let roles = conn.row("SELECT CURRENT_ROLE() AS roles", limit).await?.text_or_empty("roles");
+    let roles = conn
+        .row("SELECT CURRENT_ROLE() AS roles", limit)
+        .await?
+        .text_or_empty("roles");
     Ok(Some(roles).filter(|roles| !matches!(roles.as_str(), "NONE" | "")))
 }
 
 impl Grants {
     /// Parses the output of `SHOW GRANTS`. Ignores role grants and partial revokes.
     pub fn of(statements: impl IntoIterator<Item = String>) -> Self {
-        Self(statements.into_iter().filter_map(|statement| Grant::parse(&statement)).collect())
+        Self(
+            statements
+                .into_iter()
+                .filter_map(|statement| Grant::parse(&statement))
+                .collect(),
+        )
     }
 
     /// Whether `privilege` is granted on `*.*`.
     pub fn has(&self, privilege: &str) -> bool {
-        self.0.iter().any(|grant| grant.level == "*.*" && grant.includes(privilege))
+        self.0
+            .iter()
+            .any(|grant| grant.level == "*.*" && grant.includes(privilege))
     }
 
     /// Whether `privilege` is granted on the schema or on `*.*`.
     pub fn has_on(&self, schema: &str, privilege: &str) -> bool {
-        let covers = |level: &str| level.strip_suffix(".*").is_some_and(|it| is_like(it, &identifier(schema)));
-        self.has(privilege) || self.0.iter().any(|grant| covers(&grant.level) && grant.includes(privilege))
+        let covers = |level: &str| {
+            level
+                .strip_suffix(".*")
+                .is_some_and(|it| is_like(it, &identifier(schema)))
+        };
+        self.has(privilege)
+            || self
+                .0
+                .iter()
+                .any(|grant| covers(&grant.level) && grant.includes(privilege))
     }
 
     /// Whether any grant allows INSERT on the table.
@@ -72,18 +90,29 @@ impl Grants {
 impl Grant {
     fn parse(statement: &str) -> Option<Self> {
         // A role grant starts with the quoted name, which may contain ` ON `.
-        let grant = statement.strip_prefix("GRANT ").filter(|grant| !grant.starts_with('`'))?;
+        let grant = statement
+            .strip_prefix("GRANT ")
+            .filter(|grant| !grant.starts_with('`'))?;
         let (privileges, rest) = grant.split_once(" ON ")?;
-        Some(Self { privileges: privileges.to_owned(), level: rest.split_once(" TO ")?.0.to_owned() })
+        Some(Self {
+            privileges: privileges.to_owned(),
+            level: rest.split_once(" TO ")?.0.to_owned(),
+        })
     }
 
     /// Whether `privilege` is granted for the whole level, and not only for some columns.
     fn includes(&self, privilege: &str) -> bool {
-        self.privileges.split(',').map(str::trim).any(|name| name == privilege || name == "ALL PRIVILEGES")
+        self.privileges
+            .split(',')
+            .map(str::trim)
+            .any(|name| name == privilege || name == "ALL PRIVILEGES")
     }
 
     fn selects(&self, column: &str) -> bool {
-        let list = self.privileges.split_once("SELECT (").and_then(|(_, rest)| rest.split_once(')'));
+        let list = self
+            .privileges
+            .split_once("SELECT (")
+            .and_then(|(_, rest)| rest.split_once(')'));
         let mut columns = list.unwrap_or_default().0.split(',');
         self.includes("SELECT") || columns.any(|name| name.trim().trim_matches('`') == column)
     }
@@ -92,11 +121,17 @@ impl Grant {
 /// Matches a schema name against a `LIKE` pattern with `_`, `%` and backslash escapes.
 fn is_like(pattern: &str, name: &str) -> bool {
     let mut chars = pattern.chars();
-    let Some(first) = chars.next() else { return name.is_empty() };
+    let Some(first) = chars.next() else {
+        return name.is_empty();
+    };
     let rest = chars.as_str();
     let mut name_chars = name.chars();
     match first {
-        '%' => name.char_indices().map(|(at, _)| &name[at..]).chain([""]).any(|end| is_like(rest, end)),
+        '%' => name
+            .char_indices()
+            .map(|(at, _)| &name[at..])
+            .chain([""])
+            .any(|end| is_like(rest, end)),
         '_' => name_chars.next().is_some() && is_like(rest, name_chars.as_str()),
         '\\' if !rest.is_empty() => {
             let mut literal = rest.chars();
@@ -127,7 +162,14 @@ mod tests {
 
     #[test]
     fn parses_static_and_dynamic_global_privileges() {
-        for name in ["RELOAD", "REPLICATION CLIENT", "CREATE USER", "EVENT", "BACKUP_ADMIN", "SYSTEM_USER"] {
+        for name in [
+            "RELOAD",
+            "REPLICATION CLIENT",
+            "CREATE USER",
+            "EVENT",
+            "BACKUP_ADMIN",
+            "SYSTEM_USER",
+        ] {
             assert!(sample_grants().has(name), "{name}");
         }
         for name in ["REPLICATION", "SELECT", "SHUTDOWN", "ALL PRIVILEGES", "SYSTEM"] {
@@ -141,7 +183,10 @@ mod tests {
         assert!(grants.has_on("mysql_ha", "UPDATE") && !grants.has_on("mysql_ha", "DROP"));
         assert!(!grants.has_on("mysqlxha", "SELECT"), "an escaped underscore is literal");
         assert!(grants.has_on("performance_schema", "SELECT") && grants.has_on("performanceXschema", "SELECT"));
-        assert!(!grants.has_on("mysql", "SELECT"), "a table grant does not cover its schema");
+        assert!(
+            !grants.has_on("mysql", "SELECT"),
+            "a table grant does not cover its schema"
+        );
         let root = Grants::of(["GRANT ALL PRIVILEGES ON *.* TO `root`@`localhost` WITH GRANT OPTION".to_owned()]);
         assert!(root.has("CLONE_ADMIN") && root.has_on("any", "DROP") && root.reads("mysql", "user", &["User"]));
     }

@@ -36,7 +36,11 @@ pub(crate) async fn has_heartbeats(conn: &mut LazyConnection, schema: &str) -> R
         "SELECT 1 FROM information_schema.TABLES WHERE TABLE_SCHEMA = {} AND TABLE_NAME = 'heartbeat'",
         literal(schema)
     );
-    Ok(!conn.rows(&sql, STATEMENT_TIMEOUT).await.doing("looking for the heartbeat table")?.is_empty())
+    Ok(!conn
+        .rows(&sql, STATEMENT_TIMEOUT)
+        .await
+        .doing("looking for the heartbeat table")?
+        .is_empty())
 }
 
 /// Disables replica-side semi-sync and stops the IO thread, which would otherwise keep acknowledging
@@ -51,13 +55,20 @@ pub(crate) async fn stop_acknowledging(conn: &mut LazyConnection) -> Result<Befo
     semisync::set_replica(conn, false).await?;
     reset_persisted(conn, &SEMI_SYNC).await?;
     if threads(conn).await?.is_some() {
-        conn.run("STOP REPLICA IO_THREAD", STATEMENT_TIMEOUT).await.doing("stopping the IO thread")?;
+        conn.run("STOP REPLICA IO_THREAD", STATEMENT_TIMEOUT)
+            .await
+            .doing("stopping the IO thread")?;
     }
     let off = semisync::is_enabled(conn, SemiSync::replica).await? != Some(true);
     if !off || threads(conn).await?.is_some_and(|[io, _]| io != "No") {
-        return Err(ControlError::NotInForce("another client re-enabled semi-sync or restarted the IO thread".into()));
+        return Err(ControlError::NotInForce(
+            "another client re-enabled semi-sync or restarted the IO thread".into(),
+        ));
     }
-    Ok(Before { receiving, acknowledging })
+    Ok(Before {
+        receiving,
+        acknowledging,
+    })
 }
 
 /// Restores the IO thread's previous state. With `acknowledge`, also restores semi-sync.
@@ -70,7 +81,9 @@ pub(crate) async fn restore_receiving(
         semisync::set_replica(conn, true).await?;
     }
     if before.receiving {
-        conn.run("START REPLICA IO_THREAD", STATEMENT_TIMEOUT).await.doing("starting the IO thread")?;
+        conn.run("START REPLICA IO_THREAD", STATEMENT_TIMEOUT)
+            .await
+            .doing("starting the IO thread")?;
     }
     Ok(())
 }
@@ -80,7 +93,10 @@ pub(crate) async fn restore_receiving(
 pub(crate) async fn mark(primary: &mut LazyConnection, schema: &str) -> Result<(), ControlError> {
     // Logged though it creates nothing.
     let sql = format!("CREATE DATABASE IF NOT EXISTS {}", identifier(schema));
-    primary.run(&sql, STATEMENT_TIMEOUT).await.doing("committing a marker on the primary")
+    primary
+        .run(&sql, STATEMENT_TIMEOUT)
+        .await
+        .doing("committing a marker on the primary")
 }
 
 /// Waits for a heartbeat that starts after this call to commit, then returns the primary's `gtid_executed`. Such a
@@ -95,7 +111,10 @@ pub(crate) async fn await_acknowledged_gtids(
     let deadline = Instant::now() + limit;
     let mut first = None;
     loop {
-        let row = primary.row(&sql, STATEMENT_TIMEOUT).await.doing("reading the primary's heartbeat")?;
+        let row = primary
+            .row(&sql, STATEMENT_TIMEOUT)
+            .await
+            .doing("reading the primary's heartbeat")?;
         match (first, row.number("sequence")) {
             (None, current) => first = current,
             // An agent restart resets the sequence.
@@ -108,7 +127,13 @@ pub(crate) async fn await_acknowledged_gtids(
         }
         sleep(POLL).await;
     }
-    Ok(Some(primary.gtids(STATEMENT_TIMEOUT).await.doing("reading the primary's gtid_executed")?.executed))
+    Ok(Some(
+        primary
+            .gtids(STATEMENT_TIMEOUT)
+            .await
+            .doing("reading the primary's gtid_executed")?
+            .executed,
+    ))
 }
 
 /// Resets the variables that the agent persisted. Their runtime values stay in effect until mysqld restarts.
@@ -120,7 +145,11 @@ pub(crate) async fn reset_persisted_variables(conn: &mut LazyConnection) -> Resu
 /// Cleans up the last member: disables semi-sync, then drops the heartbeat tables and, if no table is left, the schema.
 pub(crate) async fn clean_up_primary(conn: &mut LazyConnection, schema: &str) -> Result<(), ControlError> {
     semisync::disable_source(conn).await?;
-    if conn.is_on("super_read_only", STATEMENT_TIMEOUT).await.doing("reading super_read_only")? {
+    if conn
+        .is_on("super_read_only", STATEMENT_TIMEOUT)
+        .await
+        .doing("reading super_read_only")?
+    {
         return Err(ControlError::NotInForce(format!(
             "cannot drop schema {schema}: the server is read-only; \
              hint: make the server writable, then drop the schema or run leave again"
@@ -129,12 +158,24 @@ pub(crate) async fn clean_up_primary(conn: &mut LazyConnection, schema: &str) ->
     let name = identifier(schema);
     for table in ["heartbeat", "local"] {
         let sql = format!("DROP TABLE IF EXISTS {name}.{table}");
-        conn.run(&sql, STATEMENT_TIMEOUT).await.doing("dropping the heartbeat tables")?;
+        conn.run(&sql, STATEMENT_TIMEOUT)
+            .await
+            .doing("dropping the heartbeat tables")?;
     }
-    let sql = format!("SELECT 1 FROM information_schema.TABLES WHERE TABLE_SCHEMA = {}", literal(schema));
-    if conn.rows(&sql, STATEMENT_TIMEOUT).await.doing("listing the tables in the heartbeat schema")?.is_empty() {
+    let sql = format!(
+        "SELECT 1 FROM information_schema.TABLES WHERE TABLE_SCHEMA = {}",
+        literal(schema)
+    );
+    if conn
+        .rows(&sql, STATEMENT_TIMEOUT)
+        .await
+        .doing("listing the tables in the heartbeat schema")?
+        .is_empty()
+    {
         let sql = format!("DROP DATABASE IF EXISTS {name}");
-        conn.run(&sql, STATEMENT_TIMEOUT).await.doing("dropping the heartbeat schema")?;
+        conn.run(&sql, STATEMENT_TIMEOUT)
+            .await
+            .doing("dropping the heartbeat schema")?;
     }
     Ok(())
 }
@@ -142,14 +183,19 @@ pub(crate) async fn clean_up_primary(conn: &mut LazyConnection, schema: &str) ->
 async fn reset_persisted(conn: &mut LazyConnection, variables: &[&str]) -> Result<(), ControlError> {
     for variable in variables {
         let sql = format!("RESET PERSIST IF EXISTS {variable}");
-        conn.run(&sql, STATEMENT_TIMEOUT).await.doing("resetting persisted variables")?;
+        conn.run(&sql, STATEMENT_TIMEOUT)
+            .await
+            .doing("resetting persisted variables")?;
     }
     Ok(())
 }
 
 /// Returns `Replica_IO_Running` and `Replica_SQL_Running`, or `None` without a channel.
 async fn threads(conn: &mut LazyConnection) -> Result<Option<[String; 2]>, ControlError> {
-    let rows = conn.rows("SHOW REPLICA STATUS", STATEMENT_TIMEOUT).await.doing("reading the replication status")?;
+    let rows = conn
+        .rows("SHOW REPLICA STATUS", STATEMENT_TIMEOUT)
+        .await
+        .doing("reading the replication status")?;
     // Semi-sync is a server-wide setting, so a running IO thread counts whatever its channel.
     let running = rows.iter().find(|row| row.text_or_empty("Replica_IO_Running") != "No");
     Ok(running

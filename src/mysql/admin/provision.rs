@@ -56,7 +56,9 @@ impl Server {
 
     /// Returns whether a semi-sync plugin with the old names is loaded.
     pub(crate) fn has_old_semi_sync(&self) -> bool {
-        [SemiSync::Old.source(), SemiSync::Old.replica()].iter().any(|name| self.plugins.contains(*name))
+        [SemiSync::Old.source(), SemiSync::Old.replica()]
+            .iter()
+            .any(|name| self.plugins.contains(*name))
     }
 }
 
@@ -64,7 +66,10 @@ impl Server {
 pub(crate) async fn read(admin: &mut Connection) -> Result<Result<Server, String>, MysqlError> {
     let variables = setup::variables(admin, STATEMENT_TIMEOUT).await?;
     let mut rows = async |sql: &str| admin.rows(sql, STATEMENT_TIMEOUT).await;
-    let mut server = Server { variables, ..Server::default() };
+    let mut server = Server {
+        variables,
+        ..Server::default()
+    };
     let mut flavor = Flavor {
         version: server.variable("version").to_owned(),
         comment: server.variable("version_comment").to_owned(),
@@ -77,12 +82,20 @@ pub(crate) async fn read(admin: &mut Connection) -> Result<Result<Server, String
         return Ok(Err(why));
     }
     for row in rows("SHOW REPLICA STATUS").await? {
-        let address = format!("{}:{}", row.text_or_empty("Source_Host"), row.text_or_empty("Source_Port"));
+        let address = format!(
+            "{}:{}",
+            row.text_or_empty("Source_Host"),
+            row.text_or_empty("Source_Port")
+        );
         server.sources.push((address, row.text_or_empty("Source_UUID")));
     }
     server.replicas = rows("SHOW REPLICAS").await?.len();
     server.expects_replicas = !rows(REPLICA_ACCOUNTS).await?.is_empty();
-    let listed: Vec<String> = rows("SELECT name FROM mysql.plugin").await?.iter().filter_map(Row::first_text).collect();
+    let listed: Vec<String> = rows("SELECT name FROM mysql.plugin")
+        .await?
+        .iter()
+        .filter_map(Row::first_text)
+        .collect();
     for row in rows(PLUGINS).await? {
         let name = row.text_or_empty("name");
         if row.is_on("has_library") && !listed.iter().any(|listed| listed.eq_ignore_ascii_case(&name)) {
@@ -91,12 +104,19 @@ pub(crate) async fn read(admin: &mut Connection) -> Result<Result<Server, String
         server.plugins.insert(name);
     }
     for row in rows(ACCOUNTS).await? {
-        server.accounts.push((row.text_or_empty("User"), row.text_or_empty("Host")));
-        server.plaintext_users.extend(row.text("User").filter(|_| row.is_on("plaintext")));
+        server
+            .accounts
+            .push((row.text_or_empty("User"), row.text_or_empty("Host")));
+        server
+            .plaintext_users
+            .extend(row.text("User").filter(|_| row.is_on("plaintext")));
         server.verifies_clients |= row.is_on("x509");
     }
     let certificate = rows("SHOW GLOBAL STATUS LIKE 'Current_tls_cert'").await?;
-    server.certificate = certificate.first().map(|row| row.text_or_empty("Value")).unwrap_or_default();
+    server.certificate = certificate
+        .first()
+        .map(|row| row.text_or_empty("Value"))
+        .unwrap_or_default();
     Ok(Ok(server))
 }
 
@@ -104,7 +124,9 @@ pub(crate) async fn read(admin: &mut Connection) -> Result<Result<Server, String
 pub(crate) fn agent_account(user: &str, password: &str, schema: &str) -> Vec<String> {
     let statements = grants().into_iter().filter(|sql| !sql.contains("'repl'@"));
     let named = statements.map(|sql| sql.replace("`mysql_ha`", &identifier(schema)));
-    named.map(|sql| for_account(&sql, ("'agent'@", user), ("'@AGENT_PASSWORD@'", password))).collect()
+    named
+        .map(|sql| for_account(&sql, ("'agent'@", user), ("'@AGENT_PASSWORD@'", password)))
+        .collect()
 }
 
 /// Returns the statements for the agent's account on the unix socket, where an account with `REQUIRE SSL` is refused.
@@ -121,17 +143,30 @@ pub(crate) fn local_account(user: &str, password: &str) -> [String; 2] {
 /// Returns the statements of `packaging/grants.sql` for a replication account.
 pub(crate) fn replication_account(user: &str, password: &str) -> Vec<String> {
     let statements = grants().into_iter().filter(|sql| sql.contains("'repl'@"));
-    statements.map(|sql| for_account(&sql, ("'repl'@", user), ("'@REPL_PASSWORD@'", password))).collect()
+    statements
+        .map(|sql| for_account(&sql, ("'repl'@", user), ("'@REPL_PASSWORD@'", password)))
+        .collect()
 }
 
 fn grants() -> Vec<String> {
-    let lines: Vec<&str> = GRANTS.lines().filter(|line| !line.starts_with("--")).map(str::trim).collect();
-    lines.join(" ").split(';').map(str::trim).filter(|sql| !sql.is_empty()).map(str::to_owned).collect()
+    let lines: Vec<&str> = GRANTS
+        .lines()
+        .filter(|line| !line.starts_with("--"))
+        .map(str::trim)
+        .collect();
+    lines
+        .join(" ")
+        .split(';')
+        .map(str::trim)
+        .filter(|sql| !sql.is_empty())
+        .map(str::to_owned)
+        .collect()
 }
 
 /// `user` and `password` are each a placeholder and its value.
 fn for_account(sql: &str, user: (&str, &str), password: (&str, &str)) -> String {
-    sql.replace(user.0, &format!("{}@", literal(user.1))).replace(password.0, &literal(password.1))
+    sql.replace(user.0, &format!("{}@", literal(user.1)))
+        .replace(password.0, &literal(password.1))
 }
 
 /// Returns the options in the `[client]` and `[mysql]` groups of an option file, such as `~/.my.cnf`. The syntax
@@ -165,7 +200,11 @@ fn option_value(text: &str) -> String {
             _ => value.push(next),
         }
     }
-    if quote.is_some() { value } else { value.trim_end().to_owned() }
+    if quote.is_some() {
+        value
+    } else {
+        value.trim_end().to_owned()
+    }
 }
 
 #[cfg(test)]
@@ -177,7 +216,10 @@ mod tests {
         let agent = agent_account("ha", "it's;secret", "beats");
         assert!(agent.contains(&"CREATE USER IF NOT EXISTS 'ha'@'%' IDENTIFIED BY 'it''s;secret'".to_owned()));
         let all = agent.join("\n");
-        assert!(all.contains("ON `beats`.*") && !all.contains("'agent'") && !all.contains("'repl'"), "{all}");
+        assert!(
+            all.contains("ON `beats`.*") && !all.contains("'agent'") && !all.contains("'repl'"),
+            "{all}"
+        );
         insta::assert_snapshot!(replication_account("repl_db2", "secret").join("\n"), @r"
         CREATE USER IF NOT EXISTS 'repl_db2'@'%' IDENTIFIED BY 'secret'
         ALTER USER 'repl_db2'@'%' PASSWORD EXPIRE NEVER
@@ -189,6 +231,9 @@ mod tests {
     fn reads_the_client_groups_of_an_option_file() {
         let text = "[client]\nuser = dba # who\n#socket=/old\npassword=\"a#b\\\"c\\d \"\n[mysqldump]\nuser=backup\n";
         let options: Vec<_> = client_options(text).into_iter().collect();
-        assert_eq!(options, [("password".into(), "a#b\"c\\d ".into()), ("user".into(), "dba".into())]);
+        assert_eq!(
+            options,
+            [("password".into(), "a#b\"c\\d ".into()), ("user".into(), "dba".into())]
+        );
     }
 }

@@ -50,7 +50,12 @@ pub(crate) async fn read(admin: &mut Connection, ours: u32) -> Result<Leftovers,
     let reload = AdminLogin::read(admin).await?.reload_accounts(admin).await?;
     let mut rows = async |sql: &str| admin.rows(sql, STATEMENT_TIMEOUT).await;
     let texts = |rows: Vec<Row>| rows.iter().filter_map(Row::first_text).collect::<Vec<_>>();
-    let sessions = texts(rows(&format!("SELECT USER FROM information_schema.PROCESSLIST WHERE ID <> {ours}")).await?);
+    let sessions = texts(
+        rows(&format!(
+            "SELECT USER FROM information_schema.PROCESSLIST WHERE ID <> {ours}"
+        ))
+        .await?,
+    );
     let accounts = rows(ACCOUNTS).await?;
     let event = |row: &Row| {
         let [db, name] = ["db", "name"].map(|column| identifier(&row.text_or_empty(column)));
@@ -58,8 +63,13 @@ pub(crate) async fn read(admin: &mut Connection, ours: u32) -> Result<Leftovers,
     };
     Ok(Leftovers {
         heartbeats: texts(rows(HEARTBEATS).await?),
-        has_agent: accounts.iter().any(|row| !row.is_on("is_replica") && sessions.contains(&row.text_or_empty("User"))),
-        accounts: accounts.iter().map(|row| (row.text_or_empty("User"), row.text_or_empty("Host"))).collect(),
+        has_agent: accounts
+            .iter()
+            .any(|row| !row.is_on("is_replica") && sessions.contains(&row.text_or_empty("User"))),
+        accounts: accounts
+            .iter()
+            .map(|row| (row.text_or_empty("User"), row.text_or_empty("Host")))
+            .collect(),
         is_replicating: !rows(IO_THREADS).await?.is_empty(),
         events: rows(EVENTS).await?.iter().map(event).collect(),
         wants_scheduler: rows(SCHEDULER).await?.iter().any(|row| row.is_on("is_wanted")),
@@ -82,13 +92,24 @@ impl AdminLogin {
         let create = loaded_account(admin, STATEMENT_TIMEOUT).await?;
         let account = create.trim_start_matches("CREATE USER ");
         // Its roles may not be in the backup.
-        let login =
-            account.split(" DEFAULT ROLE ").next().and_then(|it| it.split(" REQUIRE ").next()).unwrap_or(account);
+        let login = account
+            .split(" DEFAULT ROLE ")
+            .next()
+            .and_then(|it| it.split(" REQUIRE ").next())
+            .unwrap_or(account);
         // A plugin without a hash would expire the password.
-        let login = if login.contains("' AS ") { login.to_owned() } else { format!("{login} AS ''") };
+        let login = if login.contains("' AS ") {
+            login.to_owned()
+        } else {
+            format!("{login} AS ''")
+        };
 
         let grants = admin.rows("SHOW GRANTS", STATEMENT_TIMEOUT).await?;
-        let grants = grants.iter().filter_map(Row::first_text).filter(|grant| grant.contains(" ON *.* TO ")).collect();
+        let grants = grants
+            .iter()
+            .filter_map(Row::first_text)
+            .filter(|grant| grant.contains(" ON *.* TO "))
+            .collect();
         Ok(Self { login, grants })
     }
 
@@ -102,7 +123,11 @@ impl AdminLogin {
     }
 
     fn plugin(&self) -> &str {
-        self.login.split(" IDENTIFIED WITH '").nth(1).and_then(|it| it.split('\'').next()).unwrap_or_default()
+        self.login
+            .split(" IDENTIFIED WITH '")
+            .nth(1)
+            .and_then(|it| it.split('\'').next())
+            .unwrap_or_default()
     }
 
     /// Returns the statements that put the grant tables into effect, and keep this account as it is.
@@ -117,17 +142,27 @@ impl AdminLogin {
         let exists = "SELECT 1 FROM mysql.user WHERE CONCAT(User, '@', Host) = CURRENT_USER()";
         let mut statements = vec![format!("ALTER USER {login} PASSWORD EXPIRE DEFAULT ACCOUNT UNLOCK")];
         if admin.rows(exists, STATEMENT_TIMEOUT).await?.is_empty() {
-            statements = [format!("CREATE USER IF NOT EXISTS {login}")].into_iter().chain(grants.clone()).collect();
+            statements = [format!("CREATE USER IF NOT EXISTS {login}")]
+                .into_iter()
+                .chain(grants.clone())
+                .collect();
         }
         // The last is one request, so that an interruption does not leave the backup's password.
-        Ok(vec![keep_plugin, format!("FLUSH LOCAL PRIVILEGES; {}", statements.join("; "))])
+        Ok(vec![
+            keep_plugin,
+            format!("FLUSH LOCAL PRIVILEGES; {}", statements.join("; ")),
+        ])
     }
 }
 
 /// Returns the current account as the server has loaded it, in the form of `SHOW CREATE USER`.
 async fn loaded_account(conn: &mut Connection, limit: Duration) -> Result<String, MysqlError> {
     conn.run("SET SESSION print_identified_with_as_hex=ON", limit).await?;
-    Ok(conn.row("SHOW CREATE USER CURRENT_USER()", limit).await?.first_text().unwrap_or_default())
+    Ok(conn
+        .row("SHOW CREATE USER CURRENT_USER()", limit)
+        .await?
+        .first_text()
+        .unwrap_or_default())
 }
 
 /// Returns whether the grant tables differ from the account that is logged in, as after loading a full dump. They take
@@ -136,8 +171,14 @@ pub(crate) async fn has_stale_login(conn: &mut Connection, limit: Duration) -> b
     const STORED: &str = "SELECT plugin, authentication_string AS text, HEX(authentication_string) AS hex \
          FROM mysql.user WHERE CONCAT(User, '@', Host) = CURRENT_USER()";
     let compare = async {
-        let login = |rows: Vec<Row>| rows.first().map(|row| ["plugin", "hex", "text"].map(|it| row.text_or_empty(it)));
-        let (stored, loaded) = (login(conn.rows(STORED, limit).await?), loaded_account(conn, limit).await?);
+        let login = |rows: Vec<Row>| {
+            rows.first()
+                .map(|row| ["plugin", "hex", "text"].map(|it| row.text_or_empty(it)))
+        };
+        let (stored, loaded) = (
+            login(conn.rows(STORED, limit).await?),
+            loaded_account(conn, limit).await?,
+        );
         let matches = stored.as_ref().is_some_and(|stored| is_loaded(stored, &loaded));
         // An ALTER USER may have come in between.
         Ok::<_, MysqlError>(!matches && stored == login(conn.rows(STORED, limit).await?))

@@ -33,11 +33,21 @@ pub(crate) async fn use_files(conn: &mut Connection, cert: &str, key: &str) -> R
     let before = conn.row(SQL, STATEMENT_TIMEOUT).await?;
     let datadir = before.text_or_empty("datadir");
     let path = |name: &str| literal(&Path::new(&datadir).join(name).to_string_lossy());
-    let settings = format!("ssl_ca={}, ssl_cert={}, ssl_key={}", path(CA_FILE), path(cert), path(key));
+    let settings = format!(
+        "ssl_ca={}, ssl_cert={}, ssl_key={}",
+        path(CA_FILE),
+        path(cert),
+        path(key)
+    );
     conn.run(&format!("SET GLOBAL {settings}"), STATEMENT_TIMEOUT).await?;
     if let Err(error) = conn.run("ALTER INSTANCE RELOAD TLS", STATEMENT_TIMEOUT).await {
         // If this fails too, the next restart restores them.
-        let _ = conn.run(&format!("SET GLOBAL {}", before.text_or_empty("settings")), STATEMENT_TIMEOUT).await;
+        let _ = conn
+            .run(
+                &format!("SET GLOBAL {}", before.text_or_empty("settings")),
+                STATEMENT_TIMEOUT,
+            )
+            .await;
         return Err(error);
     }
     // Persist last, so that mysqld never starts with files that it cannot load.
@@ -59,8 +69,14 @@ pub(crate) struct Accounts(pub Vec<(String, String)>);
 
 impl Accounts {
     pub(crate) async fn read(conn: &mut LazyConnection) -> Result<Self, MysqlError> {
-        let rows = conn.rows("SELECT User, Host FROM mysql.user", STATEMENT_TIMEOUT).await?;
-        Ok(Self(rows.iter().map(|row| (row.text_or_empty("User"), row.text_or_empty("Host"))).collect()))
+        let rows = conn
+            .rows("SELECT User, Host FROM mysql.user", STATEMENT_TIMEOUT)
+            .await?;
+        Ok(Self(
+            rows.iter()
+                .map(|row| (row.text_or_empty("User"), row.text_or_empty("Host")))
+                .collect(),
+        ))
     }
 
     /// Returns whether `user` has an account for the unix socket.
@@ -78,17 +94,23 @@ impl Accounts {
     pub(crate) fn keep_only(&self, user: &str, password: &str) -> Option<String> {
         let set = self.alter(user, &format!("IDENTIFIED BY {}", literal(password)))?;
         let discard = self.alter(user, "DISCARD OLD PASSWORD")?;
-        Some(format!("{discard}, {} {ALLOW_REUSE}", set.strip_prefix("ALTER USER IF EXISTS ")?))
+        Some(format!(
+            "{discard}, {} {ALLOW_REUSE}",
+            set.strip_prefix("ALTER USER IF EXISTS ")?
+        ))
     }
 
     /// Returns the statement that makes `user` require TLS, except on the unix socket, which has none.
     pub(crate) fn require_tls(&self, user: &str) -> Option<String> {
-        self.alter_where(user, "", |host| host != "localhost").map(|sql| format!("{sql}REQUIRE SSL"))
+        self.alter_where(user, "", |host| host != "localhost")
+            .map(|sql| format!("{sql}REQUIRE SSL"))
     }
 
     fn alter_where(&self, user: &str, clause: &str, has_host: fn(&str) -> bool) -> Option<String> {
         let own = self.0.iter().filter(|(name, host)| name == user && has_host(host));
-        let list: Vec<String> = own.map(|(_, host)| format!("{}@{} {clause}", literal(user), literal(host))).collect();
+        let list: Vec<String> = own
+            .map(|(_, host)| format!("{}@{} {clause}", literal(user), literal(host)))
+            .collect();
         // An account that a replica lacks must not stop its applier.
         (!list.is_empty()).then(|| format!("ALTER USER IF EXISTS {}", list.join(", ")))
     }
@@ -115,7 +137,10 @@ mod tests {
             accounts.alter("ha", "DISCARD OLD PASSWORD").unwrap(),
             "ALTER USER IF EXISTS 'ha'@'%' DISCARD OLD PASSWORD, 'ha'@'localhost' DISCARD OLD PASSWORD"
         );
-        assert_eq!(accounts.require_tls("ha").unwrap(), "ALTER USER IF EXISTS 'ha'@'%' REQUIRE SSL");
+        assert_eq!(
+            accounts.require_tls("ha").unwrap(),
+            "ALTER USER IF EXISTS 'ha'@'%' REQUIRE SSL"
+        );
         assert_eq!(accounts.alter("gone", "DISCARD OLD PASSWORD"), None);
         assert!(accounts.has_local("ha") && !accounts.has_local("app"));
     }

@@ -10,11 +10,17 @@ use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT};
 pub(crate) async fn is_empty(conn: &mut LazyConnection, heartbeat: &str) -> Result<bool, MysqlError> {
     let known = ["mysql", "sys", "information_schema", "performance_schema", heartbeat];
     let schemas = conn.rows("SHOW DATABASES", STATEMENT_TIMEOUT).await?;
-    Ok(schemas.iter().filter_map(Row::first_text).all(|name| known.contains(&name.as_str())))
+    Ok(schemas
+        .iter()
+        .filter_map(Row::first_text)
+        .all(|name| known.contains(&name.as_str())))
 }
 
 pub(crate) async fn version(conn: &mut LazyConnection) -> Result<String, MysqlError> {
-    Ok(conn.row("SELECT @@version AS version", STATEMENT_TIMEOUT).await?.text_or_empty("version"))
+    Ok(conn
+        .row("SELECT @@version AS version", STATEMENT_TIMEOUT)
+        .await?
+        .text_or_empty("version"))
 }
 
 /// Returns the last GTID in the relay log, and the time since its original commit by this server's clock.
@@ -26,5 +32,7 @@ pub(crate) async fn last_received(conn: &mut LazyConnection) -> Result<Option<(S
          FROM performance_schema.replication_applier_status_by_worker) AS seen \
          WHERE gtid <> '' ORDER BY at DESC LIMIT 1";
     let rows = conn.rows(SQL, STATEMENT_TIMEOUT).await?;
-    Ok(rows.first().and_then(|row| Some((row.text("gtid")?, Duration::from_micros(row.number("age")?)))))
+    Ok(rows
+        .first()
+        .and_then(|row| Some((row.text("gtid")?, Duration::from_micros(row.number("age")?)))))
 }

@@ -36,7 +36,10 @@ pub(crate) async fn list(conn: &mut Connection, condition: &str) -> Result<Vec<S
          AND TABLE_SCHEMA NOT IN ('mysql', 'performance_schema', 'sys') AND {condition} ORDER BY 1, 2"
     );
     let table = |row: Row| StoredTable {
-        name: TableName { schema: row.text_or_empty("TABLE_SCHEMA"), table: row.text_or_empty("TABLE_NAME") },
+        name: TableName {
+            schema: row.text_or_empty("TABLE_SCHEMA"),
+            table: row.text_or_empty("TABLE_NAME"),
+        },
         storage: match row.text_or_empty("ENGINE").as_str() {
             "InnoDB" => Storage::InnoDb,
             "MyISAM" | "CSV" => Storage::Files,
@@ -49,7 +52,11 @@ pub(crate) async fn list(conn: &mut Connection, condition: &str) -> Result<Vec<S
 }
 
 pub(crate) async fn find(conn: &mut Connection, name: &TableName) -> Result<Option<StoredTable>, MysqlError> {
-    let condition = format!("TABLE_SCHEMA = {} AND TABLE_NAME = {}", literal(&name.schema), literal(&name.table));
+    let condition = format!(
+        "TABLE_SCHEMA = {} AND TABLE_NAME = {}",
+        literal(&name.schema),
+        literal(&name.table)
+    );
     Ok(list(conn, &condition).await?.pop())
 }
 
@@ -82,7 +89,11 @@ impl StoredTable {
              WHERE TABLE_SCHEMA = {schema} AND TABLE_NAME = {table} AND VARIABLE_NAME = 'Uptime' \
              AND TIMESTAMPDIFF(SECOND, CREATE_TIME, NOW()) BETWEEN 0 AND VARIABLE_VALUE - 2"
         );
-        Ok(conn.rows(&sql, STATEMENT_TIMEOUT).await.or_empty_if(MysqlError::is_denied)?.is_empty())
+        Ok(conn
+            .rows(&sql, STATEMENT_TIMEOUT)
+            .await
+            .or_empty_if(MysqlError::is_denied)?
+            .is_empty())
     }
 
     pub(crate) async fn contents(&self, conn: &mut Connection) -> Result<Contents, MysqlError> {
@@ -92,7 +103,13 @@ impl StoredTable {
         if self.storage == Storage::Nothing || self.is_unopened(conn).await? {
             return Ok(Contents::Empty);
         }
-        match conn.rows(&format!("SELECT 1 FROM {} LIMIT 1", self.name.quoted()), STATEMENT_TIMEOUT).await {
+        match conn
+            .rows(
+                &format!("SELECT 1 FROM {} LIMIT 1", self.name.quoted()),
+                STATEMENT_TIMEOUT,
+            )
+            .await
+        {
             Ok(rows) if rows.is_empty() => Ok(Contents::Empty),
             Err(error) if error.is_missing_table() => Ok(Contents::Empty),
             Err(error) if error.code() == Some(FILE_NOT_FOUND) => Ok(Contents::FilesMissing),

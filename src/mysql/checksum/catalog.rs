@@ -12,8 +12,13 @@ use crate::mysql::connection::literal;
 pub(crate) const SYSTEM_SCHEMAS: [&str; 4] = ["information_schema", "mysql", "performance_schema", "sys"];
 
 /// The accounts that the installation creates on each server.
-pub(crate) const SYSTEM_USERS: [&str; 5] =
-    ["root", "debian-sys-maint", "mysql.infoschema", "mysql.session", "mysql.sys"];
+pub(crate) const SYSTEM_USERS: [&str; 5] = [
+    "root",
+    "debian-sys-maint",
+    "mysql.infoschema",
+    "mysql.session",
+    "mysql.sys",
+];
 
 /// The accounts that have `REPLICATION SLAVE`, and no privilege on data, other accounts or the server.
 const ONLY_REPLICATE: &str = "SELECT User, Host FROM mysql.user WHERE Repl_slave_priv = 'Y' AND 'Y' NOT IN (Select_priv, \
@@ -46,13 +51,19 @@ impl Object {
 pub(crate) fn schemas() -> Query {
     let sql = "SELECT 'schema', SCHEMA_NAME, SCHEMA_NAME, REPLACE(DEFAULT_COLLATION_NAME, 'utf8mb3', 'utf8'), \
          DEFAULT_ENCRYPTION FROM information_schema.SCHEMATA";
-    Query { statements: vec![sql.to_owned()], key_columns: 3 }
+    Query {
+        statements: vec![sql.to_owned()],
+        key_columns: 3,
+    }
 }
 
 /// Lists the tables of all schemas. The subject of each is its schema.
 pub(crate) fn tables() -> Query {
     let sql = "SELECT 'table', TABLE_NAME, TABLE_SCHEMA FROM information_schema.TABLES WHERE TABLE_TYPE = 'BASE TABLE'";
-    Query { statements: vec![sql.to_owned()], key_columns: 3 }
+    Query {
+        statements: vec![sql.to_owned()],
+        key_columns: 3,
+    }
 }
 
 /// Reads the definitions of everything in `schema`.
@@ -64,7 +75,9 @@ pub(crate) fn objects(schema: &str) -> Query {
     const TABLE: &str = "'table', TABLE_NAME, TABLE_NAME";
     let [generated, indexed, checked] = ["GENERATION_EXPRESSION", "EXPRESSION", "CHECK_CLAUSE"].map(|column| {
         let without = |sql, charset| format!(r"REPLACE({sql}, '_{charset}\\''', '\\''')");
-        ["utf8mb4", "utf8mb3", "utf8", "latin1"].into_iter().fold(column.to_owned(), without)
+        ["utf8mb4", "utf8mb3", "utf8", "latin1"]
+            .into_iter()
+            .fold(column.to_owned(), without)
     });
     let statements = [
         format!(
@@ -122,7 +135,10 @@ pub(crate) fn objects(schema: &str) -> Query {
             .to_owned(),
     ];
     let complete = |sql: String| sql.replace("@.", "information_schema.").replace('?', &literal(schema));
-    Query { statements: statements.map(complete).into(), key_columns: 3 }
+    Query {
+        statements: statements.map(complete).into(),
+        key_columns: 3,
+    }
 }
 
 /// Reads the accounts with their passwords, privileges and roles. Of the dynamic privileges, it reads only those that
@@ -133,7 +149,15 @@ pub(crate) fn objects(schema: &str) -> Query {
 pub(crate) fn accounts(ignored: &BTreeSet<String>, known: &BTreeSet<String>) -> Query {
     let list = |names: &BTreeSet<String>| names.iter().map(|name| literal(name)).collect::<Vec<_>>().join(", ");
     let is_known = format!("PRIV IN ({})", list(known));
-    let tables = ["user", "db", "tables_priv", "columns_priv", "procs_priv", "proxies_priv", "default_roles"];
+    let tables = [
+        "user",
+        "db",
+        "tables_priv",
+        "columns_priv",
+        "procs_priv",
+        "proxies_priv",
+        "default_roles",
+    ];
     let tables = tables.map(|table| (table, "", "TRUE")).into_iter();
     let select = |(table, prefix, condition), part: &str, columns: &str| {
         let account = format!("CONCAT(QUOTE({prefix}User), '@', QUOTE({prefix}Host))");
@@ -145,5 +169,11 @@ pub(crate) fn accounts(ignored: &BTreeSet<String>, known: &BTreeSet<String>) -> 
     };
     let tables = tables.chain([("global_grants", "", is_known.as_str()), ("role_edges", "TO_", "TRUE")]);
     let passwords = select(("user", "", "TRUE"), PASSWORD, "authentication_string AS hash");
-    Query { statements: tables.map(|table| select(table, "", "t.*")).chain([passwords]).collect(), key_columns: 3 }
+    Query {
+        statements: tables
+            .map(|table| select(table, "", "t.*"))
+            .chain([passwords])
+            .collect(),
+        key_columns: 3,
+    }
 }

@@ -50,7 +50,10 @@ impl Reader {
     /// Connects. The inner error lists the [`PRIVILEGES`] that the account lacks.
     pub(crate) async fn open(target: &Target) -> Result<Result<Self, Vec<&'static str>>, MysqlError> {
         let grants = grants::of_session(&mut LazyConnection::new(target.clone()), STATEMENT_TIMEOUT).await?;
-        let missing: Vec<_> = PRIVILEGES.into_iter().filter(|privilege| !grants.has(privilege)).collect();
+        let missing: Vec<_> = PRIVILEGES
+            .into_iter()
+            .filter(|privilege| !grants.has(privilege))
+            .collect();
         if !missing.is_empty() {
             return Ok(Err(missing));
         }
@@ -70,12 +73,20 @@ impl Reader {
 
     /// Returns the names of the privileges that this version has.
     pub(crate) async fn known_privileges(&mut self) -> Result<BTreeSet<String>, MysqlError> {
-        Ok(self.rows("SHOW PRIVILEGES").await?.iter().filter_map(Row::first_text).collect())
+        Ok(self
+            .rows("SHOW PRIVILEGES")
+            .await?
+            .iter()
+            .filter_map(Row::first_text)
+            .collect())
     }
 
     /// Returns every transaction that is visible here or on a replica. One that is committing may already be either.
     pub(crate) async fn position(&mut self) -> Result<GtidSet, MysqlError> {
-        self.0.gtids(SILENCE).await.map(|gtids| gtids.executed.union(&gtids.committing))
+        self.0
+            .gtids(SILENCE)
+            .await
+            .map(|gtids| gtids.executed.union(&gtids.committing))
     }
 
     /// Waits up to a second for `position`. Returns how many of its transactions are still to be executed.
@@ -92,7 +103,10 @@ impl Reader {
         for sql in &query.statements {
             let add = |row: Row| {
                 let mut columns = row.columns();
-                let key = columns.by_ref().take(query.key_columns).map(|(_, value)| value.unwrap_or_default().to_vec());
+                let key = columns
+                    .by_ref()
+                    .take(query.key_columns)
+                    .map(|(_, value)| value.unwrap_or_default().to_vec());
                 let (digest, mut hasher) = (digests.entry(key.collect()).or_default(), DefaultHasher::new());
                 columns
                     .filter(|(name, _)| !IGNORED_COLUMNS.contains(&&**name))
@@ -109,7 +123,10 @@ impl Reader {
         let row = self.0.row(sql, SILENCE).await?;
         // `GROUP_CONCAT` cuts its result with only a warning.
         let digest = (!self.0.has_warnings()).then(|| row.text_or_empty("digest"));
-        Ok(Summary { count: row.number("count").unwrap_or_default(), digest })
+        Ok(Summary {
+            count: row.number("count").unwrap_or_default(),
+            digest,
+        })
     }
 
     /// Returns the ids of the clients' sessions that have `sql_log_bin` off.
@@ -131,7 +148,10 @@ impl Reader {
 
     /// Returns whether opening this table would cause a GTID ([`tables::StoredTable::is_unopened`]).
     pub(crate) async fn is_unopened(&mut self, schema: &str, table: &str) -> Result<bool, MysqlError> {
-        let name = TableName { schema: schema.to_owned(), table: table.to_owned() };
+        let name = TableName {
+            schema: schema.to_owned(),
+            table: table.to_owned(),
+        };
         match tables::find(&mut self.0, &name).await? {
             Some(table) => table.is_unopened(&mut self.0).await,
             None => Ok(false),

@@ -41,7 +41,11 @@ impl Column {
     /// Returns an expression for bytes that determine the value.
     fn bytes(&self) -> String {
         // MySQL rounds the text of a floating-point number. A point has it as it is stored.
-        let value = if self.is_float() { format!("POINT(0, {})", self.name) } else { self.exact() };
+        let value = if self.is_float() {
+            format!("POINT(0, {})", self.name)
+        } else {
+            self.exact()
+        };
         format!("CAST({value} AS BINARY)")
     }
 
@@ -68,7 +72,11 @@ impl Column {
             name if self.is_number() || self.is_time() || is_string => name,
             name => format!("SHA2({name}, 256)"),
         };
-        if self.is_nullable { format!("IFNULL({value}, CAST('N{token}' AS BINARY))") } else { value }
+        if self.is_nullable {
+            format!("IFNULL({value}, CAST('N{token}' AS BINARY))")
+        } else {
+            value
+        }
     }
 
     /// Returns the SQL literal for a result of [`Self::bytes`].
@@ -77,7 +85,9 @@ impl Column {
             return format!("{:e}", f64::from_le_bytes(*stored));
         }
         let hex = || value.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-        let text = str::from_utf8(value).ok().filter(|text| !text.contains(char::is_control));
+        let text = str::from_utf8(value)
+            .ok()
+            .filter(|text| !text.contains(char::is_control));
         match (text, self.charset.as_deref()) {
             (Some(number), _) if self.is_number() => number.to_owned(),
             (Some(text), charset) if self.is_time() || charset.is_some_and(|it| it.starts_with("utf8")) => {
@@ -137,25 +147,45 @@ impl Table {
         );
         let mut indexes = BTreeMap::<_, Vec<_>>::new();
         for row in reader.rows(&sql).await? {
-            let (index, name) = (row.text_or_empty("INDEX_NAME"), identifier(&row.text_or_empty("COLUMN_NAME")));
+            let (index, name) = (
+                row.text_or_empty("INDEX_NAME"),
+                identifier(&row.text_or_empty("COLUMN_NAME")),
+            );
             let column = columns.iter().find(|column| column.name == name && !column.is_nullable);
             let part = column.filter(|_| row.text("SUB_PART").is_none());
             let part = part.map(|column| (column.clone(), row.is_on("is_descending")));
-            indexes.entry((index != "PRIMARY", identifier(&index))).or_default().push(part);
+            indexes
+                .entry((index != "PRIMARY", identifier(&index)))
+                .or_default()
+                .push(part);
         }
-        let usable = indexes
-            .into_iter()
-            .filter_map(|((_, name), parts)| Some(Index { name, parts: parts.into_iter().collect::<Option<_>>()? }));
+        let usable = indexes.into_iter().filter_map(|((_, name), parts)| {
+            Some(Index {
+                name,
+                parts: parts.into_iter().collect::<Option<_>>()?,
+            })
+        });
         // MySQL finds a range only by a plain first column.
-        let index = usable.into_iter().find(|index| index.parts[0].0.exact() == index.parts[0].0.name);
+        let index = usable
+            .into_iter()
+            .find(|index| index.parts[0].0.exact() == index.parts[0].0.name);
         let name = format!("{}.{}", identifier(schema), identifier(name));
-        Ok((!columns.is_empty()).then_some(Self { name, columns, token: token.to_owned(), index }))
+        Ok((!columns.is_empty()).then_some(Self {
+            name,
+            columns,
+            token: token.to_owned(),
+            index,
+        }))
     }
 
     /// Returns the quoted names of the columns that `other` lacks.
     pub(crate) fn columns_beyond(&self, other: &Self) -> Vec<String> {
         let is_own = |column: &&Column| other.columns.iter().all(|theirs| theirs.name != column.name);
-        self.columns.iter().filter(is_own).map(|column| column.name.clone()).collect()
+        self.columns
+            .iter()
+            .filter(is_own)
+            .map(|column| column.name.clone())
+            .collect()
     }
 
     /// Keeps only the columns and the index that a member's definition of the table has too.
@@ -166,7 +196,10 @@ impl Table {
         self.columns.iter_mut().for_each(|column| column.is_nullable = true);
 
         let order = |index: &Index| {
-            let parts = index.parts.iter().map(|(it, down)| (it.exact(), it.is_number(), it.collation.clone(), *down));
+            let parts = index
+                .parts
+                .iter()
+                .map(|(it, down)| (it.exact(), it.is_number(), it.collation.clone(), *down));
             (index.name.clone(), parts.collect::<Vec<_>>())
         };
         if self.index.as_ref().map(order) != other.index.as_ref().map(order) {
@@ -177,8 +210,11 @@ impl Table {
     /// Returns the values of a row, as arguments of `CONCAT`.
     fn row(&self) -> String {
         let token = &self.token;
-        let values: String =
-            self.columns.iter().map(|it| format!(", {}, _binary'{token}'", it.hashed(token))).collect();
+        let values: String = self
+            .columns
+            .iter()
+            .map(|it| format!(", {}, _binary'{token}'", it.hashed(token)))
+            .collect();
         // Unlike a literal, a cast outranks the columns' character sets, so that MySQL converts nothing.
         format!("CAST('' AS BINARY){values}")
     }
@@ -197,7 +233,11 @@ impl Table {
     }
 
     fn equalities(&self, key: &Key) -> Vec<String> {
-        self.parts().iter().zip(key).map(|((it, _), value)| format!("{} = {}", it.exact(), it.literal(value))).collect()
+        self.parts()
+            .iter()
+            .zip(key)
+            .map(|((it, _), value)| format!("{} = {}", it.exact(), it.literal(value)))
+            .collect()
     }
 
     /// Returns the condition for the keys after `key`, or else for all others. MySQL would not use the index for a row
@@ -206,24 +246,42 @@ impl Table {
         let equalities = self.equalities(key);
         let term = |(position, ((column, is_descending), value)): (usize, (&(Column, bool), &Vec<u8>))| {
             let operator = if is_after == *is_descending { "<" } else { ">" };
-            let or_equal = if !is_after && position + 1 == key.len() { "=" } else { "" };
+            let or_equal = if !is_after && position + 1 == key.len() {
+                "="
+            } else {
+                ""
+            };
             let comparison = format!("{} {operator}{or_equal} {}", column.exact(), column.literal(value));
             [&equalities[..position], &[comparison]].concat().join(" AND ")
         };
         let terms: Vec<String> = self.parts().iter().zip(key).enumerate().map(term).collect();
-        if terms.len() == 1 { terms.concat() } else { format!("({})", terms.join(" OR ")) }
+        if terms.len() == 1 {
+            terms.concat()
+        } else {
+            format!("({})", terms.join(" OR "))
+        }
     }
 
     /// Returns the condition for a range. It is `TRUE` for the whole table.
     pub(crate) fn condition(&self, range: &Range) -> String {
         let sides = [(&range.after, true), (&range.to, false)];
-        let sides: Vec<_> =
-            sides.iter().filter_map(|(key, is_after)| Some(self.side(key.as_ref()?, *is_after))).collect();
-        if sides.is_empty() { "TRUE".to_owned() } else { sides.join(" AND ") }
+        let sides: Vec<_> = sides
+            .iter()
+            .filter_map(|(key, is_after)| Some(self.side(key.as_ref()?, *is_after)))
+            .collect();
+        if sides.is_empty() {
+            "TRUE".to_owned()
+        } else {
+            sides.join(" AND ")
+        }
     }
 
     fn rows_in(&self, range: &Range) -> String {
-        let hint = self.index.iter().map(|index| format!("FORCE INDEX ({})", index.name)).collect::<String>();
+        let hint = self
+            .index
+            .iter()
+            .map(|index| format!("FORCE INDEX ({})", index.name))
+            .collect::<String>();
         format!("FROM {} {hint} WHERE {}", self.name, self.condition(range))
     }
 
@@ -254,8 +312,15 @@ impl Table {
     ) -> Result<Option<Key>, MysqlError> {
         let direction = |is_descending: bool| if is_descending == is_reversed { "ASC" } else { "DESC" };
         let order = self.list(|(column, is_descending)| format!("{} {}", column.name, direction(*is_descending)));
-        let sql = format!("SELECT {} {} ORDER BY {order} LIMIT {offset}, 1", self.key_columns(), self.rows_in(range));
-        let query = Query { statements: vec![sql], key_columns: self.parts().len() };
+        let sql = format!(
+            "SELECT {} {} ORDER BY {order} LIMIT {offset}, 1",
+            self.key_columns(),
+            self.rows_in(range)
+        );
+        let query = Query {
+            statements: vec![sql],
+            key_columns: self.parts().len(),
+        };
         Ok(reader.digests(&query).await?.into_keys().next())
     }
 
@@ -272,13 +337,20 @@ impl Table {
         // `CONCAT` is NULL beyond `max_allowed_packet`. Such a row must never count as equal.
         let hash = format!("SHA2(IFNULL(CONCAT({}), UUID()), 256)", self.row());
         let sql = match self.index {
-            Some(_) => format!("SELECT {}, LEFT({hash}, 16) {}", self.key_columns(), self.rows_in(range)),
+            Some(_) => format!(
+                "SELECT {}, LEFT({hash}, 16) {}",
+                self.key_columns(),
+                self.rows_in(range)
+            ),
             None => format!(
                 "SELECT CONV(LEFT({hash}, 4), 16, 10) >> 2, COUNT(*), SUM(CAST(CONV(RIGHT({hash}, 16), 16, 10) AS UNSIGNED)) \
                  {} GROUP BY 1",
                 self.rows_in(range)
             ),
         };
-        Query { statements: vec![sql], key_columns: self.parts().len().max(1) }
+        Query {
+            statements: vec![sql],
+            key_columns: self.parts().len().max(1),
+        }
     }
 }

@@ -22,7 +22,11 @@ impl Version {
     /// Returns the statement that shows the binlog position. 8.2 added the new form, and 8.4 removed the old one.
     #[must_use]
     pub(crate) fn binary_log_status(self) -> &'static str {
-        if self >= Version(8, 2, 0) { "SHOW BINARY LOG STATUS" } else { "SHOW MASTER STATUS" }
+        if self >= Version(8, 2, 0) {
+            "SHOW BINARY LOG STATUS"
+        } else {
+            "SHOW MASTER STATUS"
+        }
     }
 }
 
@@ -85,16 +89,25 @@ pub(crate) struct Flavor {
 
 impl Flavor {
     pub(crate) fn is_mariadb(&self) -> bool {
-        [&self.version, &self.comment].iter().any(|text| text.to_ascii_lowercase().contains("mariadb"))
+        [&self.version, &self.comment]
+            .iter()
+            .any(|text| text.to_ascii_lowercase().contains("mariadb"))
     }
 
     /// Returns why the server is unsupported, with a hint, or `None` if it is supported.
     pub(crate) fn unsupported(&self) -> Option<String> {
         let old = Version::parse(&self.version).is_none_or(|version| version < Version::OLDEST);
         Some(if self.is_mariadb() {
-            format!("MariaDB ({}) is not supported; hint: point mysql.* to a MySQL server", self.version)
+            format!(
+                "MariaDB ({}) is not supported; hint: point mysql.* to a MySQL server",
+                self.version
+            )
         } else if old {
-            format!("MySQL {} is older than {}; hint: upgrade the server", self.version, Version::OLDEST)
+            format!(
+                "MySQL {} is older than {}; hint: upgrade the server",
+                self.version,
+                Version::OLDEST
+            )
         } else if self.group_member {
             "Group Replication is not supported; \
              hint: run STOP GROUP_REPLICATION and set up asynchronous replication, or remove the agent"
@@ -138,11 +151,41 @@ mod tests {
     fn unsupported_servers_get_a_hint() {
         assert_eq!(good().unsupported(), None);
         let cases = [
-            (Flavor { version: "11.4.2-MariaDB".into(), ..good() }, "MariaDB"),
-            (Flavor { version: "8.0.25".into(), ..good() }, "upgrade"),
-            (Flavor { version: "?".into(), ..good() }, "upgrade"),
-            (Flavor { group_member: true, ..good() }, "STOP GROUP_REPLICATION"),
-            (Flavor { gtid_mode: "OFF_PERMISSIVE".into(), ..good() }, "gtid_mode=ON"),
+            (
+                Flavor {
+                    version: "11.4.2-MariaDB".into(),
+                    ..good()
+                },
+                "MariaDB",
+            ),
+            (
+                Flavor {
+                    version: "8.0.25".into(),
+                    ..good()
+                },
+                "upgrade",
+            ),
+            (
+                Flavor {
+                    version: "?".into(),
+                    ..good()
+                },
+                "upgrade",
+            ),
+            (
+                Flavor {
+                    group_member: true,
+                    ..good()
+                },
+                "STOP GROUP_REPLICATION",
+            ),
+            (
+                Flavor {
+                    gtid_mode: "OFF_PERMISSIVE".into(),
+                    ..good()
+                },
+                "gtid_mode=ON",
+            ),
         ];
         for (flavor, part) in cases {
             let text = flavor.unsupported().unwrap();

@@ -88,7 +88,10 @@ impl MysqlError {
         const SECURE_TRANSPORT_REQUIRED: u16 = 3159;
         let why = match (error, files) {
             (Error::Server(server), None) if server.code == SECURE_TRANSPORT_REQUIRED => {
-                format!("the server requires TLS ({}); hint: set mysql.tls.ca_file", server.message)
+                format!(
+                    "the server requires TLS ({}); hint: set mysql.tls.ca_file",
+                    server.message
+                )
             }
             (Error::Driver(DriverError::NoClientSslFlagFromServer), _) => {
                 "the server has TLS disabled; hint: set ssl_ca, ssl_cert and ssl_key in my.cnf, or remove mysql.tls"
@@ -114,21 +117,35 @@ impl MysqlError {
                 Self::AccessDenied { at, message }
             }
             // A real server sends at most MYSQL_ERRMSG_SIZE bytes.
-            Error::Server(error) => {
-                Self::of_server(at, error.code, format!("{:.512}", error.message).replace(char::is_control, " "))
-            }
+            Error::Server(error) => Self::of_server(
+                at,
+                error.code,
+                format!("{:.512}", error.message).replace(char::is_control, " "),
+            ),
             Error::Io(IoError::Io(error)) if connecting && matches!(error.kind(), ConnectionRefused | NotFound) => {
-                Self::Refused { at, why: error.to_string() }
+                Self::Refused {
+                    at,
+                    why: error.to_string(),
+                }
             }
-            Error::Io(IoError::Io(error)) => Self::Lost { at, why: error.to_string() },
-            Error::Driver(DriverError::ConnectionClosed) => Self::Lost { at, why: "closed by the server".into() },
+            Error::Io(IoError::Io(error)) => Self::Lost {
+                at,
+                why: error.to_string(),
+            },
+            Error::Driver(DriverError::ConnectionClosed) => Self::Lost {
+                at,
+                why: "closed by the server".into(),
+            },
             // MySQL hides missing accounts by requesting an auth plugin chosen from the user name, sometimes
             // `sha256_password` (observed on 9.7).
             Error::Driver(DriverError::UnknownAuthPlugin { name }) => {
                 let message = format!("the account does not exist, or uses {name} instead of caching_sha2_password");
                 Self::AccessDenied { at, message }
             }
-            other => Self::Lost { at, why: other.to_string() },
+            other => Self::Lost {
+                at,
+                why: other.to_string(),
+            },
         }
     }
 
@@ -186,7 +203,10 @@ impl MysqlError {
 
     /// Whether the server did not answer. An error message is an answer too.
     pub(crate) fn is_unanswered(&self) -> bool {
-        matches!(self, Self::Lost { .. } | Self::Timeout { .. } | Self::Unresolved { .. } | Self::Refused { .. })
+        matches!(
+            self,
+            Self::Lost { .. } | Self::Timeout { .. } | Self::Unresolved { .. } | Self::Refused { .. }
+        )
     }
 
     /// Whether the connection cannot be used any more.
@@ -202,7 +222,13 @@ pub(crate) trait OrEmpty {
 
 impl<T: Default> OrEmpty for Result<T, MysqlError> {
     fn or_empty_if(self, is_expected: fn(&MysqlError) -> bool) -> Self {
-        self.or_else(|error| if is_expected(&error) { Ok(T::default()) } else { Err(error) })
+        self.or_else(|error| {
+            if is_expected(&error) {
+                Ok(T::default())
+            } else {
+                Err(error)
+            }
+        })
     }
 }
 
@@ -214,7 +240,11 @@ mod tests {
 
     fn server(code: u16, message: &str) -> MysqlError {
         MysqlError::of(
-            Error::Server(mysql_async::ServerError { code, message: message.into(), state: "HY000".into() }),
+            Error::Server(mysql_async::ServerError {
+                code,
+                message: message.into(),
+                state: "HY000".into(),
+            }),
             "db1:3306",
             false,
         )
@@ -223,12 +253,24 @@ mod tests {
     #[test]
     fn distinguishes_a_refusal_from_a_dead_server() {
         assert!(matches!(server(1045, "Access denied"), MysqlError::AccessDenied { .. }));
-        assert!(matches!(server(1040, "Too many connections"), MysqlError::TooManyConnections { .. }));
-        assert!(matches!(server(1135, "Can't create a new thread"), MysqlError::TooManyConnections { .. }));
+        assert!(matches!(
+            server(1040, "Too many connections"),
+            MysqlError::TooManyConnections { .. }
+        ));
+        assert!(matches!(
+            server(1135, "Can't create a new thread"),
+            MysqlError::TooManyConnections { .. }
+        ));
         let io =
             |kind, connecting| MysqlError::of(Error::Io(IoError::Io(io::Error::from(kind))), "db1:3306", connecting);
-        assert!(matches!(io(io::ErrorKind::ConnectionRefused, true), MysqlError::Refused { .. }));
-        assert!(matches!(io(io::ErrorKind::ConnectionReset, false), MysqlError::Lost { .. }));
+        assert!(matches!(
+            io(io::ErrorKind::ConnectionRefused, true),
+            MysqlError::Refused { .. }
+        ));
+        assert!(matches!(
+            io(io::ErrorKind::ConnectionReset, false),
+            MysqlError::Lost { .. }
+        ));
     }
 
     #[test]

@@ -19,7 +19,10 @@ pub(crate) struct Job<C, T> {
 
 impl<C: Send + 'static, T: Send + 'static> Job<C, T> {
     pub(crate) fn new(connection: C) -> Self {
-        Self { connection: Arc::new(Mutex::new(connection)), running: None }
+        Self {
+            connection: Arc::new(Mutex::new(connection)),
+            running: None,
+        }
     }
 
     /// Whether the result of an operation has yet to be collected.
@@ -39,7 +42,9 @@ impl<C: Send + 'static, T: Send + 'static> Job<C, T> {
     {
         if !self.is_pending() {
             let connection = self.connection.clone();
-            self.running = Some(tokio::spawn(async move { operation(connection.lock_owned().await).await }));
+            self.running = Some(tokio::spawn(
+                async move { operation(connection.lock_owned().await).await },
+            ));
         }
     }
 

@@ -62,9 +62,19 @@ impl Location {
     pub fn tcp(address: &str) -> Result<Self, BadAddress> {
         let bad = || BadAddress(address.to_owned());
         let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
-        let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+        let host = host
+            .strip_prefix('[')
+            .and_then(|host| host.strip_suffix(']'))
+            .unwrap_or(host);
         let port = port.parse().ok().filter(|port| *port != 0).ok_or_else(bad)?;
-        if host.is_empty() { Err(bad()) } else { Ok(Self::Tcp { host: host.to_owned(), port }) }
+        if host.is_empty() {
+            Err(bad())
+        } else {
+            Ok(Self::Tcp {
+                host: host.to_owned(),
+                port,
+            })
+        }
     }
 }
 
@@ -101,7 +111,14 @@ struct Secrets {
 impl Target {
     /// Creates a target without TLS.
     pub fn new(location: Location, user: &str, password: &str) -> Self {
-        Self::of(location, user, Secrets { password: password.to_owned(), tls: None })
+        Self::of(
+            location,
+            user,
+            Secrets {
+                password: password.to_owned(),
+                tls: None,
+            },
+        )
     }
 
     fn of(location: Location, user: &str, secrets: Secrets) -> Self {
@@ -116,7 +133,10 @@ impl Target {
 
     /// Uses TLS even without a CA that verifies the server. That protects a password as well as the login does.
     pub(crate) fn encrypted(self) -> Self {
-        Self { always_encrypts: true, ..self }
+        Self {
+            always_encrypts: true,
+            ..self
+        }
     }
 
     /// Connects to `ip` without asking DNS. TLS still verifies the host's name.
@@ -127,13 +147,23 @@ impl Target {
     /// Enables TLS for TCP connections.
     #[must_use]
     pub fn with_tls(self, files: Files) -> Self {
-        let secrets = Secrets { password: self.password(), tls: Some(files) };
+        let secrets = Secrets {
+            password: self.password(),
+            tls: Some(files),
+        };
         Self::of(self.location, &self.user, secrets)
     }
 
     /// Returns a target for another account at `address` (`host:port`), with the same TLS settings.
     pub(crate) fn account_at(&self, address: &str, user: &str, password: &str) -> Result<Self, BadAddress> {
-        Ok(Self::of(Location::tcp(address)?, user, Secrets { password: password.to_owned(), tls: self.tls() }))
+        Ok(Self::of(
+            Location::tcp(address)?,
+            user,
+            Secrets {
+                password: password.to_owned(),
+                tls: self.tls(),
+            },
+        ))
     }
 
     /// The same account on the server at `address` (`host:port`).
@@ -142,7 +172,11 @@ impl Target {
     }
 
     pub(crate) fn at_location(&self, location: Location) -> Self {
-        Self { location, ip: None, ..self.clone() }
+        Self {
+            location,
+            ip: None,
+            ..self.clone()
+        }
     }
 
     /// Takes the password and TLS files of `other`, also in all clones and at all locations. Connections stay open.
@@ -177,15 +211,26 @@ impl Target {
     /// # Errors
     /// [`MysqlError::Refused`] if the socket is missing or another user's.
     pub(crate) fn verified(&self) -> Result<(Self, Option<TrustedSocket>), MysqlError> {
-        let Location::Socket(path) = &self.location else { return Ok((self.clone(), None)) };
-        let verified = TrustedSocket::open(path)
-            .and_then(|socket| Ok((Self { location: Location::Socket(socket.path()?), ..self.clone() }, Some(socket))));
+        let Location::Socket(path) = &self.location else {
+            return Ok((self.clone(), None));
+        };
+        let verified = TrustedSocket::open(path).and_then(|socket| {
+            Ok((
+                Self {
+                    location: Location::Socket(socket.path()?),
+                    ..self.clone()
+                },
+                Some(socket),
+            ))
+        });
         verified.map_err(|error| self.classify(error.into()))
     }
 
     /// Resolves the host's name within `limit`, so that a resolver that is down is not taken for a silent server.
     async fn resolve(&self, limit: Duration) -> Result<Option<Vec<IpAddr>>, MysqlError> {
-        let Location::Tcp { host, port } = &self.location else { return Ok(None) };
+        let Location::Tcp { host, port } = &self.location else {
+            return Ok(None);
+        };
         if let Some(ip) = self.ip {
             return Ok(Some(vec![ip]));
         }
@@ -194,13 +239,18 @@ impl Target {
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("DNS did not answer within {} ms", limit.as_millis()),
         };
-        Err(MysqlError::Unresolved { at: self.location.to_string(), why })
+        Err(MysqlError::Unresolved {
+            at: self.location.to_string(),
+            why,
+        })
     }
 
     async fn connect(&self, addresses: Option<Vec<IpAddr>>) -> Result<Conn, MysqlError> {
         let (target, _socket) = self.verified()?;
         let options = OptsBuilder::from_opts(target.opts().await?).resolved_ips(addresses);
-        driver::connect(options.into()).await.map_err(|error| self.classify(error))
+        driver::connect(options.into())
+            .await
+            .map_err(|error| self.classify(error))
     }
 
     /// Returns an option file (`--defaults-file`) for MySQL's client tools. It contains the password.
@@ -208,11 +258,18 @@ impl Target {
         // Quoting follows "Using Option Files" in the MySQL manual.
         let escape = |value: &str| value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n");
         let line = |key: &str, value: &str| format!("{key}=\"{}\"\n", escape(value));
-        let mut text = format!("[client]\n{}{}", line("user", &self.user), line("password", &self.password()));
+        let mut text = format!(
+            "[client]\n{}{}",
+            line("user", &self.user),
+            line("password", &self.password())
+        );
         match &self.location {
             Location::Socket(path) => text += &line("socket", &path.to_string_lossy()),
             Location::Tcp { host, port } => {
-                text += &format!("{}port={port}\nprotocol=TCP\nget-server-public-key\n", line("host", host));
+                text += &format!(
+                    "{}port={port}\nprotocol=TCP\nget-server-public-key\n",
+                    line("host", host)
+                );
                 for (key, file) in self.tls().iter().flat_map(Files::named) {
                     text += &line(key, &file.to_string_lossy());
                 }
@@ -234,9 +291,13 @@ impl Target {
             let exchange = async {
                 let own = self.opts().await?;
                 let tls = tls.or_else(|| own.ssl_opts().cloned());
-                let options = OptsBuilder::from_opts(own).ssl_opts(tls).max_allowed_packet(Some(1 << 16));
+                let options = OptsBuilder::from_opts(own)
+                    .ssl_opts(tls)
+                    .max_allowed_packet(Some(1 << 16));
                 let options = options.resolved_ips(addresses);
-                let mut conn = driver::connect(options.into()).await.map_err(|error| self.classify(error))?;
+                let mut conn = driver::connect(options.into())
+                    .await
+                    .map_err(|error| self.classify(error))?;
                 let prepared = driver::contained(conn.prep("SHOW REPLICAS")).await.map(drop);
                 let _ = driver::contained(conn.disconnect()).await;
                 prepared.map_err(|error| self.classify(error))
@@ -245,10 +306,18 @@ impl Target {
         };
         // A separate runtime, because the timers of the caller's would panic if it shut down meanwhile.
         let thread = spawn_blocking(|| {
-            Builder::new_current_thread().enable_all().build().map(|runtime| runtime.block_on(login))
+            Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .map(|runtime| runtime.block_on(login))
         });
         let result = thread.await.unwrap_or_else(|error| Err(error.into()));
-        result.unwrap_or_else(|error| Err(MysqlError::Lost { at, why: error.to_string() }))
+        result.unwrap_or_else(|error| {
+            Err(MysqlError::Lost {
+                at,
+                why: error.to_string(),
+            })
+        })
     }
 
     async fn opts(&self) -> Result<Opts, MysqlError> {
@@ -268,11 +337,15 @@ impl Target {
         };
         let opts = opts.ip_or_hostname(host.clone()).tcp_port(*port).tcp_nodelay(true);
         let Some(files) = &tls else {
-            let unverified =
-                SslOpts::default().with_danger_accept_invalid_certs(true).with_danger_skip_domain_validation(true);
+            let unverified = SslOpts::default()
+                .with_danger_accept_invalid_certs(true)
+                .with_danger_skip_domain_validation(true);
             return Ok(opts.ssl_opts(self.always_encrypts.then_some(unverified)).into());
         };
-        let bad = |bad: BadFile| MysqlError::Tls { at: self.location.to_string(), why: bad.to_string() };
+        let bad = |bad: BadFile| MysqlError::Tls {
+            at: self.location.to_string(),
+            why: bad.to_string(),
+        };
         Ok(opts.ssl_opts(ssl_options(&*files.current().await.map_err(bad)?)).into())
     }
 
@@ -290,7 +363,10 @@ impl Target {
 /// Trusts only the configured CAs, and verifies the host name.
 pub(super) fn ssl_options(material: &Material) -> SslOpts {
     let bytes = |pem: &str| pem.as_bytes().to_vec().into();
-    let identity = material.identity.as_ref().map(|(chain, key)| ClientIdentity::new(bytes(chain), bytes(key)));
+    let identity = material
+        .identity
+        .as_ref()
+        .map(|(chain, key)| ClientIdentity::new(bytes(chain), bytes(key)));
     SslOpts::default()
         .with_disable_built_in_roots(true)
         .with_root_certs(vec![bytes(&material.ca)])
@@ -358,7 +434,8 @@ impl Row {
 
     /// Returns whether the column is `1`, `ON` or `Yes`.
     pub fn is_on(&self, column: &str) -> bool {
-        self.text(column).is_some_and(|text| matches!(text.to_ascii_uppercase().as_str(), "1" | "ON" | "YES"))
+        self.text(column)
+            .is_some_and(|text| matches!(text.to_ascii_uppercase().as_str(), "1" | "ON" | "YES"))
     }
 
     /// Returns the column as a GTID set. `at` names the server in an error.
@@ -373,10 +450,14 @@ impl Row {
 
     /// Returns each column's name and bytes, in order.
     pub(super) fn columns(&self) -> impl Iterator<Item = (Cow<'_, str>, Option<&[u8]>)> {
-        self.0.columns_ref().iter().enumerate().map(|(index, column)| match self.0.as_ref(index) {
-            Some(Value::Bytes(bytes)) => (column.name_str(), Some(bytes.as_slice())),
-            _ => (column.name_str(), None),
-        })
+        self.0
+            .columns_ref()
+            .iter()
+            .enumerate()
+            .map(|(index, column)| match self.0.as_ref(index) {
+                Some(Value::Bytes(bytes)) => (column.name_str(), Some(bytes.as_slice())),
+                _ => (column.name_str(), None),
+            })
     }
 
     fn value<T: FromValue>(&self, column: &str) -> Option<T> {
@@ -447,14 +528,27 @@ impl Connection {
         let opening = async {
             let mut conn = InFlight(Some(target.connect(addresses).await?));
             let setup = format!("{}; {AVOID_DISK}", session(lock_wait));
-            match conn.query(setup.as_bytes(), drop).await.map_err(|error| target.classify(error)) {
+            match conn
+                .query(setup.as_bytes(), drop)
+                .await
+                .map_err(|error| target.classify(error))
+            {
                 Err(error) if error.code() != Some(code::PRIVILEGE_NEEDED) => Err(error),
                 _ => Ok(conn.finish()),
             }
         };
         let opened = timeout_at(deadline, opening).await;
-        let conn = opened.unwrap_or_else(|_| Err(MysqlError::Timeout { at: at.clone(), after: limit }))?;
-        Ok(Self { id: conn.id(), conn: Some(conn), at })
+        let conn = opened.unwrap_or_else(|_| {
+            Err(MysqlError::Timeout {
+                at: at.clone(),
+                after: limit,
+            })
+        })?;
+        Ok(Self {
+            id: conn.id(),
+            conn: Some(conn),
+            at,
+        })
     }
 
     /// Returns the driver's connection, which must be [`Self::usable`].
@@ -505,12 +599,19 @@ impl Connection {
         map: impl FnMut(Row) -> T + Send,
     ) -> Result<Vec<T>, MysqlError> {
         let Some(conn) = self.conn.take() else {
-            return Err(MysqlError::Lost { at: self.at.clone(), why: "closed after an earlier failure".into() });
+            return Err(MysqlError::Lost {
+                at: self.at.clone(),
+                why: "closed after an earlier failure".into(),
+            });
         };
         // Put the connection back only after a response. Cancelling this future then closes it instead of leaving a
         // response pending.
         let mut conn = InFlight(Some(conn));
-        let query = async { conn.query(sql, map).await.map_err(|error| MysqlError::of(error, &self.at, false)) };
+        let query = async {
+            conn.query(sql, map)
+                .await
+                .map_err(|error| MysqlError::of(error, &self.at, false))
+        };
         let result = within(limit, &self.at, query).await;
         if !result.as_ref().is_err_and(MysqlError::is_connection_broken) {
             self.conn = Some(conn.finish());
@@ -538,9 +639,11 @@ impl Connection {
     ) -> Result<(), MysqlError> {
         let (at, id) = (self.at.clone(), self.id);
         let interrupted = |error: MysqlError| match error {
-            MysqlError::Server { at, code: code::INTERRUPTED | code::LOCK_WAIT_TIMEOUT, .. } => {
-                MysqlError::Timeout { at, after: limit }
-            }
+            MysqlError::Server {
+                at,
+                code: code::INTERRUPTED | code::LOCK_WAIT_TIMEOUT,
+                ..
+            } => MysqlError::Timeout { at, after: limit },
             other => other,
         };
         let statement = self.run(sql, limit + KILL_GRACE * 2);
@@ -553,7 +656,10 @@ impl Connection {
         match timeout(KILL_GRACE, statement).await {
             Ok(result) => result.map_err(interrupted),
             // Dropping the unfinished statement closes the connection.
-            Err(_) => Err(MysqlError::Lost { at, why: "statement still running after KILL QUERY".into() }),
+            Err(_) => Err(MysqlError::Lost {
+                at,
+                why: "statement still running after KILL QUERY".into(),
+            }),
         }
     }
 }
@@ -570,13 +676,21 @@ pub struct LazyConnection {
 impl LazyConnection {
     /// Creates the handle without connecting.
     pub fn new(target: Target) -> Self {
-        Self { target, lock_wait: 1, connection: None }
+        Self {
+            target,
+            lock_wait: 1,
+            connection: None,
+        }
     }
 
     /// Like `new`, but statements wait indefinitely for metadata locks. The process list then shows what they wait for,
     /// which a timeout error would not.
     pub fn without_lock_timeout(target: Target) -> Self {
-        Self { target, lock_wait: MAX_LOCK_WAIT, connection: None }
+        Self {
+            target,
+            lock_wait: MAX_LOCK_WAIT,
+            connection: None,
+        }
     }
 
     pub fn target(&self) -> &Target {
@@ -599,7 +713,10 @@ impl LazyConnection {
 
     /// Returns the connection id, if connected.
     pub fn id(&self) -> Option<u32> {
-        self.connection.as_ref().filter(|connection| connection.usable()).map(Connection::id)
+        self.connection
+            .as_ref()
+            .filter(|connection| connection.usable())
+            .map(Connection::id)
     }
 
     /// Executes an idempotent statement. Retries once if an existing connection was lost, because it may just have been
@@ -635,7 +752,10 @@ fn gtid_set(text: &str, at: &str) -> Result<GtidSet, MysqlError> {
 }
 
 fn first_row(rows: Vec<Row>, at: &str) -> Result<Row, MysqlError> {
-    rows.into_iter().next().ok_or_else(|| MysqlError::Lost { at: at.to_owned(), why: "empty result set".into() })
+    rows.into_iter().next().ok_or_else(|| MysqlError::Lost {
+        at: at.to_owned(),
+        why: "empty result set".into(),
+    })
 }
 
 /// Applies one timeout to work that takes several round trips.
@@ -644,13 +764,21 @@ pub(crate) async fn within<T>(
     at: &str,
     work: impl Future<Output = Result<T, MysqlError>>,
 ) -> Result<T, MysqlError> {
-    timeout(limit, work).await.unwrap_or_else(|_| Err(MysqlError::Timeout { at: at.to_owned(), after: limit }))
+    timeout(limit, work).await.unwrap_or_else(|_| {
+        Err(MysqlError::Timeout {
+            at: at.to_owned(),
+            after: limit,
+        })
+    })
 }
 
 /// Quotes an SQL string literal. Backslash escapes apply, because our sessions have an empty `sql_mode`. Quotes are
 /// doubled, so the text cannot end the literal under `NO_BACKSLASH_ESCAPES` either.
 pub(crate) fn literal(text: &str) -> String {
-    format!("'{}'", text.replace('\\', r"\\").replace('\'', "''").replace('\0', r"\0"))
+    format!(
+        "'{}'",
+        text.replace('\\', r"\\").replace('\'', "''").replace('\0', r"\0")
+    )
 }
 
 pub(crate) fn identifier(name: &str) -> String {
@@ -671,9 +799,21 @@ mod tests {
     #[test]
     fn option_file_quotes_any_password() {
         let target = Target::new(Location::Socket("/run/s".into()), "agent", r#"a"b\#c 'd"#);
-        let lines = ["[client]", r#"user="agent""#, r#"password="a\"b\\#c 'd""#, r#"socket="/run/s""#, ""];
+        let lines = [
+            "[client]",
+            r#"user="agent""#,
+            r#"password="a\"b\\#c 'd""#,
+            r#"socket="/run/s""#,
+            "",
+        ];
         assert_eq!(target.option_file(), lines.join("\n"));
-        assert!(target.at("[::1]:3306").unwrap().option_file().contains("host=\"::1\"\nport=3306\nprotocol=TCP\n"));
+        assert!(
+            target
+                .at("[::1]:3306")
+                .unwrap()
+                .option_file()
+                .contains("host=\"::1\"\nport=3306\nprotocol=TCP\n")
+        );
     }
 
     /// A resolver rejects an empty label without asking a server.
@@ -684,7 +824,12 @@ mod tests {
             Connection::open(&target, STATEMENT_TIMEOUT).await.unwrap_err(),
             target.try_replica_login(None, STATEMENT_TIMEOUT).await.unwrap_err(),
         ];
-        assert!(errors.iter().all(|error| error.to_string().contains("does not resolve")), "{errors:?}");
+        assert!(
+            errors
+                .iter()
+                .all(|error| error.to_string().contains("does not resolve")),
+            "{errors:?}"
+        );
     }
 
     #[test]

@@ -22,7 +22,11 @@ pub enum ControlError {
     Address(#[from] BadAddress),
     /// The server at the address has an unexpected `server_uuid`.
     #[error("{address} has server_uuid {found}, expected {expected}; hint: check mysql.advertise on every host")]
-    WrongServer { address: String, expected: String, found: String },
+    WrongServer {
+        address: String,
+        expected: String,
+        found: String,
+    },
     /// The lease expired before writes were enabled. The server is still read-only.
     #[error("the lease expired before writes were enabled; the server stays read-only")]
     TooLate,
@@ -72,7 +76,13 @@ impl From<&ControlError> for ActionError {
                     | ControlError::BeingStopped
                     | ControlError::ManuallyFenced
             ),
-            may_still_act: matches!(error, ControlError::Mysql { error: Timeout { .. } | Lost { .. }, .. }),
+            may_still_act: matches!(
+                error,
+                ControlError::Mysql {
+                    error: Timeout { .. } | Lost { .. },
+                    ..
+                }
+            ),
         }
     }
 }

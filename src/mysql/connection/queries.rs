@@ -30,9 +30,17 @@ pub struct State {
 
 impl State {
     fn of(row: &Row) -> Self {
-        let (uuid, read_only, super_read_only) =
-            (row.text_or_empty("uuid"), row.is_on("read_only"), row.is_on("super_read_only"));
-        Self { uuid, fenced: read_only && super_read_only, read_only, writable: !read_only && !super_read_only }
+        let (uuid, read_only, super_read_only) = (
+            row.text_or_empty("uuid"),
+            row.is_on("read_only"),
+            row.is_on("super_read_only"),
+        );
+        Self {
+            uuid,
+            fenced: read_only && super_read_only,
+            read_only,
+            writable: !read_only && !super_read_only,
+        }
     }
 }
 
@@ -72,18 +80,28 @@ pub(crate) trait Queries {
         let at = self.address();
         let row = first_row(self.query(&sql, limit).await?, &at)?;
         let committing = owned(&row.text_or_empty("owned"), &at)?;
-        Ok(Gtids { state: State::of(&row), executed: row.gtids("executed", &at)?, committing })
+        Ok(Gtids {
+            state: State::of(&row),
+            executed: row.gtids("executed", &at)?,
+            committing,
+        })
     }
 
     /// Returns whether a global variable is ON.
     async fn is_on(&mut self, variable: &str, limit: Duration) -> Result<bool, MysqlError> {
-        let rows = self.query(&format!("SELECT @@global.{variable} AS value"), limit).await?;
+        let rows = self
+            .query(&format!("SELECT @@global.{variable} AS value"), limit)
+            .await?;
         Ok(first_row(rows, &self.address())?.is_on("value"))
     }
 
     /// Returns the binary log's position and filters, or `None` if nothing is logged. It waits for large commits.
     async fn binary_log_status(&mut self, limit: Duration) -> Result<Option<Row>, MysqlError> {
-        let version = self.query("SELECT @@version", limit).await?.first().and_then(Row::first_text);
+        let version = self
+            .query("SELECT @@version", limit)
+            .await?
+            .first()
+            .and_then(Row::first_text);
         let version = version.as_deref().and_then(Version::parse).unwrap_or(Version::OLDEST);
         Ok(self.query(version.binary_log_status(), limit).await?.pop())
     }
@@ -91,7 +109,9 @@ pub(crate) trait Queries {
     /// Kills the sessions with these ids. Ignores those that have ended already.
     async fn kill(&mut self, ids: Vec<u64>) -> Result<(), MysqlError> {
         for id in ids {
-            self.query(&format!("KILL {id}"), STATEMENT_TIMEOUT).await.or_empty_if(MysqlError::is_missing_session)?;
+            self.query(&format!("KILL {id}"), STATEMENT_TIMEOUT)
+                .await
+                .or_empty_if(MysqlError::is_missing_session)?;
         }
         Ok(())
     }
@@ -125,7 +145,9 @@ pub(crate) fn owned(text: &str, at: &str) -> Result<GtidSet, MysqlError> {
     const UUID: usize = 36;
     let (mut origin, mut all) = (String::new(), Vec::new());
     for part in text.split(':') {
-        let (number, rest) = part.split_once('#').map_or((None, part), |(number, rest)| (Some(number), rest));
+        let (number, rest) = part
+            .split_once('#')
+            .map_or((None, part), |(number, rest)| (Some(number), rest));
         all.extend(number.map(|number| format!("{origin}:{number}")));
         match rest.len().checked_sub(UUID).and_then(|from| rest.get(from..)) {
             Some(uuid) if uuid.contains('-') => origin = uuid.to_owned(),

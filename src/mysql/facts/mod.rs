@@ -100,7 +100,10 @@ pub async fn once(conn: &mut LazyConnection, schema: &str, limit: Duration) -> R
 impl Reader {
     /// Creates a reader. `schema` is `heartbeat.schema`.
     pub fn new(schema: &str) -> Self {
-        Self { schema: schema.to_owned(), settings: None }
+        Self {
+            schema: schema.to_owned(),
+            settings: None,
+        }
     }
 
     /// Invalidates the cached settings.
@@ -136,12 +139,19 @@ impl Reader {
         let status = match connection.rows("SHOW REPLICA STATUS", limit).await {
             // MySQL copies the retrieved set before it checks the threads. An IO thread that stopped in between may
             // have acknowledged more than the row shows, and a vote would omit that. So read again.
-            Ok(status) if status.iter().any(|row| row.text_or_empty("Replica_IO_Running") != "Yes") => {
+            Ok(status)
+                if status
+                    .iter()
+                    .any(|row| row.text_or_empty("Replica_IO_Running") != "Yes") =>
+            {
                 connection.rows("SHOW REPLICA STATUS", limit).await?
             }
             Ok(status) => status,
             // Servers before 8.0.22 lack this statement. They are identified below.
-            Err(MysqlError::Server { code: code::PARSE_ERROR, .. }) => Vec::new(),
+            Err(MysqlError::Server {
+                code: code::PARSE_ERROR,
+                ..
+            }) => Vec::new(),
             Err(error) => return Err(error),
         };
         let globals = match connection.row(GLOBALS, limit).await {
@@ -149,7 +159,11 @@ impl Reader {
             Err(error @ MysqlError::Server { .. }) => return diagnose_unsupported(connection, error, limit).await,
             Err(error) => return Err(error),
         };
-        let mut settings = match self.settings.clone().filter(|settings| settings.is_valid_for(incarnation)) {
+        let mut settings = match self
+            .settings
+            .clone()
+            .filter(|settings| settings.is_valid_for(incarnation))
+        {
             Some(settings) => settings,
             None => read_settings(connection, incarnation, self.settings.as_ref(), limit).await?,
         };
@@ -169,7 +183,10 @@ impl Reader {
         let replicas = connection.rows("SHOW REPLICAS", limit).await?;
         let semi_sync = match semi_sync(connection, &settings, limit).await {
             // A plugin was uninstalled.
-            Err(MysqlError::Server { code: code::UNKNOWN_VARIABLE, .. }) => {
+            Err(MysqlError::Server {
+                code: code::UNKNOWN_VARIABLE,
+                ..
+            }) => {
                 settings = read_settings(connection, incarnation, self.settings.as_ref(), limit).await?;
                 semi_sync(connection, &settings, limit).await?
             }
@@ -179,16 +196,26 @@ impl Reader {
         let writer = channel.as_ref().map_or(&server_uuid, |channel| &channel.source_uuid);
         let table = heartbeat(connection, &self.schema, writer, limit, lock_wait).await?;
         let uptime = match incarnation.ends_with(UNKNOWN) {
-            true => connection.row(UPTIME, limit).await?.number("uptime").map(Duration::from_secs),
+            true => connection
+                .row(UPTIME, limit)
+                .await?
+                .number("uptime")
+                .map(Duration::from_secs),
             false => None,
         };
         let executed = globals.gtids("executed", connection.at())?;
-        if let Some(channel) = channel.as_mut().filter(|channel| !executed.contains(&channel.retrieved)) {
+        if let Some(channel) = channel
+            .as_mut()
+            .filter(|channel| !executed.contains(&channel.retrieved))
+        {
             channel.row_operations = applier_row_operations(connection, limit).await?;
         }
         let facts = ServerFacts {
             server_uuid,
-            server_id: globals.number("server_id").and_then(|id| u32::try_from(id).ok()).unwrap_or(0),
+            server_id: globals
+                .number("server_id")
+                .and_then(|id| u32::try_from(id).ok())
+                .unwrap_or(0),
             version: globals.text_or_empty("version"),
             losses: 0,
             read_only: globals.is_on("read_only"),
@@ -240,7 +267,11 @@ impl Settings {
 /// `SHOW PROFILES`).
 async fn semi_sync(connection: &mut Connection, settings: &Settings, limit: Duration) -> Result<SemiSync, MysqlError> {
     let (source, replica) = (settings.source_side, settings.replica_side);
-    let columns: Vec<String> = source.map(source_columns).into_iter().chain(replica.map(replica_columns)).collect();
+    let columns: Vec<String> = source
+        .map(source_columns)
+        .into_iter()
+        .chain(replica.map(replica_columns))
+        .collect();
     if columns.is_empty() {
         return Ok(SemiSync::default());
     }
@@ -260,14 +291,19 @@ async fn semi_sync(connection: &mut Connection, settings: &Settings, limit: Dura
     Ok(SemiSync {
         source: source.map(|_| SemiSyncSource {
             on: row.is_on("source_enabled") && row.is_on("source_status"),
-            count: row.number("count").and_then(|count| u32::try_from(count).ok()).unwrap_or(u32::MAX),
+            count: row
+                .number("count")
+                .and_then(|count| u32::try_from(count).ok())
+                .unwrap_or(u32::MAX),
             strict: row.number("timeout") >= Some(INFINITE_TIMEOUT.into())
                 && row.is_on("wait_no_replica")
                 && row.text_or_empty("wait_point") == "AFTER_SYNC"
                 && row.text_or_empty("error_action") == "ABORT_SERVER",
         }),
-        replica: replica
-            .map(|_| SemiSyncReplica { enabled: row.is_on("replica_enabled"), active: row.is_on("replica_status") }),
+        replica: replica.map(|_| SemiSyncReplica {
+            enabled: row.is_on("replica_enabled"),
+            active: row.is_on("replica_status"),
+        }),
     })
 }
 
@@ -319,8 +355,18 @@ fn files(row: &Row) -> Option<ServerFiles> {
     let text = |column| row.text_or_empty(column);
     let home = row.text("data_home");
     let (index, relay) = (text("log_index"), text("relay_log"));
-    ServerFiles::of(&text("datadir"), &index, &relay, home.as_deref(), &text("data_path"), &text("temp_path"))
-        .map(|files| ServerFiles { basename: text("log_basename"), ..files })
+    ServerFiles::of(
+        &text("datadir"),
+        &index,
+        &relay,
+        home.as_deref(),
+        &text("data_path"),
+        &text("temp_path"),
+    )
+    .map(|files| ServerFiles {
+        basename: text("log_basename"),
+        ..files
+    })
 }
 
 /// Handles a failed query of the globals. Reports old MySQL and MariaDB as unsupported, and otherwise returns `error`.
@@ -329,9 +375,14 @@ async fn diagnose_unsupported(
     error: MysqlError,
     limit: Duration,
 ) -> Result<Reading, MysqlError> {
-    let row = connection.row("SELECT @@version AS version, @@version_comment AS comment", limit).await?;
+    let row = connection
+        .row("SELECT @@version AS version, @@version_comment AS comment", limit)
+        .await?;
     // Assume valid settings, so that only the version and vendor are checked.
-    let flavor = Flavor { gtid_mode: "ON".into(), ..flavor(&row, false) };
+    let flavor = Flavor {
+        gtid_mode: "ON".into(),
+        ..flavor(&row, false)
+    };
     flavor.unsupported().map(Reading::Unsupported).ok_or(error)
 }
 
@@ -357,7 +408,10 @@ const FILTERS: [&str; 7] = [
 
 /// Formats the non-empty filter columns.
 fn filters_in(row: &Row, columns: &[&str]) -> Vec<String> {
-    columns.iter().filter_map(|column| filter(column, &row.text_or_empty(column))).collect()
+    columns
+        .iter()
+        .filter_map(|column| filter(column, &row.text_or_empty(column)))
+        .collect()
 }
 
 /// Formats a filter so that equivalent settings compare equal. Order matters only for rewrite rules.
@@ -374,14 +428,22 @@ fn filter(name: &str, list: &str) -> Option<String> {
 async fn global_filters(connection: &mut Connection, limit: Duration) -> Result<Vec<String>, MysqlError> {
     const SQL: &str = "SELECT FILTER_NAME, FILTER_RULE FROM performance_schema.replication_applier_global_filters";
     let rows = connection.rows(SQL, limit).await?;
-    let find = |name: &str| rows.iter().find(|row| row.text_or_empty("FILTER_NAME").eq_ignore_ascii_case(name));
-    Ok(FILTERS.iter().filter_map(|name| filter(name, &find(name)?.text_or_empty("FILTER_RULE"))).collect())
+    let find = |name: &str| {
+        rows.iter()
+            .find(|row| row.text_or_empty("FILTER_NAME").eq_ignore_ascii_case(name))
+    };
+    Ok(FILTERS
+        .iter()
+        .filter_map(|name| filter(name, &find(name)?.text_or_empty("FILTER_RULE")))
+        .collect())
 }
 
 /// Reads the binlog filters, which no system variable exposes.
 async fn log_filters(connection: &mut Connection, limit: Duration) -> Result<Vec<String>, MysqlError> {
     let status = connection.binary_log_status(limit).await?;
-    Ok(status.map(|row| filters_in(&row, &["Binlog_Do_DB", "Binlog_Ignore_DB"])).unwrap_or_default())
+    Ok(status
+        .map(|row| filters_in(&row, &["Binlog_Do_DB", "Binlog_Ignore_DB"]))
+        .unwrap_or_default())
 }
 
 /// Replaces the coordinator's generic error with the failed worker's, which names the table.
@@ -403,7 +465,12 @@ async fn worker_error(
         literal(name)
     );
     // Without the privilege, keep the coordinator's error.
-    if let Some(row) = connection.rows(&sql, limit).await.or_empty_if(|error| error.code().is_some())?.first() {
+    if let Some(row) = connection
+        .rows(&sql, limit)
+        .await
+        .or_empty_if(|error| error.code().is_some())?
+        .first()
+    {
         channel.sql_errno = row.number("code").and_then(|code| code.try_into().ok()).unwrap_or(0);
         channel.sql_error = applier_error(channel.sql_errno, &row.lossy_text("message"));
     }
@@ -420,21 +487,34 @@ fn applier_error(code: u32, message: &str) -> String {
         return format!("error {code}: {WORKER_TABLE_DROPPED}");
     }
     let locates = |part: &&str| {
-        ["Coordinator stopped ", "Worker ", "Could not execute "].iter().any(|start| part.starts_with(start))
+        ["Coordinator stopped ", "Worker ", "Could not execute "]
+            .iter()
+            .any(|start| part.starts_with(start))
     };
-    let location: String = message.split("; ").take(2).take_while(locates).map(|part| format!(": {part}")).collect();
+    let location: String = message
+        .split("; ")
+        .take(2)
+        .take_while(locates)
+        .map(|part| format!(": {part}"))
+        .collect();
     let location = location.replace(char::is_control, " ");
     format!("error {code}{location} (SHOW REPLICA STATUS on that server has the details)")
 }
 
 /// Parses a row of `SHOW REPLICA STATUS`.
 pub(crate) fn channel(row: &Row, at: &str) -> Result<Channel, MysqlError> {
-    let sql_errno = row.number("Last_SQL_Errno").and_then(|code| u32::try_from(code).ok()).unwrap_or(0);
+    let sql_errno = row
+        .number("Last_SQL_Errno")
+        .and_then(|code| u32::try_from(code).ok())
+        .unwrap_or(0);
     Ok(Channel {
         // Formatted for comparison with `mysql.advertise`, with IPv6 addresses in brackets.
         source: Location::Tcp {
             host: row.text_or_empty("Source_Host"),
-            port: row.number("Source_Port").and_then(|port| u16::try_from(port).ok()).unwrap_or(0),
+            port: row
+                .number("Source_Port")
+                .and_then(|port| u16::try_from(port).ok())
+                .unwrap_or(0),
         }
         .to_string(),
         user: row.text_or_empty("Source_User"),
@@ -476,7 +556,12 @@ async fn is_on_last_ack_connection(
     semi_sync: SemiSync,
     limit: Duration,
 ) -> Result<bool, MysqlError> {
-    if semi_sync.replica != Some(SemiSyncReplica { enabled: false, active: true }) {
+    if semi_sync.replica
+        != Some(SemiSyncReplica {
+            enabled: false,
+            active: true,
+        })
+    {
         return Ok(false);
     }
 
@@ -490,7 +575,10 @@ async fn applier_row_operations(connection: &mut Connection, limit: Duration) ->
          FROM performance_schema.replication_applier_status_by_worker \
          JOIN performance_schema.events_waits_summary_by_thread_by_event_name USING (THREAD_ID) \
          WHERE EVENT_NAME = 'wait/io/table/sql/handler'";
-    let operations = connection.row(SQL, limit).await.map(|row| row.number("operations").unwrap_or(0));
+    let operations = connection
+        .row(SQL, limit)
+        .await
+        .map(|row| row.number("operations").unwrap_or(0));
     operations.or_empty_if(|error| error.code().is_some())
 }
 
@@ -531,13 +619,17 @@ async fn heartbeat(
         literal(writer)
     );
     match connection.rows(&sql, limit).await {
-        Ok(rows) => {
-            Ok(Some(HeartbeatTable { age: rows.first().and_then(|row| row.number("age")).map(Duration::from_micros) }))
-        }
+        Ok(rows) => Ok(Some(HeartbeatTable {
+            age: rows
+                .first()
+                .and_then(|row| row.number("age"))
+                .map(Duration::from_micros),
+        })),
         Err(error) if error.is_missing_table() => Ok(None),
-        Err(MysqlError::Server { code: code::QUERY_TIMEOUT | code::LOCK_WAIT_TIMEOUT, .. }) => {
-            Ok(Some(HeartbeatTable { age: None }))
-        }
+        Err(MysqlError::Server {
+            code: code::QUERY_TIMEOUT | code::LOCK_WAIT_TIMEOUT,
+            ..
+        }) => Ok(Some(HeartbeatTable { age: None })),
         Err(error) => Err(error),
     }
 }
@@ -551,9 +643,18 @@ mod tests {
         let worker = "Worker 1 failed executing transaction 'u:5' at source log binlog.000001, end_log_pos 9";
         let table = "Could not execute Write_rows event on table app.t";
         let cases = [
-            (format!("{worker}; {table}; Duplicate entry 'a; Worker secret'"), format!("{worker}: {table} (")),
-            (format!("{table}; Duplicate entry 'a; Worker secret' for key 't.k'"), format!("{table} (")),
-            (format!("{worker}; Error 'x' on query. Query: 'a; Could not execute secret'"), format!("{worker} (")),
+            (
+                format!("{worker}; {table}; Duplicate entry 'a; Worker secret'"),
+                format!("{worker}: {table} ("),
+            ),
+            (
+                format!("{table}; Duplicate entry 'a; Worker secret' for key 't.k'"),
+                format!("{table} ("),
+            ),
+            (
+                format!("{worker}; Error 'x' on query. Query: 'a; Could not execute secret'"),
+                format!("{worker} ("),
+            ),
             ("Error 'secret' on query".to_owned(), "error 1062 (".to_owned()),
         ];
         for (message, kept) in cases {

@@ -71,7 +71,9 @@ pub async fn read(target: &Target, schema: &str, limit: Duration) -> Result<Setu
 async fn query(server: &mut Connection, schema: &str, limit: Duration) -> Result<Setup, MysqlError> {
     let channels = channel::read(server, schema, limit).await?;
     let name = channels.managed.as_ref().map(channel::name);
-    let options = ChannelOptions::read(server, channels.managed.as_ref()).await?.unwrap_or_default();
+    let options = ChannelOptions::read(server, channels.managed.as_ref())
+        .await?
+        .unwrap_or_default();
     let summary = server.row(SUMMARY, limit).await?;
     let mut filters = server.rows(FILTERS, limit).await?;
     filters.retain(|row| row.text("channel") == name);
@@ -80,10 +82,17 @@ async fn query(server: &mut Connection, schema: &str, limit: Duration) -> Result
     let plugins = plugins.iter().filter_map(|row| row.text("name").zip(row.text("kind")));
     // The privilege on `mysql.component` is optional. Most components also show in the names of their variables.
     let components = server.rows(COMPONENTS, limit).await.unwrap_or_default();
-    let prefixes = variables.keys().filter_map(|name| Some(format!("component_{}", name.split_once('.')?.0)));
+    let prefixes = variables
+        .keys()
+        .filter_map(|name| Some(format!("component_{}", name.split_once('.')?.0)));
     let components = components.iter().filter_map(Row::first_text).chain(prefixes);
-    let plugins = plugins.chain(components.map(|name| (name, "COMPONENT".to_owned()))).collect();
-    let accounts = server.rows("SELECT CONCAT(User, '@', Host) FROM mysql.user", limit).await.ok();
+    let plugins = plugins
+        .chain(components.map(|name| (name, "COMPONENT".to_owned())))
+        .collect();
+    let accounts = server
+        .rows("SELECT CONCAT(User, '@', Host) FROM mysql.user", limit)
+        .await
+        .ok();
     let applier = options.get("PRIVILEGE_CHECKS_USER").and_then(parse_account);
     Ok(Setup {
         event_scheduler: summary.is_on("scheduler"),
@@ -111,8 +120,20 @@ pub(crate) async fn variables(
     limit: Duration,
 ) -> Result<BTreeMap<String, String>, MysqlError> {
     let mut rows = server.rows("SHOW GLOBAL VARIABLES", limit).await?;
-    rows.extend(server.rows("SHOW GLOBAL STATUS LIKE 'Innodb_redo_log_enabled'", limit).await?);
+    rows.extend(
+        server
+            .rows("SHOW GLOBAL STATUS LIKE 'Innodb_redo_log_enabled'", limit)
+            .await?,
+    );
     // Without access to the table, the current value stands.
     rows.extend(server.rows(NEXT_START, limit).await.unwrap_or_default());
-    Ok(rows.iter().map(|row| (row.text_or_empty("Variable_name").to_lowercase(), row.lossy_text("Value"))).collect())
+    Ok(rows
+        .iter()
+        .map(|row| {
+            (
+                row.text_or_empty("Variable_name").to_lowercase(),
+                row.lossy_text("Value"),
+            )
+        })
+        .collect())
 }

@@ -53,7 +53,9 @@ impl Inspection {
     ) -> Result<Option<Self>, MysqlError> {
         let is_offline = conn.is_on("offline_mode", limit).await?;
         let mut sessions = blockers::active_sessions(conn, limit).await?;
-        let Some(barrier) = sessions.iter().find(|session| is_barrier(session)) else { return Ok(None) };
+        let Some(barrier) = sessions.iter().find(|session| is_barrier(session)) else {
+            return Ok(None);
+        };
 
         // If the barrier's own lock is not listed, the instrument is off, and any session may be writing.
         let lists_locks = barrier.may_write;
@@ -62,13 +64,22 @@ impl Inspection {
         }
 
         // A second KILL is cheap, unless `offline_mode` delays it.
-        let rows = if is_offline { conn.rows(DISCONNECTED, limit).await? } else { Vec::new() };
+        let rows = if is_offline {
+            conn.rows(DISCONNECTED, limit).await?
+        } else {
+            Vec::new()
+        };
         let disconnected: BTreeSet<u64> = rows.iter().filter_map(|row| row.number("id")).collect();
 
         let commits_need_acks = sessions.iter().any(Session::is_committing) && never_falls_back(conn, limit).await?;
 
         let blockers = blockers::describe(&sessions);
-        let mut inspection = Self { is_offline, writers: Vec::new(), held: Vec::new(), blockers };
+        let mut inspection = Self {
+            is_offline,
+            writers: Vec::new(),
+            held: Vec::new(),
+            blockers,
+        };
         for session in &sessions {
             if is_spared(session) || killed.contains(&session.id) || disconnected.contains(&session.id) {
                 continue;
@@ -110,7 +121,10 @@ fn is_barrier(session: &Session) -> bool {
 
 /// A killed heartbeat would keep its row lock, and hide that it awaits an acknowledgement.
 fn is_spared(session: &Session) -> bool {
-    session.is_system || ["REPLACE INTO `", "SET GLOBAL "].iter().any(|own| session.agent_statement.starts_with(own))
+    session.is_system
+        || ["REPLACE INTO `", "SET GLOBAL "]
+            .iter()
+            .any(|own| session.agent_statement.starts_with(own))
 }
 
 /// Kills the sessions, and returns them.

@@ -172,13 +172,22 @@ impl Fence {
         let _ = self.is_read_only_pending().await;
         let _ = self.collect_disconnected(Duration::ZERO).await;
 
-        let ping = if self.has_lease { "SET SESSION sql_log_off = ON" } else { "DO 1" };
+        let ping = if self.has_lease {
+            "SET SESSION sql_log_off = ON"
+        } else {
+            "DO 1"
+        };
         let target = self.control_conn.target();
         let (read_only, disconnect) = tokio::join!(
             ping_if_idle(&self.read_only, target, ping, limit),
             ping_if_idle(&self.disconnect, target, ping, limit)
         );
-        self.control_conn.run(ping, limit).await.and(read_only).and(disconnect).or_empty_if(MysqlError::is_denied)
+        self.control_conn
+            .run(ping, limit)
+            .await
+            .and(read_only)
+            .and(disconnect)
+            .or_empty_if(MysqlError::is_denied)
     }
 
     /// Takes the result of the last disconnect, if that ends within `limit`.
@@ -205,7 +214,10 @@ impl Fence {
         Inspection::read(&mut self.control_conn, &self.disconnected, limit).await?;
         let sessions = blockers::sessions(&mut self.control_conn, limit).await?;
         let _ = blockers::describe(&sessions);
-        self.control_conn.run("KILL 0", limit).await.or_empty_if(|error| error.code().is_some())?;
+        self.control_conn
+            .run("KILL 0", limit)
+            .await
+            .or_empty_if(|error| error.code().is_some())?;
         if self.disconnect_policy != DisconnectPolicy::All {
             let _ = timeout(limit, xa::is_used(&mut self.control_conn)).await;
         }
@@ -239,7 +251,11 @@ impl Fence {
         let mut report = Report::new();
         if if_blocked == IfBlocked::Contain && self.is_read_only_pending().await {
             if let Some(fenced) = self.contain(Instant::now() + budget, &needed, &mut report).await {
-                return Report { fenced, fenced_after: Some(Duration::ZERO), ..report };
+                return Report {
+                    fenced,
+                    fenced_after: Some(Duration::ZERO),
+                    ..report
+                };
             }
             // The lease may have ended the containment.
             if !needed() {
@@ -265,11 +281,19 @@ impl Fence {
         }
         match state {
             Ok(State { fenced: true, .. }) => {
-                return Report { fenced: Fenced::ReadOnly, fenced_after: Some(start.elapsed()), ..report };
+                return Report {
+                    fenced: Fenced::ReadOnly,
+                    fenced_after: Some(start.elapsed()),
+                    ..report
+                };
             }
             // An exit alone is not enough. An unwatched mysqld may be listening, and must be fenced without a pid.
             Err(MysqlError::Refused { .. }) if exited || mysqld.is_some_and(is_disconnected) => {
-                return Report { fenced: Fenced::Dead, fenced_after: Some(Duration::ZERO), ..report };
+                return Report {
+                    fenced: Fenced::Dead,
+                    fenced_after: Some(Duration::ZERO),
+                    ..report
+                };
             }
             _ => {}
         }
@@ -281,9 +305,13 @@ impl Fence {
         };
         // mysqld has probably stalled together with this process. It gets that time back before it is killed.
         if fenced.is_none() && stalled >= budget / 8 {
-            (attempt, steps) =
-                (Instant::now(), escalation(budget.min(stalled * 2), mysqld.is_some(), self.has_command()));
-            fenced = self.disable_writes(attempt, &steps, mysqld, if_blocked, &needed, &mut report).await;
+            (attempt, steps) = (
+                Instant::now(),
+                escalation(budget.min(stalled * 2), mysqld.is_some(), self.has_command()),
+            );
+            fenced = self
+                .disable_writes(attempt, &steps, mysqld, if_blocked, &needed, &mut report)
+                .await;
         }
 
         let end = attempt + step_deadline(&steps, FenceStep::KillSessions);
@@ -292,7 +320,10 @@ impl Fence {
             if self.if_undone == IfUndone::Repeat && !self.admits_ordinary_writes().await {
                 sleep(UNDONE_DELAY).await;
                 let why = format!("{UNDONE}; hint: stop that client, and make changes on the primary");
-                return Report { fenced: Fenced::Failed(why), ..report };
+                return Report {
+                    fenced: Fenced::Failed(why),
+                    ..report
+                };
             }
 
             report.problems.push(UNDONE.into());
@@ -301,7 +332,11 @@ impl Fence {
         }
 
         if let Some(fenced) = fenced {
-            return Report { fenced, fenced_after: Some(start.elapsed()), ..report };
+            return Report {
+                fenced,
+                fenced_after: Some(start.elapsed()),
+                ..report
+            };
         }
         if !needed() {
             self.withdraw(&mut report).await;
@@ -311,7 +346,8 @@ impl Fence {
             Some(mysqld) => self.kill_process(mysqld, attempt, &steps, &mut report).await,
             None => {
                 // Even if the command succeeds, mysqld's exit cannot be verified, so report a failure.
-                self.run_command(budget.saturating_sub(start.elapsed()), &mut report).await;
+                self.run_command(budget.saturating_sub(start.elapsed()), &mut report)
+                    .await;
                 Fenced::Failed(format!(
                     "mysqld is not read-only after {} ms and its pid is unknown (fencing.mysqld_pid_file): {}",
                     budget.as_millis(),
@@ -331,7 +367,10 @@ impl Fence {
     /// Returns whether an account without CONNECTION_ADMIN is known to be able to write.
     async fn admits_ordinary_writes(&mut self) -> bool {
         const SQL: &str = "SELECT NOT (@@global.read_only OR @@global.offline_mode) AS admits";
-        self.control_conn.row(SQL, CLEANUP_TIMEOUT).await.is_ok_and(|row| row.is_on("admits"))
+        self.control_conn
+            .row(SQL, CLEANUP_TIMEOUT)
+            .await
+            .is_ok_and(|row| row.is_on("admits"))
     }
 
     /// Disconnects the clients, one of which has undone read-only, and sets it again. Returns whether it then holds
@@ -345,7 +384,11 @@ impl Fence {
     ) -> bool {
         report.fence_step = Some(FenceStep::KillSessions);
         set_offline_mode(&mut self.control_conn, end, report).await;
-        let _ = timeout_at(end, kill_blockers(&mut self.control_conn, &self.spare_users, end, report)).await;
+        let _ = timeout_at(
+            end,
+            kill_blockers(&mut self.control_conn, &self.spare_users, end, report),
+        )
+        .await;
 
         // A killed session still finishes the SET that it has begun.
         sleep(KILL_INTERVAL).await;
@@ -398,7 +441,13 @@ impl Fence {
         }
         report.killed = Some(mysqld.process_id());
         report.fenced_after = Some(start.elapsed());
-        if timeout_at(start + step_deadline(steps, FenceStep::KillProcess), mysqld.terminated()).await.is_err() {
+        if timeout_at(
+            start + step_deadline(steps, FenceStep::KillProcess),
+            mysqld.terminated(),
+        )
+        .await
+        .is_err()
+        {
             let pid = mysqld.pid();
             if self.socket_has_new_owner(mysqld) {
                 return Fenced::Failed(format!(
@@ -445,7 +494,11 @@ impl Fence {
 
         // If it took effect first, it must not look like an operator's change.
         sleep(KILL_INTERVAL).await;
-        if self.read_state(CLEANUP_TIMEOUT).await.is_ok_and(|state| state.read_only) {
+        if self
+            .read_state(CLEANUP_TIMEOUT)
+            .await
+            .is_ok_and(|state| state.read_only)
+        {
             let _ = timeout(CLEANUP_TIMEOUT, containment::go_offline(&mut self.control_conn)).await;
         }
     }
@@ -455,7 +508,8 @@ impl Fence {
     async fn contain(&mut self, end: Instant, needed: &impl Fn() -> bool, report: &mut Report) -> Option<Fenced> {
         let inspection = self.disconnect_writers(end, report).await?;
         if inspection.is_offline {
-            self.disconnect.start(|mut conn| async move { containment::disconnect(&mut conn, inspection.held).await });
+            self.disconnect
+                .start(|mut conn| async move { containment::disconnect(&mut conn, inspection.held).await });
             return Some(Fenced::Contained);
         }
 
@@ -468,8 +522,12 @@ impl Fence {
             _ => return None,
         };
 
-        self.disconnect.start(|mut conn| async move { containment::go_offline(&mut conn).await.map(|()| Vec::new()) });
-        if let Err(error) = self.collect_disconnected(end.saturating_duration_since(Instant::now())).await {
+        self.disconnect
+            .start(|mut conn| async move { containment::go_offline(&mut conn).await.map(|()| Vec::new()) });
+        if let Err(error) = self
+            .collect_disconnected(end.saturating_duration_since(Instant::now()))
+            .await
+        {
             record_problem(report, format!("setting offline_mode: {error}"));
         }
         Some(fenced)
@@ -483,7 +541,8 @@ impl Fence {
             let mut limit = Duration::ZERO;
             if !inspection.writers.is_empty() {
                 let writers = inspection.writers.clone();
-                self.disconnect.start(|mut conn| async move { containment::disconnect(&mut conn, writers).await });
+                self.disconnect
+                    .start(|mut conn| async move { containment::disconnect(&mut conn, writers).await });
                 limit = PROOF_INTERVAL.min(end.saturating_duration_since(Instant::now()));
             }
             if let Err(error) = self.collect_disconnected(limit).await {
@@ -504,7 +563,13 @@ impl Fence {
         let limit = end.saturating_duration_since(Instant::now());
         let at = self.control_conn.address();
 
-        match within(limit, &at, Inspection::read(&mut self.control_conn, &self.disconnected, limit)).await {
+        match within(
+            limit,
+            &at,
+            Inspection::read(&mut self.control_conn, &self.disconnected, limit),
+        )
+        .await
+        {
             Ok(inspection) => inspection.inspect(|found| record_problem(report, found.blockers.clone())),
             Err(error) => {
                 record_problem(report, format!("cannot prove containment: {error}"));
@@ -532,16 +597,27 @@ impl Fence {
         let mut read_only = self.await_read_only(read_only_deadline, end, mysqld).await;
         if read_only.is_none() && if_blocked == IfBlocked::Contain {
             report.fence_step = Some(FenceStep::KillSessions);
-            let fenced = if needed() { self.contain(end, needed, report).await } else { None };
+            let fenced = if needed() {
+                self.contain(end, needed, report).await
+            } else {
+                None
+            };
             if fenced.is_some() || !needed() {
                 return fenced;
             }
         }
 
         let (now, limit) = (Instant::now(), offline_deadline - read_only_deadline);
-        let Self { spare_users, disconnect_policy, control_conn, .. } = self;
+        let Self {
+            spare_users,
+            disconnect_policy,
+            control_conn,
+            ..
+        } = self;
         report.unmarked = read_only == Some(true)
-            && disconnect_policy.without_offline(control_conn, spare_users, now + limit / 2).await;
+            && disconnect_policy
+                .without_offline(control_conn, spare_users, now + limit / 2)
+                .await;
         // Normally also after read-only succeeded, so that clients reconnect to the new primary.
         if read_only != Some(false) && !report.unmarked {
             set_offline_mode(control_conn, (now + limit).min(end), report).await;
@@ -549,8 +625,11 @@ impl Fence {
         if read_only.is_none() {
             report.fence_step = Some(FenceStep::Offline);
             // A proof harms less than a kill, so it gets most of this step's time too.
-            let until =
-                if if_blocked == IfBlocked::Contain { Instant::now() + KILL_INTERVAL } else { offline_deadline };
+            let until = if if_blocked == IfBlocked::Contain {
+                Instant::now() + KILL_INTERVAL
+            } else {
+                offline_deadline
+            };
             read_only = self.await_read_only(until.min(offline_deadline), end, mysqld).await;
         }
         while read_only.is_none() && Instant::now() < end {
@@ -563,8 +642,14 @@ impl Fence {
             {
                 return Some(fenced);
             }
-            let _ = timeout_at(end, kill_blockers(&mut self.control_conn, &self.spare_users, end, report)).await;
-            read_only = self.await_read_only((Instant::now() + KILL_INTERVAL).min(end), end, mysqld).await;
+            let _ = timeout_at(
+                end,
+                kill_blockers(&mut self.control_conn, &self.spare_users, end, report),
+            )
+            .await;
+            read_only = self
+                .await_read_only((Instant::now() + KILL_INTERVAL).min(end), end, mysqld)
+                .await;
         }
         (read_only == Some(true)).then_some(Fenced::ReadOnly)
     }
@@ -583,10 +668,16 @@ impl Fence {
                 let target = self.control_conn.target().clone();
                 self.read_only.start(move |mut conn| async move {
                     conn.retarget(target);
-                    let Ok(conn) = conn.open(end.saturating_duration_since(Instant::now())).await else { return false };
+                    let Ok(conn) = conn.open(end.saturating_duration_since(Instant::now())).await else {
+                        return false;
+                    };
                     conn.run(READ_ONLY, Duration::from_secs(MAX_LOCK_WAIT)).await.is_ok()
                 });
-                match self.read_only.result(until.saturating_duration_since(Instant::now())).await {
+                match self
+                    .read_only
+                    .result(until.saturating_duration_since(Instant::now()))
+                    .await
+                {
                     Some(false) if Instant::now() < end => sleep(RETRY_DELAY).await,
                     result => return result,
                 }
@@ -636,7 +727,10 @@ async fn set_offline_mode(control_conn: &mut LazyConnection, end: Instant, repor
 
 /// Returns a step's deadline relative to the start, or zero if the step is not scheduled.
 pub(super) fn step_deadline(steps: &[ScheduledStep], fence_step: FenceStep) -> Duration {
-    steps.iter().find(|step| step.fence_step == fence_step).map_or(Duration::ZERO, |step| step.ends)
+    steps
+        .iter()
+        .find(|step| step.fence_step == fence_step)
+        .map_or(Duration::ZERO, |step| step.ends)
 }
 
 /// Runs one round of the KILL step.
@@ -678,7 +772,13 @@ mod tests {
 
     fn session(user: &str, holds_lock: bool, statement: &str) -> Session {
         let is_system = user == "system user";
-        Session { user: user.into(), is_system, holds_lock, agent_statement: statement.into(), ..Session::default() }
+        Session {
+            user: user.into(),
+            is_system,
+            holds_lock,
+            agent_statement: statement.into(),
+            ..Session::default()
+        }
     }
 
     #[test]

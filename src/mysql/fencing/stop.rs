@@ -51,8 +51,13 @@ impl Fence {
         let steps = escalation(budget, mysqld.is_some(), self.has_command());
         let mut report = Report::new();
         // Do not disconnect the clients of a server that is already read-only.
-        if !self.read_state(step_deadline(&steps, FenceStep::ReadOnly)).await.is_ok_and(|state| state.fenced) {
-            self.disable_writes(start, &steps, mysqld, IfBlocked::Kill, &|| true, &mut report).await;
+        if !self
+            .read_state(step_deadline(&steps, FenceStep::ReadOnly))
+            .await
+            .is_ok_and(|state| state.fenced)
+        {
+            self.disable_writes(start, &steps, mysqld, IfBlocked::Kill, &|| true, &mut report)
+                .await;
         }
         let exited = || mysqld.is_some_and(|mysqld| mysqld.has_exited());
         if exited() {
@@ -66,10 +71,18 @@ impl Fence {
             Err(MysqlError::Timeout { .. } | MysqlError::Lost { .. }) if may_wait => {
                 "mysqld did not respond and may have had unacknowledged commits".to_owned()
             }
-            Err(error) => return (Stop::NotSafe(format!("cannot check for waiting commits: {error}")), report),
+            Err(error) => {
+                return (
+                    Stop::NotSafe(format!("cannot check for waiting commits: {error}")),
+                    report,
+                );
+            }
         };
         let Some(mysqld) = mysqld else {
-            return (Stop::NotSafe(format!("{why}; the pid of mysqld is unknown; hint: check mysql.socket")), report);
+            return (
+                Stop::NotSafe(format!("{why}; the pid of mysqld is unknown; hint: check mysql.socket")),
+                report,
+            );
         };
         report.fenced = self.kill_process(mysqld, start, &steps, &mut report).await;
         match &report.fenced {

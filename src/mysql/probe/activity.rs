@@ -37,7 +37,10 @@ pub(super) struct Diagnosis {
 pub(super) async fn read(conn: &mut LazyConnection, diagnose: bool, limit: Duration) -> Result<Activity, MysqlError> {
     let row = conn.row(LOG_BYTES, limit).await?;
     let bytes = |column| row.number(column).unwrap_or(0);
-    let logs = LogBytes { binlog: bytes("binlog_bytes"), redo: bytes("redo_bytes") };
+    let logs = LogBytes {
+        binlog: bytes("binlog_bytes"),
+        redo: bytes("redo_bytes"),
+    };
     if !diagnose {
         return Ok(Activity { logs, diagnosis: None });
     }
@@ -46,5 +49,8 @@ pub(super) async fn read(conn: &mut LazyConnection, diagnose: bool, limit: Durat
         Err(error) if error.is_lock_wait() => return Err(error),
         sessions => sessions,
     };
-    Ok(Activity { logs, diagnosis: Some(Diagnosis { sessions, disk_full }) })
+    Ok(Activity {
+        logs,
+        diagnosis: Some(Diagnosis { sessions, disk_full }),
+    })
 }

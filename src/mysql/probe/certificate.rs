@@ -82,25 +82,43 @@ impl Loaded {
     /// Returns `None` if TLS is off or the query fails.
     pub(crate) async fn read(conn: &mut LazyConnection, limit: Duration) -> Option<Self> {
         let row = conn.row(SQL, limit).await.ok()?;
-        let time = |column| row.number("not_after").map(|_| row.number(column).unwrap_or(0).cast_signed());
-        let own = Validity { not_before: time("not_before")?, not_after: time("not_after")? };
+        let time = |column| {
+            row.number("not_after")
+                .map(|_| row.number(column).unwrap_or(0).cast_signed())
+        };
+        let own = Validity {
+            not_before: time("not_before")?,
+            not_after: time("not_after")?,
+        };
         let names = ["ca", "cert", "key"].map(|it| (row.text_or_empty(&format!("loaded_{it}")), row.text_or_empty(it)));
         let is_reconfigured = names.iter().any(|(loaded, configured)| loaded != configured);
         let datadir = PathBuf::from(row.text_or_empty("datadir"));
         let paths = names.map(|(name, _)| (!name.is_empty()).then(|| datadir.join(name)));
         let issuer = first_to_expire(&contents(&paths[1]).await, &contents(&paths[0]).await);
-        Some(Self { own, issuer, paths, is_reconfigured })
+        Some(Self {
+            own,
+            issuer,
+            paths,
+            is_reconfigured,
+        })
     }
 
     /// Returns the Unix time from which clients reject it.
     pub(crate) fn expiry(&self) -> i64 {
-        self.own.not_after.min(self.issuer.map_or(i64::MAX, |issuer| issuer.not_after))
+        self.own
+            .not_after
+            .min(self.issuer.map_or(i64::MAX, |issuer| issuer.not_after))
     }
 
     /// Reports a certificate or CA that should have been renewed by now.
     pub(crate) fn overdue(&self, now: i64) -> Option<Finding> {
-        let all = [(Some(self.own), "mysqld's certificate"), (self.issuer, "the CA of mysqld's certificate")];
-        let overdue = all.into_iter().filter_map(|(it, what)| Some((it.filter(|it| it.is_overdue(now))?, what)));
+        let all = [
+            (Some(self.own), "mysqld's certificate"),
+            (self.issuer, "the CA of mysqld's certificate"),
+        ];
+        let overdue = all
+            .into_iter()
+            .filter_map(|(it, what)| Some((it.filter(|it| it.is_overdue(now))?, what)));
         let (Validity { not_after, .. }, what) = overdue.min()?;
         let hint = "renew it; for a certificate from 'init --tls', run 'mysql-ha-agent rotate'";
         let state = if not_after < now { "expired" } else { "expires" };
@@ -111,15 +129,24 @@ impl Loaded {
     async fn versions(&self) -> Versions {
         let paths = self.paths.clone();
         let version = |path: Option<PathBuf>| path?.metadata().ok().map(|it| (it.ctime(), it.ctime_nsec(), it.ino()));
-        tokio::task::spawn_blocking(move || paths.map(version)).await.unwrap_or_default()
+        tokio::task::spawn_blocking(move || paths.map(version))
+            .await
+            .unwrap_or_default()
     }
 
     /// Checks the certificate file as the other members would. `trusted` is `mysql.tls`.
     async fn check_file(&self, trusted: Option<Files>, host: &str) -> Result<(), String> {
         let pem = contents(&self.paths[1]).await;
-        let (validity, now) = (Validity::of_pem(&pem).ok_or("it cannot be read as PEM")?, Timestamp::now().as_second());
+        let (validity, now) = (
+            Validity::of_pem(&pem).ok_or("it cannot be read as PEM")?,
+            Timestamp::now().as_second(),
+        );
         if !(validity.not_before..=validity.not_after).contains(&now) {
-            return Err(format!("it is valid from {} to {}", date(validity.not_before), date(validity.not_after)));
+            return Err(format!(
+                "it is valid from {} to {}",
+                date(validity.not_before),
+                date(validity.not_after)
+            ));
         }
         let Some(files) = trusted else { return Ok(()) };
         let ca = files.current().await.map_err(|error| error.to_string())?;
@@ -153,13 +180,18 @@ impl Renewal {
     ) -> Result<bool, Finding> {
         let versions = loaded.versions().await;
         if self.last.is_none() {
-            let Ok(started) = start_time(conn, limit).await else { return Ok(false) };
+            let Ok(started) = start_time(conn, limit).await else {
+                return Ok(false);
+            };
             let is_unchanged = versions.iter().flatten().all(|(changed, ..)| *changed < started);
             self.last = Some((if is_unchanged { versions } else { Versions::default() }, Ok(())));
         }
         let refused = |why: &String| {
             let file = loaded.paths[1].clone().unwrap_or_default();
-            let problem = format!("mysqld keeps its certificate instead of the changed {}: {why}", file.display());
+            let problem = format!(
+                "mysqld keeps its certificate instead of the changed {}: {why}",
+                file.display()
+            );
             Finding::new(problem, "correct the files before mysqld restarts")
         };
         match &self.last {
@@ -178,13 +210,21 @@ impl Renewal {
 
 async fn start_time(conn: &mut LazyConnection, limit: Duration) -> Result<i64, MysqlError> {
     let now = Timestamp::now().as_second();
-    let uptime = conn.row("SHOW GLOBAL STATUS LIKE 'Uptime'", limit).await?.number("Value").unwrap_or(0);
+    let uptime = conn
+        .row("SHOW GLOBAL STATUS LIKE 'Uptime'", limit)
+        .await?
+        .number("Value")
+        .unwrap_or(0);
     Ok(now - uptime.cast_signed())
 }
 
 /// The statement is not logged, and works under `super_read_only`.
 async fn reload(conn: &mut LazyConnection, limit: Duration) -> Result<(), MysqlError> {
-    conn.open(limit).await?.run("ALTER INSTANCE RELOAD TLS", limit).await.map(drop)
+    conn.open(limit)
+        .await?
+        .run("ALTER INSTANCE RELOAD TLS", limit)
+        .await
+        .map(drop)
 }
 
 fn date(time: i64) -> Timestamp {
@@ -192,11 +232,16 @@ fn date(time: i64) -> Timestamp {
 }
 
 fn chain(pem: &str) -> Vec<CertificateDer<'static>> {
-    CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok).collect()
+    CertificateDer::pem_slice_iter(pem.as_bytes())
+        .map_while(Result::ok)
+        .collect()
 }
 
 fn parse(pem: &str) -> Vec<Certificate> {
-    chain(pem).iter().map_while(|der| Certificate::from_der(der).ok()).collect()
+    chain(pem)
+        .iter()
+        .map_while(|der| Certificate::from_der(der).ok())
+        .collect()
 }
 
 /// Returns the validity of the CA that expires first, among those above the first certificate of `chain`. During a
@@ -204,17 +249,26 @@ fn parse(pem: &str) -> Vec<Certificate> {
 fn first_to_expire(chain: &str, roots: &str) -> Option<Validity> {
     let (chain, roots) = (parse(chain), parse(roots));
     let issuer = chain.last()?.tbs_certificate().issuer();
-    let root = roots.iter().filter(|root| root.tbs_certificate().subject() == issuer).map(Validity::of).max();
+    let root = roots
+        .iter()
+        .filter(|root| root.tbs_certificate().subject() == issuer)
+        .map(Validity::of)
+        .max();
     chain[1..].iter().map(Validity::of).chain(root).min()
 }
 
 fn verify(pem: &str, ca: &str, host: &str) -> Result<(), Box<dyn std::error::Error>> {
-    let (mut roots, provider) = (rustls::RootCertStore::empty(), rustls::crypto::aws_lc_rs::default_provider());
+    let (mut roots, provider) = (
+        rustls::RootCertStore::empty(),
+        rustls::crypto::aws_lc_rs::default_provider(),
+    );
     roots.add_parsable_certificates(chain(ca));
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(provider)).build()?;
     let (chain, name) = (chain(pem), ServerName::try_from(host.trim_matches(['[', ']']))?);
     let (own, intermediates) = chain.split_first().ok_or("no certificate")?;
-    Ok(verifier.verify_server_cert(own, intermediates, &name, &[], UnixTime::now()).map(drop)?)
+    Ok(verifier
+        .verify_server_cert(own, intermediates, &name, &[], UnixTime::now())
+        .map(drop)?)
 }
 
 async fn contents(path: &Option<PathBuf>) -> String {
@@ -228,7 +282,11 @@ pub(super) async fn read_pem(path: &Path) -> Option<String> {
     let read = move || {
         let flags = OFlags::NONBLOCK.bits().cast_signed();
         path.is_file().then_some(())?;
-        let file = std::fs::File::options().read(true).custom_flags(flags).open(path).ok()?;
+        let file = std::fs::File::options()
+            .read(true)
+            .custom_flags(flags)
+            .open(path)
+            .ok()?;
         std::io::read_to_string(file.take(MAX_PEM_BYTES)).ok()
     };
     tokio::task::spawn_blocking(read).await.ok()?
@@ -242,10 +300,21 @@ mod tests {
 
     #[test]
     fn a_certificate_is_overdue_only_after_the_usual_time_to_renew_it() {
-        let is_overdue =
-            |days: i64, left: i64| Validity { not_before: 0, not_after: days * DAY }.is_overdue((days - left) * DAY);
-        assert_eq!([is_overdue(90, 30), is_overdue(90, 22), is_overdue(1, 1)], [false, true, false]);
-        assert_eq!([is_overdue(730, 61), is_overdue(730, 59), is_overdue(730, -1)], [false, true, true]);
+        let is_overdue = |days: i64, left: i64| {
+            Validity {
+                not_before: 0,
+                not_after: days * DAY,
+            }
+            .is_overdue((days - left) * DAY)
+        };
+        assert_eq!(
+            [is_overdue(90, 30), is_overdue(90, 22), is_overdue(1, 1)],
+            [false, true, false]
+        );
+        assert_eq!(
+            [is_overdue(730, 61), is_overdue(730, 59), is_overdue(730, -1)],
+            [false, true, true]
+        );
     }
 
     #[test]
@@ -259,7 +328,10 @@ mod tests {
         let (other, old, new) = (ca("other", 2030), ca("ours", 2031), ca("ours", 2060));
         // A self-signed certificate stands in for one that this CA has issued.
         assert_eq!(first_to_expire(&new, &format!("{other}{old}")), Validity::of_pem(&old));
-        assert_eq!(first_to_expire(&new, &format!("{other}{old}{new}")), Validity::of_pem(&new));
+        assert_eq!(
+            first_to_expire(&new, &format!("{other}{old}{new}")),
+            Validity::of_pem(&new)
+        );
         assert_eq!(first_to_expire(&new, &other), None);
     }
 }

@@ -172,10 +172,17 @@ impl FactReader {
 
 async fn write_logged(conn: &mut LazyConnection, sql: &str, login: Duration) -> Result<(), MysqlError> {
     let was_open = conn.id().is_some();
-    match heartbeats::open(conn, login, WRITE_TIMEOUT).await?.run(sql, WRITE_TIMEOUT).await {
+    match heartbeats::open(conn, login, WRITE_TIMEOUT)
+        .await?
+        .run(sql, WRITE_TIMEOUT)
+        .await
+    {
         // The connection was killed, which is not a server failure. Reconnect at once.
         Err(MysqlError::Lost { .. }) if was_open => {
-            heartbeats::open(conn, login, WRITE_TIMEOUT).await?.run(sql, WRITE_TIMEOUT).await
+            heartbeats::open(conn, login, WRITE_TIMEOUT)
+                .await?
+                .run(sql, WRITE_TIMEOUT)
+                .await
         }
         other => other,
     }
@@ -192,7 +199,11 @@ impl Prober {
     /// Creates a prober without connecting. `admin` is the `admin_address`, used when connections are exhausted.
     pub fn new(target: Target, admin: Option<Target>, schema: String) -> Self {
         let connection = || LazyConnection::new(target.clone());
-        let reader = FactReader { conn: connection(), admin: admin.clone(), facts: facts::Reader::new(&schema) };
+        let reader = FactReader {
+            conn: connection(),
+            admin: admin.clone(),
+            facts: facts::Reader::new(&schema),
+        };
         Self {
             incarnation: String::new(),
             liveness: Job::new(connection()),
@@ -219,13 +230,20 @@ impl Prober {
     pub async fn probe(&mut self, beat: Option<&Beat>, incarnation: &str, limit: Duration) -> ProbeResult {
         if self.incarnation != incarnation {
             let fresh = Self::new(self.target.clone(), self.admin.clone(), self.schema.clone());
-            *self = Self { incarnation: incarnation.to_owned(), sequence: self.sequence, ..fresh };
+            *self = Self {
+                incarnation: incarnation.to_owned(),
+                sequence: self.sequence,
+                ..fresh
+            };
         }
         let started = clock::now();
         let (facts, error) = match self.read(limit).await {
             Err(error) => return Outcome::Failure { why: error.to_string() }.into(),
             Ok(Ok((Reading::Unsupported(why), _))) => {
-                return ProbeResult { unsupported: Some(why), ..Outcome::Success.into() };
+                return ProbeResult {
+                    unsupported: Some(why),
+                    ..Outcome::Success.into()
+                };
             }
             Ok(Ok((Reading::Facts(facts), requested_at))) => (Some((*facts, requested_at)), None),
             Ok(Err(error)) => match refusal(&error) {
@@ -243,13 +261,23 @@ impl Prober {
             self.keep_heartbeat_connected(limit / 4).await;
         }
         let writing = self.heartbeat.is_pending();
-        let (outcome, heartbeat) = if writing { self.await_heartbeat(limit).await } else { (Outcome::Success, None) };
+        let (outcome, heartbeat) = if writing {
+            self.await_heartbeat(limit).await
+        } else {
+            (Outcome::Success, None)
+        };
         let outcome = match (outcome, error) {
-            (Outcome::Stalled { .. }, _) if self.monitor_is_locked => Outcome::Blocked { by: MONITOR_LOCK.to_owned() },
+            (Outcome::Stalled { .. }, _) if self.monitor_is_locked => Outcome::Blocked {
+                by: MONITOR_LOCK.to_owned(),
+            },
             (Outcome::Success, Some(error)) => self.without_facts(&error, writing),
             (outcome, _) => outcome,
         };
-        let outcome = if beat.is_some() { self.with_clients_commits(outcome, limit).await } else { outcome };
+        let outcome = if beat.is_some() {
+            self.with_clients_commits(outcome, limit).await
+        } else {
+            outcome
+        };
         let outcome = self.apply_progress(outcome);
         ProbeResult {
             unacknowledged: self.unacknowledged.take(),
@@ -264,17 +292,28 @@ impl Prober {
 
     /// Judges the server by its clients' commits, if the heartbeat has not got as far as its own.
     async fn with_clients_commits(&mut self, outcome: Outcome, limit: Duration) -> Outcome {
-        let is_judged = matches!(outcome, Outcome::Failure { .. } | Outcome::Stalled { .. } | Outcome::Slow { .. });
+        let is_judged = matches!(
+            outcome,
+            Outcome::Failure { .. } | Outcome::Stalled { .. } | Outcome::Slow { .. }
+        );
         if is_judged || self.commit_time.is_some() || self.unacknowledged.is_some() {
             return outcome;
         }
 
-        let Ok(sessions) = self.sessions(limit).await else { return outcome };
-        let stuck = sessions.iter().filter(|session| session.is_committing() && session.is_long_blocker());
-        let Some(seconds) = stuck.map(|session| session.seconds).max() else { return outcome };
+        let Ok(sessions) = self.sessions(limit).await else {
+            return outcome;
+        };
+        let stuck = sessions
+            .iter()
+            .filter(|session| session.is_committing() && session.is_long_blocker());
+        let Some(seconds) = stuck.map(|session| session.seconds).max() else {
+            return outcome;
+        };
 
         if !sessions.iter().any(Session::waits_for_ack) {
-            return Outcome::Stalled { why: "the clients' commits are waiting".to_owned() };
+            return Outcome::Stalled {
+                why: "the clients' commits are waiting".to_owned(),
+            };
         }
 
         // A statement's time includes its work before the commit.
@@ -282,27 +321,39 @@ impl Prober {
             return outcome;
         }
         self.unacknowledged = Some(clock::now() - Duration::from_secs(seconds));
-        Outcome::Blocked { by: blockers::describe_ack_wait(&sessions) }
+        Outcome::Blocked {
+            by: blockers::describe_ack_wait(&sessions),
+        }
     }
 
     /// Runs the three reads and returns the facts. The outer error means that none of them was answered.
     async fn read(&mut self, limit: Duration) -> Result<Result<(Reading, Moment), MysqlError>, MysqlError> {
         let incarnation = self.incarnation.clone();
         (self.diagnosis, self.monitor_is_locked) = (None, false);
-        self.reader.start(move |mut reader| async move { reader.read(&incarnation, limit).await });
+        self.reader
+            .start(move |mut reader| async move { reader.read(&incarnation, limit).await });
         self.liveness.start(move |mut conn| async move {
-            conn.open(limit * LOGIN_PROBES).await?.run(PING, READ_LIMIT.max(limit)).await
+            conn.open(limit * LOGIN_PROBES)
+                .await?
+                .run(PING, READ_LIMIT.max(limit))
+                .await
         });
         self.start_monitor(false, limit);
-        let (ping, reading, activity) =
-            tokio::join!(self.liveness.result(limit), self.reader.result(limit), self.monitor.result(limit));
+        let (ping, reading, activity) = tokio::join!(
+            self.liveness.result(limit),
+            self.reader.result(limit),
+            self.monitor.result(limit)
+        );
         let alive = is_answer(ping.as_ref()) || is_answer(reading.as_ref()) || is_answer(activity.as_ref());
         if let Some(activity) = activity {
             let _ = self.record(activity);
         }
-        match reading
-            .unwrap_or_else(|| Err(MysqlError::Timeout { at: self.target.location().to_string(), after: limit }))
-        {
+        match reading.unwrap_or_else(|| {
+            Err(MysqlError::Timeout {
+                at: self.target.location().to_string(),
+                after: limit,
+            })
+        }) {
             Err(error) if !alive => Err(error),
             reading => Ok(reading),
         }
@@ -328,9 +379,15 @@ impl Prober {
         match &self.facts {
             // Such a server cannot vote, so it must not count as healthy indefinitely.
             Some((_, requested_at)) if !committed && clock::now().since(*requested_at) > READ_LIMIT => {
-                Outcome::Refused { why, login_denied: false }
+                Outcome::Refused {
+                    why,
+                    login_denied: false,
+                }
             }
-            None if !error.is_unanswered() => Outcome::Refused { why, login_denied: false },
+            None if !error.is_unanswered() => Outcome::Refused {
+                why,
+                login_denied: false,
+            },
             _ if committed || !error.is_unanswered() => Outcome::Slow { why },
             _ => Outcome::Stalled { why },
         }
@@ -344,7 +401,9 @@ impl Prober {
         };
         // The error log does not say whether the full disk is one that commits need.
         if !self.progress.has_advanced() && self.diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.disk_full) {
-            Outcome::Failure { why: format!("mysqld reports a full disk: {why}") }
+            Outcome::Failure {
+                why: format!("mysqld reports a full disk: {why}"),
+            }
         } else if self.progress.take(clock::now()) {
             Outcome::Slow { why }
         } else {
@@ -354,13 +413,19 @@ impl Prober {
 
     /// Sends a heartbeat, unless one is in flight or the server cannot take it. `started` is the start of this probe.
     fn send_heartbeat(&mut self, beat: &Beat, started: Moment, limit: Duration) {
-        let Some((facts, requested_at)) = &self.facts else { return };
+        let Some((facts, requested_at)) = &self.facts else {
+            return;
+        };
         if self.heartbeat.is_pending() || !facts.heartbeat_table || !facts.writable() {
             return;
         }
         self.in_flight = Heartbeat {
             // `executed` is used as the watermark at `sent`, so a heartbeat based on older facts is backdated.
-            sent: if *requested_at >= started { clock::now() } else { self.in_flight.sent.max(*requested_at) },
+            sent: if *requested_at >= started {
+                clock::now()
+            } else {
+                self.in_flight.sent.max(*requested_at)
+            },
             executed: facts.executed.clone(),
             epoch: beat.epoch,
             acknowledged_by: facts.semi_sync.waits_for_any(),
@@ -417,7 +482,10 @@ impl Prober {
         }
         if let Some(count_before) = heartbeat.acknowledged_by {
             let Some((count_after, threads)) = reader.ack_state(limit).await else {
-                return Some(Heartbeat { acknowledged_by: None, ..heartbeat });
+                return Some(Heartbeat {
+                    acknowledged_by: None,
+                    ..heartbeat
+                });
             };
             heartbeat.acknowledged_by = Some(count_before.min(count_after));
             heartbeat.ack_senders.extend(ack_senders(&threads));
@@ -442,7 +510,10 @@ impl Prober {
         }
         match &self.diagnosis {
             Some(diagnosis) => diagnosis.sessions.clone(),
-            None => Err(MysqlError::Timeout { at: self.target.location().to_string(), after: limit }),
+            None => Err(MysqlError::Timeout {
+                at: self.target.location().to_string(),
+                after: limit,
+            }),
         }
     }
 
@@ -452,7 +523,9 @@ impl Prober {
             Ok(sessions) => sessions,
             // Without a process list, test the storage engine with a write that needs no replica.
             Err(error @ MysqlError::NoProcessList { .. }) => {
-                return self.probe_engine(format!("{}; {error}", blockers::NO_ACKNOWLEDGEMENT), limit).await;
+                return self
+                    .probe_engine(format!("{}; {error}", blockers::NO_ACKNOWLEDGEMENT), limit)
+                    .await;
             }
             Err(error) => {
                 let why = format!("the heartbeat write is waiting, and the process list is unavailable: {error}");
@@ -460,9 +533,13 @@ impl Prober {
             }
         };
         match cause(&sessions, &self.replace_into("heartbeat")) {
-            Cause::Lock(by) => Outcome::Blocked { by: with_holders(by, &sessions) },
+            Cause::Lock(by) => Outcome::Blocked {
+                by: with_holders(by, &sessions),
+            },
             Cause::Acknowledgement => self.probe_engine(blockers::describe_ack_wait(&sessions), limit).await,
-            Cause::Server(state) => Outcome::Stalled { why: format!("the heartbeat write is waiting ({state})") },
+            Cause::Server(state) => Outcome::Stalled {
+                why: format!("the heartbeat write is waiting ({state})"),
+            },
         }
     }
 
@@ -471,9 +548,12 @@ impl Prober {
     async fn probe_engine(&mut self, no_acknowledgement: String, limit: Duration) -> Outcome {
         let replace = self.replace_into("local");
         let sql = format!("{replace} (id, written_at) VALUES (1, UTC_TIMESTAMP(6))");
-        self.local.start(move |mut conn| async move { write_unlogged(&mut conn, &sql, limit).await });
+        self.local
+            .start(move |mut conn| async move { write_unlogged(&mut conn, &sql, limit).await });
         match self.local.result(limit).await {
-            Some(Err(error)) if is_storage_error(&error) => Outcome::Failure { why: format!("writes fail: {error}") },
+            Some(Err(error)) if is_storage_error(&error) => Outcome::Failure {
+                why: format!("writes fail: {error}"),
+            },
             // Neither success nor any other error implicates the storage engine.
             Some(_) => {
                 self.unacknowledged = Some(self.in_flight.sent);
@@ -486,8 +566,12 @@ impl Prober {
                     sessions => sessions.unwrap_or_default(),
                 };
                 match cause(&sessions, &replace) {
-                    Cause::Lock(by) => Outcome::Blocked { by: with_holders(by, &sessions) },
-                    _ => Outcome::Stalled { why: "writes are stalled, even those that bypass semi-sync".to_owned() },
+                    Cause::Lock(by) => Outcome::Blocked {
+                        by: with_holders(by, &sessions),
+                    },
+                    _ => Outcome::Stalled {
+                        why: "writes are stalled, even those that bypass semi-sync".to_owned(),
+                    },
                 }
             }
         }
@@ -506,7 +590,9 @@ enum Cause {
 }
 
 fn cause(sessions: &[Session], prefix: &str) -> Cause {
-    let own_session = sessions.iter().find(|session| session.agent_statement.starts_with(prefix));
+    let own_session = sessions
+        .iter()
+        .find(|session| session.agent_statement.starts_with(prefix));
     let own_state = own_session.map_or("not in the process list", |session| session.state.as_str());
     let is_fenced = sessions.iter().any(|session| session.agent_statement == READ_ONLY);
     match benign_explanation(own_state) {
@@ -529,7 +615,10 @@ fn with_holders(by: &str, sessions: &[Session]) -> String {
 fn is_storage_error(error: &MysqlError) -> bool {
     // EE_WRITE, ER_DISK_FULL, ER_ERROR_ON_WRITE, ER_GET_ERRNO, ER_RECORD_FILE_FULL, ER_ERROR_DURING_COMMIT,
     // ER_BINLOG_LOGGING_IMPOSSIBLE, ER_INNODB_READ_ONLY, ER_INNODB_FORCED_RECOVERY, ER_DISK_FULL_NOWAIT.
-    matches!(error.code(), Some(3 | 1021 | 1026 | 1030 | 1114 | 1180 | 1598 | 1874 | 1881 | 3675))
+    matches!(
+        error.code(),
+        Some(3 | 1021 | 1026 | 1030 | 1114 | 1180 | 1598 | 1874 | 1881 | 3675)
+    )
 }
 
 /// Whether the server has answered. An error message is an answer too.
@@ -546,7 +635,10 @@ fn refusal(error: &MysqlError) -> Option<Outcome> {
         _ if error.is_denied() => format!("{error}; hint: grant the privileges in packaging/grants.sql"),
         _ => return None,
     };
-    Some(Outcome::Refused { why, login_denied: matches!(error, MysqlError::AccessDenied { .. }) })
+    Some(Outcome::Refused {
+        why,
+        login_denied: matches!(error, MysqlError::AccessDenied { .. }),
+    })
 }
 
 /// Classifies a failed heartbeat write.
@@ -559,7 +651,9 @@ fn write_error_outcome(error: &MysqlError) -> Outcome {
         MysqlError::Lost { .. } => Outcome::Success,
         // The query was killed, or the table was dropped, which the next facts will show.
         _ if error.code() == Some(code::INTERRUPTED) || error.is_missing_table() => Outcome::Success,
-        _ if error.is_lock_wait() => Outcome::Blocked { by: ROW_LOCK.to_owned() },
+        _ if error.is_lock_wait() => Outcome::Blocked {
+            by: ROW_LOCK.to_owned(),
+        },
         _ if is_storage_error(error) => Outcome::Failure { why },
         _ if error.is_unanswered() => Outcome::Stalled { why },
         // A successor would usually give the same answer, as it does for a read-only schema or a trigger.
@@ -574,7 +668,11 @@ mod tests {
     const HEARTBEAT_SQL: &str = "REPLACE INTO `mysql_ha`.heartbeat";
 
     fn session(statement: &str, state: &str) -> Session {
-        Session { state: state.into(), agent_statement: statement.into(), ..Session::default() }
+        Session {
+            state: state.into(),
+            agent_statement: statement.into(),
+            ..Session::default()
+        }
     }
 
     #[test]
@@ -601,12 +699,19 @@ mod tests {
             session("INSERT", "Waiting for table metadata lock"),
             session(HEARTBEAT_SQL, "waiting for handler commit"),
         ];
-        assert_eq!(cause(&sessions, HEARTBEAT_SQL), Cause::Server("waiting for handler commit".into()));
+        assert_eq!(
+            cause(&sessions, HEARTBEAT_SQL),
+            Cause::Server("waiting for handler commit".into())
+        );
     }
 
     #[test]
     fn full_disk_is_an_engine_failure_but_a_missing_privilege_is_not() {
-        let server = |code| MysqlError::Server { at: "s".into(), code, message: "x".into() };
+        let server = |code| MysqlError::Server {
+            at: "s".into(),
+            code,
+            message: "x".into(),
+        };
         assert!(
             is_storage_error(&server(1114)) && matches!(write_error_outcome(&server(1114)), Outcome::Failure { .. })
         );

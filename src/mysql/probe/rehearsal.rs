@@ -61,18 +61,26 @@ impl LocalServer {
         // The statement waits for large commits, so it runs only where the log can have stopped.
         let is_unlogged =
             row.text_or_empty("error_action") == "IGNORE_ERROR" && connection.binary_log_status(limit).await?.is_none();
-        let lacking: Vec<&str> =
-            ROLE_CHANGE.into_iter().filter(|name| !grants.has(name) && !grants.has("SUPER")).collect();
+        let lacking: Vec<&str> = ROLE_CHANGE
+            .into_iter()
+            .filter(|name| !grants.has(name) && !grants.has("SUPER"))
+            .collect();
         // The agent's sessions override these defaults, but those of replication and of applications do not.
         let obstacles = [
             is_unlogged
                 .then(|| "its binary log has stopped; hint: see MySQL's error log, then restart mysqld".to_owned()),
-            row.is_on("read_only").then(|| "transaction_read_only is ON; hint: turn it off".to_owned()),
+            row.is_on("read_only")
+                .then(|| "transaction_read_only is ON; hint: turn it off".to_owned()),
             (row.number("server_id") == Some(0)).then(|| "server_id is 0; hint: set a unique one".to_owned()),
-            row.is_on("no_rows").then(|| "sql_select_limit is 0; hint: set it to DEFAULT".to_owned()),
+            row.is_on("no_rows")
+                .then(|| "sql_select_limit is 0; hint: set it to DEFAULT".to_owned()),
             must_drain.then(|| "it has a delay without auto-positioning; hint: set SOURCE_AUTO_POSITION=1".to_owned()),
-            (!lacking.is_empty())
-                .then(|| format!("the agent's account lacks {}; hint: run packaging/grants.sql", lacking.join(", "))),
+            (!lacking.is_empty()).then(|| {
+                format!(
+                    "the agent's account lacks {}; hint: run packaging/grants.sql",
+                    lacking.join(", ")
+                )
+            }),
         ];
         let state = SourceState {
             obstacle: obstacles.into_iter().flatten().next(),
@@ -81,7 +89,12 @@ impl LocalServer {
             requires_tls: row.is_on("requires_tls"),
             compression: row.text_or_empty("compression"),
         };
-        Ok(Self { state, options, datadir: row.text_or_empty("datadir").into(), uses_zlib: row.is_on("zlib") })
+        Ok(Self {
+            state,
+            options,
+            datadir: row.text_or_empty("datadir").into(),
+            uses_zlib: row.is_on("zlib"),
+        })
     }
 
     fn option(&self, name: &str) -> Option<&str> {
@@ -90,8 +103,17 @@ impl LocalServer {
 
     /// Returns the channel's compression algorithms if `source` allows none of them.
     pub(crate) fn unsupported_compression(&self, source: &SourceState) -> Option<&str> {
-        let is_allowed = |name: &str| source.compression.split(',').any(|other| other.eq_ignore_ascii_case(name));
-        let wanted = if self.uses_zlib { Some("zlib") } else { self.option("SOURCE_COMPRESSION_ALGORITHMS") };
+        let is_allowed = |name: &str| {
+            source
+                .compression
+                .split(',')
+                .any(|other| other.eq_ignore_ascii_case(name))
+        };
+        let wanted = if self.uses_zlib {
+            Some("zlib")
+        } else {
+            self.option("SOURCE_COMPRESSION_ALGORITHMS")
+        };
         wanted.filter(|wanted| !wanted.split(',').any(is_allowed))
     }
 
@@ -99,11 +121,18 @@ impl LocalServer {
     /// `mysql.replication.tls`, and `own` has the files of `mysql.tls`, with which every server must be verified.
     pub(crate) async fn login(&self, tls: Option<bool>, own: Option<&Material>) -> Option<Login> {
         // The account may be limited to that address.
-        if self.option("SOURCE_BIND").or(self.option("NETWORK_NAMESPACE")).is_some() {
+        if self
+            .option("SOURCE_BIND")
+            .or(self.option("NETWORK_NAMESPACE"))
+            .is_some()
+        {
             return None;
         }
         if own.is_none() && !tls.unwrap_or(self.options.as_ref().is_some_and(ChannelOptions::uses_tls)) {
-            return Some(Login { tls: None, checks_name: false });
+            return Some(Login {
+                tls: None,
+                checks_name: false,
+            });
         }
         let identity = match self.option("SOURCE_SSL_CERT") {
             Some(chain) => Some((self.pem(chain).await?, self.pem(self.option("SOURCE_SSL_KEY")?).await?)),
@@ -116,12 +145,18 @@ impl LocalServer {
             (None, None) if self.option("SOURCE_SSL_CAPATH").is_some() => return None,
             (None, None) => None,
         };
-        let mut options = ssl_options(&Material { ca: ca.clone().unwrap_or_default(), identity });
+        let mut options = ssl_options(&Material {
+            ca: ca.clone().unwrap_or_default(),
+            identity,
+        });
         if ca.is_none() {
             options = options.with_root_certs(Vec::new()).with_disable_built_in_roots(false);
             options = options.with_danger_accept_invalid_certs(true);
         }
-        Some(Login { tls: Some(options), checks_name: self.option("SOURCE_SSL_VERIFY_SERVER_CERT") == Some("YES") })
+        Some(Login {
+            tls: Some(options),
+            checks_name: self.option("SOURCE_SSL_VERIFY_SERVER_CERT") == Some("YES"),
+        })
     }
 
     /// Reads a file that the channel names.
@@ -154,22 +189,35 @@ impl Login {
     pub(crate) async fn attempt(&self, target: Target, limit: Duration) -> Result<(), Failure> {
         // With `mysql.tls`, the agent must accept the certificate too.
         let is_lenient = target.tls().is_none();
-        let Err(error) = target.try_replica_login(self.tls.clone(), limit).await else { return Ok(()) };
+        let Err(error) = target.try_replica_login(self.tls.clone(), limit).await else {
+            return Ok(());
+        };
         // The hints of these errors are about the agent's own account.
-        let text = error.to_string().split("; hint: ").next().unwrap_or_default().to_owned();
+        let text = error
+            .to_string()
+            .split("; hint: ")
+            .next()
+            .unwrap_or_default()
+            .to_owned();
         // rustls rejects X.509 version 1 and ignores the common name, unlike OpenSSL.
         let is_too_strict = text.contains("OtherError")
             || text.contains("not valid for any names")
             || (text.contains("not valid for name") && !self.checks_name);
         Err(match error {
             // The login has succeeded, and replication prepares no statements.
-            MysqlError::Server { code: code::TOO_MANY_PREPARED, .. } => return Ok(()),
+            MysqlError::Server {
+                code: code::TOO_MANY_PREPARED,
+                ..
+            } => return Ok(()),
             MysqlError::Tls { .. } if is_lenient && is_too_strict => Failure::Unverifiable,
             MysqlError::Tls { .. } if self.tls.is_some() => Failure::Denied(text),
             // A blocked host does not get as far as a login.
             MysqlError::AccessDenied { .. } if !text.contains("is blocked because") => Failure::Denied(text),
             // A fence has left it on. A promotion or the change to a replica turns it off.
-            MysqlError::Server { code: code::OFFLINE_MODE, .. } => Failure::NoAnswer(text),
+            MysqlError::Server {
+                code: code::OFFLINE_MODE,
+                ..
+            } => Failure::NoAnswer(text),
             _ if error.is_unanswered() => Failure::NoAnswer(text),
             _ => Failure::Refused(text),
         })

@@ -36,8 +36,13 @@ pub(crate) async fn classify(
     limit: Duration,
 ) -> Result<Channels, MysqlError> {
     status.retain(|row| !name(row).starts_with("group_replication_"));
-    let managed = find_managed(connection, &status, schema, limit).await?.map(|index| status.remove(index));
-    Ok(Channels { managed, extra: status.iter().map(name).collect() })
+    let managed = find_managed(connection, &status, schema, limit)
+        .await?
+        .map(|index| status.remove(index));
+    Ok(Channels {
+        managed,
+        extra: status.iter().map(name).collect(),
+    })
 }
 
 /// Uses only the server's own state, so that all processes agree, also after a restart and without ZooKeeper.
@@ -48,8 +53,9 @@ async fn find_managed(
     limit: Duration,
 ) -> Result<Option<usize>, MysqlError> {
     let default = status.iter().position(|row| name(row).is_empty());
-    let configured_by_agent =
-        status.iter().position(|row| row.number("Source_Retry_Count") == Some(RETRY_COUNT.into()));
+    let configured_by_agent = status
+        .iter()
+        .position(|row| row.number("Source_Retry_Count") == Some(RETRY_COUNT.into()));
     if configured_by_agent.is_some() || status.iter().all(|row| name(row).is_empty()) {
         return Ok(configured_by_agent.or(default));
     }
@@ -64,8 +70,11 @@ async fn find_managed(
         Err(MysqlError::Server { .. }) if status.len() == 1 => Vec::new(),
         other => other.or_empty_if(MysqlError::is_missing_table)?,
     };
-    let from_primary =
-        |row: &Row| primaries.iter().any(|primary| primary.text("server_uuid") == row.text("Source_UUID"));
+    let from_primary = |row: &Row| {
+        primaries
+            .iter()
+            .any(|primary| primary.text("server_uuid") == row.text("Source_UUID"))
+    };
     // A primary's only channel may import data from outside the cluster.
     let was_primary = primaries.iter().any(|primary| primary.is_on("own"));
     let only = (status.len() == 1 && !was_primary).then_some(0);

@@ -43,7 +43,11 @@ const OPTIONS: [(&str, &str, Kind); 21] = [
     ("SOURCE_SSL_CIPHER", "SSL_CIPHER", Kind::Text),
     ("SOURCE_SSL_CRL", "SSL_CRL_FILE", Kind::Text),
     ("SOURCE_SSL_CRLPATH", "SSL_CRL_PATH", Kind::Text),
-    ("SOURCE_SSL_VERIFY_SERVER_CERT", "SSL_VERIFY_SERVER_CERTIFICATE", Kind::Flag),
+    (
+        "SOURCE_SSL_VERIFY_SERVER_CERT",
+        "SSL_VERIFY_SERVER_CERTIFICATE",
+        Kind::Flag,
+    ),
     ("SOURCE_TLS_VERSION", "TLS_VERSION", Kind::Text),
     ("SOURCE_TLS_CIPHERSUITES", "TLS_CIPHERSUITES", Kind::Text),
     ("SOURCE_PUBLIC_KEY_PATH", "PUBLIC_KEY_PATH", Kind::Text),
@@ -54,7 +58,11 @@ const OPTIONS: [(&str, &str, Kind); 21] = [
     ("SOURCE_DELAY", "DESIRED_DELAY", Kind::Number),
     ("PRIVILEGE_CHECKS_USER", "PRIVILEGE_CHECKS_USER", Kind::Account),
     ("REQUIRE_ROW_FORMAT", "REQUIRE_ROW_FORMAT", Kind::Flag),
-    ("REQUIRE_TABLE_PRIMARY_KEY_CHECK", "REQUIRE_TABLE_PRIMARY_KEY_CHECK", Kind::Keyword),
+    (
+        "REQUIRE_TABLE_PRIMARY_KEY_CHECK",
+        "REQUIRE_TABLE_PRIMARY_KEY_CHECK",
+        Kind::Keyword,
+    ),
     ("GTID_ONLY", "GTID_ONLY", Kind::Flag),
 ];
 
@@ -76,18 +84,28 @@ pub(crate) struct ChannelOptions {
 impl ChannelOptions {
     /// Reads the options of the channel whose `SHOW REPLICA STATUS` row is `status`. `None` without a channel.
     pub(crate) async fn read(connection: &mut impl Queries, status: Option<&Row>) -> Result<Option<Self>, MysqlError> {
-        let Some(name) = status.map(channel::name) else { return Ok(None) };
+        let Some(name) = status.map(channel::name) else {
+            return Ok(None);
+        };
         // All columns, because they differ between versions.
         let sql = format!(
             "SELECT * FROM performance_schema.replication_connection_configuration \
              JOIN performance_schema.replication_applier_configuration USING (CHANNEL_NAME) WHERE CHANNEL_NAME = {}",
             literal(&name)
         );
-        let Some(row) = connection.query(&sql, STATEMENT_TIMEOUT).await?.pop() else { return Ok(None) };
+        let Some(row) = connection.query(&sql, STATEMENT_TIMEOUT).await?.pop() else {
+            return Ok(None);
+        };
         let values = OPTIONS.iter().filter_map(|(option, column, _)| {
-            Some(((*option).to_owned(), row.text(column).filter(|value| !value.is_empty())?))
+            Some((
+                (*option).to_owned(),
+                row.text(column).filter(|value| !value.is_empty())?,
+            ))
         });
-        Ok(Some(Self { name, values: values.collect() }))
+        Ok(Some(Self {
+            name,
+            values: values.collect(),
+        }))
     }
 
     pub(crate) fn get(&self, option: &str) -> Option<&str> {
@@ -105,14 +123,16 @@ impl ChannelOptions {
     /// Orders channels: unencrypted, encrypted, CA checked, host name checked.
     fn protection(&self) -> Option<(bool, bool)> {
         let has_ca = self.get("SOURCE_SSL_CA").or(self.get("SOURCE_SSL_CAPATH")).is_some();
-        self.uses_tls().then_some((self.get("SOURCE_SSL_VERIFY_SERVER_CERT") == Some("YES"), has_ca))
+        self.uses_tls()
+            .then_some((self.get("SOURCE_SSL_VERIFY_SERVER_CERT") == Some("YES"), has_ca))
     }
 
     /// Takes the TLS options of `other` if they are stricter.
     fn upgrade_tls(&mut self, other: Self) {
         if other.protection() > self.protection() {
             let is_tls = |option: &str| option.starts_with("SOURCE_SSL") || option.starts_with("SOURCE_TLS");
-            self.values.extend(other.values.into_iter().filter(|(option, _)| is_tls(option)));
+            self.values
+                .extend(other.values.into_iter().filter(|(option, _)| is_tls(option)));
         }
     }
 
@@ -126,7 +146,10 @@ impl ChannelOptions {
                 // Only SOURCE_SSL is ever on by default (9.x), and 8.0.26 does not know GTID_ONLY.
                 Kind::Flag => (*option == "SOURCE_SSL").then(|| "0".to_owned())?,
                 Kind::Number => value.parse::<u32>().ok()?.to_string(),
-                Kind::Keyword => value.bytes().all(|byte| byte.is_ascii_uppercase()).then(|| value.to_owned())?,
+                Kind::Keyword => value
+                    .bytes()
+                    .all(|byte| byte.is_ascii_uppercase())
+                    .then(|| value.to_owned())?,
                 Kind::Account => {
                     let (user, host) = parse_account(value)?;
                     format!("{}@{}", literal(&user), literal(&host))
@@ -156,7 +179,11 @@ pub(crate) struct OptionStore {
 
 impl OptionStore {
     pub(crate) fn new(state_dir: &Path, cluster: watch::Receiver<Arc<ClusterSnapshot>>) -> Self {
-        Self { saved: None, file: Some(store::channel_options(state_dir)), cluster: Some(cluster) }
+        Self {
+            saved: None,
+            file: Some(store::channel_options(state_dir)),
+            cluster: Some(cluster),
+        }
     }
 
     pub(crate) async fn load(&self) -> Option<ChannelOptions> {
@@ -191,8 +218,16 @@ impl OptionStore {
     }
 
     fn member_addresses(&self) -> Vec<String> {
-        let cluster = self.cluster.as_ref().map(|cluster| cluster.borrow().clone()).unwrap_or_default();
-        let members = cluster.topology.record().into_iter().flat_map(|topology| topology.members.values());
+        let cluster = self
+            .cluster
+            .as_ref()
+            .map(|cluster| cluster.borrow().clone())
+            .unwrap_or_default();
+        let members = cluster
+            .topology
+            .record()
+            .into_iter()
+            .flat_map(|topology| topology.members.values());
         members.map(|member| member.address.clone()).collect()
     }
 }
@@ -205,8 +240,13 @@ pub(crate) async fn for_new_channel(
     source: &str,
 ) -> Result<ChannelOptions, ControlError> {
     const DOING: &str = "reading the source's channel options";
-    let local_files = conn.row(TLS_FILES, STATEMENT_TIMEOUT).await.doing("reading the TLS settings")?;
-    let mut connection = Connection::open(&conn.target().at(source)?, STATEMENT_TIMEOUT).await.doing(DOING)?;
+    let local_files = conn
+        .row(TLS_FILES, STATEMENT_TIMEOUT)
+        .await
+        .doing("reading the TLS settings")?;
+    let mut connection = Connection::open(&conn.target().at(source)?, STATEMENT_TIMEOUT)
+        .await
+        .doing(DOING)?;
     // A new primary keeps its channel until a replica connects. So no commit waits while the others are asked.
     let inherited = match inherit(&mut connection, schema, &local_files).await.doing(DOING)? {
         Some(options) => Some(options),
@@ -219,9 +259,19 @@ pub(crate) async fn for_new_channel(
         }
         (None, Some(inherited)) => inherited,
         (None, None) => {
-            tracing::info!(event = "channel_options", "no reachable member has a channel; using default options");
+            tracing::info!(
+                event = "channel_options",
+                "no reachable member has a channel; using default options"
+            );
             let mut options = ChannelOptions::default();
-            options.set("SOURCE_SSL", if offers_tls(&mut connection).await.doing(DOING)? { "YES" } else { "NO" });
+            options.set(
+                "SOURCE_SSL",
+                if offers_tls(&mut connection).await.doing(DOING)? {
+                    "YES"
+                } else {
+                    "NO"
+                },
+            );
             options
         }
     };
@@ -240,11 +290,18 @@ async fn inherit_from_replicas(
     addresses.retain(|address| address != source);
     let requests = addresses.into_iter().map(|address| {
         timeout(OPTIONAL_STEP_TIMEOUT, async move {
-            let mut connection = Connection::open(&target.at(&address).ok()?, STATEMENT_TIMEOUT).await.ok()?;
+            let mut connection = Connection::open(&target.at(&address).ok()?, STATEMENT_TIMEOUT)
+                .await
+                .ok()?;
             inherit(&mut connection, schema, local_files).await.ok()?
         })
     });
-    join_all(requests).await.into_iter().flatten().flatten().max_by_key(ChannelOptions::protection)
+    join_all(requests)
+        .await
+        .into_iter()
+        .flatten()
+        .flatten()
+        .max_by_key(ChannelOptions::protection)
 }
 
 /// Reads another member's options and adapts them to this host.
@@ -254,8 +311,12 @@ async fn inherit(
     local_files: &Row,
 ) -> Result<Option<ChannelOptions>, MysqlError> {
     let status = channel::read(member, schema, STATEMENT_TIMEOUT).await?.managed;
-    let Some(mut options) = ChannelOptions::read(member, status.as_ref()).await? else { return Ok(None) };
-    options.values.retain(|option, _| !HOST_SPECIFIC.contains(&option.as_str()));
+    let Some(mut options) = ChannelOptions::read(member, status.as_ref()).await? else {
+        return Ok(None);
+    };
+    options
+        .values
+        .retain(|option, _| !HOST_SPECIFIC.contains(&option.as_str()));
     let member_files = member.row(TLS_FILES, STATEMENT_TIMEOUT).await?;
     for (option, value) in &mut options.values {
         if member_files.text(option).as_ref() == Some(value)
@@ -271,7 +332,11 @@ async fn inherit(
 pub(crate) async fn offers_tls(connection: &mut Connection) -> Result<bool, MysqlError> {
     let sql = "SELECT VALUE AS enabled FROM performance_schema.tls_channel_status \
                WHERE CHANNEL = 'mysql_main' AND PROPERTY = 'Enabled'";
-    Ok(connection.rows(sql, STATEMENT_TIMEOUT).await?.first().is_none_or(|row| row.is_on("enabled")))
+    Ok(connection
+        .rows(sql, STATEMENT_TIMEOUT)
+        .await?
+        .first()
+        .is_none_or(|row| row.is_on("enabled")))
 }
 
 #[cfg(test)]
@@ -279,8 +344,14 @@ mod tests {
     use super::*;
 
     fn options(values: &[(&str, &str)]) -> ChannelOptions {
-        let values = values.iter().map(|(option, value)| ((*option).to_owned(), (*value).to_owned())).collect();
-        ChannelOptions { name: String::new(), values }
+        let values = values
+            .iter()
+            .map(|(option, value)| ((*option).to_owned(), (*value).to_owned()))
+            .collect();
+        ChannelOptions {
+            name: String::new(),
+            values,
+        }
     }
 
     #[test]
@@ -292,13 +363,19 @@ mod tests {
             ("PRIVILEGE_CHECKS_USER", r"'a\'b'@'c'; DO '1'"),
             ("SOURCE_HOST", "elsewhere"),
         ]);
-        assert_eq!(hostile.clauses(), ", SOURCE_SSL_CA='''; DO 1', PRIVILEGE_CHECKS_USER='a''b'@'c''; DO ''1'");
+        assert_eq!(
+            hostile.clauses(),
+            ", SOURCE_SSL_CA='''; DO 1', PRIVILEGE_CHECKS_USER='a''b'@'c''; DO ''1'"
+        );
     }
 
     #[test]
     fn saved_options_gain_tls_but_never_lose_it() {
         let mut saved = options(&[("SOURCE_SSL", "NO"), ("SOURCE_ZSTD_COMPRESSION_LEVEL", "7")]);
-        saved.upgrade_tls(options(&[("SOURCE_SSL", "YES"), ("SOURCE_ZSTD_COMPRESSION_LEVEL", "3")]));
+        saved.upgrade_tls(options(&[
+            ("SOURCE_SSL", "YES"),
+            ("SOURCE_ZSTD_COMPRESSION_LEVEL", "3"),
+        ]));
         saved.upgrade_tls(options(&[("SOURCE_SSL", "NO")]));
         assert_eq!(saved.clauses(), ", SOURCE_SSL=1, SOURCE_ZSTD_COMPRESSION_LEVEL=7");
     }

@@ -32,7 +32,10 @@ async fn try_generations(
 ) -> Result<Option<Vec<Row>>, ControlError> {
     for generation in [SemiSync::New, SemiSync::Old] {
         match conn.rows(&statement(generation), STATEMENT_TIMEOUT).await {
-            Err(MysqlError::Server { code: code::UNKNOWN_VARIABLE, .. }) => {}
+            Err(MysqlError::Server {
+                code: code::UNKNOWN_VARIABLE,
+                ..
+            }) => {}
             result => return result.doing(doing).map(Some),
         }
     }
@@ -72,7 +75,9 @@ pub(crate) async fn await_acknowledgements(
 ) -> Result<ActionResult, ControlError> {
     if count == 0 {
         // The cluster is already recorded as degraded, so waiting commits may return.
-        return set_source_off(conn, "disabling semi-sync").await.map(|()| ActionResult::Done);
+        return set_source_off(conn, "disabling semi-sync")
+            .await
+            .map(|()| ActionResult::Done);
     }
     match try_generations(conn, "enabling semi-sync", |generation| source_on(generation, count)).await? {
         Some(_) => Ok(ActionResult::Done),
@@ -92,7 +97,11 @@ fn source_on(generation: SemiSync, count: u32) -> String {
 
 /// Does nothing if the plugin is not loaded.
 async fn set_source_off(conn: &mut LazyConnection, doing: &'static str) -> Result<(), ControlError> {
-    try_generations(conn, doing, |generation| format!("SET GLOBAL {}_enabled=OFF", generation.source())).await.map(drop)
+    try_generations(conn, doing, |generation| {
+        format!("SET GLOBAL {}_enabled=OFF", generation.source())
+    })
+    .await
+    .map(drop)
 }
 
 /// Disables source-side semi-sync on a server that becomes a replica. Fails if a commit is waiting.
@@ -108,7 +117,11 @@ pub(crate) async fn check_no_waiting_commits(conn: &mut LazyConnection) -> Resul
     if is_enabled(conn, SemiSync::source).await? != Some(true) {
         return Ok(false);
     }
-    if waiting_commits(conn, STATEMENT_TIMEOUT).await.doing("checking for waiting commits")? > 0 {
+    if waiting_commits(conn, STATEMENT_TIMEOUT)
+        .await
+        .doing("checking for waiting commits")?
+        > 0
+    {
         return Err(ControlError::NotInForce(
             "commits are waiting for a semi-sync acknowledgement that cannot arrive; \
              hint: kill -9 mysqld and restart it (a clean shutdown would report them as committed)"
@@ -130,7 +143,9 @@ pub(crate) async fn waiting_commits(conn: &mut LazyConnection, limit: Duration) 
     if waiting == 0 || !is_read_only {
         return Ok(waiting);
     }
-    let clients = sessions.iter().filter(|session| session.is_committing() && !session.is_system);
+    let clients = sessions
+        .iter()
+        .filter(|session| session.is_committing() && !session.is_system);
     conn.kill(clients.map(|session| session.id).collect()).await.map(|()| 0)
 }
 
@@ -147,9 +162,11 @@ pub(crate) async fn set_replica(conn: &mut LazyConnection, on: bool) -> Result<(
 /// Overrides my.cnf, so that a restarted replica cannot acknowledge before it is in the sync set.
 pub(crate) async fn persist_replica_off(conn: &mut LazyConnection) -> Result<(), ControlError> {
     let doing = "persisting replica-side semi-sync as OFF";
-    try_generations(conn, doing, |generation| format!("SET PERSIST_ONLY {}_enabled=OFF", generation.replica()))
-        .await
-        .map(drop)
+    try_generations(conn, doing, |generation| {
+        format!("SET PERSIST_ONLY {}_enabled=OFF", generation.replica())
+    })
+    .await
+    .map(drop)
 }
 
 #[cfg(test)]

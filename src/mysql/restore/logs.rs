@@ -86,11 +86,17 @@ impl Logs {
         let at = conn.at().to_owned();
 
         // The server id 0 displaces no replica.
-        let request =
-            BinlogStreamRequest::new(0).with_non_blocking().with_filename(start.file.as_bytes()).with_pos(start.offset);
+        let request = BinlogStreamRequest::new(0)
+            .with_non_blocking()
+            .with_filename(start.file.as_bytes())
+            .with_pos(start.offset);
         let stream = timed(&at, conn.into_driver().get_binlog_stream(request)).await?;
 
-        let first = self.files.iter().position(|file| *file == start.file).unwrap_or(self.files.len());
+        let first = self
+            .files
+            .iter()
+            .position(|file| *file == start.file)
+            .unwrap_or(self.files.len());
         Ok(Reader {
             stream,
             at,
@@ -109,11 +115,18 @@ async fn gtids_before(conn: &mut Connection, file: &str) -> Result<GtidSet, Mysq
 }
 
 fn start_of(file: &str) -> Position {
-    Position { file: file.to_owned(), offset: FIRST_EVENT }
+    Position {
+        file: file.to_owned(),
+        offset: FIRST_EVENT,
+    }
 }
 
 async fn timed<T>(at: &str, call: impl Future<Output = mysql_async::Result<T>>) -> Result<T, MysqlError> {
-    let call = async { driver::contained(call).await.map_err(|error| MysqlError::of(error, at, false)) };
+    let call = async {
+        driver::contained(call)
+            .await
+            .map_err(|error| MysqlError::of(error, at, false))
+    };
     within(READ_TIMEOUT, at, call).await
 }
 
@@ -169,7 +182,9 @@ impl Entry {
     }
 
     pub(crate) fn statement(&self) -> Option<Statement<'_>> {
-        let Ok(Some(EventData::QueryEvent(query))) = self.event.read_data() else { return None };
+        let Ok(Some(EventData::QueryEvent(query))) = self.event.read_data() else {
+            return None;
+        };
         Some(Statement {
             schema: query.schema().into_owned(),
             text: query.query().into_owned(),
@@ -212,14 +227,21 @@ impl Reader<'_> {
                 (Ok(EventType::FORMAT_DESCRIPTION_EVENT), _) => {
                     let Some(file) = self.files.next() else { break };
                     self.position = start_of(file);
-                    return Ok(Some(Entry { part: Part::FileHeader, event }));
+                    return Ok(Some(Entry {
+                        part: Part::FileHeader,
+                        event,
+                    }));
                 }
                 (Ok(EventType::GTID_EVENT | EventType::GTID_TAGGED_LOG_EVENT), _) => {
                     let transaction = transaction(&event).ok_or_else(|| self.corrupt())?;
                     if !self.executed.contains(&transaction.gtid) {
                         break;
                     }
-                    self.position.offset = event.header().log_pos().wrapping_sub(event.header().event_size()).into();
+                    self.position.offset = event
+                        .header()
+                        .log_pos()
+                        .wrapping_sub(event.header().event_size())
+                        .into();
                     self.place = Place::InTransaction;
                     Part::Start(transaction)
                 }
@@ -232,11 +254,19 @@ impl Reader<'_> {
                     Part::Body
                 }
                 (_, Place::InTransaction) => Part::Body,
-                (_, Place::InCompressedTransaction) => return Ok(Some(Entry { part: Part::Unpacked, event })),
+                (_, Place::InCompressedTransaction) => {
+                    return Ok(Some(Entry {
+                        part: Part::Unpacked,
+                        event,
+                    }));
+                }
             };
 
             let computed = event.calc_checksum(BinlogChecksumAlg::BINLOG_CHECKSUM_ALG_CRC32);
-            if event.checksum().is_some_and(|stored| u32::from_le_bytes(stored) != computed) {
+            if event
+                .checksum()
+                .is_some_and(|stored| u32::from_le_bytes(stored) != computed)
+            {
                 return Err(self.corrupt());
             }
             return Ok(Some(Entry { part, event }));
@@ -255,7 +285,9 @@ impl Reader<'_> {
 
     /// Returns the rows of `table` that the latest entry changes, if any.
     pub(crate) async fn rows(&self, entry: &Entry, table: &TableName) -> Option<Rows> {
-        let Ok(Some(EventData::RowsEvent(rows))) = entry.event.read_data() else { return None };
+        let Ok(Some(EventData::RowsEvent(rows))) = entry.event.read_data() else {
+            return None;
+        };
         let map = self.stream.get_tme(rows.table_id())?;
         if map.database_name() != table.schema || map.table_name() != table.table {
             return None;
@@ -267,14 +299,24 @@ impl Reader<'_> {
             _ => "UPDATE",
         };
         let count = async { Ok(rows.rows(map).try_fold(0, |count, row| row.map(|_| count + 1))?) };
-        Some(Rows { kind, count: driver::contained(count).await.ok() })
+        Some(Rows {
+            kind,
+            count: driver::contained(count).await.ok(),
+        })
     }
 
     fn corrupt(&self) -> MysqlError {
         /// `ER_BINLOG_READ_EVENT_CHECKSUM_FAILURE`.
         const CODE: u16 = 1744;
-        let message = format!("{} is corrupt after position {}", self.position.file, self.position.offset);
-        MysqlError::Server { at: self.at.clone(), code: CODE, message }
+        let message = format!(
+            "{} is corrupt after position {}",
+            self.position.file, self.position.offset
+        );
+        MysqlError::Server {
+            at: self.at.clone(),
+            code: CODE,
+            message,
+        }
     }
 }
 

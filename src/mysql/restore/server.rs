@@ -44,7 +44,9 @@ pub(crate) struct Server {
 impl Server {
     /// Connects on first use.
     pub(crate) fn new(admin: Target) -> Self {
-        Self { conn: LazyConnection::without_lock_timeout(admin) }
+        Self {
+            conn: LazyConnection::without_lock_timeout(admin),
+        }
     }
 
     pub(crate) fn admin(&self) -> &Target {
@@ -53,7 +55,9 @@ impl Server {
 
     /// Returns the connection, which does not log even if it is a new one.
     async fn session(&mut self) -> Result<&mut Connection, MysqlError> {
-        self.conn.run(&format!("{DISABLE_LOGGING}, foreign_key_checks=0"), STATEMENT_TIMEOUT).await?;
+        self.conn
+            .run(&format!("{DISABLE_LOGGING}, foreign_key_checks=0"), STATEMENT_TIMEOUT)
+            .await?;
         self.conn.open(STATEMENT_TIMEOUT).await
     }
 
@@ -62,7 +66,10 @@ impl Server {
     }
 
     pub(crate) async fn variable(&mut self, name: &str) -> Result<String, MysqlError> {
-        let row = self.conn.row(&format!("SELECT @@global.{name}"), STATEMENT_TIMEOUT).await?;
+        let row = self
+            .conn
+            .row(&format!("SELECT @@global.{name}"), STATEMENT_TIMEOUT)
+            .await?;
         Ok(row.first_text().unwrap_or_default())
     }
 
@@ -77,7 +84,9 @@ impl Server {
     /// Returns the replication channels.
     pub(crate) async fn channels(&mut self) -> Result<Vec<Channel>, MysqlError> {
         let rows = self.conn.rows("SHOW REPLICA STATUS", TIMEOUT).await?;
-        rows.iter().map(|row| facts::channel(row, &self.conn.address())).collect()
+        rows.iter()
+            .map(|row| facts::channel(row, &self.conn.address()))
+            .collect()
     }
 
     /// Reads what [`Self::isolate`] and a dump would change. `saved` is the result of an interrupted run.
@@ -85,26 +94,43 @@ impl Server {
         // It may have had another administrator, or have left the grant tables unreadable.
         let login = AdminLogin::read(self.session().await?).await;
         if let Some(saved) = saved {
-            return Ok(Original { login: login.unwrap_or(saved.login), variables: saved.variables });
+            return Ok(Original {
+                login: login.unwrap_or(saved.login),
+                variables: saved.variables,
+            });
         }
 
         let mut variables = BTreeMap::new();
-        for name in ["server_id", "event_scheduler", "log_bin_trust_function_creators", "innodb_stats_auto_recalc"] {
+        for name in [
+            "server_id",
+            "event_scheduler",
+            "log_bin_trust_function_creators",
+            "innodb_stats_auto_recalc",
+        ] {
             variables.insert(name.to_owned(), self.variable(name).await?);
         }
         // Such a scheduler cannot be changed.
         variables.retain(|_, value| value != "DISABLED");
-        Ok(Original { variables, login: login? })
+        Ok(Original {
+            variables,
+            login: login?,
+        })
     }
 
     /// Saves the options of this member's own channel, from which the agent later creates it again.
     pub(crate) async fn save_channel(&mut self, user: &str, state_dir: &Path) -> Result<(), ControlError> {
         const DOING: &str = "reading the channel options";
         let channels = self.conn.rows("SHOW REPLICA STATUS", TIMEOUT).await.doing(DOING)?;
-        let own = channels.iter().find(|row| channel::name(row) != CHANNEL && row.text_or_empty("Source_User") == user);
+        let own = channels
+            .iter()
+            .find(|row| channel::name(row) != CHANNEL && row.text_or_empty("Source_User") == user);
 
-        let Some(options) = ChannelOptions::read(&mut self.conn, own).await.doing(DOING)? else { return Ok(()) };
-        store::channel_options(state_dir).write(&options).map_err(|error| ControlError::NotInForce(error.to_string()))
+        let Some(options) = ChannelOptions::read(&mut self.conn, own).await.doing(DOING)? else {
+            return Ok(());
+        };
+        store::channel_options(state_dir)
+            .write(&options)
+            .map_err(|error| ControlError::NotInForce(error.to_string()))
     }
 
     /// Stops everything else that could change the data or hold a lock. Spares the sessions of `agent_user`.
@@ -144,7 +170,9 @@ impl Server {
             literal(agent_user)
         );
         let sessions = self.conn.rows(&sql, STATEMENT_TIMEOUT).await?;
-        self.conn.kill(sessions.iter().filter_map(|row| row.number("ID")).collect()).await
+        self.conn
+            .kill(sessions.iter().filter_map(|row| row.number("ID")).collect())
+            .await
     }
 
     pub(crate) async fn remove_channels(&mut self) -> Result<(), MysqlError> {
@@ -167,8 +195,10 @@ impl Server {
         let sql =
             format!("SELECT SCHEMA_NAME FROM information_schema.SCHEMATA WHERE SCHEMA_NAME NOT IN {SYSTEM_SCHEMAS}");
         for schema in self.conn.rows(&sql, TIMEOUT).await?.iter().filter_map(Row::first_text) {
-            self.run(&format!("ALTER SCHEMA {} READ ONLY=0", identifier(&schema))).await?;
-            self.run(&format!("DROP DATABASE IF EXISTS {}", identifier(&schema))).await?;
+            self.run(&format!("ALTER SCHEMA {} READ ONLY=0", identifier(&schema)))
+                .await?;
+            self.run(&format!("DROP DATABASE IF EXISTS {}", identifier(&schema)))
+                .await?;
         }
         self.reset_logs().await
     }
@@ -198,12 +228,23 @@ impl Server {
             let (global, branch) = data.strip_prefix("0x")?.split_at_checked(length * 2)?;
             Some(format!("X'{global}', X'{branch}', {}", row.number("formatID")?))
         };
-        Ok(self.conn.rows("XA RECOVER CONVERT XID", TIMEOUT).await?.iter().filter_map(xid).collect())
+        Ok(self
+            .conn
+            .rows("XA RECOVER CONVERT XID", TIMEOUT)
+            .await?
+            .iter()
+            .filter_map(xid)
+            .collect())
     }
 
     async fn reset_logs(&mut self) -> Result<(), MysqlError> {
         let is_old = self.version().await? < Version(8, 2, 0);
-        self.run(if is_old { "RESET MASTER" } else { "RESET BINARY LOGS AND GTIDS" }).await
+        self.run(if is_old {
+            "RESET MASTER"
+        } else {
+            "RESET BINARY LOGS AND GTIDS"
+        })
+        .await
     }
 
     /// Makes a loaded dump with these `gtids` effective and durable.
@@ -232,7 +273,9 @@ impl Server {
 
     /// Makes the events that this server has once owned look inherited, so that its promotion enables them.
     pub(crate) async fn disown_events(&mut self, original: &Original) -> Result<(), MysqlError> {
-        let Some(server_id) = original.variables.get("server_id") else { return Ok(()) };
+        let Some(server_id) = original.variables.get("server_id") else {
+            return Ok(());
+        };
         let version = self.version().await?;
         self.allow_changes().await?;
         events::disown(self.session().await?, server_id, version).await
@@ -253,8 +296,12 @@ impl Server {
 
         self.run("SET GLOBAL super_read_only=ON").await?;
         self.remove_channels().await?;
-        self.run(&replicate::new_channel_statement(source, settings, ca, options)).await?;
-        self.run(&format!("START REPLICA UNTIL SQL_BEFORE_GTIDS='{stop}' FOR CHANNEL '{CHANNEL}'")).await
+        self.run(&replicate::new_channel_statement(source, settings, ca, options))
+            .await?;
+        self.run(&format!(
+            "START REPLICA UNTIL SQL_BEFORE_GTIDS='{stop}' FOR CHANNEL '{CHANNEL}'"
+        ))
+        .await
     }
 
     /// Stops the IO thread, which would fill the disk with everything after the target.

@@ -50,17 +50,29 @@ const LOGINS_BLOCKED: &str = "a blocked account statement prevents all logins, i
 /// Session states in which the agent's write can block on a healthy server, with their explanations.
 const BENIGN_STATES: [(&str, &str); 7] = [
     ("Waiting for semi-sync ACK", NO_ACKNOWLEDGEMENT),
-    ("Waiting for global read lock", "a global read lock (FLUSH TABLES WITH READ LOCK, a backup)"),
-    ("Waiting for commit lock", "a global read lock (FLUSH TABLES WITH READ LOCK, a backup)"),
+    (
+        "Waiting for global read lock",
+        "a global read lock (FLUSH TABLES WITH READ LOCK, a backup)",
+    ),
+    (
+        "Waiting for commit lock",
+        "a global read lock (FLUSH TABLES WITH READ LOCK, a backup)",
+    ),
     ("Waiting for table flush", "FLUSH TABLES (a backup)"),
     ("Waiting for schema metadata lock", "DDL on the heartbeat schema"),
     ("Waiting for backup lock", "LOCK INSTANCE FOR BACKUP"),
-    ("Waiting for table metadata lock", "a lock on the heartbeat table (LOCK TABLES, or DDL on it)"),
+    (
+        "Waiting for table metadata lock",
+        "a lock on the heartbeat table (LOCK TABLES, or DDL on it)",
+    ),
 ];
 
 /// Returns a benign explanation for a session state. There is none for a full disk or a hung storage engine.
 pub fn benign_explanation(state: &str) -> Option<&'static str> {
-    BENIGN_STATES.iter().find(|(start, _)| state.starts_with(start)).map(|(_, explanation)| *explanation)
+    BENIGN_STATES
+        .iter()
+        .find(|(start, _)| state.starts_with(start))
+        .map(|(_, explanation)| *explanation)
 }
 
 pub fn describe_ack_wait(sessions: &[Session]) -> String {
@@ -83,7 +95,10 @@ impl Session {
 
     /// Whether it waits for one of the two locks that make up a global read lock.
     pub(crate) fn waits_for_read_lock(&self) -> bool {
-        matches!(self.state.as_str(), "Waiting for global read lock" | "Waiting for commit lock")
+        matches!(
+            self.state.as_str(),
+            "Waiting for global read lock" | "Waiting for commit lock"
+        )
     }
 
     /// Whether it waits for any lock but a row lock ("General Thread States" in the manual).
@@ -95,7 +110,10 @@ impl Session {
     }
 
     pub(super) fn waits_for_open_table(&self) -> bool {
-        matches!(self.state.as_str(), "Waiting for table flush" | "Waiting for table level lock")
+        matches!(
+            self.state.as_str(),
+            "Waiting for table flush" | "Waiting for table level lock"
+        )
     }
 
     pub fn is_idle(&self) -> bool {
@@ -112,7 +130,11 @@ impl Session {
     }
 
     fn describe(&self) -> String {
-        let activity = if self.is_idle() { "idle in a transaction or holding locks" } else { &self.state };
+        let activity = if self.is_idle() {
+            "idle in a transaction or holding locks"
+        } else {
+            &self.state
+        };
         format!("session {} of {}: {activity}", self.id, self.user)
     }
 }
@@ -136,7 +158,12 @@ pub async fn sessions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<
 
 /// Like [`sessions`], without those that are idle and have not written. A pool can have thousands of them.
 pub(crate) async fn active_sessions(conn: &mut LazyConnection, limit: Duration) -> Result<Vec<Session>, MysqlError> {
-    list(conn, &format!("t.PROCESSLIST_COMMAND <> 'Sleep' OR {}", has_lock(WRITE_LOCK)), limit).await
+    list(
+        conn,
+        &format!("t.PROCESSLIST_COMMAND <> 'Sleep' OR {}", has_lock(WRITE_LOCK)),
+        limit,
+    )
+    .await
 }
 
 /// SQL that tests whether the metadata lock `l` is one that a write needs.
@@ -171,12 +198,17 @@ async fn list(conn: &mut LazyConnection, condition: &str, limit: Duration) -> Re
          FROM performance_schema.processlist p USE INDEX () \
          JOIN performance_schema.threads t USE INDEX () ON t.PROCESSLIST_ID = p.ID WHERE {condition}"
     );
-    let (own, others): (Vec<Row>, Vec<Row>) =
-        conn.rows(&sql, limit).await?.into_iter().partition(|row| row.is_on("own"));
+    let (own, others): (Vec<Row>, Vec<Row>) = conn
+        .rows(&sql, limit)
+        .await?
+        .into_iter()
+        .partition(|row| row.is_on("own"));
     // Mistaking this for an empty list could let unacknowledged commits return OK
     // (`docs/internals/hazards.md#8-clean-shutdown`, `docs/internals/hazards.md#10-released-commits`).
     if own.is_empty() {
-        return Err(MysqlError::NoProcessList { at: conn.target().location().to_string() });
+        return Err(MysqlError::NoProcessList {
+            at: conn.target().location().to_string(),
+        });
     }
     Ok(others.iter().map(|row| session(row, conn.target().user())).collect())
 }
@@ -230,7 +262,13 @@ fn is_account_statement(statement: &str) -> bool {
 pub fn describe_holders(sessions: &[Session]) -> String {
     let is_holder =
         |session: &&Session| session.holds_lock && !session.is_system && !session.state.starts_with("Waiting for");
-    sessions.iter().filter(is_holder).take(3).map(Session::describe).collect::<Vec<_>>().join("; ")
+    sessions
+        .iter()
+        .filter(is_holder)
+        .take(3)
+        .map(Session::describe)
+        .collect::<Vec<_>>()
+        .join("; ")
 }
 
 /// Describes the likely blockers for an error message.
@@ -241,7 +279,11 @@ pub fn describe(sessions: &[Session]) -> String {
     }
     let busy = |session: &&Session| !session.is_system && (session.holds_lock || !session.is_idle());
     let names: Vec<_> = sessions.iter().filter(busy).take(5).map(Session::describe).collect();
-    if names.is_empty() { "no blocking session found".into() } else { names.join("; ") }
+    if names.is_empty() {
+        "no blocking session found".into()
+    } else {
+        names.join("; ")
+    }
 }
 
 #[cfg(test)]
@@ -258,23 +300,42 @@ mod tests {
     }
 
     fn session(state: &str, seconds: u64) -> Session {
-        Session { id: 7, user: "app".into(), state: state.into(), holds_lock: true, seconds, ..Session::default() }
+        Session {
+            id: 7,
+            user: "app".into(),
+            state: state.into(),
+            holds_lock: true,
+            seconds,
+            ..Session::default()
+        }
     }
 
     #[test]
     fn waiting_account_statement_adds_a_hint() {
-        let account = Session { changes_accounts: true, ..session("waiting for handler commit", 0) };
+        let account = Session {
+            changes_accounts: true,
+            ..session("waiting for handler commit", 0)
+        };
         let commit = session("Waiting for semi-sync ACK from replica", 0);
         let message = describe_ack_wait(&[commit.clone(), account]);
-        assert!(message.starts_with(NO_ACKNOWLEDGEMENT) && message.contains("logins"), "{message}");
+        assert!(
+            message.starts_with(NO_ACKNOWLEDGEMENT) && message.contains("logins"),
+            "{message}"
+        );
         assert_eq!(describe_ack_wait(&[commit]), NO_ACKNOWLEDGEMENT);
     }
 
     #[test]
     fn system_threads_are_never_reported() {
-        let system = Session { is_system: true, ..session("Waiting on empty queue", 60) };
+        let system = Session {
+            is_system: true,
+            ..session("Waiting on empty queue", 60)
+        };
         assert!(!system.is_long_blocker());
-        assert_eq!(describe(&[system, session("executing", 0)]), "session 7 of app: executing");
+        assert_eq!(
+            describe(&[system, session("executing", 0)]),
+            "session 7 of app: executing"
+        );
     }
 
     #[test]
@@ -282,12 +343,21 @@ mod tests {
         assert!(session("", 2).is_long_blocker() && session("copy to tmp table", 60).is_long_blocker());
         // A TIME of 1 can mean anything from 0 to 2 seconds.
         assert!(!session("updating", 1).is_long_blocker());
-        assert!(!Session { holds_lock: false, ..session("", 60) }.is_long_blocker());
+        assert!(
+            !Session {
+                holds_lock: false,
+                ..session("", 60)
+            }
+            .is_long_blocker()
+        );
         assert_eq!(
             session("", 60).describe_with_duration(),
             "session 7 of app: idle in a transaction or holding locks (for 60 s)"
         );
         let all = [session("Waiting for global read lock", 60), session("", 3)];
-        assert_eq!(describe_holders(&all), "session 7 of app: idle in a transaction or holding locks");
+        assert_eq!(
+            describe_holders(&all),
+            "session 7 of app: idle in a transaction or holding locks"
+        );
     }
 }

@@ -54,11 +54,16 @@ pub(crate) async fn wait(
 ) -> ActionResult {
     let entered = Instant::now();
     draining.take_if(|draining| draining.announced != announced);
-    let Draining { started, drain, .. } =
-        draining.get_or_insert_with(|| Draining { announced, started: entered, drain: Drain::default() });
+    let Draining { started, drain, .. } = draining.get_or_insert_with(|| Draining {
+        announced,
+        started: entered,
+        drain: Drain::default(),
+    });
     // Use both connections at once, because clients are already holding their work.
-    let (rows, tracked) =
-        tokio::join!(latest_transactions(conn, STATEMENT_TIMEOUT), require_tracking(other, STATEMENT_TIMEOUT));
+    let (rows, tracked) = tokio::join!(
+        latest_transactions(conn, STATEMENT_TIMEOUT),
+        require_tracking(other, STATEMENT_TIMEOUT)
+    );
     let (mut asked, mut sample) = (entered, tracked.and(rows.map_err(ListError::from)));
     loop {
         let is_drained = match &sample {
@@ -77,7 +82,9 @@ pub(crate) async fn wait(
         sleep(POLL_INTERVAL).await;
         asked = Instant::now();
         if sample.is_ok() {
-            sample = latest_transactions(conn, STATEMENT_TIMEOUT).await.map_err(ListError::from);
+            sample = latest_transactions(conn, STATEMENT_TIMEOUT)
+                .await
+                .map_err(ListError::from);
         }
     }
 }
@@ -85,7 +92,10 @@ pub(crate) async fn wait(
 /// Counts the transactions that a drain would wait for now.
 pub(crate) async fn count_open(conn: &mut LazyConnection, limit: Duration) -> Result<usize, ListError> {
     require_tracking(conn, limit).await?;
-    Ok(transactions(&latest_transactions(conn, limit).await?).iter().filter(|transaction| transaction.open).count())
+    Ok(transactions(&latest_transactions(conn, limit).await?)
+        .iter()
+        .filter(|transaction| transaction.open)
+        .count())
 }
 
 /// Returns the ids of the sessions that a router with `keep_sessions` will move, by the router's name. Any client can
@@ -94,7 +104,10 @@ pub(crate) async fn routed_sessions(conn: &mut LazyConnection) -> Result<BTreeMa
     let sql = select_routed("PROCESSLIST_ID AS id, ATTR_VALUE AS router", "@@global.super_read_only");
     let mut sessions = BTreeMap::<_, Vec<_>>::new();
     for row in conn.rows(&sql, STATEMENT_TIMEOUT).await? {
-        sessions.entry(row.text_or_empty("router").to_owned()).or_default().extend(row.number("id"));
+        sessions
+            .entry(row.text_or_empty("router").to_owned())
+            .or_default()
+            .extend(row.number("id"));
     }
     Ok(sessions)
 }
@@ -120,7 +133,11 @@ fn select_routed(columns: &str, condition: &str) -> String {
 }
 
 async fn require_tracking(conn: &mut LazyConnection, limit: Duration) -> Result<(), ListError> {
-    conn.row(IS_TRACKED, limit).await?.is_on("tracked").then_some(()).ok_or(ListError::NotTracked)
+    conn.row(IS_TRACKED, limit)
+        .await?
+        .is_on("tracked")
+        .then_some(())
+        .ok_or(ListError::NotTracked)
 }
 
 /// Lists the latest transaction of each client that is in one, or was active within a second or two.
@@ -140,7 +157,11 @@ async fn latest_transactions(conn: &mut LazyConnection, limit: Duration) -> Resu
 
 fn transactions(rows: &[Row]) -> BTreeSet<Transaction> {
     let transaction = |row: &Row| {
-        Some(Transaction { session: row.number("session")?, number: row.number("number")?, open: row.is_on("open") })
+        Some(Transaction {
+            session: row.number("session")?,
+            number: row.number("number")?,
+            open: row.is_on("open"),
+        })
     };
     rows.iter().filter_map(transaction).collect()
 }

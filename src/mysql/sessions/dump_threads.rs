@@ -25,7 +25,9 @@ const QUERY: &str = concat!(
 
 /// Returns the dump threads, or none if the account may not see them (`check` reports the missing privilege).
 pub(crate) async fn read(connection: &mut Connection, limit: Duration) -> Result<Vec<DumpThread>, MysqlError> {
-    Ok(parse(&connection.rows(QUERY, limit).await.or_empty_if(MysqlError::is_denied)?))
+    Ok(parse(
+        &connection.rows(QUERY, limit).await.or_empty_if(MysqlError::is_denied)?,
+    ))
 }
 
 fn parse(rows: &[Row]) -> Vec<DumpThread> {
@@ -44,7 +46,12 @@ fn parse(rows: &[Row]) -> Vec<DumpThread> {
             }
             None => client.clone(),
         };
-        DumpThread { connection: row.number("id").unwrap_or(0), replica, client, semi_sync }
+        DumpThread {
+            connection: row.number("id").unwrap_or(0),
+            replica,
+            client,
+            semi_sync,
+        }
     };
     rows.iter().map(thread).collect()
 }
@@ -54,7 +61,12 @@ pub(crate) async fn disconnect(
     conn: &mut LazyConnection,
     replicas: &BTreeSet<String>,
 ) -> Result<ActionResult, ControlError> {
-    let mut threads = parse(&conn.rows(QUERY, STATEMENT_TIMEOUT).await.doing("listing dump threads")?);
+    let mut threads = parse(
+        &conn
+            .rows(QUERY, STATEMENT_TIMEOUT)
+            .await
+            .doing("listing dump threads")?,
+    );
     threads.retain(|thread| thread.semi_sync && replicas.contains(&thread.replica));
     let ids = threads.iter().map(|thread| thread.connection).collect();
     conn.kill(ids).await.doing("disconnecting a semi-sync replica")?;

@@ -67,7 +67,11 @@ impl Connections {
             configured => configured.min(PER_ACCOUNT),
         };
 
-        let Self { max_connections, max_user_connections, .. } = self;
+        let Self {
+            max_connections,
+            max_user_connections,
+            ..
+        } = self;
         let restore_after = |seconds: u32| {
             format!(
                 "SET GLOBAL max_connections = CAST(IF(SLEEP({seconds}) >= 0 AND @@global.max_connections = {total}, \
@@ -78,7 +82,9 @@ impl Connections {
         };
 
         let raise = format!("SET GLOBAL max_user_connections = {per_account}, GLOBAL max_connections = {total}");
-        let result = conn.run(&format!("{raise}; {}", restore_after(SECONDS)), STATEMENT_TIMEOUT).await;
+        let result = conn
+            .run(&format!("{raise}; {}", restore_after(SECONDS)), STATEMENT_TIMEOUT)
+            .await;
 
         // Somebody may have killed the statement.
         conn.run(&restore_after(0), STATEMENT_TIMEOUT).await?;

@@ -71,12 +71,17 @@ impl Waits {
         let sessions = blockers::sessions(conn, STATEMENT_TIMEOUT).await?;
         let locks = metadata_locks(conn, STATEMENT_TIMEOUT).await?;
         let rows = conn.rows(ROW_WAITS, STATEMENT_TIMEOUT).await?;
-        let rows = rows.iter().filter_map(|row| row.number("waiter").zip(row.number("holder"))).collect();
+        let rows = rows
+            .iter()
+            .filter_map(|row| row.number("waiter").zip(row.number("holder")))
+            .collect();
         Ok(Self { sessions, locks, rows })
     }
 
     fn clients(&self) -> impl Iterator<Item = &Session> {
-        self.sessions.iter().filter(|session| !session.is_system && !session.replicates)
+        self.sessions
+            .iter()
+            .filter(|session| !session.is_system && !session.replicates)
     }
 
     /// Returns the clients that hold something for which one of these sessions waits.
@@ -84,24 +89,45 @@ impl Waits {
         let waiters = self.sessions.iter().filter(|session| is_waiter(session));
         let all: BTreeSet<u64> = waiters.clone().map(|session| session.thread).collect();
         // These get the table's metadata lock, and then wait for those who have the table open.
-        let opening: BTreeSet<u64> =
-            waiters.filter(|session| session.waits_for_open_table()).map(|session| session.thread).collect();
+        let opening: BTreeSet<u64> = waiters
+            .filter(|session| session.waits_for_open_table())
+            .map(|session| session.thread)
+            .collect();
         let is_wanted = |lock: &&Lock| match lock.pending {
             true => all.contains(&lock.thread),
             false => lock.on_table && opening.contains(&lock.thread),
         };
-        let wanted: BTreeSet<&str> = self.locks.iter().filter(is_wanted).map(|lock| lock.object.as_str()).collect();
-        let held = self.locks.iter().filter(|lock| !lock.pending && wanted.contains(lock.object.as_str()));
-        let rows = self.rows.iter().filter(|(waiter, _)| all.contains(waiter)).map(|(_, holder)| *holder);
+        let wanted: BTreeSet<&str> = self
+            .locks
+            .iter()
+            .filter(is_wanted)
+            .map(|lock| lock.object.as_str())
+            .collect();
+        let held = self
+            .locks
+            .iter()
+            .filter(|lock| !lock.pending && wanted.contains(lock.object.as_str()));
+        let rows = self
+            .rows
+            .iter()
+            .filter(|(waiter, _)| all.contains(waiter))
+            .map(|(_, holder)| *holder);
         let holders: BTreeSet<u64> = held.map(|lock| lock.thread).chain(rows).collect();
-        self.clients().filter(|session| holders.contains(&session.thread)).collect()
+        self.clients()
+            .filter(|session| holders.contains(&session.thread))
+            .collect()
     }
 
     /// Like [`Self::holders`], but if a lock's holder cannot be found, it may be any client except the agent.
     fn suspects(&self, is_waiter: impl Fn(&Session) -> bool, agent_user: &str) -> Vec<&Session> {
         let mut suspects = self.holders(&is_waiter);
         suspects.retain(|session| !is_waiter(session));
-        if suspects.is_empty() && self.sessions.iter().any(|session| is_waiter(session) && session.waits_for_lock()) {
+        if suspects.is_empty()
+            && self
+                .sessions
+                .iter()
+                .any(|session| is_waiter(session) && session.waits_for_lock())
+        {
             suspects.extend(self.clients().filter(|session| session.user != agent_user));
         }
         suspects
@@ -110,7 +136,12 @@ impl Waits {
 
 async fn kill(conn: &mut LazyConnection, sessions: &[&Session], blocked: &str) -> Result<(), MysqlError> {
     for Session { id, user, .. } in sessions {
-        tracing::warn!(event = "applier_freed", id, user, "killing a session whose lock blocks {blocked}");
+        tracing::warn!(
+            event = "applier_freed",
+            id,
+            user,
+            "killing a session whose lock blocks {blocked}"
+        );
     }
     conn.kill(sessions.iter().map(|session| session.id).collect()).await
 }
@@ -153,14 +184,23 @@ pub(crate) async fn make_room(
 ) -> Result<(), MysqlError> {
     const FREE: &str = "SELECT CAST(GREATEST(@@global.max_connections - VARIABLE_VALUE, 0) AS UNSIGNED) AS free \
          FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Threads_connected'";
-    if conn.row(FREE, LISTING_TIMEOUT).await?.number("free").is_none_or(|free| free >= SPARE_CONNECTIONS) {
+    if conn
+        .row(FREE, LISTING_TIMEOUT)
+        .await?
+        .number("free")
+        .is_none_or(|free| free >= SPARE_CONNECTIONS)
+    {
         return Ok(());
     }
     let holders: BTreeSet<u64> = locks.iter().map(|lock| lock.thread).collect();
     let mut sessions = blockers::sessions(conn, STATEMENT_TIMEOUT).await?;
     sessions.retain(|session| session.is_idle() && !session.is_system && !holders.contains(&session.thread));
     sessions.retain(|session| !is_exempt(session, conn.target().user(), spare_users));
-    tracing::warn!(event = "make_room", count = sessions.len(), "the server is full; closing idle connections");
+    tracing::warn!(
+        event = "make_room",
+        count = sessions.len(),
+        "the server is full; closing idle connections"
+    );
     conn.kill(sessions.iter().map(|session| session.id).collect()).await
 }
 
@@ -205,7 +245,11 @@ pub(crate) async fn holder(
             "GLOBAL" => "a backup's global read lock (FLUSH TABLES WITH READ LOCK)",
             _ => "a metadata lock",
         };
-        format!("session {} of {}, which holds {lock}", row.text_or_empty("id"), row.text_or_empty("user"))
+        format!(
+            "session {} of {}, which holds {lock}",
+            row.text_or_empty("id"),
+            row.text_or_empty("user")
+        )
     }))
 }
 
@@ -220,13 +264,22 @@ pub(crate) async fn backup(conn: &mut Connection, limit: Duration) -> Result<Opt
          AND ATTR_VALUE IN ('mysqldump', 'mysqlpump', 'mydumper', 'xtrabackup', 'mysqlbackup') LIMIT 1";
     let found = match holder(conn, BACKUP_LOCKS, limit).await {
         Ok(None) => conn.rows(PROGRAMS, limit).await.map(|rows| {
-            rows.first()
-                .map(|row| format!("session {}, which runs {}", row.text_or_empty("id"), row.text_or_empty("program")))
+            rows.first().map(|row| {
+                format!(
+                    "session {}, which runs {}",
+                    row.text_or_empty("id"),
+                    row.text_or_empty("program")
+                )
+            })
         }),
         found => found,
     };
     // A missing privilege must not fail the probe.
-    if matches!(found, Err(MysqlError::Server { .. })) { Ok(None) } else { found }
+    if matches!(found, Err(MysqlError::Server { .. })) {
+        Ok(None)
+    } else {
+        found
+    }
 }
 
 #[cfg(test)]
@@ -235,8 +288,16 @@ mod tests {
 
     /// Thread 1 is the applier, and has this state. Returns the clients to kill.
     fn suspects(state: &str, locks: &[(u64, &str, bool)]) -> Vec<u64> {
-        let session = |thread, user: &str| Session { thread, user: user.into(), ..Session::default() };
-        let applier = Session { replicates: true, state: state.into(), ..session(1, "applier") };
+        let session = |thread, user: &str| Session {
+            thread,
+            user: user.into(),
+            ..Session::default()
+        };
+        let applier = Session {
+            replicates: true,
+            state: state.into(),
+            ..session(1, "applier")
+        };
         let lock = |&(thread, object, pending): &(u64, &str, bool)| Lock {
             thread,
             event: 0,
@@ -245,8 +306,16 @@ mod tests {
             pending,
         };
         let sessions = vec![applier, session(2, "app"), session(3, "app"), session(4, "agent")];
-        let waits = Waits { sessions, locks: locks.iter().map(lock).collect(), rows: Vec::new() };
-        waits.suspects(|session| session.replicates, "agent").iter().map(|session| session.thread).collect()
+        let waits = Waits {
+            sessions,
+            locks: locks.iter().map(lock).collect(),
+            rows: Vec::new(),
+        };
+        waits
+            .suspects(|session| session.replicates, "agent")
+            .iter()
+            .map(|session| session.thread)
+            .collect()
     }
 
     #[test]

@@ -31,7 +31,10 @@ pub(crate) async fn read_counter(conn: &mut Connection, limit: Duration) -> Resu
          COUNT(*) = COUNT(DIGEST) AND MAX(LAST_SEEN) > NOW() - INTERVAL 1 MINUTE AS is_reliable \
          FROM performance_schema.events_statements_summary_by_digest";
     let row = conn.row(SQL, limit).await?;
-    Ok(Counter { last_set: time(&row), is_reliable: row.is_on("is_reliable") })
+    Ok(Counter {
+        last_set: time(&row),
+        is_reliable: row.is_on("is_reliable"),
+    })
 }
 
 /// Returns the ids of the clients' sessions on a writable server that have `sql_log_bin` off.

@@ -26,7 +26,9 @@ const DETACHED: &str = "trx_mysql_thread_id = 0 AND trx_state <> 'ROLLING BACK'"
 
 /// Returns whether `XA START` has run since mysqld started.
 async fn was_started(conn: &mut LazyConnection) -> Result<bool, MysqlError> {
-    let row = conn.row("SHOW GLOBAL STATUS LIKE 'Com_xa_start'", STATEMENT_TIMEOUT).await?;
+    let row = conn
+        .row("SHOW GLOBAL STATUS LIKE 'Com_xa_start'", STATEMENT_TIMEOUT)
+        .await?;
     Ok(row.number("Value").is_none_or(|count| count > 0))
 }
 
@@ -60,15 +62,19 @@ pub(crate) async fn drain(conn: &mut LazyConnection, limit: Duration) -> Result<
 /// includes our own transaction, which starts after read-only.
 async fn await_drained(conn: &mut LazyConnection, limit: Duration) -> Result<bool, MysqlError> {
     let started = Instant::now();
-    conn.run("START TRANSACTION WITH CONSISTENT SNAPSHOT", STATEMENT_TIMEOUT).await?;
+    conn.run("START TRANSACTION WITH CONSISTENT SNAPSHOT", STATEMENT_TIMEOUT)
+        .await?;
     let sql = format!(
         "SELECT trx_mysql_thread_id AS id, trx_mysql_thread_id = CONNECTION_ID() AS own FROM information_schema.INNODB_TRX \
          WHERE trx_rows_modified > 0 OR trx_mysql_thread_id = CONNECTION_ID() OR ({DETACHED})"
     );
     let mut killed = false;
     loop {
-        let (own, open): (Vec<_>, Vec<_>) =
-            conn.rows(&sql, STATEMENT_TIMEOUT).await?.into_iter().partition(|row| row.is_on("own"));
+        let (own, open): (Vec<_>, Vec<_>) = conn
+            .rows(&sql, STATEMENT_TIMEOUT)
+            .await?
+            .into_iter()
+            .partition(|row| row.is_on("own"));
         let drained = !own.is_empty() && open.is_empty();
         if drained || started.elapsed() >= limit {
             return Ok(drained);

@@ -65,10 +65,22 @@ impl Downtime {
             true => record.cause == Reason::Switchover,
             false => record.cause.is_failover(),
         };
-        let mut durations: Vec<f64> = history.iter().filter(same_kind).map(|record| record.phases.total()).collect();
+        let mut durations: Vec<f64> = history
+            .iter()
+            .filter(same_kind)
+            .map(|record| record.phases.total())
+            .collect();
         durations.sort_by(f64::total_cmp);
-        let (median_ms, longest_ms) = (*durations.get(durations.len().saturating_sub(1) / 2)?, *durations.last()?);
-        Some(Self { changes: durations.len(), median_ms, longest_ms, planned })
+        let (median_ms, longest_ms) = (
+            *durations.get(durations.len().saturating_sub(1) / 2)?,
+            *durations.last()?,
+        );
+        Some(Self {
+            changes: durations.len(),
+            median_ms,
+            longest_ms,
+            planned,
+        })
     }
 
     fn describe(&self) -> String {
@@ -92,10 +104,18 @@ pub(super) async fn sessions(config: &Config, address: &str) -> Result<(Vec<Stri
         return Err("mysql.user is not configured on this host".to_owned());
     }
     let conn = &mut LazyConnection::new(own_target(config).at(address).map_err(|error| error.to_string())?);
-    let blocking = blockers::long_blockers(conn, LIMIT).await.map_err(|error| error.to_string())?;
+    let blocking = blockers::long_blockers(conn, LIMIT)
+        .await
+        .map_err(|error| error.to_string())?;
     let open = drain::count_open(conn, LIMIT).await;
-    let drain = open.map_or_else(|error| DrainForecast::Unknown(error.to_string()), DrainForecast::OpenTransactions);
-    Ok((blocking.iter().map(blockers::Session::describe_with_duration).collect(), drain))
+    let drain = open.map_or_else(
+        |error| DrainForecast::Unknown(error.to_string()),
+        DrainForecast::OpenTransactions,
+    );
+    Ok((
+        blocking.iter().map(blockers::Session::describe_with_duration).collect(),
+        drain,
+    ))
 }
 
 impl DryRunReport {
@@ -108,8 +128,11 @@ impl DryRunReport {
                 lines.push(format!("no session would block super_read_only on {from}"));
             }
             (Some(sessions), _) => {
-                lines
-                    .extend(sessions.iter().map(|session| format!("would block super_read_only on {from}: {session}")));
+                lines.extend(
+                    sessions
+                        .iter()
+                        .map(|session| format!("would block super_read_only on {from}: {session}")),
+                );
             }
             (None, Some(why)) => lines.push(format!("cannot check for blocking sessions on {from}: {why}")),
             (None, None) => {}
@@ -121,23 +144,30 @@ impl DryRunReport {
             }
             DrainForecast::Unknown(why) => format!("drain: cannot list open transactions on {from}: {why}"),
         }));
-        let drain =
-            if matches!(self.drain, Some(DrainForecast::OpenTransactions(1..))) { ", plus the drain" } else { "" };
+        let drain = if matches!(self.drain, Some(DrainForecast::OpenTransactions(1..))) {
+            ", plus the drain"
+        } else {
+            ""
+        };
         lines.push(format!("expected downtime: {}{drain}", self.describe_gap(from)));
         let verdict = if self.failover.ready { "ready" } else { "NOT READY" };
         // Sessions are queried only on a healthy primary.
         let has_primary = self.held_up_by.is_some() || self.not_asked.is_some();
-        let label = if has_primary { format!("failover if {from} fails now") } else { "automatic failover".to_owned() };
+        let label = if has_primary {
+            format!("failover if {from} fails now")
+        } else {
+            "automatic failover".to_owned()
+        };
         lines.push(format!("{label}: {verdict}: {}", self.failover.text));
         lines.extend(self.failover.may_be_slow().then(|| self.failover.describe_estimate()));
         lines.join("\n") + "\n"
     }
 
     fn describe_gap(&self, from: &str) -> String {
-        let earlier = self
-            .expected_gap
-            .as_ref()
-            .map_or_else(|| "unknown (no comparable role change in the history)".to_owned(), Downtime::describe);
+        let earlier = self.expected_gap.as_ref().map_or_else(
+            || "unknown (no comparable role change in the history)".to_owned(),
+            Downtime::describe,
+        );
         match self.lease_left_ms {
             None | Some(0) => earlier,
             Some(ms) => {
@@ -162,7 +192,10 @@ mod tests {
             cause,
             from: None,
             to: "db2".into(),
-            phases: Phases { elected: ms, ..Phases::default() },
+            phases: Phases {
+                elected: ms,
+                ..Phases::default()
+            },
             received: GtidSet::new(),
             executed: GtidSet::new(),
             lost: GtidSet::new(),
@@ -182,7 +215,10 @@ mod tests {
             took(Reason::Forced, 9_000.0),
         ];
         let planned = Downtime::of(&history, true).unwrap();
-        assert_eq!(planned.describe(), "52 ms (median of the last 3 switchovers, maximum 93 ms)");
+        assert_eq!(
+            planned.describe(),
+            "52 ms (median of the last 3 switchovers, maximum 93 ms)"
+        );
         let failover = Downtime::of(&history, false).unwrap();
         assert_eq!(failover.describe(), "148 ms (based on the last failover)");
         assert_eq!(Downtime::of(&[], true), None);
@@ -216,10 +252,18 @@ mod tests {
                         failover if db1 fails now: ready: db2 would\n";
         assert_eq!(text, expected);
         dry_run_report.held_up_by = Some(Vec::new());
-        assert!(dry_run_report.text(Some("db1")).starts_with("no session would block super_read_only on db1\n"));
+        assert!(
+            dry_run_report
+                .text(Some("db1"))
+                .starts_with("no session would block super_read_only on db1\n")
+        );
         dry_run_report.held_up_by = None;
         dry_run_report.not_asked = Some("no route".into());
-        assert!(dry_run_report.text(Some("db1")).contains("blocking sessions on db1: no route"));
+        assert!(
+            dry_run_report
+                .text(Some("db1"))
+                .contains("blocking sessions on db1: no route")
+        );
         dry_run_report.not_asked = None;
         assert!(dry_run_report.text(Some("db1")).contains("\nautomatic failover: ready"));
     }
@@ -230,8 +274,14 @@ mod tests {
         let expected_gap = Downtime::of(&[took(Reason::AgentLost, 148.0)], false);
         let gap = |lease_left_ms| {
             let failover = failover.clone();
-            let report =
-                DryRunReport { held_up_by: None, not_asked: None, drain: None, lease_left_ms, expected_gap, failover };
+            let report = DryRunReport {
+                held_up_by: None,
+                not_asked: None,
+                drain: None,
+                lease_left_ms,
+                expected_gap,
+                failover,
+            };
             report.text(Some("db1")).lines().next().unwrap().to_owned()
         };
         let then = "148 ms (based on the last failover)";

@@ -29,27 +29,44 @@ pub(super) fn silent_lease(snapshot: &ClusterSnapshot, ages: &Ages) -> Option<Du
     };
     // A manual promotion does not wait for a paused lease either. It proves the old primary read-only instead.
     let ended = lease.released || lease.paused.is_some();
-    Some(if ended { Duration::ZERO } else { Duration::from_millis(lease.ttl_ms).saturating_sub(silence) })
+    Some(if ended {
+        Duration::ZERO
+    } else {
+        Duration::from_millis(lease.ttl_ms).saturating_sub(silence)
+    })
 }
 
 /// Adds the candidates, the expected loss and any warnings to the plan. `named` is the operator's target, if any.
 pub(super) fn describe(mut plan: Plan, ctx: &Context<'_>, topology: &Topology, named: Option<&str>) -> Plan {
     let ineligible = |name: &str| {
-        let why_not = if named == Some(name) { why_not_promotable } else { why_not_chosen };
+        let why_not = if named == Some(name) {
+            why_not_promotable
+        } else {
+            why_not_chosen
+        };
         why_not(&ctx.view.snapshot, topology, name, plan.allow_newer)
     };
     let old_primary = ctx.last_writer().map(str::to_owned);
     plan.from = Some(old_primary.clone().unwrap_or_else(|| "nobody".to_owned()));
-    plan.candidates = topology.members.keys().map(|name| candidate(ctx, name, ineligible(name))).collect();
+    plan.candidates = topology
+        .members
+        .keys()
+        .map(|name| candidate(ctx, name, ineligible(name)))
+        .collect();
     let votes = ExpectedVotes::for_promotion(ctx, named, plan.forced);
     if plan.forced || topology.durability.mode == DurabilityMode::Async {
         plan.would_be_lost = would_be_lost(ctx, topology, &votes.locks());
     }
     if plan.forced {
         plan.second_writer = second_writer(ctx, old_primary.as_deref());
-        let mut voters: Vec<&str> = votes.locks().into_iter().map(|(_, lock)| lock.record.name.as_str()).collect();
+        let mut voters: Vec<&str> = votes
+            .locks()
+            .into_iter()
+            .map(|(_, lock)| lock.record.name.as_str())
+            .collect();
         voters.retain(|name| !non_sync::is_outside(&ctx.view.snapshot, name));
-        plan.warnings.extend(no_replica_left(topology.durability.mode, &voters, plan.to.as_deref()));
+        plan.warnings
+            .extend(no_replica_left(topology.durability.mode, &voters, plan.to.as_deref()));
     }
     plan
 }
@@ -64,7 +81,9 @@ fn no_replica_left(mode: DurabilityMode, voters: &[&str], target: Option<&str>) 
 }
 
 fn candidate(ctx: &Context<'_>, name: &str, obstacle: Option<String>) -> Candidate {
-    let caveat = ctx.agent(name).and_then(|agent| agent.server.as_ref()?.ineligible.first());
+    let caveat = ctx
+        .agent(name)
+        .and_then(|agent| agent.server.as_ref()?.ineligible.first());
     let caveat = caveat
         .map(|ineligible| format!("; promoted automatically only as a last resort: {}", ineligible.why))
         .unwrap_or_default();
@@ -73,19 +92,30 @@ fn candidate(ctx: &Context<'_>, name: &str, obstacle: Option<String>) -> Candida
         .and_then(|agent| agent.server.as_ref())
         .map(|server| format!("has received {}{caveat}", server.received()));
     let why = obstacle.clone().or(received).unwrap_or_default();
-    Candidate { name: name.to_owned(), fit: obstacle.is_none(), soon: false, why }
+    Candidate {
+        name: name.to_owned(),
+        fit: obstacle.is_none(),
+        soon: false,
+        why,
+    }
 }
 
 fn would_be_lost(ctx: &Context<'_>, topology: &Topology, votes: &[Lock<'_>]) -> String {
     let lost = topology::not_received(topology, ctx, votes);
-    let known = if lost.is_empty() { String::new() } else { format!("{lost} and ") };
+    let known = if lost.is_empty() {
+        String::new()
+    } else {
+        format!("{lost} and ")
+    };
     format!("{known}any commits since the last lease renewal that only unavailable servers have")
 }
 
 /// Returns a split-brain warning unless the lease was released or the old primary is reported read-only.
 fn second_writer(ctx: &Context<'_>, old_primary: Option<&str>) -> Option<String> {
     let released = ctx.lease_node().is_some_and(|lease| lease.record.released);
-    let read_only = old_primary.and_then(|name| ctx.agent(name)).and_then(|agent| agent.server.as_ref());
+    let read_only = old_primary
+        .and_then(|name| ctx.agent(name))
+        .and_then(|agent| agent.server.as_ref());
     if released || read_only.is_some_and(|server| !server.writable) {
         return None;
     }
@@ -128,7 +158,11 @@ mod tests {
 
     /// Returns the lease's remaining seconds at `second`.
     fn left(snapshot: &ClusterSnapshot, second: u32) -> Option<u64> {
-        let ages = Ages { now: at(second), between: clock::between, fresh_within: Duration::from_secs(4) };
+        let ages = Ages {
+            now: at(second),
+            between: clock::between,
+            fresh_within: Duration::from_secs(4),
+        };
         silent_lease(snapshot, &ages).map(|left| left.as_secs())
     }
 
@@ -154,7 +188,9 @@ mod tests {
         let mut snapshot = silent_since_10();
         snapshot.agents.clear();
         assert_eq!(left(&snapshot, 12), Some(10), "nobody has noticed it yet");
-        let Node::Present(topology) = &mut snapshot.topology else { panic!() };
+        let Node::Present(topology) = &mut snapshot.topology else {
+            panic!()
+        };
         (topology.record.primary, topology.record.since) = (None, at(12));
         assert_eq!((left(&snapshot, 15), left(&snapshot, 40)), (Some(7), Some(0)));
     }
@@ -163,7 +199,9 @@ mod tests {
     fn released_or_paused_lease_is_not_awaited() {
         for paused in [None, Some("pause".to_owned())] {
             let mut snapshot = silent_since_10();
-            let Node::Present(lease) = &mut snapshot.lease else { panic!() };
+            let Node::Present(lease) = &mut snapshot.lease else {
+                panic!()
+            };
             (lease.record.released, lease.record.paused) = (paused.is_none(), paused);
             assert_eq!(left(&snapshot, 16), Some(0));
         }

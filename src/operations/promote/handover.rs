@@ -31,7 +31,12 @@ pub(crate) fn reason_to_stay(config: &Config, snapshot: &ClusterSnapshot, plan: 
     }
     // The request would be a manual promotion, which bypasses the cooldown and `failover.max_lag`. It could lose writes
     // without an operator's consent.
-    plan.after_loss.then(|| (Exit::Refused, format!("{name} cannot hand over: mysqld or the agent is not responding")))
+    plan.after_loss.then(|| {
+        (
+            Exit::Refused,
+            format!("{name} cannot hand over: mysqld or the agent is not responding"),
+        )
+    })
 }
 
 #[cfg(test)]
@@ -73,7 +78,9 @@ mod tests {
         );
         assert!(is_refused(skip_reason("db2", "manual", &snapshot), "failover.mode"));
         let mut changing = snapshot.clone();
-        let Node::Present(topology) = &mut changing.topology else { unreachable!("made up above") };
+        let Node::Present(topology) = &mut changing.topology else {
+            unreachable!("made up above")
+        };
         topology.record.primary = None;
         assert!(
             is_refused(skip_reason("db1", "automatic", &changing), "try again"),
@@ -89,7 +96,18 @@ mod tests {
     #[test]
     fn unresponsive_server_is_left_to_the_agents() {
         let mut snapshot = switched("following");
-        snapshot.agents.get_mut("db2").unwrap().record.server.as_mut().unwrap().healthy = false;
-        assert!(is_refused(skip_reason("db2", "automatic", &snapshot), "cannot hand over"));
+        snapshot
+            .agents
+            .get_mut("db2")
+            .unwrap()
+            .record
+            .server
+            .as_mut()
+            .unwrap()
+            .healthy = false;
+        assert!(is_refused(
+            skip_reason("db2", "automatic", &snapshot),
+            "cannot hand over"
+        ));
     }
 }

@@ -65,14 +65,18 @@ pub(crate) async fn promote(
 /// Returns what [`promote`] would do.
 pub(crate) async fn dry_run(config: &Config, options: Options<'_>) -> Result<Plan, ExitMessage> {
     let (tree, node, plan) = prepare(config, options).await?;
-    Ok(Plan { dry_run_report: Some(dry_run_report(config, &node, &tree, &plan).await), ..plan })
+    Ok(Plan {
+        dry_run_report: Some(dry_run_report(config, &node, &tree, &plan).await),
+        ..plan
+    })
 }
 
 async fn prepare(config: &Config, options: Options<'_>) -> Result<(Tree, NodeConfig, Plan), ExitMessage> {
     let (mut tree, node) = (session::open(config).await?, session::node_config(config, "promote")?);
     await_final_reports(&node, &mut tree, options).await;
     let mut plan = plan(&node, &tree.now(), options);
-    plan.warnings.extend(side_effects::inspect(config, &tree.now(), plan.to.as_deref().or(options.target)).await);
+    plan.warnings
+        .extend(side_effects::inspect(config, &tree.now(), plan.to.as_deref().or(options.target)).await);
     Ok((tree, node, plan))
 }
 
@@ -80,7 +84,14 @@ async fn prepare(config: &Config, options: Options<'_>) -> Result<(Tree, NodeCon
 pub(crate) async fn handover(config: &Config, reporter: &dyn Reporter) -> Result<Promoted, ExitMessage> {
     let mut tree = session::open(config).await?;
     let plan = plan_handover(config, &mut tree, DEFAULT_TIMEOUT).await?;
-    execute(&mut tree, plan, DEFAULT_TIMEOUT, asked_by(config, Some("handover")), reporter).await
+    execute(
+        &mut tree,
+        plan,
+        DEFAULT_TIMEOUT,
+        asked_by(config, Some("handover")),
+        reporter,
+    )
+    .await
 }
 
 /// Plans an unattended switchover. It looks for no side effects, because a shutdown must not wait for other members.
@@ -96,24 +107,47 @@ async fn plan_handover(config: &Config, tree: &mut Tree, limit: Duration) -> Res
 /// Evaluates the candidates and plans the promotion.
 pub(crate) fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Options<'_>) -> Plan {
     let view = session::view(node, snapshot);
-    let ctx = Context { view: &view, now: clock::now() };
+    let ctx = Context {
+        view: &view,
+        now: clock::now(),
+    };
     let Options { force, allow_newer, .. } = options;
-    let mut plan = Plan { would_be_lost: "nothing".to_owned(), forced: force, allow_newer, ..Plan::default() };
+    let mut plan = Plan {
+        would_be_lost: "nothing".to_owned(),
+        forced: force,
+        allow_newer,
+        ..Plan::default()
+    };
     let topology = match findings::topology(snapshot) {
         Ok(topology) => topology,
-        Err(missing) => return Plan { refused: Some(missing.into()), ..plan },
+        Err(missing) => {
+            return Plan {
+                refused: Some(missing.into()),
+                ..plan
+            };
+        }
     };
     plan.after_loss = !can_switch_over(&ctx, topology);
-    let choose_target = if plan.after_loss { failover_target } else { switchover_target };
+    let choose_target = if plan.after_loss {
+        failover_target
+    } else {
+        switchover_target
+    };
     match choose_target(&ctx, topology, options) {
         Ok(target) => plan.to = Some(target),
         Err(why) => plan.refused = Some(why),
     }
     if let Some(data) = plan.to.as_ref().and_then(|to| verification::loss(topology, to)) {
-        plan.warnings.push(Finding::new(format!("this gives up {data}"), "see docs/guides/verify.md#repair"));
+        plan.warnings.push(Finding::new(
+            format!("this gives up {data}"),
+            "see docs/guides/verify.md#repair",
+        ));
         plan.would_be_lost = data;
     } else if let Some(finding) = verification::unverified::finding(snapshot)
-        && plan.to.as_ref().is_some_and(|to| verification::unverified::reason(topology, to).is_some())
+        && plan
+            .to
+            .as_ref()
+            .is_some_and(|to| verification::unverified::reason(topology, to).is_some())
     {
         plan.warnings.push(finding);
         plan.would_be_lost = "any writes that were not logged".to_owned();
@@ -122,11 +156,19 @@ pub(crate) fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Optio
         return failover_plan::describe(plan, &ctx, topology, options.target);
     }
     plan.from = topology.primary.clone();
-    plan.held_up = plan.from.as_ref().and_then(|name| ctx.agent(name)?.server.as_ref()?.blocked.clone());
-    let replicas = topology.members.keys().filter(|name| topology.primary.as_ref() != Some(name));
+    plan.held_up = plan
+        .from
+        .as_ref()
+        .and_then(|name| ctx.agent(name)?.server.as_ref()?.blocked.clone());
+    let replicas = topology
+        .members
+        .keys()
+        .filter(|name| topology.primary.as_ref() != Some(name));
     let obstacle = |name: &str| {
         let unnamed = only_by_name(snapshot, name).filter(|_| options.target != Some(name));
-        unnamed.map(|why| Obstacle { why, transient: false }).or_else(|| obstacle(&ctx, topology, name, allow_newer))
+        unnamed
+            .map(|why| Obstacle { why, transient: false })
+            .or_else(|| obstacle(&ctx, topology, name, allow_newer))
     };
     plan.candidates = replicas.map(|name| candidate(&ctx, name, obstacle(name))).collect();
     plan
@@ -136,27 +178,48 @@ pub(crate) fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Optio
 /// those transactions, and the plan would call them lost.
 async fn await_final_reports(node: &NodeConfig, tree: &mut Tree, options: Options<'_>) {
     let is_settled = |snapshot: &ClusterSnapshot| {
-        let plan = plan(node, snapshot, Options { force: false, ..options });
+        let plan = plan(
+            node,
+            snapshot,
+            Options {
+                force: false,
+                ..options
+            },
+        );
         !plan.after_loss || plan.refused.is_none()
     };
     tree.until(timing::report_age(&tree.now()), is_settled).await;
 }
 
 fn candidate(ctx: &Context<'_>, name: &str, obstacle: Option<Obstacle>) -> Candidate {
-    let (fit, soon) = (obstacle.is_none(), obstacle.as_ref().is_some_and(|obstacle| obstacle.transient));
-    let why = match (obstacle, ctx.agent(name).and_then(|agent| agent.server.as_ref()?.lag_ms)) {
+    let (fit, soon) = (
+        obstacle.is_none(),
+        obstacle.as_ref().is_some_and(|obstacle| obstacle.transient),
+    );
+    let why = match (
+        obstacle,
+        ctx.agent(name).and_then(|agent| agent.server.as_ref()?.lag_ms),
+    ) {
         (Some(obstacle), _) => obstacle.why,
         (None, Some(ms)) => format!("replicating, lag {:.1} s", ms as f64 / 1000.0),
         (None, None) => "replicating, lag unknown".to_owned(),
     };
-    Candidate { name: name.to_owned(), fit, soon, why }
+    Candidate {
+        name: name.to_owned(),
+        fit,
+        soon,
+        why,
+    }
 }
 
 /// Builds the dry-run report.
 async fn dry_run_report(config: &Config, node: &NodeConfig, tree: &Tree, plan: &Plan) -> DryRunReport {
     let snapshot = tree.now();
     let view = session::view(node, &snapshot);
-    let ctx = Context { view: &view, now: clock::now() };
+    let ctx = Context {
+        view: &view,
+        now: clock::now(),
+    };
     let ages = session::ages(config);
     let history = tree.writer.history(HISTORY).await.unwrap_or_default();
     let cooldown = readiness::estimate_cooldown(&ctx, &ages, history.last());
@@ -191,7 +254,9 @@ pub(crate) fn asked_by(config: &Config, subcommand: Option<&str>) -> String {
         uid if uid.is_root() => "root".to_owned(),
         uid => format!("uid {}", uid.as_raw()),
     });
-    let subcommand = subcommand.map(|subcommand| format!("{subcommand} by ")).unwrap_or_default();
+    let subcommand = subcommand
+        .map(|subcommand| format!("{subcommand} by "))
+        .unwrap_or_default();
     format!("{subcommand}{account} on {}", config.name)
 }
 
@@ -220,26 +285,35 @@ pub(super) async fn execute(
     };
     // An election started a new epoch and voided the request. The target may still be its winner.
     if result.as_ref().is_some_and(voided) {
-        tree.wait(GRACE, |snapshot| snapshot.topology.record()?.primary.clone()).await;
+        tree.wait(GRACE, |snapshot| snapshot.topology.record()?.primary.clone())
+            .await;
     }
     let ms = clock::now().since(started).as_secs_f64() * 1000.0;
     let see_status = |exit: Exit, why: &str| (exit, format!("{why}; hint: mysql-ha-agent status"));
-    let current =
-        result.ok_or_else(|| see_status(Exit::Unknown, "outcome unknown: the request timed out or was interrupted"))?;
+    let current = result.ok_or_else(|| {
+        see_status(
+            Exit::Unknown,
+            "outcome unknown: the request timed out or was interrupted",
+        )
+    })?;
     if current.operation != request.operation {
-        let why = format!("this request was superseded by another ({} to {})", current.from, current.to);
+        let why = format!(
+            "this request was superseded by another ({} to {})",
+            current.from, current.to
+        );
         return Err(see_status(Exit::Unknown, &why));
     }
     let detail = current.detail;
     let title = tree.now().topology.record().map_or("primary", Topology::title);
     let mut text = match current.progress {
         Progress::Done if plan.after_loss => Ok(format!("{to} is the {title} ({ms:.0} ms)\n")),
-        Progress::Done => {
-            Ok(format!("{to} is the {title} ({ms:.0} ms); {}\n", describe_old_primary(tree, from, to).await))
-        }
-        Progress::Requested | Progress::Refused if is_primary(tree, to) => {
-            Ok(format!("{to} is the {title}: another role change completed first ({ms:.0} ms)\n"))
-        }
+        Progress::Done => Ok(format!(
+            "{to} is the {title} ({ms:.0} ms); {}\n",
+            describe_old_primary(tree, from, to).await
+        )),
+        Progress::Requested | Progress::Refused if is_primary(tree, to) => Ok(format!(
+            "{to} is the {title}: another role change completed first ({ms:.0} ms)\n"
+        )),
         Progress::Requested => Err(see_status(Exit::No, "another server was promoted first")),
         Progress::Refused if is_cancelled => Err((Exit::No, detail)),
         Progress::Refused if plan.after_loss => Err((Exit::No, format!("not promoted: {detail}"))),
@@ -255,7 +329,12 @@ pub(super) async fn execute(
         ));
     }
     text.push_str(&plan.warnings_text());
-    Ok(Promoted { from: request.from, to: request.to, warnings: plan.warnings, text })
+    Ok(Promoted {
+        from: request.from,
+        to: request.to,
+        warnings: plan.warnings,
+        text,
+    })
 }
 
 /// Converts the plan to a request, unless it is refused.
@@ -265,7 +344,12 @@ fn request(tree: &Tree, plan: &Plan, timeout: Duration, by: String) -> Result<Sw
         return Err((Exit::Refused, plan.text()));
     };
     let (after_loss, force, allow_newer) = (plan.after_loss, plan.forced, plan.allow_newer);
-    Ok(SwitchoverRequest { after_loss, force, allow_newer, ..new_request(epoch, from, to, timeout, by) })
+    Ok(SwitchoverRequest {
+        after_loss,
+        force,
+        allow_newer,
+        ..new_request(epoch, from, to, timeout, by)
+    })
 }
 
 /// Returns a request without options.
@@ -301,7 +385,10 @@ pub(super) async fn before_stop(config: &Config, tree: &mut Tree, limit: Duratio
     let request = request(tree, &plan, limit, asked_by(config, Some("prestop"))).map_err(|(_, why)| why)?;
     submit(tree, &request).await.map_err(|(_, why)| why)?;
     let result = tree.wait(limit, |snapshot| {
-        let current = snapshot.switchover.record().filter(|current| current.operation == request.operation)?;
+        let current = snapshot
+            .switchover
+            .record()
+            .filter(|current| current.operation == request.operation)?;
         match current.progress {
             Progress::Done => Some(Ok(request.to.clone())),
             Progress::Requested | Progress::Released => None,
@@ -317,11 +404,17 @@ pub(super) async fn before_stop(config: &Config, tree: &mut Tree, limit: Duratio
 
 /// Waits for a concurrent switchover to end. Refusing instead would let the host shut down in the middle of it.
 pub(crate) async fn wait_for_running_switchover(tree: &mut Tree, limit: Duration) {
-    tree.until(limit, |snapshot| snapshot.switchover.record().is_none_or(|it| !in_progress(it, snapshot))).await;
+    tree.until(limit, |snapshot| {
+        snapshot.switchover.record().is_none_or(|it| !in_progress(it, snapshot))
+    })
+    .await;
 }
 
 fn is_primary(tree: &Tree, name: &str) -> bool {
-    tree.now().topology.record().is_some_and(|topology| topology.primary.as_deref() == Some(name))
+    tree.now()
+        .topology
+        .record()
+        .is_some_and(|topology| topology.primary.as_deref() == Some(name))
 }
 
 /// How long to wait for the old primary to replicate. Its agent changes the source immediately.
@@ -329,11 +422,18 @@ const REPLICATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Describes whether the old primary replicates. The new primary may reject its login.
 async fn describe_old_primary(tree: &mut Tree, from: &str, to: &str) -> String {
-    if tree.wait(REPLICATE_TIMEOUT, |snapshot| replicates_from(snapshot, from, to)).await.is_some() {
+    if tree
+        .wait(REPLICATE_TIMEOUT, |snapshot| replicates_from(snapshot, from, to))
+        .await
+        .is_some()
+    {
         return format!("{from} is replicating");
     }
     let snapshot = tree.now();
-    let detail = snapshot.agents.get(from).map_or("the agent is not running", |agent| &agent.record.detail);
+    let detail = snapshot
+        .agents
+        .get(from)
+        .map_or("the agent is not running", |agent| &agent.record.detail);
     format!("{from} is not replicating yet: {detail}")
 }
 
@@ -363,7 +463,10 @@ fn describe_wait(snapshot: &ClusterSnapshot, request: &SwitchoverRequest) -> Str
     if let Some(agent) = agent.filter(|agent| matches!(agent.reason, Reason::Switchover | Reason::SiteSwitchover)) {
         return format!("{}: {} ...", request.from, agent.detail);
     }
-    format!("waiting for the agent on {} to start the switchover; hint: mysql-ha-agent status", request.from)
+    format!(
+        "waiting for the agent on {} to start the switchover; hint: mysql-ha-agent status",
+        request.from
+    )
 }
 
 /// Waits for the result, and withdraws a request that has not started in time, or on Ctrl-C. A release or a claim
@@ -378,13 +481,20 @@ pub(super) async fn await_result(
     let finished = |snapshot: &ClusterSnapshot| {
         let current = snapshot.switchover.record()?;
         let open = match current.progress {
-            Progress::Requested => snapshot.topology.record().is_none_or(|topology| topology.epoch == request.epoch),
+            Progress::Requested => snapshot
+                .topology
+                .record()
+                .is_none_or(|topology| topology.epoch == request.epoch),
             Progress::Released => true,
             _ => false,
         };
         (current.operation != request.operation || !open).then(|| current.clone())
     };
-    let first_wait = if request.after_loss { limit.saturating_sub(WITHDRAW_MARGIN) } else { limit + GRACE };
+    let first_wait = if request.after_loss {
+        limit.saturating_sub(WITHDRAW_MARGIN)
+    } else {
+        limit + GRACE
+    };
     let answer = async {
         if let Some(result) = tree.wait(PROGRESS_DELAY.min(first_wait), finished).await {
             return Some(result);
@@ -415,7 +525,10 @@ pub(super) async fn await_result(
 fn describe_timeout(tree: &Tree, request: &SwitchoverRequest) -> String {
     let snapshot = tree.now();
     let name = if request.site { &request.from } else { &request.to };
-    let detail = snapshot.agents.get(name).map_or("the agent is not running", |agent| &agent.record.detail);
+    let detail = snapshot
+        .agents
+        .get(name)
+        .map_or("the agent is not running", |agent| &agent.record.detail);
     format!("the request timed out and was withdrawn; {name}: {detail}")
 }
 
@@ -425,14 +538,21 @@ pub(super) async fn withdraw(tree: &Tree, request: &SwitchoverRequest, detail: S
     let mut ours = None;
     for _ in 0..2 {
         let snapshot = tree.now();
-        let Some(current) = snapshot.switchover.present() else { break };
+        let Some(current) = snapshot.switchover.present() else {
+            break;
+        };
         if current.record.operation != request.operation || current.record.progress != Progress::Requested {
             break;
         }
-        let record =
-            SwitchoverRequest { progress: Progress::Refused, detail: detail.clone(), ..current.record.clone() };
+        let record = SwitchoverRequest {
+            progress: Progress::Refused,
+            detail: detail.clone(),
+            ..current.record.clone()
+        };
         ours = Some(record.clone());
-        let _ = tree.write(Op::Set(Path::Switchover, Record::Switchover(record), current.version)).await;
+        let _ = tree
+            .write(Op::Set(Path::Switchover, Record::Switchover(record), current.version))
+            .await;
         let _ = tree.viewer.refresh(vec![Path::Switchover]).await;
     }
     ours.is_some() && tree.now().switchover.record() == ours.as_ref()
@@ -443,28 +563,50 @@ pub(super) async fn submit(tree: &Tree, request: &SwitchoverRequest) -> Result<(
     let snapshot = tree.now();
     // After the primary is lost, nobody will answer the old request, so replace it. If one of its two servers still
     // claims the role, the epoch changes and voids ours.
-    if let Some(current) = snapshot.switchover.record().filter(|it| !request.after_loss && in_progress(it, &snapshot)) {
-        let why = format!("a switchover from {} to {} is already in progress", current.from, current.to);
+    if let Some(current) = snapshot
+        .switchover
+        .record()
+        .filter(|it| !request.after_loss && in_progress(it, &snapshot))
+    {
+        let why = format!(
+            "a switchover from {} to {} is already in progress",
+            current.from, current.to
+        );
         return Err((Exit::Refused, format!("{why}; hint: mysql-ha-agent status --watch")));
     }
-    let op = Op::put(Path::Switchover, Record::Switchover(request.clone()), snapshot.switchover.version());
+    let op = Op::put(
+        Path::Switchover,
+        Record::Switchover(request.clone()),
+        snapshot.switchover.version(),
+    );
     let result = session::stored(tree.write(op).await);
     if matches!(result, Ok(()) | Err((Exit::Unknown, _))) {
         // In a stale snapshot, an earlier request would seem to have superseded ours.
         let _ = tree.viewer.refresh(vec![Path::Switchover]).await;
     }
     // If an unanswered request was stored, it will be executed whether or not we wait.
-    let is_stored = tree.now().switchover.record().is_some_and(|current| current.operation == request.operation);
+    let is_stored = tree
+        .now()
+        .switchover
+        .record()
+        .is_some_and(|current| current.operation == request.operation);
     if is_stored { Ok(()) } else { result }
 }
 
 /// Waits for a switchover that has released the lease, so as not to disturb it. The wait ends with its hold time: if
 /// both servers failed, the request stays `released` until an election succeeds, perhaps forever.
 async fn await_released_switchover(tree: &mut Tree, reporter: &dyn Reporter) -> Result<(), ExitMessage> {
-    let Some(left) = hold_left(&tree.now(), clock::now()) else { return Ok(()) };
+    let Some(left) = hold_left(&tree.now(), clock::now()) else {
+        return Ok(());
+    };
     let seconds = left.as_secs_f64().ceil();
-    reporter.note(&format!("waiting up to {seconds} s for a switchover to complete or roll back ..."));
-    if tree.until(left, |snapshot| hold_left(snapshot, clock::now()).is_none()).await {
+    reporter.note(&format!(
+        "waiting up to {seconds} s for a switchover to complete or roll back ..."
+    ));
+    if tree
+        .until(left, |snapshot| hold_left(snapshot, clock::now()).is_none())
+        .await
+    {
         let text = "promotion not attempted: a concurrent switchover has just ended; hint: mysql-ha-agent status";
         return Err((Exit::Refused, text.to_owned()));
     }
@@ -473,7 +615,10 @@ async fn await_released_switchover(tree: &mut Tree, reporter: &dyn Reporter) -> 
 
 /// Returns the remaining hold time of a released switchover, counted from when we first saw it.
 fn hold_left(snapshot: &ClusterSnapshot, now: Moment) -> Option<Duration> {
-    let request = snapshot.switchover.record().filter(|request| request.progress == Progress::Released)?;
+    let request = snapshot
+        .switchover
+        .record()
+        .filter(|request| request.progress == Progress::Released)?;
     Some(held_until(snapshot.topology.present()?, &request.operation)?.until(now))
 }
 
@@ -500,9 +645,16 @@ mod tests {
     #[test]
     fn released_switchover_is_awaited_only_for_its_hold_time() {
         let mut snapshot = switched("following");
-        let Node::Present(topology) = &mut snapshot.topology else { unreachable!("made up above") };
+        let Node::Present(topology) = &mut snapshot.topology else {
+            unreachable!("made up above")
+        };
         let (operation, to) = ("op".to_owned(), "db1".to_owned());
-        topology.record.handover = Some(Handover { operation, to, final_set: GtidSet::new(), hold_ms: 7_000 });
+        topology.record.handover = Some(Handover {
+            operation,
+            to,
+            final_set: GtidSet::new(),
+            hold_ms: 7_000,
+        });
         let request = |progress: &str| {
             let json = serde_json::json!({
                 "operation": "op", "epoch": 2, "from": "db2", "to": "db1", "by": "ann", "timeout_ms": 30_000,
@@ -525,7 +677,12 @@ mod tests {
         let mut plan = Plan {
             from: Some("db1".into()),
             to: Some("db3".into()),
-            candidates: vec![Candidate { name: "db3".into(), fit: true, soon: false, why: String::new() }],
+            candidates: vec![Candidate {
+                name: "db3".into(),
+                fit: true,
+                soon: false,
+                why: String::new(),
+            }],
             would_be_lost: "nothing".into(),
             after_loss: true,
             forced: true,
@@ -539,8 +696,15 @@ mod tests {
     #[test]
     fn old_primary_counts_as_replicating_once_connected() {
         let mut snapshot = switched("repointing");
-        assert_eq!(replicates_from(&snapshot, "db1", "db2"), None, "is not pointed there yet");
-        let server_uuid = snapshot.topology.record().map(|topology| topology.members["db2"].server_uuid.clone());
+        assert_eq!(
+            replicates_from(&snapshot, "db1", "db2"),
+            None,
+            "is not pointed there yet"
+        );
+        let server_uuid = snapshot
+            .topology
+            .record()
+            .map(|topology| topology.members["db2"].server_uuid.clone());
         for io_running in [false, true] {
             let address = "10.0.0.1:3306".to_owned();
             let server_uuid = server_uuid.clone();
@@ -553,7 +717,15 @@ mod tests {
                 applier_failed: false,
                 error: None,
             };
-            snapshot.agents.get_mut("db1").unwrap().record.server.as_mut().unwrap().source = Some(source);
+            snapshot
+                .agents
+                .get_mut("db1")
+                .unwrap()
+                .record
+                .server
+                .as_mut()
+                .unwrap()
+                .source = Some(source);
             assert_eq!(replicates_from(&snapshot, "db1", "db2").is_some(), io_running);
         }
     }

@@ -64,11 +64,17 @@ impl Plan {
             (Some(why), _, _) => format!("refused: {why}\n"),
             // Only a dry run has `foresight`.
             (None, Some(from), Some(to)) if self.forced && self.dry_run_report.is_none() => {
-                format!("forcing a failover from {from} to {to}, which loses {}\n", self.would_be_lost)
+                format!(
+                    "forcing a failover from {from} to {to}, which loses {}\n",
+                    self.would_be_lost
+                )
             }
             (None, Some(from), Some(to)) => {
                 let action = if self.after_loss { "fail over" } else { "switch over" };
-                format!("would {action} from {from} to {to}; would lose {}\n", self.would_be_lost)
+                format!(
+                    "would {action} from {from} to {to}; would lose {}\n",
+                    self.would_be_lost
+                )
             }
             _ => String::new(),
         };
@@ -88,7 +94,10 @@ impl Plan {
                 (false, true) => "can be promoted soon",
                 (false, false) => "cannot be promoted",
             };
-            let why = candidate.why.strip_prefix(&format!("{} {verdict}: ", candidate.name)).unwrap_or(&candidate.why);
+            let why = candidate
+                .why
+                .strip_prefix(&format!("{} {verdict}: ", candidate.name))
+                .unwrap_or(&candidate.why);
             text.push_str(&format!("  {:<16} {verdict}: {why}\n", candidate.name));
         }
         text.push_str(&self.warnings_text());

@@ -27,17 +27,30 @@ const EXPLAINED: usize = 8;
 /// Describes how `candidate` differs from `primary`, most important first. `accepted` are patterns to leave out.
 pub(super) fn describe(primary: &Setup, candidate: &Setup, accepted: &[String]) -> Option<String> {
     let mut all = Vec::new();
-    for (name, kind) in primary.plugins.iter().filter(|(name, _)| !candidate.plugins.contains_key(*name)) {
+    for (name, kind) in primary
+        .plugins
+        .iter()
+        .filter(|(name, _)| !candidate.plugins.contains_key(*name))
+    {
         all.push(match kind.as_str() {
-            "AUTHENTICATION" => (0, name, format!("accounts that use {name} cannot log in (the plugin is not active)")),
+            "AUTHENTICATION" => (
+                0,
+                name,
+                format!("accounts that use {name} cannot log in (the plugin is not active)"),
+            ),
             _ => (1, name, format!("{name} is not loaded")),
         });
     }
-    let added = candidate.plugins.keys().filter(|name| !primary.plugins.contains_key(*name));
+    let added = candidate
+        .plugins
+        .keys()
+        .filter(|name| !primary.plugins.contains_key(*name));
     all.extend(added.map(|name| (2, name, format!("{name} is loaded in addition"))));
     // A variable that one server lacks comes with a version or a plugin, and those are compared.
     for (name, old) in &primary.variables {
-        let Some(new) = candidate.variables.get(name).filter(|new| *new != old) else { continue };
+        let Some(new) = candidate.variables.get(name).filter(|new| *new != old) else {
+            continue;
+        };
         if old.starts_with('/') && new.starts_with('/') {
             continue;
         }
@@ -53,17 +66,28 @@ pub(super) fn describe(primary: &Setup, candidate: &Setup, accepted: &[String]) 
     all.sort();
     let others: Vec<&str> = all.iter().skip(EXPLAINED).map(|(_, name, _)| name.as_str()).collect();
     let others = (!others.is_empty()).then(|| format!("{} more: {}", others.len(), others.join(", ")));
-    let parts: Vec<String> = all.into_iter().take(EXPLAINED).map(|(.., text)| text).chain(others).collect();
+    let parts: Vec<String> = all
+        .into_iter()
+        .take(EXPLAINED)
+        .map(|(.., text)| text)
+        .chain(others)
+        .collect();
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
 /// A pattern may begin or end with `*`.
 fn matches<'a>(mut patterns: impl Iterator<Item = &'a str>, name: &str) -> bool {
-    patterns.any(|pattern| match (pattern.starts_with('*'), pattern.trim_matches('*'), pattern.ends_with('*')) {
-        (true, part, true) => name.contains(part),
-        (true, part, false) => name.ends_with(part),
-        (false, part, true) => name.starts_with(part),
-        (false, part, false) => name == part,
+    patterns.any(|pattern| {
+        match (
+            pattern.starts_with('*'),
+            pattern.trim_matches('*'),
+            pattern.ends_with('*'),
+        ) {
+            (true, part, true) => name.contains(part),
+            (true, part, false) => name.ends_with(part),
+            (false, part, true) => name.starts_with(part),
+            (false, part, false) => name == part,
+        }
     })
 }
 
@@ -73,26 +97,53 @@ mod tests {
 
     fn setup(variables: &[(&str, &str)], plugins: &[(&str, &str)]) -> Setup {
         let map = |pairs: &[(&str, &str)]| pairs.iter().map(|&(name, value)| (name.into(), value.into())).collect();
-        Setup { variables: map(variables), plugins: map(plugins), ..Setup::default() }
+        Setup {
+            variables: map(variables),
+            plugins: map(plugins),
+            ..Setup::default()
+        }
     }
 
     #[test]
     fn host_and_role_settings_may_differ() {
-        let primary = [("server_id", "1"), ("read_only", "OFF"), ("log_bin_index", "/a/1"), ("removed", "ON")];
-        let replica = [("server_id", "2"), ("read_only", "ON"), ("log_bin_index", "/b/1"), ("added", "ON")];
-        assert_eq!(describe(&setup(&primary, &[("clone", "CLONE")]), &setup(&replica, &[]), &[]), None);
+        let primary = [
+            ("server_id", "1"),
+            ("read_only", "OFF"),
+            ("log_bin_index", "/a/1"),
+            ("removed", "ON"),
+        ];
+        let replica = [
+            ("server_id", "2"),
+            ("read_only", "ON"),
+            ("log_bin_index", "/b/1"),
+            ("added", "ON"),
+        ];
+        assert_eq!(
+            describe(&setup(&primary, &[("clone", "CLONE")]), &setup(&replica, &[]), &[]),
+            None
+        );
     }
 
     #[test]
     fn a_lock_out_comes_first_and_every_difference_is_named() {
         let names: Vec<String> = (10..20).map(|number| format!("a_{number}")).collect();
-        let with = |value| names.iter().map(String::as_str).chain(["version"]).map(|name| (name, value)).collect();
+        let with = |value| {
+            names
+                .iter()
+                .map(String::as_str)
+                .chain(["version"])
+                .map(|name| (name, value))
+                .collect()
+        };
         let (old, new): (Vec<_>, Vec<_>) = (with("8.0"), with("8.4"));
         let primary = setup(&old, &[("mysql_native_password", "AUTHENTICATION"), ("audit", "AUDIT")]);
         let text = describe(&primary, &setup(&new, &[]), &[]).unwrap();
         let start = "accounts that use mysql_native_password cannot log in (the plugin is not active); \
             audit is not loaded; version changes from '8.0' to '8.4'; a_10 changes from";
-        assert!(text.starts_with(start) && text.ends_with("; 5 more: a_15, a_16, a_17, a_18, a_19"), "{text}");
+        assert!(
+            text.starts_with(start) && text.ends_with("; 5 more: a_15, a_16, a_17, a_18, a_19"),
+            "{text}"
+        );
         let accepted = ["a_*", "version", "audit", "mysql_native_password"].map(String::from);
         assert_eq!(describe(&primary, &setup(&new, &[]), &accepted), None);
     }
@@ -100,7 +151,10 @@ mod tests {
     #[test]
     fn free_text_is_not_shown() {
         let with = |value| setup(&[("init_connect", value), ("report_password", value)], &[]);
-        assert_eq!(describe(&with(""), &with("SET @key = 'secret'"), &[]).unwrap(), "init_connect changes");
+        assert_eq!(
+            describe(&with(""), &with("SET @key = 'secret'"), &[]).unwrap(),
+            "init_connect changes"
+        );
     }
 
     #[test]

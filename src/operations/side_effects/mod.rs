@@ -21,14 +21,23 @@ const LIMIT: Duration = Duration::from_secs(2);
 
 /// Inspects the healthy members. `target` is the member to promote; `None` considers every candidate.
 pub(crate) async fn inspect(config: &Config, snapshot: &ClusterSnapshot, target: Option<&str>) -> Vec<Finding> {
-    let Some(topology) = snapshot.topology.record() else { return Vec::new() };
+    let Some(topology) = snapshot.topology.record() else {
+        return Vec::new();
+    };
     let mut warnings = Warnings::default();
     if !config.names_server() {
-        warnings.add("side effects were not checked: mysql.user is not set".into(), "run 'check' on a database host");
+        warnings.add(
+            "side effects were not checked: mysql.user is not set".into(),
+            "run 'check' on a database host",
+        );
         return warnings.0;
     }
     let agent = |name: &str| snapshot.agents.get(name).map(|node| &node.record);
-    let healthy = |name: &str| agent(name).and_then(|agent| agent.server.as_ref()).is_some_and(|server| server.healthy);
+    let healthy = |name: &str| {
+        agent(name)
+            .and_then(|agent| agent.server.as_ref())
+            .is_some_and(|server| server.healthy)
+    };
     let mut requests = Vec::new();
     for (name, member) in topology.members.iter().filter(|(name, _)| healthy(name)) {
         if let Ok(server) = own_target(config).at(&member.address) {
@@ -73,8 +82,9 @@ pub(crate) async fn inspect(config: &Config, snapshot: &ClusterSnapshot, target:
         }
     }
     if !differences.is_empty() {
-        let sentences =
-            differences.iter().map(|(text, names)| format!("after promoting {}: {text}", names.join(" or ")));
+        let sentences = differences
+            .iter()
+            .map(|(text, names)| format!("after promoting {}: {text}", names.join(" or ")));
         warnings.add(
             sentences.collect::<Vec<_>>().join(". Also, "),
             "configure all members alike, or list these names in failover.accepted_differences",
@@ -120,7 +130,12 @@ impl Warnings {
     }
 
     fn primary(&mut self, name: &str, setup: &Setup, topology: &Topology) {
-        for DumpThread { client: account, replica, .. } in &setup.binlog_clients {
+        for DumpThread {
+            client: account,
+            replica,
+            ..
+        } in &setup.binlog_clients
+        {
             if replica.starts_with(account) {
                 self.add(
                     format!(
@@ -146,9 +161,16 @@ impl Warnings {
         let unneeded = executed.or(primary.map(|primary| &primary.purged));
         let missing = unneeded.map_or_else(|| setup.purged.clone(), |unneeded| setup.purged.subtract(unneeded));
         if !missing.is_empty() {
-            let needs = if executed.is_some() { "needs" } else { "is absent and may need" };
+            let needs = if executed.is_some() {
+                "needs"
+            } else {
+                "is absent and may need"
+            };
             self.add(
-                format!("{member} {needs} binary logs that {name} has purged ({})", missing.first_intervals(3)),
+                format!(
+                    "{member} {needs} binary logs that {name} has purged ({})",
+                    missing.first_intervals(3)
+                ),
                 "let that member catch up first, or run 'mysql-ha-agent rejoin --clone' on it after the promotion",
             );
         }
@@ -156,7 +178,9 @@ impl Warnings {
 
     /// `primary` is `None` if the primary is lost or does not answer.
     fn candidate(&mut self, name: &str, setup: &Setup, primary: Option<&Setup>, needs_tls: bool) {
-        let events_run = primary.map_or(setup.has_events, |primary| primary.has_events && primary.event_scheduler);
+        let events_run = primary.map_or(setup.has_events, |primary| {
+            primary.has_events && primary.event_scheduler
+        });
         if events_run && !setup.event_scheduler {
             self.add(
                 format!("event_scheduler is off on {name}: scheduled events do not run while it is the primary"),
@@ -171,7 +195,10 @@ impl Warnings {
         }
         if !setup.channel_filters.is_empty() {
             self.add(
-                format!("promoting {name} deletes its per-channel filters ({})", setup.channel_filters.join("; ")),
+                format!(
+                    "promoting {name} deletes its per-channel filters ({})",
+                    setup.channel_filters.join("; ")
+                ),
                 "set them as global replicate-* options in my.cnf on all members",
             );
         }
@@ -192,11 +219,24 @@ mod tests {
 
     #[test]
     fn purged_logs_matter_if_a_member_may_need_them() {
-        let up_to = |last: u64| format!("00000000-0000-0000-0000-000000000001:1-{last}").parse::<GtidSet>().unwrap();
-        let purged = |last| Setup { purged: up_to(last), ..Setup::default() };
+        let up_to = |last: u64| {
+            format!("00000000-0000-0000-0000-000000000001:1-{last}")
+                .parse::<GtidSet>()
+                .unwrap()
+        };
+        let purged = |last| Setup {
+            purged: up_to(last),
+            ..Setup::default()
+        };
         let warning = |primary: Option<u64>, executed: Option<u64>| {
             let mut warnings = Warnings::default();
-            warnings.purged("db2", &purged(9), primary.map(purged).as_ref(), "db3", executed.map(up_to).as_ref());
+            warnings.purged(
+                "db2",
+                &purged(9),
+                primary.map(purged).as_ref(),
+                "db3",
+                executed.map(up_to).as_ref(),
+            );
             warnings.0.pop().map(|warning| warning.problem).unwrap_or_default()
         };
         assert_eq!([warning(Some(2), Some(9)), warning(Some(9), None)], ["", ""]);
@@ -206,18 +246,56 @@ mod tests {
 
     #[test]
     fn each_channel_hazard_gets_one_warning() {
-        let good = Setup { offers_tls: true, accounts: Some(Vec::new()), ..Setup::default() };
+        let good = Setup {
+            offers_tls: true,
+            accounts: Some(Vec::new()),
+            ..Setup::default()
+        };
         for (setup, expected) in [
-            (Setup { channel_tls: true, ..good.clone() }, "mysql.replication.tls: false"),
-            (Setup { offers_tls: false, ..good.clone() }, "does not accept TLS"),
-            (Setup { pinned_key: true, ..good.clone() }, "SOURCE_PUBLIC_KEY_PATH"),
-            (Setup { auto_failover: true, ..good.clone() }, "AUTO_FAILOVER"),
-            (Setup { applier_account: Some("applier@%".into()), ..good.clone() }, "applier@%"),
+            (
+                Setup {
+                    channel_tls: true,
+                    ..good.clone()
+                },
+                "mysql.replication.tls: false",
+            ),
+            (
+                Setup {
+                    offers_tls: false,
+                    ..good.clone()
+                },
+                "does not accept TLS",
+            ),
+            (
+                Setup {
+                    pinned_key: true,
+                    ..good.clone()
+                },
+                "SOURCE_PUBLIC_KEY_PATH",
+            ),
+            (
+                Setup {
+                    auto_failover: true,
+                    ..good.clone()
+                },
+                "AUTO_FAILOVER",
+            ),
+            (
+                Setup {
+                    applier_account: Some("applier@%".into()),
+                    ..good.clone()
+                },
+                "applier@%",
+            ),
         ] {
             let mut warnings = Warnings::default();
             warnings.member("db2", &setup, Some(false));
             warnings.candidate("db2", &setup, Some(&good), true);
-            assert!(matches!(&warnings.0[..], [only] if only.problem.contains(expected)), "{:?}", warnings.0);
+            assert!(
+                matches!(&warnings.0[..], [only] if only.problem.contains(expected)),
+                "{:?}",
+                warnings.0
+            );
         }
     }
 }

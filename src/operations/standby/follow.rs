@@ -45,7 +45,11 @@ pub(crate) async fn follow(config: &Config, args: &Options, reporter: &dyn Repor
     let own = tree.now();
     let topology = findings::topology(&own).map_err(refused)?;
     let remote = remote(config, args, topology).map_err(usage)?;
-    if let Some(link) = topology.link.as_ref().filter(|link| link.remote.is_cluster() && has_writer(&own)) {
+    if let Some(link) = topology
+        .link
+        .as_ref()
+        .filter(|link| link.remote.is_cluster() && has_writer(&own))
+    {
         return Err(refused(format!(
             "this cluster is active, and {} is its standby; hint: to swap them, run 'mysql-ha-agent standby \
              switchover' there; hint: to forget it, run 'standby remove' here",
@@ -57,7 +61,9 @@ pub(crate) async fn follow(config: &Config, args: &Options, reporter: &dyn Repor
         _ => None,
     };
     let theirs = other.as_ref().map(Tree::now);
-    let (link, data) = plan(config, &own, theirs.as_deref(), remote, args, reporter).await.map_err(refused)?;
+    let (link, data) = plan(config, &own, theirs.as_deref(), remote, args, reporter)
+        .await
+        .map_err(refused)?;
     let remote = &link.remote;
     reporter.step(&match data {
         Data::Replace => format!("Plan: REPLACE ALL DATA of this cluster with a clone of {remote}, and replicate.\n"),
@@ -76,13 +82,18 @@ pub(crate) async fn follow(config: &Config, args: &Options, reporter: &dyn Repor
     if let Some(other) = &other {
         let state = format!("this cluster is a standby, but {remote} may not know it");
         let unknown = |(_, why): ExitMessage| (Exit::Unknown, format!("{state}: {why}; hint: try again"));
-        update_topology(other, |theirs| with_standby(config, theirs, &link)).await.map_err(unknown)?;
+        update_topology(other, |theirs| with_standby(config, theirs, &link))
+            .await
+            .map_err(unknown)?;
     }
     await_replication(&mut tree, reporter).await?;
     if let Some(other) = &mut other {
         await_source(other, remote).await?;
     }
-    let doubt = tree.now().last_topology().and_then(|topology| trust::doubt(topology, &config.name));
+    let doubt = tree
+        .now()
+        .last_topology()
+        .and_then(|topology| trust::doubt(topology, &config.name));
     let next = doubt.unwrap_or("hint: 'mysql-ha-agent status' shows its lag".to_owned());
     Ok(format!("this cluster is the standby of {remote}; {next}\n"))
 }
@@ -90,7 +101,11 @@ pub(crate) async fn follow(config: &Config, args: &Options, reporter: &dyn Repor
 /// Returns the source that the options name, or else the present one.
 fn remote(config: &Config, args: &Options, topology: &Topology) -> Result<Remote, String> {
     let address = |text: &str, port| HostPort::parse_or(text, port).map(|address| address.to_string());
-    let zookeeper = args.zookeeper.iter().map(|host| address(host, 2181)).collect::<Result<Vec<_>, _>>()?;
+    let zookeeper = args
+        .zookeeper
+        .iter()
+        .map(|host| address(host, 2181))
+        .collect::<Result<Vec<_>, _>>()?;
     let hint = "hint: give CLUSTER --zookeeper HOSTS, or HOST:PORT for a server without an agent";
     match &args.source {
         name if !zookeeper.is_empty() => {
@@ -98,14 +113,26 @@ fn remote(config: &Config, args: &Options, topology: &Topology) -> Result<Remote
             let remote = Some(Remote::Cluster { name, zookeeper }).filter(|remote| !is_this_cluster(config, remote));
             remote.ok_or("that is this cluster; hint: give the source's name and ZooKeeper servers".to_owned())
         }
-        Some(server) => Ok(Remote::Server { address: address(server, 3306)? }),
-        None => topology.standby().map(|link| link.remote.clone()).ok_or(format!("the source is not named; {hint}")),
+        Some(server) => Ok(Remote::Server {
+            address: address(server, 3306)?,
+        }),
+        None => topology
+            .standby()
+            .map(|link| link.remote.clone())
+            .ok_or(format!("the source is not named; {hint}")),
     }
 }
 
 fn is_this_cluster(config: &Config, remote: &Remote) -> bool {
-    let Remote::Cluster { name, zookeeper } = remote else { return false };
-    *name == config.cluster && config.zookeeper.hosts.iter().any(|host| zookeeper.contains(&host.to_string()))
+    let Remote::Cluster { name, zookeeper } = remote else {
+        return false;
+    };
+    *name == config.cluster
+        && config
+            .zookeeper
+            .hosts
+            .iter()
+            .any(|host| zookeeper.contains(&host.to_string()))
 }
 
 /// Checks both sides. Returns our side of the link, and what becomes of the data.
@@ -122,7 +149,15 @@ async fn plan(
     let cluster = theirs.map(|it| RemoteView::of_cluster(it, clock::now())).transpose();
     let cluster = cluster.map_err(|why| format!("{remote}: {why}; hint: check its name"))?;
     let address = match (&remote, cluster.as_ref().and_then(|view| view.head.as_ref())) {
-        (Remote::Server { address }, _) | (_, Some(RemoteServer { address, writable: true, .. })) => address.clone(),
+        (Remote::Server { address }, _)
+        | (
+            _,
+            Some(RemoteServer {
+                address,
+                writable: true,
+                ..
+            }),
+        ) => address.clone(),
         _ => return Err(format!("{remote} has no writable primary; hint: run 'status' there")),
     };
     let paired = topology.standby().and_then(|link| cluster.as_ref()?.counterpart(link));
@@ -139,13 +174,22 @@ async fn plan(
     }
     source::check_logins(config, &link.remote, &address, &members).await?;
     let server = source::read(config, &address).await.map_err(source::without_hint)?;
-    let RemoteView { addresses, server_ids, .. } = cluster.as_ref().unwrap_or(&server);
+    let RemoteView {
+        addresses, server_ids, ..
+    } = cluster.as_ref().unwrap_or(&server);
     upstream::shared_server_id(own, server_ids).map_or(Ok(()), Err)?;
     link.servers.clone_from(addresses);
     // Any of them may become the seed's donor.
-    link.feeders = theirs.into_iter().flat_map(feeders::replicas).map(|server| server.server_uuid).collect();
+    link.feeders = theirs
+        .into_iter()
+        .flat_map(feeders::replicas)
+        .map(|server| server.server_uuid)
+        .collect();
     let agent = findings::agent(own, &config.name)?;
-    let me = agent.server.as_ref().filter(|_| topology.members.contains_key(&config.name));
+    let me = agent
+        .server
+        .as_ref()
+        .filter(|_| topology.members.contains_key(&config.name));
     let me = me.ok_or("this host is not a member; hint: run this command on one")?;
     let head = topology.primary.as_ref().and_then(|name| topology.members.get(name));
     let head = head.map_or(Ok(own_target(config)), |head| own_target(config).at(&head.address));
@@ -153,13 +197,17 @@ async fn plan(
     let sides = Sides {
         own,
         source: server.head.as_ref().ok_or("the source has not answered")?,
-        is_empty: standby::is_empty(&mut head, &config.heartbeat.schema).await.map_err(|error| error.to_string())?,
+        is_empty: standby::is_empty(&mut head, &config.heartbeat.schema)
+            .await
+            .map_err(|error| error.to_string())?,
         clone: source::check_clonable(config, &address, &me.version).await,
     };
     let data = follow::choose(&sides, topology, args.data)?;
     if data == Data::Replace && (!allows_promotion(agent) || own.pause.present().is_some()) {
         let hint = "end a pause, or use a host that can be promoted";
-        return Err(format!("this server would clone the source, but could not lead; hint: {hint}"));
+        return Err(format!(
+            "this server would clone the source, but could not lead; hint: {hint}"
+        ));
     }
     if data == Data::Replace {
         link.allow_data_loss = args.allow_data_loss;
@@ -177,12 +225,17 @@ async fn check_clones(
     reporter: &dyn Reporter,
 ) -> Result<(), String> {
     let topology = findings::topology(own)?;
-    let is_related = topology.standby().is_some_and(|before| before.id == link.id || before.remote == link.remote);
+    let is_related = topology
+        .standby()
+        .is_some_and(|before| before.id == link.id || before.remote == link.remote);
     let at = |address: &str| own_target(config).at(address).map_err(|error| error.to_string());
     let donor = at(source)?.encrypted();
 
     // The override covers all members, so one answer must list all their losses.
-    let mut all = ClonePlan { allow_data_loss: link.allow_data_loss, ..ClonePlan::default() };
+    let mut all = ClonePlan {
+        allow_data_loss: link.allow_data_loss,
+        ..ClonePlan::default()
+    };
     for (name, member) in &topology.members {
         let plan = gate::plan_to_discard(own, topology, name, source, is_related);
         if plan.losses.iter().any(|loss| matches!(loss, Loss::Unknown { .. })) {
@@ -208,7 +261,9 @@ fn check_agents(cluster: &ClusterSnapshot) -> Result<(), String> {
         let host = format!("{name} of cluster {}", topology.cluster);
         let agent = findings::agent(cluster, name).map_err(|finding| finding.on(&host))?;
         if agent.fingerprints.is_empty() || agent.mode == Mode::Observe {
-            return Err(format!("the agent on {host} is too old, or only observes; hint: upgrade it, or change that"));
+            return Err(format!(
+                "the agent on {host} is too old, or only observes; hint: upgrade it, or change that"
+            ));
         }
     }
     Ok(())
@@ -227,10 +282,21 @@ fn with_standby(config: &Config, topology: &Topology, link: &Link) -> Result<Top
         }
         _ => {}
     }
-    let remote = Remote::Cluster { name: config.cluster.clone(), zookeeper };
+    let remote = Remote::Cluster {
+        name: config.cluster.clone(),
+        zookeeper,
+    };
     let kept = topology.link.as_ref().filter(|other| other.id == link.id);
-    let side = Link::new(link.id.clone(), remote, kept.map_or(link.generation, |other| other.generation), false);
-    Ok(Topology { link: Some(side), ..topology.clone() })
+    let side = Link::new(
+        link.id.clone(),
+        remote,
+        kept.map_or(link.generation, |other| other.generation),
+        false,
+    );
+    Ok(Topology {
+        link: Some(side),
+        ..topology.clone()
+    })
 }
 
 /// Shows the members' progress until all of them replicate.
@@ -238,7 +304,9 @@ async fn await_replication(tree: &mut Tree, reporter: &dyn Reporter) -> Result<(
     let (mut deadline, mut last) = (Instant::now() + STALL_TIMEOUT, None);
     loop {
         let snapshot = tree.now();
-        let Some((name, agent)) = unfinished(&snapshot) else { return Ok(()) };
+        let Some((name, agent)) = unfinished(&snapshot) else {
+            return Ok(());
+        };
         let text = format!("{name}: {}", agent.detail);
         if is_cloning(agent) {
             deadline = Instant::now() + STALL_TIMEOUT;
@@ -246,14 +314,20 @@ async fn await_replication(tree: &mut Tree, reporter: &dyn Reporter) -> Result<(
                 reporter.note(&text);
             }
         } else if Instant::now() > deadline {
-            return Err((Exit::No, format!("this cluster is a standby, but does not replicate yet: {text}")));
+            return Err((
+                Exit::No,
+                format!("this cluster is a standby, but does not replicate yet: {text}"),
+            ));
         }
         tree.changed().await;
     }
 }
 
 fn is_cloning(agent: &AgentRecord) -> bool {
-    agent.rejoin.as_ref().is_some_and(|it| it.progress == RejoinProgress::Copying)
+    agent
+        .rejoin
+        .as_ref()
+        .is_some_and(|it| it.progress == RejoinProgress::Copying)
 }
 
 /// Returns the agent that the standby is waiting for.
@@ -266,9 +340,19 @@ fn unfinished(snapshot: &ClusterSnapshot) -> Option<(&String, &AgentRecord)> {
         let leads = agent.reason == Reason::Standby && source.is_some_and(|it| link.servers.contains(&it.address));
         is_running && !topology.is_detached(name) && topology.primary.as_ref().is_some_and(|it| it != name || leads)
     };
-    let members = snapshot.agents.iter().filter(|(name, _)| snapshot.planned_maintenance(name).is_none());
-    let waiting = members.map(|(name, node)| (name, &node.record)).filter(|(name, agent)| !is_done(name, agent));
-    waiting.min_by_key(|(name, it)| (!is_cloning(it), link.seed.as_ref().or(topology.primary.as_ref()) != Some(name)))
+    let members = snapshot
+        .agents
+        .iter()
+        .filter(|(name, _)| snapshot.planned_maintenance(name).is_none());
+    let waiting = members
+        .map(|(name, node)| (name, &node.record))
+        .filter(|(name, agent)| !is_done(name, agent));
+    waiting.min_by_key(|(name, it)| {
+        (
+            !is_cloning(it),
+            link.seed.as_ref().or(topology.primary.as_ref()) != Some(name),
+        )
+    })
 }
 
 /// Waits until the source's primary has seen the standby. It must, to enable writes after an outage.
@@ -276,5 +360,10 @@ async fn await_source(source: &mut Tree, remote: &Remote) -> Result<(), ExitMess
     let works = |snapshot: &ClusterSnapshot| LinkStatus::of(snapshot).is_some_and(|it| it.report.lag_ms.is_some());
     source.until(STALL_TIMEOUT, works).await;
     let problem = LinkStatus::of(&source.now()).and_then(|it| it.report.problem.filter(|_| it.report.lag_ms.is_none()));
-    problem.map_or(Ok(()), |why| Err((Exit::No, format!("this cluster replicates, but {remote} reports: {why}"))))
+    problem.map_or(Ok(()), |why| {
+        Err((
+            Exit::No,
+            format!("this cluster replicates, but {remote} reports: {why}"),
+        ))
+    })
 }

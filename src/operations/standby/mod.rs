@@ -12,20 +12,28 @@ use mysql_ha_core::model::records::Topology;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 fn has_writer(snapshot: &ClusterSnapshot) -> bool {
-    snapshot.agents.values().any(|agent| agent.record.server.as_ref().is_some_and(|server| server.writable))
+    snapshot
+        .agents
+        .values()
+        .any(|agent| agent.record.server.as_ref().is_some_and(|server| server.writable))
 }
 
 /// Changes the link of an active cluster. `edit` is told whether a server is writable, and may refuse.
 async fn edit_link(config: &Config, edit: fn(&mut Link, bool) -> Option<&'static str>) -> Result<(), ExitMessage> {
     let tree = session::open(config).await?;
     let change = |topology: &Topology| match topology.link.clone() {
-        Some(Link { standby: true, remote, .. }) => Err(format!(
+        Some(Link {
+            standby: true, remote, ..
+        }) => Err(format!(
             "this cluster is the standby of {remote}; hint: to make it writable, run 'mysql-ha-agent standby \
              switchover' or 'standby promote'"
         )),
         Some(mut link) if link.remote != Remote::Removed => match edit(&mut link, has_writer(&tree.now())) {
             Some(why) => Err(why.to_owned()),
-            None => Ok(Topology { link: Some(link), ..topology.clone() }),
+            None => Ok(Topology {
+                link: Some(link),
+                ..topology.clone()
+            }),
         },
         _ => Err("this cluster has no standby".to_owned()),
     };
@@ -39,9 +47,11 @@ pub(crate) async fn override_standby(config: &Config) -> Result<String, ExitMess
         is_writable.then_some("this cluster is writable already")
     };
     edit_link(config, edit).await?;
-    Ok("this cluster enables writes without asking its standby, once; if that was promoted, both accept writes until \
+    Ok(
+        "this cluster enables writes without asking its standby, once; if that was promoted, both accept writes until \
         they reach each other\n"
-        .to_owned())
+            .to_owned(),
+    )
 }
 
 /// Makes the active cluster forget its standby, or the outside server that it has replaced.
@@ -51,7 +61,9 @@ pub(crate) async fn remove(config: &Config) -> Result<String, ExitMessage> {
         (!is_writable).then_some("this cluster has no writable primary, and may have been replaced; hint: see 'status'")
     };
     edit_link(config, edit).await?;
-    Ok("this cluster watches no other site now; a standby that still runs keeps replicating, and its promotion would \
+    Ok(
+        "this cluster watches no other site now; a standby that still runs keeps replicating, and its promotion would \
         not fence this cluster\n"
-        .to_owned())
+            .to_owned(),
+    )
 }

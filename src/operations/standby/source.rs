@@ -38,7 +38,11 @@ pub(super) async fn check_logins(
             Ok(()) => {}
             Err(error) if error.is_denied() || matches!(error, MysqlError::AccessDenied { .. }) => denied.push(*member),
             Err(error) => {
-                let hint = if remote.is_cluster() { "" } else { "; hint: if the source is a cluster, add --zookeeper" };
+                let hint = if remote.is_cluster() {
+                    ""
+                } else {
+                    "; hint: if the source is a cluster, add --zookeeper"
+                };
                 return Err(format!("cannot replicate from {remote} with TLS: {error}{hint}"));
             }
         }
@@ -47,21 +51,37 @@ pub(super) async fn check_logins(
         return Ok(());
     }
     let list = |of: &dyn Fn(&AgentRecord) -> String, by| denied.iter().map(|it| of(it)).collect::<Vec<_>>().join(by);
-    let create = |AgentRecord { replication_user: user, .. }: &AgentRecord| {
-        let create = provision::replication_account(user, "").join(";\n  ").replace("''", "<PASSWORD>");
+    let create = |AgentRecord {
+                      replication_user: user, ..
+                  }: &AgentRecord| {
+        let create = provision::replication_account(user, "")
+            .join(";\n  ")
+            .replace("''", "<PASSWORD>");
         // `verify` reads the source with this account.
-        format!("\n  {create};\n  GRANT {} ON *.* TO {};", PRIVILEGES.join(", "), literal(user))
+        format!(
+            "\n  {create};\n  GRANT {} ON *.* TO {};",
+            PRIVILEGES.join(", "),
+            literal(user)
+        )
     };
     let hint = match remote {
         Remote::Cluster { .. } => format!(
             "run 'mysql-ha-agent init --replicas {}' on its primary; hint: both clusters need the same passwords, \
              which 'init --share' gives them",
-            list(&|it| format!("{}={}", it.name, it.address.rsplit_once(':').unwrap_or_default().0), ",")
+            list(
+                &|it| format!("{}={}", it.name, it.address.rsplit_once(':').unwrap_or_default().0),
+                ","
+            )
         ),
-        _ => format!("run there, with the quoted mysql.replication.password of agent.yaml:{}", list(&create, "")),
+        _ => format!(
+            "run there, with the quoted mysql.replication.password of agent.yaml:{}",
+            list(&create, "")
+        ),
     };
     let users = list(&|it| it.replication_user.clone(), ", ");
-    Err(format!("{remote} denies replication to {users}: the account is missing or has another password; hint: {hint}"))
+    Err(format!(
+        "{remote} denies replication to {users}: the account is missing or has another password; hint: {hint}"
+    ))
 }
 
 /// Proves that a server with this `version` can clone `address`, and that its agent can log in afterwards.

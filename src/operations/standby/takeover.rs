@@ -52,8 +52,18 @@ async fn ask(
     reporter: &dyn Reporter,
 ) -> Result<(), ExitMessage> {
     let ((from, topology), by) = (head(tree)?, promote::asked_by(config, None));
-    let request = promote::new_request(topology.epoch, from.clone(), format!("cluster {}", config.cluster), limit, by);
-    let request = SwitchoverRequest { site: true, force, ..request };
+    let request = promote::new_request(
+        topology.epoch,
+        from.clone(),
+        format!("cluster {}", config.cluster),
+        limit,
+        by,
+    );
+    let request = SwitchoverRequest {
+        site: true,
+        force,
+        ..request
+    };
     promote::submit(tree, &request).await?;
     let (result, _) = tokio::select! {
         result = promote::await_result(tree, &request, limit, reporter) => result,
@@ -62,22 +72,42 @@ async fn ask(
             promote::await_result(tree, &request, limit, reporter).await
         }
     };
-    Err(match result.filter(|result| result.operation == request.operation).map(|it| (it.progress, it.detail)) {
-        Some((Progress::Done, _)) => return Ok(()),
-        Some((Progress::Requested, _)) => (Exit::No, format!("nothing moved: {from} lost its role; hint: try again")),
-        Some((Progress::Undone, why)) => (Exit::No, format!("rolled back, and {from} stays the primary: {why}")),
-        Some((_, why)) => refused(why),
-        None => (Exit::Unknown, format!("outcome unknown: {from} has not answered; hint: run 'status' on both sides")),
-    })
+    Err(
+        match result
+            .filter(|result| result.operation == request.operation)
+            .map(|it| (it.progress, it.detail))
+        {
+            Some((Progress::Done, _)) => return Ok(()),
+            Some((Progress::Requested, _)) => (
+                Exit::No,
+                format!("nothing moved: {from} lost its role; hint: try again"),
+            ),
+            Some((Progress::Undone, why)) => (Exit::No, format!("rolled back, and {from} stays the primary: {why}")),
+            Some((_, why)) => refused(why),
+            None => (
+                Exit::Unknown,
+                format!("outcome unknown: {from} has not answered; hint: run 'status' on both sides"),
+            ),
+        },
+    )
 }
 
 /// Waits until this cluster has a primary in place of `remote`, and returns its name.
 async fn await_writes(tree: &mut Tree, leader: &str, remote: &Remote, limit: Duration) -> Result<String, ExitMessage> {
-    let (primary, snapshot) = (tree.wait(limit, |it| it.topology.record()?.writer().cloned()).await, tree.now());
+    let (primary, snapshot) = (
+        tree.wait(limit, |it| it.topology.record()?.writer().cloned()).await,
+        tree.now(),
+    );
     if primary.is_none() && !snapshot.is_usable() {
-        return Err(session::unanswered("this cluster may have taken over", "run 'status' on both sides"));
+        return Err(session::unanswered(
+            "this cluster may have taken over",
+            "run 'status' on both sides",
+        ));
     }
-    let detail = snapshot.agents.get(leader).map_or("the agent is not running", |it| &it.record.detail);
+    let detail = snapshot
+        .agents
+        .get(leader)
+        .map_or("the agent is not running", |it| &it.record.detail);
     let text = format!(
         "no cluster is active: {remote} has stopped its writes, and this one has not taken over yet ({leader}: \
          {detail}); hint: it does as soon as it can, see 'mysql-ha-agent status'; hint: to return to the other side, \
@@ -96,31 +126,62 @@ pub(crate) async fn switchover(
     let (mut tree, link) = open(config).await?;
     let ((leader, _), remote, started) = (head(&tree)?, &link.remote, clock::now());
     if dry_run {
-        LinkStatus::of(&tree.now()).and_then(|link| link.report.obstacle).map_or(Ok(()), |why| Err(refused(why)))?;
-        return Ok(format!("{leader} would take over from {remote}, and nothing would be lost\n"));
+        LinkStatus::of(&tree.now())
+            .and_then(|link| link.report.obstacle)
+            .map_or(Ok(()), |why| Err(refused(why)))?;
+        return Ok(format!(
+            "{leader} would take over from {remote}, and nothing would be lost\n"
+        ));
     }
     if let Remote::Cluster { name, zookeeper } = remote {
-        let hint = |(exit, why)| (exit, format!("{remote}: {why}; hint: if it is lost, see 'standby promote --help'"));
+        let hint = |(exit, why)| {
+            (
+                exit,
+                format!("{remote}: {why}; hint: if it is lost, see 'standby promote --help'"),
+            )
+        };
         let mut other = session::open(&config.of_cluster(name, zookeeper)).await.map_err(hint)?;
-        match other.now().topology.record().and_then(|it| it.link.as_ref()).filter(|it| it.id == link.id) {
+        match other
+            .now()
+            .topology
+            .record()
+            .and_then(|it| it.link.as_ref())
+            .filter(|it| it.id == link.id)
+        {
             Some(side) if link.offer(side).is_some() => {}
             Some(side) if !side.standby => ask(config, &mut other, (limit, false), pending(), reporter).await?,
-            _ => return Err(refused(format!("{remote} is not this cluster's active side; hint: see 'status'"))),
+            _ => {
+                return Err(refused(format!(
+                    "{remote} is not this cluster's active side; hint: see 'status'"
+                )));
+            }
         }
     } else {
         check_source_is_read_only(config, &link).await?;
         ask(config, &mut tree, (limit, false), pending(), reporter).await?;
     }
     let primary = await_writes(&mut tree, &leader, remote, limit).await?;
-    let done = format!("{primary} is the primary ({:.0} ms)", clock::now().since(started).as_secs_f64() * 1000.0);
-    let Remote::Server { address } = remote else { return Ok(format!("{done}; {remote} is the standby\n")) };
+    let done = format!(
+        "{primary} is the primary ({:.0} ms)",
+        clock::now().since(started).as_secs_f64() * 1000.0
+    );
+    let Remote::Server { address } = remote else {
+        return Ok(format!("{done}; {remote} is the standby\n"));
+    };
     // `read_only` is ON before the last commits have ended.
     let (view, snapshot) = (source::read(config, address).await, tree.now());
     let topology = findings::topology(&snapshot).map_err(|why| (Exit::Unknown, format!("{done}, but {why}")))?;
-    let server = snapshot.agents.get(&primary).and_then(|agent| agent.record.server.as_ref());
-    let executed = server.iter().fold(topology.durability.floor.clone(), |set, server| set.union(&server.executed));
+    let server = snapshot
+        .agents
+        .get(&primary)
+        .and_then(|agent| agent.record.server.as_ref());
+    let executed = server.iter().fold(topology.durability.floor.clone(), |set, server| {
+        set.union(&server.executed)
+    });
     match view.map(|view| report::writes_after_cut_over(topology, &executed, &view)) {
-        Ok(None) => Ok(format!("{done}, and has every transaction of {address}; keep that server read-only\n")),
+        Ok(None) => Ok(format!(
+            "{done}, and has every transaction of {address}; keep that server read-only\n"
+        )),
         Ok(Some(why)) => Err((Exit::No, format!("{done}, but {why}"))),
         Err(error) => Err((Exit::No, format!("{done}, but {}", source::without_hint(error)))),
     }
@@ -137,12 +198,23 @@ pub(crate) async fn promote(
     let servers = check_source_is_read_only(config, &link).await?;
     if allow_data_loss && !dry_run && link.seed.is_some() {
         reporter.note("giving up the clone of the source; the other members still have their old data");
-        update_topology(&tree, |it| follow::without_seed(it).ok_or("the clone has just ended".to_owned())).await?;
-        tree.until(DEFAULT_TIMEOUT, |snapshot| snapshot.topology.record().is_some_and(|it| it.primary.is_some())).await;
+        update_topology(&tree, |it| {
+            follow::without_seed(it).ok_or("the clone has just ended".to_owned())
+        })
+        .await?;
+        tree.until(DEFAULT_TIMEOUT, |snapshot| {
+            snapshot.topology.record().is_some_and(|it| it.primary.is_some())
+        })
+        .await;
     }
     let ((leader, topology), remote) = (head(&tree)?, &link.remote);
-    let address = findings::agent(&tree.now(), &leader).map_err(|why| refused(why.on(&leader)))?.address.clone();
-    let target = own_target(config).at(&address).map_err(|error| refused(error.to_string()))?;
+    let address = findings::agent(&tree.now(), &leader)
+        .map_err(|why| refused(why.on(&leader)))?
+        .address
+        .clone();
+    let target = own_target(config)
+        .at(&address)
+        .map_err(|error| refused(error.to_string()))?;
     let last = match standby::last_received(&mut LazyConnection::new(target)).await {
         Ok(Some((gtid, age))) => format!("{gtid}, committed {:.1} s ago", age.as_secs_f64()),
         Ok(None) => "unknown, because it has received none since its channel was started".to_owned(),
@@ -159,7 +231,9 @@ pub(crate) async fn promote(
     }
     reporter.note(&plan);
     if !allow_data_loss {
-        return Err(refused("this may lose acknowledged writes; hint: add --allow-data-loss"));
+        return Err(refused(
+            "this may lose acknowledged writes; hint: add --allow-data-loss",
+        ));
     }
     // The source may come back during the wait, even if its ZooKeeper cannot be read from here.
     let objection = async {
@@ -170,7 +244,14 @@ pub(crate) async fn promote(
             }
         }
     };
-    ask(config, &mut tree, (link.grace() + DEFAULT_TIMEOUT, true), objection, reporter).await?;
+    ask(
+        config,
+        &mut tree,
+        (link.grace() + DEFAULT_TIMEOUT, true),
+        objection,
+        reporter,
+    )
+    .await?;
     let primary = await_writes(&mut tree, &leader, remote, DEFAULT_TIMEOUT).await?;
     Ok(match remote.is_cluster() {
         true => format!("{primary} is the primary; {remote} becomes read-only as soon as it reaches this cluster\n"),
@@ -199,10 +280,14 @@ async fn check_source_is_read_only(config: &Config, link: &Link) -> Result<Strin
             Err(error) if error.code() == Some(code::OFFLINE_MODE) => "fenced".to_owned(),
             Err(error) => {
                 let is_running = greets || !error.is_unanswered();
-                let why = source::without_hint(error).trim_start_matches(&format!("{address}: ")).to_owned();
+                let why = source::without_hint(error)
+                    .trim_start_matches(&format!("{address}: "))
+                    .to_owned();
                 if is_running {
                     let hint = "fix that error, stop that server, or block it in this host's firewall";
-                    return Err(refused(format!("the source may be writable at {address}: {why}; hint: {hint}")));
+                    return Err(refused(format!(
+                        "the source may be writable at {address}: {why}; hint: {hint}"
+                    )));
                 }
                 why
             }

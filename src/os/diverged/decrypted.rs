@@ -61,7 +61,10 @@ fn download_dir(state_dir: &Path) -> PathBuf {
 impl<'a> Decrypted<'a> {
     /// Prepares to download into a subdirectory of `state_dir`.
     pub fn new(state_dir: &Path, client: Client<'a>) -> Self {
-        Self { client, dir: download_dir(state_dir) }
+        Self {
+            client,
+            dir: download_dir(state_dir),
+        }
     }
 
     /// Parses a file's decrypted header with `parse`. Stops the download once it has enough, and deletes it.
@@ -72,7 +75,9 @@ impl<'a> Decrypted<'a> {
     pub fn head<T>(&self, encrypted: &Path, parse: impl Fn(&Path) -> Result<T, String>) -> Result<T, String> {
         // If the header does not parse by then, it never will.
         let is_full_size = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() >= HEADER_BYTES);
-        let path = self.download(encrypted, HEADER_BYTES, &|path: &Path| parse(path).is_ok() || is_full_size(path))?;
+        let path = self.download(encrypted, HEADER_BYTES, &|path: &Path| {
+            parse(path).is_ok() || is_full_size(path)
+        })?;
         let header = parse(&path);
         let _ = fs::remove_file(&path);
         header
@@ -93,18 +98,34 @@ impl<'a> Decrypted<'a> {
         create_private_dir(&self.dir).map_err(|error| format!("{}: {error}", self.dir.display()))?;
         // Leave space for the agent's state files.
         if copy_budget(&self.dir) < length {
-            return Err(format!("not enough disk space in {} for {} MiB", self.dir.display(), length >> 20));
+            return Err(format!(
+                "not enough disk space in {} for {} MiB",
+                self.dir.display(),
+                length >> 20
+            ));
         }
         let path = self.dir.join(format!("{PREFIX}{}", name.display()));
         // A leftover file would be mistaken for the new output.
         if_exists(fs::remove_file(&path)).map_err(|error| format!("{}: {error}", path.display()))?;
         let mut command = Command::new(self.client.tool);
-        command.args(["--defaults-file=/dev/stdin", "--read-from-remote-server", "--raw", "--result-file"]);
+        command.args([
+            "--defaults-file=/dev/stdin",
+            "--read-from-remote-server",
+            "--raw",
+            "--result-file",
+        ]);
         command.arg(self.dir.join(PREFIX)).arg("--").arg(name);
         // The tool always reads ~/.mylogin.cnf, and reads it last. It could redirect us to another server.
         command.env("MYSQL_TEST_LOGIN_FILE", "/dev/null");
-        let mut child = spawn_tool(command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()))?;
-        let result = self.send_login(&mut child).and_then(|()| wait_for_download(&mut child, &path, is_enough));
+        let mut child = spawn_tool(
+            command
+                .stdin(Stdio::piped())
+                .stdout(Stdio::null())
+                .stderr(Stdio::piped()),
+        )?;
+        let result = self
+            .send_login(&mut child)
+            .and_then(|()| wait_for_download(&mut child, &path, is_enough));
         // `kill` does nothing if the tool has already exited.
         let _ = child.kill();
         let _ = child.wait();
@@ -114,7 +135,9 @@ impl<'a> Decrypted<'a> {
     /// The password goes through a pipe: arguments and environments can be read by others.
     fn send_login(&self, child: &mut Child) -> Result<(), String> {
         let mut input = child.stdin.take().ok_or("cannot open mysqlbinlog's stdin")?;
-        input.write_all(self.client.login.as_bytes()).map_err(|error| format!("{TOOL}: {error}"))
+        input
+            .write_all(self.client.login.as_bytes())
+            .map_err(|error| format!("{TOOL}: {error}"))
     }
 }
 
@@ -127,7 +150,11 @@ fn wait_for_download(child: &mut Child, output: &Path, is_enough: &dyn Fn(&Path)
         match child.try_wait().map_err(|error| error.to_string())? {
             Some(status) if status.success() => return Ok(()),
             Some(status) => {
-                let stderr = child.stderr.take().and_then(|stderr| io::read_to_string(stderr).ok()).unwrap_or_default();
+                let stderr = child
+                    .stderr
+                    .take()
+                    .and_then(|stderr| io::read_to_string(stderr).ok())
+                    .unwrap_or_default();
                 return Err(format!("{TOOL} failed with {status}: {}", stderr.trim()));
             }
             None if is_enough(output) => return Ok(()),

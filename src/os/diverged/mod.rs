@@ -71,8 +71,12 @@ fn archive_dir(state_dir: &Path) -> PathBuf {
 
 /// Returns all copies, oldest first. Their names start with a timestamp.
 fn archives(state_dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let Some(entries) = if_exists(fs::read_dir(archive_dir(state_dir)))? else { return Ok(Vec::new()) };
-    let mut all: Vec<PathBuf> = entries.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<_>>()?;
+    let Some(entries) = if_exists(fs::read_dir(archive_dir(state_dir)))? else {
+        return Ok(Vec::new());
+    };
+    let mut all: Vec<PathBuf> = entries
+        .map(|entry| entry.map(|entry| entry.path()))
+        .collect::<io::Result<_>>()?;
     all.sort();
     Ok(all)
 }
@@ -83,7 +87,11 @@ fn about(archive: &Path) -> Option<About> {
 
 /// Finds an existing copy of exactly this GTID set from this server.
 pub(crate) fn existing(state_dir: &Path, server_uuid: &str, extra: &GtidSet) -> Option<(PathBuf, About)> {
-    let complete = archives(state_dir).ok()?.into_iter().rev().filter(|path| !is_draft(path));
+    let complete = archives(state_dir)
+        .ok()?
+        .into_iter()
+        .rev()
+        .filter(|path| !is_draft(path));
     complete
         .filter_map(|path| Some((path.clone(), about(&path)?)))
         .find(|(_, about)| about.server_uuid == server_uuid && about.extra == *extra)
@@ -133,9 +141,18 @@ fn create_private_file(path: &Path) -> io::Result<File> {
 fn write(draft: &Path, about: &mut About, parts: &[Part], tool: &Path) -> io::Result<()> {
     create_private_dir(draft)?;
     for part in parts {
-        let name = part.file.file_name().ok_or_else(|| io::Error::other("the binlog path has no file name"))?;
+        let name = part
+            .file
+            .file_name()
+            .ok_or_else(|| io::Error::other("the binlog path has no file name"))?;
         let raw = draft.join(name);
-        excerpt(&part.source, part.head, &part.ranges, create_private_file(&raw)?, &|| false)?;
+        excerpt(
+            &part.source,
+            part.head,
+            &part.ranges,
+            create_private_file(&raw)?,
+            &|| false,
+        )?;
         let mut text = name.to_owned();
         text.push(".txt");
         if about.not_decoded.is_none() {
@@ -155,16 +172,31 @@ fn write(draft: &Path, about: &mut About, parts: &[Part], tool: &Path) -> io::Re
 fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
     // The tool holds each event in memory, beside a running mysqld.
     if fs::metadata(raw)?.len() > MAX_DECODE_BYTES {
-        return Ok(Some(format!("the copy is too large to decode automatically; hint: run {TOOL} on the copy")));
+        return Ok(Some(format!(
+            "the copy is too large to decode automatically; hint: run {TOOL} on the copy"
+        )));
     }
     let mut command = Command::new(tool);
     command.args(["--no-defaults", "--verbose", "--base64-output=DECODE-ROWS"]);
     // The tool extracts the files of `LOAD DATA` statements, by default into /tmp.
-    command.arg("--local-load").arg(raw.with_file_name("")).arg("--").arg(raw);
-    let mut child = match spawn_tool(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null())) {
+    command
+        .arg("--local-load")
+        .arg(raw.with_file_name(""))
+        .arg("--")
+        .arg(raw);
+    let mut child = match spawn_tool(
+        command
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null()),
+    ) {
         Ok(child) => child,
         // Not an error: the raw copy is intact.
-        Err(why) => return Ok(Some(format!("the copy was not decoded ({why}); hint: run {TOOL} on the copy"))),
+        Err(why) => {
+            return Ok(Some(format!(
+                "the copy was not decoded ({why}); hint: run {TOOL} on the copy"
+            )));
+        }
     };
     let is_complete = save_output(&mut child, text);
     // After EOF the tool may still be exiting, and killing it would look like a failure.
@@ -173,7 +205,9 @@ fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
     }
     let status = child.wait()?;
     if !is_complete? {
-        return Ok(Some(format!("the decoded text is truncated after {MAX_DECODE_BYTES} bytes")));
+        return Ok(Some(format!(
+            "the decoded text is truncated after {MAX_DECODE_BYTES} bytes"
+        )));
     }
     Ok((!status.success()).then(|| format!("{TOOL} failed with {status}")))
 }
@@ -187,7 +221,10 @@ fn spawn_tool(command: &mut Command) -> Result<Child, String> {
 
 /// Saves up to [`MAX_DECODE_BYTES`] of the tool's output. Returns whether that was all of it.
 fn save_output(child: &mut Child, path: &Path) -> io::Result<bool> {
-    let mut output = child.stdout.take().ok_or_else(|| io::Error::other("the tool's output is not piped"))?;
+    let mut output = child
+        .stdout
+        .take()
+        .ok_or_else(|| io::Error::other("the tool's output is not piped"))?;
     let mut file = create_private_file(path)?;
     io::copy(&mut (&mut output).take(MAX_DECODE_BYTES), &mut file)?;
     file.sync_all()?;
@@ -237,7 +274,12 @@ mod tests {
     fn part(dir: &Path) -> Part {
         let file = dir.join("binlog.000001");
         fs::write(&file, (0..100).map(|byte| byte | 1).collect::<Vec<u8>>()).unwrap();
-        Part { source: File::open(&file).unwrap().into(), file, head: 30, ranges: vec![(40, 50), (70, 90)] }
+        Part {
+            source: File::open(&file).unwrap().into(),
+            file,
+            head: 30,
+            ranges: vec![(40, 50), (70, 90)],
+        }
     }
 
     #[test]
@@ -246,14 +288,26 @@ mod tests {
         let part = part(dir.path());
         for number in 1..=MAX_ARCHIVES + 3 {
             let extra = format!("{UUID}:{number}");
-            save(dir.path(), &format!("{number:03}"), about(&extra), std::slice::from_ref(&part), TOOL.as_ref())
-                .unwrap();
+            save(
+                dir.path(),
+                &format!("{number:03}"),
+                about(&extra),
+                std::slice::from_ref(&part),
+                TOOL.as_ref(),
+            )
+            .unwrap();
         }
         assert_eq!(archives(dir.path()).unwrap().len(), MAX_ARCHIVES);
         let set = |number| format!("{UUID}:{number}").parse().unwrap();
-        assert!(existing(dir.path(), UUID, &set(3)).is_none(), "the oldest archive is pruned");
+        assert!(
+            existing(dir.path(), UUID, &set(3)).is_none(),
+            "the oldest archive is pruned"
+        );
         let (path, found) = existing(dir.path(), UUID, &set(23)).unwrap();
-        assert_eq!((path.file_name().unwrap().to_str(), &found), (Some("023"), &about(&format!("{UUID}:23"))));
+        assert_eq!(
+            (path.file_name().unwrap().to_str(), &found),
+            (Some("023"), &about(&format!("{UUID}:23")))
+        );
         assert!(existing(dir.path(), "another", &set(23)).is_none());
         let bytes = fs::read(&part.file).unwrap();
         let mut expected = [&bytes[..30], &bytes[40..50], &bytes[70..90]].concat();
@@ -268,7 +322,10 @@ mod tests {
     #[test]
     fn copy_reports_a_missing_mysqlbinlog() {
         let dir = tempfile::tempdir().unwrap();
-        let about = About { not_decoded: None, ..about(&format!("{UUID}:1")) };
+        let about = About {
+            not_decoded: None,
+            ..about(&format!("{UUID}:1"))
+        };
         let part = part(dir.path());
         let (_, saved) = save(dir.path(), "1", about, &[part], "no-such-tool".as_ref()).unwrap();
         assert!(saved.not_decoded.unwrap().contains("(mysqlbinlog is not on the PATH)"));
@@ -279,7 +336,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let part = part(dir.path());
         let extra = format!("{UUID}:1");
-        let beyond_the_end = Part { ranges: vec![(40, 500)], ..part.clone() };
+        let beyond_the_end = Part {
+            ranges: vec![(40, 500)],
+            ..part.clone()
+        };
         assert!(save(dir.path(), "1", about(&extra), &[beyond_the_end], TOOL.as_ref()).is_err());
         assert_eq!(archives(dir.path()).unwrap(), Vec::<PathBuf>::new());
         fs::create_dir_all(dir.path().join("diverged/0.new")).unwrap();

@@ -31,11 +31,17 @@ impl<T: Send + 'static> BackgroundIo<T> {
     /// timeout. A later call then gets the result or, if it is stale, starts again.
     pub(crate) async fn run(&mut self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
         let until = Instant::now() + IO_TIMEOUT;
-        if let Some((stale, _)) = self.running.as_mut().filter(|(_, started)| clock::now().since(*started) > STALE) {
+        if let Some((stale, _)) = self
+            .running
+            .as_mut()
+            .filter(|(_, started)| clock::now().since(*started) > STALE)
+        {
             let _ = timeout_at(until, stale).await.ok()?;
             self.running = None;
         }
-        let (running, _) = self.running.get_or_insert_with(|| (tokio::task::spawn_blocking(work), clock::now()));
+        let (running, _) = self
+            .running
+            .get_or_insert_with(|| (tokio::task::spawn_blocking(work), clock::now()));
         let done = timeout_at(until, running).await.ok()?;
         self.running = None;
         done.ok()
@@ -69,7 +75,11 @@ mod tests {
         let mut io = BackgroundIo::default();
         assert_eq!(io.run(move || blocked.recv().map(|()| 1)).await, None);
         for _ in 0..3 {
-            assert_eq!(io.run(|| panic!("a second job started while the first was pending")).await, None);
+            assert_eq!(
+                io.run(|| panic!("a second job started while the first was pending"))
+                    .await,
+                None
+            );
         }
         unblock.send(()).unwrap();
         assert_eq!(await_result(&mut io, clock::now).await, Ok(1), "the first job's result");

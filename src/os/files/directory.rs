@@ -23,8 +23,13 @@ const DELAY: Duration = Duration::from_millis(100);
 pub(crate) fn changes(directory: PathBuf) -> watch::Receiver<()> {
     let (sender, receiver) = watch::channel(());
     tokio::spawn(async move {
-        let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok().map(Arc::new);
-        #[expect(deprecated, reason = "its replacement is unsafe; an OwnedFd keeps its descriptor, as required")]
+        let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK)
+            .ok()
+            .map(Arc::new);
+        #[expect(
+            deprecated,
+            reason = "its replacement is unsafe; an OwnedFd keeps its descriptor, as required"
+        )]
         let events = events.and_then(|events| AsyncFd::new(events).ok());
         loop {
             // Watch before notifying, so that no change after a receiver's read is missed.
@@ -46,7 +51,10 @@ async fn add_watch<'a>(events: Option<&'a Events>, directory: &Path) -> Option<&
     let (inotify, directory) = (events?.get_ref().clone(), directory.to_owned());
     let files = WatchFlags::CREATE | WatchFlags::CLOSE_WRITE | WatchFlags::MOVE | WatchFlags::DELETE;
     let flags = files | WatchFlags::MOVE_SELF | WatchFlags::DELETE_SELF;
-    spawn_blocking(move || inotify::add_watch(inotify, directory, flags)).await.ok()?.ok()?;
+    spawn_blocking(move || inotify::add_watch(inotify, directory, flags))
+        .await
+        .ok()?
+        .ok()?;
     events
 }
 

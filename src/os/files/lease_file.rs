@@ -71,7 +71,9 @@ impl LeaseState {
         bytes[8..16].copy_from_slice(&self.sequence.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.until.map_or(0, |moment| moment.0).to_le_bytes());
         bytes[24..28].copy_from_slice(&self.pid.to_le_bytes());
-        let budget_ms = self.budget.map_or(0, |budget| u32::try_from(budget.as_millis()).unwrap_or(u32::MAX));
+        let budget_ms = self
+            .budget
+            .map_or(0, |budget| u32::try_from(budget.as_millis()).unwrap_or(u32::MAX));
         bytes[28..32].copy_from_slice(&budget_ms.to_le_bytes());
         put_id(&mut bytes[32..32 + ID], &self.boot_id);
         put_id(&mut bytes[68..68 + ID], &self.instance);
@@ -119,7 +121,11 @@ fn number(bytes: &[u8]) -> u64 {
 
 /// Returns the files in `run_dir` with a valid lease at `now`, under any agent name.
 pub fn valid_leases(run_dir: &Path, boot_id: &str, now: Moment) -> Vec<(PathBuf, LeaseState)> {
-    let files = fs::read_dir(run_dir).into_iter().flatten().flatten().map(|file| file.path());
+    let files = fs::read_dir(run_dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|file| file.path());
     let leases = files.filter(|path| path.extension().is_some_and(|extension| extension == "lease"));
     let valid_lease = |path: PathBuf| {
         let state = read(&path).ok()??;
@@ -151,7 +157,10 @@ impl LeaseFile {
     /// The file or directory cannot be created. The agent can run without it, but the guard then sees no lease.
     pub fn open(path: &Path, boot_id: &str, instance: &str) -> io::Result<Self> {
         let file = create(path).map_err(|error| with_path(path, &error))?;
-        let (sequence, stored) = read_from(&file).ok().flatten().map_or((0, None), |old| (old.sequence, old.until));
+        let (sequence, stored) = read_from(&file)
+            .ok()
+            .flatten()
+            .map_or((0, None), |old| (old.sequence, old.until));
         let state = LeaseState {
             sequence,
             until: None,
@@ -160,7 +169,12 @@ impl LeaseFile {
             boot_id: boot_id.to_owned(),
             instance: instance.to_owned(),
         };
-        Ok(Self { path: path.to_owned(), file, state, stored })
+        Ok(Self {
+            path: path.to_owned(),
+            file,
+            state,
+            stored,
+        })
     }
 
     /// Writes `fencing.budget` with every deadline.
@@ -178,7 +192,10 @@ impl LeaseFile {
         self.state.sequence += 1;
         self.state.until = until;
         // Write even a deleted file: the guard still has it open, and its space is already allocated.
-        let written = self.file.write_all_at(&self.state.encode(), 0).map(|()| self.stored = until);
+        let written = self
+            .file
+            .write_all_at(&self.state.encode(), 0)
+            .map(|()| self.stored = until);
         let result = match written {
             _ if self.is_replaced() => self.recreate(),
             // A missed renewal only makes the guard fence early. A later deadline must not stay in place.
@@ -244,7 +261,9 @@ impl LeaseReader {
     }
 
     fn read_path(&mut self, path: &Path) -> io::Result<Option<LeaseState>> {
-        let Some(file) = if_exists(File::open(path))? else { return Ok(None) };
+        let Some(file) = if_exists(File::open(path))? else {
+            return Ok(None);
+        };
         let state = read_from(&file)?;
         if state.is_some() {
             self.last = Some(Arc::new(file));
@@ -298,14 +317,24 @@ mod tests {
         };
         assert_eq!(read(&path).unwrap(), Some(expected.clone()));
         file.write(None).unwrap();
-        assert_eq!(read(&path).unwrap(), Some(LeaseState { sequence: 3, until: None, ..expected }));
+        assert_eq!(
+            read(&path).unwrap(),
+            Some(LeaseState {
+                sequence: 3,
+                until: None,
+                ..expected
+            })
+        );
     }
 
     #[test]
     fn opening_preserves_the_previous_lease() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("lease");
-        LeaseFile::open(&path, BOOT, INSTANCE).unwrap().write(Some(Moment(9))).unwrap();
+        LeaseFile::open(&path, BOOT, INSTANCE)
+            .unwrap()
+            .write(Some(Moment(9)))
+            .unwrap();
         let mut next = LeaseFile::open(&path, BOOT, "other").unwrap();
         assert_eq!(read(&path).unwrap().unwrap().until, Some(Moment(9)));
         next.write(None).unwrap();
@@ -344,7 +373,10 @@ mod tests {
     #[test]
     fn foreign_files_are_rejected() {
         for bytes in [&[][..], &[0; SIZE][..]] {
-            assert_eq!(LeaseState::decode(bytes).unwrap_err().to_string(), "unrecognised lease file format");
+            assert_eq!(
+                LeaseState::decode(bytes).unwrap_err().to_string(),
+                "unrecognised lease file format"
+            );
         }
     }
 

@@ -75,7 +75,10 @@ impl BeingStopped {
     pub fn read(path: &Path) -> Option<Self> {
         let line = line(path)?;
         let (incarnation, since) = line.split_once(' ')?;
-        Some(Self { incarnation: incarnation.to_owned(), since: Moment(since.parse().ok()?) })
+        Some(Self {
+            incarnation: incarnation.to_owned(),
+            since: Moment(since.parse().ok()?),
+        })
     }
 
     /// Returns whether `incarnation` is about to be stopped at `now`.
@@ -94,13 +97,21 @@ pub struct StopFile {
 impl StopFile {
     /// Creates a reader for `path`, which need not exist.
     pub fn at(path: PathBuf) -> Self {
-        Self { path, io: Mutex::default() }
+        Self {
+            path,
+            io: Mutex::default(),
+        }
     }
 
     /// Returns the record, or `None` if it is missing or cannot be read in time.
     pub async fn read(&self) -> Option<BeingStopped> {
         let path = self.path.clone();
-        self.io.lock().await.run(move || BeingStopped::read(&path)).await.flatten()
+        self.io
+            .lock()
+            .await
+            .run(move || BeingStopped::read(&path))
+            .await
+            .flatten()
     }
 }
 
@@ -130,7 +141,9 @@ pub fn lock(file: &File) -> io::Result<bool> {
 pub fn holder(path: &Path) -> Option<u32> {
     let file = File::open(path).ok()?;
     let lock_info = fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)).ok()??;
-    lock_info.pid.and_then(|pid| u32::try_from(pid.as_raw_nonzero().get()).ok())
+    lock_info
+        .pid
+        .and_then(|pid| u32::try_from(pid.as_raw_nonzero().get()).ok())
 }
 
 /// A file that this process keeps locked. It contains one line of text.
@@ -153,7 +166,9 @@ impl Presence {
         let file = private::open(path).map_err(with_path)?;
         if !lock(&file).map_err(with_path)? {
             let lock_info = fcntl_getlk(&file, &Flock::from(FlockType::WriteLock)).ok().flatten();
-            let pid = lock_info.and_then(|lock_info| lock_info.pid).map_or(0, |pid| pid.as_raw_nonzero().get());
+            let pid = lock_info
+                .and_then(|lock_info| lock_info.pid)
+                .map_or(0, |pid| pid.as_raw_nonzero().get());
             let text = format!("{}: locked by another process (pid {pid})", path.display());
             return Err(io::Error::new(io::ErrorKind::AddrInUse, text));
         }
@@ -234,7 +249,13 @@ mod tests {
         for incarnation in ["boot/7/9", "boot/8/10"] {
             write_stop_record(&path, incarnation, since).unwrap();
             let record = BeingStopped::read(&path).unwrap();
-            assert_eq!(record, BeingStopped { incarnation: incarnation.to_owned(), since });
+            assert_eq!(
+                record,
+                BeingStopped {
+                    incarnation: incarnation.to_owned(),
+                    since
+                }
+            );
             assert!(record.applies_to(incarnation, since + STOPPING / 2));
             assert!(!record.applies_to(incarnation, since + STOPPING) && !record.applies_to("boot/9/11", since));
         }
@@ -287,7 +308,10 @@ mod tests {
             String::from_utf8_lossy(&output.stdout).into_owned()
         };
         let output = query();
-        assert!(output.contains(&format!("holder=Some({})", std::process::id())), "{output}");
+        assert!(
+            output.contains(&format!("holder=Some({})", std::process::id())),
+            "{output}"
+        );
         assert!(output.contains("take=Some(AddrInUse)"), "{output}");
         drop(presence);
         assert!(query().contains("holder=None take=None"));

@@ -30,22 +30,38 @@ fn untrusted(path: &Path, what: &str, hint: &str) -> Result<(), String> {
 /// # Errors
 /// A message with a hint, for the first path that another user owns or could modify.
 pub(crate) fn check(dir: &Path, prefix: &str) -> Result<(), String> {
-    for ancestor in dir.ancestors().skip(1).filter(|ancestor| !ancestor.as_os_str().is_empty()) {
+    for ancestor in dir
+        .ancestors()
+        .skip(1)
+        .filter(|ancestor| !ancestor.as_os_str().is_empty())
+    {
         check_ancestor(ancestor)?;
     }
-    let Ok(link_metadata) = fs::symlink_metadata(dir) else { return Ok(()) };
+    let Ok(link_metadata) = fs::symlink_metadata(dir) else {
+        return Ok(());
+    };
     check_owner(dir, &link_metadata)?;
     let Ok(metadata) = fs::metadata(dir) else {
         return untrusted(dir, "is a dangling symbolic link", "remove the symbolic link");
     };
     check_owner(dir, &metadata)?;
-    check_mode(dir, &metadata, "run chmod go-w on the directory, or configure a dedicated one")?;
+    check_mode(
+        dir,
+        &metadata,
+        "run chmod go-w on the directory, or configure a dedicated one",
+    )?;
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     for entry in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix)) {
         let path = entry.path();
-        let Ok(metadata) = fs::symlink_metadata(&path) else { continue };
+        let Ok(metadata) = fs::symlink_metadata(&path) else {
+            continue;
+        };
         if metadata.file_type().is_symlink() {
-            return untrusted(&path, "is a symbolic link", "remove the link; the agent creates its own files");
+            return untrusted(
+                &path,
+                "is a symbolic link",
+                "remove the link; the agent creates its own files",
+            );
         }
         check_owner(&path, &metadata)?;
         check_mode(&path, &metadata, "run chmod go-w on the file, or remove it")?;
@@ -64,7 +80,9 @@ pub(crate) fn foreign_parent(dir: &Path) -> Option<PathBuf> {
 
 /// Checks an ancestor. A user who can rename a path component can substitute another directory.
 fn check_ancestor(path: &Path) -> Result<(), String> {
-    let Ok(link_metadata) = fs::symlink_metadata(path) else { return Ok(()) };
+    let Ok(link_metadata) = fs::symlink_metadata(path) else {
+        return Ok(());
+    };
     if link_metadata.file_type().is_symlink() {
         check_owner(path, &link_metadata)?;
     }
@@ -80,15 +98,26 @@ fn check_owner(path: &Path, metadata: &Metadata) -> Result<(), String> {
     if metadata.uid() == 0 || metadata.uid() == euid {
         return Ok(());
     }
-    let what = format!("is owned by uid {}, not by root or the current user (uid {euid})", metadata.uid());
-    untrusted(path, &what, "chown the path, remove it if unused, or run the agent as its owner")
+    let what = format!(
+        "is owned by uid {}, not by root or the current user (uid {euid})",
+        metadata.uid()
+    );
+    untrusted(
+        path,
+        &what,
+        "chown the path, remove it if unused, or run the agent as its owner",
+    )
 }
 
 /// Fails if other users may write. Root's group and this process's group are trusted.
 fn check_mode(path: &Path, metadata: &Metadata, hint: &str) -> Result<(), String> {
     let foreign_group = metadata.gid() != 0 && metadata.gid() != getegid().as_raw();
     let is_writable = metadata.mode() & WORLD_WRITE != 0 || (metadata.mode() & GROUP_WRITE != 0 && foreign_group);
-    if is_writable { untrusted(path, "is writable by other users", hint) } else { Ok(()) }
+    if is_writable {
+        untrusted(path, "is writable by other users", hint)
+    } else {
+        Ok(())
+    }
 }
 
 /// Creates a directory and its parents if they are missing.
@@ -105,7 +134,12 @@ pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
 /// The file is a symbolic link or cannot be opened.
 pub(crate) fn open(path: &Path) -> io::Result<File> {
     let mut options = OpenOptions::new();
-    options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE);
+    options
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(FILE_MODE);
     options.custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(path)
 }
 
@@ -115,7 +149,11 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
 /// Any I/O error.
 pub(crate) fn create_new(path: &Path) -> io::Result<File> {
     if_exists(fs::remove_file(path))?;
-    OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(path)
+    OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(FILE_MODE)
+        .open(path)
 }
 
 #[cfg(test)]
@@ -138,7 +176,10 @@ mod tests {
         assert_eq!(check(&state, ""), Ok(()));
         mode(&state, 0o777);
         let message = check(&state, "").unwrap_err();
-        assert!(message.contains("state is writable by other users") && message.contains("chmod go-w"), "{message}");
+        assert!(
+            message.contains("state is writable by other users") && message.contains("chmod go-w"),
+            "{message}"
+        );
         mode(&state, 0o750);
         mode(dir.path(), 0o777);
         let message = check(&state, "").unwrap_err();
@@ -159,7 +200,11 @@ mod tests {
             message.contains("orders-db1.lease is a symbolic link") && message.contains("remove the link"),
             "{message}"
         );
-        assert_eq!(check(dir.path(), "orders-db2."), Ok(()), "another agent's files are not checked");
+        assert_eq!(
+            check(dir.path(), "orders-db2."),
+            Ok(()),
+            "another agent's files are not checked"
+        );
         assert!(open(&link).is_err());
         create_new(&link).unwrap();
         assert!(!fs::symlink_metadata(&link).unwrap().file_type().is_symlink());
@@ -177,7 +222,10 @@ mod tests {
         fs::write(&file, "{}").unwrap();
         chown(&file, Some(12_345), None).unwrap();
         let message = check(&state, "").unwrap_err();
-        assert!(message.contains("member.json is owned by uid 12345") && message.contains("chown"), "{message}");
+        assert!(
+            message.contains("member.json is owned by uid 12345") && message.contains("chown"),
+            "{message}"
+        );
         chown(&file, Some(0), None).unwrap();
         chown(&state, Some(12_345), None).unwrap();
         assert!(check(&state, "").unwrap_err().contains("state is owned by uid 12345"));
@@ -192,6 +240,10 @@ mod tests {
         assert_eq!(check(&link, ""), Ok(()), "a link owned by root is accepted");
         std::os::unix::fs::lchown(&link, Some(12_345), None).unwrap();
         assert!(check(&link, "").unwrap_err().contains("is owned by uid 12345"));
-        assert!(check(&link.join("deeper"), "").unwrap_err().contains("is owned by uid 12345"));
+        assert!(
+            check(&link.join("deeper"), "")
+                .unwrap_err()
+                .contains("is owned by uid 12345")
+        );
     }
 }

@@ -43,7 +43,10 @@ pub enum DatadirError {
 }
 
 fn io_error(path: &Path) -> impl FnOnce(io::Error) -> DatadirError + '_ {
-    move |source| DatadirError::Io { path: path.to_owned(), source }
+    move |source| DatadirError::Io {
+        path: path.to_owned(),
+        source,
+    }
 }
 
 /// InnoDB's lock on its system tablespace. While it is held, a starting mysqld waits for it.
@@ -62,7 +65,9 @@ pub fn stopped(files: &ServerFiles) -> Result<Stopped, DatadirError> {
     let open = || owned_by_mysqld(files, RegularFile::find(CWD, &system.canonicalize()?)?)?.open(OFlags::RDWR);
     let file = open().map_err(io_error(system))?;
     if !presence::lock(&file).map_err(io_error(system))? {
-        return Err(DatadirError::InUse { path: system.to_owned() });
+        return Err(DatadirError::InUse {
+            path: system.to_owned(),
+        });
     }
     Ok(Stopped { _lock: file })
 }
@@ -82,7 +87,10 @@ fn find_binary_log(files: &ServerFiles, path: &Path) -> io::Result<RegularFile> 
     let directory = untrusted::directory(expected)?;
     let identity = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
     if identity(directory.metadata()?) != identity(fs::metadata(listed)?) {
-        return Err(io::Error::other(format!("the file is outside the binary log directory {}", expected.display())));
+        return Err(io::Error::other(format!(
+            "the file is outside the binary log directory {}",
+            expected.display()
+        )));
     }
     owned_by_mysqld(files, RegularFile::find(directory, name.as_ref())?)
 }
@@ -117,7 +125,10 @@ pub fn server_uuid(datadir: &Path) -> Option<String> {
 }
 
 fn uuid_in(datadir: &File) -> Option<String> {
-    let text = RegularFile::find(datadir, "auto.cnf".as_ref()).ok()?.text(MAX_AUTO_CNF).ok()?;
+    let text = RegularFile::find(datadir, "auto.cnf".as_ref())
+        .ok()?
+        .text(MAX_AUTO_CNF)
+        .ok()?;
     let values = text.lines().filter_map(|line| line.split_once('='));
     // MySQL treats `-` and `_` as equivalent.
     let mut uuid = values
@@ -131,7 +142,9 @@ fn uuid_in(datadir: &File) -> Option<String> {
 /// # Errors
 /// The file cannot be deleted.
 pub fn forget_uuid(datadir: &Path, uuid: &str) -> io::Result<()> {
-    let Ok(datadir) = untrusted::directory(datadir) else { return Ok(()) };
+    let Ok(datadir) = untrusted::directory(datadir) else {
+        return Ok(());
+    };
     match uuid_in(&datadir) {
         Some(known) if known.eq_ignore_ascii_case(uuid) => Ok(unlinkat(datadir, "auto.cnf", AtFlags::empty())?),
         _ => Ok(()),
@@ -144,10 +157,16 @@ pub fn forget_uuid(datadir: &Path, uuid: &str) -> io::Result<()> {
 /// The file is missing or inaccessible, or [`DatadirError::NoBirthTime`].
 pub fn file_id(path: &Path) -> Result<FileId, DatadirError> {
     let metadata = fs::metadata(path).map_err(io_error(path))?;
-    let born = metadata.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
+    let born = metadata
+        .created()
+        .ok()
+        .and_then(|born| born.duration_since(UNIX_EPOCH).ok());
     let born = born.and_then(|born| u64::try_from(born.as_nanos()).ok());
     let born = born.ok_or_else(|| DatadirError::NoBirthTime { path: path.to_owned() })?;
-    Ok(FileId { inode: metadata.ino(), born })
+    Ok(FileId {
+        inode: metadata.ino(),
+        born,
+    })
 }
 
 /// Returns the size of the file system at `path`, and the space available to unprivileged users.
@@ -157,7 +176,11 @@ pub fn file_id(path: &Path) -> Result<FileId, DatadirError> {
 pub fn disk_space(path: &Path) -> io::Result<DiskSpace> {
     let stats = rustix::fs::statvfs(path)?;
     let bytes = |blocks: u64| blocks.saturating_mul(stats.f_frsize);
-    Ok(DiskSpace { path: path.display().to_string(), free: bytes(stats.f_bavail), total: bytes(stats.f_blocks) })
+    Ok(DiskSpace {
+        path: path.display().to_string(),
+        free: bytes(stats.f_bavail),
+        total: bytes(stats.f_blocks),
+    })
 }
 
 /// Returns how many bytes one copy of binlog data may use in `directory`: half of the free space. The rest is left
@@ -171,12 +194,17 @@ pub fn copy_budget(directory: &Path) -> u64 {
 /// # Errors
 /// The index cannot be read, is not a regular file, or lists something that is not named like a binary log.
 pub fn binary_logs(index: &Path, datadir: &Path) -> Result<Vec<PathBuf>, DatadirError> {
-    let text = RegularFile::find(CWD, index).and_then(|file| file.text(MAX_INDEX)).map_err(io_error(index))?;
+    let text = RegularFile::find(CWD, index)
+        .and_then(|file| file.text(MAX_INDEX))
+        .map_err(io_error(index))?;
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let paths = lines.map(|line| datadir.join(line.strip_prefix("./").unwrap_or(line)));
     let valid: Option<_> = paths.map(|path| has_binary_log_name(&path).then_some(path)).collect();
     let why = "the index lists an invalid file name (log_bin may use only letters, digits and . _ - + @)";
-    valid.ok_or_else(|| DatadirError::Index { path: index.to_owned(), why })
+    valid.ok_or_else(|| DatadirError::Index {
+        path: index.to_owned(),
+        why,
+    })
 }
 
 /// These names become arguments of `mysqlbinlog`, files in `state_dir`, and commands that operators paste.
@@ -190,8 +218,13 @@ fn has_binary_log_name(path: &Path) -> bool {
 /// # Errors
 /// There is none, or a crash has left a newer file that is not in the index.
 pub fn newest_binary_log(index: &Path, datadir: &Path) -> Result<PathBuf, DatadirError> {
-    let invalid = |why| DatadirError::Index { path: index.to_owned(), why };
-    let path = binary_logs(index, datadir)?.pop().ok_or_else(|| invalid("the index is empty"))?;
+    let invalid = |why| DatadirError::Index {
+        path: index.to_owned(),
+        why,
+    };
+    let path = binary_logs(index, datadir)?
+        .pop()
+        .ok_or_else(|| invalid("the index is empty"))?;
     let (dir, stem) = (path.parent(), path.file_stem());
     let (Some(dir), Some(stem), Some(number)) = (dir, stem, number(&path)) else {
         return Err(invalid("the last index entry is not a binlog"));
@@ -199,7 +232,10 @@ pub fn newest_binary_log(index: &Path, datadir: &Path) -> Result<PathBuf, Datadi
     for entry in fs::read_dir(dir).map_err(io_error(dir))? {
         let sibling = entry.map_err(io_error(dir))?.path();
         if sibling.file_stem() == Some(stem) && self::number(&sibling).is_some_and(|other| other > number) {
-            return Err(DatadirError::Index { path: sibling, why: "the file is newer than the last index entry" });
+            return Err(DatadirError::Index {
+                path: sibling,
+                why: "the file is newer than the last index entry",
+            });
         }
     }
     Ok(path)
@@ -207,7 +243,11 @@ pub fn newest_binary_log(index: &Path, datadir: &Path) -> Result<PathBuf, Datadi
 
 fn number(path: &Path) -> Option<u64> {
     let digits = path.extension().and_then(OsStr::to_str)?;
-    digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok()).flatten()
+    digits
+        .bytes()
+        .all(|byte| byte.is_ascii_digit())
+        .then(|| digits.parse().ok())
+        .flatten()
 }
 
 /// Atomically truncates `file` to `at` bytes and syncs it.
@@ -242,7 +282,9 @@ pub(crate) fn excerpt(
     let mut header = vec![0; usize::try_from(head).map_err(io::Error::other)?];
     file.read_exact_at(&mut header, 0)?;
     // Clear the in-use flag. The checksum is computed without it.
-    let flags = header.get_mut(FLAGS).ok_or_else(|| io::Error::other("the format description event is missing"))?;
+    let flags = header
+        .get_mut(FLAGS)
+        .ok_or_else(|| io::Error::other("the format description event is missing"))?;
     *flags &= !1;
     to.write_all(&header)?;
     let (mut buffer, mut unsynced) = (vec![0; CHUNK], 0);
@@ -282,7 +324,10 @@ mod tests {
         assert!(matches!(newest(), Err(DatadirError::Io { .. })));
         fs::write(&index, "\n").unwrap();
         assert!(matches!(newest(), Err(DatadirError::Index { .. })));
-        for line in ["./binlog.000002".to_owned(), dir.path().join("binlog.000002").display().to_string()] {
+        for line in [
+            "./binlog.000002".to_owned(),
+            dir.path().join("binlog.000002").display().to_string(),
+        ] {
             fs::write(&index, format!("./binlog.000001\n{line}\n")).unwrap();
             assert_eq!(newest().unwrap(), dir.path().join("binlog.000002"));
         }
@@ -292,7 +337,12 @@ mod tests {
         fs::write(&index, "./binlog.000002\n").unwrap();
         assert!(newest().is_ok());
         fs::write(dir.path().join("binlog.1000000"), "").unwrap();
-        assert!(newest().unwrap_err().to_string().contains("newer than the last index entry"));
+        assert!(
+            newest()
+                .unwrap_err()
+                .to_string()
+                .contains("newer than the last index entry")
+        );
         fs::write(&index, "./binlog\n").unwrap();
         assert!(newest().is_err());
     }

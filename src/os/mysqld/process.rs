@@ -72,7 +72,10 @@ impl ProcessId {
 /// Returns the pid of an [incarnation](ProcessId::in_boot) if that process is still running.
 pub fn running_pid(incarnation: &str, boot_id: &str) -> Option<i32> {
     let pid = incarnation.rsplit('/').next()?.parse().ok().filter(|pid| *pid > 0)?;
-    let process = ProcessId { started: start_ticks(Pid::from_raw(pid)?).ok()?, pid };
+    let process = ProcessId {
+        started: start_ticks(Pid::from_raw(pid)?).ok()?,
+        pid,
+    };
     (process.in_boot(boot_id) == incarnation && !is_dying(pid.cast_unsigned())).then_some(pid)
 }
 
@@ -89,7 +92,10 @@ pub struct Mysqld {
 impl Mysqld {
     /// Finds the process that listens on `socket`. Never blocks. Requires a tokio runtime.
     pub fn from_socket(socket: &Path) -> Result<Self, FindError> {
-        let unidentified = |why: String| FindError::Unidentified { socket: socket.to_owned(), why };
+        let unidentified = |why: String| FindError::Unidentified {
+            socket: socket.to_owned(),
+            why,
+        };
         let pid = listener(socket)?.ok_or_else(|| unidentified("the process is in another PID namespace".into()))?;
         if pid.is_init() {
             return Err(unidentified("systemd opened the socket".into()));
@@ -119,7 +125,13 @@ impl Mysqld {
             // real server is still writable.
             Ok(other) if !is_mysqld(other.pid) => {
                 let why = format!("pid {} is not mysqld", other.pid());
-                (Some(other.pid), FindError::Unidentified { socket: socket.to_owned(), why })
+                (
+                    Some(other.pid),
+                    FindError::Unidentified {
+                        socket: socket.to_owned(),
+                        why,
+                    },
+                )
             }
             Err(error @ (FindError::Unidentified { .. } | FindError::Transient { .. })) => (None, error),
             result => return Some(result),
@@ -133,13 +145,20 @@ impl Mysqld {
     /// # Errors
     /// [`FindError::PidFile`]: the file is unreadable or invalid, or the process is not a mysqld of the file's owner.
     fn by_pid_file(path: &Path, listener: Option<Pid>) -> Result<Self, FindError> {
-        let invalid = |why: String| FindError::PidFile { path: path.to_owned(), why };
+        let invalid = |why: String| FindError::PidFile {
+            path: path.to_owned(),
+            why,
+        };
         let io_error = |error: io::Error| invalid(error.to_string());
-        let file = RegularFile::find(CWD, path).and_then(RegularFile::without_hard_links).map_err(io_error)?;
+        let file = RegularFile::find(CWD, path)
+            .and_then(RegularFile::without_hard_links)
+            .map_err(io_error)?;
         let (owner, mode) = (file.metadata.uid(), file.metadata.mode());
         // Root's file may name any process, so no other group may write to it either.
         if mode & 0o002 != 0 || (mode & 0o020 != 0 && owner == 0 && file.metadata.gid() != 0) {
-            return Err(invalid("the file is writable by other users; hint: run chmod go-w on the file".into()));
+            return Err(invalid(
+                "the file is writable by other users; hint: run chmod go-w on the file".into(),
+            ));
         }
         let text = file.text(MAX_PID_FILE).map_err(io_error)?;
         let pid = text.trim().parse().ok().filter(|pid| *pid > 1).and_then(Pid::from_raw);
@@ -159,7 +178,9 @@ impl Mysqld {
         if owner == 0 || owner == uid {
             return Ok(());
         }
-        Err(io::Error::other(format!("the file's owner is uid {owner}, but pid {pid} runs as uid {uid}")))
+        Err(io::Error::other(format!(
+            "the file's owner is uid {owner}, but pid {pid} runs as uid {uid}"
+        )))
     }
 
     /// Returns the real uid of the process. Unlike the effective uid, a setuid program does not change it.
@@ -168,14 +189,21 @@ impl Mysqld {
     /// The process no longer exists.
     pub fn uid(&self) -> io::Result<u32> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.pid()))?;
-        let uid = status.lines().find_map(|line| line.strip_prefix("Uid:")?.split_whitespace().next()?.parse().ok());
+        let uid = status
+            .lines()
+            .find_map(|line| line.strip_prefix("Uid:")?.split_whitespace().next()?.parse().ok());
         uid.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "no uid in /proc/PID/status"))
     }
 
     fn open(pid: Pid) -> io::Result<Self> {
         let pidfd = watch(pid)?;
         let started = start_ticks(pid)?;
-        Ok(Self { pid, started, pidfd, threads: watch_threads(pid) })
+        Ok(Self {
+            pid,
+            started,
+            pidfd,
+            threads: watch_threads(pid),
+        })
     }
 
     pub fn pid(&self) -> i32 {
@@ -184,7 +212,10 @@ impl Mysqld {
 
     /// Returns the identity of this process within the current boot.
     pub fn process_id(&self) -> ProcessId {
-        ProcessId { started: self.started, pid: self.pid() }
+        ProcessId {
+            started: self.started,
+            pid: self.pid(),
+        }
     }
 
     /// Returns an identifier of this process that is unique across boots.
@@ -257,9 +288,16 @@ pub(crate) fn watch(pid: Pid) -> io::Result<AsyncFd<OwnedFd>> {
 ///
 /// The last thread to exit frees the memory, so one of the two exits promptly. The result is empty before Linux 6.9.
 fn watch_threads(pid: Pid) -> Vec<AsyncFd<OwnedFd>> {
-    let tasks = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero())).into_iter().flatten().flatten();
+    let tasks = fs::read_dir(format!("/proc/{}/task", pid.as_raw_nonzero()))
+        .into_iter()
+        .flatten()
+        .flatten();
     let threads = tasks.filter_map(|task| Pid::from_raw(task.file_name().to_str()?.parse().ok()?));
-    threads.filter(|thread| *thread != pid).take(2).filter_map(|thread| open_pidfd(thread, PIDFD_THREAD).ok()).collect()
+    threads
+        .filter(|thread| *thread != pid)
+        .take(2)
+        .filter_map(|thread| open_pidfd(thread, PIDFD_THREAD).ok())
+        .collect()
 }
 
 fn open_pidfd(pid: Pid, flags: PidfdFlags) -> io::Result<AsyncFd<OwnedFd>> {
@@ -273,7 +311,10 @@ fn open_pidfd(pid: Pid, flags: PidfdFlags) -> io::Result<AsyncFd<OwnedFd>> {
 
 /// Returns the pid that called `listen()` on the socket, if this PID namespace can see it.
 fn listener(socket: &Path) -> Result<Option<Pid>, FindError> {
-    let missing = |source: io::Error| FindError::NoListener { socket: socket.to_owned(), source };
+    let missing = |source: io::Error| FindError::NoListener {
+        socket: socket.to_owned(),
+        source,
+    };
     let no_listener = |error: Errno| missing(error.into());
     let trusted = TrustedSocket::open(socket).map_err(missing)?;
     // A frozen server's backlog fills up. A blocking connect would then hang the guard's only thread.
@@ -283,13 +324,19 @@ fn listener(socket: &Path) -> Result<Option<Pid>, FindError> {
     match SocketAddrUnix::new(trusted.path().map_err(missing)?).and_then(|address| connect(&stream, &address)) {
         Ok(()) => {}
         Err(Errno::AGAIN) => {
-            return Err(FindError::Transient { socket: socket.to_owned(), why: "the listen backlog is full" });
+            return Err(FindError::Transient {
+                socket: socket.to_owned(),
+                why: "the listen backlog is full",
+            });
         }
         Err(error) => return Err(no_listener(error)),
     }
     match socket_peercred(&stream) {
         Ok(credentials) => Ok(Some(credentials.pid)),
-        Err(error) => Err(FindError::Unidentified { socket: socket.to_owned(), why: error.to_string() }),
+        Err(error) => Err(FindError::Unidentified {
+            socket: socket.to_owned(),
+            why: error.to_string(),
+        }),
     }
 }
 
@@ -312,14 +359,22 @@ fn shows_exit(stat: &str) -> bool {
     const PF_EXITING: u64 = 0x4;
     const PF_SIGNALED: u64 = 0x400;
     const SIGKILL_PENDING: u64 = 1 << 8;
-    let field = |number: usize| stat.split(' ').nth(number - 3).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
+    let field = |number: usize| {
+        stat.split(' ')
+            .nth(number - 3)
+            .and_then(|text| text.parse::<u64>().ok())
+            .unwrap_or(0)
+    };
     stat.starts_with('Z') || field(9) & (PF_EXITING | PF_SIGNALED) != 0 || field(31) & SIGKILL_PENDING != 0
 }
 
 /// Returns `/proc/PID/stat` from field 3 on. Field 2, the command name, may contain spaces and parentheses.
 fn stat(pid: impl std::fmt::Display) -> io::Result<String> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    Ok(stat.rsplit_once(") ").map(|(_, after)| after.to_owned()).unwrap_or_default())
+    Ok(stat
+        .rsplit_once(") ")
+        .map(|(_, after)| after.to_owned())
+        .unwrap_or_default())
 }
 
 /// Checks the command line, which also works for renamed packages and builds started through a loader.
@@ -373,9 +428,15 @@ mod tests {
     async fn reports_a_socket_without_listener() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("s");
-        assert!(matches!(Mysqld::from_socket(&socket), Err(FindError::NoListener { .. })));
+        assert!(matches!(
+            Mysqld::from_socket(&socket),
+            Err(FindError::NoListener { .. })
+        ));
         drop(UnixListener::bind(&socket).unwrap());
-        assert!(matches!(Mysqld::from_socket(&socket), Err(FindError::NoListener { .. })));
+        assert!(matches!(
+            Mysqld::from_socket(&socket),
+            Err(FindError::NoListener { .. })
+        ));
     }
 
     /// A blocking connect would hang on the full backlog.
@@ -424,11 +485,18 @@ mod tests {
         let Ok(pidfd) = open_pidfd(reported.recv().unwrap(), PIDFD_THREAD) else {
             return eprintln!("SKIPPED: this kernel cannot watch a thread");
         };
-        let watched = Mysqld { threads: vec![pidfd], ..Mysqld::open(rustix::process::getpid()).unwrap() };
+        let watched = Mysqld {
+            threads: vec![pidfd],
+            ..Mysqld::open(rustix::process::getpid()).unwrap()
+        };
         drop(stop);
         thread.join().unwrap();
         drop(watched.threads[0].readable().await.unwrap());
-        assert!(tokio::time::timeout(std::time::Duration::from_millis(100), watched.terminated()).await.is_err());
+        assert!(
+            tokio::time::timeout(std::time::Duration::from_millis(100), watched.terminated())
+                .await
+                .is_err()
+        );
     }
 
     #[tokio::test]
@@ -436,9 +504,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pid");
         let child = sleeper();
-        for (text, part) in
-            [(child.0.id().to_string(), "is not mysqld"), ("x".into(), "no pid"), ("1".into(), "no pid")]
-        {
+        for (text, part) in [
+            (child.0.id().to_string(), "is not mysqld"),
+            ("x".into(), "no pid"),
+            ("1".into(), "no pid"),
+        ] {
             fs::write(&path, text).unwrap();
             let error = Mysqld::by_pid_file(&path, None).unwrap_err().to_string();
             assert!(error.contains(part), "{error}");
@@ -452,14 +522,26 @@ mod tests {
         fs::write(&file, "x").unwrap();
         let find = |socket: Option<&Path>| Mysqld::find(socket, Some(&file)).unwrap();
         assert!(matches!(find(None), Err(FindError::PidFile { .. })));
-        assert!(matches!(find(Some(&socket)), Err(FindError::NoListener { .. })), "mysqld is down");
+        assert!(
+            matches!(find(Some(&socket)), Err(FindError::NoListener { .. })),
+            "mysqld is down"
+        );
         let _listener = UnixListener::bind(&socket).unwrap();
-        assert!(matches!(find(Some(&socket)), Err(FindError::PidFile { .. })), "the listener is a proxy");
+        assert!(
+            matches!(find(Some(&socket)), Err(FindError::PidFile { .. })),
+            "the listener is a proxy"
+        );
         let alone = Mysqld::find(Some(&socket), None).unwrap();
-        assert!(matches!(alone, Err(FindError::Unidentified { .. })), "a proxy must not be watched as mysqld");
+        assert!(
+            matches!(alone, Err(FindError::Unidentified { .. })),
+            "a proxy must not be watched as mysqld"
+        );
         fs::write(&file, std::process::id().to_string()).unwrap();
         assert!(find(Some(&socket)).is_ok(), "a renamed mysqld is accepted");
-        assert!(matches!(find(None), Err(FindError::PidFile { .. })), "the pid may have been reused");
+        assert!(
+            matches!(find(None), Err(FindError::PidFile { .. })),
+            "the pid may have been reused"
+        );
     }
 
     #[tokio::test]
@@ -493,7 +575,11 @@ mod tests {
             let error = find(name).unwrap_err().to_string();
             assert!(error.contains(reason) && !error.contains("secret"), "{error}");
         };
-        for (text, reason) in [("secret", "no pid"), ("-1", "no pid"), (&"1".repeat(100), "larger than")] {
+        for (text, reason) in [
+            ("secret", "no pid"),
+            ("-1", "no pid"),
+            (&"1".repeat(100), "larger than"),
+        ] {
             fs::write(at("pid"), text).unwrap();
             refused("pid", reason);
         }
@@ -515,7 +601,12 @@ mod tests {
         symlink(at("socket"), at("redirect")).unwrap();
         Mysqld::from_socket(&at("redirect")).unwrap();
         lchown(at("redirect"), Some(12_345), None).unwrap();
-        assert!(Mysqld::from_socket(&at("redirect")).unwrap_err().to_string().contains("owner is uid 12345"));
+        assert!(
+            Mysqld::from_socket(&at("redirect"))
+                .unwrap_err()
+                .to_string()
+                .contains("owner is uid 12345")
+        );
     }
 
     #[test]
@@ -533,7 +624,13 @@ mod tests {
 
     #[tokio::test]
     async fn incarnations_are_unique() {
-        let (first, own) = (sleeper(), Pid::from_raw(i32::try_from(std::process::id()).unwrap()).unwrap());
-        assert_ne!(watch(&first).incarnation("boot"), Mysqld::open(own).unwrap().incarnation("boot"));
+        let (first, own) = (
+            sleeper(),
+            Pid::from_raw(i32::try_from(std::process::id()).unwrap()).unwrap(),
+        );
+        assert_ne!(
+            watch(&first).incarnation("boot"),
+            Mysqld::open(own).unwrap().incarnation("boot")
+        );
     }
 }

@@ -30,8 +30,12 @@ pub fn phase(pid: i32) -> Option<Shutdown> {
 fn socket_inodes(pid: i32) -> io::Result<HashSet<String>> {
     let mut inodes = HashSet::new();
     for entry in fs::read_dir(format!("/proc/{pid}/fd"))? {
-        let Some(target) = if_exists(fs::read_link(entry?.path()))? else { continue };
-        let inode = target.to_str().and_then(|target| target.strip_prefix("socket:[")?.strip_suffix(']'));
+        let Some(target) = if_exists(fs::read_link(entry?.path()))? else {
+            continue;
+        };
+        let inode = target
+            .to_str()
+            .and_then(|target| target.strip_prefix("socket:[")?.strip_suffix(']'));
         inodes.extend(inode.map(str::to_owned));
     }
     Ok(inodes)
@@ -45,7 +49,9 @@ fn classify(inodes: &HashSet<String>, tcp: &str, unix: &str) -> Option<Shutdown>
     let owned = |line, index| column(line, index).is_some_and(|inode| inodes.contains(inode));
     let tcp = tcp.lines().filter(|line| owned(*line, 9));
     // Accepted connections carry the listener's path. The connection to the journal has none.
-    let unix = unix.lines().filter(|line| owned(*line, 6) && column(*line, 7).is_some());
+    let unix = unix
+        .lines()
+        .filter(|line| owned(*line, 6) && column(*line, 7).is_some());
     let mut phase = Shutdown::Disconnected;
     for socket in tcp.chain(unix) {
         if matches!(column(socket, 3), Some(TCP_LISTEN | UNIX_LISTEN)) {

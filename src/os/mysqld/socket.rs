@@ -24,7 +24,9 @@ impl TrustedSocket {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let file = File::from(rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?);
         let owners = [fs::symlink_metadata(path)?.uid(), file.metadata()?.uid()];
-        let Some(uid) = owners.into_iter().find(|uid| !is_trusted(*uid, path)) else { return Ok(Self(file)) };
+        let Some(uid) = owners.into_iter().find(|uid| !is_trusted(*uid, path)) else {
+            return Ok(Self(file));
+        };
         let why = format!(
             "the socket's owner is uid {uid}, which is not known to be mysqld's user \
              (see docs/reference/security.md#local-users)"
@@ -34,7 +36,9 @@ impl TrustedSocket {
 
     /// Returns a path that leads to this file for as long as `self` lives, also in a child process.
     pub(crate) fn path(&self) -> io::Result<PathBuf> {
-        Ok(fs::canonicalize("/proc/self")?.join("fd").join(self.0.as_raw_fd().to_string()))
+        Ok(fs::canonicalize("/proc/self")?
+            .join("fd")
+            .join(self.0.as_raw_fd().to_string()))
     }
 }
 
@@ -44,7 +48,9 @@ fn is_trusted(uid: u32, socket: &Path) -> bool {
     // Links are not followed, or their owner could redirect them between two checks.
     let is_given = |directory: &Path| {
         let is_shared = || {
-            directory.parent().is_none_or(|above| fs::metadata(above).map_or(true, |above| above.mode() & 0o002 != 0))
+            directory
+                .parent()
+                .is_none_or(|above| fs::metadata(above).map_or(true, |above| above.mode() & 0o002 != 0))
         };
         fs::symlink_metadata(directory).is_ok_and(|entry| is_admin(entry.uid()) || (entry.uid() == uid && !is_shared()))
     };
@@ -57,7 +63,9 @@ fn is_trusted(uid: u32, socket: &Path) -> bool {
 
 fn mysql_uid() -> Option<u32> {
     let users = fs::read_to_string("/etc/passwd").ok()?;
-    users.lines().find_map(|line| line.strip_prefix("mysql:")?.split(':').nth(1)?.parse().ok())
+    users
+        .lines()
+        .find_map(|line| line.strip_prefix("mysql:")?.split(':').nth(1)?.parse().ok())
 }
 
 #[cfg(test)]

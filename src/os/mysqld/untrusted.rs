@@ -32,7 +32,9 @@ impl RegularFile {
         let handle = open(directory, path, OFlags::PATH | OFlags::NOFOLLOW)?;
         let metadata = handle.metadata()?;
         if metadata.is_symlink() {
-            return Err(io::Error::other("the file is a symbolic link (only its directory may be one)"));
+            return Err(io::Error::other(
+                "the file is a symbolic link (only its directory may be one)",
+            ));
         }
         if !metadata.is_file() {
             return Err(io::Error::other("not a regular file"));
@@ -44,7 +46,9 @@ impl RegularFile {
     pub(super) fn owned_by(self, uid: u32) -> io::Result<Self> {
         match self.metadata.uid() {
             owner if owner == uid => Ok(self),
-            owner => Err(io::Error::other(format!("the file's owner is uid {owner}, but mysqld runs as uid {uid}"))),
+            owner => Err(io::Error::other(format!(
+                "the file's owner is uid {owner}, but mysqld runs as uid {uid}"
+            ))),
         }
     }
 
@@ -52,13 +56,19 @@ impl RegularFile {
     pub(super) fn without_hard_links(self) -> io::Result<Self> {
         match self.metadata.nlink() {
             0 | 1 => Ok(self),
-            links => Err(io::Error::other(format!("the file has {links} hard links (only one is allowed)"))),
+            links => Err(io::Error::other(format!(
+                "the file has {links} hard links (only one is allowed)"
+            ))),
         }
     }
 
     /// Opens the inode that was checked. `O_NONBLOCK` keeps its owner from stalling the call with a file lease.
     pub(super) fn open(&self, access: OFlags) -> io::Result<File> {
-        open(CWD, format!("/proc/self/fd/{}", self.handle.as_raw_fd()).as_ref(), access | OFlags::NONBLOCK)
+        open(
+            CWD,
+            format!("/proc/self/fd/{}", self.handle.as_raw_fd()).as_ref(),
+            access | OFlags::NONBLOCK,
+        )
     }
 
     /// Reads the file as text. Fails if it is larger than `limit` bytes.

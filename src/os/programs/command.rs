@@ -29,12 +29,18 @@ pub(crate) enum CommandError {
 }
 
 fn check_status(status: ExitStatus) -> Result<(), CommandError> {
-    if status.success() { Ok(()) } else { Err(CommandError::Failed(status)) }
+    if status.success() {
+        Ok(())
+    } else {
+        Err(CommandError::Failed(status))
+    }
 }
 
 /// Prepares to run `argv`, a program and its arguments.
 pub(super) fn prepare(argv: &[String]) -> io::Result<Command> {
-    let (program, arguments) = argv.split_first().ok_or_else(|| io::Error::other("the command is empty"))?;
+    let (program, arguments) = argv
+        .split_first()
+        .ok_or_else(|| io::Error::other("the command is empty"))?;
     let mut command = Command::new(program);
     command.args(arguments);
     Ok(command)
@@ -153,7 +159,10 @@ mod tests {
     async fn reports_the_exit_status() {
         let long = Duration::from_secs(60);
         assert!(run(&argv(&["true"]), long).await.is_ok());
-        assert_eq!(run(&argv(&["false"]), long).await.unwrap_err().to_string(), "exit status: 1");
+        assert_eq!(
+            run(&argv(&["false"]), long).await.unwrap_err().to_string(),
+            "exit status: 1"
+        );
         let missing = run(&argv(&["/no/such/program"]), long).await;
         assert!(matches!(missing, Err(CommandError::NotStarted(_))), "{missing:?}");
         assert!(matches!(run(&[], long).await, Err(CommandError::NotStarted(_))));
@@ -162,9 +171,16 @@ mod tests {
     #[tokio::test]
     async fn captures_output() {
         let long = Duration::from_secs(60);
-        let (result, text) =
-            run_with_output(&argv(&["sh", "-c", "echo yes; echo but >&2; exit 3"]), long, Stdio::piped).await;
-        assert_eq!((result.unwrap_err().to_string().as_str(), text.as_str()), ("exit status: 3", "yes\nbut\n"));
+        let (result, text) = run_with_output(
+            &argv(&["sh", "-c", "echo yes; echo but >&2; exit 3"]),
+            long,
+            Stdio::piped,
+        )
+        .await;
+        assert_eq!(
+            (result.unwrap_err().to_string().as_str(), text.as_str()),
+            ("exit status: 3", "yes\nbut\n")
+        );
         // The command ends even if its output exceeds the pipe buffer and the read limit.
         let (_, text) = run_with_output(&argv(&["head", "-c", "1000000", "/dev/zero"]), long, Stdio::piped).await;
         assert_eq!(text.len() as u64, MAX_OUTPUT_BYTES);
@@ -185,7 +201,9 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(Duration::from_secs(10), exited).await.expect("the orphan is killed");
+        timeout(Duration::from_secs(10), exited)
+            .await
+            .expect("the orphan is killed");
     }
 
     /// A file lease (fcntl(2)) blocks anyone who opens the file, which simulates a hung disk.
@@ -200,7 +218,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let program = dir.path().join("true");
         // Copy in another process. The `systemctl` tests explain why.
-        assert!(std::process::Command::new("cp").arg("/bin/true").arg(&program).status().unwrap().success());
+        assert!(
+            std::process::Command::new("cp")
+                .arg("/bin/true")
+                .arg(&program)
+                .status()
+                .unwrap()
+                .success()
+        );
         let mut holder = std::process::Command::new("python3")
             .args(["-c", HOLD_LEASE])
             .arg(&program)
@@ -214,7 +239,10 @@ mod tests {
         let result = run(&[program.display().to_string()], Duration::from_secs(1)).await;
         let locks = std::fs::read_to_string("/proc/locks").unwrap();
         let is_held = |line: &str| line.contains("LEASE") && line.contains(&format!(" {} ", holder.id()));
-        assert!(locks.lines().any(is_held), "the call blocked until the kernel broke the lease");
+        assert!(
+            locks.lines().any(is_held),
+            "the call blocked until the kernel broke the lease"
+        );
         // Closing its stdin would not work: the blocked child has inherited our descriptors.
         holder.kill().unwrap();
         holder.wait().unwrap();

@@ -49,7 +49,12 @@ impl Hook<'_> {
         let Self { name, limit, .. } = self;
         info!(event = "hook", hook = name, "running hooks.{name}");
         if let Err(error) = self.execute().await {
-            warn!(event = "hook_failed", hook = name, limit_ms = limit.as_millis(), "hooks.{name}: {error}");
+            warn!(
+                event = "hook_failed",
+                hook = name,
+                limit_ms = limit.as_millis(),
+                "hooks.{name}: {error}"
+            );
             return Err(error.to_string());
         }
         info!(event = "hook_done", hook = name, "hooks.{name} succeeded");
@@ -63,14 +68,20 @@ impl Hook<'_> {
         }
         let run_id = clock::new_instance()?;
         let (reader, writer) = io::pipe()?;
-        command.envs(self.environment).env(RUN_ID_VARIABLE, &run_id).stdout(writer.try_clone()?).stderr(writer);
+        command
+            .envs(self.environment)
+            .env(RUN_ID_VARIABLE, &run_id)
+            .stdout(writer.try_clone()?)
+            .stderr(writer);
         let output = Receiver::from_owned_fd(reader.into())?;
         // The guard has one thread, and the disk with the program on it may hang.
         let spawned = timeout(self.limit, Group::spawn_in_background(command)).await;
         let group = spawned.map_err(|_| CommandError::TimedOut(self.limit))??;
         group.reset_oom_score();
         let hook = self.name;
-        let mut logger = tokio::spawn(read_lines(output, move |line| info!(event = "hook_output", hook, "{line}")));
+        let mut logger = tokio::spawn(read_lines(output, move |line| {
+            info!(event = "hook_output", hook, "{line}")
+        }));
         let result = group.wait_and_kill(self.limit).await;
         // Inspecting a stuck process can block, so limit the wait.
         let _ = timeout(OUTPUT_TIMEOUT, spawn_blocking(move || kill_orphans(&run_id))).await;
@@ -86,15 +97,23 @@ fn kill_orphans(run_id: &str) {
     let variable = format!("{RUN_ID_VARIABLE}={run_id}");
     let inherits = |process: &Path| {
         let environment = std::fs::read(process.join("environ")).unwrap_or_default();
-        environment.split(|byte| *byte == 0).any(|entry| entry == variable.as_bytes())
+        environment
+            .split(|byte| *byte == 0)
+            .any(|entry| entry == variable.as_bytes())
     };
     // Repeat while any are found: a forking process can outrun one scan.
     for _ in 0..10 {
         let mut found = false;
         for process in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
-            let pid = process.file_name().to_str().and_then(|name| name.parse().ok()).and_then(Pid::from_raw);
+            let pid = process
+                .file_name()
+                .to_str()
+                .and_then(|name| name.parse().ok())
+                .and_then(Pid::from_raw);
             // Open the pidfd before checking, so that a reused pid is never signalled.
-            let Some(Ok(pidfd)) = pid.map(|pid| pidfd_open(pid, PidfdFlags::empty())) else { continue };
+            let Some(Ok(pidfd)) = pid.map(|pid| pidfd_open(pid, PidfdFlags::empty())) else {
+                continue;
+            };
             if inherits(&process.path()) {
                 found = true;
                 let _ = pidfd_send_signal(&pidfd, Signal::KILL);
@@ -135,13 +154,28 @@ mod tests {
 
     async fn run(argv: &[String], limit: Duration) -> Result<(), String> {
         let environment = vec![("MYSQL_HA_EVENT", "fenced".to_owned())];
-        Hook { name: "fenced", argv, environment, secret_variables: &["HOME".to_owned()], limit }.run().await
+        Hook {
+            name: "fenced",
+            argv,
+            environment,
+            secret_variables: &["HOME".to_owned()],
+            limit,
+        }
+        .run()
+        .await
     }
 
     #[tokio::test]
     async fn hook_gets_its_environment_without_secrets() {
         assert!(std::env::var_os("HOME").is_some(), "the test needs HOME to be set");
-        assert_eq!(run(&script("test \"$MYSQL_HA_EVENT\" = fenced && test -z \"${HOME+x}\""), LONG).await, Ok(()));
+        assert_eq!(
+            run(
+                &script("test \"$MYSQL_HA_EVENT\" = fenced && test -z \"${HOME+x}\""),
+                LONG
+            )
+            .await,
+            Ok(())
+        );
         assert_eq!(run(&script("exit 3"), LONG).await, Err("exit status: 3".to_owned()));
         let missing = run(&["/no/such/hook".to_owned()], LONG).await.unwrap_err();
         assert!(missing.contains("could not be started: No such file"), "{missing}");
@@ -160,8 +194,14 @@ mod tests {
         let rest = format!(" and a half\n{}", "x".repeat(3 * max_logged));
         let output = "one\n\ntwo".as_bytes().chain(rest.as_bytes());
         read_lines(output, |line| lines.push(line.to_owned())).await.unwrap();
-        assert_eq!(lines[..3], ["one".to_owned(), "two and a half".to_owned(), "x".repeat(max_line)]);
-        assert!(lines.iter().map(String::len).sum::<usize>() < max_logged + 100, "too much output was logged");
+        assert_eq!(
+            lines[..3],
+            ["one".to_owned(), "two and a half".to_owned(), "x".repeat(max_line)]
+        );
+        assert!(
+            lines.iter().map(String::len).sum::<usize>() < max_logged + 100,
+            "too much output was logged"
+        );
         let rest = lines.last().unwrap();
         assert!(rest.ends_with("more bytes omitted)"), "{rest}");
     }

@@ -57,7 +57,16 @@ mod tests {
     #[test]
     fn exit_codes_are_stable() {
         use Exit::{Done, MysqlUnreachable, No, NotYet, Refused, Unknown, Usage, ZooKeeperUnreachable};
-        let all = [Done, No, Usage, ZooKeeperUnreachable, MysqlUnreachable, Refused, Unknown, NotYet];
+        let all = [
+            Done,
+            No,
+            Usage,
+            ZooKeeperUnreachable,
+            MysqlUnreachable,
+            Refused,
+            Unknown,
+            NotYet,
+        ];
         assert_eq!(all.map(Exit::code), [0, 1, 2, 3, 4, 5, 6, 7]);
     }
 }

@@ -18,6 +18,9 @@ mod tests {
 
     #[test]
     fn hints_keep_the_indentation_of_their_problem() {
-        assert_eq!(on_own_line("a; b; hint: c\n  d; hint: e\n"), "a; b\nhint: c\n  d\n  hint: e\n");
+        assert_eq!(
+            on_own_line("a; b; hint: c\n  d; hint: e\n"),
+            "a; b\nhint: c\n  d\n  hint: e\n"
+        );
     }
 }

@@ -23,7 +23,10 @@ pub(crate) struct Queue<T> {
 
 impl<T> Clone for Queue<T> {
     fn clone(&self) -> Self {
-        Self { jobs: self.jobs.clone(), dropped: self.dropped.clone() }
+        Self {
+            jobs: self.jobs.clone(),
+            dropped: self.dropped.clone(),
+        }
     }
 }
 
@@ -90,7 +93,11 @@ mod tests {
             }
         });
         queue.put(1);
-        assert_eq!(written.recv_timeout(LONG), Ok((1, 0)), "the writer blocks on the first item");
+        assert_eq!(
+            written.recv_timeout(LONG),
+            Ok((1, 0)),
+            "the writer blocks on the first item"
+        );
         for item in 2..=9 {
             queue.put(item);
         }

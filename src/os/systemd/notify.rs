@@ -55,7 +55,9 @@ fn systemd() -> Option<&'static Queue<String>> {
     // Errors are ignored, because only systemd can restore its socket.
     let send = |state: String, _: u64| drop(sd_notify::notify(&[NotifyState::Custom(&state)]));
     let start = || Queue::start("systemd", QUEUE_CAPACITY, move || send);
-    SYSTEMD.get_or_init(|| std::env::var_os("NOTIFY_SOCKET").map(|_| start())).as_ref()
+    SYSTEMD
+        .get_or_init(|| std::env::var_os("NOTIFY_SOCKET").map(|_| start()))
+        .as_ref()
 }
 
 fn enqueue(state: NotifyState<'_>) {

@@ -38,7 +38,13 @@ impl Default for Systemctl {
 impl Systemctl {
     /// Returns the unit's state.
     pub(crate) async fn query(&self, unit: &str) -> Unit {
-        match self.output(&["show", "-p", "LoadState,ActiveState,SubState,Job", unit], QUERY_TIMEOUT).await {
+        match self
+            .output(
+                &["show", "-p", "LoadState,ActiveState,SubState,Job", unit],
+                QUERY_TIMEOUT,
+            )
+            .await
+        {
             Ok(text) => Unit::of(&text),
             Err(why) => Unit::Unresponsive(why),
         }
@@ -56,7 +62,9 @@ impl Systemctl {
         }
         // Ignore errors here. `start` reports any real problem.
         let _ = self.output(&["reset-failed", unit], QUERY_TIMEOUT).await;
-        self.output(&["start", "--job-mode=fail", "--no-ask-password", unit], START_TIMEOUT).await.map(drop)
+        self.output(&["start", "--job-mode=fail", "--no-ask-password", unit], START_TIMEOUT)
+            .await
+            .map(drop)
     }
 
     /// Reads the unit's settings.
@@ -64,13 +72,25 @@ impl Systemctl {
     /// # Errors
     /// `systemctl` fails or prints no `LoadState`.
     pub(crate) async fn settings(&self, unit: &str) -> Result<Settings, String> {
-        let text = self.output(&["show", "-p", "LoadState,Restart,ExecStop,ExecStartPre", unit], QUERY_TIMEOUT).await?;
+        let text = self
+            .output(
+                &["show", "-p", "LoadState,Restart,ExecStop,ExecStartPre", unit],
+                QUERY_TIMEOUT,
+            )
+            .await?;
         let value = |key| property(&text, key).map(str::to_owned);
         let load = value("LoadState").ok_or_else(|| format!("no LoadState in '{}'", text.trim()))?;
         // An earlier command could stop mysqld with commits that no replica has.
-        let prestop = commands(&text, "ExecStop").next().is_some_and(|first| first.contains("prestop"));
+        let prestop = commands(&text, "ExecStop")
+            .next()
+            .is_some_and(|first| first.contains("prestop"));
         let prestart = commands(&text, "ExecStartPre").any(|command| command.contains("prestart"));
-        Ok(Settings { load, restart: value("Restart").unwrap_or_default(), prestop, prestart })
+        Ok(Settings {
+            load,
+            restart: value("Restart").unwrap_or_default(),
+            prestop,
+            prestart,
+        })
     }
 
     /// Returns one property of the unit, or `None` if systemd does not answer.
@@ -89,7 +109,11 @@ impl Systemctl {
 
     /// Runs `systemctl` and returns its output.
     async fn output(&self, arguments: &[&str], limit: Duration) -> Result<String, String> {
-        let argv: Vec<String> = [self.0.as_str()].iter().chain(arguments).map(ToString::to_string).collect();
+        let argv: Vec<String> = [self.0.as_str()]
+            .iter()
+            .chain(arguments)
+            .map(ToString::to_string)
+            .collect();
         let (result, text) = run_with_output(&argv, limit, Stdio::piped).await;
         let Err(error) = result else { return Ok(text) };
         let text = text.trim().replace('\n', " ");
@@ -100,7 +124,8 @@ impl Systemctl {
 
 /// Returns a setting's commands in order. `systemctl show` prints one per line.
 fn commands<'a>(text: &'a str, key: &str) -> impl Iterator<Item = &'a str> {
-    text.lines().filter_map(move |line| line.strip_prefix(key)?.strip_prefix('='))
+    text.lines()
+        .filter_map(move |line| line.strip_prefix(key)?.strip_prefix('='))
 }
 
 #[cfg(test)]
@@ -119,14 +144,20 @@ mod tests {
         // Write from a child process. A concurrent test's fork would inherit our descriptor until it execs, and running
         // the stub would fail with "Text file busy".
         let write = r#"printf %s "$1" > "$0" && chmod 755 "$0""#;
-        let written = std::process::Command::new("sh").args(["-c", write]).arg(&path).arg(text).status();
+        let written = std::process::Command::new("sh")
+            .args(["-c", write])
+            .arg(&path)
+            .arg(text)
+            .status();
         assert!(written.unwrap().success());
         Systemctl(path.display().to_string())
     }
 
     fn calls(dir: &std::path::Path) -> Vec<String> {
         let text = std::fs::read_to_string(dir.join("calls")).unwrap_or_default();
-        text.lines().map(|line| line.split(' ').next().unwrap_or_default().to_owned()).collect()
+        text.lines()
+            .map(|line| line.split(' ').next().unwrap_or_default().to_owned())
+            .collect()
     }
 
     const FAILED: &str = "LoadState=loaded\\nActiveState=failed\\nSubState=failed\\nRestart=no\\n\
@@ -138,10 +169,18 @@ mod tests {
     async fn failed_unit_is_reset_and_started_without_replacing_a_job() {
         let dir = tempfile::tempdir().unwrap();
         let systemctl = systemctl(dir.path(), FAILED, "true");
-        assert_eq!(systemctl.start("mysql.service", |unit| unit.may_start(Terminator::Fence)).await, Ok(()));
+        assert_eq!(
+            systemctl
+                .start("mysql.service", |unit| unit.may_start(Terminator::Fence))
+                .await,
+            Ok(())
+        );
         assert_eq!(calls(dir.path()), ["show", "reset-failed", "start"]);
         let text = std::fs::read_to_string(dir.path().join("calls")).unwrap();
-        assert!(text.ends_with("start --job-mode=fail --no-ask-password mysql.service\n"), "{text}");
+        assert!(
+            text.ends_with("start --job-mode=fail --no-ask-password mysql.service\n"),
+            "{text}"
+        );
         let settings = systemctl.settings("mysql.service").await.unwrap();
         assert_eq!((settings.load.as_str(), settings.restart.as_str()), ("loaded", "no"));
         assert!(settings.prestop && !settings.prestart, "{settings:?}");
@@ -152,7 +191,9 @@ mod tests {
         for state in ["deactivating", "inactive", "activating", "active"] {
             let dir = tempfile::tempdir().unwrap();
             let systemctl = systemctl(dir.path(), &FAILED.replace("=failed", &format!("={state}")), "true");
-            let result = systemctl.start("mysql.service", |unit| unit.may_start(Terminator::Fence)).await;
+            let result = systemctl
+                .start("mysql.service", |unit| unit.may_start(Terminator::Fence))
+                .await;
             assert!(result.unwrap_err().contains("state has changed"), "{state}");
             assert_eq!(calls(dir.path()), ["show"], "{state}");
         }
@@ -166,6 +207,12 @@ mod tests {
         assert_eq!(why, "systemctl start: exit status: 1: Job for mysql.service failed.");
         let missing = Systemctl("/no/such/systemctl".into());
         assert!(matches!(missing.query("mysql.service").await, Unit::Unresponsive(_)));
-        assert!(missing.settings("mysql.service").await.unwrap_err().contains("could not be started"));
+        assert!(
+            missing
+                .settings("mysql.service")
+                .await
+                .unwrap_err()
+                .contains("could not be started")
+        );
     }
 }

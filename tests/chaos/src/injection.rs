@@ -85,7 +85,9 @@ impl FaultState {
     }
 
     fn is_held(&self, host: &Host, kind: Kind) -> bool {
-        open(&self.down).get(&(host.name.clone(), kind as usize)).is_some_and(|count| *count > 0)
+        open(&self.down)
+            .get(&(host.name.clone(), kind as usize))
+            .is_some_and(|count| *count > 0)
     }
 
     fn freeze(&self, host: &Host, kind: Kind) {
@@ -225,9 +227,15 @@ impl Injection<'_> {
                 self.freeze(&Kind::ALL, Some(&cut)).await;
             }
             FaultKind::FreezeEnsemble => {
-                self.cluster.hosts.iter().for_each(|host| self.struck.freeze(host, Kind::Zookeeper));
+                self.cluster
+                    .hosts
+                    .iter()
+                    .for_each(|host| self.struck.freeze(host, Kind::Zookeeper));
                 tokio::time::sleep(length).await;
-                self.cluster.hosts.iter().for_each(|host| self.struck.thaw(host, Kind::Zookeeper));
+                self.cluster
+                    .hosts
+                    .iter()
+                    .for_each(|host| self.struck.thaw(host, Kind::Zookeeper));
             }
             FaultKind::ReadLock => self.lock("FLUSH TABLES WITH READ LOCK").await,
             FaultKind::InstanceLock => self.lock("LOCK INSTANCE FOR BACKUP").await,
@@ -288,7 +296,8 @@ impl Injection<'_> {
         kinds.iter().for_each(|kind| self.struck.thaw(self.host, *kind));
         if cut.is_some() {
             // Count the second from now. Restoring the network takes tenths of a second on a busy machine.
-            self.struck.exempt_from_writer_check(self.host, thawed, Instant::now() + THAWED, Why::Thawed);
+            self.struck
+                .exempt_from_writer_check(self.host, thawed, Instant::now() + THAWED, Why::Thawed);
         }
         self.was_gone(kinds, from);
     }
@@ -296,7 +305,9 @@ impl Injection<'_> {
     /// Records the outage. It gives no exemption if mysqld was down too.
     fn was_gone(&self, kinds: &[Kind], from: Instant) {
         if !kinds.contains(&Kind::Mysqld) {
-            kinds.iter().for_each(|kind| self.struck.was_gone(self.host, *kind, from));
+            kinds
+                .iter()
+                .for_each(|kind| self.struck.was_gone(self.host, *kind, from));
         }
     }
 
@@ -328,19 +339,26 @@ impl Injection<'_> {
             cuts.remove(at);
         }
         self.cluster.heal(&cut.0);
-        cuts.iter().filter(|other| other.0 == cut.0).for_each(|other| self.make(other));
+        cuts.iter()
+            .filter(|other| other.0 == cut.0)
+            .for_each(|other| self.make(other));
     }
 
     /// The other end of a partial partition.
     fn peer(&self) -> String {
         let hosts = &self.cluster.hosts;
-        let own = hosts.iter().position(|host| host.name == self.host.name).unwrap_or_default();
+        let own = hosts
+            .iter()
+            .position(|host| host.name == self.host.name)
+            .unwrap_or_default();
         hosts[(own + usize::from(self.fault.peer)) % hosts.len()].name.clone()
     }
 
     /// Holds a lock for the fault's duration, best effort.
     async fn lock(&self, statement: &str) {
-        let Ok(mut conn) = self.host.connect(false).await else { return };
+        let Ok(mut conn) = self.host.connect(false).await else {
+            return;
+        };
         let lock = async {
             let _ = conn.query_drop(statement).await;
             // The lock lasts as long as its connection.
@@ -379,7 +397,9 @@ impl Injection<'_> {
 
     /// Has no effect on a primary.
     async fn stop_replica(&self, thread: &str) {
-        let Ok(mut conn) = self.host.connect(false).await else { return };
+        let Ok(mut conn) = self.host.connect(false).await else {
+            return;
+        };
         let stop = conn.query_drop(format!("STOP REPLICA {thread}"));
         let _ = tokio::time::timeout(self.fault.length, stop).await;
     }
@@ -399,7 +419,10 @@ impl Injection<'_> {
     }
 
     async fn promote(&self) {
-        let end = self.cluster.subcommand(&self.host.name, &["promote", "--timeout", "5s"]).await;
+        let end = self
+            .cluster
+            .subcommand(&self.host.name, &["promote", "--timeout", "5s"])
+            .await;
         // Exit code 2 would be a bug, because the arguments and configuration are valid.
         assert_ne!(end.code, 2, "promote: {end:?}");
         if end.code != 0 {
@@ -415,15 +438,25 @@ impl Injection<'_> {
         let until = Instant::now() + self.fault.length;
         let length = format!("{}ms", self.fault.length.as_millis());
         let acknowledged = async {
-            let end = self.cluster.subcommand(&self.host.name, &["pause", "--for", &length]).await;
+            let end = self
+                .cluster
+                .subcommand(&self.host.name, &["pause", "--for", &length])
+                .await;
             assert_ne!(end.code, 2, "pause: {end:?}");
             // Take the epoch from the lease. Our copy of `topology` may predate the pause.
             let lease = self.cluster.tree.get("lease").await.ok().flatten()?;
-            lease["epoch"].as_u64().filter(|_| end.code == 0 && lease["paused"].is_string())
+            lease["epoch"]
+                .as_u64()
+                .filter(|_| end.code == 0 && lease["paused"].is_string())
         };
-        let Ok(Some(epoch)) = tokio::time::timeout_at(until.into(), acknowledged).await else { return };
+        let Ok(Some(epoch)) = tokio::time::timeout_at(until.into(), acknowledged).await else {
+            return;
+        };
         tokio::time::sleep_until((until - BEFORE_END).into()).await;
-        let newest = topology.borrow().as_ref().and_then(|topology| topology["epoch"].as_u64());
+        let newest = topology
+            .borrow()
+            .as_ref()
+            .and_then(|topology| topology["epoch"].as_u64());
         // After a late wakeup, the new epoch may legitimately have begun after the pause.
         let in_time = Instant::now() < until;
         open(&self.struck.pauses).push(newest.filter(|newest| in_time && *newest > epoch).map(|_| epoch + 1));

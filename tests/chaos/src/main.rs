@@ -44,12 +44,25 @@ struct Options {
 
 fn main() {
     let options = Options::parse();
-    let Options { minutes, seed, hosts, no_faults, fast_takeover, flow_control } = options;
+    let Options {
+        minutes,
+        seed,
+        hosts,
+        no_faults,
+        fast_takeover,
+        flow_control,
+    } = options;
     let interrupt = Interrupt::listen();
     let (story, mut places) = (EventLog::default(), Vec::new());
     println!("chaos: seed {seed}, {hosts} hosts, {minutes} min");
-    let order =
-        Order { length: Duration::from_secs(60 * minutes), seed, hosts, no_faults, fast_takeover, flow_control };
+    let order = Order {
+        length: Duration::from_secs(60 * minutes),
+        seed,
+        hosts,
+        no_faults,
+        fast_takeover,
+        flow_control,
+    };
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         support::run_on_disk(&format!("chaos_{seed}"), async |stage| {
             places.extend([stage.folder().to_owned(), stage.sockets().to_owned()]);
@@ -72,7 +85,11 @@ fn main() {
     }
     std::process::exit(outcome.unwrap_or_else(|_| {
         eprintln!("\nchaos failed. What was done until then:");
-        story.lock().unwrap_or_else(PoisonError::into_inner).iter().for_each(|line| eprintln!("{line}"));
+        story
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .iter()
+            .for_each(|line| eprintln!("{line}"));
         let mode = if no_faults { " --no-faults" } else { "" };
         let takeover = if fast_takeover { " --fast-takeover" } else { "" };
         let flow = if flow_control { " --flow-control" } else { "" };

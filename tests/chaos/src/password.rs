@@ -27,12 +27,19 @@ const LIMIT: Duration = Duration::from_secs(2);
 
 /// Sets the second password on the primary. The change replicates.
 pub(crate) async fn change(cluster: &Cluster) -> Result<(), String> {
-    alter(host_of(cluster, Place::Primary).await, &format!("IDENTIFIED BY '{SECOND}'")).await
+    alter(
+        host_of(cluster, Place::Primary).await,
+        &format!("IDENTIFIED BY '{SECOND}'"),
+    )
+    .await
 }
 
 /// Configures each agent with its server's password. Fails while a server rejects the first one or does not respond.
 pub(crate) async fn hand_out(cluster: &Cluster, struck: &FaultState) -> Result<(), String> {
-    join_all(cluster.hosts.iter().map(|host| hand_out_to(host, struck))).await.into_iter().collect()
+    join_all(cluster.hosts.iter().map(|host| hand_out_to(host, struck)))
+        .await
+        .into_iter()
+        .collect()
 }
 
 async fn hand_out_to(host: &Host, struck: &FaultState) -> Result<(), String> {
@@ -42,7 +49,11 @@ async fn hand_out_to(host: &Host, struck: &FaultState) -> Result<(), String> {
         host.configure("mysql.password", known);
         struck.reconfigured(host);
     }
-    if known == FIRST { Ok(()) } else { Err(format!("{} does not know the agents' first password yet", host.name)) }
+    if known == FIRST {
+        Ok(())
+    } else {
+        Err(format!("{} does not know the agents' first password yet", host.name))
+    }
 }
 
 /// Makes the primary accept both passwords, and moves the agents back to the first. Fails until that is complete.
@@ -77,14 +88,20 @@ async fn alter(primary: &Host, change: &str) -> Result<(), String> {
     let mut conn = primary.connect(false).await?;
     match tokio::time::timeout(LIMIT, conn.query_drop(format!("ALTER USER agent {change}"))).await {
         Ok(done) => done.map_err(|error| format!("{}: changing the agents' account: {error}", primary.name)),
-        Err(_) => Err(format!("{}: the agents' account is not changed within {LIMIT:?}", primary.name)),
+        Err(_) => Err(format!(
+            "{}: the agents' account is not changed within {LIMIT:?}",
+            primary.name
+        )),
     }
 }
 
 /// Returns whether the server accepts `password`. Fails on any error other than access denied.
 async fn lets_in(host: &Host, password: &str) -> Result<bool, String> {
     const ACCESS_DENIED: u16 = 1045;
-    let login = OptsBuilder::default().user(Some("agent")).pass(Some(password)).socket(host.socket().to_str());
+    let login = OptsBuilder::default()
+        .user(Some("agent"))
+        .pass(Some(password))
+        .socket(host.socket().to_str());
     match tokio::time::timeout(LIMIT, Conn::new(login)).await {
         Ok(Ok(conn)) => {
             let _ = conn.disconnect().await;

@@ -154,7 +154,12 @@ impl fmt::Display for Fault {
             Place::Host(number) => format!("db{number}"),
         };
         let name = self.what.name();
-        write!(out, "{name} at {place}, {:.1} s from {:.1} s", self.length.as_secs_f64(), self.after.as_secs_f64())
+        write!(
+            out,
+            "{name} at {place}, {:.1} s from {:.1} s",
+            self.length.as_secs_f64(),
+            self.after.as_secs_f64()
+        )
     }
 }
 
@@ -180,7 +185,10 @@ pub(crate) struct Plan {
 impl Plan {
     /// Creates the plan for a cluster of `hosts` hosts.
     pub(crate) fn new(seed: u64, hosts: u8) -> Self {
-        Self { chance: Rng::new(seed), hosts }
+        Self {
+            chance: Rng::new(seed),
+            hosts,
+        }
     }
 
     /// Returns the next round of one to three faults. A pause tests nothing alone, so it always gets another fault.
@@ -194,7 +202,10 @@ impl Plan {
         while round.len() < count || round.iter().all(|fault| fault.what == FaultKind::Pause) {
             let fault = self.fault(round.is_empty());
             // Skip duplicates.
-            if !round.iter().any(|other| other.what == fault.what && other.place == fault.place) {
+            if !round
+                .iter()
+                .any(|other| other.what == fault.what && other.place == fault.place)
+            {
                 round.push(fault);
             }
         }
@@ -207,7 +218,10 @@ impl Plan {
 
     /// The next round's job, and how long it runs before the faults begin.
     pub(crate) fn job(&mut self) -> (Job, Duration) {
-        (Job::random(&mut self.chance), Duration::from_millis(self.chance.between(0, 3000)))
+        (
+            Job::random(&mut self.chance),
+            Duration::from_millis(self.chance.between(0, 3000)),
+        )
     }
 
     fn fault(&mut self, first: bool) -> Fault {
@@ -225,7 +239,11 @@ impl Plan {
             true => Place::Primary,
             false => Place::Host(1 + self.small(self.hosts)),
         };
-        let after = if first || what == FaultKind::Pause { 0 } else { self.chance.between(0, 4000) };
+        let after = if first || what == FaultKind::Pause {
+            0
+        } else {
+            self.chance.between(0, 4000)
+        };
         // Shorter than, close to, or much longer than the 4 s session timeout.
         let length = match self.chance.between(0, 3) {
             // Long enough that an unpaused cluster would fail over.
@@ -235,7 +253,13 @@ impl Plan {
             _ => self.chance.between(6000, 25_000),
         };
         let ms = Duration::from_millis;
-        Fault { what, place, peer: 1 + self.small(self.hosts - 1), after: ms(after), length: ms(length) }
+        Fault {
+            what,
+            place,
+            peer: 1 + self.small(self.hosts - 1),
+            after: ms(after),
+            length: ms(length),
+        }
     }
 
     fn small(&mut self, below: u8) -> u8 {
@@ -243,7 +267,11 @@ impl Plan {
     }
 
     fn what(&mut self) -> FaultKind {
-        let way = if self.chance.percent(50) { Direction::In } else { Direction::Out };
+        let way = if self.chance.percent(50) {
+            Direction::In
+        } else {
+            Direction::Out
+        };
         let program = match self.chance.between(0, 10) {
             0..=3 => Kind::Mysqld,
             4..=6 => Kind::Agent,

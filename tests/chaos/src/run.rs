@@ -96,10 +96,16 @@ pub(crate) async fn run(stage: &Sandbox, order: Order, story: &EventLog) -> Coun
     let options = options.set("*", "failover.sync_replicas", if order.hosts > 3 { 2 } else { 1 });
     let options = options.set("*", "failover.fast_takeover", order.fast_takeover);
     // The bound is short, so that the backlogs after faults and large jobs exceed it.
-    let options = if order.flow_control { options.set("*", "flow_control.max_catch_up", "2s") } else { options };
+    let options = if order.flow_control {
+        options.set("*", "flow_control.max_catch_up", "2s")
+    } else {
+        options
+    };
     let options = (1..=order.hosts)
         .map(|host| format!("db{host}"))
-        .fold(options, |options, host| options.set(&host, "zone", room(&host, usize::from(order.hosts))));
+        .fold(options, |options, host| {
+            options.set(&host, "zone", room(&host, usize::from(order.hosts)))
+        });
     let cluster = Cluster::start(stage, options).await;
     workload::prepare(cluster.host("db1")).await;
     cluster.start_agents();
@@ -131,7 +137,10 @@ pub(crate) async fn run(stage: &Sandbox, order: Order, story: &EventLog) -> Coun
         }
         run.figures.sysbench_transactions = sysbench.stop();
         run.figures.readiness = readiness.borrow().clone();
-        assert!(!order.no_faults || !run.figures.readiness.is_empty(), "failover was never ready");
+        assert!(
+            !order.no_faults || !run.figures.readiness.is_empty(),
+            "failover was never ready"
+        );
         run.everywhere().await;
         workload::assert_equal_checksums(&cluster, HEALED).await;
         run.tell("table checksums are equal on all servers".into());
@@ -154,10 +163,18 @@ async fn disturbance(cluster: &Cluster) -> String {
     loop {
         for host in &cluster.hosts {
             if let Some(kind) = Kind::ALL.into_iter().find(|kind| !host.is_running(*kind)) {
-                return format!("{kind:?} on {} exited without a fault: {:?}", host.name, host.exit_status(kind));
+                return format!(
+                    "{kind:?} on {} exited without a fault: {:?}",
+                    host.name,
+                    host.exit_status(kind)
+                );
             }
         }
-        if let Some(now) = topology.borrow().as_ref().filter(|now| now["primary"] != "db1" || now["epoch"] != 1) {
+        if let Some(now) = topology
+            .borrow()
+            .as_ref()
+            .filter(|now| now["primary"] != "db1" || now["epoch"] != 1)
+        {
             return format!("a role changed without a fault: {now}");
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -169,18 +186,36 @@ async fn sample_readiness(cluster: &Cluster, counts: &RefCell<BTreeMap<String, u
     let (started, mut last) = (Instant::now(), BTreeMap::new());
     loop {
         for host in &cluster.hosts {
-            let metrics = ask(host, "/metrics").await.map(|response| response.body).unwrap_or_default();
-            let label =
-                |line: &str| Some(line.strip_prefix("mysql_ha_failover_ready{reason=\"")?.split_once('"')?.0.into());
+            let metrics = ask(host, "/metrics")
+                .await
+                .map(|response| response.body)
+                .unwrap_or_default();
+            let label = |line: &str| {
+                Some(
+                    line.strip_prefix("mysql_ha_failover_ready{reason=\"")?
+                        .split_once('"')?
+                        .0
+                        .into(),
+                )
+            };
             let reason: String = metrics.lines().find_map(label).unwrap_or_else(|| "no answer".into());
             if reason != "ready" && !last.contains_key(&host.name) {
                 continue;
             }
             *counts.borrow_mut().entry(reason.clone()).or_default() += 1;
-            if last.insert(&host.name, reason.clone()).is_some_and(|before| before != reason) {
-                let status = ask(host, "/status").await.map(|response| response.json()["failover"].clone());
+            if last
+                .insert(&host.name, reason.clone())
+                .is_some_and(|before| before != reason)
+            {
+                let status = ask(host, "/status")
+                    .await
+                    .map(|response| response.json()["failover"].clone());
                 let at = started.elapsed().as_secs_f64();
-                println!("  {at:.1} s: {} reports {reason}: {}", host.name, status.unwrap_or_default());
+                println!(
+                    "  {at:.1} s: {} reports {reason}: {}",
+                    host.name,
+                    status.unwrap_or_default()
+                );
             }
         }
         tokio::time::sleep(Duration::from_millis(250)).await;
@@ -195,7 +230,10 @@ async fn epochs_grow(cluster: &Cluster) -> String {
         if topology.changed().await.is_err() {
             return std::future::pending().await;
         }
-        let now = topology.borrow_and_update().as_ref().and_then(|topology| topology["epoch"].as_u64());
+        let now = topology
+            .borrow_and_update()
+            .as_ref()
+            .and_then(|topology| topology["epoch"].as_u64());
         match now {
             Some(now) if now < highest => return format!("epoch {highest} was followed by epoch {now}"),
             Some(now) => highest = now,
@@ -210,7 +248,9 @@ async fn exempt_deposed(cluster: &Cluster, struck: &FaultState) {
     let mut topology = cluster.tree.follow_topology();
     let mut primary: Option<String> = None;
     while topology.changed().await.is_ok() {
-        let Some(now) = topology.borrow_and_update().clone() else { continue };
+        let Some(now) = topology.borrow_and_update().clone() else {
+            continue;
+        };
         if let Some(old) = primary.take_if(|old| now["reason"] == "fast_takeover" && now["primary"] != **old) {
             let seen = Instant::now();
             struck.exempt_from_writer_check(cluster.host(&old), seen - TTL, seen + TTL, Why::Deposed);
@@ -235,10 +275,16 @@ impl Run<'_> {
             workers: WORKERS,
             rate: Some(RATE),
             // Without faults every write must be answered, even behind a large commit.
-            timeout: if faults.is_empty() { HEALED } else { Duration::from_secs(10) },
+            timeout: if faults.is_empty() {
+                HEALED
+            } else {
+                Duration::from_secs(10)
+            },
             ..WriterOptions::default()
         };
-        let writers: Vec<Writer> = (0..WRITERS).map(|_| Writer::start(self.cluster, options.clone())).collect();
+        let writers: Vec<Writer> = (0..WRITERS)
+            .map(|_| Writer::start(self.cluster, options.clone()))
+            .collect();
         // This client ignores role changes, so it tests that a deposed primary acknowledges nothing.
         let mut direct = None;
         if self.fast_takeover {
@@ -267,7 +313,10 @@ impl Run<'_> {
 
         for written in join_all(writers.into_iter().chain(direct).map(Writer::stop)).await {
             let (_, failed, unknown) = written.counts();
-            assert!(!faults.is_empty() || failed + unknown == 0, "{failed} writes failed, {unknown} had no answer");
+            assert!(
+                !faults.is_empty() || failed + unknown == 0,
+                "{failed} writes failed, {unknown} had no answer"
+            );
             self.acknowledged.extend(written.acknowledged_ids());
         }
         self.figures.acknowledged = self.acknowledged.len();
@@ -282,7 +331,14 @@ impl Run<'_> {
         tokio::time::sleep(fault.after).await;
         let host = host_of(self.cluster, fault.place).await;
         self.tell(format!("  {fault} (on {})", host.name));
-        Injection { cluster: self.cluster, struck: self.struck, host, fault }.run().await;
+        Injection {
+            cluster: self.cluster,
+            struck: self.struck,
+            host,
+            fault,
+        }
+        .run()
+        .await;
     }
 
     /// Waits for recovery and returns the primary. Intervenes only where an operator would have to.
@@ -339,12 +395,18 @@ impl Run<'_> {
     /// Repairs a stalled or inconsistent ensemble. Returns whether a repair was needed.
     async fn repair_ensemble(&mut self, seen: &str) -> bool {
         if let Some(leader) = ensemble::is_stalled(self.cluster).await {
-            self.tell(format!("  ZooKeeper is stalled; restarting its leader on {} ({seen})", leader.name));
+            self.tell(format!(
+                "  ZooKeeper is stalled; restarting its leader on {} ({seen})",
+                leader.name
+            ));
             self.figures.stood_still += 1;
             leader.kill(Kind::Zookeeper);
             leader.start(Kind::Zookeeper);
         } else if let Some(member) = ensemble::holds_other_data(self.cluster).await {
-            self.tell(format!("  ZooKeeper on {} has diverged; wiping it ({seen})", member.name));
+            self.tell(format!(
+                "  ZooKeeper on {} has diverged; wiping it ({seen})",
+                member.name
+            ));
             self.figures.other_data += 1;
             member.empty_zookeeper();
         } else {
@@ -359,15 +421,23 @@ impl Run<'_> {
         let put_back = password::put_back(self.cluster, self.struck).await;
         let tree = &self.cluster.tree;
         let topology = tree.get("topology").await?.ok_or("there is no topology")?;
-        let primary = topology["primary"].as_str().ok_or_else(|| topology.to_string())?.to_owned();
+        let primary = topology["primary"]
+            .as_str()
+            .ok_or_else(|| topology.to_string())?
+            .to_owned();
         for host in &self.cluster.hosts {
             let name = &host.name;
-            let agent = tree.get(&format!("agents/{name}")).await?.ok_or_else(|| format!("{name}: no agent"))?;
+            let agent = tree
+                .get(&format!("agents/{name}"))
+                .await?
+                .ok_or_else(|| format!("{name}: no agent"))?;
             let (reason, detail) = (&agent["reason"], &agent["detail"]);
             // The server has errant transactions, or is empty because a fault hit its clone donor.
             let words = detail.as_str().unwrap_or_default();
             if (*reason == "diverged" || words.contains("has purged binlogs")) && *name != primary {
-                self.struck.unwatched(host, self.cluster.rebuild(name, &primary)).await?;
+                self.struck
+                    .unwatched(host, self.cluster.rebuild(name, &primary))
+                    .await?;
                 self.tell(format!("  {name} was rebuilt from {primary}: {detail}"));
                 self.figures.rebuilt += 1;
             }
@@ -393,12 +463,18 @@ impl Run<'_> {
         if durability["degraded"] != false || durability["sync"] != serde_json::json!(expected) {
             return Err(format!("not protected as it should be: {durability}"));
         }
-        self.alike(&primary).await.inspect_err(|_| self.let_replicas_catch_up(faults_ended))?;
+        self.alike(&primary)
+            .await
+            .inspect_err(|_| self.let_replicas_catch_up(faults_ended))?;
         put_back?;
         password::forget_second(self.cluster, self.struck).await?;
         let lease = tree.get("lease").await?.ok_or("there is no lease")?;
         let number = |value: &Value| value.as_u64().unwrap_or_default();
-        Ok(SteadyState { primary, epoch: number(&topology["epoch"]), renewals: number(&lease["sequence"]) })
+        Ok(SteadyState {
+            primary,
+            epoch: number(&topology["epoch"]),
+            renewals: number(&lease["sequence"]),
+        })
     }
 
     /// Pauses sysbench if the lag persists. On a slow machine the appliers have no capacity left for a backlog.
@@ -458,30 +534,37 @@ impl Run<'_> {
         if !missing.is_empty() {
             self.tell(self.figures.to_string());
             let some: Vec<&u64> = missing.iter().take(10).collect();
-            panic!("{} acknowledged writes are not on the primary {primary}: {some:?} …", missing.len());
+            panic!(
+                "{} acknowledged writes are not on the primary {primary}: {some:?} …",
+                missing.len()
+            );
         }
     }
 
     /// Waits until every server has every acknowledged write.
     async fn everywhere(&mut self) {
         for host in &self.cluster.hosts {
-            support::wait_for(&format!("{} has every acknowledged write", host.name), HEALED, async || match missing(
-                host,
-                &self.acknowledged,
+            support::wait_for(
+                &format!("{} has every acknowledged write", host.name),
+                HEALED,
+                async || match missing(host, &self.acknowledged).await?.len() {
+                    0 => Ok(()),
+                    count => Err(format!("{count} are missing")),
+                },
             )
-            .await?
-            .len()
-            {
-                0 => Ok(()),
-                count => Err(format!("{count} are missing")),
-            })
             .await;
         }
     }
 
     /// Asserts that failovers and switchovers do happen. A cluster that never changed primary would also recover.
     fn roles_passed_on(&self) {
-        let Counters { outlasting, taken_over, switches, refused, .. } = self.figures;
+        let Counters {
+            outlasting,
+            taken_over,
+            switches,
+            refused,
+            ..
+        } = self.figures;
         if (outlasting >= 3 && taken_over == 0) || (refused >= 10 && switches == 0) {
             self.tell(self.figures.to_string());
             panic!("no server ever took over from another, or none when asked to");
@@ -496,9 +579,19 @@ impl Run<'_> {
         for began in pauses {
             self.figures.pauses += 1;
             let Some(epoch) = began else { continue };
-            let history = self.cluster.tree.get(&format!("history/{epoch}")).await.ok().flatten().unwrap_or_default();
+            let history = self
+                .cluster
+                .tree
+                .get(&format!("history/{epoch}"))
+                .await
+                .ok()
+                .flatten()
+                .unwrap_or_default();
             // An epoch that never enabled writes has no history.
-            if history["cause"].as_str().is_some_and(|cause| !MANUAL_CAUSES.contains(&cause)) {
+            if history["cause"]
+                .as_str()
+                .is_some_and(|cause| !MANUAL_CAUSES.contains(&cause))
+            {
                 self.tell(self.figures.to_string());
                 panic!("epoch {epoch} began automatically during a pause: {history}");
             }
@@ -506,10 +599,24 @@ impl Run<'_> {
     }
 
     async fn count_role_changes(&mut self, faults: &Round) {
-        let topology = self.cluster.tree.get("topology").await.ok().flatten().unwrap_or_default();
+        let topology = self
+            .cluster
+            .tree
+            .get("topology")
+            .await
+            .ok()
+            .flatten()
+            .unwrap_or_default();
         let now = topology["epoch"].as_u64().unwrap_or(self.epoch);
         for epoch in self.epoch + 1..=now {
-            let history = self.cluster.tree.get(&format!("history/{epoch}")).await.ok().flatten().unwrap_or_default();
+            let history = self
+                .cluster
+                .tree
+                .get(&format!("history/{epoch}"))
+                .await
+                .ok()
+                .flatten()
+                .unwrap_or_default();
             match history["cause"].as_str() {
                 Some("switchover") => self.figures.switches += 1,
                 // An epoch that never enabled writes has no history.
@@ -521,7 +628,9 @@ impl Run<'_> {
                     // Report but do not fail: a stalled test machine or disk looks the same.
                     if !may_change_a_role(faults) {
                         self.figures.unprovoked += 1;
-                        self.tell(format!("  epoch {epoch} began unprovoked by this round's faults: {history}"));
+                        self.tell(format!(
+                            "  epoch {epoch} began unprovoked by this round's faults: {history}"
+                        ));
                     }
                 }
             }
@@ -534,7 +643,10 @@ impl Run<'_> {
 
 async fn executed(host: &Host) -> Result<String, String> {
     let rows = host.try_query::<(String,)>("SELECT @@global.gtid_executed").await?;
-    rows.into_iter().next().map(|row| row.0).ok_or_else(|| format!("{} returned no gtid_executed", host.name))
+    rows.into_iter()
+        .next()
+        .map(|row| row.0)
+        .ok_or_else(|| format!("{} returned no gtid_executed", host.name))
 }
 
 /// Waits up to a second for the server to execute `gtids`.

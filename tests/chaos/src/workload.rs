@@ -36,8 +36,13 @@ impl Job {
     pub(crate) fn random(chance: &mut Rng) -> Self {
         match chance.between(0, 23) {
             0 => Self::LargeTransaction { megabytes: 500 },
-            1..=6 => Self::LargeTransaction { megabytes: chance.between(10, 100) },
-            7..=10 => Self::ThrottledTransaction { megabytes: chance.between(5, 40), megabits_per_second: 40 },
+            1..=6 => Self::LargeTransaction {
+                megabytes: chance.between(10, 100),
+            },
+            7..=10 => Self::ThrottledTransaction {
+                megabytes: chance.between(5, 40),
+                megabits_per_second: 40,
+            },
             11..=15 => Self::AlterTable,
             16..=19 => Self::RotateLogs,
             _ => Self::SaturateCpus,
@@ -49,7 +54,10 @@ impl Job {
         let primary = host_of(cluster, Place::Primary).await;
         match self {
             Self::LargeTransaction { megabytes } => insert(primary, megabytes).await,
-            Self::ThrottledTransaction { megabytes, megabits_per_second } => {
+            Self::ThrottledTransaction {
+                megabytes,
+                megabits_per_second,
+            } => {
                 let throttle = |rate| cluster.hosts.iter().for_each(|host| cluster.throttle(&host.name, rate));
                 throttle(Some(megabits_per_second));
                 let result = insert(primary, megabytes).await;
@@ -120,7 +128,11 @@ impl Sysbench {
     pub(crate) async fn run(&mut self, cluster: &Cluster, paused: &AtomicBool) -> ! {
         while !paused.load(Ordering::Relaxed) {
             let primary = host_of(cluster, Place::Primary).await;
-            if !self.running.as_mut().is_some_and(|(host, program)| *host == primary.name && program.is_running()) {
+            if !self
+                .running
+                .as_mut()
+                .is_some_and(|(host, program)| *host == primary.name && program.is_running())
+            {
                 let test = "oltp_read_write --threads=8 --rate=50 --time=600 --report-interval=1";
                 let program = sysbench::start(cluster, primary, test);
                 self.running = Some((primary.name.clone(), program));
@@ -136,7 +148,9 @@ impl Sysbench {
     /// Stops sysbench and returns the number of transactions, summed from the per-second reports of all its runs.
     pub(crate) fn stop(self) -> u64 {
         let log = self.running.map_or(self.log, |(_, program)| program.log());
-        let rates = log.lines().filter_map(|line| line.split_once("tps: ")?.1.split(' ').next()?.parse::<f64>().ok());
+        let rates = log
+            .lines()
+            .filter_map(|line| line.split_once("tps: ")?.1.split(' ').next()?.parse::<f64>().ok());
         let transactions = rates.sum::<f64>() as u64;
         assert!(transactions > 0, "sysbench committed nothing: {log}");
         transactions
@@ -148,9 +162,16 @@ pub(crate) async fn assert_equal_checksums(cluster: &Cluster, limit: Duration) {
     wait_for("all servers have the same table checksums", limit, async || {
         let mut checksums = Vec::new();
         for host in &cluster.hosts {
-            checksums.push(host.try_query::<(String, u64)>(&format!("CHECKSUM TABLE {TABLES}")).await?);
+            checksums.push(
+                host.try_query::<(String, u64)>(&format!("CHECKSUM TABLE {TABLES}"))
+                    .await?,
+            );
         }
-        if checksums.iter().all(|each| *each == checksums[0]) { Ok(()) } else { Err(format!("{checksums:?}")) }
+        if checksums.iter().all(|each| *each == checksums[0]) {
+            Ok(())
+        } else {
+            Err(format!("{checksums:?}"))
+        }
     })
     .await;
 }

@@ -25,7 +25,9 @@ static TARGET: LazyLock<fn(&[u8])> = LazyLock::new(|| match std::env::var("FUZZ_
 
 #[cfg(not(fuzzing))]
 fn main() {
-    std::env::args().skip(1).for_each(|file| TARGET(&std::fs::read(file).unwrap()));
+    std::env::args()
+        .skip(1)
+        .for_each(|file| TARGET(&std::fs::read(file).unwrap()));
 }
 
 /// libFuzzer's entry point. A panic cannot unwind out of it and aborts, which libFuzzer reports.
@@ -57,7 +59,9 @@ fn with_checksums(data: &[u8]) -> Vec<u8> {
     let (mut file, mut start) = (data.to_vec(), 4);
     while let Some(length) = file.get(start + 9..start + 13) {
         let length = u32::from_le_bytes(length.try_into().unwrap()) as usize;
-        let Some(event) = file.get_mut(start..start + length).filter(|_| length >= SMALLEST_EVENT) else { break };
+        let Some(event) = file.get_mut(start..start + length).filter(|_| length >= SMALLEST_EVENT) else {
+            break;
+        };
         start += length;
         event[13..17].copy_from_slice(&(start as u32).to_le_bytes());
         // The checksum does not cover the in-use flag.
@@ -80,7 +84,9 @@ fn configuration(data: &[u8]) {
 fn gtid_sets(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let (left, right) = text.split_once('|').unwrap_or((&text, ""));
-    let (Ok(left), Ok(right)) = (left.parse::<GtidSet>(), right.parse::<GtidSet>()) else { return };
+    let (Ok(left), Ok(right)) = (left.parse::<GtidSet>(), right.parse::<GtidSet>()) else {
+        return;
+    };
     assert_eq!(left.to_string().parse::<GtidSet>().unwrap(), left);
     let (union, difference) = (left.union(&right), left.subtract(&right));
     assert!(union.contains(&left) && union.contains(&right) && union.count() >= left.count());
@@ -92,7 +98,9 @@ fn gtid_sets(data: &[u8]) {
 fn http_request(data: &[u8]) {
     static REPLICA: LazyLock<LoopSnapshot> = LazyLock::new(|| records::step(world::replica()));
     let text = String::from_utf8_lossy(data);
-    let Some((method, target)) = text.trim_end().split_once(' ') else { return };
+    let Some((method, target)) = text.trim_end().split_once(' ') else {
+        return;
+    };
     if let (Ok(method), Ok(uri)) = (method.parse(), target.parse()) {
         records::request(&REPLICA, &[], &method, &uri);
     }

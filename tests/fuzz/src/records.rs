@@ -18,13 +18,21 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-const WORLDS: [fn() -> World; 7] =
-    [world::primary, world::replica, world::promoted, world::vacant, world::voted, world::asked, || {
-        world::unadopted("db1")
-    }];
+const WORLDS: [fn() -> World; 7] = [
+    world::primary,
+    world::replica,
+    world::promoted,
+    world::vacant,
+    world::voted,
+    world::asked,
+    || world::unadopted("db1"),
+];
 
 pub(crate) fn fuzz(data: &[u8]) {
-    let _ = (Tree::new("/mysql-ha", "orders").topology(data), decode::<Incident>(data));
+    let _ = (
+        Tree::new("/mysql-ha", "orders").topology(data),
+        decode::<Incident>(data),
+    );
     let text = String::from_utf8_lossy(data);
     let lines = text.lines().filter_map(|line| line.split_once(' '));
     let patches = lines.map(|(node, json)| decode::<Value>(json.as_bytes()).map(|patch| (node, patch)));
@@ -58,7 +66,12 @@ pub(crate) fn fuzz(data: &[u8]) {
 
 pub(crate) fn step(mut world: World) -> LoopSnapshot {
     let decision = world.step();
-    LoopSnapshot { view: world.view, decision, at: world.now, cooldown: None }
+    LoopSnapshot {
+        view: world.view,
+        decision,
+        at: world.now,
+        cooldown: None,
+    }
 }
 
 pub(crate) fn request(last_cycle: &LoopSnapshot, history: &[HistoryRecord], method: &Method, uri: &Uri) {
@@ -68,7 +81,11 @@ pub(crate) fn request(last_cycle: &LoopSnapshot, history: &[HistoryRecord], meth
         history: Some(history),
         guard: Some(true),
         metrics: &Metrics::default(),
-        ages: &Ages { now: Wall::default(), between: |_, _| None, fresh_within: Duration::ZERO },
+        ages: &Ages {
+            now: Wall::default(),
+            between: |_, _| None,
+            fresh_within: Duration::ZERO,
+        },
         now: last_cycle.at,
     };
     assert_ne!(route(method, uri, &state).status(), StatusCode::INTERNAL_SERVER_ERROR);
@@ -76,8 +93,15 @@ pub(crate) fn request(last_cycle: &LoopSnapshot, history: &[HistoryRecord], meth
 
 fn patch_node<T: Serialize + DeserializeOwned>(node: &mut Node<T>, patch: Value) {
     *node = match patched(node.record(), patch) {
-        Ok(record) => Node::Present(world::seen(record, node.present().map_or(0, |seen| seen.owner), Duration::ZERO)),
-        Err(why) => Node::Unreadable { why, version: world::VERSION },
+        Ok(record) => Node::Present(world::seen(
+            record,
+            node.present().map_or(0, |seen| seen.owner),
+            Duration::ZERO,
+        )),
+        Err(why) => Node::Unreadable {
+            why,
+            version: world::VERSION,
+        },
     };
 }
 
@@ -98,7 +122,9 @@ fn patched<T: Serialize + DeserializeOwned>(record: Option<&T>, patch: Value) ->
 fn merge(value: &mut Value, patch: Value) {
     match (value, patch) {
         (Value::Object(fields), Value::Object(patch)) => {
-            patch.into_iter().for_each(|(key, patch)| merge(fields.entry(key).or_insert(Value::Null), patch));
+            patch
+                .into_iter()
+                .for_each(|(key, patch)| merge(fields.entry(key).or_insert(Value::Null), patch));
         }
         (value, patch) => *value = patch,
     }

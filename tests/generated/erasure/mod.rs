@@ -22,8 +22,9 @@ const ENGINES: [&str; 5] = ["InnoDB", "MyISAM", "MEMORY", "CSV", "ARCHIVE"];
 
 /// With `dump`, the source is changed instead of the recipient. With `override`, nothing is changed, and the first
 /// command has `--allow-data-loss`.
-const DIFFERENCES: [&str; 9] =
-    ["none", "missing", "extra", "changed", "table", "column", "account", "dump", "override"];
+const DIFFERENCES: [&str; 9] = [
+    "none", "missing", "extra", "changed", "table", "column", "account", "dump", "override",
+];
 
 #[derive(Clone, Copy)]
 struct Case {
@@ -39,7 +40,11 @@ impl Case {
 
     /// Returns the statements that create a table anew, because ARCHIVE cannot change a row.
     fn table(self, name: &str, more_columns: &str, rows: &str) -> String {
-        let key = if ["CSV", "ARCHIVE"].contains(&self.engine) { "" } else { "PRIMARY KEY" };
+        let key = if ["CSV", "ARCHIVE"].contains(&self.engine) {
+            ""
+        } else {
+            "PRIMARY KEY"
+        };
         format!(
             "DROP TABLE IF EXISTS gen.{name}; \
              CREATE TABLE gen.{name} (id INT NOT NULL {key}, value CHAR(20) NOT NULL {more_columns}) ENGINE={}; \
@@ -64,18 +69,35 @@ impl Case {
 const ROWS: &str = "(1, 'row-1'), (2, 'row-2')";
 
 fn options() -> ClusterOptions {
-    let mysqld = [light_mysqld(), vec!["--performance-schema-digests-size=1000".to_owned()]].concat();
-    ClusterOptions { mysqld, ..lossless().standalone().long_lease() }
+    let mysqld = [
+        light_mysqld(),
+        vec!["--performance-schema-digests-size=1000".to_owned()],
+    ]
+    .concat();
+    ClusterOptions {
+        mysqld,
+        ..lossless().standalone().long_lease()
+    }
 }
 
 /// Runs statements on one server, even if it is read-only.
 async fn write(host: &Host, is_logged: bool, statements: &str) {
-    let restore = format!("SET GLOBAL super_read_only = {}", host.value::<bool>("SELECT @@super_read_only").await);
+    let restore = format!(
+        "SET GLOBAL super_read_only = {}",
+        host.value::<bool>("SELECT @@super_read_only").await
+    );
     let logging = format!("SET sql_log_bin = {is_logged}, GLOBAL super_read_only = OFF");
-    let all: Vec<&str> = [logging.as_str()].into_iter().chain(statements.split("; ")).chain([&*restore]).collect();
+    let all: Vec<&str> = [logging.as_str()]
+        .into_iter()
+        .chain(statements.split("; "))
+        .chain([&*restore])
+        .collect();
 
     // They would end the session.
-    let services: Vec<Kind> = [Kind::Agent, Kind::Guard].into_iter().filter(|kind| host.is_running(*kind)).collect();
+    let services: Vec<Kind> = [Kind::Agent, Kind::Guard]
+        .into_iter()
+        .filter(|kind| host.is_running(*kind))
+        .collect();
     services.iter().for_each(|kind| host.pause(*kind));
     host.execute(&all).await;
     services.iter().for_each(|kind| host.resume(*kind));
@@ -85,7 +107,10 @@ async fn write(host: &Host, is_logged: bool, statements: &str) {
 fn dump(host: &Host) -> BTreeSet<String> {
     let options = "--skip-comments --skip-extended-insert --skip-lock-tables --set-gtid-purged=OFF";
     let password = "SELECT HEX(authentication_string) FROM mysql.user WHERE User = \"gen\"";
-    shell(host, &format!("mysqldump {options} gen; mysql -e '{password}'")).lines().map(str::to_owned).collect()
+    shell(host, &format!("mysqldump {options} gen; mysql -e '{password}'"))
+        .lines()
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Returns the values on these hosts: in their servers, in the operator's dumps, and in the agent's saved transactions.
@@ -93,7 +118,10 @@ fn values(hosts: &[&Host]) -> BTreeSet<String> {
     let search = "{ mysqldump --skip-lock-tables --set-gtid-purged=OFF gen; \
          find . -type f '(' -name 'saved-*' -o -path '*/diverged/*' ')' -exec cat {} +; } | \
          grep -aoE 'row-(1|2|extra|changed|own|column|errant)'";
-    hosts.iter().flat_map(|host| shell(host, search).lines().map(str::to_owned).collect::<Vec<_>>()).collect()
+    hosts
+        .iter()
+        .flat_map(|host| shell(host, search).lines().map(str::to_owned).collect::<Vec<_>>())
+        .collect()
 }
 
 async fn work(sandbox: &Sandbox, case: Case) {
@@ -123,7 +151,10 @@ async fn work(sandbox: &Sandbox, case: Case) {
 
 async fn trial(operator: &Operator<'_>, recipient: &Host, case: Case) {
     let Operator { cluster, source, .. } = *operator;
-    let setup = format!("CREATE SCHEMA gen; CREATE USER gen IDENTIFIED BY 'secret'; {}", case.table("t", "", ROWS));
+    let setup = format!(
+        "CREATE SCHEMA gen; CREATE USER gen IDENTIFIED BY 'secret'; {}",
+        case.table("t", "", ROWS)
+    );
     source.execute(&setup.split("; ").collect::<Vec<_>>()).await;
     catch_up(source, cluster).await;
 
@@ -136,7 +167,11 @@ async fn trial(operator: &Operator<'_>, recipient: &Host, case: Case) {
     let mut before = values(&hosts);
     let uuid: String = recipient.value("SELECT @@server_uuid").await;
 
-    let option = if case.difference == "override" { " --allow-data-loss" } else { "" };
+    let option = if case.difference == "override" {
+        " --allow-data-loss"
+    } else {
+        ""
+    };
     let command = match case.procedure {
         "rejoin" => Some("rejoin --clone"),
         "init" => Some("init --clone --defaults-file /dev/null"),
@@ -147,7 +182,10 @@ async fn trial(operator: &Operator<'_>, recipient: &Host, case: Case) {
         let refusals = operator.insist(&recipient.name, &format!("{command}{option}")).await;
         let is_ordinary = case.engine == "InnoDB" && ["none", "dump"].contains(&case.difference)
             || case.engine == "InnoDB" && ["missing", "account"].contains(&case.difference) && case.procedure != "init";
-        assert!(refusals == 0 || !is_ordinary, "an ordinary rebuild took more than one command");
+        assert!(
+            refusals == 0 || !is_ordinary,
+            "an ordinary rebuild took more than one command"
+        );
     } else {
         write(
             recipient,
@@ -158,12 +196,22 @@ async fn trial(operator: &Operator<'_>, recipient: &Host, case: Case) {
         before.insert("row-errant".to_owned());
     }
 
-    let is_cloned = async || recipient.try_query::<String>("SELECT @@server_uuid").await.is_ok_and(|it| it[0] != uuid);
+    let is_cloned = async || {
+        recipient
+            .try_query::<String>("SELECT @@server_uuid")
+            .await
+            .is_ok_and(|it| it[0] != uuid)
+    };
     operator.follow_status(is_cloned).await;
 
     catch_up(source, cluster).await;
     for host in &cluster.hosts {
-        assert_eq!(dump(host), dump(source), "the status is green, but {} differs", host.name);
+        assert_eq!(
+            dump(host),
+            dump(source),
+            "the status is green, but {} differs",
+            host.name
+        );
     }
     assert_eq!(&before - &values(&hosts), BTreeSet::new(), "these values exist nowhere");
 }
@@ -174,9 +222,22 @@ async fn remove(operator: &Operator<'_>, host: &Host) {
     operator.run(&host.name, "maintenance on").await.expect_code(0);
     host.stop(Kind::Agent).await;
     host.execute(&["STOP REPLICA", "RESET REPLICA ALL"]).await;
-    let has_agent = async || operator.cluster.tree.get(&format!("agents/{}", host.name)).await.map(|it| it.is_some());
-    wait_for("its agent is gone", LIMIT, async || if has_agent().await? { Err(String::new()) } else { Ok(()) }).await;
-    operator.run("db1", &format!("remove {}", host.name)).await.expect_code(0);
+    let has_agent = async || {
+        operator
+            .cluster
+            .tree
+            .get(&format!("agents/{}", host.name))
+            .await
+            .map(|it| it.is_some())
+    };
+    wait_for("its agent is gone", LIMIT, async || {
+        if has_agent().await? { Err(String::new()) } else { Ok(()) }
+    })
+    .await;
+    operator
+        .run("db1", &format!("remove {}", host.name))
+        .await
+        .expect_code(0);
     host.start(Kind::Agent);
 }
 
@@ -184,7 +245,10 @@ async fn remove(operator: &Operator<'_>, host: &Host) {
 async fn make_difference(operator: &Operator<'_>, recipient: &Host, case: Case) {
     let Some(change) = case.change() else { return };
     if case.difference == "dump" {
-        operator.source.execute(&["SET @@SESSION.SQL_LOG_BIN= 0", &change]).await;
+        operator
+            .source
+            .execute(&["SET @@SESSION.SQL_LOG_BIN= 0", &change])
+            .await;
     } else {
         // An unmanaged server has clients of its own.
         write(recipient, case.procedure == "init", &change).await;
@@ -204,7 +268,11 @@ fn following_the_hints_loses_no_row() {
     let mut cases = Vec::new();
     for engine in ENGINES {
         for difference in DIFFERENCES {
-            cases.extend(PROCEDURES.map(|procedure| Case { procedure, engine, difference }));
+            cases.extend(PROCEDURES.map(|procedure| Case {
+                procedure,
+                engine,
+                difference,
+            }));
         }
     }
     // The policy has no override.
@@ -216,7 +284,8 @@ fn following_the_hints_loses_no_row() {
         work(sandbox, *case).await;
         println!("{}: passed", case.name());
     };
-    runner
-        .run(clusters(2, 2, 8), search::draw(cases).into_iter(), run, |case, text| runner.report(&case.name(), &text));
+    runner.run(clusters(2, 2, 8), search::draw(cases).into_iter(), run, |case, text| {
+        runner.report(&case.name(), &text)
+    });
     runner.assert_no_findings();
 }

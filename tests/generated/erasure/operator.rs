@@ -28,7 +28,11 @@ impl<'a> Operator<'a> {
     pub(super) async fn run(&self, host: &str, command: &str) -> CommandOutput {
         let arguments: Vec<&str> = command.split_whitespace().collect();
         let output = self.cluster.subcommand_within(host, &arguments, LIMIT * 3).await;
-        println!("{}: {host}$ {command}: {}", self.case, if output.code == 5 { output.stderr.trim() } else { "" });
+        println!(
+            "{}: {host}$ {command}: {}",
+            self.case,
+            if output.code == 5 { output.stderr.trim() } else { "" }
+        );
         output
     }
 
@@ -56,7 +60,11 @@ impl<'a> Operator<'a> {
         for hint in hints(message) {
             if let Some((_, sql)) = hint.strip_prefix("run on ").and_then(|rest| rest.split_once(": ")) {
                 self.source
-                    .execute(&sql.replace("<QUOTED PASSWORD>", "'secret'").split("; ").collect::<Vec<_>>())
+                    .execute(
+                        &sql.replace("<QUOTED PASSWORD>", "'secret'")
+                            .split("; ")
+                            .collect::<Vec<_>>(),
+                    )
                     .await;
             } else if let Some(rest) = hint.strip_prefix("to save the data, run '") {
                 let (dump, host) = rest.split_once("' on ").expect("the hint names a host");
@@ -69,9 +77,15 @@ impl<'a> Operator<'a> {
 
     /// Returns the problems of `status`, and anything else that keeps it from being green.
     async fn problems(&self) -> Vec<String> {
-        let status = self.cluster.subcommand(&self.cluster.hosts[0].name, &["status", "--json"]).await.json();
-        let mut problems: Vec<String> =
-            items(&status, "problems").filter_map(|it| it.as_str()).map(Into::into).collect();
+        let status = self
+            .cluster
+            .subcommand(&self.cluster.hosts[0].name, &["status", "--json"])
+            .await
+            .json();
+        let mut problems: Vec<String> = items(&status, "problems")
+            .filter_map(|it| it.as_str())
+            .map(Into::into)
+            .collect();
         if status["healthy"] != true || status["failover"]["ready"] != true {
             problems.push(status["failover"]["text"].to_string());
         }
@@ -96,12 +110,19 @@ impl<'a> Operator<'a> {
             if has_ended && problems.is_empty() {
                 return;
             }
-            assert!(started.elapsed() < LIMIT * 4, "the hints do not lead to a green status: {problems:?}");
+            assert!(
+                started.elapsed() < LIMIT * 4,
+                "the hints do not lead to a green status: {problems:?}"
+            );
 
             // The policy acts first, and a running clone gets time to end.
-            let is_busy = problems.iter().any(|it| it.contains("cloning from") || it.contains("preparing to clone"));
+            let is_busy = problems
+                .iter()
+                .any(|it| it.contains("cloning from") || it.contains("preparing to clone"));
             let is_due = |problem: &&String| has_ended || problem.contains("the clone ");
-            let mut lasting = problems.iter().filter(|it| earlier.contains(*it) && it.contains("hint: ") && !is_busy);
+            let mut lasting = problems
+                .iter()
+                .filter(|it| earlier.contains(*it) && it.contains("hint: ") && !is_busy);
             if let Some(problem) = lasting.find(is_due) {
                 self.follow(problem).await;
             }
@@ -114,10 +135,17 @@ impl<'a> Operator<'a> {
     async fn follow(&self, problem: &str) {
         println!("{}: status: {problem}", self.case);
         let hosts = &self.cluster.hosts;
-        let host = &hosts.iter().find(|host| problem.starts_with(&host.name)).unwrap_or(&hosts[0]).name;
+        let host = &hosts
+            .iter()
+            .find(|host| problem.starts_with(&host.name))
+            .unwrap_or(&hosts[0])
+            .name;
 
         self.prepare(problem).await;
-        match problem.split('\'').find_map(|quoted| quoted.strip_prefix("mysql-ha-agent ")) {
+        match problem
+            .split('\'')
+            .find_map(|quoted| quoted.strip_prefix("mysql-ha-agent "))
+        {
             Some("verify") => drop(self.prepare(&self.run(host, "verify").await.stdout).await),
             Some(command) => drop(self.insist(host, command).await),
             None => {}
@@ -126,5 +154,9 @@ impl<'a> Operator<'a> {
 }
 
 fn hints(message: &str) -> impl Iterator<Item = &str> {
-    message.split("hint: ").skip(1).filter_map(|hint| hint.lines().next()).map(|hint| hint.trim_end_matches([';', ' ']))
+    message
+        .split("hint: ")
+        .skip(1)
+        .filter_map(|hint| hint.lines().next())
+        .map(|hint| hint.trim_end_matches([';', ' ']))
 }

@@ -74,7 +74,13 @@ impl Case {
             for &place in Place::VARIANTS {
                 for &clients in Clients::VARIANTS {
                     for &policy in Policy::VARIANTS {
-                        let with_ending = |&ending| Self { fault, place, clients, policy, ending };
+                        let with_ending = |&ending| Self {
+                            fault,
+                            place,
+                            clients,
+                            policy,
+                            ending,
+                        };
                         cases.extend(Ending::VARIANTS.iter().map(with_ending));
                     }
                 }
@@ -86,7 +92,9 @@ impl Case {
     /// Returns whether the name has every part of `filter`, such as `loss/heal`.
     pub(super) fn matches(self, filter: &str) -> bool {
         let name = self.to_string();
-        filter.split('/').all(|wanted| name.split('/').any(|part| part == wanted))
+        filter
+            .split('/')
+            .all(|wanted| name.split('/').any(|part| part == wanted))
     }
 
     /// Returns how long the fault lasts. A complete stall ends before the cluster would degrade.
@@ -106,6 +114,10 @@ impl Case {
 
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}/{}/{}/{}", self.fault, self.place, self.clients, self.policy, self.ending)
+        write!(
+            f,
+            "{}/{}/{}/{}/{}",
+            self.fault, self.place, self.clients, self.policy, self.ending
+        )
     }
 }

@@ -14,7 +14,11 @@ const ROUND_TRIP: Duration = Duration::from_millis(400);
 pub(super) fn build_slow_disk(sandbox: &Sandbox) -> String {
     let library = sandbox.folder().join("slow_disk.so");
     let source = repository().join("tests/generated/gray/slow_disk.c");
-    let built = Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source).status();
+    let built = Command::new("cc")
+        .args(["-shared", "-fPIC", "-o"])
+        .arg(&library)
+        .arg(source)
+        .status();
     assert!(built.expect("cc is installed").success());
     library.display().to_string()
 }
@@ -46,7 +50,13 @@ impl<'a> Injection<'a> {
             Fault::Delay => Some(cluster.delay_routed_packets(ROUND_TRIP).await),
             _ => None,
         };
-        let mut injection = Self { cluster, case, disks: Vec::new(), connections: Vec::new(), _relay: relay };
+        let mut injection = Self {
+            cluster,
+            case,
+            disks: Vec::new(),
+            connections: Vec::new(),
+            _relay: relay,
+        };
 
         for (from, to) in injection.links() {
             match case.fault {
@@ -117,7 +127,10 @@ impl<'a> Injection<'a> {
 
 /// Drops packets where they arrive. A sender would notice its own filter, and send them again at once.
 fn lose_packets(from: &Host, to: &Host, share: &str) {
-    let rule = format!("-A INPUT -s {} -m statistic --mode random --probability {share} -j DROP", from.address);
+    let rule = format!(
+        "-A INPUT -s {} -m statistic --mode random --probability {share} -j DROP",
+        from.address
+    );
     to.run(&["sh", "-c", &format!("iptables -w {rule}")]);
 }
 

@@ -45,14 +45,19 @@ const PRODUCTION: [&str; 6] = [
 ];
 
 fn options(sandbox: &Sandbox, case: Case) -> ClusterOptions {
-    let mut options = ClusterOptions { mysqld: light_mysqld(), ..lossless().default_timing() };
+    let mut options = ClusterOptions {
+        mysqld: light_mysqld(),
+        ..lossless().default_timing()
+    };
     options.mysqld.extend(PRODUCTION.map(String::from));
     if case.clients == Clients::Pooled {
         options.mysqld.push("--max-connections=5000".to_owned());
     }
 
     match case.fault {
-        Fault::SlowDisk => options.environment.push(("LD_PRELOAD".to_owned(), injection::build_slow_disk(sandbox))),
+        Fault::SlowDisk => options
+            .environment
+            .push(("LD_PRELOAD".to_owned(), injection::build_slow_disk(sandbox))),
         Fault::FullDisk | Fault::HungDisk => options.small_disks = Some(400),
         _ => {}
     }
@@ -77,11 +82,18 @@ async fn start_managed(sandbox: &Sandbox, options: ClusterOptions) -> Cluster {
 
 /// Starts semi-sync without agents. It waits for a replica as long as the agents would.
 async fn start_plain(sandbox: &Sandbox, options: ClusterOptions, policy: Policy) -> Cluster {
-    let options = ClusterOptions { name: "plain".to_owned(), semi_sync: true, ..options.standalone() };
+    let options = ClusterOptions {
+        name: "plain".to_owned(),
+        semi_sync: true,
+        ..options.standalone()
+    };
     let cluster = Cluster::start(sandbox, options).await;
     injection::allocate_files(&cluster);
     if policy == Policy::Degrade {
-        cluster.host("db1").execute(&["SET GLOBAL rpl_semi_sync_source_timeout = 20000"]).await;
+        cluster
+            .host("db1")
+            .execute(&["SET GLOBAL rpl_semi_sync_source_timeout = 20000"])
+            .await;
     }
     cluster
 }
@@ -96,7 +108,12 @@ impl Load {
     async fn start(cluster: &Cluster, clients: Clients) -> Self {
         let mut pool = Vec::new();
         while clients == Clients::Pooled && pool.len() < POOLED_CONNECTIONS {
-            pool.push(wait_for("a client connects", LIMIT, async || cluster.host("db1").connect(true).await).await);
+            pool.push(
+                wait_for("a client connects", LIMIT, async || {
+                    cluster.host("db1").connect(true).await
+                })
+                .await,
+            );
         }
 
         let writer = Writer::arriving(cluster, REQUESTS_PER_SECOND);
@@ -147,7 +164,10 @@ async fn observe(cluster: &Cluster, load: &Load, case: Case) -> Observed {
     // A few writes can succeed before a fence or an election that the fault has caused.
     sleep(MARGIN + Duration::from_secs(3)).await;
     let written = load.writer.so_far();
-    let last_gap = written.gaps_since(before).into_iter().rfind(|gap| gap.length() > Duration::from_secs(1));
+    let last_gap = written
+        .gaps_since(before)
+        .into_iter()
+        .rfind(|gap| gap.length() > Duration::from_secs(1));
     Observed {
         readings,
         has_survived,
@@ -168,7 +188,10 @@ fn check_status(case: Case, readings: &[Value], findings: &mut Vec<String>) {
 
         let is_named = reading["healthy"] == false || (is_on_replica && items(reading, "warnings").next().is_some());
         if !is_named {
-            findings.push(format!("status names no fault; its warnings are {}", reading["warnings"]));
+            findings.push(format!(
+                "status names no fault; its warnings are {}",
+                reading["warnings"]
+            ));
             return;
         }
     }
@@ -176,7 +199,10 @@ fn check_status(case: Case, readings: &[Value], findings: &mut Vec<String>) {
 
 /// Checks that the primary has every acknowledged write, and that no server was killed in vain.
 async fn check_servers(cluster: &Cluster, written: &Written, findings: &mut Vec<String>) {
-    let last = written.writes.values().rfind(|write| matches!(write.outcome, Outcome::Acknowledged(_)));
+    let last = written
+        .writes
+        .values()
+        .rfind(|write| matches!(write.outcome, Outcome::Acknowledged(_)));
     let primary = cluster.host(&last.expect("writes were acknowledged before the fault").host);
     for host in &cluster.hosts {
         let was_replaced = host.name != primary.name && written.acknowledged_by(&host.name) > 0;
@@ -187,8 +213,16 @@ async fn check_servers(cluster: &Cluster, written: &Written, findings: &mut Vec<
 
     if findings.is_empty() {
         let acknowledged = written.acknowledged_ids();
-        let lost = wait_for("the primary answers", LIMIT * 2, async || missing(primary, &acknowledged).await).await;
-        assert!(lost.is_empty(), "{} acknowledged writes are not on {}", lost.len(), primary.name);
+        let lost = wait_for("the primary answers", LIMIT * 2, async || {
+            missing(primary, &acknowledged).await
+        })
+        .await;
+        assert!(
+            lost.is_empty(),
+            "{} acknowledged writes are not on {}",
+            lost.len(),
+            primary.name
+        );
     }
 }
 
@@ -218,12 +252,18 @@ async fn heal(sandbox: &Sandbox, case: Case, findings: &mut Vec<String>) {
     drop(plain);
 
     if ours.longest_gap > oracle.longest_gap + MARGIN + ours.without_zookeeper {
-        findings.push(format!("a gap of {:.1?}, against {:.1?} without agents", ours.longest_gap, oracle.longest_gap));
+        findings.push(format!(
+            "a gap of {:.1?}, against {:.1?} without agents",
+            ours.longest_gap, oracle.longest_gap
+        ));
     }
     // MySQL looks for free space only once a minute.
     let waits_for_mysql = case.fault == Fault::FullDisk && case.place == Place::All;
     if ours.resumed_after > MARGIN && !waits_for_mysql {
-        findings.push(format!("writes resumed {:.1?} after the fault, or later", ours.resumed_after));
+        findings.push(format!(
+            "writes resumed {:.1?} after the fault, or later",
+            ours.resumed_after
+        ));
     }
 
     // The failover that follows would hide such a kill from the last check.
@@ -261,13 +301,24 @@ async fn crash(sandbox: &Sandbox, case: Case, findings: &mut Vec<String>) {
     let primary = last["primary"].as_str().expect("a cluster that is ready has a primary");
     cluster.host(primary).kill(Kind::Mysqld);
     let crashed = Instant::now();
-    wait_for("another server acknowledges a write, as status has promised", LIMIT, async || {
-        let written = load.writer.so_far();
-        let mut later = written.writes.values().filter(|write| write.sent > crashed);
-        later.find(|write| matches!(write.outcome, Outcome::Acknowledged(_))).map(drop).ok_or("none has".to_owned())
-    })
+    wait_for(
+        "another server acknowledges a write, as status has promised",
+        LIMIT,
+        async || {
+            let written = load.writer.so_far();
+            let mut later = written.writes.values().filter(|write| write.sent > crashed);
+            later
+                .find(|write| matches!(write.outcome, Outcome::Acknowledged(_)))
+                .map(drop)
+                .ok_or("none has".to_owned())
+        },
+    )
     .await;
-    println!("{case}: failed over in {:.1?}, problems before {}", crashed.elapsed(), last["problems"]);
+    println!(
+        "{case}: failed over in {:.1?}, problems before {}",
+        crashed.elapsed(),
+        last["problems"]
+    );
 
     injection.end();
     probe.stop().await.assert_one_writer();

@@ -81,7 +81,10 @@ impl Bench {
             let mut all = Vec::new();
             for command in self.procedure.commands {
                 let (output, steps) = self.intercept(command, "none", "").await;
-                assert!(self.has_succeeded(command, &output).await, "`{command}` fails without a fault");
+                assert!(
+                    self.has_succeeded(command, &output).await,
+                    "`{command}` fails without a fault"
+                );
                 all.push(steps);
             }
             let result = within(SETTLE, async || self.procedure.is_complete(self, old).await).await;
@@ -97,15 +100,26 @@ impl Bench {
             let (before, rest) = self.procedure.commands.split_at(case.command);
             for command in before {
                 let output = self.run(command).await;
-                assert!(self.has_succeeded(command, &output).await, "`{command}` fails without a fault");
+                assert!(
+                    self.has_succeeded(command, &output).await,
+                    "`{command}` fails without a fault"
+                );
             }
             let (output, steps) = self.intercept(rest[0], case.fault, &case.step).await;
-            let has_hint = [&output.stdout, &output.stderr].iter().any(|text| text.contains("hint: "));
-            assert!(has_hint || [0, KILLED].contains(&output.code), "no hint: {}", output.stderr.trim());
+            let has_hint = [&output.stdout, &output.stderr]
+                .iter()
+                .any(|text| text.contains("hint: "));
+            assert!(
+                has_hint || [0, KILLED].contains(&output.code),
+                "no hint: {}",
+                output.stderr.trim()
+            );
             let output = self.run(case.follow_up).await;
             self.has_succeeded(case.follow_up, &output).await;
             if output.stdout.contains(" is complete.") {
-                self.rejects(&old[0]).await.unwrap_or_else(|why| panic!("`{}` claims too much: {why}", case.follow_up));
+                self.rejects(&old[0])
+                    .await
+                    .unwrap_or_else(|why| panic!("`{}` claims too much: {why}", case.follow_up));
             }
             // Until then, a server may be fenced or cloned, and accept no login.
             if self.procedure.discards_writes() {
@@ -129,7 +143,11 @@ impl Bench {
         self.started.set(Instant::now());
         let run = async {
             self.procedure.prepare(self).await;
-            let options = WriterOptions { rate: Some(4), follow: Follow::All, ..WriterOptions::default() };
+            let options = WriterOptions {
+                rate: Some(4),
+                follow: Follow::All,
+                ..WriterOptions::default()
+            };
             let writer = Writer::start(&self.cluster, options);
             let probe = ReadOnlyProbe::every(&self.cluster, Duration::from_millis(200));
             writer.wait_for_acknowledged(1).await;
@@ -143,7 +161,10 @@ impl Bench {
             let was_asked = ["promote", "maintenance on", "fence", "--discard-later-writes"]
                 .iter()
                 .any(|it| self.has_run(noted, it));
-            assert!(was_asked || epoch.is_null() || self.status().await["epoch"] == epoch, "an unasked role change");
+            assert!(
+                was_asked || epoch.is_null() || self.status().await["epoch"] == epoch,
+                "an unasked role change"
+            );
             writer.wait_for_acknowledged(1).await;
             let (mut written, probed) = tokio::join!(writer.stop(), probe.stop());
             if let Some((target, _)) = self.target.get()
@@ -166,7 +187,9 @@ impl Bench {
 
     /// Returns whether a command with this text is in the transcript after the offset `since`.
     fn has_run(&self, since: usize, text: &str) -> bool {
-        self.transcript.borrow()[since..].lines().any(|line| line.contains("] $ ") && line.contains(text))
+        self.transcript.borrow()[since..]
+            .lines()
+            .any(|line| line.contains("] $ ") && line.contains(text))
     }
 
     /// Restarts mysqld after a clone or [`Bench::keep_down`], and panics if anything else fails. Never returns.
@@ -178,10 +201,17 @@ impl Bench {
                     assert_eq!(code, 0, "the {kind:?} on {} has exited", host.name);
                 }
                 if !host.is_running(Kind::Mysqld) && self.down.get() != Some(host.name.as_str()) {
-                    let is_expected = ["rejoin --clone", "init --join FILE --clone", "restore --rejoin", "kill mysqld"]
-                        .map(|it| format!("{} {it}", host.name));
+                    let is_expected = [
+                        "rejoin --clone",
+                        "init --join FILE --clone",
+                        "restore --rejoin",
+                        "kill mysqld",
+                    ]
+                    .map(|it| format!("{} {it}", host.name));
                     // A clone ends with an exit code, and a fence with a signal.
-                    let has_shut_down = host.exit_status(Kind::Mysqld).is_some_and(|status| status.code().is_some());
+                    let has_shut_down = host
+                        .exit_status(Kind::Mysqld)
+                        .is_some_and(|status| status.code().is_some());
                     let is_cloned = has_shut_down && self.procedure.discards_writes() && host.name != "db3";
                     assert!(
                         is_cloned || is_expected.iter().any(|it| self.has_run(0, it)),
@@ -206,10 +236,19 @@ impl Bench {
     }
 
     async fn intercept(&self, command: &str, fault: &str, step: &str) -> (CommandOutput, Vec<String>) {
-        let script = repository().join("tests/generated/procedures/intercept.py").display().to_string();
+        let script = repository()
+            .join("tests/generated/procedures/intercept.py")
+            .display()
+            .to_string();
         let file = self.cluster.hosts[0].folder.join("trace").display().to_string();
-        let output = self.run_under(&["python3", "-S", &script, &file, fault, step], command).await;
-        assert!(!output.stderr.contains("Traceback"), "intercept.py has failed: {}", output.stderr);
+        let output = self
+            .run_under(&["python3", "-S", &script, &file, fault, step], command)
+            .await;
+        assert!(
+            !output.stderr.contains("Traceback"),
+            "intercept.py has failed: {}",
+            output.stderr
+        );
         let trace = std::fs::read_to_string(file).expect("the trace was written");
         self.note(&format!("fault: {fault} {step}; steps:\n{trace}"));
         (output, trace.lines().map(str::to_owned).collect())
@@ -219,8 +258,14 @@ impl Bench {
         let (name, args) = command.split_once(' ').expect("a command starts with its host");
         let args = self.in_sandbox(self.cluster.host(name), args);
         self.note(&format!("$ {command}"));
-        let output = self.cluster.wrapped_subcommand(wrapper, name, &Vec::from_iter(args.split_whitespace())).await;
-        self.note(&format!("exit code {}\n{}{}", output.code, output.stdout, output.stderr));
+        let output = self
+            .cluster
+            .wrapped_subcommand(wrapper, name, &Vec::from_iter(args.split_whitespace()))
+            .await;
+        self.note(&format!(
+            "exit code {}\n{}{}",
+            output.code, output.stdout, output.stderr
+        ));
         assert!(!output.stderr.contains("panicked"), "`{command}` has panicked");
         output
     }
@@ -233,19 +278,35 @@ impl Bench {
             let copy = cluster.hosts[0].folder.join("copy");
             // A hint to copy it from a certain host takes precedence.
             let transcript = self.transcript.borrow();
-            let before_hint = transcript.rsplit_once(" has prepared rotation").map(|(before, _)| before);
-            let hosts = cluster.hosts.iter().filter(|host| before_hint.is_none_or(|text| text.ends_with(&host.name)));
+            let before_hint = transcript
+                .rsplit_once(" has prepared rotation")
+                .map(|(before, _)| before);
+            let hosts = cluster
+                .hosts
+                .iter()
+                .filter(|host| before_hint.is_none_or(|text| text.ends_with(&host.name)));
             let files = hosts.map(|host| host.folder.join("agent.secrets.new"));
-            if let Some((_, file)) = files.filter_map(|it| Some((it.metadata().ok()?.modified().ok()?, it))).min() {
+            if let Some((_, file)) = files
+                .filter_map(|it| Some((it.metadata().ok()?.modified().ok()?, it)))
+                .min()
+            {
                 std::fs::copy(file, &copy).expect("the file can be copied");
             }
-            return format!("{} --defaults-file /dev/null", args.replace("FILE", &copy.display().to_string()));
+            return format!(
+                "{} --defaults-file /dev/null",
+                args.replace("FILE", &copy.display().to_string())
+            );
         }
         if let Some((_, time)) = self.target.get()
             && args.starts_with("restore")
         {
-            let target = format!("--from {}/backup.sql --before {time}", cluster.hosts[0].folder.display());
-            let args = args.replace("TARGET", &target).replace(" --defaults-file /dev/null", "");
+            let target = format!(
+                "--from {}/backup.sql --before {time}",
+                cluster.hosts[0].folder.display()
+            );
+            let args = args
+                .replace("TARGET", &target)
+                .replace(" --defaults-file /dev/null", "");
             return format!("{args} --defaults-file /dev/null");
         }
         if !args.starts_with("init") {
@@ -274,7 +335,9 @@ impl Bench {
 
     pub(crate) fn start_services(&self, name: &str) {
         self.note(&format!("starting the services on {name}"));
-        [Kind::Guard, Kind::Agent].into_iter().for_each(|kind| self.cluster.host(name).start_if_ended(kind));
+        [Kind::Guard, Kind::Agent]
+            .into_iter()
+            .for_each(|kind| self.cluster.host(name).start_if_ended(kind));
     }
 
     /// Starts the services, and waits for the new agent's first report about its server.
@@ -284,9 +347,14 @@ impl Bench {
         self.start_services(name);
         let reports = within(LIMIT, async || {
             let new = tree.get(&node).await?.unwrap_or_default();
-            ensure(new["instance"] != old["instance"] && new["server"]["healthy"] == true, &new["detail"].to_string())
+            ensure(
+                new["instance"] != old["instance"] && new["server"]["healthy"] == true,
+                &new["detail"].to_string(),
+            )
         });
-        reports.await.unwrap_or_else(|why| panic!("the agent on {name} does not start: {why}"));
+        reports
+            .await
+            .unwrap_or_else(|why| panic!("the agent on {name} does not start: {why}"));
     }
 
     pub(crate) async fn stop_services(&self, name: &str) {
@@ -301,7 +369,12 @@ impl Bench {
     /// Runs statements on a replica. Its services would fence it meanwhile.
     pub(crate) async fn change_locally(&self, name: &str, statements: &[&str]) {
         self.stop_services(name).await;
-        let all = [&["SET GLOBAL super_read_only=OFF"], statements, &["SET GLOBAL super_read_only=ON"]].concat();
+        let all = [
+            &["SET GLOBAL super_read_only=OFF"],
+            statements,
+            &["SET GLOBAL super_read_only=ON"],
+        ]
+        .concat();
         self.cluster.host(name).execute(&all).await;
         self.start_services(name);
     }
@@ -322,11 +395,18 @@ impl Bench {
     pub(crate) async fn await_replica(&self, name: &str) {
         let executed: String = self.cluster.host("db1").value("SELECT @@global.gtid_executed").await;
         let sql = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{executed}', 15) = 0");
-        assert!(self.cluster.host(name).value::<bool>(&sql).await, "{name} does not catch up");
+        assert!(
+            self.cluster.host(name).value::<bool>(&sql).await,
+            "{name} does not catch up"
+        );
     }
 
     fn managed(&self) -> impl Iterator<Item = &Host> {
-        self.cluster.hosts.iter().map(|host| &**host).filter(|host| host.is_running(Kind::Agent))
+        self.cluster
+            .hosts
+            .iter()
+            .map(|host| &**host)
+            .filter(|host| host.is_running(Kind::Agent))
     }
 
     pub(crate) async fn status(&self) -> Value {
@@ -341,14 +421,29 @@ impl Bench {
     fn secrets(&self, host: &Host) -> Secrets {
         let config = config::load(&host.config()).unwrap_or_else(|why| panic!("locked out: {}: {why}", host.name));
         let (mysql, zookeeper) = (config.mysql, config.zookeeper);
-        let ca = mysql.tls().map(|tls| std::fs::read(&tls.ca_file).expect("the configured CA is readable"));
-        let accounts = [(mysql.user, mysql.password), (mysql.replication.user, mysql.replication.password)];
-        let auth = zookeeper.auth().map(|auth| (auth.user.clone(), auth.password.reveal().to_owned()));
-        let mut tree =
-            Tree::new(self.cluster.ensemble().join(","), format!("{}/{}", zookeeper.root, config.cluster), auth);
-        tree.second_password =
-            zookeeper.auth().and_then(|auth| Some(auth.second_password.as_ref()?.reveal().to_owned()));
-        Secrets { accounts: accounts.map(|(user, password)| (user, password.reveal().to_owned())), ca, tree }
+        let ca = mysql
+            .tls()
+            .map(|tls| std::fs::read(&tls.ca_file).expect("the configured CA is readable"));
+        let accounts = [
+            (mysql.user, mysql.password),
+            (mysql.replication.user, mysql.replication.password),
+        ];
+        let auth = zookeeper
+            .auth()
+            .map(|auth| (auth.user.clone(), auth.password.reveal().to_owned()));
+        let mut tree = Tree::new(
+            self.cluster.ensemble().join(","),
+            format!("{}/{}", zookeeper.root, config.cluster),
+            auth,
+        );
+        tree.second_password = zookeeper
+            .auth()
+            .and_then(|auth| Some(auth.second_password.as_ref()?.reveal().to_owned()));
+        Secrets {
+            accounts: accounts.map(|(user, password)| (user, password.reveal().to_owned())),
+            ca,
+            tree,
+        }
     }
 
     /// Logs in everywhere with each host's configuration, as its agent would after a restart.
@@ -357,10 +452,19 @@ impl Bench {
             let secrets = self.secrets(host);
             let works = within(SETTLE * 2, async || {
                 let topology = secrets.tree.get("topology").await?.unwrap_or_default();
-                let locked_on = topology["durability"]["shut_out"][&host.name].as_array().cloned().unwrap_or_default();
-                for server in self.managed().filter(|server| self.down.get() != Some(server.name.as_str())) {
+                let locked_on = topology["durability"]["shut_out"][&host.name]
+                    .as_array()
+                    .cloned()
+                    .unwrap_or_default();
+                for server in self
+                    .managed()
+                    .filter(|server| self.down.get() != Some(server.name.as_str()))
+                {
                     for account in &secrets.accounts {
-                        let tls = secrets.ca.clone().map(|ca| SslOpts::default().with_root_certs(vec![ca.into()]));
+                        let tls = secrets
+                            .ca
+                            .clone()
+                            .map(|ca| SslOpts::default().with_root_certs(vec![ca.into()]));
                         let result = log_in(server, account, tls).await;
                         // A former primary is read-only. It lifts a recorded eviction when it is next promoted.
                         let is_locked =
@@ -376,7 +480,9 @@ impl Bench {
                 }
                 secrets.tree.get("lease").await.map(drop)
             });
-            works.await.unwrap_or_else(|why| panic!("locked out: {}: {why}", host.name));
+            works
+                .await
+                .unwrap_or_else(|why| panic!("locked out: {}: {why}", host.name));
         }
     }
 
@@ -402,7 +508,17 @@ impl Bench {
 }
 
 async fn log_in(server: &Host, (user, password): &(String, String), tls: Option<SslOpts>) -> mysql_async::Result<()> {
-    let options = OptsBuilder::default().ip_or_hostname(server.address.to_string()).tcp_port(MYSQL_PORT);
-    let options = options.prefer_socket(false).user(Some(user)).pass(Some(password)).ssl_opts(tls);
-    timeout(SETTLE, Conn::new(options)).await.map_err(std::io::Error::from)??.disconnect().await
+    let options = OptsBuilder::default()
+        .ip_or_hostname(server.address.to_string())
+        .tcp_port(MYSQL_PORT);
+    let options = options
+        .prefer_socket(false)
+        .user(Some(user))
+        .pass(Some(password))
+        .ssl_opts(tls);
+    timeout(SETTLE, Conn::new(options))
+        .await
+        .map_err(std::io::Error::from)??
+        .disconnect()
+        .await
 }

@@ -48,15 +48,28 @@ pub(crate) const PROCEDURES: &[Procedure] = &[
     Procedure {
         name: "init",
         goal: Goal::Initialized,
-        commands: &["db1 init NEW_CLUSTER --tls", "db2 init --join FILE", "db3 init --join FILE"],
-        mistakes: &["db2 init NEW_CLUSTER --tls", "db3 init --join FILE", "db1 init --join FILE", "db1 init"],
+        commands: &[
+            "db1 init NEW_CLUSTER --tls",
+            "db2 init --join FILE",
+            "db3 init --join FILE",
+        ],
+        mistakes: &[
+            "db2 init NEW_CLUSTER --tls",
+            "db3 init --join FILE",
+            "db1 init --join FILE",
+            "db1 init",
+        ],
     },
     Procedure {
         name: "init-backup",
         goal: Goal::Copied,
         // Without systemd, the first run ends before the agent starts.
         commands: &["db1 init NEW_CLUSTER --tls --bootstrap", "db1 init --bootstrap"],
-        mistakes: &["db1 init", "db1 init --bootstrap --restore", "db1 init NEW_CLUSTER --tls"],
+        mistakes: &[
+            "db1 init",
+            "db1 init --bootstrap --restore",
+            "db1 init NEW_CLUSTER --tls",
+        ],
     },
     Procedure {
         name: "restore",
@@ -105,7 +118,13 @@ pub(crate) const PROCEDURES: &[Procedure] = &[
             // On the primary, the revocation uses the socket, where its statements can be seen.
             "db1 rotate --finish",
         ],
-        mistakes: &["db3 rotate --finish", "db1 rotate --finish", "db2 rotate", "db3 rotate --join FILE", "db1 init"],
+        mistakes: &[
+            "db3 rotate --finish",
+            "db1 rotate --finish",
+            "db2 rotate",
+            "db3 rotate --join FILE",
+            "db1 init",
+        ],
     },
     Procedure {
         name: "rotate-replica",
@@ -118,7 +137,12 @@ pub(crate) const PROCEDURES: &[Procedure] = &[
             "db2 rotate --finish",
             "db3 rotate --finish",
         ],
-        mistakes: &["db3 rotate --finish", "db1 rotate --finish", "db1 rotate", "db1 promote db3"],
+        mistakes: &[
+            "db3 rotate --finish",
+            "db1 rotate --finish",
+            "db1 rotate",
+            "db1 promote db3",
+        ],
     },
     Procedure {
         name: "leave",
@@ -142,13 +166,23 @@ pub(crate) const PROCEDURES: &[Procedure] = &[
         name: "maintenance-on",
         goal: Goal::InMaintenance("db3"),
         commands: &["db3 maintenance on"],
-        mistakes: &["db1 maintenance on db3", "db2 maintenance on", "db3 maintenance off", "db1 promote db3"],
+        mistakes: &[
+            "db1 maintenance on db3",
+            "db2 maintenance on",
+            "db3 maintenance off",
+            "db1 promote db3",
+        ],
     },
     Procedure {
         name: "maintenance-primary",
         goal: Goal::InMaintenance("db1"),
         commands: &["db1 maintenance on"],
-        mistakes: &["db2 maintenance on db1", "db2 maintenance on", "db1 maintenance off", "db2 promote db1"],
+        mistakes: &[
+            "db2 maintenance on db1",
+            "db2 maintenance on",
+            "db1 maintenance off",
+            "db2 promote db1",
+        ],
     },
     Procedure {
         name: "maintenance-pair",
@@ -165,19 +199,34 @@ pub(crate) const PROCEDURES: &[Procedure] = &[
         name: "maintenance-off",
         goal: Goal::InService,
         commands: &["db3 maintenance off"],
-        mistakes: &["db1 maintenance off", "db2 maintenance on", "db3 rejoin", "db1 promote db3"],
+        mistakes: &[
+            "db1 maintenance off",
+            "db2 maintenance on",
+            "db3 rejoin",
+            "db1 promote db3",
+        ],
     },
     Procedure {
         name: "promote",
         goal: Goal::SwitchedOver,
         commands: &["db1 promote db2"],
-        mistakes: &["db2 promote db2", "db3 promote db3", "db2 promote db2 --allow-data-loss", "db1 rejoin"],
+        mistakes: &[
+            "db2 promote db2",
+            "db3 promote db3",
+            "db2 promote db2 --allow-data-loss",
+            "db1 rejoin",
+        ],
     },
     Procedure {
         name: "promote-failover",
         goal: Goal::FailedOver,
         commands: &["db2 promote db2"],
-        mistakes: &["db3 promote db3", "db3 promote db3 --allow-data-loss", "db3 bootstrap", "db2 remove db1"],
+        mistakes: &[
+            "db3 promote db3",
+            "db3 promote db3 --allow-data-loss",
+            "db3 bootstrap",
+            "db2 remove db1",
+        ],
     },
     Procedure {
         name: "rejoin",
@@ -189,7 +238,12 @@ pub(crate) const PROCEDURES: &[Procedure] = &[
         name: "rejoin-clone",
         goal: Goal::Cloned,
         commands: &["db3 rejoin --clone"],
-        mistakes: &["db3 rejoin", "db3 rejoin --data-complete", "db1 rejoin --clone", "db1 promote db2"],
+        mistakes: &[
+            "db3 rejoin",
+            "db3 rejoin --data-complete",
+            "db1 rejoin --clone",
+            "db1 promote db2",
+        ],
     },
 ];
 
@@ -197,23 +251,38 @@ impl Procedure {
     pub(crate) fn options(&self) -> ClusterOptions {
         // The load of the other clusters must not expire the lease.
         let options = lossless().standalone().long_lease().set("*", "route.drain", "100ms");
-        let options = options.set("*", "zookeeper.auth.user", "ha").set("*", "zookeeper.auth.password", "zk-secret");
+        let options = options
+            .set("*", "zookeeper.auth.user", "ha")
+            .set("*", "zookeeper.auth.password", "zk-secret");
         let (own_accounts, zookeeper) = (self.goal != Goal::Initialized, vec!["tickTime=2000".into()]);
-        let options = ClusterOptions { own_accounts, zookeeper, mysqld: light_mysqld(), ..options };
+        let options = ClusterOptions {
+            own_accounts,
+            zookeeper,
+            mysqld: light_mysqld(),
+            ..options
+        };
         match self.goal {
             Goal::FailedOver => options.set("*", "failover.mode", "manual"),
             Goal::Restored => options.set("*", "degrade.allow_times", 3),
             Goal::Rejoined => options.set("db3", "rejoin.policy", "manual"),
-            Goal::InMaintenance("db2") => ClusterOptions { hosts: 2, ..options.set("*", "degrade.allow_times", 2) },
-            Goal::Dissolved => ClusterOptions { hosts: 2, ..options.set("*", "failover.durability", "async") },
+            Goal::InMaintenance("db2") => ClusterOptions {
+                hosts: 2,
+                ..options.set("*", "degrade.allow_times", 2)
+            },
+            Goal::Dissolved => ClusterOptions {
+                hosts: 2,
+                ..options.set("*", "failover.durability", "async")
+            },
             _ => options,
         }
     }
 
     /// Whether a failover must be possible even if the operator abandons the procedure.
     pub(crate) fn is_optional(&self) -> bool {
-        !matches!(self.goal, Goal::Initialized | Goal::Dissolved | Goal::Removed | Goal::FailedOver)
-            && !self.starts_locked_out()
+        !matches!(
+            self.goal,
+            Goal::Initialized | Goal::Dissolved | Goal::Removed | Goal::FailedOver
+        ) && !self.starts_locked_out()
     }
 
     pub(crate) fn starts_locked_out(&self) -> bool {
@@ -231,7 +300,11 @@ impl Procedure {
             return uninstall(bench).await;
         }
         if bench.runs.get() == 0 {
-            bench.cluster.hosts.iter().for_each(|host| bench.start_services(&host.name));
+            bench
+                .cluster
+                .hosts
+                .iter()
+                .for_each(|host| bench.start_services(&host.name));
         }
         bench.come_to_rest().await;
     }
@@ -241,14 +314,20 @@ impl Procedure {
         let host = |name| bench.cluster.host(name);
         match self.goal {
             Goal::Repaired("db1") => {
-                host("db1").execute(&["ALTER USER agent IDENTIFIED BY 'x', repl_db3 IDENTIFIED BY 'x'"]).await;
+                host("db1")
+                    .execute(&["ALTER USER agent IDENTIFIED BY 'x', repl_db3 IDENTIFIED BY 'x'"])
+                    .await;
                 for name in ["db2", "db3"] {
                     bench.await_replica(name).await;
                 }
-                host("db3").execute(&["STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"]).await;
+                host("db3")
+                    .execute(&["STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"])
+                    .await;
             }
             Goal::Repaired(name) => {
-                bench.change_locally(name, &["SET sql_log_bin=0", "ALTER USER agent IDENTIFIED BY 'x'"]).await;
+                bench
+                    .change_locally(name, &["SET sql_log_bin=0", "ALTER USER agent IDENTIFIED BY 'x'"])
+                    .await;
                 let is_denied = |status: &Value| status["problems"].to_string().contains("denied");
                 bench.await_status("the agent is denied", is_denied).await;
             }
@@ -273,8 +352,13 @@ impl Procedure {
                 bench.restart_mysqld("db1").await;
             }
             Goal::Inspected | Goal::Restored => {
-                shell(host("db1"), "mysqldump --all-databases --single-transaction > backup.sql");
-                host("db1").execute(&["CREATE TABLE app.dropped (id INT PRIMARY KEY)"]).await;
+                shell(
+                    host("db1"),
+                    "mysqldump --all-databases --single-transaction > backup.sql",
+                );
+                host("db1")
+                    .execute(&["CREATE TABLE app.dropped (id INT PRIMARY KEY)"])
+                    .await;
                 bench.target.set(Some((Instant::now(), jiff::Timestamp::now())));
                 host("db1").execute(&["DROP TABLE app.dropped"]).await;
                 if self.discards_writes() {
@@ -285,7 +369,9 @@ impl Procedure {
             Goal::FailedOver => {
                 next_heartbeat(host("db1")).await;
                 bench.keep_down("db1");
-                bench.await_status("the crash is noticed", |status| status["healthy"] == false).await;
+                bench
+                    .await_status("the crash is noticed", |status| status["healthy"] == false)
+                    .await;
             }
             Goal::Rejoined => {
                 bench.stop_services("db3").await;
@@ -295,7 +381,9 @@ impl Procedure {
             Goal::Cloned => {
                 bench.change_locally("db3", &["CREATE SCHEMA errant"]).await;
                 bench
-                    .await_status("db3 has diverged", |status| status["problems"].to_string().contains("--clone"))
+                    .await_status("db3 has diverged", |status| {
+                        status["problems"].to_string().contains("--clone")
+                    })
                     .await;
             }
             Goal::Left => bench.stop_services("db3").await,
@@ -307,7 +395,11 @@ impl Procedure {
             Goal::Removed => {
                 bench.stop_services("db3").await;
                 bench.keep_down("db3");
-                bench.await_status("db3 is evicted", |it| it["topology"]["durability"]["sync"] == json!(["db2"])).await;
+                bench
+                    .await_status("db3 is evicted", |it| {
+                        it["topology"]["durability"]["sync"] == json!(["db2"])
+                    })
+                    .await;
                 host("db1").execute(&["DROP USER repl_db3"]).await;
                 bench.await_replica("db2").await;
             }
@@ -318,16 +410,27 @@ impl Procedure {
     /// Checks the result on the servers. `old` has the secrets from before the procedure.
     pub(crate) async fn is_complete(&self, bench: &Bench, old: &[Secrets]) -> Result<(), String> {
         let status = bench.status().await;
-        let member = |name: &str| status["members"].as_array()?.iter().find(|member| member["name"] == name);
+        let member = |name: &str| {
+            status["members"]
+                .as_array()?
+                .iter()
+                .find(|member| member["name"] == name)
+        };
         let has_state = |name, state| ensure(member(name).is_some_and(|it| it["state"] == state), "a state differs");
         match self.goal {
             Goal::Initialized => has_state("db2", "READ").and(has_state("db3", "READ")),
             Goal::Inspected | Goal::Restored => {
                 let sql = "SELECT @@server_id < 1 << 31 AND @@event_scheduler = 'ON' AND NOT @@log_bin_trust_function_creators";
-                ensure(bench.cluster.host("db3").try_query::<bool>(sql).await? == [true], "a setting remains")?;
+                ensure(
+                    bench.cluster.host("db3").try_query::<bool>(sql).await? == [true],
+                    "a setting remains",
+                )?;
                 for host in &bench.cluster.hosts {
                     let tables = host.try_query::<String>("SHOW TABLES FROM app LIKE 'dropped'").await?;
-                    ensure(tables.is_empty() != self.discards_writes(), "a member has the wrong data")?;
+                    ensure(
+                        tables.is_empty() != self.discards_writes(),
+                        "a member has the wrong data",
+                    )?;
                 }
                 has_state("db3", if self.discards_writes() { "READ_WRITE" } else { "READ" })
             }
@@ -340,7 +443,10 @@ impl Procedure {
             }
             Goal::Rotated => {
                 for (host, old) in bench.cluster.hosts.iter().zip(old) {
-                    ensure(!host.folder.join("agent.secrets.new").exists(), "agent.secrets.new remains")?;
+                    ensure(
+                        !host.folder.join("agent.secrets.new").exists(),
+                        "agent.secrets.new remains",
+                    )?;
                     bench.rejects(old).await?;
                 }
                 Ok(())
@@ -354,19 +460,31 @@ impl Procedure {
                 has_state("db3", "READ").or(has_state("db3", "READ_WRITE"))
             }
             Goal::SwitchedOver | Goal::FailedOver => has_state("db2", "READ_WRITE"),
-            Goal::Removed => ensure(status["primary"].is_string() && member("db3").is_none(), "db3 is a member"),
+            Goal::Removed => ensure(
+                status["primary"].is_string() && member("db3").is_none(),
+                "db3 is a member",
+            ),
             Goal::Left => {
-                ensure(status["primary"].is_string() && member("db3").is_none(), "db3 is a member")?;
+                ensure(
+                    status["primary"].is_string() && member("db3").is_none(),
+                    "db3 is a member",
+                )?;
                 let sql = "SELECT SERVICE_STATE = 'ON' AND NOT @@rpl_semi_sync_replica_enabled \
                            FROM performance_schema.replication_connection_status";
-                ensure(bench.cluster.host("db3").value(sql).await, "db3 does not replicate without semi-sync")?;
+                ensure(
+                    bench.cluster.host("db3").value(sql).await,
+                    "db3 does not replicate without semi-sync",
+                )?;
                 left_nothing(bench, "db3").await
             }
             Goal::Dissolved => {
                 let nodes = bench.cluster.tree.everything().await?;
                 ensure(!nodes.contains(&bench.cluster.options.node()), "znodes remain")?;
                 let sql = "SELECT COUNT(*) = 0 FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = 'mysql_ha'";
-                ensure(bench.cluster.host("db1").value(sql).await, "the heartbeat schema remains")?;
+                ensure(
+                    bench.cluster.host("db1").value(sql).await,
+                    "the heartbeat schema remains",
+                )?;
                 left_nothing(bench, "db1").await
             }
         }
@@ -375,8 +493,10 @@ impl Procedure {
     /// Brings back the hosts that the procedure took out.
     pub(crate) async fn restore(&self, bench: &Bench) {
         if self.goal == Goal::Removed {
-            let account =
-                ["CREATE USER repl_db3 IDENTIFIED BY 'repl-secret'", "GRANT REPLICATION SLAVE ON *.* TO repl_db3"];
+            let account = [
+                "CREATE USER repl_db3 IDENTIFIED BY 'repl-secret'",
+                "GRANT REPLICATION SLAVE ON *.* TO repl_db3",
+            ];
             bench.cluster.writable_host().await.execute(&account).await;
         }
         if self.discards_writes() {
@@ -387,7 +507,10 @@ impl Procedure {
         }
         for name in ["db2", "db3"].iter().filter(|_| self.goal == Goal::Copied) {
             let command = format!("{name} init --join FILE --clone");
-            assert!(bench.has_succeeded(&command, &bench.run(&command).await).await, "`{command}` fails");
+            assert!(
+                bench.has_succeeded(&command, &bench.run(&command).await).await,
+                "`{command}` fails"
+            );
             bench.run(&command).await.expect_code(0);
         }
         bench.down.set(None);
@@ -407,7 +530,10 @@ async fn left_nothing(bench: &Bench, name: &str) -> Result<(), String> {
     let host = bench.cluster.host(name);
     let sql = "SELECT COUNT(*) = 0 FROM performance_schema.persisted_variables";
     ensure(host.value(sql).await, "persisted variables remain")?;
-    ensure(std::fs::read_dir(host.state_directory()).is_ok_and(|files| files.count() == 0), "state files remain")
+    ensure(
+        std::fs::read_dir(host.state_directory()).is_ok_and(|files| files.count() == 0),
+        "state files remain",
+    )
 }
 
 /// Leaves a plain replica set, which is much cheaper than starting another. Each run has its own `zookeeper.root`.
@@ -420,7 +546,8 @@ async fn uninstall(bench: &Bench) {
     for host in &cluster.hosts {
         let settings = "SET GLOBAL ssl_ca='ca.pem', GLOBAL ssl_cert='server-cert.pem', GLOBAL ssl_key='server-key.pem', \
                         GLOBAL sync_binlog=0, GLOBAL rpl_semi_sync_replica_enabled=OFF, GLOBAL super_read_only=OFF";
-        host.execute(&["RESET PERSIST", settings, "ALTER INSTANCE RELOAD TLS"]).await;
+        host.execute(&["RESET PERSIST", settings, "ALTER INSTANCE RELOAD TLS"])
+            .await;
         let remove = "cd \"$0\" && rm -rf agent.yaml* agent.secrets* agent.*pem state/* run/* mysql/mysql-ha-*";
         host.run(&["sh", "-c", remove, &host.folder.display().to_string()]);
         if host.name != "db1" {

@@ -39,9 +39,18 @@ pub(crate) struct Case {
 
 impl Case {
     fn name(&self) -> String {
-        let (history, command) = (if self.again { "again" } else { "fresh" }, self.procedure.commands[self.command]);
-        let parts =
-            [self.procedure.name, history, command, &self.step, self.fault, &format!("then {}", self.follow_up)];
+        let (history, command) = (
+            if self.again { "again" } else { "fresh" },
+            self.procedure.commands[self.command],
+        );
+        let parts = [
+            self.procedure.name,
+            history,
+            command,
+            &self.step,
+            self.fault,
+            &format!("then {}", self.follow_up),
+        ];
         parts.map(slug).join(":")
     }
 
@@ -54,9 +63,15 @@ impl Case {
 
 /// Makes a text short and safe for the shell.
 fn slug(text: &str) -> String {
-    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"._".contains(c)).filter(|word| !word.is_empty());
+    let words = text
+        .split(|c: char| !c.is_ascii_alphanumeric() && !"._".contains(c))
+        .filter(|word| !word.is_empty());
     let slug = words.collect::<Vec<_>>().join("-").to_lowercase();
-    if slug.len() > 90 { format!("{}..{}", &slug[..50], &slug[slug.len() - 38..]) } else { slug }
+    if slug.len() > 90 {
+        format!("{}..{}", &slug[..50], &slug[slug.len() - 38..])
+    } else {
+        slug
+    }
 }
 
 /// Returns every case for the traces of a first and a second run.
@@ -72,7 +87,14 @@ fn cases(procedure: &'static Procedure, traces: &[Vec<Vec<String>>; 2]) -> Vec<C
             let same = &procedure.commands[command];
             for step in steps.iter().filter(|step| !is_temporary(step)) {
                 for &follow_up in procedure.mistakes.iter().filter(|it| *it != same).chain([same]) {
-                    let case = |fault| Case { procedure, again, command, step: step.clone(), fault, follow_up };
+                    let case = |fault| Case {
+                        procedure,
+                        again,
+                        command,
+                        step: step.clone(),
+                        fault,
+                        follow_up,
+                    };
                     all.extend(["fail", "kill"].map(case));
                 }
             }
@@ -85,8 +107,13 @@ fn cases(procedure: &'static Procedure, traces: &[Vec<Vec<String>>; 2]) -> Vec<C
 fn one_per_step(cases: Vec<Case>, seed: u64) -> Vec<Case> {
     let (mut groups, mut rng, mut drawn) = (BTreeMap::<_, Vec<Case>>::new(), Rng::new(seed), Vec::new());
     for case in cases {
-        let args = case.procedure.commands[case.command].split_once(' ').map(|(_, args)| args);
-        groups.entry((args, case.step.clone(), case.fault)).or_default().push(case);
+        let args = case.procedure.commands[case.command]
+            .split_once(' ')
+            .map(|(_, args)| args);
+        groups
+            .entry((args, case.step.clone(), case.fault))
+            .or_default()
+            .push(case);
     }
     for mut group in groups.into_values() {
         let again = !rng.percent(FRESH);
@@ -97,8 +124,15 @@ fn one_per_step(cases: Vec<Case>, seed: u64) -> Vec<Case> {
     drawn.sort_by_cached_key(|_| rng.between(0, 1 << 32));
     let mut seen = BTreeMap::<_, u32>::new();
     drawn.sort_by_cached_key(|case| {
-        let kind: String = case.step.split(' ').take(if case.step.starts_with("remove") { 1 } else { 2 }).collect();
-        *seen.entry((case.command, kind, case.fault)).and_modify(|count| *count += 1).or_insert(0)
+        let kind: String = case
+            .step
+            .split(' ')
+            .take(if case.step.starts_with("remove") { 1 } else { 2 })
+            .collect();
+        *seen
+            .entry((case.command, kind, case.fault))
+            .and_modify(|count| *count += 1)
+            .or_insert(0)
     });
     drawn
 }
@@ -143,17 +177,26 @@ async fn work(runner: &Runner<Job>, counts: &Mutex<BTreeMap<&str, Counts>>, sand
                 bench.trace().await;
             }
             let is_reached = bench.try_case(case).await;
-            let (verdict, left) = (if is_reached { "ok" } else { "NOT REACHED" }, runner.with_jobs(|jobs| jobs.len()));
+            let (verdict, left) = (
+                if is_reached { "ok" } else { "NOT REACHED" },
+                runner.with_jobs(|jobs| jobs.len()),
+            );
             println!("{verdict} {} ({:.0?}, {left} left)", case.name(), since.elapsed());
             let mut counts = lock(counts);
             let counts = counts.entry(procedure.name).or_default();
-            *if is_reached { &mut counts.passed } else { &mut counts.unreached } += 1;
+            *if is_reached {
+                &mut counts.passed
+            } else {
+                &mut counts.unreached
+            } += 1;
             counts.fresh += usize::from(is_reached && !case.again);
         } else {
             generate(runner, &bench).await;
         }
         let fits = |next: &Job| !next.is_fresh() && next.procedure.name == procedure.name;
-        let Some(next) = runner.with_jobs(|jobs| jobs.remove(jobs.iter().position(fits)?)) else { return };
+        let Some(next) = runner.with_jobs(|jobs| jobs.remove(jobs.iter().position(fits)?)) else {
+            return;
+        };
         *job = next;
     }
 }
@@ -165,14 +208,26 @@ async fn generate(runner: &Runner<Job>, bench: &Bench) {
     let names: String = all.iter().map(|case| case.name() + "\n").collect();
     std::fs::write(result_file(procedure.name, "cases"), names).expect("the cases can be written");
     let mut drawn = Vec::new();
-    for filter in runner.filters.iter().filter(|filter| filter.split(':').next() == Some(procedure.name)) {
-        let exact = all.iter().find(|case| case.name() == *filter).map(|case| vec![case.clone()]);
+    for filter in runner
+        .filters
+        .iter()
+        .filter(|filter| filter.split(':').next() == Some(procedure.name))
+    {
+        let exact = all
+            .iter()
+            .find(|case| case.name() == *filter)
+            .map(|case| vec![case.clone()]);
         let selected = exact.unwrap_or_else(|| all.iter().filter(|case| case.matches(filter)).cloned().collect());
         assert!(!selected.is_empty(), "no case matches {filter}");
         drawn.extend(search::draw(one_per_step(selected, runner.seed)));
     }
     println!("{}: running {} of {} cases", procedure.name, drawn.len(), all.len());
-    runner.with_jobs(|jobs| jobs.extend(drawn.into_iter().map(|case| Job { procedure, case: Some(case) })));
+    runner.with_jobs(|jobs| {
+        jobs.extend(drawn.into_iter().map(|case| Job {
+            procedure,
+            case: Some(case),
+        }))
+    });
 }
 
 /// Saves a job's transcript on drop. After a panic, it adds the agents' logs.
@@ -203,24 +258,50 @@ fn interruptions_at_every_step() {
     runner.choose = choose;
     let known: Vec<&str> = PROCEDURES.iter().map(|procedure| procedure.name).collect();
     if runner.filters.is_empty() {
-        runner.filters.extend(search::draw(known.iter().map(ToString::to_string)));
+        runner
+            .filters
+            .extend(search::draw(known.iter().map(ToString::to_string)));
     }
-    let names: Vec<&str> = runner.filters.iter().filter_map(|filter| filter.split(':').next()).collect();
-    assert!(names.iter().all(|name| known.contains(name)), "a filter must start with one of {known:?}");
+    let names: Vec<&str> = runner
+        .filters
+        .iter()
+        .filter_map(|filter| filter.split(':').next())
+        .collect();
+    assert!(
+        names.iter().all(|name| known.contains(name)),
+        "a filter must start with one of {known:?}"
+    );
     std::fs::create_dir_all(results()).expect("the directory can be created");
-    let jobs = PROCEDURES.iter().filter(|it| names.contains(&it.name)).map(|procedure| Job { procedure, case: None });
+    let jobs = PROCEDURES
+        .iter()
+        .filter(|it| names.contains(&it.name))
+        .map(|procedure| Job { procedure, case: None });
     let counts = Mutex::default();
     let work = async |sandbox: &Sandbox, job: &mut Job| Box::pin(work(&runner, &counts, sandbox, job)).await;
     runner.run(runner::clusters(2, 1, usize::MAX), jobs, work, |job, text| {
-        runner.report(&job.name(), &format!("{text}\n    logs:   {}", result_file(&job.name(), "log").display()));
+        runner.report(
+            &job.name(),
+            &format!("{text}\n    logs:   {}", result_file(&job.name(), "log").display()),
+        );
     });
 
     let counts = lock(&counts);
     println!("\nseed {}; the transcripts are in {}", runner.seed, results().display());
-    for (name, Counts { passed, fresh, unreached }) in &*counts {
+    for (
+        name,
+        Counts {
+            passed,
+            fresh,
+            unreached,
+        },
+    ) in &*counts
+    {
         println!("{name:20} {passed:3} passed ({fresh} on a fresh cluster), {unreached} not reached");
     }
     runner.assert_no_findings();
     // A few steps depend on timing, such as removing a file that the agent writes later.
-    assert!(counts.values().all(|it| it.unreached * 4 <= it.passed), "too many steps were not reached again");
+    assert!(
+        counts.values().all(|it| it.unreached * 4 <= it.passed),
+        "too many steps were not reached again"
+    );
 }

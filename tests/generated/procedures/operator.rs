@@ -44,7 +44,11 @@ impl Bench {
     async fn insist(&self, command: &str, depth: usize) {
         let output = self.run(command).await;
         if !self.has_succeeded(command, &output).await && depth > 0 {
-            let message = if output.stderr.contains("hint: ") { &output.stderr } else { &output.stdout };
+            let message = if output.stderr.contains("hint: ") {
+                &output.stderr
+            } else {
+                &output.stdout
+            };
             if self.follow(message, host_of(command), depth - 1).await {
                 Box::pin(self.insist(command, depth - 1)).await;
             }
@@ -69,7 +73,11 @@ impl Bench {
     }
 
     async fn follow_status(&self, status: &Value, depth: usize) {
-        for message in ["problems", "warnings"].iter().flat_map(|list| items(status, list)).filter_map(Value::as_str) {
+        for message in ["problems", "warnings"]
+            .iter()
+            .flat_map(|list| items(status, list))
+            .filter_map(Value::as_str)
+        {
             self.note(&format!("status: {message}"));
             if depth > 0 {
                 Box::pin(self.follow(message, hosts_in(message).first().unwrap_or(&"db1"), depth - 1)).await;
@@ -86,7 +94,9 @@ impl Bench {
     pub(crate) async fn come_to_rest(&self) {
         let serves = |member: &&Value| {
             let server = &member["agent"]["server"];
-            let has_own_account = server["source"]["user"].as_str().is_some_and(|user| user.starts_with("repl_"));
+            let has_own_account = server["source"]["user"]
+                .as_str()
+                .is_some_and(|user| user.starts_with("repl_"));
             let acknowledges = member["in_sync_set"] == true && server["acknowledging"] == true;
             member["state"] == "READ" && has_own_account && (acknowledges || self.cluster.hosts.len() == 2)
         };
@@ -98,7 +108,12 @@ impl Bench {
             source["server_uuid"] == primary["server_uuid"] && source["io_running"] == true
         };
         let is_at_rest = |it: &Value| {
-            is_ready(it) && items(it, "members").filter(serves).filter(|one| is_attached(it, one)).count() == replicas
+            is_ready(it)
+                && items(it, "members")
+                    .filter(serves)
+                    .filter(|one| is_attached(it, one))
+                    .count()
+                    == replicas
         };
         self.follow_status_until("a cluster at rest", is_at_rest).await;
         if self.status().await["primary"] != "db1" {
@@ -109,10 +124,16 @@ impl Bench {
 
     async fn follow_status_until(&self, what: &str, condition: impl Fn(&Value) -> bool) {
         let since = Instant::now();
-        while within(PATIENCE, async || ensure(condition(&self.status().await), "")).await.is_err() {
+        while within(PATIENCE, async || ensure(condition(&self.status().await), ""))
+            .await
+            .is_err()
+        {
             let status = self.status().await;
             let (problems, failover) = (&status["problems"], &status["failover"]["text"]);
-            assert!(since.elapsed() < LIMIT, "the hints do not lead to {what}: {failover} {problems}");
+            assert!(
+                since.elapsed() < LIMIT,
+                "the hints do not lead to {what}: {failover} {problems}"
+            );
             self.follow_status(&status, DEPTH).await;
         }
         self.note(what);
@@ -130,7 +151,9 @@ fn host_of(command: &str) -> &str {
 }
 
 fn hosts_in(text: &str) -> Vec<&str> {
-    text.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| HOSTS.contains(word)).collect()
+    text.split(|c: char| !c.is_alphanumeric() && c != '_')
+        .filter(|word| HOSTS.contains(word))
+        .collect()
 }
 
 /// Returns the commands that a message's hints name. `start` and `stop` stand for `systemctl`. Of alternatives, it
@@ -139,10 +162,20 @@ fn commands_in(message: &str, here: &str, primary: &str) -> Vec<String> {
     let mut parts = message.split("hint: ");
     let (problem, mut commands) = (parts.next().unwrap_or_default(), Vec::new());
     for hint in parts.filter(|hint| !hint.starts_with("or ") && !hint.starts_with("to call it off")) {
-        let hint = hint.lines().next().and_then(|line| line.split(", or ").next()).unwrap_or_default();
+        let hint = hint
+            .lines()
+            .next()
+            .and_then(|line| line.split(", or ").next())
+            .unwrap_or_default();
         let pieces: Vec<&str> = hint.split('\'').collect();
         for (at, piece) in pieces.iter().enumerate() {
-            let args = match piece.split(';').next().unwrap_or_default().split_whitespace().collect::<Vec<_>>()[..] {
+            let args = match piece
+                .split(';')
+                .next()
+                .unwrap_or_default()
+                .split_whitespace()
+                .collect::<Vec<_>>()[..]
+            {
                 ["systemctl", "start" | "enable", ..] if piece.contains("mysql-ha-") => "start".to_owned(),
                 ["systemctl", "stop" | "disable", ..] if piece.contains("mysql-ha-") => "stop".to_owned(),
                 ["mysql-ha-agent", "status", ..] => "status".to_owned(),
@@ -158,7 +191,11 @@ fn commands_in(message: &str, here: &str, primary: &str) -> Vec<String> {
                 _ if place.contains(" there") => vec![hosts_in(problem).first().copied().unwrap_or(primary)],
                 _ => vec![here],
             };
-            commands.extend(hosts.iter().map(|host| format!("{host} {args}").replace("agent.secrets.new", "FILE")));
+            commands.extend(
+                hosts
+                    .iter()
+                    .map(|host| format!("{host} {args}").replace("agent.secrets.new", "FILE")),
+            );
         }
     }
     commands
@@ -168,7 +205,13 @@ fn commands_in(message: &str, here: &str, primary: &str) -> Vec<String> {
 fn hints_become_commands() {
     let commands = |message| commands_in(message, "db2", "db1").join("; ");
     assert_eq!(commands("x; hint: mysql-ha-agent rejoin --clone"), "db2 rejoin --clone");
-    assert_eq!(commands("x\nhint: run 'mysql-ha-agent rotate' on db1, db3\n"), "db1 rotate; db3 rotate");
-    assert_eq!(commands("db3 is down; hint: run 'systemctl start mysql-ha-agent' there"), "db3 start");
+    assert_eq!(
+        commands("x\nhint: run 'mysql-ha-agent rotate' on db1, db3\n"),
+        "db1 rotate; db3 rotate"
+    );
+    assert_eq!(
+        commands("db3 is down; hint: run 'systemctl start mysql-ha-agent' there"),
+        "db3 start"
+    );
     assert_eq!(commands("x; hint: start it, or run 'mysql-ha-agent remove db3'"), "");
 }

@@ -27,7 +27,11 @@ pub(super) fn draw(rng: &mut Rng) -> String {
 pub(super) async fn replica<'a>(cluster: &'a Cluster, number: &str) -> &'a Host {
     let primary = cluster.writable_host().await;
     let named = cluster.host(&format!("db{number}"));
-    [named].into_iter().chain(&cluster.hosts).find(|host| host.name != primary.name).expect("there is a replica")
+    [named]
+        .into_iter()
+        .chain(&cluster.hosts)
+        .find(|host| host.name != primary.name)
+        .expect("there is a replica")
 }
 
 /// Applies the event with this index, and waits until the cluster is at rest. A backup goes to `../backup`.
@@ -43,20 +47,32 @@ pub(super) async fn apply(cluster: &Cluster, index: usize, event: &str, backup: 
             named().execute(&["FLUSH BINARY LOGS"]).await;
             catch_up(&primary, cluster).await;
             let logs: Vec<(String, u64, String)> = named().query("SHOW BINARY LOGS").await;
-            named().execute(&[&format!("PURGE BINARY LOGS TO '{}'", logs[logs.len() - 1].0)]).await;
+            named()
+                .execute(&[&format!("PURGE BINARY LOGS TO '{}'", logs[logs.len() - 1].0)])
+                .await;
         }
         "clone" => {
-            cluster.subcommand(&replica(cluster, number).await.name, &["rejoin", "--clone"]).await.expect_code(0);
+            cluster
+                .subcommand(&replica(cluster, number).await.name, &["rejoin", "--clone"])
+                .await
+                .expect_code(0);
         }
         "promote" => {
-            cluster.subcommand("db1", &["promote", &replica(cluster, number).await.name]).await.expect_code(0);
+            cluster
+                .subcommand("db1", &["promote", &replica(cluster, number).await.name])
+                .await
+                .expect_code(0);
         }
         "crash" => {
             primary.kill(Kind::Mysqld);
             let has_failed_over =
                 |it: &serde_json::Value| it["primary"].as_str().is_some_and(|name| name != primary.name);
-            let topology = cluster.wait_for_topology("there is another primary", LIMIT, has_failed_over).await;
-            cluster.comes_back(&primary.name, topology["primary"].as_str().unwrap_or_default(), LIMIT).await;
+            let topology = cluster
+                .wait_for_topology("there is another primary", LIMIT, has_failed_over)
+                .await;
+            cluster
+                .comes_back(&primary.name, topology["primary"].as_str().unwrap_or_default(), LIMIT)
+                .await;
         }
         _ => panic!("unknown event {event}"),
     }

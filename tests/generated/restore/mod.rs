@@ -39,7 +39,14 @@ impl<'a> Case<'a> {
         let [backup, mistake, target, ending, host, history] = name.split('/').collect::<Vec<_>>()[..] else {
             panic!("a case is BACKUP/MISTAKE/TARGET/ENDING/HOST/HISTORY");
         };
-        Self { backup, mistake, target, ending, host, history }
+        Self {
+            backup,
+            mistake,
+            target,
+            ending,
+            host,
+            history,
+        }
     }
 }
 
@@ -69,7 +76,14 @@ async fn restore(cluster: &Cluster, host: &Host, options: &str) -> CommandOutput
 }
 
 fn start_writer(cluster: &Cluster) -> Writer {
-    Writer::start(cluster, WriterOptions { workers: 2, rate: Some(20), ..WriterOptions::default() })
+    Writer::start(
+        cluster,
+        WriterOptions {
+            workers: 2,
+            rate: Some(20),
+            ..WriterOptions::default()
+        },
+    )
 }
 
 /// The moment before the mistake.
@@ -82,9 +96,19 @@ struct Expected {
 
 async fn work(sandbox: &Sandbox, case: Case<'_>) -> &'static str {
     let options = lossless().standalone().long_lease().set("*", "failover.cooldown", "0s");
-    let options = options.set("*", "route.drain", "100ms").set("*", "degrade.allow_times", 5);
+    let options = options
+        .set("*", "route.drain", "100ms")
+        .set("*", "degrade.allow_times", 5);
     let hosts = if case.host == "pair" { 2 } else { 3 };
-    let cluster = &Cluster::start(sandbox, ClusterOptions { hosts, mysqld: light_mysqld(), ..options }).await;
+    let cluster = &Cluster::start(
+        sandbox,
+        ClusterOptions {
+            hosts,
+            mysqld: light_mysqld(),
+            ..options
+        },
+    )
+    .await;
     cluster.start_agents();
     at_rest(cluster, "db1").await;
 
@@ -118,7 +142,11 @@ async fn work(sandbox: &Sandbox, case: Case<'_>) -> &'static str {
 /// Runs the history and the mistake under writes.
 async fn live_through(cluster: &Cluster, case: Case<'_>) -> Expected {
     let db1 = cluster.host("db1");
-    db1.execute(&["CREATE SCHEMA gen", "CREATE TABLE gen.orders (id INT PRIMARY KEY, total INT)"]).await;
+    db1.execute(&[
+        "CREATE SCHEMA gen",
+        "CREATE TABLE gen.orders (id INT PRIMARY KEY, total INT)",
+    ])
+    .await;
     history::define_objects(db1, 0).await;
     catch_up(db1, cluster).await;
 
@@ -130,14 +158,21 @@ async fn live_through(cluster: &Cluster, case: Case<'_>) -> Expected {
         } else {
             applied.await
         }
-        cluster.writable_host().await.execute(&[&format!("INSERT INTO gen.orders VALUES ({index}, 7)")]).await;
+        cluster
+            .writable_host()
+            .await
+            .execute(&[&format!("INSERT INTO gen.orders VALUES ({index}, 7)")])
+            .await;
         writer.wait_for_acknowledged(3).await;
     }
 
     let primary = cluster.writable_host().await;
     let paused = writer.pause_between_writes().await;
-    let mut expected =
-        Expected { contents: contents(&primary), written: writer.so_far(), target: jiff::Timestamp::now().to_string() };
+    let mut expected = Expected {
+        contents: contents(&primary),
+        written: writer.so_far(),
+        target: jiff::Timestamp::now().to_string(),
+    };
     let mistake = match case.mistake {
         "update" => "UPDATE gen.orders SET total = 0",
         "delete" => "DELETE FROM gen.orders",
@@ -150,12 +185,27 @@ async fn live_through(cluster: &Cluster, case: Case<'_>) -> Expected {
     writer.wait_for_acknowledged(3).await;
     writer.stop().await;
 
-    let found = restore(cluster, db1, &format!("--find gen.orders --since {} --json", expected.target)).await.json();
+    let found = restore(
+        cluster,
+        db1,
+        &format!("--find gen.orders --since {} --json", expected.target),
+    )
+    .await
+    .json();
     let first = &found["transactions"][0];
-    assert!(found["total"] == 1 && first["kinds"][0] == case.mistake.to_uppercase(), "{found}");
-    assert!(case.mistake == "drop" || first["rows"] == case.history.split(',').count(), "{found}");
+    assert!(
+        found["total"] == 1 && first["kinds"][0] == case.mistake.to_uppercase(),
+        "{found}"
+    );
+    assert!(
+        case.mistake == "drop" || first["rows"] == case.history.split(',').count(),
+        "{found}"
+    );
     if case.target == "gtid" {
-        first["gtid"].as_str().expect("it has a GTID").clone_into(&mut expected.target);
+        first["gtid"]
+            .as_str()
+            .expect("it has a GTID")
+            .clone_into(&mut expected.target);
     }
     expected
 }
@@ -180,21 +230,34 @@ async fn bring_to_target(cluster: &Cluster, host: &Host, case: Case<'_>, expecte
         host.value("SELECT @@global.gtid_executed").await
     } else {
         options += &format!(" --from {}/../backup", host.folder.display());
-        shell(host, "zcat -f ../backup | tr -d '\\n' | grep -ao 'GTID_PURGED=[^;]*' | cut -d \"'\" -f 4")
+        shell(
+            host,
+            "zcat -f ../backup | tr -d '\\n' | grep -ao 'GTID_PURGED=[^;]*' | cut -d \"'\" -f 4",
+        )
     };
     if case.host == "pair" {
-        assert!(restore(cluster, host, &options).await.expect_code(5).stderr.contains("--allow-degraded"));
+        assert!(
+            restore(cluster, host, &options)
+                .await
+                .expect_code(5)
+                .stderr
+                .contains("--allow-degraded")
+        );
         options += " --allow-degraded";
     }
 
     let mut has_logs = false;
     for other in cluster.hosts.iter().filter(|other| other.name != host.name) {
-        has_logs |= other.value::<bool>(&format!("SELECT GTID_SUBSET(@@global.gtid_purged, '{backup}')")).await;
+        has_logs |= other
+            .value::<bool>(&format!("SELECT GTID_SUBSET(@@global.gtid_purged, '{backup}')"))
+            .await;
     }
 
     let state = async || {
-        let server =
-            shell(host, "mysqldump --skip-comments --set-gtid-purged=OFF gen; mysql -e 'SELECT @@gtid_purged'");
+        let server = shell(
+            host,
+            "mysqldump --skip-comments --set-gtid-purged=OFF gen; mysql -e 'SELECT @@gtid_purged'",
+        );
         (server, cluster.tree.get("control/maintenance").await)
     };
     let primary = cluster.writable_host().await;
@@ -202,9 +265,17 @@ async fn bring_to_target(cluster: &Cluster, host: &Host, case: Case<'_>, expecte
         catch_up(&primary, cluster).await;
     }
     let before = state().await;
-    restore(cluster, host, &format!("{options} --dry-run")).await.expect_code(if has_logs { 0 } else { 5 });
+    restore(cluster, host, &format!("{options} --dry-run"))
+        .await
+        .expect_code(if has_logs { 0 } else { 5 });
     if !has_logs {
-        assert!(restore(cluster, host, &options).await.expect_code(5).stderr.contains("binary logs"));
+        assert!(
+            restore(cluster, host, &options)
+                .await
+                .expect_code(5)
+                .stderr
+                .contains("binary logs")
+        );
     }
     assert_eq!(state().await, before);
     if !has_logs {
@@ -214,31 +285,58 @@ async fn bring_to_target(cluster: &Cluster, host: &Host, case: Case<'_>, expecte
     restore(cluster, host, &options).await.expect_code(0);
     assert_eq!(contents(host), expected.contents);
     assert_eq!(missing(host, &expected.written.acknowledged_ids()).await, Ok([].into()));
-    assert!(cluster.subcommand("db1", &["status"]).await.stdout.contains("restore --rejoin"));
+    assert!(
+        cluster
+            .subcommand("db1", &["status"])
+            .await
+            .stdout
+            .contains("restore --rejoin")
+    );
     true
 }
 
 async fn replace_files(cluster: &Cluster, host: &Host) {
-    cluster.subcommand(&host.name, &["maintenance", "on"]).await.expect_code(0);
+    cluster
+        .subcommand(&host.name, &["maintenance", "on"])
+        .await
+        .expect_code(0);
     host.stop(Kind::Mysqld).await;
-    shell(host, "cp -a mysql/mysqld-auto.cnf mysql/*.pem ../backup; rm -r mysql; mv ../backup mysql");
+    shell(
+        host,
+        "cp -a mysql/mysqld-auto.cnf mysql/*.pem ../backup; rm -r mysql; mv ../backup mysql",
+    );
     cluster.start_mysqld(&host.name).await;
 }
 
 async fn rejoin(cluster: &Cluster, host: &Host) {
-    let identity = async || host.value::<String>("SELECT CONCAT(@@server_uuid, @@server_id, @@event_scheduler)").await;
+    let identity = async || {
+        host.value::<String>("SELECT CONCAT(@@server_uuid, @@server_id, @@event_scheduler)")
+            .await
+    };
     let before = identity().await;
     let output = restore(cluster, host, "--rejoin").await.expect_code(0);
-    assert_eq!(identity().await, before, "a good backup needs no clone: {}", output.stdout);
+    assert_eq!(
+        identity().await,
+        before,
+        "a good backup needs no clone: {}",
+        output.stdout
+    );
 }
 
 async fn discard(cluster: &Cluster, host: &Host, writer: Writer, expected: &Expected) {
-    let plan = restore(cluster, host, "--discard-later-writes --dry-run").await.expect_code(0).stdout;
+    let plan = restore(cluster, host, "--discard-later-writes --dry-run")
+        .await
+        .expect_code(0)
+        .stdout;
     writer.wait_for_acknowledged(1).await;
     if plan.contains("restart mysqld") {
         // These servers have no supervisor.
         assert!(
-            restore(cluster, host, "--discard-later-writes").await.expect_code(1).stderr.contains("restart mysqld")
+            restore(cluster, host, "--discard-later-writes")
+                .await
+                .expect_code(1)
+                .stderr
+                .contains("restart mysqld")
         );
         host.stop(Kind::Mysqld).await;
         cluster.start_mysqld(&host.name).await;
@@ -250,26 +348,47 @@ async fn discard(cluster: &Cluster, host: &Host, writer: Writer, expected: &Expe
     writer.wait_for_acknowledged(1).await;
     let mut written = writer.stop().await;
     let history = cluster.subcommand("db1", &["history", "--last", "1"]).await.stdout;
-    assert!(history.contains("restored") && !history.contains("none known"), "{history}");
-    println!("writes stopped for {:.1?}", written.gap_before(&host.name, chosen).expect("the role has moved").length());
+    assert!(
+        history.contains("restored") && !history.contains("none known"),
+        "{history}"
+    );
+    println!(
+        "writes stopped for {:.1?}",
+        written
+            .gap_before(&host.name, chosen)
+            .expect("the role has moved")
+            .length()
+    );
 
     // Each write is in the archive or in the new data, and never in both.
-    let archive =
-        shell(host, "mysqlbinlog --verify-binlog-checksum --verbose state/discarded/*.binlog | grep -a '^### '");
+    let archive = shell(
+        host,
+        "mysqlbinlog --verify-binlog-checksum --verbose state/discarded/*.binlog | grep -a '^### '",
+    );
     let acknowledged = written.acknowledged_ids();
     let discarded = missing(host, &acknowledged).await.expect("the primary answers");
     for id in &acknowledged {
         let is_old = written.writes[id].host != host.name;
-        assert_eq!([discarded.contains(id), archive.contains(&format!("@1={id}\n"))], [is_old; 2], "write {id}");
+        assert_eq!(
+            [discarded.contains(id), archive.contains(&format!("@1={id}\n"))],
+            [is_old; 2],
+            "write {id}"
+        );
     }
     assert!(archive.contains("`gen`.`t99`"), "a compressed transaction is saved too");
     written.writes.retain(|_, write| write.host == host.name);
     assert_nothing_lost(cluster, &written).await;
 
-    host.execute(&[&format!("DELETE FROM app.t WHERE id >= {}", written.writes.keys().min().expect("it has written"))])
-        .await;
+    host.execute(&[&format!(
+        "DELETE FROM app.t WHERE id >= {}",
+        written.writes.keys().min().expect("it has written")
+    )])
+    .await;
     catch_up(host, cluster).await;
-    cluster.hosts.iter().for_each(|member| assert_eq!(contents(member), expected.contents, "{}", member.name));
+    cluster
+        .hosts
+        .iter()
+        .for_each(|member| assert_eq!(contents(member), expected.contents, "{}", member.name));
     wait_for("the events run", LIMIT, async || {
         let sql = "SELECT MIN(STATUS = 'ENABLED') AND @@event_scheduler = 'ON' FROM information_schema.EVENTS";
         host.value::<bool>(sql).await.then_some(()).ok_or_else(String::new)
@@ -291,6 +410,8 @@ fn a_restore_has_exactly_the_writes_before_the_mistake() {
         let result = Box::pin(work(sandbox, Case::parse(name))).await;
         println!("{name}: {result}");
     };
-    runner.run(clusters(1, 2, 8), cases.into_iter(), run, |name, text| runner.report(&name, &text));
+    runner.run(clusters(1, 2, 8), cases.into_iter(), run, |name, text| {
+        runner.report(&name, &text)
+    });
     runner.assert_no_findings();
 }

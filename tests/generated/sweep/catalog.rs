@@ -145,13 +145,23 @@ impl Catalog {
         }
         let Statements { fixture, actions } = read("statements.yaml");
         let (hints, exceptions, plan) = (read("variables.yaml"), read("exceptions.yaml"), read("plan.yaml"));
-        Self { fixture, hints, exceptions, statements: actions, plan }
+        Self {
+            fixture,
+            hints,
+            exceptions,
+            statements: actions,
+            plan,
+        }
     }
 
     /// Turns filters into patterns. One without a target matches any part of a name.
     pub(crate) fn patterns(&self, filters: &[String]) -> Vec<String> {
         let patterns = filters.iter().flat_map(|filter| match filter.as_str() {
-            "statements" => self.statements.keys().map(|name| format!("{name}@* app:{name}@*")).collect(),
+            "statements" => self
+                .statements
+                .keys()
+                .map(|name| format!("{name}@* app:{name}@*"))
+                .collect(),
             "failover" => vec!["*@primary *@replica *@follower *@both".to_owned()],
             "sites" => vec!["*@source *@feeder *@leader".to_owned()],
             "variables" => vec!["*set:*".to_owned()],
@@ -167,14 +177,31 @@ impl Catalog {
         let mut add = |name: &str, action: &Action, by_app: bool| {
             let on = action.on.as_deref().unwrap_or(&Target::USUAL);
             let applies = |target: &Target| target.in_one_cluster().iter().any(|like| on.contains(like));
-            let sites: Vec<Target> =
-                [Target::Source, Target::Feeder, Target::Leader].into_iter().filter(applies).collect();
+            let sites: Vec<Target> = [Target::Source, Target::Feeder, Target::Leader]
+                .into_iter()
+                .filter(applies)
+                .collect();
             // With a standby, the second replication account that matters is the leader's.
             let [steps, undo] = [&action.steps, &action.undo].map(|steps| steps.replace("repl_db3", "repl_db4"));
-            for (targets, action) in [(on, action.clone()), (&sites[..], Action { steps, undo, ..action.clone() })] {
+            for (targets, action) in [
+                (on, action.clone()),
+                (
+                    &sites[..],
+                    Action {
+                        steps,
+                        undo,
+                        ..action.clone()
+                    },
+                ),
+            ] {
                 let action = Arc::new(action);
                 for &target in targets {
-                    cases.push(Case { name: target.case_name(name), action: Arc::clone(&action), target, by_app });
+                    cases.push(Case {
+                        name: target.case_name(name),
+                        action: Arc::clone(&action),
+                        target,
+                        by_app,
+                    });
                 }
             }
         };
@@ -195,13 +222,18 @@ impl Catalog {
         let mut kinds: BTreeMap<_, Vec<Vec<Case>>> = BTreeMap::new();
         let mut all = Vec::new();
         for case in cases {
-            let is_allowed = self.exceptions.iter().any(|exception| matches_any(&exception.allow, &case.name));
+            let is_allowed = self
+                .exceptions
+                .iter()
+                .any(|exception| matches_any(&exception.allow, &case.name));
             if is_allowed || case.is_planned_as(&self.plan.alone) {
                 all.push(vec![case]);
                 continue;
             }
             let group = self.plan.groups.iter().position(|group| case.is_planned_as(group));
-            let batches = kinds.entry((case.target, case.by_app, case.action.variable.is_some(), group)).or_default();
+            let batches = kinds
+                .entry((case.target, case.by_app, case.action.variable.is_some(), group))
+                .or_default();
             let fits = |batch: &&mut Vec<Case>| match &case.action.variable {
                 Some(_) => batch.iter().all(|other| other.action.variable != case.action.variable),
                 None => batch.len() < MAX_STATEMENTS,
@@ -224,8 +256,12 @@ pub(crate) fn matches_any(patterns: &str, name: &str) -> bool {
 }
 
 fn matches(pattern: &str, name: &str) -> bool {
-    let Some((start, pattern)) = pattern.split_once('*') else { return pattern == name };
-    let Some(name) = name.strip_prefix(start) else { return false };
+    let Some((start, pattern)) = pattern.split_once('*') else {
+        return pattern == name;
+    };
+    let Some(name) = name.strip_prefix(start) else {
+        return false;
+    };
     (0..=name.len()).any(|skipped| name.get(skipped..).is_some_and(|rest| matches(pattern, rest)))
 }
 
@@ -238,5 +274,10 @@ fn patterns_match_whole_names() {
 
 #[test]
 fn every_exception_has_a_reason() {
-    assert!(Catalog::load().exceptions.iter().all(|exception| !exception.reason.is_empty()));
+    assert!(
+        Catalog::load()
+            .exceptions
+            .iter()
+            .all(|exception| !exception.reason.is_empty())
+    );
 }

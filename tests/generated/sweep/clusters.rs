@@ -19,11 +19,21 @@ impl Clusters {
         // A fixed winner makes the cases on one replica repeatable.
         let options = options.set("db2", "failover.priority", 200);
         let zookeeper = vec!["tickTime=2000".into()];
-        let options = ClusterOptions { own_accounts: true, zookeeper, mysqld: light_mysqld(), ..options };
+        let options = ClusterOptions {
+            own_accounts: true,
+            zookeeper,
+            mysqld: light_mysqld(),
+            ..options
+        };
         match has_standby {
             true => {
-                let standby = ClusterOptions { hosts: 2, ..options.clone() };
-                Self::Two(Box::new(Sites::with_round_trip(sandbox, options, standby, Duration::from_millis(1)).await))
+                let standby = ClusterOptions {
+                    hosts: 2,
+                    ..options.clone()
+                };
+                Self::Two(Box::new(
+                    Sites::with_round_trip(sandbox, options, standby, Duration::from_millis(1)).await,
+                ))
             }
             false => Self::One(Box::new(Cluster::start(sandbox, options).await)),
         }
@@ -54,7 +64,9 @@ impl Clusters {
 
     /// Returns the cluster of a host.
     pub(crate) fn of(&self, host: &str) -> &Cluster {
-        self.all().find(|cluster| cluster.hosts.iter().any(|it| it.name == host)).expect("the host exists")
+        self.all()
+            .find(|cluster| cluster.hosts.iter().any(|it| it.name == host))
+            .expect("the host exists")
     }
 
     pub(crate) fn host(&self, name: &str) -> &Arc<Host> {

@@ -20,13 +20,26 @@ impl Bench<'_> {
         let (source, standby) = (self.clusters.source(), self.standby());
         for user in standby.hosts.iter().map(|host| standby.options.account(&host.name)) {
             let create = format!("CREATE USER IF NOT EXISTS {user} IDENTIFIED BY 'repl-secret'");
-            source.host("db1").execute(&[&create, &format!("GRANT REPLICATION SLAVE ON *.* TO {user}")]).await;
+            source
+                .host("db1")
+                .execute(&[&create, &format!("GRANT REPLICATION SLAVE ON *.* TO {user}")])
+                .await;
         }
         support::test_bed::at_rest(standby, "db4").await;
         let ensemble = source.ensemble().join(",");
-        let follow = ["standby", "follow", &source.options.name, "--zookeeper", &ensemble, "--keep-data"];
+        let follow = [
+            "standby",
+            "follow",
+            &source.options.name,
+            "--zookeeper",
+            &ensemble,
+            "--keep-data",
+        ];
         standby.subcommand_within("db4", &follow, LIMIT).await.expect_code(0);
-        standby.subcommand_within("db4", &["verify"], LIMIT).await.expect_code(0);
+        standby
+            .subcommand_within("db4", &["verify"], LIMIT)
+            .await
+            .expect_code(0);
         wait_for("db2 feeds a standby that is ready", LIMIT, async || {
             sleep(Duration::from_millis(500)).await;
             let result = self.is_linked().await;
@@ -34,7 +47,10 @@ impl Bench<'_> {
             if result.as_ref().is_err_and(|why| why == OTHER_FEEDER) {
                 let address = source.host("db2").address;
                 let change = format!("CHANGE REPLICATION SOURCE TO SOURCE_HOST='{address}', SOURCE_PORT={MYSQL_PORT}");
-                standby.host("db4").execute(&["STOP REPLICA", &change, "START REPLICA"]).await;
+                standby
+                    .host("db4")
+                    .execute(&["STOP REPLICA", &change, "START REPLICA"])
+                    .await;
             }
             result
         })
@@ -43,12 +59,17 @@ impl Bench<'_> {
 
     /// Fails unless both sides are ready, and db2 feeds db4.
     async fn is_linked(&self) -> Result<(), String> {
-        let statuses = [self.status(self.clusters.source()).await, self.status(self.standby()).await];
+        let statuses = [
+            self.status(self.clusters.source()).await,
+            self.status(self.standby()).await,
+        ];
         if !(statuses.iter().all(|it| is_ready(it) && it["healthy"] == true) && statuses[1]["link"]["leader"] == "db4")
         {
             return Err(describe(&statuses));
         }
-        let source = statuses[1]["members"][0]["agent"]["server"]["source"]["address"].as_str().unwrap_or_default();
+        let source = statuses[1]["members"][0]["agent"]["server"]["source"]["address"]
+            .as_str()
+            .unwrap_or_default();
         let is_fed_by_db2 = source == format!("{}:{MYSQL_PORT}", self.clusters.host("db2").address);
         is_fed_by_db2.then_some(()).ok_or(OTHER_FEEDER.to_owned())
     }
@@ -56,7 +77,13 @@ impl Bench<'_> {
     /// Runs the checks after the actions have had time to show.
     pub(super) async fn check_sites(&mut self, mut applied: Vec<Applied>, writers: [Writer; 2], outcome: &mut Outcome) {
         let [writer, next] = writers;
-        let status = async |host| self.clusters.of(host).subcommand(host, &["status", "--json"]).await.json();
+        let status = async |host| {
+            self.clusters
+                .of(host)
+                .subcommand(host, &["status", "--json"])
+                .await
+                .json()
+        };
         let statuses = [status("db3").await, status("db5").await];
         (outcome.ready, outcome.status) = (statuses.iter().any(is_ready), describe(&statuses));
         if !outcome.ready {
@@ -68,11 +95,16 @@ impl Bench<'_> {
         }
         self.clusters.renice(-20);
         let since = Instant::now();
-        let drill =
-            self.standby().subcommand_within("db5", &["standby", "switchover", "--timeout", "10s"], LIMIT).await;
+        let drill = self
+            .standby()
+            .subcommand_within("db5", &["standby", "switchover", "--timeout", "10s"], LIMIT)
+            .await;
         self.clusters.renice(0);
         if drill.code != 0 {
-            return outcome.fail(Check::Drill, Err(format!("exit code {}: {}", drill.code, drill.stderr.trim_end())));
+            return outcome.fail(
+                Check::Drill,
+                Err(format!("exit code {}: {}", drill.code, drill.stderr.trim_end())),
+            );
         }
         outcome.outage = Some(since.elapsed());
         let since = Instant::now();
@@ -83,7 +115,10 @@ impl Bench<'_> {
         drop(next);
         if written.counts().0 == 0 {
             let status = trial::describe(&self.status(self.standby()).await);
-            outcome.fail(Check::Drill, Err(format!("no write since: {:?}; then: {status}", written.first_error())));
+            outcome.fail(
+                Check::Drill,
+                Err(format!("no write since: {:?}; then: {status}", written.first_error())),
+            );
         }
         for action in &mut applied {
             action.release(self.admin(&action.session.host.name.clone())).await;
@@ -103,8 +138,12 @@ impl Bench<'_> {
 
     /// Keeps the servers for the next trial if a cheap undo restores them. New ones take longer than the trial.
     async fn keep_if_undone(&mut self, mut applied: Vec<Applied>, outcome: &Outcome) {
-        let ([action], [case]) = (&mut applied[..], &outcome.applied[..]) else { return };
-        let is_cheap = !["rebuild", "boot", "rejoin"].iter().any(|step| case.action.undo.contains(step));
+        let ([action], [case]) = (&mut applied[..], &outcome.applied[..]) else {
+            return;
+        };
+        let is_cheap = !["rebuild", "boot", "rejoin"]
+            .iter()
+            .any(|step| case.action.undo.contains(step));
         let admin = self.admins.get_mut(&action.session.host.name).expect("the host exists");
         if !(is_cheap && outcome.failures.is_empty() && action.undo(&self.clusters, admin).await.is_empty()) {
             return;
@@ -138,10 +177,16 @@ fn is_ready(status: &Value) -> bool {
 
 fn describe(statuses: &[Value; 2]) -> String {
     let side = |status: &Value| {
-        let link = status["link"]["obstacle"].as_str().unwrap_or(if is_ready(status) { "ready" } else { "no link" });
+        let link = status["link"]["obstacle"]
+            .as_str()
+            .unwrap_or(if is_ready(status) { "ready" } else { "no link" });
         // The forecast of a failover that is ready names hosts, but no cause.
         let rest = trial::describe(status);
-        let rest = if rest.starts_with("ready: ") { rest.split_once(" | ").unwrap_or_default().1 } else { &rest };
+        let rest = if rest.starts_with("ready: ") {
+            rest.split_once(" | ").unwrap_or_default().1
+        } else {
+            &rest
+        };
         format!("site switchover: {link} | {rest}")
     };
     format!("SOURCE {} || STANDBY {}", side(&statuses[0]), side(&statuses[1]))

@@ -38,10 +38,19 @@ fn finish(runner: &Runner<Job>, report: &mut Report, outcome: Outcome) {
     let cases = &outcome.applied;
     let failed = report.is_unexpected(&outcome);
     let next: Vec<Job> = if cases.len() > 1 && (failed || !outcome.ready) {
-        cases.chunks(part_size(cases.len())).map(|part| Job { cases: part.to_vec(), fresh: false }).collect()
+        cases
+            .chunks(part_size(cases.len()))
+            .map(|part| Job {
+                cases: part.to_vec(),
+                fresh: false,
+            })
+            .collect()
     } else if failed && !outcome.earlier.is_empty() {
         // An earlier case on the same servers may be to blame. The failure is reported either way.
-        vec![Job { cases: cases.clone(), fresh: true }]
+        vec![Job {
+            cases: cases.clone(),
+            fresh: true,
+        }]
     } else {
         Vec::new()
     };
@@ -65,16 +74,26 @@ fn every_statement_and_variable() {
     let catalog = &Catalog::load();
     let runner = Runner::new("sweep", &catalog.plan.sample);
     let server = support::run("sweep", async |sandbox| {
-        variables::survey(Bench::start(&sandbox, &catalog.fixture, false).await.clusters.source(), catalog).await
+        variables::survey(
+            Bench::start(&sandbox, &catalog.fixture, false).await.clusters.source(),
+            catalog,
+        )
+        .await
     });
     let mut report = Report::new(&runner, catalog, &server);
     let batches = catalog.batches(report.select(catalog.cases(&server), &catalog.patterns(&runner.filters)));
     let batches = search::draw(batches);
     let report = Mutex::new(report);
     for (has_standby, per_core) in [(false, 4), (true, 2)] {
-        let batches = batches.iter().filter(|cases| cases[0].target.has_standby() == has_standby).cloned();
+        let batches = batches
+            .iter()
+            .filter(|cases| cases[0].target.has_standby() == has_standby)
+            .cloned();
         let clusters = runner::clusters(per_core, 1, usize::MAX);
-        println!("sweep: {} batches, up to {clusters} at once; with a standby: {has_standby}", batches.clone().count());
+        println!(
+            "sweep: {} batches, up to {clusters} at once; with a standby: {has_standby}",
+            batches.clone().count()
+        );
         let work = async |sandbox: &Sandbox, job: &mut Job| {
             let mut bench = Bench::start(sandbox, &catalog.fixture, has_standby).await;
             loop {
@@ -84,10 +103,19 @@ fn every_statement_and_variable() {
                 *job = next;
             }
         };
-        runner.run(clusters, batches.map(|cases| Job { cases, fresh: false }), work, |job, text| {
-            let outcome = Outcome { applied: job.cases, failures: vec![(Check::Sweep, text)], ..Outcome::default() };
-            finish(&runner, &mut lock(&report), outcome);
-        });
+        runner.run(
+            clusters,
+            batches.map(|cases| Job { cases, fresh: false }),
+            work,
+            |job, text| {
+                let outcome = Outcome {
+                    applied: job.cases,
+                    failures: vec![(Check::Sweep, text)],
+                    ..Outcome::default()
+                };
+                finish(&runner, &mut lock(&report), outcome);
+            },
+        );
     }
     lock(&report).summarize();
     runner.assert_no_findings();

@@ -41,7 +41,11 @@ impl<'a> Report<'a> {
             runner,
             started: Instant::now(),
             folder,
-            exceptions: catalog.exceptions.iter().map(|exception| (exception.clone(), BTreeSet::new())).collect(),
+            exceptions: catalog
+                .exceptions
+                .iter()
+                .map(|exception| (exception.clone(), BTreeSet::new()))
+                .collect(),
             untried: server.statements.iter().cloned().collect(),
             without_values: server.without_values.clone(),
             size: format!(
@@ -58,7 +62,10 @@ impl<'a> Report<'a> {
 
     /// Returns whether an exception's `patterns` cover `name`, and records that.
     fn excuse(&mut self, name: &str, patterns: impl Fn(&Exception) -> &str) -> bool {
-        let found = self.exceptions.iter_mut().find(|(exception, _)| matches_any(patterns(exception), name));
+        let found = self
+            .exceptions
+            .iter_mut()
+            .find(|(exception, _)| matches_any(patterns(exception), name));
         found.map(|(_, used)| used.insert(name.to_owned())).is_some()
     }
 
@@ -67,7 +74,10 @@ impl<'a> Report<'a> {
         let statements = |cases: &[Case]| cases.iter().filter(|case| case.action.variable.is_none()).count();
         let before = statements(&cases);
         for filter in filters {
-            assert!(cases.iter().any(|case| matches_any(filter, &case.name)), "no case matches {filter}");
+            assert!(
+                cases.iter().any(|case| matches_any(filter, &case.name)),
+                "no case matches {filter}"
+            );
         }
         cases.retain(|case| filters.is_empty() || filters.iter().any(|filter| matches_any(filter, &case.name)));
         if statements(&cases) < before || support::search::draw_size().is_some() {
@@ -91,7 +101,10 @@ impl<'a> Report<'a> {
     pub(crate) fn is_unexpected(&self, outcome: &Outcome) -> bool {
         outcome.failures.iter().any(|(check, _)| {
             let [case] = &outcome.applied[..] else { return true };
-            !self.exceptions.iter().any(|(exception, _)| matches_any(allowed(exception, *check), &case.name))
+            !self
+                .exceptions
+                .iter()
+                .any(|(exception, _)| matches_any(allowed(exception, *check), &case.name))
         })
     }
 
@@ -99,12 +112,17 @@ impl<'a> Report<'a> {
     pub(crate) fn record(&mut self, outcome: Outcome, is_final: bool, left: usize) {
         self.untried.retain(|kind| !outcome.statements.contains(kind));
         for (case, error) in &outcome.refused {
-            self.results.insert(case.name.clone(), ("refused by MySQL", error.clone()));
+            self.results
+                .insert(case.name.clone(), ("refused by MySQL", error.clone()));
         }
         for (case, error) in &outcome.broken {
             let failures = vec![(Check::Sweep, format!("cannot apply it: {error}"))];
             self.results.insert(case.name.clone(), ("not applied", error.clone()));
-            self.finding(&Outcome { applied: vec![case.clone()], failures, ..Outcome::default() });
+            self.finding(&Outcome {
+                applied: vec![case.clone()],
+                failures,
+                ..Outcome::default()
+            });
         }
         let Some(first) = outcome.applied.first() else { return };
         self.trials += 1;
@@ -116,13 +134,29 @@ impl<'a> Report<'a> {
             (false, true, true) => "ready",
             (false, true, false) => "not ready",
         };
-        let more =
-            if outcome.applied.len() > 1 { format!(" and {} more", outcome.applied.len() - 1) } else { String::new() };
-        let checks: String = outcome.failures.iter().map(|(check, _)| format!(" [{check:?}]")).collect();
-        let (seconds, next) = (self.started.elapsed().as_secs(), if is_final { "" } else { ", narrowing down" });
-        println!("{seconds:4} s, {left:3} left: {}{more}: {result}{checks}{next}", first.name);
+        let more = if outcome.applied.len() > 1 {
+            format!(" and {} more", outcome.applied.len() - 1)
+        } else {
+            String::new()
+        };
+        let checks: String = outcome
+            .failures
+            .iter()
+            .map(|(check, _)| format!(" [{check:?}]"))
+            .collect();
+        let (seconds, next) = (
+            self.started.elapsed().as_secs(),
+            if is_final { "" } else { ", narrowing down" },
+        );
+        println!(
+            "{seconds:4} s, {left:3} left: {}{more}: {result}{checks}{next}",
+            first.name
+        );
         if !is_final {
-            println!("    {}", outcome.failures.first().map_or(&outcome.status, |(_, text)| text));
+            println!(
+                "    {}",
+                outcome.failures.first().map_or(&outcome.status, |(_, text)| text)
+            );
             return self.suspects.extend(failed.then_some(outcome));
         }
         for case in &outcome.applied {
@@ -156,7 +190,8 @@ impl<'a> Report<'a> {
         for (check, why) in &outcome.failures {
             text += &format!("\n    failed: {}: {why}", check_title(*check));
         }
-        self.runner.report(&names.join(" "), &format!("{text}\n    logs:   {}", logs.display()));
+        self.runner
+            .report(&names.join(" "), &format!("{text}\n    logs:   {}", logs.display()));
     }
 
     /// Reports the findings that only the whole run shows, and prints the summary.
@@ -171,41 +206,66 @@ impl<'a> Report<'a> {
         }
         for kind in std::mem::take(&mut self.untried) {
             if !self.excuse(&kind, |exception| &exception.statements) {
-                self.runner
-                    .report("statements", &format!("no action runs the statement {kind}; add one to statements.yaml"));
+                self.runner.report(
+                    "statements",
+                    &format!("no action runs the statement {kind}; add one to statements.yaml"),
+                );
             }
         }
         for name in std::mem::take(&mut self.without_values) {
             if !self.excuse(&format!("set:{name}="), |exception| &exception.skip) {
-                self.runner
-                    .report("variables", &format!("no other value of {name} is known; add one to variables.yaml"));
+                self.runner.report(
+                    "variables",
+                    &format!("no other value of {name} is known; add one to variables.yaml"),
+                );
             }
         }
 
         println!("\nsweep: {}", self.size);
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
-        self.results.values().for_each(|(result, _)| *counts.entry(result).or_default() += 1);
+        self.results
+            .values()
+            .for_each(|(result, _)| *counts.entry(result).or_default() += 1);
         counts.iter().for_each(|(result, count)| println!("{count:8} {result}"));
-        let (crashes, longest) = (self.outages.len(), self.outages.iter().max().copied().unwrap_or_default());
+        let (crashes, longest) = (
+            self.outages.len(),
+            self.outages.iter().max().copied().unwrap_or_default(),
+        );
         let (trials, seconds) = (self.trials, self.started.elapsed().as_secs());
         println!(
             "sweep: {trials} trials in {seconds} s; {crashes} failovers or drills in time, the longest in {longest:.1?}"
         );
-        let lines = self.results.iter().map(|(name, (result, details))| format!("{name}\t{result}\t{details}\n"));
+        let lines = self
+            .results
+            .iter()
+            .map(|(name, (result, details))| format!("{name}\t{result}\t{details}\n"));
         let file = self.folder.join("cases.tsv");
         std::fs::write(&file, lines.collect::<String>()).expect("the results can be written");
         println!("sweep: the result of each case is in {}", file.display());
         for (exception, used) in self.exceptions.iter().filter(|(_, used)| !used.is_empty()) {
-            let Exception { statements, skip, allow, reason, .. } = exception;
+            let Exception {
+                statements,
+                skip,
+                allow,
+                reason,
+                ..
+            } = exception;
             let kind = if allow.is_empty() { "not run" } else { "allowed to fail" };
-            println!("EXCEPTION, {} {kind}: {statements}{skip}{allow}\n    {reason}", used.len());
+            println!(
+                "EXCEPTION, {} {kind}: {statements}{skip}{allow}\n    {reason}",
+                used.len()
+            );
         }
     }
 }
 
 /// Returns the patterns of the cases that may fail `check`.
 fn allowed(exception: &Exception, check: Check) -> &str {
-    if exception.checks.contains(&check) { &exception.allow } else { "" }
+    if exception.checks.contains(&check) {
+        &exception.allow
+    } else {
+        ""
+    }
 }
 
 fn check_title(check: Check) -> &'static str {

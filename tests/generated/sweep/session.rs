@@ -36,7 +36,12 @@ pub(crate) struct Session {
 impl Session {
     /// Creates a session that connects when it is first used, and again after its connection has closed.
     pub(crate) fn new(host: &Arc<Host>, by_app: bool) -> Self {
-        Self { host: Arc::clone(host), by_app, id: None, conn: None }
+        Self {
+            host: Arc::clone(host),
+            by_app,
+            id: None,
+            conn: None,
+        }
     }
 
     pub(crate) async fn connect(&mut self) -> Result<&mut Conn, SqlError> {
@@ -50,7 +55,9 @@ impl Session {
             Ok(conn) => conn,
             Err(_) => self.host.connect(self.by_app).await.map_err(SqlError::NotSent)?,
         };
-        conn.query_drop(DEFAULTS).await.map_err(|error| SqlError::NotSent(error.to_string()))?;
+        conn.query_drop(DEFAULTS)
+            .await
+            .map_err(|error| SqlError::NotSent(error.to_string()))?;
         self.id = Some(conn.id());
         Ok(self.conn.insert(conn))
     }
@@ -59,7 +66,10 @@ impl Session {
     pub(crate) async fn rows(&mut self, sql: &str) -> Result<Vec<Vec<Option<String>>>, SqlError> {
         let text = |value| mysql_async::from_value::<Option<Vec<u8>>>(value).map(|bytes| lossy(&bytes));
         match tokio::time::timeout(PATIENCE, self.connect().await?.query::<Row, _>(sql)).await {
-            Ok(Ok(rows)) => Ok(rows.into_iter().map(|row| row.unwrap().into_iter().map(text).collect()).collect()),
+            Ok(Ok(rows)) => Ok(rows
+                .into_iter()
+                .map(|row| row.unwrap().into_iter().map(text).collect())
+                .collect()),
             Ok(Err(mysql_async::Error::Server(error))) => Err(SqlError::Refused(error.code, error.message)),
             _ => {
                 self.conn = None;
@@ -70,7 +80,12 @@ impl Session {
 
     /// Returns the last column.
     pub(crate) async fn column(&mut self, sql: &str) -> Result<Vec<String>, SqlError> {
-        Ok(self.rows(sql).await?.into_iter().filter_map(|mut row| row.pop()?).collect())
+        Ok(self
+            .rows(sql)
+            .await?
+            .into_iter()
+            .filter_map(|mut row| row.pop()?)
+            .collect())
     }
 
     /// Returns a single value, or `None` for NULL.

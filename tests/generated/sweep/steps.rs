@@ -12,8 +12,18 @@ use super::catalog::Case;
 use super::clusters::Clusters;
 use super::session::{Session, SqlError, literal};
 
-const OPERATOR_STEPS: [&str; 10] =
-    ["stop-agent", "at", "sh", "run", "kill", "boot", "snapshot", "restore", "rebuild", "disconnect"];
+const OPERATOR_STEPS: [&str; 10] = [
+    "stop-agent",
+    "at",
+    "sh",
+    "run",
+    "kill",
+    "boot",
+    "snapshot",
+    "restore",
+    "rebuild",
+    "disconnect",
+];
 /// How long a clone may take. It can wait for the cluster to degrade first.
 const CLONE: Duration = Duration::from_secs(45);
 const COUNTED: &str = "SELECT SUBSTRING(EVENT_NAME, 15) \
@@ -52,8 +62,13 @@ impl Applied {
         kinds: &mut BTreeSet<String>,
     ) -> Result<Self, SqlError> {
         let (session, undo) = (Session::new(&admin.host, case.by_app), case.action.undo.clone());
-        let mut applied =
-            Self { case: case.clone(), session, undo, background: JoinSet::new(), background_ids: Vec::new() };
+        let mut applied = Self {
+            case: case.clone(),
+            session,
+            undo,
+            background: JoinSet::new(),
+            background_ids: Vec::new(),
+        };
         if let Some(name) = case.action.variable.as_ref().filter(|_| applied.undo.is_empty()) {
             let old = admin.value(&format!("SELECT @@global.{name}")).await?;
             applied.undo = format!("SET GLOBAL {name} = {}", literal(old.as_deref()));
@@ -71,10 +86,15 @@ impl Applied {
         if let Some(id) = applied.session.id.filter(|_| !case.by_app) {
             applied.session.finish_statement().await;
             kinds.extend(
-                admin.column(&format!("{COUNTED} AND THREAD_ID = PS_THREAD_ID({id})")).await.unwrap_or_default(),
+                admin
+                    .column(&format!("{COUNTED} AND THREAD_ID = PS_THREAD_ID({id})"))
+                    .await
+                    .unwrap_or_default(),
             );
         }
-        let Some((done, error)) = refusal else { return Ok(applied) };
+        let Some((done, error)) = refusal else {
+            return Ok(applied);
+        };
         if done > 0 {
             applied.undo(clusters, admin).await;
         }
@@ -93,7 +113,12 @@ impl Applied {
             if changes_channel {
                 host.signal_if_running(Kind::Agent, Signal::STOP);
             }
-            errors.extend(self.step(clusters, step, admin).await.err().map(|error| format!("{step}: {error}")));
+            errors.extend(
+                self.step(clusters, step, admin)
+                    .await
+                    .err()
+                    .map(|error| format!("{step}: {error}")),
+            );
             if changes_channel {
                 host.signal_if_running(Kind::Agent, Signal::CONT);
             }
@@ -105,7 +130,11 @@ impl Applied {
     /// Ends the case's sessions, and with them its locks.
     pub(crate) async fn release(&mut self, admin: &mut Session) {
         self.background.shutdown().await;
-        kill(admin, self.background_ids.drain(..).chain(self.session.id.take()).collect()).await;
+        kill(
+            admin,
+            self.background_ids.drain(..).chain(self.session.id.take()).collect(),
+        )
+        .await;
     }
 
     async fn step(&mut self, clusters: &Clusters, step: &str, admin: &mut Session) -> Result<(), SqlError> {
@@ -118,9 +147,12 @@ impl Applied {
         match keyword(&step) {
             ("sleep", seconds) => sleep(Duration::from_secs(seconds.parse().expect("a number of seconds"))).await,
             ("sh", script) => drop(host.run(&["sh", "-c", script])),
-            ("run", line) => {
-                drop(clusters.of(&host.name).subcommand(&host.name, &line.split(' ').collect::<Vec<_>>()).await)
-            }
+            ("run", line) => drop(
+                clusters
+                    .of(&host.name)
+                    .subcommand(&host.name, &line.split(' ').collect::<Vec<_>>())
+                    .await,
+            ),
             ("kill", _) => host.kill(Kind::Mysqld),
             ("boot", _) if host.is_running(Kind::Mysqld) => {}
             ("boot", _) => boot(clusters, host).await,
@@ -128,12 +160,20 @@ impl Applied {
             ("start-agent", _) => host.start(Kind::Agent),
             ("snapshot", _) => {
                 host.pause(Kind::Mysqld);
-                host.run(&["sh", "-c", &format!("rm -rf '{folder}/snapshot' && cp -a '{data}' '{folder}/snapshot'")]);
+                host.run(&[
+                    "sh",
+                    "-c",
+                    &format!("rm -rf '{folder}/snapshot' && cp -a '{data}' '{folder}/snapshot'"),
+                ]);
                 host.resume(Kind::Mysqld);
             }
             ("restore", from) => {
                 let from = clusters.host(from).folder.display();
-                host.run(&["sh", "-c", &format!("rm -rf '{data}' && cp -a '{from}/snapshot' '{data}'")]);
+                host.run(&[
+                    "sh",
+                    "-c",
+                    &format!("rm -rf '{data}' && cp -a '{from}/snapshot' '{data}'"),
+                ]);
             }
             ("rebuild", _) => rebuild(clusters, host).await?,
             ("disconnect", user) => {
@@ -166,7 +206,9 @@ impl Applied {
             }
             ("change", options) => {
                 self.sql("STOP REPLICA", admin).await?;
-                let changed = self.sql(&format!("CHANGE REPLICATION SOURCE TO {options}"), admin).await;
+                let changed = self
+                    .sql(&format!("CHANGE REPLICATION SOURCE TO {options}"), admin)
+                    .await;
                 self.sql("START REPLICA", admin).await.and(changed)?;
             }
             ("try", sql) => drop(self.sql(sql, admin).await),
@@ -178,7 +220,11 @@ impl Applied {
 
     async fn sql(&mut self, sql: &str, admin: &mut Session) -> Result<(), SqlError> {
         // A batch has more variables than the server has connections.
-        let session = if self.case.action.variable.is_some() { admin } else { &mut self.session };
+        let session = if self.case.action.variable.is_some() {
+            admin
+        } else {
+            &mut self.session
+        };
         if !self.case.action.local || session.by_app || session.host.name == "db1" {
             return session.rows(sql).await.map(drop);
         }
@@ -186,7 +232,9 @@ impl Applied {
         let host = std::sync::Arc::clone(&session.host);
         host.signal_if_running(Kind::Agent, Signal::STOP);
         let result = async {
-            session.rows("SET sql_log_bin = 0, GLOBAL super_read_only = OFF").await?;
+            session
+                .rows("SET sql_log_bin = 0, GLOBAL super_read_only = OFF")
+                .await?;
             let result = session.rows(sql).await.map(drop);
             session.rows("SET GLOBAL super_read_only = ON").await.and(result)
         }
@@ -205,12 +253,21 @@ async fn kill(admin: &mut Session, ids: Vec<u32>) {
 
 /// Replaces the placeholders.
 async fn expand(clusters: &Clusters, host: &Host, step: &str) -> String {
-    let mut step = step.replace("{host}", &host.name).replace("{data}", &host.data_directory().display().to_string());
+    let mut step = step
+        .replace("{host}", &host.name)
+        .replace("{data}", &host.data_directory().display().to_string());
     for other in clusters.hosts() {
         step = step.replace(&format!("{{{}}}", other.name), &other.address.to_string());
     }
     if step.contains("{reset}") {
-        step = step.replace("{reset}", if host.is_mysql_8_0().await { "MASTER" } else { "BINARY LOGS AND GTIDS" });
+        step = step.replace(
+            "{reset}",
+            if host.is_mysql_8_0().await {
+                "MASTER"
+            } else {
+                "BINARY LOGS AND GTIDS"
+            },
+        );
     }
     if step.contains("{next}") {
         let next = "SELECT CONCAT(@@server_uuid, ':', \
@@ -232,7 +289,10 @@ async fn rebuild(clusters: &Clusters, host: &Host) -> Result<(), SqlError> {
     let mut answer = "it did not return".to_owned();
     let commands = async {
         loop {
-            let output = clusters.of(&host.name).subcommand(&host.name, &["rejoin", "--clone"]).await;
+            let output = clusters
+                .of(&host.name)
+                .subcommand(&host.name, &["rejoin", "--clone"])
+                .await;
             answer = output.stdout + &output.stderr;
             sleep(Duration::from_secs(2)).await;
         }
@@ -247,7 +307,9 @@ async fn rebuild(clusters: &Clusters, host: &Host) -> Result<(), SqlError> {
         _ = tokio::time::timeout(CLONE, commands) => {}
     }
     if host.is_running(Kind::Mysqld) {
-        return Err(SqlError::NotSent(format!("no clone within {CLONE:?} of `rejoin --clone`: {answer}")));
+        return Err(SqlError::NotSent(format!(
+            "no clone within {CLONE:?} of `rejoin --clone`: {answer}"
+        )));
     }
     boot(clusters, host).await;
     Ok(())

@@ -77,13 +77,21 @@ pub(crate) struct Bench<'a> {
 impl<'a> Bench<'a> {
     pub(crate) async fn start(sandbox: &Sandbox, fixture: &'a str, has_standby: bool) -> Self {
         let clusters = Clusters::start(sandbox, has_standby).await;
-        let mut bench = Self { clusters, fixture, admins: BTreeMap::new(), history: None };
+        let mut bench = Self {
+            clusters,
+            fixture,
+            admins: BTreeMap::new(),
+            history: None,
+        };
         bench.adopt().await;
         bench
     }
 
     async fn adopt(&mut self) {
-        self.clusters.host("db1").execute(&steps::split(self.fixture).collect::<Vec<_>>()).await;
+        self.clusters
+            .host("db1")
+            .execute(&steps::split(self.fixture).collect::<Vec<_>>())
+            .await;
         self.clusters.all().for_each(Cluster::start_agents);
         for host in self.clusters.hosts() {
             self.admins.insert(host.name.clone(), Session::new(host, false));
@@ -111,13 +119,19 @@ impl<'a> Bench<'a> {
             }
             self.adopt().await;
         }
-        let mut outcome = Outcome { earlier: self.history.take().unwrap_or_default(), ..Outcome::default() };
+        let mut outcome = Outcome {
+            earlier: self.history.take().unwrap_or_default(),
+            ..Outcome::default()
+        };
         for admin in self.admins.values_mut() {
             admin.connect().await.expect("root can log in");
         }
         let writer = Writer::start(self.clusters.source(), writer_options());
         // Its connections are opened before the actions too.
-        let on_standby = self.clusters.standby().map(|standby| Writer::start(standby, writer_options()));
+        let on_standby = self
+            .clusters
+            .standby()
+            .map(|standby| Writer::start(standby, writer_options()));
         writer.wait_for_acknowledged(2).await;
         let epoch = support::test_bed::epoch(self.clusters.source()).await;
 
@@ -133,8 +147,14 @@ impl<'a> Bench<'a> {
             None => self.check_failover(applied, writer, epoch, &mut outcome).await,
         }
         if !outcome.failures.is_empty() {
-            for (host, kind) in self.clusters.hosts().flat_map(|host| [(host, Kind::Agent), (host, Kind::Mysqld)]) {
-                outcome.logs.push((format!("{}-{}", host.name, kind.log()), host.log_tail(kind, 2000)));
+            for (host, kind) in self
+                .clusters
+                .hosts()
+                .flat_map(|host| [(host, Kind::Agent), (host, Kind::Mysqld)])
+            {
+                outcome
+                    .logs
+                    .push((format!("{}-{}", host.name, kind.log()), host.log_tail(kind, 2000)));
             }
         }
         if self.history.is_none() {
@@ -147,7 +167,12 @@ impl<'a> Bench<'a> {
     }
 
     async fn check_failover(&mut self, mut applied: Vec<Applied>, writer: Writer, epoch: u64, outcome: &mut Outcome) {
-        let status = self.clusters.source().subcommand("db3", &["status", "--json"]).await.json();
+        let status = self
+            .clusters
+            .source()
+            .subcommand("db3", &["status", "--json"])
+            .await
+            .json();
         (outcome.ready, outcome.status) = (is_ready(&status), describe(&status));
         if outcome.ready {
             // The other clusters saturate the processors, which would slow every step of the failover tenfold.
@@ -192,10 +217,16 @@ impl<'a> Bench<'a> {
         if let Some(exit) = self.clusters.host("db1").exit_status(Kind::Mysqld) {
             return Err(format!("the primary's mysqld has ended ({exit})"));
         }
-        let topology = self.clusters.source().wait_for_topology("it exists", LIMIT, |_| true).await;
+        let topology = self
+            .clusters
+            .source()
+            .wait_for_topology("it exists", LIMIT, |_| true)
+            .await;
         if topology["primary"] != "db1" || topology["epoch"] != epoch {
             let [primary, now, reason] = ["primary", "epoch", "reason"].map(|key| &topology[key]);
-            return Err(format!("db1 was demoted in epoch {epoch}; the primary of epoch {now} is {primary}: {reason}"));
+            return Err(format!(
+                "db1 was demoted in epoch {epoch}; the primary of epoch {now} is {primary}: {reason}"
+            ));
         }
         match self.admin("db1").value("SELECT @@read_only OR @@offline_mode").await {
             Ok(Some(fenced)) if fenced == "1" => Err("db1 is read-only or offline".to_owned()),
@@ -206,16 +237,22 @@ impl<'a> Bench<'a> {
     /// Kills the primary's mysqld, and returns the time until another server acknowledges a write.
     async fn crash(&self, status: &Value, writer: &Writer) -> Result<Duration, String> {
         let primary = status["primary"].as_str().ok_or("it is ready without a primary")?;
-        let estimate = status["failover"]["estimated_ms"].as_u64().map_or(UNKNOWN_ESTIMATE, Duration::from_millis);
+        let estimate = status["failover"]["estimated_ms"]
+            .as_u64()
+            .map_or(UNKNOWN_ESTIMATE, Duration::from_millis);
         let (crashed, limit) = (Instant::now(), estimate + MARGIN);
         self.clusters.host(primary).kill(Kind::Mysqld);
         // Wait longer than allowed, to tell a slow failover from a stuck one.
         while crashed.elapsed() < limit + MARGIN {
             sleep(Duration::from_millis(100)).await;
-            let first = writer.so_far().writes.into_values().find_map(|write| match write.outcome {
-                support::Outcome::Acknowledged(at) if write.host != primary && at > crashed => Some(at - crashed),
-                _ => None,
-            });
+            let first = writer
+                .so_far()
+                .writes
+                .into_values()
+                .find_map(|write| match write.outcome {
+                    support::Outcome::Acknowledged(at) if write.host != primary && at > crashed => Some(at - crashed),
+                    _ => None,
+                });
             match first {
                 Some(outage) if outage <= limit => return Ok(outage),
                 Some(outage) => return Err(format!("writes resumed after {outage:.1?}, not within {limit:.1?}")),
@@ -237,9 +274,15 @@ impl<'a> Bench<'a> {
             errors.extend(action.undo(&self.clusters, admin).await);
         }
         let recovered = self.wait_for_status(RECOVERY, is_ready).await;
-        let errors = errors.iter().map(|error| format!(" (failed: {error})")).collect::<String>();
+        let errors = errors
+            .iter()
+            .map(|error| format!(" (failed: {error})"))
+            .collect::<String>();
         if let Err(status) = recovered {
-            return outcome.fail(Check::Undo, Err(format!("{RECOVERY:?} after the undo{errors}: {status}")));
+            return outcome.fail(
+                Check::Undo,
+                Err(format!("{RECOVERY:?} after the undo{errors}: {status}")),
+            );
         }
         outcome.fail(Check::Primary, self.primary_is_unharmed(epoch).await);
         outcome.fail(Check::Data, self.data_is_complete("db1", stop(writer)).await);
@@ -251,15 +294,32 @@ impl<'a> Bench<'a> {
 
     /// Checks the cluster of `host`. Its primary must have the writes, and each replica must become equal or be reported.
     pub(super) async fn data_is_complete(&mut self, host: &str, acknowledged: BTreeSet<u64>) -> Result<(), String> {
-        let names: Vec<String> = self.clusters.of(host).hosts.iter().map(|host| host.name.clone()).collect();
-        let topology = self.clusters.of(host).wait_for_topology("it exists", LIMIT, |_| true).await;
+        let names: Vec<String> = self
+            .clusters
+            .of(host)
+            .hosts
+            .iter()
+            .map(|host| host.name.clone())
+            .collect();
+        let topology = self
+            .clusters
+            .of(host)
+            .wait_for_topology("it exists", LIMIT, |_| true)
+            .await;
         // A failover that does not end has been reported already.
-        let Some(primary) = topology["primary"].as_str() else { return Ok(()) };
+        let Some(primary) = topology["primary"].as_str() else {
+            return Ok(());
+        };
         let ids = self.admin(primary).column("SELECT id FROM app.t").await;
         let ids = ids.map_err(|error| format!("cannot read {primary}: {error}"))?;
-        let lost = acknowledged.difference(&ids.iter().filter_map(|id| id.parse().ok()).collect()).count();
+        let lost = acknowledged
+            .difference(&ids.iter().filter_map(|id| id.parse().ok()).collect())
+            .count();
         if lost > 0 {
-            return Err(format!("{primary} lacks {lost} of {} acknowledged writes", acknowledged.len()));
+            return Err(format!(
+                "{primary} lacks {lost} of {} acknowledged writes",
+                acknowledged.len()
+            ));
         }
         let since = Instant::now();
         loop {
@@ -278,7 +338,11 @@ impl<'a> Bench<'a> {
                 return Ok(());
             }
             if since.elapsed() > NOTICE {
-                return Err(format!("checksums differ: {}; then: {}", differences.join("; "), describe(&status)));
+                return Err(format!(
+                    "checksums differ: {}; then: {}",
+                    differences.join("; "),
+                    describe(&status)
+                ));
             }
             sleep(Duration::from_millis(500)).await;
         }
@@ -320,7 +384,10 @@ fn stop(writer: Writer) -> BTreeSet<u64> {
 }
 
 fn writer_options() -> WriterOptions {
-    WriterOptions { rate: Some(5), ..WriterOptions::default() }
+    WriterOptions {
+        rate: Some(5),
+        ..WriterOptions::default()
+    }
 }
 
 /// Omits the warning about guards, which the sweep does not start.
@@ -335,7 +402,9 @@ fn is_ready(status: &Value) -> bool {
 pub(super) fn is_at_rest(status: &Value) -> bool {
     let replicates = |member: &&Value| {
         let server = &member["agent"]["server"];
-        let has_own_account = server["source"]["user"].as_str().is_some_and(|user| user.starts_with("repl_"));
+        let has_own_account = server["source"]["user"]
+            .as_str()
+            .is_some_and(|user| user.starts_with("repl_"));
         member["in_sync_set"] == true && server["acknowledging"] == true && server["lag_ms"].is_u64() && has_own_account
     };
     let is_clean = status["healthy"] == true && warnings(status).count() == 0;
@@ -377,6 +446,12 @@ pub(super) fn names_cause(case: &Case, status: &str) -> Result<(), String> {
         words.extend(case.target.hosts());
         words.extend((case.target == Target::Leader).then_some("leader"));
     }
-    let is_named = words.iter().any(|word| status.to_lowercase().contains(&word.to_lowercase()));
-    if is_named { Ok(()) } else { Err(format!("it mentions none of {words:?}")) }
+    let is_named = words
+        .iter()
+        .any(|word| status.to_lowercase().contains(&word.to_lowercase()));
+    if is_named {
+        Ok(())
+    } else {
+        Err(format!("it mentions none of {words:?}"))
+    }
 }

@@ -43,7 +43,10 @@ pub(crate) async fn survey(cluster: &Cluster, catalog: &Catalog) -> Server {
         host.kill(Kind::Agent);
     }
     let on_replica: Vec<(String, Option<String>, String, String)> = cluster.host("db2").query(VARIABLES).await;
-    let on_replica: BTreeMap<_, _> = on_replica.into_iter().map(|row| (row.0, row.1.unwrap_or_default())).collect();
+    let on_replica: BTreeMap<_, _> = on_replica
+        .into_iter()
+        .map(|row| (row.0, row.1.unwrap_or_default()))
+        .collect();
     let primary = cluster.host("db1");
     let mut server = Server {
         version: primary.value("SELECT @@version").await,
@@ -53,14 +56,21 @@ pub(crate) async fn survey(cluster: &Cluster, catalog: &Catalog) -> Server {
         without_values: Vec::new(),
     };
     let mut session = Session::new(primary, false);
-    for (name, current, min, max) in primary.query::<(String, Option<String>, String, String)>(VARIABLES).await {
+    for (name, current, min, max) in primary
+        .query::<(String, Option<String>, String, String)>(VARIABLES)
+        .await
+    {
         let current = current.unwrap_or_default();
         let unchanged = format!("SET GLOBAL {name} = @@global.{name}");
         if let Err(SqlError::Refused(READ_ONLY_VARIABLE | SESSION_VARIABLE, _)) = session.rows(&unchanged).await {
             continue;
         }
         server.dynamic_variables += 1;
-        let Hint { mut values, undo, mut cause } = catalog.hints.get(&name).cloned().unwrap_or_default();
+        let Hint {
+            mut values,
+            undo,
+            mut cause,
+        } = catalog.hints.get(&name).cloned().unwrap_or_default();
         if max != "0" {
             values.extend(numbers(&current, &min, &max));
         } else if values.is_empty() {
@@ -81,7 +91,17 @@ pub(crate) async fn survey(cluster: &Cluster, catalog: &Catalog) -> Server {
             }
             let steps = format!("SET GLOBAL {name} = {}", literal(Some(&value)));
             let (undo, cause, variable) = (undo.clone(), cause.clone(), Some(name.clone()));
-            server.settings.push((label, Action { steps, undo, on: Some(on), local: false, cause, variable }));
+            server.settings.push((
+                label,
+                Action {
+                    steps,
+                    undo,
+                    on: Some(on),
+                    local: false,
+                    cause,
+                    variable,
+                },
+            ));
         }
         if server.settings.len() == before {
             server.without_values.push(name);
@@ -93,10 +113,16 @@ pub(crate) async fn survey(cluster: &Cluster, catalog: &Catalog) -> Server {
 /// Returns the lowest other value, and a high one. The maximum is rarely plausible: most buffers allow 2^64 bytes.
 fn numbers(current: &str, min: &str, max: &str) -> Vec<String> {
     let whole = |text: &str| text.split('.').next().and_then(|digits| digits.parse::<i128>().ok());
-    let (Some(current), Some(min), Some(max)) = (whole(current), whole(min), whole(max)) else { return Vec::new() };
+    let (Some(current), Some(min), Some(max)) = (whole(current), whole(min), whole(max)) else {
+        return Vec::new();
+    };
     let low = if current == min { min + 1 } else { min };
     let high = (current * 8).max(1000).min(max);
-    [low, high].into_iter().filter(|value| *value != current).map(|value| value.to_string()).collect()
+    [low, high]
+        .into_iter()
+        .filter(|value| *value != current)
+        .map(|value| value.to_string())
+        .collect()
 }
 
 /// Returns the first values of a boolean, an enumeration or a set. MySQL accepts their ordinals.
@@ -107,7 +133,10 @@ async fn choices(session: &mut Session, name: &str, current: &str) -> Vec<String
         if session.rows(&format!("SET GLOBAL {name} = {ordinal}")).await.is_ok() {
             values.extend(session.value(&read).await.expect("the variable can be read"));
             let restore = format!("SET GLOBAL {name} = {}", literal(Some(current)));
-            session.rows(&restore).await.unwrap_or_else(|error| panic!("{restore}: {error}"));
+            session
+                .rows(&restore)
+                .await
+                .unwrap_or_else(|error| panic!("{restore}: {error}"));
         }
     }
     // Each further value would need a batch of its own.

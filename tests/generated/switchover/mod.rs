@@ -34,13 +34,21 @@ struct Fault {
 impl Fault {
     /// A failure of the primary's mysqld is a failover, which the live suite covers.
     fn all() -> impl Iterator<Item = Self> {
-        let processes = ROLES.into_iter().flat_map(|role| [(role, Kind::Mysqld), (role, Kind::Agent)]);
+        let processes = ROLES
+            .into_iter()
+            .flat_map(|role| [(role, Kind::Mysqld), (role, Kind::Agent)]);
         let processes = processes.filter(|process| *process != ("primary", Kind::Mysqld));
         processes.flat_map(|(role, process)| [true, false].map(|freezes| Self { freezes, role, process }))
     }
 
     fn name(self) -> String {
-        format!("{}-{}-{:?}", if self.freezes { "freeze" } else { "kill" }, self.role, self.process).to_lowercase()
+        format!(
+            "{}-{}-{:?}",
+            if self.freezes { "freeze" } else { "kill" },
+            self.role,
+            self.process
+        )
+        .to_lowercase()
     }
 }
 
@@ -63,7 +71,12 @@ impl Cases {
         for fault in search::draw(Fault::all()) {
             let name = format!("{variant}/{phase}/{}", fault.name());
             if filters.is_empty() || filters.iter().any(|filter| name.contains(filter)) {
-                let injected = self.phases.entry(phase.to_owned()).or_default().entry(fault.name()).or_default();
+                let injected = self
+                    .phases
+                    .entry(phase.to_owned())
+                    .or_default()
+                    .entry(fault.name())
+                    .or_default();
                 if !*injected && taken.is_none() {
                     *injected = true;
                     self.started.insert(name.clone());
@@ -110,7 +123,9 @@ async fn work(runner: &Runner<Job>, cases: &Mutex<Cases>, sandbox: &Sandbox, job
     let mut clean = 0;
     while clean < CLEAN_RUNS {
         let take = |phase: &str| {
-            lock(cases).take(&runner.filters, job.variant, phase).inspect(|(name, _)| job.case = Some(name.clone()))
+            lock(cases)
+                .take(&runner.filters, job.variant, phase)
+                .inspect(|(name, _)| job.case = Some(name.clone()))
         };
         bench.trial(runner, cases, take).await;
         clean = if job.case.take().is_some() { 0 } else { clean + 1 };
@@ -123,18 +138,34 @@ fn faults_in_every_phase() {
     let (runner, cases) = (&Runner::new("switchover", SAMPLE), &Mutex::default());
     // Each variant needs a cluster. With more than two per core, the load alone stalls writes for seconds.
     let clusters = runner::clusters(2, 2, if runner.filters.is_empty() { 8 } else { 2 });
-    let jobs = (0..clusters).map(|number| Job { variant: ["plain", "hooks"][number % 2], learns: true, case: None });
+    let jobs = (0..clusters).map(|number| Job {
+        variant: ["plain", "hooks"][number % 2],
+        learns: true,
+        case: None,
+    });
     let work = async |sandbox: &Sandbox, job: &mut Job| work(runner, cases, sandbox, job).await;
     runner.run(clusters, jobs, work, |Job { variant, case, .. }, text| {
         runner.report(case.as_deref().unwrap_or(variant), &text);
         // A cluster that fails without a fault is not replaced.
-        runner.with_jobs(|jobs| jobs.extend(case.map(|_| Job { variant, learns: false, case: None })));
+        runner.with_jobs(|jobs| {
+            jobs.extend(case.map(|_| Job {
+                variant,
+                learns: false,
+                case: None,
+            }))
+        });
     });
     let cases = lock(cases);
     cases.summarize();
     runner.assert_no_findings();
-    assert!(!cases.started.is_empty(), "no case has run; only a debug build reports its phases");
+    assert!(
+        !cases.started.is_empty(),
+        "no case has run; only a debug build reports its phases"
+    );
     for filter in &runner.filters {
-        assert!(cases.started.iter().any(|name| name.contains(filter)), "no case matches {filter}");
+        assert!(
+            cases.started.iter().any(|name| name.contains(filter)),
+            "no case matches {filter}"
+        );
     }
 }

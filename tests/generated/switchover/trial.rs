@@ -53,21 +53,35 @@ struct Trial<'a> {
 impl Bench {
     pub(crate) async fn start(sandbox: &Sandbox, variant: &'static str) -> Self {
         // The shortest lease that these intervals and timeouts allow.
-        let mut options = lossless().standalone().default_timing().set("*", "zookeeper.session_timeout", "6s");
-        for (key, value) in
-            [("zookeeper.renew_interval", "1s"), ("zookeeper.op_timeout", "1200ms"), ("heartbeat.interval", "1s")]
-        {
+        let mut options = lossless()
+            .standalone()
+            .default_timing()
+            .set("*", "zookeeper.session_timeout", "6s");
+        for (key, value) in [
+            ("zookeeper.renew_interval", "1s"),
+            ("zookeeper.op_timeout", "1200ms"),
+            ("heartbeat.interval", "1s"),
+        ] {
             options = options.set("*", key, value);
         }
         if variant == "hooks" {
-            options = options.set("*", "hooks.pre_demote", ["sleep", "0.7"]).set("*", "hooks.pre_promote", ["true"]);
+            options = options
+                .set("*", "hooks.pre_demote", ["sleep", "0.7"])
+                .set("*", "hooks.pre_promote", ["true"]);
         }
         let socket = sandbox.sockets().join("breakpoint");
-        let options =
-            ClusterOptions { own_accounts: true, mysqld: light_mysqld(), ..options.with_breakpoints(&socket) };
+        let options = ClusterOptions {
+            own_accounts: true,
+            mysqld: light_mysqld(),
+            ..options.with_breakpoints(&socket)
+        };
         let cluster = Cluster::start(sandbox, options).await;
         cluster.start_agents();
-        let bench = Self { cluster, variant, socket };
+        let bench = Self {
+            cluster,
+            variant,
+            socket,
+        };
         bench.recover().await;
         bench
     }
@@ -81,13 +95,26 @@ impl Bench {
     ) {
         let (cluster, started) = (&self.cluster, Instant::now());
         let primary = self.primary().await;
-        let first = cluster.hosts.iter().position(|host| primary == host.name).expect("the primary is a host");
+        let first = cluster
+            .hosts
+            .iter()
+            .position(|host| primary == host.name)
+            .expect("the primary is a host");
         let hosts = [0, 1, 2].map(|offset| &*cluster.hosts[(first + offset) % 3]);
-        let mut trial = Trial { hosts, fault: None, disabling: None, claimed: false };
+        let mut trial = Trial {
+            hosts,
+            fault: None,
+            disabling: None,
+            claimed: false,
+        };
         let pids = hosts.map(|host| host.pid(Kind::Mysqld));
         let failed_logins = trial.failed_logins();
         // It writes to all servers, so a second writer would get rows.
-        let options = WriterOptions { rate: Some(5), follow: Follow::All, ..WriterOptions::default() };
+        let options = WriterOptions {
+            rate: Some(5),
+            follow: Follow::All,
+            ..WriterOptions::default()
+        };
         let writer = Writer::start(cluster, options);
         writer.wait_for_acknowledged(1).await;
 
@@ -125,15 +152,26 @@ impl Bench {
         let checks = [
             one_writer(&written),
             trial.check_answer(&promote, [answered, self.primary().await], &written),
-            trial.check_stall(if was_stuck { stall.saturating_sub(STUCK_LOGIN) } else { stall }),
+            trial.check_stall(if was_stuck {
+                stall.saturating_sub(STUCK_LOGIN)
+            } else {
+                stall
+            }),
             trial.check_processes(pids),
         ];
         let findings: Vec<String> = checks.into_iter().filter_map(Result::err).collect();
         let name = case.as_deref().unwrap_or(self.variant);
         let (code, took) = (promote.code, started.elapsed());
-        println!("{name}: exit {code}, stall {stall:.1?}, {clones} clones, took {took:.0?} {}", findings.join("; "));
+        println!(
+            "{name}: exit {code}, stall {stall:.1?}, {clones} clones, took {took:.0?} {}",
+            findings.join("; ")
+        );
         if !findings.is_empty() {
-            let text = format!("{}\n    logs:   {}", findings.join("; "), trial.save_logs(name).display());
+            let text = format!(
+                "{}\n    logs:   {}",
+                findings.join("; "),
+                trial.save_logs(name).display()
+            );
             runner.report(name, &text);
         }
     }
@@ -153,18 +191,30 @@ impl Bench {
                 self.cluster.start_mysqld(&host.name).await;
             }
             for host in &self.cluster.hosts {
-                let response = ask(host, "/status").await.map_err(|error| format!("{}: {error}", host.name))?;
+                let response = ask(host, "/status")
+                    .await
+                    .map_err(|error| format!("{}: {error}", host.name))?;
                 let status: Value = serde_json::from_str(&response.body).map_err(|error| error.to_string())?;
                 for agent in items(&status, "members").map(|member| &member["agent"]) {
-                    if agent["detail"].as_str().is_some_and(|detail| detail.contains("rejoin --clone")) {
-                        self.clone_onto(self.cluster.host(agent["name"].as_str().expect("a name"))).await;
+                    if agent["detail"]
+                        .as_str()
+                        .is_some_and(|detail| detail.contains("rejoin --clone"))
+                    {
+                        self.clone_onto(self.cluster.host(agent["name"].as_str().expect("a name")))
+                            .await;
                         clones += 1;
                     }
                 }
                 if !is_at_rest(&status) {
-                    let details: Vec<String> =
-                        items(&status, "members").map(|it| it["agent"]["detail"].to_string()).collect();
-                    return Err(format!("{} {} {}", status["failover"], status["problems"], details.join(" ")));
+                    let details: Vec<String> = items(&status, "members")
+                        .map(|it| it["agent"]["detail"].to_string())
+                        .collect();
+                    return Err(format!(
+                        "{} {} {}",
+                        status["failover"],
+                        status["problems"],
+                        details.join(" ")
+                    ));
                 }
             }
             Ok(())
@@ -227,8 +277,11 @@ impl Trial<'_> {
 
     /// Names a decision without what differs between switchovers.
     fn phase(&self, line: &str) -> String {
-        let line =
-            self.hosts.iter().zip(ROLES).fold(line.to_owned(), |line, (host, role)| line.replace(&host.name, role));
+        let line = self
+            .hosts
+            .iter()
+            .zip(ROLES)
+            .fold(line.to_owned(), |line, (host, role)| line.replace(&host.name, role));
         let line = line.replace("switchover to target", "").replace("switchover:", "");
         let words = line.split(|c: char| !c.is_alphanumeric());
         let words = words.filter(|word| !word.is_empty() && word.chars().all(char::is_alphabetic));
@@ -237,7 +290,11 @@ impl Trial<'_> {
 
     fn inject(&self, Fault { freezes, role, process }: Fault) {
         let host = self.host(role);
-        assert!(host.is_running(process), "{process:?} on {} has exited before the fault", host.name);
+        assert!(
+            host.is_running(process),
+            "{process:?} on {} has exited before the fault",
+            host.name
+        );
         if freezes {
             host.pause(process);
             while !is_stalled(host.pid(process).expect("it was started")) {
@@ -252,7 +309,8 @@ impl Trial<'_> {
 
     /// Returns whether the fault may cause a failover, whatever the switchover does.
     fn hit_lease_holder(&self) -> bool {
-        self.fault.is_some_and(|(fault, _)| fault.role == "primary" || (fault.role == "target" && self.claimed))
+        self.fault
+            .is_some_and(|(fault, _)| fault.role == "primary" || (fault.role == "target" && self.claimed))
     }
 
     /// `primaries` are those just after the answer and after the recovery.
@@ -261,7 +319,10 @@ impl Trial<'_> {
         let never = |role| primaries.iter().all(|primary| *primary != self.host(role).name);
         let hit = |role| self.fault.is_some_and(|(fault, _)| fault.role == role);
         let old = &self.host("primary").name;
-        let was_read_only = written.writes.values().any(|it| it.host == *old && it.outcome == Outcome::Failed);
+        let was_read_only = written
+            .writes
+            .values()
+            .any(|it| it.host == *old && it.outcome == Outcome::Failed);
         let is_true = match promote.code {
             // The target may have failed just after its promotion.
             0 => stays("target") || (hit("target") && self.claimed),
@@ -271,7 +332,11 @@ impl Trial<'_> {
             5 => stays("primary") && !was_read_only,
             _ => false,
         };
-        if is_true { Ok(()) } else { Err(format!("{old} was followed by {primaries:?}, but: {promote:?}")) }
+        if is_true {
+            Ok(())
+        } else {
+            Err(format!("{old} was followed by {primaries:?}, but: {promote:?}"))
+        }
     }
 
     fn check_stall(&self, stall: Duration) -> Result<(), String> {
@@ -282,18 +347,30 @@ impl Trial<'_> {
             Some((fault, _)) if fault.role == "third" => REJOIN + BRIEF,
             _ => BRIEF,
         };
-        if stall <= limit { Ok(()) } else { Err(format!("writes stalled for {stall:.1?}, more than {limit:?}")) }
+        if stall <= limit {
+            Ok(())
+        } else {
+            Err(format!("writes stalled for {stall:.1?}, more than {limit:?}"))
+        }
     }
 
     /// Returns how often the third server's IO thread has given up a login to the target.
     fn failed_logins(&self) -> usize {
-        let (log, target) = (self.host("third").log_tail(Kind::Mysqld, usize::MAX), self.host("target").address);
-        log.lines().filter(|line| line.contains("Error connecting") && line.contains(&format!("@{target}:"))).count()
+        let (log, target) = (
+            self.host("third").log_tail(Kind::Mysqld, usize::MAX),
+            self.host("target").address,
+        );
+        log.lines()
+            .filter(|line| line.contains("Error connecting") && line.contains(&format!("@{target}:")))
+            .count()
     }
 
     /// Only the mysqld that got the fault may have been restarted.
     fn check_processes(&self, before: [Option<u32>; 3]) -> Result<(), String> {
-        let victim = self.fault.filter(|(fault, _)| fault.process == Kind::Mysqld).map(|(fault, _)| fault.role);
+        let victim = self
+            .fault
+            .filter(|(fault, _)| fault.process == Kind::Mysqld)
+            .map(|(fault, _)| fault.role);
         let mut others = ROLES.into_iter().zip(before).filter(|(role, _)| Some(*role) != victim);
         match others.find(|(role, pid)| self.host(role).pid(Kind::Mysqld) != *pid) {
             Some((role, _)) => Err(format!("the {role}'s healthy mysqld was stopped")),
@@ -316,10 +393,17 @@ impl Trial<'_> {
 
 /// The role moves at most twice, to the target and on from there. Two writers would take turns more often.
 fn one_writer(written: &Written) -> Result<(), String> {
-    let acknowledged = written.writes.values().filter(|write| matches!(write.outcome, Outcome::Acknowledged(_)));
+    let acknowledged = written
+        .writes
+        .values()
+        .filter(|write| matches!(write.outcome, Outcome::Acknowledged(_)));
     let mut writers: Vec<&str> = acknowledged.map(|write| write.host.as_str()).collect();
     writers.dedup();
-    if writers.len() <= 3 { Ok(()) } else { Err(format!("writes were acknowledged by {writers:?} in turn")) }
+    if writers.len() <= 3 {
+        Ok(())
+    } else {
+        Err(format!("writes were acknowledged by {writers:?} in turn"))
+    }
 }
 
 fn is_at_rest(status: &Value) -> bool {
@@ -329,7 +413,9 @@ fn is_at_rest(status: &Value) -> bool {
         is_steady && member["in_sync_set"] == true && agent["server"]["acknowledging"] == true
     };
     // Readiness needs only one candidate, but either replica may be the next target.
-    let are_eligible = status["not_promoted"].as_object().is_none_or(|members| members.is_empty());
+    let are_eligible = status["not_promoted"]
+        .as_object()
+        .is_none_or(|members| members.is_empty());
     are_eligible
         && status["failover"]["ready"] == true
         && status["healthy"] == true

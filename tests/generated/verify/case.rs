@@ -21,10 +21,19 @@ const SHAPES: [(&str, &str); 10] = [
     ("integer-key", ", PRIMARY KEY (n))"),
     ("unique-key", ", UNIQUE KEY u ({}))"),
     ("nullable-key", ", spare INT, UNIQUE KEY u (spare, {}))"),
-    ("prefix-key", ", spare VARCHAR(9) NOT NULL DEFAULT 'abc', PRIMARY KEY (spare(2), n))"),
+    (
+        "prefix-key",
+        ", spare VARCHAR(9) NOT NULL DEFAULT 'abc', PRIMARY KEY (spare(2), n))",
+    ),
     ("no-key", ")"),
-    ("invisible-key", ", id SERIAL INVISIBLE, twice INT AS (n * 2) STORED, more INT AS (n + 1))"),
-    ("partitioned", ", PRIMARY KEY (n DESC)) PARTITION BY HASH (n) PARTITIONS 3"),
+    (
+        "invisible-key",
+        ", id SERIAL INVISIBLE, twice INT AS (n * 2) STORED, more INT AS (n + 1))",
+    ),
+    (
+        "partitioned",
+        ", PRIMARY KEY (n DESC)) PARTITION BY HASH (n) PARTITIONS 3",
+    ),
     ("myisam", ", PRIMARY KEY (n)) ENGINE=MyISAM"),
 ];
 
@@ -103,12 +112,18 @@ pub(super) fn generate(seed: u64, number: usize, has_vectors: bool) -> Case {
     let types: Vec<&Type> = TYPES.iter().filter(fits).collect();
     let keyable: Vec<&Type> = TYPES.iter().filter(|it| it.is_keyable).collect();
     // The column that is changed, then those of the key, then others.
-    let (mut columns, key_columns) = (vec![types[(number - number / 5) % types.len()]], rng.between(1, 4) as usize);
+    let (mut columns, key_columns) = (
+        vec![types[(number - number / 5) % types.len()]],
+        rng.between(1, 4) as usize,
+    );
     columns.extend((0..key_columns).map(|_| *pick(rng, &keyable)));
     columns.extend((0..rng.between(0, 4)).map(|_| *pick(rng, &types)));
-    let is_nullable: Vec<bool> =
-        (0..columns.len()).map(|it| !(1..=key_columns).contains(&it) && rng.percent(50)).collect();
-    let mut key: Vec<String> = (1..=key_columns).map(|it| format!("c{it}{}", pick(rng, &["", "", " DESC"]))).collect();
+    let is_nullable: Vec<bool> = (0..columns.len())
+        .map(|it| !(1..=key_columns).contains(&it) && rng.percent(50))
+        .collect();
+    let mut key: Vec<String> = (1..=key_columns)
+        .map(|it| format!("c{it}{}", pick(rng, &["", "", " DESC"])))
+        .collect();
     // With this last part, most rows can have edge values in the others, so that ranges end at them.
     let edge_share = if rng.percent(50) {
         key.push("n".to_owned());
@@ -117,12 +132,22 @@ pub(super) fn generate(seed: u64, number: usize, has_vectors: bool) -> Case {
         2
     };
     let column = |(it, kind): (usize, &&Type)| {
-        format!("c{it} {} {}", kind.sql, if is_nullable[it] { "NULL" } else { "NOT NULL" })
+        format!(
+            "c{it} {} {}",
+            kind.sql,
+            if is_nullable[it] { "NULL" } else { "NOT NULL" }
+        )
     };
     let list: Vec<String> = columns.iter().enumerate().map(column).collect();
-    let create =
-        format!("CREATE TABLE t (n INT NOT NULL, {}{}", list.join(", "), definitions.replace("{}", &key.join(", ")));
-    let names = (0..columns.len()).map(|it| format!("c{it}")).collect::<Vec<_>>().join(", ");
+    let create = format!(
+        "CREATE TABLE t (n INT NOT NULL, {}{}",
+        list.join(", "),
+        definitions.replace("{}", &key.join(", "))
+    );
+    let names = (0..columns.len())
+        .map(|it| format!("c{it}"))
+        .collect::<Vec<_>>()
+        .join(", ");
     let count = *pick(rng, &[2, 30, 1200, 2600]);
     let mut value = |n: u64, (it, kind): (usize, &&Type)| match () {
         () if is_nullable[it] && rng.percent(10) => "NULL".to_owned(),
@@ -131,8 +156,17 @@ pub(super) fn generate(seed: u64, number: usize, has_vectors: bool) -> Case {
         }
         () => kind.ordinary.replace('#', &(n * 7919 % 9973).to_string()),
     };
-    let row =
-        |n| format!("({n}, {})", columns.iter().enumerate().map(|it| value(n, it)).collect::<Vec<_>>().join(", "));
+    let row = |n| {
+        format!(
+            "({n}, {})",
+            columns
+                .iter()
+                .enumerate()
+                .map(|it| value(n, it))
+                .collect::<Vec<_>>()
+                .join(", ")
+        )
+    };
     let rows = (1..=count).map(row).collect::<Vec<_>>().join(", ");
     let mut setup = vec![create, format!("INSERT IGNORE INTO t (n, {names}) VALUES {rows}")];
     // Duplicate keys leave gaps in `n`. The first row is always there.
@@ -149,8 +183,17 @@ pub(super) fn generate(seed: u64, number: usize, has_vectors: bool) -> Case {
             (other, other.to_owned())
         }
         0 => ("delete", format!("DELETE FROM t {one}")),
-        1 => ("duplicate", format!("INSERT IGNORE INTO t (n, {names}) SELECT n, {names} FROM t {one}; {}", set(after))),
-        2 => ("key", format!("UPDATE IGNORE t SET c1 = {} {one}", pick(rng, columns[1].edges))),
+        1 => (
+            "duplicate",
+            format!(
+                "INSERT IGNORE INTO t (n, {names}) SELECT n, {names} FROM t {one}; {}",
+                set(after)
+            ),
+        ),
+        2 => (
+            "key",
+            format!("UPDATE IGNORE t SET c1 = {} {one}", pick(rng, columns[1].edges)),
+        ),
         3 => {
             let alternate = |first, second| {
                 format!("UPDATE IGNORE t SET c0 = {first} WHERE n = 1; UPDATE IGNORE t SET c0 = {second} WHERE n = 2")

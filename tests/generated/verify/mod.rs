@@ -66,7 +66,9 @@ async fn repeat(host: &Host, statements: &[&str], pause: Duration) {
 /// Returns the lines of a dump in sorted order, without what replication is not meant to keep equal.
 async fn dump(host: &Host, what: &[&str]) -> Vec<Vec<u8>> {
     let mut command = Command::new(repository().join("target/servers/bin/mysqldump"));
-    command.arg(format!("--socket={}", host.socket().display())).args(["--user=root", "--skip-comments", "--hex-blob"]);
+    command
+        .arg(format!("--socket={}", host.socket().display()))
+        .args(["--user=root", "--skip-comments", "--hex-blob"]);
     command.args([
         "--set-gtid-purged=OFF",
         "--skip-lock-tables",
@@ -77,9 +79,15 @@ async fn dump(host: &Host, what: &[&str]) -> Vec<Vec<u8>> {
     ]);
     let output = command.args(what).output().await.expect("mysqldump runs");
     let text = output.stdout.escape_ascii().to_string();
-    let text = text.replace("DISABLE ON REPLICA", "ENABLE").replace("DISABLE ON SLAVE", "ENABLE");
-    let words =
-        |line: &str| line.split(' ').filter(|it| !it.starts_with("AUTO_INCREMENT=")).collect::<Vec<_>>().join(" ");
+    let text = text
+        .replace("DISABLE ON REPLICA", "ENABLE")
+        .replace("DISABLE ON SLAVE", "ENABLE");
+    let words = |line: &str| {
+        line.split(' ')
+            .filter(|it| !it.starts_with("AUTO_INCREMENT="))
+            .collect::<Vec<_>>()
+            .join(" ")
+    };
     let mut lines: Vec<Vec<u8>> = text.split("\\n").map(|line| words(line).into_bytes()).collect();
     assert!(lines.len() > 10, "{}", String::from_utf8_lossy(&output.stderr));
     lines.sort_unstable();
@@ -91,7 +99,11 @@ async fn judge(cluster: &Cluster, what: &[&str]) -> bool {
     let (primary, replica) = (cluster.host("db1"), cluster.host("db2"));
     let lock = primary.hold("FLUSH TABLES WITH READ LOCK").await;
     let executed: String = primary.value("SELECT @@global.gtid_executed").await;
-    assert!(!replica.value::<bool>(&format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{executed}', 15)")).await);
+    assert!(
+        !replica
+            .value::<bool>(&format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{executed}', 15)"))
+            .await
+    );
     let (left, right) = tokio::join!(dump(primary, what), dump(replica, what));
     lock.disconnect().await.expect("the lock is released");
     left != right
@@ -101,30 +113,52 @@ async fn judge(cluster: &Cluster, what: &[&str]) -> bool {
 async fn unlogged(host: &Host, statements: &[&str]) {
     let is_replica = host.name != "db1";
     let [before, after] = ["OFF", "ON"].map(|value| format!("SET GLOBAL super_read_only = {value}"));
-    let (before, after) = if is_replica { (vec![before.as_str()], vec![after.as_str()]) } else { Default::default() };
+    let (before, after) = if is_replica {
+        (vec![before.as_str()], vec![after.as_str()])
+    } else {
+        Default::default()
+    };
     // The agent would end the session.
     if is_replica {
         host.pause(Kind::Agent);
     }
-    host.execute(&[&before, &SESSION[..], &["SET sql_log_bin = 0"], statements, &after].concat()).await;
+    host.execute(&[&before, &SESSION[..], &["SET sql_log_bin = 0"], statements, &after].concat())
+        .await;
     host.resume(Kind::Agent);
 }
 
 /// Runs `verify` before and after the change. Returns whether the change made a difference.
 async fn trial(runner: &Runner<Vec<usize>>, cluster: &Cluster, number: usize, case: &Case) -> bool {
     let what: &[&str] = match case.changes_accounts {
-        true => &["--no-create-info", "mysql", "user", "db", "columns_priv", "global_grants", "role_edges"],
+        true => &[
+            "--no-create-info",
+            "mysql",
+            "user",
+            "db",
+            "columns_priv",
+            "global_grants",
+            "role_edges",
+        ],
         false if case.change[0].contains("app.") => &["app"],
         false if case.change[0].contains("SCHEMA") => &["--databases", "gen", "gen_more"],
         false => &["--routines", "--events", "--databases", "gen"],
     };
     let setup: Vec<&str> = case.setup.iter().map(String::as_str).collect();
-    cluster.host("db1").execute(&[&SESSION[..], &RESET[4..], &["USE gen"], &setup].concat()).await;
+    cluster
+        .host("db1")
+        .execute(&[&SESSION[..], &RESET[4..], &["USE gen"], &setup].concat())
+        .await;
     let (host, mut differs) = (&cluster.hosts[number / 2 % 2], false);
     for is_changed in [false, true] {
         if is_changed {
-            unlogged(host, &["USE gen"].into_iter().chain(case.change.iter().map(String::as_str)).collect::<Vec<_>>())
-                .await;
+            unlogged(
+                host,
+                &["USE gen"]
+                    .into_iter()
+                    .chain(case.change.iter().map(String::as_str))
+                    .collect::<Vec<_>>(),
+            )
+            .await;
         }
         let output = cluster.subcommand("db1", &["verify"]).await;
         differs = judge(cluster, what).await;
@@ -132,9 +166,15 @@ async fn trial(runner: &Runner<Vec<usize>>, cluster: &Cluster, number: usize, ca
         let is_named = |line: &str| ["gen", "app.sbtest1"].iter().any(|name| line.contains(name));
         if output.code != i32::from(differs) || !output.stdout.lines().filter(|it| it.starts_with("DIFF")).all(is_named)
         {
-            let when =
-                if is_changed { format!("after {:.300?} on {}", case.change, host.name) } else { "before".to_owned() };
-            let text = format!("{}, {when}: the dumps differ: {differs}; {}: {output:?}", case.name, case.setup[0]);
+            let when = if is_changed {
+                format!("after {:.300?} on {}", case.change, host.name)
+            } else {
+                "before".to_owned()
+            };
+            let text = format!(
+                "{}, {when}: the dumps differ: {differs}; {}: {output:?}",
+                case.name, case.setup[0]
+            );
             runner.report(&number.to_string(), &text);
         }
     }
@@ -152,17 +192,29 @@ async fn work(
 ) {
     let cluster = &Cluster::start(
         sandbox,
-        ClusterOptions { hosts: 2, mysqld: light_mysqld(), ..lossless().standalone().long_lease() },
+        ClusterOptions {
+            hosts: 2,
+            mysqld: light_mysqld(),
+            ..lossless().standalone().long_lease()
+        },
     )
     .await;
     let primary = cluster.host("db1");
     cluster.start_agents();
     at_rest(cluster, "db1").await;
     sysbench::prepare(primary);
-    let tables = ["CREATE TABLE app.counter (id INT PRIMARY KEY, n INT)", "CREATE TABLE app.queue (job INT)"];
-    primary.execute(&[tables[0], tables[1], "INSERT INTO app.counter VALUES (1, 0), (2, 0)"]).await;
-    let mut load =
-        sysbench::start(cluster, primary, "oltp_write_only --threads=2 --time=0 --db-ps-mode=disable --rate=50");
+    let tables = [
+        "CREATE TABLE app.counter (id INT PRIMARY KEY, n INT)",
+        "CREATE TABLE app.queue (job INT)",
+    ];
+    primary
+        .execute(&[tables[0], tables[1], "INSERT INTO app.counter VALUES (1, 0), (2, 0)"])
+        .await;
+    let mut load = sysbench::start(
+        cluster,
+        primary,
+        "oltp_write_only --threads=2 --time=0 --db-ps-mode=disable --rate=50",
+    );
     let has_vectors = primary.value::<bool>("SELECT VERSION() >= '9'").await;
     let cases = async {
         while let Some(&number) = left.first() {
@@ -189,16 +241,33 @@ fn verify_agrees_with_mysqldump() {
         let [first, last] = [first, last].map(|it| it.parse::<usize>().expect("a case is a number, or FIRST-LAST"));
         first..=last
     };
-    let filters = runner.filters.iter().map(String::as_str).chain(runner.filters.is_empty().then_some(ALL));
+    let filters = runner
+        .filters
+        .iter()
+        .map(String::as_str)
+        .chain(runner.filters.is_empty().then_some(ALL));
     let work = async |sandbox: &Sandbox, left: &mut Vec<usize>| work(runner, results, sandbox, left).await;
-    runner.run(1, [search::draw(filters.flat_map(numbers))].into_iter(), work, |left, text| {
-        runner.report(&left.first().map(usize::to_string).unwrap_or_default(), &text);
-        runner.with_jobs(|jobs| {
-            jobs.extend(left.get(1..).filter(|rest| !rest.is_empty() && runner.findings() < 5).map(Vec::from))
-        });
-    });
+    runner.run(
+        1,
+        [search::draw(filters.flat_map(numbers))].into_iter(),
+        work,
+        |left, text| {
+            runner.report(&left.first().map(usize::to_string).unwrap_or_default(), &text);
+            runner.with_jobs(|jobs| {
+                jobs.extend(
+                    left.get(1..)
+                        .filter(|rest| !rest.is_empty() && runner.findings() < 5)
+                        .map(Vec::from),
+                )
+            });
+        },
+    );
     let results = lock(results);
-    let unchanged: BTreeSet<&String> = results.iter().filter(|(_, differs)| !differs).map(|(name, _)| name).collect();
+    let unchanged: BTreeSet<&String> = results
+        .iter()
+        .filter(|(_, differs)| !differs)
+        .map(|(name, _)| name)
+        .collect();
     let differing = results.iter().filter(|(_, differs)| *differs).count();
     println!(
         "{} runs with a difference, and {} without; no effect: {unchanged:#?}",

@@ -36,7 +36,10 @@ pub(crate) struct Bench {
 impl Bench {
     /// Starts a writable, unmanaged server.
     pub(crate) async fn start() -> Self {
-        let bench = Self { folder: tempfile::tempdir().unwrap(), server: Server::start().await };
+        let bench = Self {
+            folder: tempfile::tempdir().unwrap(),
+            server: Server::start().await,
+        };
         bench.configure("agent-secret");
         bench
     }
@@ -49,7 +52,11 @@ impl Bench {
     }
 
     pub(crate) fn mark(&self, server_uuid: &str) {
-        let marker = Member { cluster: "c".into(), server_uuid: server_uuid.into(), adopted: true };
+        let marker = Member {
+            cluster: "c".into(),
+            server_uuid: server_uuid.into(),
+            adopted: true,
+        };
         let state_dir = self.folder.path().join("state");
         let _lock = StateDir::take(&state_dir).unwrap();
         store::member(&state_dir).write(&marker).unwrap();
@@ -91,7 +98,10 @@ impl Bench {
     pub(crate) async fn wait_for_cleared_report(&self) {
         let limit = clock::now() + LONG;
         while let Some(fence_report) = self.fence_report() {
-            assert!(clock::now() < limit, "timed out after {LONG:?} waiting for the end of {fence_report:?}");
+            assert!(
+                clock::now() < limit,
+                "timed out after {LONG:?} waiting for the end of {fence_report:?}"
+            );
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -107,7 +117,10 @@ impl Bench {
         let limit = clock::now() + LONG;
         loop {
             let asked = clock::now();
-            let row = connection.row("SELECT @@global.super_read_only AS closed", LONG).await.unwrap();
+            let row = connection
+                .row("SELECT @@global.super_read_only AS closed", LONG)
+                .await
+                .unwrap();
             if row.is_on("closed") {
                 return (last_open, clock::now());
             }
@@ -120,14 +133,20 @@ impl Bench {
     /// Starts a guard with its own log file.
     pub(crate) fn guard(&self) -> Guard {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
-        let log = self.folder.path().join(format!("guard-{}.log", NEXT.fetch_add(1, Ordering::Relaxed)));
+        let log = self
+            .folder
+            .path()
+            .join(format!("guard-{}.log", NEXT.fetch_add(1, Ordering::Relaxed)));
         let file = std::fs::File::create(&log).unwrap();
         self.guard_with(log, file, None)
     }
 
     /// Starts a guard whose log pipe and systemd socket are full. Both stay blocked while the returned handles live.
     pub(crate) fn guard_with_blocked_output(&self) -> (Guard, (Unread, UnixDatagram)) {
-        let (log, systemd) = (self.folder.path().join("unread.log"), self.folder.path().join("systemd"));
+        let (log, systemd) = (
+            self.folder.path().join("unread.log"),
+            self.folder.path().join("systemd"),
+        );
         let unread = Unread::at(&log);
         let silent = UnixDatagram::bind(&systemd).unwrap();
         let args = UnixDatagram::unbound().unwrap();
@@ -152,7 +171,11 @@ impl Bench {
             .envs(systemd.map(|path| ("NOTIFY_SOCKET", path)))
             .spawn()
             .unwrap();
-        Guard { child, log, read: AtomicUsize::new(0) }
+        Guard {
+            child,
+            log,
+            read: AtomicUsize::new(0),
+        }
     }
 }
 
@@ -179,7 +202,11 @@ impl Guard {
     pub(crate) async fn wait_for_log(&self, part: &str) {
         let limit = clock::now() + LONG;
         while !self.log().contains(part) {
-            assert!(clock::now() < limit, "timed out after {LONG:?} waiting for '{part}' in:\n{}", self.log());
+            assert!(
+                clock::now() < limit,
+                "timed out after {LONG:?} waiting for '{part}' in:\n{}",
+                self.log()
+            );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -190,7 +217,9 @@ impl Guard {
     }
 
     pub(crate) fn signal(&self, name: &str) {
-        let sent = Command::new("kill").args(["-s", name, &self.child.id().to_string()]).status();
+        let sent = Command::new("kill")
+            .args(["-s", name, &self.child.id().to_string()])
+            .status();
         assert!(sent.unwrap().success());
     }
 
@@ -201,7 +230,11 @@ impl Guard {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return status.code();
             }
-            assert!(clock::now() < limit, "timed out after {LONG:?} waiting for the guard to exit:\n{}", self.log());
+            assert!(
+                clock::now() < limit,
+                "timed out after {LONG:?} waiting for the guard to exit:\n{}",
+                self.log()
+            );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -213,7 +246,12 @@ impl Guard {
             let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
             line.trim().trim_end_matches(" kB").parse().unwrap()
         };
-        Memory { resident: value("VmRSS:"), own: value("RssAnon:"), most: value("VmHWM:"), locked: value("VmLck:") }
+        Memory {
+            resident: value("VmRSS:"),
+            own: value("RssAnon:"),
+            most: value("VmHWM:"),
+            locked: value("VmLck:"),
+        }
     }
 }
 
@@ -235,7 +273,11 @@ impl Drop for Guard {
         let _ = self.child.kill();
         let _ = self.child.wait();
         if std::thread::panicking() {
-            eprintln!("--- {}\n{}", self.log.display(), std::fs::read_to_string(&self.log).unwrap_or_default());
+            eprintln!(
+                "--- {}\n{}",
+                self.log.display(),
+                std::fs::read_to_string(&self.log).unwrap_or_default()
+            );
         }
     }
 }

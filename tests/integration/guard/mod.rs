@@ -32,7 +32,11 @@ async fn uses_the_budget_of_the_agent() {
     let until = now() + BUDGET;
     lease.write(Some(until)).unwrap();
     let (_, closed) = bench.closes().await;
-    assert!(closed >= until - budget, "fenced {:?} too early", (until - budget).since(closed));
+    assert!(
+        closed >= until - budget,
+        "fenced {:?} too early",
+        (until - budget).since(closed)
+    );
 }
 
 /// 1 and 2: the guard does nothing while the lease is renewed. It then fences between `until − budget` and `until`.
@@ -51,8 +55,16 @@ async fn fenced_at_the_end_of_the_lease_and_not_before() {
     let until = now() + LEASE;
     lease.write(Some(until)).unwrap();
     let (last_open, closed) = bench.closes().await;
-    assert!(closed >= until - BUDGET, "fenced {:?} before the fence budget began", (until - BUDGET).since(closed));
-    assert!(last_open <= until, "writable {:?} after the lease expired", last_open.since(until));
+    assert!(
+        closed >= until - BUDGET,
+        "fenced {:?} before the fence budget began",
+        (until - BUDGET).since(closed)
+    );
+    assert!(
+        last_open <= until,
+        "writable {:?} after the lease expired",
+        last_open.since(until)
+    );
     guard.wait_for_log("the guard fenced the server").await;
     let fence_report = bench.fence_report().unwrap();
     assert_eq!(fence_report.reason, Reason::LeaseLost);
@@ -74,11 +86,18 @@ async fn fence_is_reported_until_a_probe_sees_the_server_writable() {
     assert!(bench.fence_report().is_some());
     let until = now() + LEASE;
     lease.write(Some(until)).unwrap();
-    bench.server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF, GLOBAL offline_mode=OFF"]).await;
+    bench
+        .server
+        .root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF, GLOBAL offline_mode=OFF"])
+        .await;
     bench.wait_for_cleared_report().await;
     bench.server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
     guard.wait_for_rule(GuardRule::LeaseNotRenewed).await;
-    assert_eq!(bench.fence_report(), None, "the guard must not report an operator's read-only as a fence");
+    assert_eq!(
+        bench.fence_report(),
+        None,
+        "the guard must not report an operator's read-only as a fence"
+    );
 }
 
 /// 20: a stalled log reader and a stalled systemd do not delay the fence.
@@ -90,7 +109,11 @@ async fn fences_in_time_with_a_blocked_log() {
     bench.lease_file().write(Some(until)).unwrap();
     let (_guard, _silent) = bench.guard_with_blocked_output();
     let (last_open, _) = bench.closes().await;
-    assert!(last_open <= until, "writable {:?} after the lease expired", last_open.since(until));
+    assert!(
+        last_open <= until,
+        "writable {:?} after the lease expired",
+        last_open.since(until)
+    );
 }
 
 /// 3: a guard that was suspended past the lease expiry fences within a second of resuming.
@@ -105,12 +128,22 @@ async fn guard_paused_across_lease_expiry() {
     guard.signal("STOP");
     let until = now() + LEASE;
     lease.write(Some(until)).unwrap();
-    bench.server.root_runs(&[&format!("DO SLEEP({})", LEASE.as_secs_f64())]).await;
-    assert!(now() > until && bench.is_writable().await, "a frozen guard cannot have fenced");
+    bench
+        .server
+        .root_runs(&[&format!("DO SLEEP({})", LEASE.as_secs_f64())])
+        .await;
+    assert!(
+        now() > until && bench.is_writable().await,
+        "a frozen guard cannot have fenced"
+    );
     let thawed = now();
     guard.signal("CONT");
     let (last_open, _) = bench.closes().await;
-    assert!(last_open <= thawed + Duration::from_secs(1), "writable {:?} after resuming", last_open.since(thawed));
+    assert!(
+        last_open <= thawed + Duration::from_secs(1),
+        "writable {:?} after resuming",
+        last_open.since(thawed)
+    );
 }
 
 /// 5: the guard fences every time writes are enabled again (`docs/internals/hazards.md#14-late-write-enable`).
@@ -124,7 +157,10 @@ async fn fences_again_when_writes_are_reenabled() {
     for _ in 0..3 {
         guard.wait_for_rule(GuardRule::ReadOnly).await;
         guard.forget();
-        bench.server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
+        bench
+            .server
+            .root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"])
+            .await;
         bench.closes().await;
         guard.wait_for_rule(GuardRule::FoundWritable).await;
     }
@@ -141,7 +177,10 @@ async fn new_lease_allows_writes_again() {
     bench.closes().await;
     guard.wait_for_rule(GuardRule::ReadOnly).await;
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();
-    bench.server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF, GLOBAL offline_mode=OFF"]).await;
+    bench
+        .server
+        .root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF, GLOBAL offline_mode=OFF"])
+        .await;
     guard.wait_for_rule(GuardRule::LeaseValid).await;
     assert!(bench.is_writable().await);
 }
@@ -158,7 +197,10 @@ async fn a_managed_server_without_a_lease_of_this_boot_is_fenced() {
     let path = bench.lease_path();
     let mut lease = LeaseFile::open(&path, another, "agent").unwrap();
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();
-    bench.server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
+    bench
+        .server
+        .root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"])
+        .await;
     let _guard = bench.guard();
     bench.closes().await;
 }
@@ -254,14 +296,23 @@ async fn the_password_is_rotated() {
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();
     let guard = bench.guard();
     guard.wait_for_rule(GuardRule::LeaseValid).await;
-    bench.server.root_runs(&["ALTER USER agent IDENTIFIED BY 'rotated'"]).await;
+    bench
+        .server
+        .root_runs(&["ALTER USER agent IDENTIFIED BY 'rotated'"])
+        .await;
     bench.configure("rotated");
     guard.signal("HUP");
     guard.wait_for_log("event=\"reloaded\"").await;
     // Wait for all connections first. On a busy machine, one may have timed out.
-    bench.server.until("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER = 'agent') = 3").await;
+    bench
+        .server
+        .until("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER = 'agent') = 3")
+        .await;
     bench.server.kill_sessions_of("agent").await;
-    bench.server.until("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER = 'agent') = 3").await;
+    bench
+        .server
+        .until("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER = 'agent') = 3")
+        .await;
     let until = now() + LEASE;
     lease.write(Some(until)).unwrap();
     let (last_open, _) = bench.closes().await;
@@ -300,12 +351,21 @@ async fn unmanaged_server_is_left_alone() {
 #[ignore = "needs servers"]
 async fn a_replica_keeps_its_semi_sync() {
     let bench = Bench::managed().await;
-    bench.server.root_runs(&["SET GLOBAL rpl_semi_sync_replica_enabled=ON", "SET GLOBAL super_read_only=ON"]).await;
+    bench
+        .server
+        .root_runs(&[
+            "SET GLOBAL rpl_semi_sync_replica_enabled=ON",
+            "SET GLOBAL super_read_only=ON",
+        ])
+        .await;
     bench.lease_file().write(None).unwrap();
     let guard = bench.guard();
     guard.wait_for_rule(GuardRule::ReadOnly).await;
     assert_eq!(bench.server.value("@@global.offline_mode").await, "0");
-    bench.server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
+    bench
+        .server
+        .root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"])
+        .await;
     bench.closes().await;
     assert_eq!(bench.server.value("@@global.rpl_semi_sync_replica_enabled").await, "1");
 }
@@ -316,8 +376,14 @@ async fn a_replica_keeps_its_semi_sync() {
 #[ignore = "needs servers"]
 async fn a_waiting_commit_never_returns_ok() {
     let bench = Bench::managed().await;
-    let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
-    bench.server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
+    let never = [
+        "SET GLOBAL rpl_semi_sync_source_timeout=1000000000",
+        "SET GLOBAL rpl_semi_sync_source_enabled=ON",
+    ];
+    bench
+        .server
+        .root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"])
+        .await;
     bench.server.root_runs(&never).await;
     bench.lease_file().write(Some(now() + LEASE)).unwrap();
     let guard = bench.guard();
@@ -335,7 +401,10 @@ async fn a_waiting_commit_never_returns_ok() {
 #[ignore = "needs servers"]
 async fn a_second_guard_is_refused() {
     let bench = Bench::managed().await;
-    bench.lease_file().write(Some(now() + Duration::from_secs(600))).unwrap();
+    bench
+        .lease_file()
+        .write(Some(now() + Duration::from_secs(600)))
+        .unwrap();
     let first = bench.guard();
     first.wait_for_rule(GuardRule::LeaseValid).await;
     let mut second = bench.guard();
@@ -372,7 +441,10 @@ async fn logs_when_the_agent_starts_and_stops() {
 #[tokio::test]
 #[ignore = "needs root"]
 async fn resident_memory() {
-    assert!(rustix::process::geteuid().is_root(), "this test needs root, to lock memory beyond RLIMIT_MEMLOCK");
+    assert!(
+        rustix::process::geteuid().is_root(),
+        "this test needs root, to lock memory beyond RLIMIT_MEMLOCK"
+    );
     let bench = Bench::managed().await;
     let mut lease = bench.lease_file();
     lease.write(Some(now() + Duration::from_secs(600))).unwrap();

@@ -23,7 +23,9 @@ pub(crate) async fn copy(own: Target, donor: &Server) -> Result<ActionResult, Co
         attempt: 1,
         dropped: false,
     };
-    Control::new(own, settings(false)).execute(&MysqlAction::Clone(Box::new(begin))).await
+    Control::new(own, settings(false))
+        .execute(&MysqlAction::Clone(Box::new(begin)))
+        .await
 }
 
 /// Asserts that the server still has its data and is read-only.
@@ -42,11 +44,17 @@ pub(crate) const RECIPIENT_SETUP: [&str; 3] = [
 /// Waits until the server reports clone progress. Panics if the clone finishes first, because mysqld then exits.
 async fn wait_for_progress(conn: &mut LazyConnection) {
     let progress_reported = async {
-        while !status(conn, LONG).await.map(|progress| progress.bytes > 0 && progress.of > 0).unwrap() {
+        while !status(conn, LONG)
+            .await
+            .map(|progress| progress.bytes > 0 && progress.of > 0)
+            .unwrap()
+        {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(LONG, progress_reported).await.expect("the clone reports progress");
+    tokio::time::timeout(LONG, progress_reported)
+        .await
+        .expect("the clone reports progress");
 }
 
 #[tokio::test]
@@ -57,13 +65,23 @@ async fn clone_reports_whether_data_was_dropped() {
     server.root_runs(&[table, read_only]).await;
     // If the action installed the plugin, the clone would drop it, and the clone status with it.
     let refused = copy(server.agent(), &donor).await.unwrap_err().to_string();
-    assert!(refused.contains("clone not started") && refused.contains("mysql-ha.cnf"), "{refused}");
+    assert!(
+        refused.contains("clone not started") && refused.contains("mysql-ha.cnf"),
+        "{refused}"
+    );
     assert_unchanged(&server).await;
-    server.root_runs(&["SET GLOBAL super_read_only=OFF", plugin, read_only]).await;
+    server
+        .root_runs(&["SET GLOBAL super_read_only=OFF", plugin, read_only])
+        .await;
     // A refusal by the donor leaves the data intact.
-    donor.root_runs(&["REVOKE BACKUP_ADMIN ON *.* FROM mysql_ha_agent"]).await;
+    donor
+        .root_runs(&["REVOKE BACKUP_ADMIN ON *.* FROM mysql_ha_agent"])
+        .await;
     let refused = copy(server.agent(), &donor).await;
-    assert!(matches!(refused, Ok(ActionResult::Cloning { dropped: false }) | Err(_)), "{refused:?}");
+    assert!(
+        matches!(refused, Ok(ActionResult::Cloning { dropped: false }) | Err(_)),
+        "{refused:?}"
+    );
     assert_unchanged(&server).await;
     donor.root_runs(&["GRANT BACKUP_ADMIN ON *.* TO mysql_ha_agent"]).await;
     // Connect before the clone starts, as the agent does.
@@ -71,7 +89,10 @@ async fn clone_reports_whether_data_was_dropped() {
     conn.open(LONG).await.unwrap();
     // In MiB/s. Slow enough to observe progress on a busy machine.
     server.root_runs(&["SET GLOBAL clone_max_data_bandwidth = 30"]).await;
-    assert_eq!(copy(server.agent(), &donor).await.unwrap(), ActionResult::Cloning { dropped: true });
+    assert_eq!(
+        copy(server.agent(), &donor).await.unwrap(),
+        ActionResult::Cloning { dropped: true }
+    );
     wait_for_progress(&mut conn).await;
     server.ended().await;
 }

@@ -18,9 +18,18 @@ const BARRIERS: &str = "FROM performance_schema.processlist WHERE INFO LIKE 'SET
 /// Returns a server with an application's commit that waits for an acknowledgement. The task has its result.
 async fn blocked() -> (Server, tokio::task::JoinHandle<bool>) {
     let server = server().await;
-    let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
+    let never = [
+        "SET GLOBAL rpl_semi_sync_source_timeout=1000000000",
+        "SET GLOBAL rpl_semi_sync_source_enabled=ON",
+    ];
     server.root_runs(&never).await;
-    let commit = hanging(&server, &server.app(), "INSERT INTO app.x VALUES (1)", "Waiting for semi-sync ACK").await;
+    let commit = hanging(
+        &server,
+        &server.app(),
+        "INSERT INTO app.x VALUES (1)",
+        "Waiting for semi-sync ACK",
+    )
+    .await;
     (server, tokio::spawn(async { commit.await.unwrap().is_ok() }))
 }
 
@@ -46,11 +55,17 @@ async fn administrators_cannot_write() {
         assert!(!commit.await.unwrap(), "{setup}");
         assert!(open.run("COMMIT", LONG).await.is_err(), "{setup}");
         assert!(Connection::open(&server.app(), LONG).await.is_err(), "{setup}");
-        assert_eq!(reader.run("DO 1", LONG).await.is_ok(), setup != lock_instrument_off, "{setup}");
+        assert_eq!(
+            reader.run("DO 1", LONG).await.is_ok(),
+            setup != lock_instrument_off,
+            "{setup}"
+        );
 
         let mut late = session(&server.root(), &[unlogged]).await;
         let late = tokio::spawn(async move { late.run("INSERT INTO app.x VALUES (3)", LONG).await });
-        server.until("EXISTS (SELECT 1 FROM performance_schema.processlist WHERE INFO LIKE 'INSERT%(3)')").await;
+        server
+            .until("EXISTS (SELECT 1 FROM performance_schema.processlist WHERE INFO LIKE 'INSERT%(3)')")
+            .await;
         // The agent's usual lock_wait_timeout is a second.
         tokio::time::sleep(Duration::from_millis(1500)).await;
         assert!(!late.is_finished(), "{setup}");
@@ -68,12 +83,22 @@ async fn containment_is_restored_and_a_server_that_cannot_prove_it_is_killed() {
     let mut fence = fence_of(&server, true).await;
     assert_contains(&mut fence).await;
     let barrier = server.value(&format!("(SELECT ID {BARRIERS})")).await;
-    server.root_runs(&[&format!("KILL {barrier}"), "SET GLOBAL offline_mode = OFF"]).await;
+    server
+        .root_runs(&[&format!("KILL {barrier}"), "SET GLOBAL offline_mode = OFF"])
+        .await;
     server.until(&format!("NOT EXISTS (SELECT 1 {BARRIERS})")).await;
     assert_contains(&mut fence).await;
-    assert_eq!(server.value(&format!("(SELECT COUNT(*) {BARRIERS}) AND @@global.offline_mode")).await, "1");
+    assert_eq!(
+        server
+            .value(&format!("(SELECT COUNT(*) {BARRIERS}) AND @@global.offline_mode"))
+            .await,
+        "1"
+    );
     server.signal("STOP");
-    assert_eq!(fence.escalate(BUDGET, IfBlocked::Contain, || true).await.fenced, Fenced::Dead);
+    assert_eq!(
+        fence.escalate(BUDGET, IfBlocked::Contain, || true).await.fenced,
+        Fenced::Dead
+    );
 }
 
 #[tokio::test]
@@ -82,9 +107,14 @@ async fn read_only_takes_effect_when_the_commits_end() {
     let (server, commit) = blocked().await;
     let mut fence = fence_of(&server, true).await;
     assert_contains(&mut fence).await;
-    server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled = OFF"]).await;
+    server
+        .root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled = OFF"])
+        .await;
     server.until("@@global.read_only AND @@global.super_read_only").await;
-    assert_eq!(fence.escalate(BUDGET, IfBlocked::Contain, || true).await.fenced, Fenced::ReadOnly);
+    assert_eq!(
+        fence.escalate(BUDGET, IfBlocked::Contain, || true).await.fenced,
+        Fenced::ReadOnly
+    );
     assert!(!commit.await.unwrap());
 }
 
@@ -99,15 +129,27 @@ async fn enabling_writes_ends_every_containment() {
     assert!(!commit.await.unwrap());
     assert_eq!(server.value(&format!("(SELECT COUNT(*) {BARRIERS})")).await, "2");
 
-    let enable = MysqlAction::EnableWrites { not_after: clock::now() + LONG, acknowledgements: 1 };
+    let enable = MysqlAction::EnableWrites {
+        not_after: clock::now() + LONG,
+        acknowledgements: 1,
+    };
     super::control::act(&server, enable).await.unwrap();
-    assert_eq!(server.value("(SELECT COUNT(*) FROM app.x)").await, "0", "the commit was released");
+    assert_eq!(
+        server.value("(SELECT COUNT(*) FROM app.x)").await,
+        "0",
+        "the commit was released"
+    );
     let replica = Server::start().await;
-    replica.root_runs(&["SET GLOBAL rpl_semi_sync_replica_enabled=ON"]).await;
+    replica
+        .root_runs(&["SET GLOBAL rpl_semi_sync_replica_enabled=ON"])
+        .await;
     replica.replicate_from(&server).await;
     session(&server.app(), &["INSERT INTO app.x VALUES (2)"]).await;
     assert_eq!(server.value("(SELECT COUNT(*) FROM app.x)").await, "2");
-    assert_eq!(server.value("@@global.read_only OR @@global.super_read_only").await, "0");
+    assert_eq!(
+        server.value("@@global.read_only OR @@global.super_read_only").await,
+        "0"
+    );
 }
 
 /// The pause begins in the first step, and ends between the last chance of a proof and the end of the budget.

@@ -46,7 +46,11 @@ impl Bed {
         let before = executed(&server).await;
         no_acknowledgement(&server).await;
         let mut connection = Connection::open(&server.agent(), LONG).await.unwrap();
-        let Reading::Facts(facts) = Reader::new("mysql_ha").read(&mut connection, "life", LONG).await.unwrap() else {
+        let Reading::Facts(facts) = Reader::new("mysql_ha")
+            .read(&mut connection, "life", LONG)
+            .await
+            .unwrap()
+        else {
             panic!("unsupported server")
         };
         let files = facts.files.clone().expect("the server reports its file paths");
@@ -71,17 +75,31 @@ impl Bed {
         };
         store::last_seen(state_dir.path()).write(&last_seen).unwrap();
         let server_uuid = facts.server_uuid.clone();
-        let asked =
-            ExamineRequest { extra: GtidSet::new(), server_uuid, files: Some(files), schema: "mysql_ha".into() };
+        let asked = ExamineRequest {
+            extra: GtidSet::new(),
+            server_uuid,
+            files: Some(files),
+            schema: "mysql_ha".into(),
+        };
         let tool = format!("exec {} \"$@\"", program("mysqlbinlog"));
-        Self { server, state_dir, before, asked, tool }
+        Self {
+            server,
+            state_dir,
+            before,
+            asked,
+            tool,
+        }
     }
 
     /// Runs each statement in its own session and waits until it is in the binary log. The commits stay blocked.
     async fn in_flight(&self, statements: &[&'static str]) {
         for (count, statement) in statements.iter().enumerate() {
             let mut session = session(&self.server.root(), &[]).await;
-            let tag = if statement.contains("/* tagged */") { "AUTOMATIC:moved" } else { "AUTOMATIC" };
+            let tag = if statement.contains("/* tagged */") {
+                "AUTOMATIC:moved"
+            } else {
+                "AUTOMATIC"
+            };
             session.run(&format!("SET gtid_next='{tag}'"), LONG).await.unwrap();
             let statement = *statement;
             tokio::spawn(async move { session.run(statement, LONG * 10).await });
@@ -90,7 +108,9 @@ impl Bed {
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
             };
-            tokio::time::timeout(LONG, written).await.expect("the transaction reaches the binlog in time");
+            tokio::time::timeout(LONG, written)
+                .await
+                .expect("the transaction reaches the binlog in time");
         }
     }
 
@@ -117,7 +137,15 @@ impl Bed {
         tokio::task::spawn_blocking(move || {
             let tool = state_dir.join("tool");
             write_program(&tool, &script);
-            examine(&state_dir, &asked, Some(&topology), Client { tool: &tool, login: &login })
+            examine(
+                &state_dir,
+                &asked,
+                Some(&topology),
+                Client {
+                    tool: &tool,
+                    login: &login,
+                },
+            )
         })
         .await
         .unwrap()
@@ -137,35 +165,62 @@ fn topology() -> Topology {
 pub(crate) fn program(name: &str) -> String {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/servers/mysql/usr");
     let library = root.join("lib/x86_64-linux-gnu");
-    format!("{0}/ld-linux-x86-64.so.2 --library-path {0} {1}/bin/{name}", library.display(), root.display())
+    format!(
+        "{0}/ld-linux-x86-64.so.2 --library-path {0} {1}/bin/{name}",
+        library.display(),
+        root.display()
+    )
 }
 
 /// Writes the script from a child process. Otherwise a concurrent fork could inherit our writable descriptor, and
 /// running the script would fail with "Text file busy".
 fn write_program(file: &Path, text: &str) {
     let write = r#"printf %s "$1" > "$0" && chmod 755 "$0""#;
-    assert!(Command::new("sh").args(["-c", write]).arg(file).arg(text).status().unwrap().success());
+    assert!(
+        Command::new("sh")
+            .args(["-c", write])
+            .arg(file)
+            .arg(text)
+            .status()
+            .unwrap()
+            .success()
+    );
 }
 
 /// Returns the `mysqlbinlog` output in a saved copy.
 fn read(copy: &Path) -> String {
     let mut texts = std::fs::read_dir(copy).unwrap().map(|entry| entry.unwrap().path());
-    std::fs::read_to_string(texts.find(|path| path.extension().is_some_and(|end| end == "txt")).unwrap()).unwrap()
+    std::fs::read_to_string(
+        texts
+            .find(|path| path.extension().is_some_and(|end| end == "txt"))
+            .unwrap(),
+    )
+    .unwrap()
 }
 
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn in_flight_commits_are_saved_and_classified_as_unacknowledged() {
     let mut bed = Bed::new().await;
-    bed.in_flight(&["INSERT INTO app.x VALUES (70)", "INSERT INTO app.x VALUES (71) /* tagged */"]).await;
+    bed.in_flight(&[
+        "INSERT INTO app.x VALUES (70)",
+        "INSERT INTO app.x VALUES (71) /* tagged */",
+    ])
+    .await;
     bed.server.kill();
     bed.server.restart().await;
     let found = bed.examined(&topology()).await;
     assert_eq!(found.extra.count(), 2, "{found:?}");
-    assert!(found.extra.to_string().contains(":moved:1"), "expected a tagged GTID: {}", found.extra);
+    assert!(
+        found.extra.to_string().contains(":moved:1"),
+        "expected a tagged GTID: {}",
+        found.extra
+    );
     assert_eq!(found.verdict.unacknowledged, found.extra, "{found:?}");
     assert!(
-        found.text().starts_with("the transactions were never acknowledged to a client; a copy is saved in"),
+        found
+            .text()
+            .starts_with("the transactions were never acknowledged to a client; a copy is saved in"),
         "{}",
         found.text()
     );
@@ -176,14 +231,23 @@ async fn in_flight_commits_are_saved_and_classified_as_unacknowledged() {
         assert_eq!(text.matches(part).count(), count, "{part} in {text}");
     }
     assert_eq!(std::fs::metadata(&copy).unwrap().permissions().mode() & 0o777, 0o700);
-    assert_eq!(bed.examined(&topology()).await, found, "the same set must be saved only once");
+    assert_eq!(
+        bed.examined(&topology()).await,
+        found,
+        "the same set must be saved only once"
+    );
     // A restart without writes keeps the verdict. A forced promotion makes it uncertain.
     std::fs::remove_dir_all(bed.state_dir.path().join("diverged")).unwrap();
     bed.server.kill();
     bed.server.restart().await;
     assert_eq!(bed.examined(&topology()).await.verdict, found.verdict);
     std::fs::remove_dir_all(bed.state_dir.path().join("diverged")).unwrap();
-    let forced = bed.examined(&Topology { forced: Some(8), ..topology() }).await;
+    let forced = bed
+        .examined(&Topology {
+            forced: Some(8),
+            ..topology()
+        })
+        .await;
     assert!(
         forced.verdict.unacknowledged.is_empty() && forced.text().contains("may have been acknowledged"),
         "{forced:?}"
@@ -199,7 +263,10 @@ async fn other_writes_may_have_been_acknowledged() {
     bed.server.terminate().await;
     bed.server.restart().await;
     let found = bed.examined(&topology()).await;
-    assert!(found.verdict.unacknowledged.is_empty() && found.verdict.why.contains("shut down cleanly"), "{found:?}");
+    assert!(
+        found.verdict.unacknowledged.is_empty() && found.verdict.why.contains("shut down cleanly"),
+        "{found:?}"
+    );
     assert!(read(Path::new(&found.copy.unwrap())).contains("@1=70"));
     // A manual write after a restart is distinguished from the in-flight commit. The larger set gets a new copy.
     let mut bed = Bed::of(bed.server).await;
@@ -207,7 +274,9 @@ async fn other_writes_may_have_been_acknowledged() {
     bed.server.kill();
     bed.server.restart().await;
     let first = bed.examined(&topology()).await;
-    bed.server.root_runs(&["FLUSH BINARY LOGS", "INSERT INTO app.x VALUES (72)"]).await;
+    bed.server
+        .root_runs(&["FLUSH BINARY LOGS", "INSERT INTO app.x VALUES (72)"])
+        .await;
     let second = bed.examined(&topology()).await;
     assert_eq!((second.verdict.unacknowledged, second.extra.count()), (first.extra, 2));
     assert_ne!(first.copy, second.copy);
@@ -217,7 +286,10 @@ async fn other_writes_may_have_been_acknowledged() {
     bed.server.kill();
     bed.server.restart().await;
     let found = bed.examined(&topology()).await;
-    assert!(found.verdict.unacknowledged.is_empty() && found.verdict.why.contains("no record"), "{found:?}");
+    assert!(
+        found.verdict.unacknowledged.is_empty() && found.verdict.why.contains("no record"),
+        "{found:?}"
+    );
 }
 
 #[tokio::test]
@@ -225,7 +297,12 @@ async fn other_writes_may_have_been_acknowledged() {
 async fn a_binary_log_without_checksums_is_copied_too() {
     let mut bed = Bed::new().await;
     let manual = "INSERT INTO app.x VALUES (70)";
-    bed.server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF, GLOBAL binlog_checksum=NONE", manual]).await;
+    bed.server
+        .root_runs(&[
+            "SET GLOBAL rpl_semi_sync_source_enabled=OFF, GLOBAL binlog_checksum=NONE",
+            manual,
+        ])
+        .await;
     let found = bed.examined(&topology()).await;
     assert!(found.whole && found.extra.count() == 1, "{found:?}");
     assert!(read(Path::new(&found.copy.unwrap())).contains("@1=70"));
@@ -257,20 +334,40 @@ async fn reports_transactions_that_cannot_be_saved() {
     // Simulate a full disk with a file in place of the directory.
     std::fs::write(bed.state_dir.path().join("diverged"), "").unwrap();
     let found = bed.examined(&topology()).await;
-    assert!(found.copy.is_none() && found.error.unwrap().contains("free disk space"), "{:?}", found.verdict);
-    assert_eq!(found.verdict.unacknowledged, found.extra, "the available details must be reported");
+    assert!(
+        found.copy.is_none() && found.error.unwrap().contains("free disk space"),
+        "{:?}",
+        found.verdict
+    );
+    assert_eq!(
+        found.verdict.unacknowledged, found.extra,
+        "the available details must be reported"
+    );
     std::fs::remove_file(bed.state_dir.path().join("diverged")).unwrap();
     bed.server.root_runs(&["FLUSH BINARY LOGS", "FLUSH BINARY LOGS"]).await;
     let newest = bed.server.row("SHOW BINARY LOG STATUS").await.text_or_empty("File");
-    bed.server.root_runs(&[&format!("PURGE BINARY LOGS TO '{newest}'")]).await;
+    bed.server
+        .root_runs(&[&format!("PURGE BINARY LOGS TO '{newest}'")])
+        .await;
     let found = bed.examined(&topology()).await;
     assert!(
         found.copy.is_some() && found.error.as_ref().unwrap().contains("not in this server's binlogs"),
         "{found:?}"
     );
     assert!(found.verdict.unacknowledged.is_empty());
-    let asked = ExamineRequest { server_uuid: "another".into(), ..bed.asked.clone() };
-    let found = examine(bed.state_dir.path(), &asked, None, Client { tool: "no-such-tool".as_ref(), login: "" });
+    let asked = ExamineRequest {
+        server_uuid: "another".into(),
+        ..bed.asked.clone()
+    };
+    let found = examine(
+        bed.state_dir.path(),
+        &asked,
+        None,
+        Client {
+            tool: "no-such-tool".as_ref(),
+            login: "",
+        },
+    );
     assert!(found.error.unwrap().contains("same host"));
 }
 
@@ -288,7 +385,9 @@ impl Bed {
         let home = self.state_dir.path();
         let set = format!("{} set --host=127.0.0.1 --port=1", program("mysql_config_editor"));
         let mut editor = Command::new("sh");
-        editor.args(["-c", &set]).env("MYSQL_TEST_LOGIN_FILE", home.join(".mylogin.cnf"));
+        editor
+            .args(["-c", &set])
+            .env("MYSQL_TEST_LOGIN_FILE", home.join(".mylogin.cnf"));
         assert!(editor.status().unwrap().success());
         self.tool = format!("export HOME={}\n{}", home.display(), self.tool);
     }
@@ -300,15 +399,18 @@ impl Bed {
 async fn encrypted_binlog_is_saved_and_classified() {
     let mut server = Server::start_with(encrypted).await;
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
-    for (orderly, insert, row) in
-        [(false, "INSERT INTO app.x VALUES (70)", "@1=70"), (true, "INSERT INTO app.x VALUES (71)", "@1=71")]
-    {
+    for (orderly, insert, row) in [
+        (false, "INSERT INTO app.x VALUES (70)", "@1=70"),
+        (true, "INSERT INTO app.x VALUES (71)", "@1=71"),
+    ] {
         let mut bed = Bed::of(server).await;
         bed.server.root_runs(&["FLUSH BINARY LOGS", "FLUSH BINARY LOGS"]).await;
         bed.with_endless_files();
         bed.with_a_login_file();
         if orderly {
-            bed.server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF", insert]).await;
+            bed.server
+                .root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF", insert])
+                .await;
             assert!(bed.server.terminate().await.success());
         } else {
             bed.in_flight(&[insert]).await;
@@ -322,7 +424,10 @@ async fn encrypted_binlog_is_saved_and_classified() {
         assert_eq!(found.verdict.unacknowledged.is_empty(), orderly, "{found:?}");
         assert_eq!(found.verdict.why.contains("shut down cleanly"), orderly, "{found:?}");
         assert!(read(found.copy.unwrap().as_ref()).contains(row));
-        assert!(!bed.state_dir.path().join("decrypted").exists(), "the decrypted files must be removed");
+        assert!(
+            !bed.state_dir.path().join("decrypted").exists(),
+            "the decrypted files must be removed"
+        );
         server = bed.server;
     }
 }
@@ -335,7 +440,9 @@ impl Bed {
     /// Creates the heartbeat table with one shared row. Commits do not block until [`Bed::begin`].
     async fn with_heartbeats(server: Server) -> Self {
         let bed = Self::of(server).await;
-        bed.server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF"]).await;
+        bed.server
+            .root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF"])
+            .await;
         act(&bed.server, MysqlAction::CreateHeartbeatTable).await.unwrap();
         let marker = "INSERT INTO mysql_ha.heartbeat VALUES ('marker-1', 'marker', 0, 1, UTC_TIMESTAMP(6))";
         bed.server.root_runs(&["DELETE FROM mysql_ha.heartbeat", marker]).await;
@@ -353,7 +460,9 @@ impl Bed {
         let with_heartbeats = async { Self::with_heartbeats(server().await).await };
         let (mut bed, another) = tokio::join!(with_heartbeats, Server::start());
         another.replicate_from(&bed.server).await;
-        another.root_runs(&["STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL read_only=OFF"]).await;
+        another
+            .root_runs(&["STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL read_only=OFF"])
+            .await;
         bed.begin().await;
         (bed, another)
     }
@@ -370,9 +479,18 @@ async fn in_flight_heartbeat_is_reconciled_and_the_server_replicates() {
     let found = bed.examined(&topology()).await;
     assert!(found.heartbeats && found.extra.count() == 1, "{found:?}");
     let diverged = follow(&bed.server, &primary).await.unwrap();
-    assert_eq!(diverged, ActionResult::Diverged { extra: found.extra.clone() });
+    assert_eq!(
+        diverged,
+        ActionResult::Diverged {
+            extra: found.extra.clone()
+        }
+    );
     let (address, server_uuid) = (primary.address(), primary.uuid().await);
-    let give = MysqlAction::ReconcileHeartbeats { address, server_uuid, set: found.extra.clone() };
+    let give = MysqlAction::ReconcileHeartbeats {
+        address,
+        server_uuid,
+        set: found.extra.clone(),
+    };
     for _ in 0..2 {
         assert_eq!(act(&bed.server, give.clone()).await.unwrap(), ActionResult::Done);
     }
@@ -380,7 +498,14 @@ async fn in_flight_heartbeat_is_reconciled_and_the_server_replicates() {
     assert_eq!(follow(&bed.server, &primary).await.unwrap(), ActionResult::Done);
     // Swap the roles back.
     bed.server.catch_up(&primary).await;
-    bed.server.root_runs(&["STOP REPLICA", "RESET REPLICA ALL", "SET GLOBAL read_only=OFF", HEARTBEAT]).await;
+    bed.server
+        .root_runs(&[
+            "STOP REPLICA",
+            "RESET REPLICA ALL",
+            "SET GLOBAL read_only=OFF",
+            HEARTBEAT,
+        ])
+        .await;
     primary.replicate_from(&bed.server).await;
     primary.catch_up(&bed.server).await;
     let rows = "(SELECT GROUP_CONCAT(server_uuid, written_at) FROM mysql_ha.heartbeat)";
@@ -392,12 +517,18 @@ async fn in_flight_heartbeat_is_reconciled_and_the_server_replicates() {
 #[ignore = "needs servers"]
 async fn in_flight_heartbeat_is_recognized_in_any_binlog_format() {
     let mut bed = Bed::with_heartbeats(server().await).await;
-    bed.server.root_runs(&["SET GLOBAL binlog_format=STATEMENT, GLOBAL binlog_transaction_compression=ON"]).await;
+    bed.server
+        .root_runs(&["SET GLOBAL binlog_format=STATEMENT, GLOBAL binlog_transaction_compression=ON"])
+        .await;
     bed.begin().await;
     let mut prober = prober(&bed.server);
     tokio::spawn(async move { tried(&mut prober, LONG).await });
     let waits = "STATE LIKE 'Waiting for semi-sync ACK%' AND INFO LIKE 'REPLACE INTO%'";
-    bed.server.until(&format!("EXISTS (SELECT 1 FROM performance_schema.processlist WHERE {waits})")).await;
+    bed.server
+        .until(&format!(
+            "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE {waits})"
+        ))
+        .await;
     bed.server.kill();
     bed.server.restart().await;
     let found = bed.examined(&topology()).await;
@@ -421,11 +552,18 @@ async fn heartbeat_is_reconciled_on_a_primary_that_waits_for_this_server() {
         server_uuid: server_uuid.clone(),
         set: set.clone(),
     };
-    act(&bed.server, give.clone()).await.expect_err("the commit waits for an acknowledgement");
+    act(&bed.server, give.clone())
+        .await
+        .expect_err("the commit waits for an acknowledgement");
     assert_eq!(act(&bed.server, give).await.unwrap(), ActionResult::Done);
     assert!(!executed(&primary).await.contains(&set));
-    let follow =
-        MysqlAction::Replicate { address, server_uuid, via: None, known: Default::default(), acknowledge: true };
+    let follow = MysqlAction::Replicate {
+        address,
+        server_uuid,
+        via: None,
+        known: Default::default(),
+        acknowledge: true,
+    };
     assert_eq!(act(&bed.server, follow).await.unwrap(), ActionResult::Done);
     // Acknowledging a later commit also releases the earlier ones.
     primary.root_runs(&["INSERT INTO app.x VALUES (72)"]).await;
@@ -438,7 +576,11 @@ async fn client_write_is_not_a_heartbeat() {
     let both = "UPDATE app.x, mysql_ha.heartbeat SET app.x.id = app.x.id + 10, name = 'db9'";
     let definition = "CREATE TABLE mysql_ha.more (id INT PRIMARY KEY)";
     let mut server = server().await;
-    for statements in [&[HEARTBEAT, "INSERT INTO app.x VALUES (70)"][..], &[both], &[HEARTBEAT, definition]] {
+    for statements in [
+        &[HEARTBEAT, "INSERT INTO app.x VALUES (70)"][..],
+        &[both],
+        &[HEARTBEAT, definition],
+    ] {
         let mut bed = Bed::with_heartbeats(server).await;
         bed.begin().await;
         bed.in_flight(statements).await;

@@ -22,11 +22,20 @@ fn users(users: &[&str]) -> BTreeSet<String> {
 }
 
 async fn evicted(server: &Server, of: &[&str]) -> Result<ActionResult, ControlError> {
-    act(server, MysqlAction::Evict { member: "db3".into(), users: users(of) }).await
+    act(
+        server,
+        MysqlAction::Evict {
+            member: "db3".into(),
+            users: users(of),
+        },
+    )
+    .await
 }
 
 async fn readmit(server: &Server, member: &str) {
-    act(server, MysqlAction::Readmit { member: member.into() }).await.unwrap();
+    act(server, MysqlAction::Readmit { member: member.into() })
+        .await
+        .unwrap();
 }
 
 /// Eviction writes no binlog, so it works when no other replica can acknowledge. After readmission, the replica
@@ -42,25 +51,37 @@ async fn evicted_replica_stops_acknowledging_and_is_readmitted() {
         assert_eq!(primary.value(CONNECTED).await, "0");
         assert_eq!(primary.value(LOCKED).await, "1");
     }
-    let found = |members: &[&str]| ActionResult::Locked { members: users(members) };
+    let found = |members: &[&str]| ActionResult::Locked {
+        members: users(members),
+    };
     assert_eq!(
         act(&primary, MysqlAction::FindLocked).await.unwrap(),
         found(&["db3"]),
         "the lock must be marked for later agents"
     );
-    replica.until("(SELECT LAST_ERROR_NUMBER FROM performance_schema.replication_connection_status) <> 0").await;
+    replica
+        .until("(SELECT LAST_ERROR_NUMBER FROM performance_schema.replication_connection_status) <> 0")
+        .await;
     let commit = hanging(&primary, &primary.app(), "INSERT INTO app.x VALUES (1)", WAITS).await;
     assert_eq!(primary.value(CONNECTED).await, "0");
     // A waiting commit must not block these actions.
     evicted(&primary, &["repl"]).await.unwrap();
     readmit(&primary, "db2").await;
-    assert_eq!(primary.value(LOCKED).await, "1", "another member's account must stay locked");
+    assert_eq!(
+        primary.value(LOCKED).await,
+        "1",
+        "another member's account must stay locked"
+    );
     readmit(&primary, "db3").await;
     assert_eq!(act(&primary, MysqlAction::FindLocked).await.unwrap(), found(&[]));
     assert_eq!(executed(&primary).await, before, "the eviction must not be binlogged");
     replica.until(ACKNOWLEDGES).await;
     act(&primary, MysqlAction::CommitMarker).await.unwrap();
-    tokio::time::timeout(LONG, commit).await.expect("commits are acknowledged again").unwrap().unwrap();
+    tokio::time::timeout(LONG, commit)
+        .await
+        .expect("commits are acknowledged again")
+        .unwrap()
+        .unwrap();
 }
 
 /// Waits until a paused replica's socket has unread data from `server`. A waiting commit does not prove that the dump
@@ -78,7 +99,9 @@ async fn is_sent(server: &Server) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(LONG, sent).await.expect("the source sends data in time");
+    tokio::time::timeout(LONG, sent)
+        .await
+        .expect("the source sends data in time");
 }
 
 /// The replica is paused during its eviction, and resumes with events buffered in its socket.
@@ -93,7 +116,9 @@ async fn evicted_replica_does_not_acknowledge_after_a_pause() {
     evicted(&primary, &["repl"]).await.unwrap();
     replica.signal("CONT");
     // The replica receives the buffered events, but cannot reconnect.
-    replica.until("(SELECT LAST_ERROR_NUMBER FROM performance_schema.replication_connection_status) <> 0").await;
+    replica
+        .until("(SELECT LAST_ERROR_NUMBER FROM performance_schema.replication_connection_status) <> 0")
+        .await;
     replica.until("EXISTS (SELECT 1 FROM app.x)").await;
     let late = hanging(&primary, &primary.app(), "INSERT INTO app.x VALUES (2)", WAITS).await;
     assert!(!commit.is_finished() && !late.is_finished());
@@ -114,12 +139,24 @@ async fn manually_locked_account_stays_locked() {
     let locked = "(SELECT GROUP_CONCAT(account_locked ORDER BY Host) FROM mysql.user WHERE User = 'repl')";
     assert_eq!(server.value(locked).await, "Y,N");
     evicted(&server, &["repl", "re'pl"]).await.unwrap();
-    assert_eq!(server.value(locked).await, "Y,Y", "the account must be locked for every host");
+    assert_eq!(
+        server.value(locked).await,
+        "Y,Y",
+        "the account must be locked for every host"
+    );
     readmit(&server, "db3").await;
-    assert_eq!(server.value(locked).await, "Y,N", "an account that an operator locked must stay locked");
+    assert_eq!(
+        server.value(locked).await,
+        "Y,N",
+        "an account that an operator locked must stay locked"
+    );
     let attribute =
         "(SELECT ATTRIBUTE FROM information_schema.USER_ATTRIBUTES WHERE USER = 'repl' AND HOST = '10.0.0.%')";
-    assert_eq!(server.value(attribute).await, "{\"team\": \"a\"}", "only the agent's attribute must be removed");
+    assert_eq!(
+        server.value(attribute).await,
+        "{\"team\": \"a\"}",
+        "only the agent's attribute must be removed"
+    );
 }
 
 #[tokio::test]
@@ -130,15 +167,28 @@ async fn unverifiable_eviction_fails() {
     evicted(&server, &["nobody"]).await.unwrap();
     server.root_runs(&["CREATE USER ''@'%'"]).await;
     let missing = evicted(&server, &["nobody"]).await.unwrap_err().to_string();
-    assert!(missing.contains("'nobody' does not exist") && missing.contains("anonymous"), "{missing}");
+    assert!(
+        missing.contains("'nobody' does not exist") && missing.contains("anonymous"),
+        "{missing}"
+    );
     server.root_runs(&["DROP USER ''@'%'"]).await;
     let own = evicted(&server, &["agent"]).await.unwrap_err().to_string();
     assert!(own.contains("mysql.user"), "{own}");
-    server.root_runs(&["REVOKE CREATE USER ON *.* FROM mysql_ha_agent"]).await;
+    server
+        .root_runs(&["REVOKE CREATE USER ON *.* FROM mysql_ha_agent"])
+        .await;
     assert!(evicted(&server, &["repl"]).await.is_err());
     assert_eq!(server.value(LOCKED).await, "0");
-    server.root_runs(&["GRANT CREATE USER ON *.* TO mysql_ha_agent", "SET GLOBAL super_read_only=ON"]).await;
-    assert!(evicted(&server, &["repl"]).await.is_err(), "a read-only server must reject account statements");
+    server
+        .root_runs(&[
+            "GRANT CREATE USER ON *.* TO mysql_ha_agent",
+            "SET GLOBAL super_read_only=ON",
+        ])
+        .await;
+    assert!(
+        evicted(&server, &["repl"]).await.is_err(),
+        "a read-only server must reject account statements"
+    );
 }
 
 #[tokio::test]
@@ -164,10 +214,18 @@ async fn eviction_waits_for_logins_in_progress() {
     server.until(nameless).await;
     let began = std::time::Instant::now();
     evicted(&server, &["repl"]).await.unwrap();
-    assert!(began.elapsed() >= Duration::from_millis(400), "the action must wait before it gives up");
+    assert!(
+        began.elapsed() >= Duration::from_millis(400),
+        "the action must wait before it gives up"
+    );
     assert_eq!(server.value(nameless).await, "0");
     let place = Location::tcp(&server.address()).unwrap();
-    assert!(Connection::open(&Target::new(place, "repl", "repl-secret"), LONG).await.is_err(), "locked");
+    assert!(
+        Connection::open(&Target::new(place, "repl", "repl-secret"), LONG)
+            .await
+            .is_err(),
+        "locked"
+    );
 }
 
 #[tokio::test]
@@ -175,11 +233,18 @@ async fn eviction_waits_for_logins_in_progress() {
 async fn fetch_uses_an_account_that_is_not_locked() {
     let (primary, replica) = pair().await;
     // The channel changes to the configured account only if that account can log in.
-    let create = ["CREATE USER old IDENTIFIED BY 'repl-secret'", "GRANT REPLICATION SLAVE ON *.* TO old"];
+    let create = [
+        "CREATE USER old IDENTIFIED BY 'repl-secret'",
+        "GRANT REPLICATION SLAVE ON *.* TO old",
+    ];
     primary.root_runs(&create).await;
     let change = "CHANGE REPLICATION SOURCE TO SOURCE_USER='old'";
-    replica.root_runs(&["STOP REPLICA IO_THREAD", change, "START REPLICA IO_THREAD"]).await;
-    replica.until("(SELECT SERVICE_STATE FROM performance_schema.replication_connection_status) = 'ON'").await;
+    replica
+        .root_runs(&["STOP REPLICA IO_THREAD", change, "START REPLICA IO_THREAD"])
+        .await;
+    replica
+        .until("(SELECT SERVICE_STATE FROM performance_schema.replication_connection_status) = 'ON'")
+        .await;
     primary.root_runs(&["ALTER USER repl ACCOUNT LOCK"]).await;
     let server_uuid = primary.uuid().await;
     let follow = MysqlAction::Replicate {
@@ -200,9 +265,15 @@ async fn fetch_uses_an_account_that_is_not_locked() {
 
     // A read-only former primary cannot unlock accounts, so the fetch uses the agent's account.
     evicted(&primary, &["repl"]).await.unwrap();
-    primary.root_runs(&["INSERT INTO app.x VALUES (1)", "SET GLOBAL super_read_only=ON"]).await;
+    primary
+        .root_runs(&["INSERT INTO app.x VALUES (1)", "SET GLOBAL super_read_only=ON"])
+        .await;
     let set = executed(&primary).await;
-    let fetch = MysqlAction::Fetch { from: primary.address(), set: set.clone(), limit: LONG };
+    let fetch = MysqlAction::Fetch {
+        from: primary.address(),
+        set: set.clone(),
+        limit: LONG,
+    };
     assert_eq!(act(&replica, fetch).await.unwrap(), ActionResult::Done);
     assert_eq!(status(&replica, "Source_User").await, "agent");
     replica.until("EXISTS (SELECT 1 FROM app.x)").await;

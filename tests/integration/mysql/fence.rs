@@ -49,12 +49,20 @@ pub(crate) async fn hanging(
 ) -> JoinHandle<Result<(), MysqlError>> {
     let mut connection = session(target, &[]).await;
     let statement = tokio::spawn(async move { connection.run(sql, LONG * 10).await });
-    server.until(&format!("EXISTS (SELECT 1 FROM performance_schema.processlist WHERE STATE LIKE '{state}%')")).await;
+    server
+        .until(&format!(
+            "EXISTS (SELECT 1 FROM performance_schema.processlist WHERE STATE LIKE '{state}%')"
+        ))
+        .await;
     statement
 }
 
 async fn assert_read_only(server: &Server, report: &Report, fence_step: FenceStep) {
-    assert_eq!((&report.fenced, report.fence_step), (&Fenced::ReadOnly, Some(fence_step)), "{report:?}");
+    assert_eq!(
+        (&report.fenced, report.fence_step),
+        (&Fenced::ReadOnly, Some(fence_step)),
+        "{report:?}"
+    );
     assert_eq!(server.value("@@global.super_read_only").await, "1");
 }
 
@@ -71,12 +79,21 @@ async fn idle_server_is_fenced_immediately_and_a_read_only_one_is_untouched() {
         }
         let report = fence.escalate(LONG, IfBlocked::Kill, || true).await;
         assert_read_only(&server, &report, FenceStep::ReadOnly).await;
-        assert!(client.run("SELECT 1", LONG).await.is_err(), "connections killed: {killed}");
-        assert!(Connection::open(&server.app(), LONG).await.is_err(), "connections killed: {killed}");
+        assert!(
+            client.run("SELECT 1", LONG).await.is_err(),
+            "connections killed: {killed}"
+        );
+        assert!(
+            Connection::open(&server.app(), LONG).await.is_err(),
+            "connections killed: {killed}"
+        );
         server.reopen().await;
     }
     server.root_runs(&["SET GLOBAL super_read_only=ON"]).await;
-    let report = fence_of(&server, true).await.escalate(LONG, IfBlocked::Kill, || true).await;
+    let report = fence_of(&server, true)
+        .await
+        .escalate(LONG, IfBlocked::Kill, || true)
+        .await;
     assert_eq!((report.fenced, report.fence_step), (Fenced::ReadOnly, None));
     assert_eq!(server.value("@@global.offline_mode").await, "0");
 }
@@ -94,18 +111,33 @@ async fn lock_holders_cannot_prevent_a_fence() {
         (&root, "FLUSH TABLES WITH READ LOCK", None),
     ] {
         let holder = session(target, &[lock]).await;
-        let report = fence_of(&server, true).await.escalate(BUDGET, IfBlocked::Kill, || true).await;
+        let report = fence_of(&server, true)
+            .await
+            .escalate(BUDGET, IfBlocked::Kill, || true)
+            .await;
         let case = format!("{lock} of {}: {report:?}", target.user());
         assert_eq!(report.fenced, Fenced::ReadOnly, "{case}");
-        assert!(fence_step.is_none_or(|fence_step| report.fence_step == Some(fence_step)), "{case}");
+        assert!(
+            fence_step.is_none_or(|fence_step| report.fence_step == Some(fence_step)),
+            "{case}"
+        );
         assert_eq!(server.value("@@global.super_read_only").await, "1", "{case}");
         drop(holder);
         server.reopen().await;
     }
     // DDL that waits for a metadata lock.
     let _reader = session(&root, &["BEGIN", "SELECT * FROM app.x"]).await;
-    let alter = hanging(&server, &root, "ALTER TABLE app.x ADD c INT", "Waiting for table metadata lock").await;
-    let report = fence_of(&server, true).await.escalate(BUDGET, IfBlocked::Kill, || true).await;
+    let alter = hanging(
+        &server,
+        &root,
+        "ALTER TABLE app.x ADD c INT",
+        "Waiting for table metadata lock",
+    )
+    .await;
+    let report = fence_of(&server, true)
+        .await
+        .escalate(BUDGET, IfBlocked::Kill, || true)
+        .await;
     assert_read_only(&server, &report, FenceStep::KillSessions).await;
     assert!(alter.await.unwrap().is_err());
 }
@@ -118,7 +150,11 @@ async fn prepared_transaction_cannot_commit_after_a_fence() {
     let server = server().await;
     for fenced in [false, true] {
         let insert = format!("INSERT INTO app.x VALUES ({})", u8::from(fenced));
-        let mut client = session(&server.app(), &["XA START 'a'", &insert, "XA END 'a'", "XA PREPARE 'a'"]).await;
+        let mut client = session(
+            &server.app(),
+            &["XA START 'a'", &insert, "XA END 'a'", "XA PREPARE 'a'"],
+        )
+        .await;
         if fenced {
             let mut fence = fence_of(&server, true).await;
             fence.set_kill_connections(false);
@@ -129,7 +165,9 @@ async fn prepared_transaction_cannot_commit_after_a_fence() {
         }
         let commit = client.run("XA COMMIT 'a'", LONG).await;
         assert_eq!(commit.is_ok(), !fenced, "fenced: {fenced}, {commit:?}");
-        server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
+        server
+            .root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"])
+            .await;
     }
 }
 
@@ -147,20 +185,30 @@ async fn spared_user_stays_connected_unless_it_blocks() {
         fence.set_kill_connections(kill_connections);
         let report = fence.escalate(LONG, IfBlocked::Kill, || true).await;
         assert_read_only(&server, &report, FenceStep::ReadOnly).await;
-        assert_eq!(client.run("SELECT 1", LONG).await.is_ok(), !kill_connections, "{report:?}");
+        assert_eq!(
+            client.run("SELECT 1", LONG).await.is_ok(),
+            !kill_connections,
+            "{report:?}"
+        );
         spared.run("SELECT 1", LONG).await.unwrap();
         assert!(report.unmarked);
         fence.mark().await;
         // On a busy server the statement may finish after `mark` returns.
         server.until("@@global.offline_mode").await;
-        spared.run("SELECT 1", LONG).await.expect_err("this read-only state is indistinguishable from an operator's");
+        spared
+            .run("SELECT 1", LONG)
+            .await
+            .expect_err("this read-only state is indistinguishable from an operator's");
         server.reopen().await;
     }
     // With CONNECTION_ADMIN the sessions survive `offline_mode`.
     server.root_runs(&["GRANT ALL ON *.* TO spared@localhost"]).await;
     let mut idle = session(&spared, &["SELECT 1"]).await;
     let mut holder = session(&spared, &["LOCK TABLES app.x WRITE"]).await;
-    let report = fence_of(&server, true).await.escalate(BUDGET, IfBlocked::Kill, || true).await;
+    let report = fence_of(&server, true)
+        .await
+        .escalate(BUDGET, IfBlocked::Kill, || true)
+        .await;
     assert_read_only(&server, &report, FenceStep::KillSessions).await;
     assert!(holder.run("SELECT 1", LONG).await.is_err());
     idle.run("SELECT 1", LONG).await.unwrap();
@@ -171,12 +219,27 @@ async fn spared_user_stays_connected_unless_it_blocks() {
 #[ignore = "needs servers"]
 async fn a_commit_that_waits_for_an_acknowledgement_never_returns_ok() {
     let server = server().await;
-    let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
+    let never = [
+        "SET GLOBAL rpl_semi_sync_source_timeout=1000000000",
+        "SET GLOBAL rpl_semi_sync_source_enabled=ON",
+    ];
     server.root_runs(&never).await;
-    let commit = hanging(&server, &server.app(), "INSERT INTO app.x VALUES (1)", "Waiting for semi-sync ACK").await;
+    let commit = hanging(
+        &server,
+        &server.app(),
+        "INSERT INTO app.x VALUES (1)",
+        "Waiting for semi-sync ACK",
+    )
+    .await;
     let mysqld = Mysqld::from_socket(&server.socket()).unwrap();
-    let report = fence_of(&server, true).await.escalate(BUDGET, IfBlocked::Kill, || true).await;
-    assert!(commit.await.unwrap().is_err(), "an unacknowledged commit returned success");
+    let report = fence_of(&server, true)
+        .await
+        .escalate(BUDGET, IfBlocked::Kill, || true)
+        .await;
+    assert!(
+        commit.await.unwrap().is_err(),
+        "an unacknowledged commit returned success"
+    );
     match report.fenced {
         Fenced::Dead => mysqld.exited().await,
         Fenced::ReadOnly => assert_eq!(server.value("@@global.super_read_only").await, "1"),
@@ -190,9 +253,14 @@ async fn a_commit_that_waits_for_an_acknowledgement_never_returns_ok() {
 #[ignore = "needs servers"]
 async fn a_busy_primary_with_a_healthy_replica_is_not_killed() {
     let (server, replica) = tokio::join!(server(), Server::start());
-    replica.root_runs(&["SET GLOBAL rpl_semi_sync_replica_enabled=ON"]).await;
+    replica
+        .root_runs(&["SET GLOBAL rpl_semi_sync_replica_enabled=ON"])
+        .await;
     replica.replicate_from(&server).await;
-    let on = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
+    let on = [
+        "SET GLOBAL rpl_semi_sync_source_timeout=1000000000",
+        "SET GLOBAL rpl_semi_sync_source_enabled=ON",
+    ];
     server.root_runs(&on).await;
     for round in 0..5 {
         let mut fence = fence_of(&server, true).await;
@@ -203,14 +271,22 @@ async fn a_busy_primary_with_a_healthy_replica_is_not_killed() {
             let first = (round * 4 + client) * 100_000;
             clients.push(tokio::spawn(async move {
                 let mut written = 0;
-                while connection.run(&format!("INSERT INTO app.x VALUES ({})", first + written), LONG).await.is_ok() {
+                while connection
+                    .run(&format!("INSERT INTO app.x VALUES ({})", first + written), LONG)
+                    .await
+                    .is_ok()
+                {
                     written += 1;
                 }
             }));
         }
         server.until("(SELECT COUNT(*) FROM app.x) > 0").await;
         let report = fence.escalate(LONG, IfBlocked::Kill, || true).await;
-        assert_eq!((&report.fenced, report.fence_step), (&Fenced::ReadOnly, Some(FenceStep::ReadOnly)), "{report:?}");
+        assert_eq!(
+            (&report.fenced, report.fence_step),
+            (&Fenced::ReadOnly, Some(FenceStep::ReadOnly)),
+            "{report:?}"
+        );
         for client in clients {
             client.await.unwrap();
         }
@@ -227,7 +303,9 @@ async fn a_busy_primary_with_a_healthy_replica_is_not_killed() {
 #[ignore = "needs servers"]
 async fn pending_read_only_does_not_count_as_fenced() {
     let server = server().await;
-    server.root_runs(&["CREATE TABLE app.locked (id INT PRIMARY KEY)"]).await;
+    server
+        .root_runs(&["CREATE TABLE app.locked (id INT PRIMARY KEY)"])
+        .await;
     for (before, label) in [
         ("OFF", "SET GLOBAL super_read_only = ON"),
         ("OFF", "SET @@global.super_read_only=ON"),
@@ -239,7 +317,10 @@ async fn pending_read_only_does_not_count_as_fenced() {
         server.root_runs(&[&format!("SET GLOBAL read_only = {before}")]).await;
         let mut holder = session(&server.root(), &["LOCK TABLES app.locked WRITE"]).await;
         let other = hanging(&server, &server.root(), label, "Waiting for global read lock").await;
-        holder.run("REPLACE INTO app.locked VALUES (1)", LONG).await.expect("the lock holder can still write");
+        holder
+            .run("REPLACE INTO app.locked VALUES (1)", LONG)
+            .await
+            .expect("the lock holder can still write");
         let mut fence = fence_of(&server, true).await;
         assert!(
             !fence.read_state(LONG).await.unwrap().fenced,
@@ -252,7 +333,10 @@ async fn pending_read_only_does_not_count_as_fenced() {
             (&Fenced::ReadOnly, Some(FenceStep::KillSessions)),
             "{label}: {report:?}"
         );
-        holder.run("INSERT INTO app.locked VALUES (2)", LONG).await.expect_err("the lock holder was killed");
+        holder
+            .run("INSERT INTO app.locked VALUES (2)", LONG)
+            .await
+            .expect_err("the lock holder was killed");
         assert!(fence.read_state(LONG).await.unwrap().fenced, "{label}: {report:?}");
         // Wait for the statement, so that it cannot affect the next case.
         let _ = other.await.unwrap();
@@ -265,13 +349,29 @@ async fn pending_read_only_does_not_count_as_fenced() {
 #[ignore = "needs servers"]
 async fn read_only_blocked_by_semi_sync_does_not_count_as_fenced() {
     let server = server().await;
-    let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
+    let never = [
+        "SET GLOBAL rpl_semi_sync_source_timeout=1000000000",
+        "SET GLOBAL rpl_semi_sync_source_enabled=ON",
+    ];
     server.root_runs(&never).await;
-    let _commit = hanging(&server, &server.app(), "INSERT INTO app.x VALUES (1)", "Waiting for semi-sync ACK").await;
+    let _commit = hanging(
+        &server,
+        &server.app(),
+        "INSERT INTO app.x VALUES (1)",
+        "Waiting for semi-sync ACK",
+    )
+    .await;
     let _other = hanging(&server, &server.agent(), "SET @@global.super_read_only = ON", "").await;
     server.until("@@global.super_read_only").await;
-    let report = fence_of(&server, true).await.escalate(BUDGET, IfBlocked::Kill, || true).await;
-    assert_eq!((&report.fenced, report.fence_step), (&Fenced::Dead, Some(FenceStep::KillProcess)), "{report:?}");
+    let report = fence_of(&server, true)
+        .await
+        .escalate(BUDGET, IfBlocked::Kill, || true)
+        .await;
+    assert_eq!(
+        (&report.fenced, report.fence_step),
+        (&Fenced::Dead, Some(FenceStep::KillProcess)),
+        "{report:?}"
+    );
 }
 
 /// If the lease is renewed during fencing, mysqld survives and no pending statement disables writes later.
@@ -279,12 +379,28 @@ async fn read_only_blocked_by_semi_sync_does_not_count_as_fenced() {
 #[ignore = "needs servers"]
 async fn withdrawn_fence_kills_nothing() {
     let server = server().await;
-    let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
+    let never = [
+        "SET GLOBAL rpl_semi_sync_source_timeout=1000000000",
+        "SET GLOBAL rpl_semi_sync_source_enabled=ON",
+    ];
     server.root_runs(&never).await;
-    let _commit = hanging(&server, &server.root(), "INSERT INTO app.x VALUES (1)", "Waiting for semi-sync ACK").await;
+    let _commit = hanging(
+        &server,
+        &server.root(),
+        "INSERT INTO app.x VALUES (1)",
+        "Waiting for semi-sync ACK",
+    )
+    .await;
     let mysqld = Mysqld::from_socket(&server.socket()).unwrap();
-    let report = fence_of(&server, true).await.escalate(BUDGET, IfBlocked::Kill, || false).await;
-    assert_eq!((&report.fenced, report.fence_step), (&Fenced::Withdrawn, Some(FenceStep::KillSessions)), "{report:?}");
+    let report = fence_of(&server, true)
+        .await
+        .escalate(BUDGET, IfBlocked::Kill, || false)
+        .await;
+    assert_eq!(
+        (&report.fenced, report.fence_step),
+        (&Fenced::Withdrawn, Some(FenceStep::KillSessions)),
+        "{report:?}"
+    );
     assert!(!mysqld.has_exited());
     let closers = "(SELECT COUNT(*) FROM performance_schema.processlist WHERE INFO LIKE 'SET GLOBAL super_read_only%')";
     server.until(&format!("{closers} = 0")).await;
@@ -300,7 +416,11 @@ async fn a_frozen_server_is_killed_and_one_that_has_exited_is_dead() {
     server.signal("STOP");
     // The report waits for the exit. Give a busy kernel time to free the process's memory.
     let report = fence.escalate(Duration::from_secs(5), IfBlocked::Kill, || true).await;
-    assert_eq!((&report.fenced, report.fence_step), (&Fenced::Dead, Some(FenceStep::KillProcess)), "{report:?}");
+    assert_eq!(
+        (&report.fenced, report.fence_step),
+        (&Fenced::Dead, Some(FenceStep::KillProcess)),
+        "{report:?}"
+    );
     mysqld.exited().await;
     let report = next.escalate(BUDGET, IfBlocked::Kill, || true).await;
     assert_eq!((report.fenced, report.fence_step), (Fenced::Dead, None));
@@ -326,7 +446,11 @@ async fn a_reload_changes_the_account_and_not_the_server() {
     let server = Server::start().await;
     let mut fence = fence_of(&server, true).await;
     server.root_runs(&["ALTER USER agent IDENTIFIED BY 'rotated'"]).await;
-    fence.retarget(&Target::new(Location::Socket("/no/such/socket".into()), "agent", "rotated"));
+    fence.retarget(&Target::new(
+        Location::Socket("/no/such/socket".into()),
+        "agent",
+        "rotated",
+    ));
     server.kill_sessions_of("agent").await;
     assert_eq!(fence.read_state(LONG).await.unwrap().uuid, server.uuid().await);
 }
@@ -348,9 +472,21 @@ async fn a_frozen_server_is_ended_by_the_command_or_killed_after_it() {
         let mut fence = fence_of(&server, true).await.with_command(Some(label.to_vec()));
         server.signal("STOP");
         let report = fence.escalate(BUDGET, IfBlocked::Kill, || true).await;
-        assert_eq!((&report.fenced, report.fence_step), (&Fenced::Dead, Some(fence_step)), "{script}: {report:?}");
-        let trouble = report.problems.iter().find(|text| text.contains(expected)).cloned().unwrap_or_default();
-        assert!(trouble.contains(output) && trouble.is_empty() == output.is_empty(), "{script}: {report:?}");
+        assert_eq!(
+            (&report.fenced, report.fence_step),
+            (&Fenced::Dead, Some(fence_step)),
+            "{script}: {report:?}"
+        );
+        let trouble = report
+            .problems
+            .iter()
+            .find(|text| text.contains(expected))
+            .cloned()
+            .unwrap_or_default();
+        assert!(
+            trouble.contains(output) && trouble.is_empty() == output.is_empty(),
+            "{script}: {report:?}"
+        );
     }
 }
 
@@ -364,8 +500,13 @@ async fn frozen_server_with_an_unknown_process_is_not_reported_as_fenced() {
     let without = fence_of(&server, false).await;
     server.signal("STOP");
     for (mut fence, command) in [(with, true), (without, false)] {
-        let report = fence.escalate(Duration::from_millis(500), IfBlocked::Kill, || true).await;
+        let report = fence
+            .escalate(Duration::from_millis(500), IfBlocked::Kill, || true)
+            .await;
         assert_eq!(report.fence_step == Some(FenceStep::Command), command, "{report:?}");
-        assert!(matches!(&report.fenced, Fenced::Failed(why) if why.contains("mysqld_pid_file")), "{report:?}");
+        assert!(
+            matches!(&report.fenced, Fenced::Failed(why) if why.contains("mysqld_pid_file")),
+            "{report:?}"
+        );
     }
 }

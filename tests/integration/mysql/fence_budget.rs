@@ -29,7 +29,9 @@ async fn measure_stalls<T>(work: impl Future<Output = T>) -> (T, Duration) {
         while !ends.load(Ordering::Relaxed) {
             let before = Instant::now();
             std::thread::sleep(Duration::from_millis(1));
-            stood += Some(before.elapsed()).filter(|slept| *slept > MAX_STALL).unwrap_or_default();
+            stood += Some(before.elapsed())
+                .filter(|slept| *slept > MAX_STALL)
+                .unwrap_or_default();
         }
         stood
     });
@@ -58,7 +60,10 @@ async fn fence_within_the_budget(server: &Server, what: &str) -> (Instant, Insta
         Fenced::Dead => {}
         other => panic!("{what}: {other:?}, {report:?}"),
     }
-    assert!(report.fenced_after.is_some_and(|after| after <= budget), "{what}: {took:?} of {budget:?}, {report:?}");
+    assert!(
+        report.fenced_after.is_some_and(|after| after <= budget),
+        "{what}: {took:?} of {budget:?}, {report:?}"
+    );
     (start, start + budget)
 }
 
@@ -85,23 +90,44 @@ async fn an_alter_that_runs() {
     let rows = "INSERT INTO app.big SELECT n, REPEAT('x', 200) FROM (WITH RECURSIVE c AS (SELECT 1 AS n UNION ALL \
                 SELECT n + 1 FROM c WHERE n < 40000) SELECT n FROM c) AS numbers";
     let create = "CREATE TABLE app.big (id INT PRIMARY KEY, t VARCHAR(200))";
-    server.root_runs(&["SET SESSION cte_max_recursion_depth = 1000000, sql_log_bin = 0", create, rows]).await;
+    server
+        .root_runs(&[
+            "SET SESSION cte_max_recursion_depth = 1000000, sql_log_bin = 0",
+            create,
+            rows,
+        ])
+        .await;
     // The expensive expression would keep the ALTER running for many seconds.
     let alter = "ALTER TABLE app.big ADD COLUMN c CHAR(64) AS (SHA2(REPEAT(t, 1000), 256)) STORED, ALGORITHM=COPY";
     let altering = hanging(&server, &server.root(), alter, "copy to tmp table").await;
     fence_within_the_budget(&server, "ALTER TABLE").await;
-    assert!(altering.await.unwrap().is_err(), "the ALTER finished before the fence, so this test proves nothing");
+    assert!(
+        altering.await.unwrap().is_err(),
+        "the ALTER finished before the fence, so this test proves nothing"
+    );
 }
 
 #[tokio::test]
 #[ignore = "needs servers"]
 async fn a_commit_that_waits_for_its_acknowledgement() {
     let server = server().await;
-    let never = ["SET GLOBAL rpl_semi_sync_source_timeout=1000000000", "SET GLOBAL rpl_semi_sync_source_enabled=ON"];
+    let never = [
+        "SET GLOBAL rpl_semi_sync_source_timeout=1000000000",
+        "SET GLOBAL rpl_semi_sync_source_enabled=ON",
+    ];
     server.root_runs(&never).await;
-    let commit = hanging(&server, &server.app(), "INSERT INTO app.x VALUES (1)", "Waiting for semi-sync ACK").await;
+    let commit = hanging(
+        &server,
+        &server.app(),
+        "INSERT INTO app.x VALUES (1)",
+        "Waiting for semi-sync ACK",
+    )
+    .await;
     fence_within_the_budget(&server, "a commit without acknowledgement").await;
-    assert!(commit.await.unwrap().is_err(), "an unacknowledged commit returned success");
+    assert!(
+        commit.await.unwrap().is_err(),
+        "an unacknowledged commit returned success"
+    );
 }
 
 /// Connects, writes and disconnects in a tight loop. `last` records the latest OK, in nanoseconds after `since`.
@@ -127,7 +153,11 @@ async fn a_hundred_clients_that_reconnect() {
     // Closed connections keep their slots briefly, which could leave none for the fence.
     server.root_runs(&["SET GLOBAL max_connections = 1000"]).await;
     let since = Instant::now();
-    let (id, last, stop) = (Arc::new(AtomicU64::new(1)), Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let (id, last, stop) = (
+        Arc::new(AtomicU64::new(1)),
+        Arc::new(AtomicU64::new(0)),
+        Arc::new(AtomicBool::new(false)),
+    );
     let clients: Vec<_> = (0..100)
         .map(|client| {
             let target = if client < 90 { server.app() } else { server.root() };

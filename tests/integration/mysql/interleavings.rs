@@ -27,14 +27,19 @@ pub(crate) async fn acknowledging_pair() -> (Server, Server) {
     let (primary, replica) = pair().await;
     act(&replica, MysqlAction::Acknowledge { on: true }).await.unwrap();
     replica.until(ACKNOWLEDGES).await;
-    act(&primary, MysqlAction::AwaitAcknowledgements { count: 1 }).await.unwrap();
+    act(&primary, MysqlAction::AwaitAcknowledgements { count: 1 })
+        .await
+        .unwrap();
     (primary, replica)
 }
 
 /// Commits a row and expects an OK.
 async fn commits(server: &Server, id: u32) {
     let mut client = Connection::open(&server.app(), LONG).await.unwrap();
-    client.run(&format!("INSERT INTO app.x VALUES ({id})"), LONG).await.unwrap();
+    client
+        .run(&format!("INSERT INTO app.x VALUES ({id})"), LONG)
+        .await
+        .unwrap();
 }
 
 /// See `docs/internals/hazards.md#4-ack-after-vote`.
@@ -42,7 +47,9 @@ async fn commits(server: &Server, id: u32) {
 #[ignore = "needs servers"]
 async fn disabled_semi_sync_acknowledges_until_the_io_thread_restarts() {
     let (primary, replica) = acknowledging_pair().await;
-    replica.root_runs(&["SET GLOBAL rpl_semi_sync_replica_enabled=OFF"]).await;
+    replica
+        .root_runs(&["SET GLOBAL rpl_semi_sync_replica_enabled=OFF"])
+        .await;
     commits(&primary, 1).await;
     act(&replica, MysqlAction::Acknowledge { on: false }).await.unwrap();
     replica.until(IO_RUNS).await;
@@ -61,7 +68,11 @@ async fn a_locked_account_or_an_ended_dump_thread_alone_stops_no_acknowledgement
             "SELECT CAST(ID AS CHAR) AS id FROM performance_schema.processlist WHERE COMMAND LIKE 'Binlog Dump%'";
         let id = primary.row(dump).await.text_or_empty("id");
         primary.root_runs(&[&format!("KILL {id}")]).await;
-        primary.until(&format!("NOT EXISTS (SELECT 1 FROM performance_schema.processlist WHERE ID = {id})")).await;
+        primary
+            .until(&format!(
+                "NOT EXISTS (SELECT 1 FROM performance_schema.processlist WHERE ID = {id})"
+            ))
+            .await;
     };
     primary.root_runs(&["ALTER USER repl ACCOUNT LOCK"]).await;
     commits(&primary, 1).await;
@@ -70,7 +81,9 @@ async fn a_locked_account_or_an_ended_dump_thread_alone_stops_no_acknowledgement
     commits(&primary, 2).await;
     primary.root_runs(&["ALTER USER repl ACCOUNT LOCK"]).await;
     end_dump().await;
-    replica.until("(SELECT LAST_ERROR_NUMBER FROM performance_schema.replication_connection_status) <> 0").await;
+    replica
+        .until("(SELECT LAST_ERROR_NUMBER FROM performance_schema.replication_connection_status) <> 0")
+        .await;
     let commit = hanging(&primary, &primary.app(), "INSERT INTO app.x VALUES (3)", WAITS).await;
     assert!(!commit.is_finished());
 }
@@ -87,7 +100,9 @@ async fn relay_log_recovery_throws_away_what_was_acknowledged() {
     primary.kill();
     for recovery in ["OFF", "ON"] {
         replica.kill();
-        replica.restart_with(&[&format!("--relay-log-recovery={recovery}")]).await;
+        replica
+            .restart_with(&[&format!("--relay-log-recovery={recovery}")])
+            .await;
         let retrieved: GtidSet = status(&replica, "Retrieved_Gtid_Set").await.parse().unwrap();
         let has_all = retrieved.union(&executed(&replica).await).contains(&acknowledged);
         assert_eq!(has_all, recovery == "OFF", "relay_log_recovery={recovery}");
@@ -104,22 +119,39 @@ async fn restart_risks_are_detected() {
         Reading::Facts(facts) => *facts,
         Reading::Unsupported(why) => panic!("{why}"),
     };
-    let keeps = ServerFacts { incarnation: "boot/start/pid".into(), ..facts(&server).await };
-    assert_eq!((keeps.data_incarnation().as_str(), keeps.synced_commits), ("boot", true));
+    let keeps = ServerFacts {
+        incarnation: "boot/start/pid".into(),
+        ..facts(&server).await
+    };
+    assert_eq!(
+        (keeps.data_incarnation().as_str(), keeps.synced_commits),
+        ("boot", true)
+    );
     server.root_runs(&["SET GLOBAL sync_binlog=0"]).await;
     assert!(!facts(&server).await.synced_commits);
     server.kill();
     server.restart_with(&["--relay-log-recovery=ON"]).await;
-    let loses = ServerFacts { incarnation: "boot/start/pid".into(), ..facts(&server).await };
-    assert_eq!((loses.data_incarnation().as_str(), loses.synced_commits), ("boot/start/pid", true));
+    let loses = ServerFacts {
+        incarnation: "boot/start/pid".into(),
+        ..facts(&server).await
+    };
+    assert_eq!(
+        (loses.data_incarnation().as_str(), loses.synced_commits),
+        ("boot/start/pid", true)
+    );
 }
 
 /// See `docs/internals/hazards.md#7-relay-log-loss`.
 #[test]
 fn the_shipped_settings_keep_relay_logs() {
     let settings = include_str!("../../../packaging/mysql-ha.cnf");
-    let keeps_relay_logs = settings.lines().any(|line| line.replace(' ', "") == "relay_log_recovery=OFF");
-    assert!(keeps_relay_logs, "packaging/mysql-ha.cnf: a killed replica would lose what it has acknowledged");
+    let keeps_relay_logs = settings
+        .lines()
+        .any(|line| line.replace(' ', "") == "relay_log_recovery=OFF");
+    assert!(
+        keeps_relay_logs,
+        "packaging/mysql-ha.cnf: a killed replica would lose what it has acknowledged"
+    );
 }
 
 /// Compares a clean shutdown with a fence while a commit is unacknowledged. The client is an administrator, because
@@ -132,7 +164,10 @@ async fn shutdown_returns_ok_and_a_fence_does_not() {
         no_acknowledgement(&server).await;
         let commit = hanging(&server, &server.root(), "INSERT INTO app.x VALUES (1)", WAITS).await;
         if fenced {
-            let report = fence_of(&server, true).await.escalate(Duration::from_secs(5), IfBlocked::Kill, || true).await;
+            let report = fence_of(&server, true)
+                .await
+                .escalate(Duration::from_secs(5), IfBlocked::Kill, || true)
+                .await;
             assert_eq!(
                 (&report.fenced, report.fence_step),
                 (&Fenced::Dead, Some(FenceStep::KillProcess)),
@@ -151,18 +186,27 @@ async fn shutdown_returns_ok_and_a_fence_does_not() {
 async fn semi_sync_times_out_by_default() {
     let server = server().await;
     let semi_sync = async || {
-        let Reading::Facts(facts) = reading(&server).await else { panic!("unsupported") };
+        let Reading::Facts(facts) = reading(&server).await else {
+            panic!("unsupported")
+        };
         facts.semi_sync
     };
-    server.root_runs(&["SET GLOBAL rpl_semi_sync_source_timeout=50, GLOBAL rpl_semi_sync_source_enabled=ON"]).await;
+    server
+        .root_runs(&["SET GLOBAL rpl_semi_sync_source_timeout=50, GLOBAL rpl_semi_sync_source_enabled=ON"])
+        .await;
     let source = semi_sync().await.source.unwrap();
-    assert!(source.on && !source.strict, "this setting must not count as strict: {source:?}");
+    assert!(
+        source.on && !source.strict,
+        "this setting must not count as strict: {source:?}"
+    );
     // The client gets an OK although no replica has the commit.
     commits(&server, 1).await;
     assert!(!semi_sync().await.source.unwrap().on);
 
     server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF"]).await;
-    act(&server, MysqlAction::AwaitAcknowledgements { count: 1 }).await.unwrap();
+    act(&server, MysqlAction::AwaitAcknowledgements { count: 1 })
+        .await
+        .unwrap();
     assert!(semi_sync().await.waits_for(1));
     let settings = "CONCAT_WS(' ', @@global.rpl_semi_sync_source_timeout, @@global.rpl_semi_sync_source_wait_no_replica, \
                     @@global.rpl_semi_sync_source_wait_point, @@global.rpl_semi_sync_source_wait_for_replica_count)";
@@ -195,7 +239,11 @@ async fn source_change_with_both_threads_stopped_purges_the_relay_log() {
         }
         let change = format!("CHANGE REPLICATION SOURCE TO SOURCE_RETRY_COUNT={retries}");
         replica.root_runs(&["STOP REPLICA IO_THREAD", &change]).await;
-        assert_eq!(received().await.contains(&all), keeps_relay_logs, "the applier runs: {keeps_relay_logs}");
+        assert_eq!(
+            received().await.contains(&all),
+            keeps_relay_logs,
+            "the applier runs: {keeps_relay_logs}"
+        );
         if lock.is_some() {
             drop(lock);
             replica.root_runs(&["START REPLICA IO_THREAD"]).await;
@@ -211,14 +259,23 @@ async fn source_change_with_both_threads_stopped_purges_the_relay_log() {
 async fn a_replica_enabled_late_acknowledges_with_the_next_commit() {
     let (primary, replica) = pair().await;
     act(&primary, MysqlAction::CreateHeartbeatTable).await.unwrap();
-    act(&primary, MysqlAction::AwaitAcknowledgements { count: 1 }).await.unwrap();
+    act(&primary, MysqlAction::AwaitAcknowledgements { count: 1 })
+        .await
+        .unwrap();
     let commit = hanging(&primary, &primary.app(), "INSERT INTO app.x VALUES (1)", WAITS).await;
     replica.until("EXISTS (SELECT 1 FROM app.x)").await;
     act(&replica, MysqlAction::Acknowledge { on: true }).await.unwrap();
     replica.until(ACKNOWLEDGES).await;
-    assert!(!commit.is_finished(), "the commit was acknowledged, so the marker is no longer needed");
+    assert!(
+        !commit.is_finished(),
+        "the commit was acknowledged, so the marker is no longer needed"
+    );
     act(&primary, MysqlAction::CommitMarker).await.unwrap();
-    tokio::time::timeout(LONG, commit).await.expect("the marker releases the commit").unwrap().unwrap();
+    tokio::time::timeout(LONG, commit)
+        .await
+        .expect("the marker releases the commit")
+        .unwrap()
+        .unwrap();
 }
 
 /// Returns the probe outcome while an account statement awaits its acknowledgement, and then fences the server. The
@@ -254,10 +311,21 @@ async fn probe_while_an_account_statement_waits(server: &Server) -> Outcome {
     );
     server.signal("CONT");
     let again = outcome(&mut prober, LIMIT).await;
-    assert_eq!(std::mem::discriminant(&again), std::mem::discriminant(&shown), "{again:?} after {shown:?}");
+    assert_eq!(
+        std::mem::discriminant(&again),
+        std::mem::discriminant(&shown),
+        "{again:?} after {shown:?}"
+    );
     let report = fence.escalate(Duration::from_secs(6), IfBlocked::Kill, || true).await;
-    assert_eq!((&report.fenced, report.fence_step), (&Fenced::Dead, Some(FenceStep::KillProcess)), "{report:?}");
-    assert!(account.await.unwrap().is_err() && login.await.unwrap().is_err(), "no client may see success");
+    assert_eq!(
+        (&report.fenced, report.fence_step),
+        (&Fenced::Dead, Some(FenceStep::KillProcess)),
+        "{report:?}"
+    );
+    assert!(
+        account.await.unwrap().is_err() && login.await.unwrap().is_err(),
+        "no client may see success"
+    );
     shown
 }
 
@@ -266,7 +334,10 @@ async fn probe_while_an_account_statement_waits(server: &Server) -> Outcome {
 #[ignore = "needs servers"]
 async fn sessions_with_an_active_role_see_the_account_statement_that_waits() {
     let shown = probe_while_an_account_statement_waits(&primary().await).await;
-    assert!(matches!(&shown, Outcome::Blocked { by } if by.contains("prevents all logins")), "{shown:?}");
+    assert!(
+        matches!(&shown, Outcome::Blocked { by } if by.contains("prevents all logins")),
+        "{shown:?}"
+    );
 }
 
 /// Without an active role most statements block too, so the probes see a stalled server.
@@ -301,10 +372,21 @@ async fn gtid_executed_includes_unacknowledged_commits_after_a_crash() {
     no_acknowledgement(&server).await;
     let before = executed(&server).await;
     let _commit = hanging(&server, &server.app(), "INSERT INTO app.x VALUES (1)", WAITS).await;
-    assert_eq!(executed(&server).await, before, "a waiting commit must not be in gtid_executed");
+    assert_eq!(
+        executed(&server).await,
+        before,
+        "a waiting commit must not be in gtid_executed"
+    );
     server.kill();
     server.restart().await;
     let after = executed(&server).await;
-    assert_eq!(after.subtract(&before).count(), 1, "crash recovery must commit what is in the binlog");
-    assert!(before.contains(&watermark), "the watermark must exclude unacknowledged commits");
+    assert_eq!(
+        after.subtract(&before).count(),
+        1,
+        "crash recovery must commit what is in the binlog"
+    );
+    assert!(
+        before.contains(&watermark),
+        "the watermark must exclude unacknowledged commits"
+    );
 }

@@ -43,7 +43,12 @@ async fn fencing_task(
 ) -> (Fencer, mpsc::Sender<(Reason, IfBlocked)>, mpsc::Receiver<HookRequest>) {
     let config = configuration(server, folder);
     if recorded.is_some() {
-        store::agent_state(&config).write(&AgentState { fence: recorded, ..AgentState::default() }).unwrap();
+        store::agent_state(&config)
+            .write(&AgentState {
+                fence: recorded,
+                ..AgentState::default()
+            })
+            .unwrap();
     }
     let shared = Shared {
         config: watch::channel(Arc::new(node_config(&config, "instance", true).unwrap())).1,
@@ -81,7 +86,9 @@ async fn a_panic_in_another_thread_makes_the_server_read_only() {
     assert!(std::thread::spawn(|| panic!("on purpose")).join().is_err());
     running.await.unwrap();
     assert_eq!(server.value("@@global.super_read_only").await, "1");
-    let state = store::agent_state(&configuration(&server, folder.path())).read().unwrap();
+    let state = store::agent_state(&configuration(&server, folder.path()))
+        .read()
+        .unwrap();
     assert_eq!(state.fence, Some(FenceState::Fenced(Reason::Fenced)));
 }
 
@@ -99,9 +106,16 @@ async fn manual_fence_runs_the_hook_once() {
         let running = tokio::spawn(fencer.run());
         orders.send((Reason::ManualFence, IfBlocked::Kill)).await.unwrap();
         // No race: the task shares this thread, and notifies the hooks before it yields.
-        observed.wait_for(|server| server.fence.completed_at().is_some()).await.unwrap();
+        observed
+            .wait_for(|server| server.fence.completed_at().is_some())
+            .await
+            .unwrap();
         let order = reported.try_recv().ok();
-        assert_eq!(matches!(order, Some(HookRequest::Fenced(Reason::ManualFence))), tells, "{recorded:?}: {order:?}");
+        assert_eq!(
+            matches!(order, Some(HookRequest::Fenced(Reason::ManualFence))),
+            tells,
+            "{recorded:?}: {order:?}"
+        );
         running.abort();
     }
 }

@@ -34,11 +34,15 @@ async fn plugins_are_loaded_without_a_restart() {
     let load = |lift| MysqlAction::LoadSemiSync { lift };
     let unasked = refused(&replica, load(false)).await;
     assert!(unasked.contains("read-only"), "{unasked}");
-    primary.root_runs(&["REVOKE INSERT ON mysql.plugin FROM mysql_ha_agent"]).await;
+    primary
+        .root_runs(&["REVOKE INSERT ON mysql.plugin FROM mysql_ha_agent"])
+        .await;
     replica.catch_up(&primary).await;
     let not_granted = refused(&replica, load(true)).await;
     assert!(not_granted.contains("grants.sql"), "{not_granted}");
-    primary.root_runs(&["GRANT INSERT ON mysql.plugin TO mysql_ha_agent"]).await;
+    primary
+        .root_runs(&["GRANT INSERT ON mysql.plugin TO mysql_ha_agent"])
+        .await;
     replica.catch_up(&primary).await;
 
     act(&primary, load(false)).await.unwrap();
@@ -51,6 +55,10 @@ async fn plugins_are_loaded_without_a_restart() {
     }
     act(&replica, MysqlAction::Acknowledge { on: true }).await.unwrap();
     replica.until(ACKNOWLEDGES).await;
-    act(&primary, MysqlAction::AwaitAcknowledgements { count: 1 }).await.unwrap();
-    primary.root_runs(&["CREATE TABLE app.acknowledged (id INT PRIMARY KEY)"]).await;
+    act(&primary, MysqlAction::AwaitAcknowledgements { count: 1 })
+        .await
+        .unwrap();
+    primary
+        .root_runs(&["CREATE TABLE app.acknowledged (id INT PRIMARY KEY)"])
+        .await;
 }

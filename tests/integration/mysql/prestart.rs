@@ -42,7 +42,11 @@ impl Bed {
     async fn of(server: Server, statements: &[&str]) -> Self {
         server.root_runs(&["INSERT INTO app.x VALUES (1)"]).await;
         server.root_runs(statements).await;
-        let mut bed = Self { server, state_dir: tempfile::tempdir().unwrap(), before: GtidSet::new() };
+        let mut bed = Self {
+            server,
+            state_dir: tempfile::tempdir().unwrap(),
+            before: GtidSet::new(),
+        };
         bed.begin().await;
         bed
     }
@@ -57,7 +61,11 @@ impl Bed {
     /// Writes the agent's state file. `lossless` is the mode in `topology`, or `None` if the server was not primary.
     async fn write_last_seen(&self, lossless: Option<bool>) {
         let mut connection = Connection::open(&self.server.agent(), LONG).await.unwrap();
-        let Reading::Facts(facts) = Reader::new("mysql_ha").read(&mut connection, "life", LONG).await.unwrap() else {
+        let Reading::Facts(facts) = Reader::new("mysql_ha")
+            .read(&mut connection, "life", LONG)
+            .await
+            .unwrap()
+        else {
             panic!("unsupported server")
         };
         let files = facts.files.clone().expect("the server reports its file paths");
@@ -105,9 +113,12 @@ impl Bed {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(LONG, waiting)
-            .await
-            .unwrap_or_else(|_| panic!("timed out waiting for {count} transactions in the binlog: {:?}", self.scan()));
+        tokio::time::timeout(LONG, waiting).await.unwrap_or_else(|_| {
+            panic!(
+                "timed out waiting for {count} transactions in the binlog: {:?}",
+                self.scan()
+            )
+        });
     }
 
     /// Reads the transactions that follow `before` in the newest binlog.
@@ -141,12 +152,19 @@ impl Bed {
     /// Attempts a rewind to `before`. `late` simulates an expired deadline.
     fn decided(&self, binlog: &StoppedBinlog, dry_run: bool, late: bool) -> Result<Done, NoRewind> {
         let open = binlog.examine(self.state_dir.path(), "c")?;
-        let keep = SaveOptions { state_dir: self.state_dir.path(), at: "now", dry_run };
+        let keep = SaveOptions {
+            state_dir: self.state_dir.path(),
+            at: "now",
+            dry_run,
+        };
         binlog.rewind(&open, &self.successor(), keep, &|| late)
     }
 
     fn successor(&self) -> Successor {
-        Successor { executed: self.before.clone(), ..Successor::default() }
+        Successor {
+            executed: self.before.clone(),
+            ..Successor::default()
+        }
     }
 
     /// Examines and rewinds the stopped server as `prestart` does.
@@ -174,9 +192,19 @@ impl Bed {
         let (binlog, length) = (self.stopped_binlog().unwrap(), self.length());
         let open = binlog.examine(self.state_dir.path(), "c").unwrap();
         let doubt = Some(NoRewind::refused(RewindRule::UnknownReceiver, "why"));
-        let successor = Successor { executed: executed.clone(), doubt, ..Successor::default() };
-        let keep = SaveOptions { state_dir: self.state_dir.path(), at: "now", dry_run: false };
-        let leave = binlog.rewind(&open, &successor, keep, &|| false).expect_err("the binlog is not truncated");
+        let successor = Successor {
+            executed: executed.clone(),
+            doubt,
+            ..Successor::default()
+        };
+        let keep = SaveOptions {
+            state_dir: self.state_dir.path(),
+            at: "now",
+            dry_run: false,
+        };
+        let leave = binlog
+            .rewind(&open, &successor, keep, &|| false)
+            .expect_err("the binlog is not truncated");
         assert_eq!((leave.rule, self.length()), (rule, length), "{leave:?}");
     }
 
@@ -187,8 +215,14 @@ impl Bed {
         let would = self.prestart(true).unwrap();
         self.assert_no_rewind_if_received(RewindRule::NothingMissing, &self.before.union(&would.cut.gtids));
         let length = self.length();
-        let late = self.decided(&self.stopped_binlog().unwrap(), false, true).expect_err("the binlog is not truncated");
-        assert_eq!((late.rule, self.length()), (RewindRule::DiskStalled, length), "{late:?}");
+        let late = self
+            .decided(&self.stopped_binlog().unwrap(), false, true)
+            .expect_err("the binlog is not truncated");
+        assert_eq!(
+            (late.rule, self.length()),
+            (RewindRule::DiskStalled, length),
+            "{late:?}"
+        );
         self.assert_no_rewind_if_received(RewindRule::UnknownReceiver, &self.before);
         let done = self.prestart(false).unwrap();
         assert_eq!((&would.cut, would.copy, done.cut.count), (&done.cut, None, count));
@@ -199,12 +233,17 @@ impl Bed {
     }
 
     async fn rows(&self) -> String {
-        self.server.value("(SELECT GROUP_CONCAT(id ORDER BY id) FROM app.x)").await
+        self.server
+            .value("(SELECT GROUP_CONCAT(id ORDER BY id) FROM app.x)")
+            .await
     }
 }
 
-const THREE: [&str; 3] =
-    ["INSERT INTO app.x VALUES (11)", "INSERT INTO app.x VALUES (12)", "INSERT INTO app.x VALUES (13)"];
+const THREE: [&str; 3] = [
+    "INSERT INTO app.x VALUES (11)",
+    "INSERT INTO app.x VALUES (12)",
+    "INSERT INTO app.x VALUES (13)",
+];
 
 /// `prestart` waits for a killed mysqld to exit, because its caller does not.
 #[tokio::test]
@@ -247,8 +286,15 @@ async fn paths_that_the_mysql_user_controls_are_not_followed() {
     refused(&binlog, &|| fs::hard_link(&victim, &binlog), "hard links");
     refused(&index, &|| symlink("/dev/zero", &index), "symbolic link");
     refused(&index, &|| fs::File::create(&index)?.set_len(1 << 36), "larger than");
-    for entry in [victim.display().to_string(), format!("../{}", victim.file_name().unwrap().display())] {
-        refused(&index, &|| fs::write(&index, &entry), "outside the binary log directory");
+    for entry in [
+        victim.display().to_string(),
+        format!("../{}", victim.file_name().unwrap().display()),
+    ] {
+        refused(
+            &index,
+            &|| fs::write(&index, &entry),
+            "outside the binary log directory",
+        );
     }
     for entry in ["./--plugin-dir.000001", "./$(reboot).000001", "/etc/shadow"] {
         refused(&index, &|| fs::write(&index, entry), "invalid file name");
@@ -257,9 +303,17 @@ async fn paths_that_the_mysql_user_controls_are_not_followed() {
     for path in [&binlog, &index, &data.join("ibdata1")] {
         refused(path, &|| fifo(path), "not a regular file");
     }
-    refused(&data.join("auto.cnf"), &|| fifo(&data.join("auto.cnf")), "does not match");
+    refused(
+        &data.join("auto.cnf"),
+        &|| fifo(&data.join("auto.cnf")),
+        "does not match",
+    );
     for path in [&binlog, &data.join("ibdata1")] {
-        refused(path, &|| fs::copy(&victim, path).and_then(|_| chown(path, Some(12_345), None)), "uid 12345");
+        refused(
+            path,
+            &|| fs::copy(&victim, path).and_then(|_| chown(path, Some(12_345), None)),
+            "uid 12345",
+        );
     }
 
     // A symlinked data directory works, and replacing the file after the checks has no effect.
@@ -270,9 +324,16 @@ async fn paths_that_the_mysql_user_controls_are_not_followed() {
     let open = stopped_binlog.examine(bed.state_dir.path(), "c").unwrap();
     fs::rename(&binlog, &original).unwrap();
     symlink(&victim, &binlog).unwrap();
-    let keep = SaveOptions { state_dir: bed.state_dir.path(), at: "now", dry_run: false };
+    let keep = SaveOptions {
+        state_dir: bed.state_dir.path(),
+        at: "now",
+        dry_run: false,
+    };
     let done = stopped_binlog.rewind(&open, &bed.successor(), keep, &|| false).unwrap();
-    assert_eq!([victim, original].map(|path| fs::metadata(path).unwrap().len()), [length, done.cut.at]);
+    assert_eq!(
+        [victim, original].map(|path| fs::metadata(path).unwrap().len()),
+        [length, done.cut.at]
+    );
 }
 
 /// Control case: without `prestart` the crash leaves three errant transactions. See
@@ -299,10 +360,21 @@ async fn three_in_flight_inserts_are_rewound() {
     assert_eq!(done.cut.gtids.count(), 3);
     // New transactions reuse the rewound GTIDs.
     bed.server.root_runs(&["INSERT INTO app.x VALUES (21)"]).await;
-    assert!(done.cut.gtids.contains(&executed(&bed.server).await.subtract(&bed.before)));
+    assert!(
+        done.cut
+            .gtids
+            .contains(&executed(&bed.server).await.subtract(&bed.before))
+    );
     // mysqlbinlog can read the saved copy as a standalone binlog.
-    let tool = format!("exec {} --no-defaults --verbose --base64-output=DECODE-ROWS \"$0\"", program("mysqlbinlog"));
-    let output = Command::new("sh").args(["-c", &tool]).arg(done.copy.unwrap()).output().unwrap();
+    let tool = format!(
+        "exec {} --no-defaults --verbose --base64-output=DECODE-ROWS \"$0\"",
+        program("mysqlbinlog")
+    );
+    let output = Command::new("sh")
+        .args(["-c", &tool])
+        .arg(done.copy.unwrap())
+        .output()
+        .unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     let rows = ["@1=11", "@1=12", "@1=13", "@1="].map(|part| text.matches(part).count());
     assert!(output.status.success() && rows == [1, 1, 1, 3], "{output:?}");
@@ -320,7 +392,11 @@ async fn many_waiting_commits_and_a_torn_tail_are_rewound() {
     bed.in_flight(&["INSERT INTO app.x VALUES (10)"]).await;
     for id in 0..24 {
         let mut session = session(&bed.server.root(), &[]).await;
-        tokio::spawn(async move { session.run(&format!("INSERT INTO app.x VALUES ({})", 100 + id), LONG * 10).await });
+        tokio::spawn(async move {
+            session
+                .run(&format!("INSERT INTO app.x VALUES ({})", 100 + id), LONG * 10)
+                .await
+        });
     }
     bed.until_written(25).await;
     bed.server.kill();
@@ -333,7 +409,10 @@ async fn many_waiting_commits_and_a_torn_tail_are_rewound() {
     let done = bed.prestart(false).unwrap();
     assert_eq!(done.cut.count, 24);
     bed.server.restart().await;
-    assert_eq!((executed(&bed.server).await, bed.rows().await), (bed.before.clone(), "1".to_owned()));
+    assert_eq!(
+        (executed(&bed.server).await, bed.rows().await),
+        (bed.before.clone(), "1".to_owned())
+    );
 }
 
 /// Rewinds concurrent atomic DDL. Each statement must succeed again afterwards, because replication may repeat it.
@@ -359,7 +438,10 @@ async fn atomic_ddl_is_rewound() {
             "CREATE PROCEDURE app.p() SELECT 1",
             "CREATE USER u IDENTIFIED BY 'password-of-u'",
         ],
-        &["ALTER DATABASE app CHARACTER SET latin1", "GRANT SELECT ON app.* TO app"],
+        &[
+            "ALTER DATABASE app CHARACTER SET latin1",
+            "GRANT SELECT ON app.* TO app",
+        ],
     ];
     for definitions in all {
         bed.begin().await;
@@ -367,7 +449,13 @@ async fn atomic_ddl_is_rewound() {
         bed.rewound(definitions.len()).await;
     }
     for table in ["x"].iter().chain(&tables) {
-        assert_eq!(bed.server.value(&format!("(SELECT GROUP_CONCAT(id) FROM app.{table})")).await, "1", "{table}");
+        assert_eq!(
+            bed.server
+                .value(&format!("(SELECT GROUP_CONCAT(id) FROM app.{table})"))
+                .await,
+            "1",
+            "{table}"
+        );
     }
     bed.server.root_runs(&all.concat()).await;
 }
@@ -417,7 +505,11 @@ async fn other_ddl_and_engines_are_not_rewound() {
 #[ignore = "needs servers"]
 async fn xa_prepare_is_rewound_and_xa_commit_is_not() {
     let branch = |name: &str, row: u8| {
-        [format!("XA START '{name}'"), format!("INSERT INTO app.x VALUES ({row})"), format!("XA END '{name}'")]
+        [
+            format!("XA START '{name}'"),
+            format!("INSERT INTO app.x VALUES ({row})"),
+            format!("XA END '{name}'"),
+        ]
     };
     let mut bed = Bed::with(&[]).await;
     for (name, row, last) in [("a", 11, "XA PREPARE 'a'"), ("b", 12, "XA COMMIT 'b' ONE PHASE")] {
@@ -426,7 +518,10 @@ async fn xa_prepare_is_rewound_and_xa_commit_is_not() {
     bed.rewound(2).await;
     assert_eq!(bed.rows().await, "1");
     let mut root = session(&bed.server.root(), &[]).await;
-    assert!(root.rows("XA RECOVER", LONG).await.unwrap().is_empty(), "a prepared XA transaction remains");
+    assert!(
+        root.rows("XA RECOVER", LONG).await.unwrap().is_empty(),
+        "a prepared XA transaction remains"
+    );
     // Commit a branch whose XA PREPARE was already acknowledged.
     for sql in branch("c", 13).iter().map(String::as_str).chain(["XA PREPARE 'c'"]) {
         root.run(sql, LONG).await.unwrap();
@@ -459,14 +554,16 @@ async fn compressed_transactions_are_rewound() {
     ])
     .await;
     let highest_level = ["SET binlog_transaction_compression_level_zstd=22"];
-    bed.waits(&highest_level, "INSERT INTO app.big VALUES (2, REPEAT('x', 300000))").await;
+    bed.waits(&highest_level, "INSERT INTO app.big VALUES (2, REPEAT('x', 300000))")
+        .await;
     let done = bed.rewound(5).await;
     assert!(done.cut.whole - done.cut.at < 3_000_000, "not compressed: {done:?}");
     assert_eq!(bed.rows().await, "1");
     assert_eq!(bed.server.value("(SELECT COUNT(*) FROM app.big)").await, "1");
 
     bed.begin().await;
-    bed.in_flight(&["INSERT INTO app.myisam VALUES (REPEAT('x', 1000))"]).await;
+    bed.in_flight(&["INSERT INTO app.myisam VALUES (REPEAT('x', 1000))"])
+        .await;
     bed.assert_no_rewind(RewindRule::NotTransactional, "non-transactional table");
 }
 
@@ -486,7 +583,8 @@ async fn encrypted_files_are_not_rewound() {
 #[ignore = "needs servers"]
 async fn tagged_gtids_are_not_rewound() {
     let mut bed = Bed::with(&[]).await;
-    bed.waits(&["SET gtid_next='AUTOMATIC:tag'"], "INSERT INTO app.x VALUES (11)").await;
+    bed.waits(&["SET gtid_next='AUTOMATIC:tag'"], "INSERT INTO app.x VALUES (11)")
+        .await;
     bed.assert_no_rewind(RewindRule::UnreadableBinlog, "tagged GTID");
     // Tagged GTIDs in earlier binlogs also prevent a rewind.
     bed.server.restart().await;
@@ -513,7 +611,9 @@ async fn crash_around_a_binlog_rotation() {
     bed.in_flight(&THREE).await;
     let mut rotates = session(&bed.server.root(), &[]).await;
     tokio::spawn(async move { rotates.run("FLUSH LOCAL BINARY LOGS", LONG * 10).await });
-    bed.server.until("EXISTS (SELECT 1 FROM performance_schema.processlist WHERE INFO LIKE 'FLUSH LOCAL%')").await;
+    bed.server
+        .until("EXISTS (SELECT 1 FROM performance_schema.processlist WHERE INFO LIKE 'FLUSH LOCAL%')")
+        .await;
     bed.rewound(3).await;
     assert_eq!(bed.rows().await, "1");
 }
@@ -526,14 +626,33 @@ async fn no_rewind_if_unsynced_degraded_or_async() {
     bed.in_flight(&THREE).await;
     let mut recorded = Vec::new();
     for (set, lossless, rule, part) in [
-        ("SET GLOBAL sync_binlog=0", Some(true), RewindRule::UnsyncedCommits, "sync_binlog"),
-        ("SET GLOBAL sync_binlog=1", Some(false), RewindRule::NotLossless, "degraded"),
+        (
+            "SET GLOBAL sync_binlog=0",
+            Some(true),
+            RewindRule::UnsyncedCommits,
+            "sync_binlog",
+        ),
+        (
+            "SET GLOBAL sync_binlog=1",
+            Some(false),
+            RewindRule::NotLossless,
+            "degraded",
+        ),
         ("SET GLOBAL sync_binlog=1", None, RewindRule::NotWritable, "no record"),
-        ("SET GLOBAL rpl_semi_sync_source_wait_point=AFTER_COMMIT", Some(true), RewindRule::NotLossless, "semi-sync"),
+        (
+            "SET GLOBAL rpl_semi_sync_source_wait_point=AFTER_COMMIT",
+            Some(true),
+            RewindRule::NotLossless,
+            "semi-sync",
+        ),
     ] {
         bed.server.root_runs(&[set]).await;
         bed.write_last_seen(lossless).await;
-        recorded.push((std::mem::replace(&mut bed.state_dir, tempfile::tempdir().unwrap()), rule, part));
+        recorded.push((
+            std::mem::replace(&mut bed.state_dir, tempfile::tempdir().unwrap()),
+            rule,
+            part,
+        ));
     }
     for (state_dir, rule, part) in recorded {
         bed.state_dir = state_dir;
@@ -549,7 +668,10 @@ async fn no_rewind_while_mysqld_runs() {
     for signal in ["CONT", "STOP"] {
         bed.server.signal(signal);
         let leave = bed.prestart(false).unwrap_err();
-        assert!(leave.rule == RewindRule::StillRunning && leave.why.contains("mysqld is running"), "{leave:?}");
+        assert!(
+            leave.rule == RewindRule::StillRunning && leave.why.contains("mysqld is running"),
+            "{leave:?}"
+        );
     }
     bed.server.signal("CONT");
     bed.server.terminate().await;
@@ -583,7 +705,9 @@ async fn mysqld_waits_for_prestart() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(LONG, waits).await.unwrap_or_else(|_| panic!("mysqld did not wait:\n{}", bed.server.log()));
+    tokio::time::timeout(LONG, waits)
+        .await
+        .unwrap_or_else(|_| panic!("mysqld did not wait:\n{}", bed.server.log()));
     drop(binlog);
     bed.server.kill();
 }
@@ -615,7 +739,10 @@ async fn died_while_it_recovered(ahead: bool) -> Bed {
         bed.in_flight(&THREE).await;
         bed.server.kill();
         if ahead {
-            bed.stopped_binlog().unwrap().record_start(bed.state_dir.path()).unwrap();
+            bed.stopped_binlog()
+                .unwrap()
+                .record_start(bed.state_dir.path())
+                .unwrap();
         }
         let file = bed.newest();
         bed.server.begin_start();
@@ -624,7 +751,9 @@ async fn died_while_it_recovered(ahead: bool) -> Bed {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(LONG, recovering).await.unwrap_or_else(|_| panic!("no recovery:\n{}", bed.server.log()));
+        tokio::time::timeout(LONG, recovering)
+            .await
+            .unwrap_or_else(|_| panic!("no recovery:\n{}", bed.server.log()));
         bed.server.kill();
         if bed.stopped_binlog().is_ok_and(|binlog| binlog.file == file) {
             return bed;
@@ -642,7 +771,9 @@ async fn a_committed_transaction_without_its_event_is_found_again() {
     let mut bed = Bed::with(&[]).await;
     bed.in_flight(&THREE).await;
     // Simulate a clean shutdown that releases the commits but crashes before closing the binlog.
-    bed.server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF"]).await;
+    bed.server
+        .root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF"])
+        .await;
     bed.server.until("(SELECT COUNT(*) FROM app.x) = 4").await;
     // Without a redo log flush, recovery would roll the commits back.
     bed.server.root_runs(&["FLUSH NO_WRITE_TO_BINLOG ENGINE LOGS"]).await;

@@ -36,7 +36,10 @@ fn settings() -> Settings {
 /// A writable server with the heartbeat table.
 pub(crate) async fn primary() -> Server {
     let server = Server::start().await;
-    Control::new(server.agent(), settings()).execute(&MysqlAction::CreateHeartbeatTable).await.unwrap();
+    Control::new(server.agent(), settings())
+        .execute(&MysqlAction::CreateHeartbeatTable)
+        .await
+        .unwrap();
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
     server
 }
@@ -46,7 +49,10 @@ pub(crate) fn prober(server: &Server) -> Prober {
 }
 
 pub(crate) async fn tried(prober: &mut Prober, limit: Duration) -> ProbeResult {
-    let beat = Beat { name: "db1".into(), epoch: 7 };
+    let beat = Beat {
+        name: "db1".into(),
+        epoch: 7,
+    };
     prober.probe(Some(&beat), "life", limit).await
 }
 
@@ -61,7 +67,10 @@ fn blocked_by(outcome: &Outcome, part: &str) -> bool {
 async fn session(target: &Target, statements: &[&str]) -> Connection {
     let mut session = Connection::open_waiting(target, LONG, 60).await.unwrap();
     for sql in statements {
-        session.run(sql, LONG).await.unwrap_or_else(|fault| panic!("{sql}: {fault}"));
+        session
+            .run(sql, LONG)
+            .await
+            .unwrap_or_else(|fault| panic!("{sql}: {fault}"));
     }
     session
 }
@@ -87,7 +96,9 @@ async fn waiting_commit(server: &Server, id: u32) -> JoinHandle<()> {
 }
 
 async fn sessions_of_the_agent(server: &Server) -> String {
-    server.value("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER = 'agent')").await
+    server
+        .value("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER = 'agent')")
+        .await
 }
 
 /// See `docs/internals/hazards.md#17-inflated-watermark`.
@@ -98,7 +109,11 @@ async fn watermark_precedes_the_heartbeat_that_proves_it() {
     let mut prober = prober(&server);
     let before = server.value("@@global.gtid_executed").await;
     assert_eq!(prober.probe(None, "life", LONG).await.outcome, Outcome::Success);
-    assert_eq!(server.value("@@global.gtid_executed").await, before, "a probe without a heartbeat must not write");
+    assert_eq!(
+        server.value("@@global.gtid_executed").await,
+        before,
+        "a probe without a heartbeat must not write"
+    );
     let first = tried(&mut prober, LONG).await;
     assert_eq!(first.outcome, Outcome::Success);
     assert_eq!(first.heartbeat.unwrap().executed, before.parse().unwrap());
@@ -121,11 +136,19 @@ async fn missing_acknowledgements_are_no_failure() {
     let first = tried(&mut prober, LONG).await;
     assert_eq!(first.outcome, Outcome::Success);
     let heartbeat = first.heartbeat.unwrap();
-    assert_eq!((heartbeat.acknowledged_by, heartbeat.epoch), (None, 7), "semi-sync is off");
+    assert_eq!(
+        (heartbeat.acknowledged_by, heartbeat.epoch),
+        (None, 7),
+        "semi-sync is off"
+    );
     no_acknowledgement(&server).await;
     for _ in 0..3 {
         let shown = tried(&mut prober, LIMIT).await;
-        assert!(blocked_by(&shown.outcome, "acknowledges") && shown.heartbeat.is_none(), "{:?}", shown.outcome);
+        assert!(
+            blocked_by(&shown.outcome, "acknowledges") && shown.heartbeat.is_none(),
+            "{:?}",
+            shown.outcome
+        );
     }
     let waiting = "(SELECT COUNT(*) FROM performance_schema.processlist WHERE INFO LIKE 'REPLACE INTO%.heartbeat %')";
     assert_eq!(server.value(waiting).await, "1", "only one heartbeat may wait");
@@ -134,7 +157,10 @@ async fn missing_acknowledgements_are_no_failure() {
     server.root_runs(&["SET GLOBAL rpl_semi_sync_source_enabled=OFF"]).await;
     server.until(&format!("{waiting} = 0")).await;
     let back = tried(&mut prober, LONG).await;
-    assert_eq!((back.outcome, back.heartbeat.unwrap().acknowledged_by), (Outcome::Success, None));
+    assert_eq!(
+        (back.outcome, back.heartbeat.unwrap().acknowledged_by),
+        (Outcome::Success, None)
+    );
 
     // Behind a client's commit that waits already, the heartbeat's own state is only `waiting for handler commit`.
     no_acknowledgement(&server).await;
@@ -147,11 +173,17 @@ async fn missing_acknowledgements_are_no_failure() {
     let _lock = session(&server.root(), &["LOCK TABLES mysql_ha.local READ"]).await;
     for _ in 0..2 {
         let shown = outcome(&mut prober, LIMIT).await;
-        assert!(matches!(shown, Outcome::Blocked { .. }), "during a backup lock: {shown:?}");
+        assert!(
+            matches!(shown, Outcome::Blocked { .. }),
+            "during a backup lock: {shown:?}"
+        );
     }
     assert!(!commit.is_finished());
     let count: u32 = sessions_of_the_agent(&server).await.parse().unwrap();
-    assert!(count <= 5, "{count} sessions: a hanging probe must not keep opening connections");
+    assert!(
+        count <= 5,
+        "{count} sessions: a hanging probe must not keep opening connections"
+    );
 }
 
 /// Reading the server's facts also queries the heartbeat table, so it could block like the write.
@@ -203,7 +235,10 @@ async fn killed_and_refused_connections_are_no_failure() {
     drop(killed);
 
     let wrong = Target::new(server.agent().location().clone(), "agent", "wrong");
-    let shown = Prober::new(wrong, None, "mysql_ha".into()).probe(None, "life", LONG).await.outcome;
+    let shown = Prober::new(wrong, None, "mysql_ha".into())
+        .probe(None, "life", LONG)
+        .await
+        .outcome;
     assert!(
         matches!(&shown, Outcome::Refused { why, login_denied: true } if why.contains("mysql.password")),
         "{shown:?}"
@@ -211,17 +246,30 @@ async fn killed_and_refused_connections_are_no_failure() {
     // For an unknown account MySQL still asks for a password. The authentication plugin depends on the name.
     for number in 0..16 {
         let missing = Target::new(server.agent().location().clone(), &format!("missing{number}"), "wrong");
-        let shown = Prober::new(missing, None, "mysql_ha".into()).probe(None, "life", LONG).await.outcome;
-        assert!(matches!(&shown, Outcome::Refused { why, .. } if why.contains("mysql.user")), "{number}: {shown:?}");
+        let shown = Prober::new(missing, None, "mysql_ha".into())
+            .probe(None, "life", LONG)
+            .await
+            .outcome;
+        assert!(
+            matches!(&shown, Outcome::Refused { why, .. } if why.contains("mysql.user")),
+            "{number}: {shown:?}"
+        );
     }
 
-    server.root_runs(&["REVOKE INSERT, DELETE, UPDATE ON mysql_ha.* FROM mysql_ha_agent"]).await;
+    server
+        .root_runs(&["REVOKE INSERT, DELETE, UPDATE ON mysql_ha.* FROM mysql_ha_agent"])
+        .await;
     let shown = outcome(&mut prober(&server), LONG).await;
-    assert!(matches!(shown, Outcome::Refused { .. }), "a revoked privilege: {shown:?}");
+    assert!(
+        matches!(shown, Outcome::Refused { .. }),
+        "a revoked privilege: {shown:?}"
+    );
 
     server.root_runs(&["SET GLOBAL max_connections=10"]).await;
     // Closing sessions still count towards the limit, so wait for them.
-    server.until("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER IN ('root', 'agent')) = 1").await;
+    server
+        .until("(SELECT COUNT(*) FROM performance_schema.processlist WHERE USER IN ('root', 'agent')) = 1")
+        .await;
     let mut sessions = Vec::new();
     while let Ok(client) = Connection::open(&server.app(), LONG).await {
         sessions.push(client);
@@ -231,7 +279,10 @@ async fn killed_and_refused_connections_are_no_failure() {
         sessions.push(root);
     }
     let shown = outcome(&mut prober(&server), LONG).await;
-    assert!(matches!(&shown, Outcome::Refused { why, .. } if why.contains("mysql.admin")), "{shown:?}");
+    assert!(
+        matches!(&shown, Outcome::Refused { why, .. } if why.contains("mysql.admin")),
+        "{shown:?}"
+    );
 }
 
 #[tokio::test]
@@ -252,7 +303,10 @@ async fn a_server_that_hangs_or_is_gone_is_a_failure() {
     let slow = "SET GLOBAL binlog_group_commit_sync_delay=1000000, GLOBAL binlog_group_commit_sync_no_delay_count=0";
     server.root_runs(&[slow]).await;
     let shown = outcome(&mut probes, Duration::from_millis(200)).await;
-    assert!(matches!(shown, Outcome::Slow { .. } | Outcome::Stalled { .. }), "commits hang: {shown:?}");
+    assert!(
+        matches!(shown, Outcome::Slow { .. } | Outcome::Stalled { .. }),
+        "commits hang: {shown:?}"
+    );
 
     // The process is found through the socket, and its exit is noticed.
     let mysqld = Mysqld::from_socket(&server.socket()).unwrap();
@@ -268,7 +322,10 @@ async fn a_server_that_hangs_or_is_gone_is_a_failure() {
 
 pub(crate) async fn reading(server: &Server) -> Reading {
     let mut connection = Connection::open(&server.agent(), LONG).await.unwrap();
-    facts::Reader::new("mysql_ha").read(&mut connection, "life", LONG).await.unwrap()
+    facts::Reader::new("mysql_ha")
+        .read(&mut connection, "life", LONG)
+        .await
+        .unwrap()
 }
 
 #[tokio::test]
@@ -282,7 +339,10 @@ async fn facts_of_a_primary_and_of_its_replica() {
     assert!(source.writable() && source.channel.is_none() && source.heartbeat_table && !source.persisted_read_only);
     assert_eq!(source.replicas, [replica.uuid().await]);
     let channel = copy.channel.clone().unwrap();
-    assert_eq!((channel.source, channel.source_uuid), (primary.address(), primary.uuid().await));
+    assert_eq!(
+        (channel.source, channel.source_uuid),
+        (primary.address(), primary.uuid().await)
+    );
     assert!(!copy.writable() && copy.super_read_only && channel.auto_position && channel.sql_running);
     assert_eq!(copy.received(), source.executed);
     no_lag_is_hidden_by_a_heartbeat_from_the_future(&primary, &replica).await;
@@ -305,8 +365,16 @@ async fn no_lag_is_hidden_by_a_heartbeat_from_the_future(primary: &Server, repli
     };
     let lags = age(&[(&source, -60), (&former, 3600)]).await;
     assert!(lags >= Duration::from_secs(60), "{lags:?}");
-    assert_eq!(age(&[(&source, 3600), (&former, -60)]).await, Duration::ZERO, "the source's clock may run ahead");
-    assert_eq!(age(&[(&former, 3600)]).await, Duration::ZERO, "the lag must be known before the new primary writes");
+    assert_eq!(
+        age(&[(&source, 3600), (&former, -60)]).await,
+        Duration::ZERO,
+        "the source's clock may run ahead"
+    );
+    assert_eq!(
+        age(&[(&former, 3600)]).await,
+        Duration::ZERO,
+        "the lag must be known before the new primary writes"
+    );
 }
 
 /// A reader that has cached the plugin names still sees changes, including an uninstalled plugin.
@@ -325,26 +393,47 @@ async fn semi_sync_state_is_not_cached() {
     };
     let observed = semi_sync().await;
     assert!(!observed.source.unwrap().on && !observed.replica.unwrap().enabled);
-    control.execute(&MysqlAction::AwaitAcknowledgements { count: 2 }).await.unwrap();
+    control
+        .execute(&MysqlAction::AwaitAcknowledgements { count: 2 })
+        .await
+        .unwrap();
     let source = semi_sync().await.source.unwrap();
     assert!(source.on && source.strict && source.count == 2, "{source:?}");
-    server.root_runs(&["SET GLOBAL rpl_semi_sync_source_timeout=10000, GLOBAL rpl_semi_sync_replica_enabled=ON"]).await;
+    server
+        .root_runs(&["SET GLOBAL rpl_semi_sync_source_timeout=10000, GLOBAL rpl_semi_sync_replica_enabled=ON"])
+        .await;
     let observed = semi_sync().await;
     assert!(!observed.source.unwrap().strict);
     let replica = observed.replica.unwrap();
     assert!(replica.enabled && !replica.active, "nothing is received: {replica:?}");
-    control.execute(&MysqlAction::AwaitAcknowledgements { count: 0 }).await.unwrap();
+    control
+        .execute(&MysqlAction::AwaitAcknowledgements { count: 0 })
+        .await
+        .unwrap();
     assert!(!semi_sync().await.source.unwrap().on);
     server.root_runs(&["UNINSTALL PLUGIN rpl_semi_sync_source"]).await;
     let observed = semi_sync().await;
     assert!(observed.source.is_none() && observed.replica.is_some(), "{observed:?}");
     // Without the plugin, disabling succeeds and enabling fails.
-    control.execute(&MysqlAction::AwaitAcknowledgements { count: 0 }).await.unwrap();
-    let refused = control.execute(&MysqlAction::AwaitAcknowledgements { count: 1 }).await.unwrap_err().to_string();
+    control
+        .execute(&MysqlAction::AwaitAcknowledgements { count: 0 })
+        .await
+        .unwrap();
+    let refused = control
+        .execute(&MysqlAction::AwaitAcknowledgements { count: 1 })
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(refused.contains("plugin is not loaded"), "{refused}");
     // Loads the plugin on a connection other than the reader's.
-    control.execute(&MysqlAction::LoadSemiSync { lift: false }).await.unwrap();
-    assert!(semi_sync().await.source.is_some_and(|source| !source.on), "the reinstalled plugin was not detected");
+    control
+        .execute(&MysqlAction::LoadSemiSync { lift: false })
+        .await
+        .unwrap();
+    assert!(
+        semi_sync().await.source.is_some_and(|source| !source.on),
+        "the reinstalled plugin was not detected"
+    );
 }
 
 #[tokio::test]
@@ -358,16 +447,28 @@ async fn reads_unsupported_settings() {
             .collect::<Vec<_>>()
     };
     assert_eq!(found(&server).await, Vec::<String>::new());
-    server.root_runs(&["CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.1' FOR CHANNEL 'other'"]).await;
-    assert_eq!(found(&server).await, Vec::<String>::new(), "a single named channel is supported");
-    server.root_runs(&["CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.2' FOR CHANNEL ''"]).await;
+    server
+        .root_runs(&["CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.1' FOR CHANNEL 'other'"])
+        .await;
+    assert_eq!(
+        found(&server).await,
+        Vec::<String>::new(),
+        "a single named channel is supported"
+    );
+    server
+        .root_runs(&["CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.2' FOR CHANNEL ''"])
+        .await;
     let why = found(&server).await.concat();
     assert!(why.contains("FOR CHANNEL") && why.contains("other"), "{why}");
     server.root_runs(&["RESET REPLICA ALL"]).await;
     for (options, parts) in [
         (&["--skip-log-bin"][..], &["skip_log_bin"][..]),
         (
-            &["--log-replica-updates=OFF", "--performance-schema=OFF", "--binlog-ignore-db=scratch"],
+            &[
+                "--log-replica-updates=OFF",
+                "--performance-schema=OFF",
+                "--binlog-ignore-db=scratch",
+            ],
             &["log_replica_updates", "performance_schema"],
         ),
     ] {
@@ -380,7 +481,10 @@ async fn reads_unsupported_settings() {
     assert_eq!(facts_of(&server).await.log_filters, ["Binlog_Ignore_DB: scratch"]);
     // A member can be restarted without performance_schema. An empty session list then proves nothing.
     let sessions = blockers::sessions(&mut LazyConnection::new(server.agent()), LONG).await;
-    assert!(matches!(sessions, Err(MysqlError::NoProcessList { .. })), "{sessions:?}");
+    assert!(
+        matches!(sessions, Err(MysqlError::NoProcessList { .. })),
+        "{sessions:?}"
+    );
 }
 
 async fn facts_of(server: &Server) -> ServerFacts {
@@ -396,19 +500,29 @@ async fn facts_of(server: &Server) -> ServerFacts {
 async fn a_delay_and_filters_of_a_replica_are_read() {
     // The source need not be reachable.
     let mut replica = Server::start().await;
-    replica.root_runs(&["CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.1', SOURCE_PORT=1"]).await;
+    replica
+        .root_runs(&["CHANGE REPLICATION SOURCE TO SOURCE_HOST='127.0.0.1', SOURCE_PORT=1"])
+        .await;
     let channel = async |server: &Server| facts_of(server).await.channel.unwrap();
     let plain = channel(&replica).await;
     assert!(plain.delay.is_zero() && plain.filters.is_empty(), "{plain:?}");
     let filter = "CHANGE REPLICATION FILTER REPLICATE_WILD_IGNORE_TABLE=('app.tmp%'), REPLICATE_REWRITE_DB=((a, b))";
-    replica.root_runs(&["CHANGE REPLICATION SOURCE TO SOURCE_DELAY=3600", filter]).await;
+    replica
+        .root_runs(&["CHANGE REPLICATION SOURCE TO SOURCE_DELAY=3600", filter])
+        .await;
     let set = channel(&replica).await;
     assert_eq!(set.delay, Duration::from_secs(3600));
-    assert_eq!(set.filters, ["Replicate_Wild_Ignore_Table: app.tmp%", "Replicate_Rewrite_DB: (a,b)"]);
+    assert_eq!(
+        set.filters,
+        ["Replicate_Wild_Ignore_Table: app.tmp%", "Replicate_Rewrite_DB: (a,b)"]
+    );
     replica.kill();
     replica.restart_with(&["--replicate-do-db=app"]).await;
     let set = channel(&replica).await;
-    assert_eq!((set.delay, set.filters), (Duration::from_secs(3600), vec!["Replicate_Do_DB: app".to_owned()]));
+    assert_eq!(
+        (set.delay, set.filters),
+        (Duration::from_secs(3600), vec!["Replicate_Do_DB: app".to_owned()])
+    );
 }
 
 /// Facts without the channel would produce a vote that omits the transactions in the relay log.
@@ -436,5 +550,8 @@ async fn a_failed_show_replica_status_does_not_hide_the_channel() {
 
     let mut connection = session(&Target::new(Location::Socket(path), "agent", "agent-secret"), &[]).await;
     let reading = facts::Reader::new("mysql_ha").read(&mut connection, "life", LONG).await;
-    assert!(matches!(reading, Err(MysqlError::Server { code: 1094, .. })), "{reading:?}");
+    assert!(
+        matches!(reading, Err(MysqlError::Server { code: 1094, .. })),
+        "{reading:?}"
+    );
 }

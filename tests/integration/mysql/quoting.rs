@@ -10,8 +10,16 @@ use support::mysqld::{LONG, Server};
 #[ignore = "needs servers"]
 async fn events_are_enabled_unchanged_in_any_character_set() {
     let (server, replica) = tokio::join!(Server::start(), Server::start());
-    let mut root = Conn::new(OptsBuilder::default().user(Some("root")).socket(server.socket().to_str())).await.unwrap();
-    root.query_drop("SET sql_mode = 'ANSI_QUOTES,NO_BACKSLASH_ESCAPES', time_zone = '+03:00'").await.unwrap();
+    let mut root = Conn::new(
+        OptsBuilder::default()
+            .user(Some("root"))
+            .socket(server.socket().to_str()),
+    )
+    .await
+    .unwrap();
+    root.query_drop("SET sql_mode = 'ANSI_QUOTES,NO_BACKSLASH_ESCAPES', time_zone = '+03:00'")
+        .await
+        .unwrap();
     let cases: [(&str, &[u8], &[u8]); 6] = [
         ("gbk", b"\xd6\xd0", b"\xd6\xd0"),
         ("gbk", b"\xd6\xd0`` DO DROP DATABASE app -- x", b"x"),
@@ -23,7 +31,14 @@ async fn events_are_enabled_unchanged_in_any_character_set() {
     ];
     for (charset, name, text) in cases {
         root.query_drop(format!("SET NAMES {charset}")).await.unwrap();
-        let create = [b"CREATE EVENT app.`", name, b"` ON SCHEDULE EVERY 1 DAY DO SET @a = '", text, b"'"].concat();
+        let create = [
+            b"CREATE EVENT app.`",
+            name,
+            b"` ON SCHEDULE EVERY 1 DAY DO SET @a = '",
+            text,
+            b"'",
+        ]
+        .concat();
         root.query_drop(create).await.unwrap();
     }
     let definitions = "(SELECT GROUP_CONCAT(EVENT_NAME, STATUS, DEFINER, SQL_MODE, TIME_ZONE, EVENT_DEFINITION, \
@@ -32,12 +47,20 @@ async fn events_are_enabled_unchanged_in_any_character_set() {
     // With another server_id the events look as if a former primary had created them.
     server.root_runs(&["SET GLOBAL server_id = 9999"]).await;
     assert!(!events::enable(server.agent(), "mysql_ha".into()).await);
-    assert_eq!(server.value("(SELECT SUM(ORIGINATOR = 9999) FROM information_schema.EVENTS)").await, "6");
+    assert_eq!(
+        server
+            .value("(SELECT SUM(ORIGINATOR = 9999) FROM information_schema.EVENTS)")
+            .await,
+        "6"
+    );
     assert_eq!(server.value(definitions).await, before.replace("/big5", "/utf8mb4"));
     replica.replicate_from(&server).await;
 
     server.root_runs(&["SET GLOBAL init_connect = 'SET NAMES gbk'"]).await;
     let mut session = Connection::open(&server.app(), LONG).await.unwrap();
-    let row = session.row("SELECT @@character_set_client AS charset", LONG).await.unwrap();
+    let row = session
+        .row("SELECT @@character_set_client AS charset", LONG)
+        .await
+        .unwrap();
     assert_eq!(row.text_or_empty("charset"), "utf8mb4");
 }

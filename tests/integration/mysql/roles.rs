@@ -25,7 +25,9 @@ async fn hand_over(from: &Server, to: &Server) {
 #[ignore = "needs servers"]
 async fn events_run_only_on_the_primary() {
     let (first, second) = pair().await;
-    first.root_runs(&["CREATE EVENT app.e ON SCHEDULE EVERY 1 DAY DO INSERT INTO app.x VALUES (1)"]).await;
+    first
+        .root_runs(&["CREATE EVENT app.e ON SCHEDULE EVERY 1 DAY DO INSERT INTO app.x VALUES (1)"])
+        .await;
     second.catch_up(&first).await;
     let disabled = format!("{EVENT} IN ('SLAVESIDE_DISABLED', 'REPLICA_SIDE_DISABLED')");
     let enabled = format!("{EVENT} = 'ENABLED'");
@@ -39,7 +41,10 @@ async fn events_run_only_on_the_primary() {
     // A clone has the primary's events enabled, with the primary's server_id, because no applier disabled them. After a
     // switchover they must run only on the new primary.
     second.catch_up(&first).await;
-    let (own, other) = (second.value("@@global.server_id").await, first.value("@@global.server_id").await);
+    let (own, other) = (
+        second.value("@@global.server_id").await,
+        first.value("@@global.server_id").await,
+    );
     let as_copied = [
         "SET GLOBAL super_read_only=OFF".to_owned(),
         format!("SET GLOBAL server_id={other}"),
@@ -65,7 +70,12 @@ async fn events_run_only_on_the_primary() {
 #[ignore = "needs servers"]
 async fn tagged_gtids_are_replicated_and_compared() {
     let (source, replica) = pair().await;
-    let tagged = |id: u32| ["SET gtid_next='AUTOMATIC:moved'".to_owned(), format!("INSERT INTO app.x VALUES ({id})")];
+    let tagged = |id: u32| {
+        [
+            "SET gtid_next='AUTOMATIC:moved'".to_owned(),
+            format!("INSERT INTO app.x VALUES ({id})"),
+        ]
+    };
     let write = async |server: &Server, id: u32| {
         let mut session = Connection::open(&server.root(), LONG).await.unwrap();
         for sql in tagged(id) {
@@ -85,7 +95,10 @@ async fn tagged_gtids_are_replicated_and_compared() {
     source.root_runs(&["SET GLOBAL super_read_only=OFF"]).await;
     write(&source, 3).await;
     let extra: GtidSet = format!("{}:moved:2", source.uuid().await).parse().unwrap();
-    assert_eq!(follow(&source, &replica).await.unwrap(), ActionResult::Diverged { extra });
+    assert_eq!(
+        follow(&source, &replica).await.unwrap(),
+        ActionResult::Diverged { extra }
+    );
 }
 
 /// A blocked heartbeat must not commit once the server is read-only.
@@ -95,7 +108,10 @@ async fn read_only_server_logs_no_heartbeat() {
     let server = primary().await;
     let mut prober = prober(&server);
     let written: Option<Heartbeat> = tried(&mut prober, LONG).await.heartbeat;
-    assert!(written.is_some(), "the heartbeat must be written while the server is writable");
+    assert!(
+        written.is_some(),
+        "the heartbeat must be written while the server is writable"
+    );
     let mut lock = Connection::open(&server.root(), LONG).await.unwrap();
     lock.run("FLUSH TABLES WITH READ LOCK", LONG).await.unwrap();
     assert!(tried(&mut prober, LIMIT).await.heartbeat.is_none());

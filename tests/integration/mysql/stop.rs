@@ -29,9 +29,19 @@ async fn prestop(server: &Server, password: &str) -> Output {
     std::fs::write(&file, config).unwrap();
     let mut subcommand = tokio::process::Command::new(env!("CARGO_BIN_EXE_mysql-ha-agent"));
     let begun = Instant::now();
-    let output = subcommand.arg("--config").arg(&file).arg("prestop").kill_on_drop(true).output().await.unwrap();
+    let output = subcommand
+        .arg("--config")
+        .arg(&file)
+        .arg("prestop")
+        .kill_on_drop(true)
+        .output()
+        .await
+        .unwrap();
     assert!(begun.elapsed() < BOUND, "{:?}: {output:?}", begun.elapsed());
-    assert!(!folder.path().join("state").exists(), "prestop must not create state: {output:?}");
+    assert!(
+        !folder.path().join("state").exists(),
+        "prestop must not create state: {output:?}"
+    );
     output
 }
 
@@ -65,11 +75,19 @@ async fn shutdown_returns_ok_unless_prestop_runs_first() {
         server.until(&waiting).await;
         if ahead {
             let output = prestop(&server, "agent-secret").await;
-            assert!(output_text(&output).starts_with("Some(0) mysqld was killed"), "{}", output_text(&output));
+            assert!(
+                output_text(&output).starts_with("Some(0) mysqld was killed"),
+                "{}",
+                output_text(&output)
+            );
         }
         server.signal("TERM");
         let answers = [client.await.unwrap(), admin.await.unwrap()];
-        assert_eq!(answers.iter().any(Result::is_ok), !ahead, "prestop: {ahead}, {answers:?}");
+        assert_eq!(
+            answers.iter().any(Result::is_ok),
+            !ahead,
+            "prestop: {ahead}, {answers:?}"
+        );
     }
 }
 
@@ -82,14 +100,23 @@ async fn without_waiting_commits_mysqld_ends_cleanly() {
     let mut client = session(&server.app(), &["INSERT INTO app.x VALUES (1)"]).await;
     let _locks = session(&server.root(), &["LOCK TABLES app.x WRITE"]).await;
     let output = prestop(&server, "agent-secret").await;
-    assert!(output_text(&output).starts_with("Some(0) mysqld can be stopped"), "{}", output_text(&output));
-    assert!(client.run("SELECT 1", LONG).await.is_err(), "a remaining client could commit before the shutdown");
+    assert!(
+        output_text(&output).starts_with("Some(0) mysqld can be stopped"),
+        "{}",
+        output_text(&output)
+    );
+    assert!(
+        client.run("SELECT 1", LONG).await.is_err(),
+        "a remaining client could commit before the shutdown"
+    );
     assert_eq!(server.value("@@global.offline_mode").await, "1");
     assert!(server.terminate().await.success(), "mysqld did not shut down cleanly");
     assert!(output_text(&prestop(&server, "agent-secret").await).starts_with("Some(0) mysqld is not running"));
     server.restart().await;
     assert_eq!(
-        server.value("CONCAT(@@global.offline_mode, @@global.super_read_only)").await,
+        server
+            .value("CONCAT(@@global.offline_mode, @@global.super_read_only)")
+            .await,
         "00",
         "the fence was persisted"
     );
@@ -102,7 +129,11 @@ async fn prestop_leaves_a_replica_unchanged() {
     let (_primary, mut replica) = pair().await;
     let mut reader = session(&replica.app(), &["SELECT 1"]).await;
     let output = prestop(&replica, "agent-secret").await;
-    assert!(output_text(&output).starts_with("Some(0) mysqld can be stopped"), "{}", output_text(&output));
+    assert!(
+        output_text(&output).starts_with("Some(0) mysqld can be stopped"),
+        "{}",
+        output_text(&output)
+    );
     reader.run("SELECT 1", LONG).await.unwrap();
     let flags = "CONCAT(@@global.offline_mode, @@global.super_read_only)";
     assert_eq!(replica.value(flags).await, "01");
@@ -116,7 +147,10 @@ async fn prestop_leaves_a_replica_unchanged() {
 async fn without_a_login_only_an_unresponsive_server_is_killed() {
     let mut server = server().await;
     let refused = output_text(&prestop(&server, "wrong").await);
-    assert!(refused.starts_with("Some(4) mysqld was left running") && refused.contains("access denied"), "{refused}");
+    assert!(
+        refused.starts_with("Some(4) mysqld was left running") && refused.contains("access denied"),
+        "{refused}"
+    );
     server.signal("STOP");
     let silent = output_text(&prestop(&server, "agent-secret").await);
     assert!(silent.starts_with("Some(0) mysqld was killed"), "{silent}");

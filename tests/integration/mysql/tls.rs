@@ -42,7 +42,11 @@ async fn change(server: &Server, authority: &Authority, own: &Signed) {
 
 /// Writes the TLS files of an agent that trusts `authority` and presents `own`.
 fn files(folder: &Path, authority: &Authority, own: Option<&Signed>) -> Files {
-    Files::new("mysql.tls", write(folder, "agents-ca.pem", &authority.pem), own.map(|own| own.write(folder, "agent")))
+    Files::new(
+        "mysql.tls",
+        write(folder, "agents-ca.pem", &authority.pem),
+        own.map(|own| own.write(folder, "agent")),
+    )
 }
 
 fn over_tcp(server: &Server, user: &str) -> Target {
@@ -51,7 +55,10 @@ fn over_tcp(server: &Server, user: &str) -> Target {
 
 async fn cipher(target: &Target) -> Result<String, MysqlError> {
     let mut connection = Connection::open(target, LONG).await?;
-    Ok(connection.row("SHOW SESSION STATUS LIKE 'Ssl_cipher'", LONG).await?.text_or_empty("Value"))
+    Ok(connection
+        .row("SHOW SESSION STATUS LIKE 'Ssl_cipher'", LONG)
+        .await?
+        .text_or_empty("Value"))
 }
 
 /// Asserts that connecting fails with a TLS error that contains all of `expected`.
@@ -59,7 +66,10 @@ async fn assert_connect_fails(target: Target, expected: &[&str]) {
     match cipher(&target).await {
         Err(fault @ MysqlError::Tls { .. }) => {
             let text = fault.to_string();
-            assert!(expected.iter().all(|part| text.contains(part)), "expected {expected:?}: {text}");
+            assert!(
+                expected.iter().all(|part| text.contains(part)),
+                "expected {expected:?}: {text}"
+            );
         }
         other => panic!("expected {expected:?}: {other:?}"),
     }
@@ -73,16 +83,29 @@ async fn tls_logins_and_their_errors() {
     let server = secure(&known, &known.sign(&["127.0.0.1"])).await;
     let good = files(folder.path(), &known, None);
     let agent = || over_tcp(&server, "agent").with_tls(good.clone());
-    assert!(!cipher(&agent()).await.unwrap().is_empty(), "the first login over TLS sends the password");
-    assert!(cipher(&server.agent().with_tls(good.clone())).await.unwrap().is_empty(), "a Unix socket must not use TLS");
+    assert!(
+        !cipher(&agent()).await.unwrap().is_empty(),
+        "the first login over TLS sends the password"
+    );
+    assert!(
+        cipher(&server.agent().with_tls(good.clone())).await.unwrap().is_empty(),
+        "a Unix socket must not use TLS"
+    );
 
     assert_connect_fails(over_tcp(&server, "agent"), &["requires TLS", "mysql.tls.ca_file"]).await;
     let elsewhere = tempfile::tempdir().unwrap();
     let deceived = files(elsewhere.path(), &unknown, None);
-    assert_connect_fails(over_tcp(&server, "agent").with_tls(deceived), &["127.0.0.1", "not signed by a trusted CA"])
-        .await;
+    assert_connect_fails(
+        over_tcp(&server, "agent").with_tls(deceived),
+        &["127.0.0.1", "not signed by a trusted CA"],
+    )
+    .await;
     let missing = Files::new("mysql.tls", folder.path().join("none"), None);
-    assert_connect_fails(over_tcp(&server, "agent").with_tls(missing), &["mysql.tls.ca_file", "cannot be read"]).await;
+    assert_connect_fails(
+        over_tcp(&server, "agent").with_tls(missing),
+        &["mysql.tls.ca_file", "cannot be read"],
+    )
+    .await;
 
     // mysqld refuses to load an expired certificate, so let it expire after loading.
     let end = SystemTime::now() + Duration::from_secs(3);
@@ -93,7 +116,11 @@ async fn tls_logins_and_their_errors() {
     }
     assert_connect_fails(agent(), &["has expired", "renew the certificate"]).await;
     change(&server, &known, &known.sign(&["db1.example.org"])).await;
-    assert_connect_fails(agent(), &["does not match", "db1.example.org", "subject alternative name"]).await;
+    assert_connect_fails(
+        agent(),
+        &["does not match", "db1.example.org", "subject alternative name"],
+    )
+    .await;
     // Rotate the CA on both sides without a restart.
     change(&server, &unknown, &unknown.sign(&["127.0.0.1"])).await;
     assert_connect_fails(agent(), &["not signed by a trusted CA"]).await;
@@ -101,9 +128,14 @@ async fn tls_logins_and_their_errors() {
     assert!(!cipher(&agent()).await.unwrap().is_empty());
 
     // This account requires a client certificate.
-    server.root_runs(&["CREATE USER holder IDENTIFIED BY 'agent-secret' REQUIRE X509"]).await;
+    server
+        .root_runs(&["CREATE USER holder IDENTIFIED BY 'agent-secret' REQUIRE X509"])
+        .await;
     let holder = |files| over_tcp(&server, "holder").with_tls(files);
-    assert!(matches!(cipher(&holder(good.clone())).await, Err(MysqlError::AccessDenied { .. })));
+    assert!(matches!(
+        cipher(&holder(good.clone())).await,
+        Err(MysqlError::AccessDenied { .. })
+    ));
     let own = files(folder.path(), &unknown, Some(&unknown.sign(&["db1"])));
     assert!(!cipher(&holder(own)).await.unwrap().is_empty());
     let unmanaged_replicas = tempfile::tempdir().unwrap();
@@ -118,7 +150,11 @@ async fn reports_a_server_without_tls() {
     let folder = tempfile::tempdir().unwrap();
     let server = Server::start_with(|_| vec!["--tls-version=".into()]).await;
     let files = files(folder.path(), &Authority::new("a"), None);
-    assert_connect_fails(over_tcp(&server, "agent").with_tls(files), &["TLS disabled", "ssl_cert"]).await;
+    assert_connect_fails(
+        over_tcp(&server, "agent").with_tls(files),
+        &["TLS disabled", "ssl_cert"],
+    )
+    .await;
 }
 
 async fn follow(replica: &Server, primary: &Server, files: Option<Files>) -> Result<ActionResult, ControlError> {
@@ -140,14 +176,19 @@ async fn a_replica_checks_the_certificate_of_its_source() {
     let (known, unknown) = (Authority::new("known"), Authority::new("unknown"));
     let (one, two) = (known.sign(&["127.0.0.1"]), known.sign(&["127.0.0.1"]));
     let (primary, replica) = tokio::join!(secure(&known, &one), secure(&known, &two));
-    primary.root_runs(&["ALTER USER repl REQUIRE SSL", "CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
+    primary
+        .root_runs(&["ALTER USER repl REQUIRE SSL", "CREATE TABLE app.x (id INT PRIMARY KEY)"])
+        .await;
 
     // Without a CA file the agent cannot even query the primary.
     let refused = follow(&replica, &primary, None).await.unwrap_err().to_string();
     assert!(refused.contains("set mysql.tls.ca_file"), "{refused}");
 
     let files = files(folder.path(), &known, None);
-    assert_eq!(follow(&replica, &primary, Some(files.clone())).await.unwrap(), ActionResult::Done);
+    assert_eq!(
+        follow(&replica, &primary, Some(files.clone())).await.unwrap(),
+        ActionResult::Done
+    );
     replica.catch_up(&primary).await;
     for (column, value) in [
         ("Source_SSL_Allowed", "Yes"),
@@ -159,14 +200,25 @@ async fn a_replica_checks_the_certificate_of_its_source() {
     // With unchanged settings the IO thread keeps its connection.
     let thread = "(SELECT MAX(THREAD_ID) FROM performance_schema.threads WHERE NAME = 'thread/sql/replica_io')";
     let before = replica.value(thread).await;
-    assert_eq!(follow(&replica, &primary, Some(files.clone())).await.unwrap(), ActionResult::Done);
+    assert_eq!(
+        follow(&replica, &primary, Some(files.clone())).await.unwrap(),
+        ActionResult::Done
+    );
     assert_eq!(replica.value(thread).await, before);
 
     // The replica must not log in to a source whose certificate is from another CA.
     change(&primary, &unknown, &unknown.sign(&["127.0.0.1"])).await;
-    replica.root_runs(&["STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"]).await;
-    replica.until("(SELECT LAST_ERROR_NUMBER = 2026 FROM performance_schema.replication_connection_status)").await;
-    assert!(status(&replica, "Last_IO_Error").await.contains("certificate verify failed"));
+    replica
+        .root_runs(&["STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD"])
+        .await;
+    replica
+        .until("(SELECT LAST_ERROR_NUMBER = 2026 FROM performance_schema.replication_connection_status)")
+        .await;
+    assert!(
+        status(&replica, "Last_IO_Error")
+            .await
+            .contains("certificate verify failed")
+    );
     change(&primary, &known, &known.sign(&["127.0.0.1"])).await;
     primary.root_runs(&["INSERT INTO app.x VALUES (1)"]).await;
     replica.catch_up(&primary).await;
@@ -182,13 +234,26 @@ async fn clone_uses_tls_and_verifies_the_donor() {
     let (donor, mut server) = tokio::join!(secure(&known, &one), secure(&unknown, &two));
     donor.root_runs(&["ALTER USER agent REQUIRE X509"]).await;
     server.root_runs(&RECIPIENT_SETUP).await;
-    let own = server.agent().with_tls(files(folder.path(), &known, Some(&known.sign(&["db1"]))));
+    let own = server
+        .agent()
+        .with_tls(files(folder.path(), &known, Some(&known.sign(&["db1"]))));
     let refused = copy(own.clone(), &donor).await;
-    assert!(matches!(refused, Ok(ActionResult::Cloning { dropped: false }) | Err(_)), "{refused:?}");
-    let why = server.value("(SELECT ERROR_MESSAGE FROM performance_schema.clone_status)").await;
-    assert!(why.contains("certificate verify failed") || why.contains("SSL"), "{refused:?}: {why}");
+    assert!(
+        matches!(refused, Ok(ActionResult::Cloning { dropped: false }) | Err(_)),
+        "{refused:?}"
+    );
+    let why = server
+        .value("(SELECT ERROR_MESSAGE FROM performance_schema.clone_status)")
+        .await;
+    assert!(
+        why.contains("certificate verify failed") || why.contains("SSL"),
+        "{refused:?}: {why}"
+    );
     assert_unchanged(&server).await;
     change(&server, &known, &known.sign(&["127.0.0.1"])).await;
-    assert_eq!(copy(own, &donor).await.unwrap(), ActionResult::Cloning { dropped: true });
+    assert_eq!(
+        copy(own, &donor).await.unwrap(),
+        ActionResult::Cloning { dropped: true }
+    );
     server.ended().await;
 }

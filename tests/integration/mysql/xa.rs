@@ -12,7 +12,11 @@ use super::fence::session;
 
 async fn branch(server: &Server, name: &str, row: u8) -> Connection {
     let [start, end] = ["START", "END"].map(|keyword| format!("XA {keyword} '{name}'"));
-    session(&server.app(), &[&start, &format!("INSERT INTO app.x VALUES ({row})"), &end]).await
+    session(
+        &server.app(),
+        &[&start, &format!("INSERT INTO app.x VALUES ({row})"), &end],
+    )
+    .await
 }
 
 /// A late XA transaction is either in the final GTID set or does not commit.
@@ -29,12 +33,28 @@ async fn xa_transactions_finish_before_the_final_set_is_read() {
         active.run("XA COMMIT 'a'", LONG).await.unwrap();
     };
     let closed = tokio::join!(closing, ending).0.unwrap();
-    assert_eq!(closed, ActionResult::WritesDisabled { executed: executed(&server).await });
+    assert_eq!(
+        closed,
+        ActionResult::WritesDisabled {
+            executed: executed(&server).await
+        }
+    );
 
-    server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
+    server
+        .root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"])
+        .await;
     let mut open = branch(&server, "b", 2).await;
-    act(&server, MysqlAction::DisableWrites { limit: Duration::from_secs(4) }).await.unwrap();
-    open.run("XA PREPARE 'b'", LONG).await.expect_err("the session was killed");
+    act(
+        &server,
+        MysqlAction::DisableWrites {
+            limit: Duration::from_secs(4),
+        },
+    )
+    .await
+    .unwrap();
+    open.run("XA PREPARE 'b'", LONG)
+        .await
+        .expect_err("the session was killed");
 }
 
 #[tokio::test]
@@ -43,9 +63,21 @@ async fn unfinished_xa_transaction_prevents_a_switchover() {
     let server = Server::start().await;
     server.root_runs(&["CREATE TABLE app.x (id INT PRIMARY KEY)"]).await;
     branch(&server, "a", 1).await.run("XA PREPARE 'a'", LONG).await.unwrap();
-    let error = act(&server, MysqlAction::DisableWrites { limit: Duration::from_millis(300) }).await.unwrap_err();
-    assert!(error.to_string().contains("XA transactions") && ActionError::from(&error).touched, "{error}");
-    server.root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"]).await;
+    let error = act(
+        &server,
+        MysqlAction::DisableWrites {
+            limit: Duration::from_millis(300),
+        },
+    )
+    .await
+    .unwrap_err();
+    assert!(
+        error.to_string().contains("XA transactions") && ActionError::from(&error).touched,
+        "{error}"
+    );
+    server
+        .root_runs(&["SET GLOBAL super_read_only=OFF, GLOBAL read_only=OFF"])
+        .await;
     // Once the branch has been prepared for two seconds, the precheck fails without changing anything.
     let error = loop {
         match act(&server, MysqlAction::CheckBlockers).await {
@@ -53,5 +85,8 @@ async fn unfinished_xa_transaction_prevents_a_switchover() {
             Err(error) => break error,
         }
     };
-    assert!(matches!(error, ControlError::Blocked { .. }) && error.to_string().contains("XA RECOVER"), "{error}");
+    assert!(
+        matches!(error, ControlError::Blocked { .. }) && error.to_string().contains("XA RECOVER"),
+        "{error}"
+    );
 }

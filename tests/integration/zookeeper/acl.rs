@@ -17,7 +17,11 @@ pub(super) const TOPOLOGY: &str = "/mysql-ha/orders/topology";
 
 /// Returns the authenticated agent db1 after it has created the cluster's nodes.
 pub(super) async fn primary(options: Options) -> Agent {
-    let logins = if options.logins.is_empty() { vec![auth()] } else { options.logins.clone() };
+    let logins = if options.logins.is_empty() {
+        vec![auth()]
+    } else {
+        options.logins.clone()
+    };
     let mut agent = Agent::new(Options { logins, ..options }, "db1").await;
     agent.writer.prepare().await.unwrap();
     agent.own.claim(&agent.record(), false, &mut agent.view).await.unwrap();
@@ -33,7 +37,10 @@ pub(super) async fn repair(agent: &Agent) -> Result<usize, String> {
 
 /// Connects with `user:password`, or anonymously.
 async fn client(server: &Server, credentials: Option<&str>) -> Client {
-    SessionHandle::open(server.options(), clock).connected(PATIENCE).await.unwrap();
+    SessionHandle::open(server.options(), clock)
+        .connected(PATIENCE)
+        .await
+        .unwrap();
     let mut connector = Client::connector().with_session_timeout(PATIENCE);
     if let Some(credentials) = credentials {
         connector = connector.with_auth("digest", credentials.as_bytes());
@@ -47,11 +54,25 @@ async fn client(server: &Server, credentials: Option<&str>) -> Client {
 async fn agents_keep_access_with_any_digest_algorithm() {
     for (algorithm, is_known) in [("SHA-256", true), ("SHA3-256", true), ("SHA-224", false)] {
         let server = Server::start_with(|_| format!("DigestAuthenticationProvider.digestAlg={algorithm}\n")).await;
-        let auth = Auth { password: "with:colon".into(), ..auth() };
-        let agent = primary(Options { logins: vec![auth], ..server.options() }).await;
+        let auth = Auth {
+            password: "with:colon".into(),
+            ..auth()
+        };
+        let agent = primary(Options {
+            logins: vec![auth],
+            ..server.options()
+        })
+        .await;
         assert_eq!(repair(&agent).await.ok(), is_known.then_some(0), "{algorithm}");
-        client(&server, Some("ha:with:colon")).await.set_data(TOPOLOGY, b"", None).await.unwrap();
-        assert_eq!(client(&server, None).await.set_data(TOPOLOGY, b"", None).await, Err(Error::NoAuth));
+        client(&server, Some("ha:with:colon"))
+            .await
+            .set_data(TOPOLOGY, b"", None)
+            .await
+            .unwrap();
+        assert_eq!(
+            client(&server, None).await.set_data(TOPOLOGY, b"", None).await,
+            Err(Error::NoAuth)
+        );
     }
 }
 
@@ -60,7 +81,10 @@ fn entry(permission: Permission, scheme: &str, id: &str) -> Acl {
 }
 
 async fn create(client: &Client, node: &str, acl: &[Acl]) {
-    client.create(node, b"", &CreateMode::Persistent.with_acls(Acls::new(acl))).await.unwrap();
+    client
+        .create(node, b"", &CreateMode::Persistent.with_acls(Acls::new(acl)))
+        .await
+        .unwrap();
 }
 
 /// Asserts the verdict of the rule `zookeeper-acl`, and that its message or hint contains each of `parts`.
@@ -76,12 +100,24 @@ async fn assert_check(server: &Server, verdict: &str, parts: &[&str]) {
     });
     std::fs::write(&file, config.to_string()).unwrap();
     let mut command = tokio::process::Command::new(support::binary());
-    let output = command.args(["check", "--json", "--config"]).arg(file).output().await.unwrap();
+    let output = command
+        .args(["check", "--json", "--config"])
+        .arg(file)
+        .output()
+        .await
+        .unwrap();
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let finding = report["findings"].as_array().unwrap().iter().find(|finding| finding["rule"] == "zookeeper-acl");
+    let finding = report["findings"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|finding| finding["rule"] == "zookeeper-acl");
     let finding = finding.unwrap_or_else(|| panic!("no rule zookeeper-acl: {report}"));
     assert_eq!(finding["verdict"], verdict, "{finding}");
-    assert!(parts.iter().all(|part| finding.to_string().contains(part)), "{parts:?} in {finding}");
+    assert!(
+        parts.iter().all(|part| finding.to_string().contains(part)),
+        "{parts:?} in {finding}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -90,8 +126,15 @@ async fn a_cluster_path_that_was_created_beforehand_is_restricted() {
     let server = Server::start().await;
     let anonymous = client(&server, None).await;
     create(&anonymous, "/mysql-ha", &Acls::anyone_all()).await;
-    create(&anonymous, BASE, &[entry(Permission::ALL, "ip", "127.0.0.1"), entry(Permission::READ, "world", "anyone")])
-        .await;
+    create(
+        &anonymous,
+        BASE,
+        &[
+            entry(Permission::ALL, "ip", "127.0.0.1"),
+            entry(Permission::READ, "world", "anyone"),
+        ],
+    )
+    .await;
     let agent = primary(server.options()).await;
     assert_check(&server, "warn", &["/mysql-ha/orders grants ALL to ip:127.0.0.1"]).await;
     assert_eq!(repair(&agent).await, Ok(1));
@@ -112,7 +155,14 @@ async fn every_foreign_entry_on_any_node_is_removed() {
     for node in ["/control/unknown", "/control/unknown/nested"] {
         create(&owner, &format!("{BASE}{node}"), &Acls::creator_all()).await;
     }
-    for node in ["", "/topology", "/lease", "/agents/db1", "/control", "/control/unknown/nested"] {
+    for node in [
+        "",
+        "/topology",
+        "/lease",
+        "/agents/db1",
+        "/control",
+        "/control/unknown/nested",
+    ] {
         let node = format!("{BASE}{node}");
         let (correct, _) = owner.get_acl(&node).await.unwrap();
         for foreign in [
@@ -123,7 +173,10 @@ async fn every_foreign_entry_on_any_node_is_removed() {
             entry(Permission::ADMIN, "digest", "other:b3RoZXI="),
             entry(Permission::WRITE, "world", "anyone"),
         ] {
-            owner.set_acl(&node, &[correct.clone(), vec![foreign.clone()]].concat(), None).await.unwrap();
+            owner
+                .set_acl(&node, &[correct.clone(), vec![foreign.clone()]].concat(), None)
+                .await
+                .unwrap();
             assert_eq!(repair(&agent).await, Ok(1), "{foreign:?} on {node}");
             assert_eq!(owner.get_acl(&node).await.unwrap().0, correct);
         }
@@ -138,11 +191,22 @@ async fn check_fails_for_an_acl_that_the_agents_cannot_repair() {
     let (owner, node) = (client(&server, Some("ha:secret")).await, format!("{BASE}/history/1"));
     let other = client(&server, Some("other:secret")).await;
     create(&owner, &node, &Acls::anyone_all()).await;
-    let readable = [Acl::new(Permission::ALL, AuthId::authed()), entry(Permission::READ, "world", "anyone")];
-    for (acl, problem) in [(&readable[..], "grants ALL to digest:other"), (&readable[..1], "denies us access")] {
+    let readable = [
+        Acl::new(Permission::ALL, AuthId::authed()),
+        entry(Permission::READ, "world", "anyone"),
+    ];
+    for (acl, problem) in [
+        (&readable[..], "grants ALL to digest:other"),
+        (&readable[..1], "denies us access"),
+    ] {
         other.set_acl(&node, acl, None).await.unwrap();
         assert_eq!(repair(&agent).await, Ok(0));
-        assert_check(&server, "fail", &[problem, "setAcl /mysql-ha/orders/history/1 auth::cdrwa"]).await;
+        assert_check(
+            &server,
+            "fail",
+            &[problem, "setAcl /mysql-ha/orders/history/1 auth::cdrwa"],
+        )
+        .await;
     }
     // Follow the hint.
     other.auth("digest", b"ha:secret").await.unwrap();
@@ -156,7 +220,10 @@ async fn check_fails_for_an_acl_that_the_agents_cannot_repair() {
 async fn check_reports_ancestors_until_the_cluster_has_nodes() {
     let server = Server::start().await;
     let owner = client(&server, Some("ha:secret")).await;
-    let published = [Acl::new(Permission::ALL, AuthId::authed()), entry(Permission::READ, "world", "anyone")];
+    let published = [
+        Acl::new(Permission::ALL, AuthId::authed()),
+        entry(Permission::READ, "world", "anyone"),
+    ];
     assert_check(&server, "warn", &[": / grants ALL to world:anyone"]).await;
     // An empty root can be replaced.
     create(&owner, "/mysql-ha", &published).await;
@@ -177,17 +244,30 @@ async fn readers_see_the_lag_but_not_the_control_nodes() {
     let listed = Readers::Digest(vec!["reader:TwMYkJISsEPORbrSYGWeRLjeNEk=".into()]);
     for (readers, credentials) in [(Readers::World, None), (listed, Some("reader:secret"))] {
         let server = Server::start().await;
-        let _agent = primary(Options { logins: vec![Auth { readers, ..auth() }], ..server.options() }).await;
+        let _agent = primary(Options {
+            logins: vec![Auth { readers, ..auth() }],
+            ..server.options()
+        })
+        .await;
         let options = WatchOptions::new("orders", &server.options().hosts[0]).with_lag();
-        let watcher = ZkWatcher::start(if credentials.is_some() { options.user("reader", "secret") } else { options });
+        let watcher = ZkWatcher::start(if credentials.is_some() {
+            options.user("reader", "secret")
+        } else {
+            options
+        });
         let db1 = ZkStateDataSource::new(&watcher, "db1", mysql_async::OptsBuilder::default());
         let (owner, node) = (client(&server, Some("ha:secret")).await, format!("{BASE}/agents/db1"));
         let mut record = world::primary().view.snapshot.agents["db2"].record.clone();
         for lag in [Duration::from_secs(1000), Duration::from_secs(2000)] {
             record.server.as_mut().unwrap().lag_ms = Some(lag.as_millis() as u64);
-            owner.set_data(&node, &serde_json::to_vec(&record).unwrap(), None).await.unwrap();
+            owner
+                .set_data(&node, &serde_json::to_vec(&record).unwrap(), None)
+                .await
+                .unwrap();
             wait_for("the reader sees the lag", PATIENCE, async || {
-                (db1.lag() >= Some(lag)).then_some(()).ok_or_else(|| format!("{:?}", db1.lag()))
+                (db1.lag() >= Some(lag))
+                    .then_some(())
+                    .ok_or_else(|| format!("{:?}", db1.lag()))
             })
             .await;
         }
@@ -195,8 +275,15 @@ async fn readers_see_the_lag_but_not_the_control_nodes() {
         assert_eq!(reader.list_children(&format!("{BASE}/agents")).await.unwrap(), ["db1"]);
         assert_eq!(reader.set_data(&node, b"", None).await, Err(Error::NoAuth));
         for closed in ["control", "election", "incidents", "lease", "master"] {
-            assert_eq!(reader.get_data(&format!("{BASE}/{closed}")).await, Err(Error::NoAuth), "{closed}");
+            assert_eq!(
+                reader.get_data(&format!("{BASE}/{closed}")).await,
+                Err(Error::NoAuth),
+                "{closed}"
+            );
         }
-        assert_eq!(client(&server, None).await.get_data(&node).await.is_ok(), credentials.is_none());
+        assert_eq!(
+            client(&server, None).await.get_data(&node).await.is_ok(),
+            credentials.is_none()
+        );
     }
 }

@@ -29,21 +29,42 @@ struct Ensemble {
 impl Ensemble {
     async fn start() -> Self {
         let server = Server::start().await;
-        SessionHandle::open(server.options(), clock).connected(PATIENCE).await.unwrap();
-        let connector = Client::connector().with_session_timeout(PATIENCE).with_auth("digest", b"owner:secret");
-        Self { client: connector.connect(&format!("127.0.0.1:{}", server.port)).await.unwrap(), server }
+        SessionHandle::open(server.options(), clock)
+            .connected(PATIENCE)
+            .await
+            .unwrap();
+        let connector = Client::connector()
+            .with_session_timeout(PATIENCE)
+            .with_auth("digest", b"owner:secret");
+        Self {
+            client: connector.connect(&format!("127.0.0.1:{}", server.port)).await.unwrap(),
+            server,
+        }
     }
 
     async fn create(&self, node: &str, content: &str, hidden: bool) {
-        let acls = if hidden { Acls::creator_all() } else { Acls::anyone_all() };
-        self.client.create(node, content.as_bytes(), &CreateMode::Persistent.with_acls(acls)).await.unwrap();
+        let acls = if hidden {
+            Acls::creator_all()
+        } else {
+            Acls::anyone_all()
+        };
+        self.client
+            .create(node, content.as_bytes(), &CreateMode::Persistent.with_acls(acls))
+            .await
+            .unwrap();
     }
 
     /// Writes the records of a healthy cluster with three agents, after applying `change`.
     async fn add(&self, root: &str, name: &str, hidden: Hidden, change: fn(&mut World)) {
         let mut world = primary().with(change);
         world.topology().cluster = name.to_owned();
-        let ClusterSnapshot { topology, master, lease, agents, .. } = &world.view.snapshot;
+        let ClusterSnapshot {
+            topology,
+            master,
+            lease,
+            agents,
+            ..
+        } = &world.view.snapshot;
         let mut nodes = vec![
             (String::new(), Value::Null),
             ("/topology".to_owned(), json!(topology.record())),
@@ -51,10 +72,15 @@ impl Ensemble {
             ("/lease".to_owned(), json!(lease.record())),
             ("/agents".to_owned(), Value::Null),
         ];
-        nodes.extend(agents.iter().map(|(name, agent)| (format!("/agents/{name}"), json!(agent.record))));
+        nodes.extend(
+            agents
+                .iter()
+                .map(|(name, agent)| (format!("/agents/{name}"), json!(agent.record))),
+        );
         for (node, content) in nodes {
             let hide = hidden == Hidden::Everything || (hidden == Hidden::AllButTopology && node != "/topology");
-            self.create(&format!("{root}/{name}{node}"), &content.to_string(), hide).await;
+            self.create(&format!("{root}/{name}{node}"), &content.to_string(), hide)
+                .await;
         }
     }
 
@@ -65,9 +91,19 @@ impl Ensemble {
         let config = format!("zookeeper: {{hosts: ['127.0.0.1:{port}'], root: {root}, {timing}{more}}}\n");
         std::fs::write(&file, config).unwrap();
         let mut command = tokio::process::Command::new(support::binary());
-        let output = command.args(["status", "--all", "--config"]).arg(file).args(options).output().await.unwrap();
+        let output = command
+            .args(["status", "--all", "--config"])
+            .arg(file)
+            .args(options)
+            .output()
+            .await
+            .unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
-        CommandOutput { code: output.status.code().unwrap(), stdout: text(output.stdout), stderr: text(output.stderr) }
+        CommandOutput {
+            code: output.status.code().unwrap(),
+            stdout: text(output.stdout),
+            stderr: text(output.stderr),
+        }
     }
 }
 
@@ -82,7 +118,13 @@ async fn status_lists_every_cluster_worst_first() {
     let ensemble = Ensemble::start().await;
     let add = async |name, hidden, change: fn(&mut World)| ensemble.add("/ha", name, hidden, change).await;
     let status = async |more, options| ensemble.status("/ha", more, options).await;
-    assert!(status("", &[]).await.expect_code(1).stderr.contains("no clusters under /ha"));
+    assert!(
+        status("", &[])
+            .await
+            .expect_code(1)
+            .stderr
+            .contains("no clusters under /ha")
+    );
     ensemble.create("/ha", "", false).await;
     ensemble.create("/ha/kafka", "", true).await;
     ensemble.create("/ha/storm ü", "", false).await;
@@ -97,8 +139,12 @@ async fn status_lists_every_cluster_worst_first() {
     add("theirs", Hidden::AllButTopology, |_| {}).await;
     add("secret", Hidden::Everything, |_| {}).await;
     status("", &[]).await.expect_code(6);
-    status(", auth: {user: other, password: secret}", &[]).await.expect_code(6);
-    status(", auth: {user: owner, password: secret}", &[]).await.expect_code(0);
+    status(", auth: {user: other, password: secret}", &[])
+        .await
+        .expect_code(6);
+    status(", auth: {user: owner, password: secret}", &[])
+        .await
+        .expect_code(0);
 
     add("vacant", Hidden::AllButTopology, without_primary).await;
     add("stopped", Hidden::Nothing, |world| world.view.snapshot.agents.clear()).await;
@@ -109,7 +155,11 @@ async fn status_lists_every_cluster_worst_first() {
     .await;
     for (name, node) in [("bad-agent", "agents/db2"), ("bad-topology", "topology")] {
         add(name, Hidden::Nothing, |_| {}).await;
-        ensemble.client.set_data(&format!("/ha/{name}/{node}"), b"\xff{", None).await.unwrap();
+        ensemble
+            .client
+            .set_data(&format!("/ha/{name}/{node}"), b"\xff{", None)
+            .await
+            .unwrap();
     }
     insta::assert_snapshot!(status("", &[]).await.expect_code(1).stdout, @r"
     cluster       state      primary  epoch  available  failover      first issue
@@ -131,7 +181,14 @@ async fn status_lists_every_cluster_worst_first() {
         "warnings": ["cannot read the agents' reports: permission denied; hint: use this cluster's zookeeper.auth"],
     });
     assert_eq!(status("", &["--json"]).await.expect_code(1).json()[1], expected);
-    assert!(ensemble.status("/ha/kafka", "", &[]).await.expect_code(2).stderr.contains("permission denied"));
+    assert!(
+        ensemble
+            .status("/ha/kafka", "", &[])
+            .await
+            .expect_code(2)
+            .stderr
+            .contains("permission denied")
+    );
 }
 
 /// The root is `/`, which also contains ZooKeeper's own node.
@@ -148,5 +205,8 @@ async fn status_reads_300_clusters() {
     let line = |cluster: &Value| json!([cluster["cluster"], cluster["state"], cluster["failover"]["reason"]]);
     let mut expected = vec![json!(["last", "down", "no_primary"])];
     expected.extend(names.iter().map(|name| json!([name, "healthy", "ready"])));
-    assert_eq!(clusters.as_array().unwrap().iter().map(line).collect::<Vec<_>>(), expected);
+    assert_eq!(
+        clusters.as_array().unwrap().iter().map(line).collect::<Vec<_>>(),
+        expected
+    );
 }

@@ -71,8 +71,13 @@ fn assert_done(outcome: &Outcome) {
 }
 
 /// The renewal request of a writable primary.
-const WRITES_ENABLED: Wanted<'static> =
-    Wanted { writes_enabled: true, pause: None, failsafe_window: None, topology: None, watermark_limit: None };
+const WRITES_ENABLED: Wanted<'static> = Wanted {
+    writes_enabled: true,
+    pause: None,
+    failsafe_window: None,
+    topology: None,
+    watermark_limit: None,
+};
 
 #[track_caller]
 fn assert_renewed(renewal: &Renewal) {
@@ -87,28 +92,52 @@ async fn the_view_follows_what_others_write() {
     let mut b = Agent::ready(&server, "db2").await;
 
     assert_done(&a.keeper.commit(&adopt("db1")).await);
-    let snapshot = b.until(|view| view.topology.present().is_some() && view.lease.present().is_some()).await;
+    let snapshot = b
+        .until(|view| view.topology.present().is_some() && view.lease.present().is_some())
+        .await;
     assert_eq!(snapshot.master.present().unwrap().owner, session(&a.now()).unwrap());
     assert_eq!(snapshot.agents.keys().collect::<Vec<_>>(), ["db1", "db2"]);
 
     let first_seen = snapshot.lease.present().unwrap().first_seen;
     let again = b.fresh_snapshot().await;
-    assert_eq!(again.lease.present().unwrap().first_seen, first_seen, "a second read must not change first_seen");
+    assert_eq!(
+        again.lease.present().unwrap().first_seen,
+        first_seen,
+        "a second read must not change first_seen"
+    );
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await);
-    let renewed = b.until(|view| view.lease.record().is_some_and(|lease| lease.writes_enabled)).await;
+    let renewed = b
+        .until(|view| view.lease.record().is_some_and(|lease| lease.writes_enabled))
+        .await;
     assert!(renewed.lease.present().unwrap().first_seen > first_seen);
 
     let lock = write(Purpose::Vote, vec![Op::Create(Path::NewLock, vote("db1"))]);
     let outcome = a.writer.commit(&lock).await;
-    let Outcome::Done { created, .. } = &outcome else { panic!("{outcome:?}") };
-    let [Path::Lock(sequence)] = created[..] else { panic!("{created:?}") };
+    let Outcome::Done { created, .. } = &outcome else {
+        panic!("{outcome:?}")
+    };
+    let [Path::Lock(sequence)] = created[..] else {
+        panic!("{created:?}")
+    };
     b.until(|view| view.locks.contains_key(&sequence)).await;
     assert_eq!(outcome.touched(&lock), [Path::Lock(sequence)]);
-    assert_done(&a.writer.commit(&write(Purpose::Withdraw, vec![Op::Delete(Path::Lock(sequence), 0)])).await);
+    assert_done(
+        &a.writer
+            .commit(&write(Purpose::Withdraw, vec![Op::Delete(Path::Lock(sequence), 0)]))
+            .await,
+    );
     b.until(|view| view.locks.is_empty()).await;
 
-    assert_done(&a.writer.commit(&write(Purpose::Progress, vec![Op::Create(Path::Switchover, request("x"))])).await);
-    b.until(|view| view.switchover.record().is_some_and(|request| request.operation == "x")).await;
+    assert_done(
+        &a.writer
+            .commit(&write(
+                Purpose::Progress,
+                vec![Op::Create(Path::Switchover, request("x"))],
+            ))
+            .await,
+    );
+    b.until(|view| view.switchover.record().is_some_and(|request| request.operation == "x"))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -123,8 +152,13 @@ async fn the_view_contains_an_own_write_once_it_was_refreshed() {
     assert_eq!(version, outcome.version(&Path::Topology).unwrap());
     // Repeatedly delete and recreate the node in one transaction. A late deletion event must not override a newer read.
     for epoch in 2..30 {
-        let recreated =
-            write(Purpose::TakeOver, vec![Op::Delete(Path::Master, 0), Op::Create(Path::Master, master("db1", epoch))]);
+        let recreated = write(
+            Purpose::TakeOver,
+            vec![
+                Op::Delete(Path::Master, 0),
+                Op::Create(Path::Master, master("db1", epoch)),
+            ],
+        );
         let outcome = a.keeper.commit(&recreated).await;
         assert_done(&outcome);
         a.viewer.refresh(outcome.touched(&recreated)).await.unwrap();
@@ -138,16 +172,34 @@ async fn of_two_claims_on_the_same_state_one_wins() {
     let server = Server::start().await;
     let first = Agent::ready(&server, "db0").await;
     assert_done(&first.keeper.commit(&adopt("db0")).await);
-    assert_done(&first.writer.commit(&write(Purpose::DropStrayMaster, vec![Op::Delete(Path::Master, 0)])).await);
+    assert_done(
+        &first
+            .writer
+            .commit(&write(Purpose::DropStrayMaster, vec![Op::Delete(Path::Master, 0)]))
+            .await,
+    );
     let a = Agent::ready(&server, "db1").await;
     let b = Agent::ready(&server, "db2").await;
-    let (one, two) = (claim("db1", 2, &*a.fresh_snapshot().await), claim("db2", 2, &*b.fresh_snapshot().await));
+    let (one, two) = (
+        claim("db1", 2, &*a.fresh_snapshot().await),
+        claim("db2", 2, &*b.fresh_snapshot().await),
+    );
     let (one, two) = tokio::join!(a.keeper.commit(&one), b.keeper.commit(&two));
-    let won = [&one, &two].iter().filter(|outcome| matches!(outcome, Outcome::Done { .. })).count();
+    let won = [&one, &two]
+        .iter()
+        .filter(|outcome| matches!(outcome, Outcome::Done { .. }))
+        .count();
     assert_eq!(won, 1, "{one:?} {two:?}");
-    let refused = Outcome::Rejected { op: 0, path: Path::Topology, why: Refusal::BadVersion };
+    let refused = Outcome::Rejected {
+        op: 0,
+        path: Path::Topology,
+        why: Refusal::BadVersion,
+    };
     assert!(one == refused || two == refused, "{one:?} {two:?}");
-    let holding = [&a, &b].iter().filter(|agent| agent.keeper.lease().borrow().is_some()).count();
+    let holding = [&a, &b]
+        .iter()
+        .filter(|agent| agent.keeper.lease().borrow().is_some())
+        .count();
     assert_eq!(holding, 1);
 }
 
@@ -156,9 +208,19 @@ async fn deposed_primary(server: &Server) -> (Agent, Agent) {
     let a = Agent::ready(server, "db1").await;
     assert_done(&a.keeper.commit(&adopt("db1")).await);
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await);
-    assert!(a.keeper.lease().borrow().as_ref().is_some_and(|lease| lease.writes_enabled && lease.epoch == 1));
+    assert!(
+        a.keeper
+            .lease()
+            .borrow()
+            .as_ref()
+            .is_some_and(|lease| lease.writes_enabled && lease.epoch == 1)
+    );
     let b = Agent::ready(server, "db2").await;
-    assert_done(&b.writer.commit(&write(Purpose::DropStrayMaster, vec![Op::Delete(Path::Master, 0)])).await);
+    assert_done(
+        &b.writer
+            .commit(&write(Purpose::DropStrayMaster, vec![Op::Delete(Path::Master, 0)]))
+            .await,
+    );
     let outcome = b.keeper.commit(&claim("db2", 2, &*b.fresh_snapshot().await)).await;
     assert_done(&outcome);
     (a, b)
@@ -176,7 +238,10 @@ async fn deposed_primary_cannot_renew() {
     assert_eq!(a.keeper.until().load(Ordering::Acquire), 0);
     assert_eq!(b.fresh_snapshot().await.lease.record().unwrap().name, "db2");
     assert_renewed(&b.keeper.renew(&b.record(), &GtidSet::new(), WRITES_ENABLED).await);
-    assert_eq!(a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await, Renewal::NotHeld);
+    assert_eq!(
+        a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await,
+        Renewal::NotHeld
+    );
 }
 
 /// Control case for the previous test: without the lease version check, the stale write succeeds.
@@ -188,7 +253,10 @@ async fn checking_only_master_is_insufficient() {
     let (a, b) = deposed_primary(&server).await;
     let weak = write(
         Purpose::TakeOver,
-        vec![Op::Check(Path::Master, 0), Op::Set(Path::Lease, Record::Lease(lease("db1", 1, 3)), -1)],
+        vec![
+            Op::Check(Path::Master, 0),
+            Op::Set(Path::Lease, Record::Lease(lease("db1", 1, 3)), -1),
+        ],
     );
     assert_done(&a.writer.commit(&weak).await);
     assert_eq!(b.fresh_snapshot().await.lease.record().unwrap().name, "db1");
@@ -203,13 +271,34 @@ async fn renewal_publishes_the_observation_and_recreates_its_node() {
     let mut record = a.record();
     record.detail = "first".into();
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), Wanted::default()).await);
-    a.until(|view| view.agents.get("db1").is_some_and(|snapshot| snapshot.record.detail == "first")).await;
+    a.until(|view| {
+        view.agents
+            .get("db1")
+            .is_some_and(|snapshot| snapshot.record.detail == "first")
+    })
+    .await;
     let version = a.now().agents["db1"].version;
-    assert_done(&a.writer.commit(&write(Purpose::Members, vec![Op::Delete(Path::Agent("db1".into()), version)])).await);
+    assert_done(
+        &a.writer
+            .commit(&write(
+                Purpose::Members,
+                vec![Op::Delete(Path::Agent("db1".into()), version)],
+            ))
+            .await,
+    );
     record.detail = "second".into();
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), Wanted::default()).await);
-    a.until(|view| view.agents.get("db1").is_some_and(|snapshot| snapshot.record.detail == "second")).await;
-    assert_eq!(a.fresh_snapshot().await.lease.record().unwrap().sequence, 3, "a resent renewal must count once");
+    a.until(|view| {
+        view.agents
+            .get("db1")
+            .is_some_and(|snapshot| snapshot.record.detail == "second")
+    })
+    .await;
+    assert_eq!(
+        a.fresh_snapshot().await.lease.record().unwrap().sequence,
+        3,
+        "a resent renewal must count once"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -227,7 +316,10 @@ async fn release_uses_the_latest_version_and_ends_the_lease() {
     let version = snapshot.lease.present().unwrap().version;
     let release = write(
         Purpose::Release,
-        vec![Op::Set(Path::Lease, Record::Lease(released), version), Op::Delete(Path::Master, 0)],
+        vec![
+            Op::Set(Path::Lease, Record::Lease(released), version),
+            Op::Delete(Path::Master, 0),
+        ],
     );
     assert_done(&a.keeper.commit(&release).await);
     assert_eq!(*a.keeper.lease().borrow(), None);
@@ -250,14 +342,23 @@ async fn unknown_outcome_is_read_back() {
     server.freeze();
     let (record, watermark) = (a.record(), GtidSet::new());
     let progress = write(Purpose::Progress, vec![Op::Create(Path::Switchover, request("x"))]);
-    let (renewal, outcome) =
-        tokio::join!(a.keeper.renew(&record, &watermark, WRITES_ENABLED), a.writer.commit(&progress));
+    let (renewal, outcome) = tokio::join!(
+        a.keeper.renew(&record, &watermark, WRITES_ENABLED),
+        a.writer.commit(&progress)
+    );
     assert!(matches!(renewal, Renewal::Unknown { .. }), "{renewal:?}");
     assert!(matches!(outcome, Outcome::Unknown { .. }), "{outcome:?}");
-    assert_eq!(a.keeper.lease().borrow().clone(), Some(before.clone()), "the lease must stay valid until it expires");
+    assert_eq!(
+        a.keeper.lease().borrow().clone(),
+        Some(before.clone()),
+        "the lease must stay valid until it expires"
+    );
     a.until(|view| session(view).is_none()).await;
     assert!(a.viewer.refresh_all().await.is_err());
-    assert!(matches!(a.writer.commit(&adopt("db1")).await, Outcome::NotDone { .. }), "the write must not be queued");
+    assert!(
+        matches!(a.writer.commit(&adopt("db1")).await, Outcome::NotDone { .. }),
+        "the write must not be queued"
+    );
 
     server.thaw();
     a.until(|view| view.complete).await;
@@ -265,7 +366,10 @@ async fn unknown_outcome_is_read_back() {
     assert!(matches!(snapshot.switchover, Node::Present(_) | Node::Absent));
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await);
     let local_lease = a.keeper.lease().borrow().clone().unwrap();
-    assert!(local_lease.writes_enabled && local_lease.until > before.until, "{local_lease:?}");
+    assert!(
+        local_lease.writes_enabled && local_lease.until > before.until,
+        "{local_lease:?}"
+    );
     assert_eq!(a.keeper.until().load(Ordering::Acquire), local_lease.until.0);
     // If the first renewal was committed, its sequence number is not reused.
     let now = a.fresh_snapshot().await;
@@ -300,7 +404,11 @@ async fn long_timeout_holder() -> (Server, Agent) {
 async fn cancelled_claim() -> (Server, Agent, Moment) {
     let (server, mut a) = long_timeout_agent().await;
     server.freeze();
-    assert!(timeout(Duration::from_millis(50), a.keeper.commit(&adopt("db1"))).await.is_err());
+    assert!(
+        timeout(Duration::from_millis(50), a.keeper.commit(&adopt("db1")))
+            .await
+            .is_err()
+    );
     let gave_up = clock();
     assert_eq!(*a.keeper.lease().borrow(), None);
     server.thaw();
@@ -323,9 +431,15 @@ async fn cancelled_claim_is_renewed() {
 async fn cancelled_claim_counts_from_its_send_time() {
     let (_server, a, gave_up) = cancelled_claim().await;
     let next = a.keeper.commit(&claim("db1", 2, &*a.fresh_snapshot().await)).await;
-    assert!(matches!(next, Outcome::NotDone { .. }), "a write decided without the held lease must fail: {next:?}");
+    assert!(
+        matches!(next, Outcome::NotDone { .. }),
+        "a write decided without the held lease must fail: {next:?}"
+    );
     let lease = a.keeper.lease().borrow().clone().unwrap();
-    assert!(lease.epoch == 1 && lease.until <= gave_up + lease_length(Duration::from_secs(20)), "{lease:?}");
+    assert!(
+        lease.epoch == 1 && lease.until <= gave_up + lease_length(Duration::from_secs(20)),
+        "{lease:?}"
+    );
 }
 
 /// See `docs/internals/hazards.md#20-ambiguous-write`.
@@ -336,10 +450,16 @@ async fn cancelled_renewal_is_not_forgotten() {
     server.freeze();
     let record = a.record();
     assert!(
-        timeout(Duration::from_millis(50), a.keeper.renew(&record, &GtidSet::new(), WRITES_ENABLED)).await.is_err()
+        timeout(
+            Duration::from_millis(50),
+            a.keeper.renew(&record, &GtidSet::new(), WRITES_ENABLED)
+        )
+        .await
+        .is_err()
     );
     server.thaw();
-    a.until(|view| view.complete && view.lease.record().is_some_and(|lease| lease.sequence == 2)).await;
+    a.until(|view| view.complete && view.lease.record().is_some_and(|lease| lease.sequence == 2))
+        .await;
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), WRITES_ENABLED).await);
     assert_eq!(a.fresh_snapshot().await.lease.record().unwrap().sequence, 3);
 }
@@ -352,25 +472,63 @@ async fn paused_lease_is_shortened_from_the_send_time() {
     let (server, mut a) = long_timeout_holder().await;
     let record = a.record();
     let hour = Duration::from_secs(3600);
-    let until = |agent: &Agent| agent.keeper.lease().borrow().as_ref().map(|local_lease| local_lease.until).unwrap();
+    let until = |agent: &Agent| {
+        agent
+            .keeper
+            .lease()
+            .borrow()
+            .as_ref()
+            .map(|local_lease| local_lease.until)
+            .unwrap()
+    };
     let usual = until(&a);
 
-    let pause = PauseTerm { operation: "p".into(), until: clock() + hour };
-    assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), Wanted { pause: Some(&pause), ..WRITES_ENABLED }).await);
+    let pause = PauseTerm {
+        operation: "p".into(),
+        until: clock() + hour,
+    };
+    assert_renewed(
+        &a.keeper
+            .renew(
+                &record,
+                &GtidSet::new(),
+                Wanted {
+                    pause: Some(&pause),
+                    ..WRITES_ENABLED
+                },
+            )
+            .await,
+    );
     let lease = a.fresh_snapshot().await.lease.record().unwrap().clone();
     assert_eq!(lease.paused.as_deref(), Some("p"));
-    assert!(lease.ttl_ms > 3_500_000 && lease.ttl_ms <= 3_600_000, "{}", lease.ttl_ms);
+    assert!(
+        lease.ttl_ms > 3_500_000 && lease.ttl_ms <= 3_600_000,
+        "{}",
+        lease.ttl_ms
+    );
     let long = until(&a);
-    assert!(long > usual + hour * 9 / 10 && long < pause.until, "the deadline must be the pause minus clock drift");
+    assert!(
+        long > usual + hour * 9 / 10 && long < pause.until,
+        "the deadline must be the pause minus clock drift"
+    );
 
     // The renewal that ends the pause gets no response.
     server.freeze();
     assert!(
-        timeout(Duration::from_millis(50), a.keeper.renew(&record, &GtidSet::new(), WRITES_ENABLED)).await.is_err()
+        timeout(
+            Duration::from_millis(50),
+            a.keeper.renew(&record, &GtidSet::new(), WRITES_ENABLED)
+        )
+        .await
+        .is_err()
     );
-    assert!(until(&a) < usual + hour / 2, "other agents may have seen the shorter lease");
+    assert!(
+        until(&a) < usual + hour / 2,
+        "other agents may have seen the shorter lease"
+    );
     server.thaw();
-    a.until(|view| view.complete && view.lease.record().is_some_and(|lease| lease.paused.is_none())).await;
+    a.until(|view| view.complete && view.lease.record().is_some_and(|lease| lease.paused.is_none()))
+        .await;
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), WRITES_ENABLED).await);
     let lease = a.fresh_snapshot().await.lease.record().unwrap().clone();
     assert!(lease.paused.is_none() && lease.ttl_ms < 60_000, "{lease:?}");
@@ -384,7 +542,9 @@ async fn session_and_view_survive_a_server_restart() {
     let mut a = Agent::ready(&server, "db1").await;
     let mut b = Agent::ready(&server, "db2").await;
     assert_done(&a.keeper.commit(&adopt("db1")).await);
-    let before = b.until(|view| view.lease.present().is_some() && view.agents.len() == 2).await;
+    let before = b
+        .until(|view| view.lease.present().is_some() && view.agents.len() == 2)
+        .await;
 
     server.kill();
     let lost = b.until(|view| !view.complete && session(view).is_none()).await;
@@ -397,7 +557,8 @@ async fn session_and_view_survive_a_server_restart() {
     assert_eq!(session(&after), session(&before));
     assert_eq!(after.lease, before.lease, "first_seen must be retained");
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await);
-    b.until(|view| view.lease.record().is_some_and(|lease| lease.writes_enabled)).await;
+    b.until(|view| view.lease.record().is_some_and(|lease| lease.writes_enabled))
+        .await;
 }
 
 /// The client crate reconnects automatically but does not restore recursive watches. The agent's tasks miss the
@@ -405,7 +566,11 @@ async fn session_and_view_survive_a_server_restart() {
 #[test]
 #[ignore = "needs servers"]
 fn unnoticed_disconnect_leaves_no_stale_view() {
-    let outside = runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let outside = runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
     let own = runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (server, gate) = outside.block_on(async {
         let server = Server::start().await;
@@ -423,7 +588,9 @@ fn unnoticed_disconnect_leaves_no_stale_view() {
         gate.shut();
         while a.writer.incidents(0).await.is_ok() {}
         gate.open();
-        timeout(PATIENCE, async { while a.writer.incidents(0).await.is_err() {} }).await.unwrap();
+        timeout(PATIENCE, async { while a.writer.incidents(0).await.is_err() {} })
+            .await
+            .unwrap();
         let unseen = write(Purpose::Progress, vec![Op::Create(Path::Switchover, request("x"))]);
         assert_done(&a.writer.commit(&unseen).await);
     });
@@ -463,8 +630,14 @@ async fn lease_taken_during_a_lost_session_is_detected() {
     let b = Agent::ready(&server, "db2").await;
     a.own.claim(&a.record(), false, &mut a.view).await.unwrap();
     // The lease can still be reclaimed, and the agent's observation is still published.
-    let record = AgentRecord { detail: "seen in the new session".into(), ..a.record() };
-    assert_eq!(a.keeper.renew(&record, &GtidSet::new(), WRITES_ENABLED).await, Renewal::OtherSession);
+    let record = AgentRecord {
+        detail: "seen in the new session".into(),
+        ..a.record()
+    };
+    assert_eq!(
+        a.keeper.renew(&record, &GtidSet::new(), WRITES_ENABLED).await,
+        Renewal::OtherSession
+    );
     assert_eq!(a.fresh_snapshot().await.agents["db1"].record.detail, record.detail);
     assert_done(&b.keeper.commit(&claim("db2", 2, &*b.fresh_snapshot().await)).await);
     let renewal = a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await;
@@ -479,14 +652,24 @@ async fn expired_session_is_replaced_and_master_must_be_recreated() {
     let (mut a, _gate) = expired(&server).await;
     let after = session(&a.now()).unwrap();
 
-    assert_eq!(a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await, Renewal::OtherSession);
-    assert!(matches!(a.own.publish(&a.record()).await, Outcome::NotDone { .. }), "another session owns the name");
+    assert_eq!(
+        a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await,
+        Renewal::OtherSession
+    );
+    assert!(
+        matches!(a.own.publish(&a.record()).await, Outcome::NotDone { .. }),
+        "another session owns the name"
+    );
     a.own.claim(&a.record(), false, &mut a.view).await.unwrap();
     let snapshot = a.fresh_snapshot().await;
     assert_eq!(snapshot.agents["db1"].owner, after);
     let ops = vec![
         Op::Create(Path::Master, master("db1", 1)),
-        Op::Set(Path::Lease, Record::Lease(lease("db1", 1, 2)), snapshot.lease.present().unwrap().version),
+        Op::Set(
+            Path::Lease,
+            Record::Lease(lease("db1", 1, 2)),
+            snapshot.lease.present().unwrap().version,
+        ),
     ];
     assert_done(&a.keeper.commit(&write(Purpose::TakeOver, ops)).await);
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), WRITES_ENABLED).await);
@@ -501,7 +684,11 @@ async fn name_is_taken_over_from_a_dead_agent_but_not_a_live_one() {
     options.session_timeout = Duration::from_secs(3);
     let first = Agent::new(options.clone(), "db1").await;
     first.writer.prepare().await.unwrap();
-    first.own.claim(&record("db1", "first"), false, &mut first.viewer.view()).await.unwrap();
+    first
+        .own
+        .claim(&record("db1", "first"), false, &mut first.viewer.view())
+        .await
+        .unwrap();
 
     // An agent on another host claims the name while the first keeps publishing.
     let mut elsewhere = record("db1", "elsewhere");
@@ -522,19 +709,33 @@ async fn name_is_taken_over_from_a_dead_agent_but_not_a_live_one() {
     let old = session(&first.now()).unwrap();
     drop(first);
     let successor = Agent::new(options.clone(), "db1").await;
-    assert_eq!(successor.now().agents["db1"].owner, old, "the old session must still own the node");
-    successor.own.claim(&record("db1", "second"), true, &mut successor.viewer.view()).await.unwrap();
+    assert_eq!(
+        successor.now().agents["db1"].owner,
+        old,
+        "the old session must still own the node"
+    );
+    successor
+        .own
+        .claim(&record("db1", "second"), true, &mut successor.viewer.view())
+        .await
+        .unwrap();
     assert_eq!(successor.fresh_snapshot().await.agents["db1"].record.instance, "second");
 
     // An agent on another host must wait.
     drop(successor);
-    second.own.claim(&elsewhere, true, &mut second.viewer.view()).await.unwrap();
+    second
+        .own
+        .claim(&elsewhere, true, &mut second.viewer.view())
+        .await
+        .unwrap();
     assert_eq!(second.fresh_snapshot().await.agents["db1"].record.instance, "elsewhere");
 
     // Other proof of the owner's death also skips the wait. The owner is alive here, so waiting would never succeed.
     let third = Agent::new(options, "db1").await;
     let name = Registration::new(third.writer.clone(), "db1".into(), clock).after(Some("elsewhere".into()));
-    name.claim(&record("db1", "third"), false, &mut third.viewer.view()).await.unwrap();
+    name.claim(&record("db1", "third"), false, &mut third.viewer.view())
+        .await
+        .unwrap();
     assert_eq!(third.fresh_snapshot().await.agents["db1"].record.instance, "third");
 }
 
@@ -560,8 +761,15 @@ async fn history_and_incidents_are_bounded() {
     assert_eq!(a.writer.prune().await, Ok(30));
     assert_eq!(a.writer.prune().await, Ok(0));
     let retained = a.writer.incidents(usize::MAX).await.unwrap();
-    let numbers: Vec<usize> = retained.iter().map(|incident| incident.detail.parse().unwrap()).collect();
-    assert_eq!(numbers, (30..MAX_INCIDENTS + 30).collect::<Vec<_>>(), "expected the newest incidents, oldest first");
+    let numbers: Vec<usize> = retained
+        .iter()
+        .map(|incident| incident.detail.parse().unwrap())
+        .collect();
+    assert_eq!(
+        numbers,
+        (30..MAX_INCIDENTS + 30).collect::<Vec<_>>(),
+        "expected the newest incidents, oldest first"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -574,36 +782,86 @@ async fn with_authentication_others_can_only_read_published_nodes() {
     a.writer.prepare().await.unwrap();
     a.own.claim(&a.record(), false, &mut a.view).await.unwrap();
     assert_done(&a.keeper.commit(&adopt("db1")).await);
-    assert_done(&a.writer.commit(&write(Purpose::Progress, vec![Op::Create(Path::Switchover, request("x"))])).await);
+    assert_done(
+        &a.writer
+            .commit(&write(
+                Purpose::Progress,
+                vec![Op::Create(Path::Switchover, request("x"))],
+            ))
+            .await,
+    );
     assert!(a.fresh_snapshot().await.switchover.present().is_some());
 
     let outsider = Agent::new(server.options(), "db9").await;
     let snapshot = outsider.fresh_snapshot().await;
     assert!(snapshot.topology.present().is_some());
-    assert!(matches!(snapshot.switchover, Node::Unreadable { .. }), "{:?}", snapshot.switchover);
+    assert!(
+        matches!(snapshot.switchover, Node::Unreadable { .. }),
+        "{:?}",
+        snapshot.switchover
+    );
     let version = snapshot.topology.present().unwrap().version;
-    let outcome =
-        outsider.writer.commit(&write(Purpose::Members, vec![Op::Set(Path::Topology, topology(9), version)])).await;
-    assert_eq!(outcome, Outcome::Rejected { op: 0, path: Path::Topology, why: Refusal::NoAuth });
+    let outcome = outsider
+        .writer
+        .commit(&write(
+            Purpose::Members,
+            vec![Op::Set(Path::Topology, topology(9), version)],
+        ))
+        .await;
+    assert_eq!(
+        outcome,
+        Outcome::Rejected {
+            op: 0,
+            path: Path::Topology,
+            why: Refusal::NoAuth
+        }
+    );
     // `prepare` only needs the directories to exist, even under a protected node. Creating the agent's node is refused.
     assert_eq!(outsider.writer.prepare().await, Ok(()));
-    let refused = outsider.own.claim(&outsider.record(), false, &mut outsider.viewer.view()).await;
-    assert!(matches!(refused, Err(RegistrationError::Refused { why: Refusal::NoAuth, .. })), "{refused:?}");
+    let refused = outsider
+        .own
+        .claim(&outsider.record(), false, &mut outsider.viewer.view())
+        .await;
+    assert!(
+        matches!(
+            refused,
+            Err(RegistrationError::Refused {
+                why: Refusal::NoAuth,
+                ..
+            })
+        ),
+        "{refused:?}"
+    );
     // Cluster names are readable too, for the hint about a misspelt name.
     assert_eq!(outsider.writer.misnamed().await, None);
     let session_handle = SessionHandle::open(server.options(), clock);
     session_handle.connected(PATIENCE).await.unwrap();
     let misspelt = Writer::new(&session_handle, Tree::new("/mysql-ha", "order"));
-    assert_eq!(misspelt.misnamed().await.as_deref(), Some("no cluster 'order' under /mysql-ha (found: orders)"));
+    assert_eq!(
+        misspelt.misnamed().await.as_deref(),
+        Some("no cluster 'order' under /mysql-ha (found: orders)")
+    );
     let closed = misspelt.prepare().await.unwrap_err();
-    assert!(closed.starts_with("creating /mysql-ha/order: permission denied"), "{closed}");
+    assert!(
+        closed.starts_with("creating /mysql-ha/order: permission denied"),
+        "{closed}"
+    );
     assert!(misspelt.root_is_closed().await);
     assert!(!outsider.writer.root_is_closed().await, "this cluster exists");
-    let session_handle = SessionHandle::open(Options { logins: vec![auth()], ..server.options() }, clock);
+    let session_handle = SessionHandle::open(
+        Options {
+            logins: vec![auth()],
+            ..server.options()
+        },
+        clock,
+    );
     session_handle.connected(PATIENCE).await.unwrap();
     let same_password = Writer::new(&session_handle, Tree::new("/mysql-ha", "billing"));
     assert!(!same_password.root_is_closed().await);
-    assert!(same_password.misnamed().await.is_some(), "the trial created the cluster");
+    assert!(
+        same_password.misnamed().await.is_some(),
+        "the trial created the cluster"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -641,11 +899,32 @@ async fn failsafe_window_shrinks_from_the_send_time_once_writes_are_enabled() {
     }
     assert_done(&a.keeper.commit(&claim).await);
     let record = a.record();
-    let proof =
-        |agent: &Agent| agent.keeper.lease().borrow().as_ref().map(|local_lease| local_lease.failsafe_window).unwrap();
-    let second = Wanted { failsafe_window: Some(Duration::from_secs(1)), ..WRITES_ENABLED };
+    let proof = |agent: &Agent| {
+        agent
+            .keeper
+            .lease()
+            .borrow()
+            .as_ref()
+            .map(|local_lease| local_lease.failsafe_window)
+            .unwrap()
+    };
+    let second = Wanted {
+        failsafe_window: Some(Duration::from_secs(1)),
+        ..WRITES_ENABLED
+    };
 
-    assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), Wanted { writes_enabled: false, ..second }).await);
+    assert_renewed(
+        &a.keeper
+            .renew(
+                &record,
+                &GtidSet::new(),
+                Wanted {
+                    writes_enabled: false,
+                    ..second
+                },
+            )
+            .await,
+    );
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), second).await);
     assert_eq!(
         a.fresh_snapshot().await.lease.record().unwrap().failsafe_window_ms,
@@ -654,10 +933,28 @@ async fn failsafe_window_shrinks_from_the_send_time_once_writes_are_enabled() {
     );
 
     server.freeze();
-    assert!(timeout(Duration::from_millis(50), a.keeper.renew(&record, &GtidSet::new(), second)).await.is_err());
-    assert_eq!(proof(&a), Duration::from_secs(1), "other agents may have seen the smaller window");
+    assert!(
+        timeout(
+            Duration::from_millis(50),
+            a.keeper.renew(&record, &GtidSet::new(), second)
+        )
+        .await
+        .is_err()
+    );
+    assert_eq!(
+        proof(&a),
+        Duration::from_secs(1),
+        "other agents may have seen the smaller window"
+    );
     server.thaw();
-    a.until(|view| view.complete && view.lease.record().is_some_and(|lease| lease.failsafe_window_ms == 1000)).await;
+    a.until(|view| {
+        view.complete
+            && view
+                .lease
+                .record()
+                .is_some_and(|lease| lease.failsafe_window_ms == 1000)
+    })
+    .await;
     assert_renewed(&a.keeper.renew(&record, &GtidSet::new(), WRITES_ENABLED).await);
     assert_eq!(
         a.fresh_snapshot().await.lease.record().unwrap().failsafe_window_ms,
@@ -671,13 +968,25 @@ async fn failsafe_window_shrinks_from_the_send_time_once_writes_are_enabled() {
 #[ignore = "needs servers"]
 async fn a_shorter_lease_in_a_takeover_applies_as_soon_as_it_is_sent() {
     let (server, a) = long_timeout_holder().await;
-    let wanted = Wanted { failsafe_window: Some(Duration::from_secs(2)), ..WRITES_ENABLED };
+    let wanted = Wanted {
+        failsafe_window: Some(Duration::from_secs(2)),
+        ..WRITES_ENABLED
+    };
     assert_renewed(&a.keeper.renew(&a.record(), &GtidSet::new(), wanted).await);
-    let shorter = Lease { writes_enabled: true, ttl_ms: 1000, failsafe_window_ms: 500, ..lease("db1", 1, 3) };
+    let shorter = Lease {
+        writes_enabled: true,
+        ttl_ms: 1000,
+        failsafe_window_ms: 500,
+        ..lease("db1", 1, 3)
+    };
     let takeover = write(Purpose::TakeOver, vec![Op::Set(Path::Lease, Record::Lease(shorter), 1)]);
 
     server.freeze();
-    assert!(timeout(Duration::from_millis(50), a.keeper.commit(&takeover)).await.is_err());
+    assert!(
+        timeout(Duration::from_millis(50), a.keeper.commit(&takeover))
+            .await
+            .is_err()
+    );
     let local_lease = a.keeper.lease().borrow().clone().unwrap();
     server.thaw();
     assert!(

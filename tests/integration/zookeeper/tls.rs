@@ -67,7 +67,11 @@ fn put(folder: &FilePath, authority: &Authority, own: &Signed) {
 
 /// Writes the TLS files of an agent that trusts `authority` and presents `own`.
 fn files(folder: &FilePath, authority: &Authority, own: Option<&Signed>) -> Files {
-    Files::new("zookeeper.tls", write(folder, "ca.pem", &authority.pem), own.map(|own| own.write(folder, "agent")))
+    Files::new(
+        "zookeeper.tls",
+        write(folder, "ca.pem", &authority.pem),
+        own.map(|own| own.write(folder, "agent")),
+    )
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -81,7 +85,12 @@ async fn a_lease_is_held_over_tls_with_authentication_and_a_renewed_certificate_
     agent.writer.prepare().await.unwrap();
     agent.own.claim(&agent.record(), false, &mut agent.view).await.unwrap();
     assert_done(&agent.keeper.commit(&adopt("db1")).await);
-    assert_renewed(&agent.keeper.renew(&agent.record(), &GtidSet::new(), WRITES_ENABLED).await);
+    assert_renewed(
+        &agent
+            .keeper
+            .renew(&agent.record(), &GtidSet::new(), WRITES_ENABLED)
+            .await,
+    );
 
     // An unauthenticated client can read only the public nodes.
     let untrusted = Client::connector().connect(&secure.plain_port()[0]).await.unwrap();
@@ -100,7 +109,10 @@ async fn a_lease_is_held_over_tls_with_authentication_and_a_renewed_certificate_
     secure.restart_with(&second, &second.sign(&["127.0.0.1"]));
     let again = async {
         loop {
-            let renewal = agent.keeper.renew(&agent.record(), &GtidSet::new(), WRITES_ENABLED).await;
+            let renewal = agent
+                .keeper
+                .renew(&agent.record(), &GtidSet::new(), WRITES_ENABLED)
+                .await;
             if matches!(renewal, Renewal::Renewed { .. }) {
                 return;
             }
@@ -110,7 +122,11 @@ async fn a_lease_is_held_over_tls_with_authentication_and_a_renewed_certificate_
     timeout(PATIENCE, again).await.expect("renewed over a new connection");
     // The renewal can complete before the view shows the new connection.
     let snapshot = agent.until(|view| super::session(view).is_some()).await;
-    assert_eq!(super::session(&snapshot), Some(before), "the same session, resumed over TLS");
+    assert_eq!(
+        super::session(&snapshot),
+        Some(before),
+        "the same session, resumed over TLS"
+    );
 }
 
 /// Asserts that connecting fails with a message that contains all of `expected`.
@@ -122,7 +138,11 @@ async fn assert_connect_fails(options: Options, expected: &[&str]) {
         State::Down { why, .. } => expected.iter().all(|part| why.contains(part)),
     };
     let found = timeout(PATIENCE, changes.wait_for(fits)).await.is_ok();
-    assert!(found, "expected {expected:?}, last state: {:?}", session_handle.why_down());
+    assert!(
+        found,
+        "expected {expected:?}, last state: {:?}",
+        session_handle.why_down()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -134,11 +154,21 @@ async fn each_tls_error_has_a_hint() {
     let mut secure = Secure::start(&known, &known.sign(&["127.0.0.1"])).await;
     let good = files(folder.path(), &known, Some(&agents));
     let session_handle = SessionHandle::open(secure.options(Some(good.clone())), clock);
-    session_handle.connected(PATIENCE).await.expect("valid certificates connect");
+    session_handle
+        .connected(PATIENCE)
+        .await
+        .expect("valid certificates connect");
     drop(session_handle);
 
-    assert_connect_fails(secure.options(None), &["requires TLS", "zookeeper.tls.ca_file", "clientPort"]).await;
-    let plain = Options { hosts: secure.plain_port(), ..secure.options(Some(good.clone())) };
+    assert_connect_fails(
+        secure.options(None),
+        &["requires TLS", "zookeeper.tls.ca_file", "clientPort"],
+    )
+    .await;
+    let plain = Options {
+        hosts: secure.plain_port(),
+        ..secure.options(Some(good.clone()))
+    };
     assert_connect_fails(plain, &["during the TLS handshake", "secureClientPort"]).await;
     assert_connect_fails(
         secure.options(Some(files(folder.path(), &known, None))),
@@ -148,15 +178,30 @@ async fn each_tls_error_has_a_hint() {
 
     let elsewhere = tempfile::tempdir().unwrap();
     let untrusted = files(elsewhere.path(), &known, Some(&unknown.sign(&["db1"])));
-    assert_connect_fails(secure.options(Some(untrusted)), &["rejected the client certificate", "issuer"]).await;
+    assert_connect_fails(
+        secure.options(Some(untrusted)),
+        &["rejected the client certificate", "issuer"],
+    )
+    .await;
     let deceived = files(elsewhere.path(), &unknown, Some(&agents));
-    assert_connect_fails(secure.options(Some(deceived)), &["127.0.0.1", "add its CA to zookeeper.tls.ca_file"]).await;
+    assert_connect_fails(
+        secure.options(Some(deceived)),
+        &["127.0.0.1", "add its CA to zookeeper.tls.ca_file"],
+    )
+    .await;
     let missing = Files::new("zookeeper.tls", folder.path().join("none"), None);
-    assert_connect_fails(secure.options(Some(missing)), &["zookeeper.tls.ca_file", "cannot be read", "file exists"])
-        .await;
+    assert_connect_fails(
+        secure.options(Some(missing)),
+        &["zookeeper.tls.ca_file", "cannot be read", "file exists"],
+    )
+    .await;
 
     secure.restart_with(&known, &known.sign_expired(&["127.0.0.1"]));
-    assert_connect_fails(secure.options(Some(good.clone())), &["has expired", "renew the certificate"]).await;
+    assert_connect_fails(
+        secure.options(Some(good.clone())),
+        &["has expired", "renew the certificate"],
+    )
+    .await;
     secure.restart_with(&known, &known.sign(&["zk1.example.org"]));
     assert_connect_fails(
         secure.options(Some(good)),
@@ -175,14 +220,22 @@ async fn a_client_certificate_grants_nothing() {
     let agent = primary(options.clone()).await;
 
     let pem = certificate.together();
-    let tls = TlsOptions::new().with_pem_ca(&authority.pem).unwrap().with_pem_identity(&pem, &pem).unwrap();
+    let tls = TlsOptions::new()
+        .with_pem_ca(&authority.pem)
+        .unwrap()
+        .with_pem_identity(&pem, &pem)
+        .unwrap();
     let connector = Client::connector().with_session_timeout(PATIENCE).with_tls(tls);
     let without_password = connector.clone().secure_connect(&options.hosts[0]).await.unwrap();
     assert_eq!(without_password.delete(TOPOLOGY, None).await, Err(Error::NoAuth));
     assert_eq!(without_password.set_data(TOPOLOGY, b"", None).await, Err(Error::NoAuth));
 
     // The `auth` scheme adds the certificate. The agent removes such an entry.
-    let operator = connector.with_auth("digest", b"ha:secret").secure_connect(&options.hosts[0]).await.unwrap();
+    let operator = connector
+        .with_auth("digest", b"ha:secret")
+        .secure_connect(&options.hosts[0])
+        .await
+        .unwrap();
     operator.set_acl(TOPOLOGY, &Acls::creator_all(), None).await.unwrap();
     without_password.set_data(TOPOLOGY, b"", None).await.unwrap();
     assert_eq!(repair(&agent).await, Ok(1));

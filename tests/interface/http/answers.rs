@@ -16,8 +16,16 @@ use super::schema::assert_is_status;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The health check paths, in the order of the digits in `situations`.
-const PATHS: [&str; 8] =
-    ["/", "/primary", "/read-write", "/replica", "/read-only", "/health", "/liveness", "/readiness"];
+const PATHS: [&str; 8] = [
+    "/",
+    "/primary",
+    "/read-write",
+    "/replica",
+    "/read-only",
+    "/health",
+    "/liveness",
+    "/readiness",
+];
 
 /// One line for each situation: a digit for each of [`PATHS`], 1 for 200 and 0 for 503.
 fn situations() -> Vec<(&'static str, World, &'static str)> {
@@ -30,32 +38,96 @@ fn situations() -> Vec<(&'static str, World, &'static str)> {
         ("not adopted, writable", unadopted("db1"), "00000110"),
         ("not adopted, read-only", unadopted("db2"), "00000110"),
         ("a primary that disables writes for a switchover", closing(), "00000111"),
-        ("a primary whose write waits", primary().with(|w| w.view.server.health = blocked()), "11101111"),
-        ("a primary that was manually set read-only", primary().with(|w| w.facts().super_read_only = true), "00000111"),
+        (
+            "a primary whose write waits",
+            primary().with(|w| w.view.server.health = blocked()),
+            "11101111",
+        ),
+        (
+            "a primary that was manually set read-only",
+            primary().with(|w| w.facts().super_read_only = true),
+            "00000111",
+        ),
         ("a primary whose mysqld has exited", primary().with(exited), "00000011"),
         ("a primary whose mysqld has failed", primary().with(failed), "00000011"),
-        ("a primary that does not let the agent in", primary().with(refused), "11101011"),
-        ("a primary without a lease", primary().with(|w| w.view.lease = None), "00000111"),
+        (
+            "a primary that does not let the agent in",
+            primary().with(refused),
+            "11101011",
+        ),
+        (
+            "a primary without a lease",
+            primary().with(|w| w.view.lease = None),
+            "00000111",
+        ),
         (
             "a primary whose lease does not allow writes yet",
             primary().with(|w| w.local_lease().writes_enabled = false),
             "00000111",
         ),
-        ("a primary whose lease has run out", primary().with(|w| w.local_lease().until = NOW), "00000111"),
-        ("a primary of an earlier epoch", primary().with(|w| w.topology().epoch = 8), "00000111"),
-        ("the primary, observed", primary().with(|w| w.view.config.mode = Mode::Observe), "00000111"),
-        ("without ZooKeeper, under a lease", primary().with(|w| w.view.snapshot.complete = false), "11101111"),
+        (
+            "a primary whose lease has run out",
+            primary().with(|w| w.local_lease().until = NOW),
+            "00000111",
+        ),
+        (
+            "a primary of an earlier epoch",
+            primary().with(|w| w.topology().epoch = 8),
+            "00000111",
+        ),
+        (
+            "the primary, observed",
+            primary().with(|w| w.view.config.mode = Mode::Observe),
+            "00000111",
+        ),
+        (
+            "without ZooKeeper, under a lease",
+            primary().with(|w| w.view.snapshot.complete = false),
+            "11101111",
+        ),
         ("without ZooKeeper, on acknowledgements", failsafe(), "11101111"),
         ("a paused primary whose session has expired", paused(), "11101111"),
-        ("a replica without ZooKeeper", replica().with(|w| w.view.snapshot.complete = false), "00011110"),
-        ("a replica whose IO thread stands", replica().with(|w| w.channel().io = IoThread::No), "00011111"),
-        ("a replica whose applier stands", replica().with(|w| w.channel().sql_running = false), "00000111"),
-        ("a replica with errant transactions", replica().with(diverged), "00000111"),
-        ("a replica that is offline", replica().with(|w| w.facts().offline_mode = true), "00000111"),
+        (
+            "a replica without ZooKeeper",
+            replica().with(|w| w.view.snapshot.complete = false),
+            "00011110",
+        ),
+        (
+            "a replica whose IO thread stands",
+            replica().with(|w| w.channel().io = IoThread::No),
+            "00011111",
+        ),
+        (
+            "a replica whose applier stands",
+            replica().with(|w| w.channel().sql_running = false),
+            "00000111",
+        ),
+        (
+            "a replica with errant transactions",
+            replica().with(diverged),
+            "00000111",
+        ),
+        (
+            "a replica that is offline",
+            replica().with(|w| w.facts().offline_mode = true),
+            "00000111",
+        ),
         ("a replica whose mysqld has failed", replica().with(failed), "00000011"),
-        ("a writable replica", replica().with(|w| w.facts().super_read_only = false), "00000111"),
-        ("a server that is no member", replica().with(|w| drop(w.topology().members.remove("db2"))), "00000111"),
-        ("a manually fenced server", replica().with(|w| w.view.server.manually_fenced = true), "00011111"),
+        (
+            "a writable replica",
+            replica().with(|w| w.facts().super_read_only = false),
+            "00000111",
+        ),
+        (
+            "a server that is no member",
+            replica().with(|w| drop(w.topology().members.remove("db2"))),
+            "00000111",
+        ),
+        (
+            "a manually fenced server",
+            replica().with(|w| w.view.server.manually_fenced = true),
+            "00011111",
+        ),
     ]
 }
 
@@ -69,11 +141,16 @@ fn exited(world: &mut World) {
 }
 
 fn failed(world: &mut World) {
-    world.view.server.health = Health::Failed { since: NOW, why: "no answer".into() };
+    world.view.server.health = Health::Failed {
+        since: NOW,
+        why: "no answer".into(),
+    };
 }
 
 fn refused(world: &mut World) {
-    world.view.server.health = Health::Unreachable { why: "wrong password".into() };
+    world.view.server.health = Health::Unreachable {
+        why: "wrong password".into(),
+    };
 }
 
 fn diverged(world: &mut World) {
@@ -137,7 +214,10 @@ fn primary_check_fails_unless_the_controller_allows_writes() {
         let agent = AgentFixture::of(world);
         let decision = &agent.last_cycle.as_ref().unwrap().decision;
         let offers = agent.code("/primary") == 200;
-        assert!(!offers || (decision.heartbeat_write && decision.outcome.role == Role::Primary), "{name}");
+        assert!(
+            !offers || (decision.heartbeat_write && decision.outcome.role == Role::Primary),
+            "{name}"
+        );
     }
 }
 
@@ -182,11 +262,25 @@ fn primary_check_fails_before_the_fence_starts() {
 #[test]
 fn fresh_probe_counts_before_the_next_cycle() {
     for (what, change) in [
-        ("a fence has begun", (|agent| agent.server.fence.begin(None, NOW)) as fn(&mut AgentFixture)),
-        ("a fence has returned", |agent| agent.server.fence_returned(Reason::Fenced, NOW)),
-        ("mysqld has exited", |agent| agent.server.process = Process::Exited { at: NOW }),
-        ("the server is read-only", |agent| agent.server.facts.as_mut().unwrap().0.super_read_only = true),
-        ("the server has failed", |agent| agent.server.health = Health::Failed { since: NOW, why: String::new() }),
+        (
+            "a fence has begun",
+            (|agent| agent.server.fence.begin(None, NOW)) as fn(&mut AgentFixture),
+        ),
+        ("a fence has returned", |agent| {
+            agent.server.fence_returned(Reason::Fenced, NOW)
+        }),
+        ("mysqld has exited", |agent| {
+            agent.server.process = Process::Exited { at: NOW }
+        }),
+        ("the server is read-only", |agent| {
+            agent.server.facts.as_mut().unwrap().0.super_read_only = true
+        }),
+        ("the server has failed", |agent| {
+            agent.server.health = Health::Failed {
+                since: NOW,
+                why: String::new(),
+            }
+        }),
     ] {
         let mut agent = AgentFixture::of(primary());
         assert_eq!(agent.code("/primary"), 200);
@@ -198,8 +292,11 @@ fn fresh_probe_counts_before_the_next_cycle() {
 #[test]
 fn lag_and_tags_of_a_replica() {
     let mut agent = AgentFixture::of(replica().with(|world| {
-        world.view.config.tags =
-            [("rack".to_owned(), "a b".to_owned()), ("use".to_owned(), "reports".to_owned())].into();
+        world.view.config.tags = [
+            ("rack".to_owned(), "a b".to_owned()),
+            ("use".to_owned(), "reports".to_owned()),
+        ]
+        .into();
         world.facts().channel.as_mut().unwrap().retrieved = gtids(10);
     }));
     // The newest heartbeat was half a second old when it was read, a second ago.
@@ -224,7 +321,11 @@ fn lag_and_tags_of_a_replica() {
     }
     agent.server.facts.as_mut().unwrap().0.heartbeat_age = None;
     assert_eq!(agent.code("/replica"), 200);
-    assert_eq!(agent.code("/replica?lag=24h"), 503, "an unknown lag must not pass the limit");
+    assert_eq!(
+        agent.code("/replica?lag=24h"),
+        503,
+        "an unknown lag must not pass the limit"
+    );
     // A primary has no lag, but tag filters still apply.
     let primary = AgentFixture::of(primary());
     assert_eq!(primary.code("/read-only?lag=0"), 200);
@@ -240,9 +341,20 @@ fn lag_is_zero_only_while_the_replica_is_up_to_date() {
     };
     assert_eq!(code(|w| w.facts().heartbeat_age = Some(SECOND), 1_000), 200);
     assert_eq!(code(|_| {}, 1_501), 503, "the next reading is overdue");
-    assert_eq!(code(|w| w.facts().heartbeat_age = Some(Duration::from_millis(1_501)), 0), 503, "cut off");
-    assert_eq!(code(|w| w.facts().channel.as_mut().unwrap().io = IoThread::Connecting, 0), 503);
-    assert_eq!(code(|w| w.facts().channel.as_mut().unwrap().retrieved = gtids(10), 0), 503, "unapplied");
+    assert_eq!(
+        code(|w| w.facts().heartbeat_age = Some(Duration::from_millis(1_501)), 0),
+        503,
+        "cut off"
+    );
+    assert_eq!(
+        code(|w| w.facts().channel.as_mut().unwrap().io = IoThread::Connecting, 0),
+        503
+    );
+    assert_eq!(
+        code(|w| w.facts().channel.as_mut().unwrap().retrieved = gtids(10), 0),
+        503,
+        "unapplied"
+    );
 }
 
 #[test]
@@ -258,20 +370,40 @@ fn methods_and_paths() {
             );
         }
     }
-    for path in PATHS.into_iter().chain(["/status", "/topology", "/history", "/metrics", "/no"]) {
+    for path in PATHS
+        .into_iter()
+        .chain(["/status", "/topology", "/history", "/metrics", "/no"])
+    {
         let get = agent.ask("GET", path);
         for method in ["HEAD", "OPTIONS"] {
             let other = agent.ask(method, path);
-            assert_eq!((other.status(), other.body()), (get.status(), get.body()), "{method} {path}");
+            assert_eq!(
+                (other.status(), other.body()),
+                (get.status(), get.body()),
+                "{method} {path}"
+            );
         }
     }
-    for path in ["/no", "/primary/", "//", "/Primary", "/primary%00", "/a?b=http://c/primary", "*", "primary"] {
+    for path in [
+        "/no",
+        "/primary/",
+        "//",
+        "/Primary",
+        "/primary%00",
+        "/a?b=http://c/primary",
+        "*",
+        "primary",
+    ] {
         assert_eq!(agent.code(path), 404, "{path}");
     }
     for target in ["http://db1:8008/primary", "http://db1:8008", "/read-only?"] {
         assert_eq!(agent.code(target), 200, "{target}");
     }
-    assert_eq!(agent.code("http://db1:8008/read-only?tag_rack=a"), 503, "the query of an absolute target");
+    assert_eq!(
+        agent.code("http://db1:8008/read-only?tag_rack=a"),
+        503,
+        "the query of an absolute target"
+    );
 }
 
 #[test]
@@ -280,20 +412,32 @@ fn cluster_json() {
     let json = |agent: &AgentFixture, path: &str| {
         let answer = agent.ask("GET", path);
         assert_eq!(answer.headers()["content-type"], "application/json");
-        (answer.status().as_u16(), serde_json::from_str::<serde_json::Value>(answer.body()).unwrap())
+        (
+            answer.status().as_u16(),
+            serde_json::from_str::<serde_json::Value>(answer.body()).unwrap(),
+        )
     };
     let (code, status) = json(&agent, "/status");
-    assert_eq!((code, &status["primary"], &status["healthy"]), (200, &"db1".into(), &true.into()));
+    assert_eq!(
+        (code, &status["primary"], &status["healthy"]),
+        (200, &"db1".into(), &true.into())
+    );
     assert_eq!(status["members"].as_array().unwrap().len(), 3);
     let (code, topology) = json(&agent, "/topology");
-    assert_eq!((code, &topology["epoch"], &topology["members"]["db2"]["state"]), (200, &7.into(), &"READ".into()));
+    assert_eq!(
+        (code, &topology["epoch"], &topology["members"]["db2"]["state"]),
+        (200, &7.into(), &"READ".into())
+    );
     assert_eq!(json(&agent, "/history"), (200, serde_json::json!([])));
 
     // During an outage `/status` shows the last known state with a warning. `/topology` fails.
     agent.last_cycle.as_mut().unwrap().view.snapshot.complete = false;
     let (code, status) = json(&agent, "/status");
     assert_eq!((code, &status["healthy"]), (503, &false.into()));
-    assert!(status["problems"][0].as_str().unwrap().contains("ZooKeeper"), "{status}");
+    assert!(
+        status["problems"][0].as_str().unwrap().contains("ZooKeeper"),
+        "{status}"
+    );
     assert_eq!(json(&agent, "/topology").0, 503);
 
     agent.last_cycle.as_mut().unwrap().view.snapshot.complete = true;
@@ -336,7 +480,10 @@ fn status_matches_its_schema() {
     let status = of(&all[0]);
     assert_eq!(status["failover"]["reason"], "ready");
     assert!(
-        of(&all[5])["warnings"][0].as_str().unwrap().starts_with("failover NOT READY (no_quorum): too few voters: 1 ")
+        of(&all[5])["warnings"][0]
+            .as_str()
+            .unwrap()
+            .starts_with("failover NOT READY (no_quorum): too few voters: 1 ")
     );
     for (pointer, wrong) in [
         ("/epoch", serde_json::json!("7")),
@@ -356,7 +503,10 @@ fn status_matches_its_schema() {
     for object in ["", "/members/1"] {
         let mut json = status.clone();
         json.pointer_mut(object).unwrap()["undocumented"] = true.into();
-        assert!(std::panic::catch_unwind(|| assert_is_status(&json)).is_err(), "a new field in `{object}` passed");
+        assert!(
+            std::panic::catch_unwind(|| assert_is_status(&json)).is_err(),
+            "a new field in `{object}` passed"
+        );
     }
 }
 
@@ -369,7 +519,10 @@ fn every_agent_reports_the_primarys_commit_delay() {
         assert_eq!(agent.code("/throttle"), 429);
         for path in ["/throttle", "/status", "/ui/state"] {
             let body = agent.ask("GET", path).into_body();
-            assert!(body.contains("flow control delays commits on db1 by 12.3 ms"), "{path}: {body}");
+            assert!(
+                body.contains("flow control delays commits on db1 by 12.3 ms"),
+                "{path}: {body}"
+            );
         }
         let stale = world.with(|w| w.view.snapshot.complete = false);
         assert_eq!(AgentFixture::of(stale).code("/throttle"), 200);

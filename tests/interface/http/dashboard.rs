@@ -20,7 +20,12 @@ fn diagram(world: World) -> Vec<String> {
     let line = |node: &Value| match node["parent"].as_u64() {
         Some(parent) => {
             let parent = &content["diagram"][usize::try_from(parent).unwrap()];
-            format!("{} < {} ({})", text(&node["name"]), text(&parent["name"]), text(&node["channel"]["state"]))
+            format!(
+                "{} < {} ({})",
+                text(&node["name"]),
+                text(&parent["name"]),
+                text(&node["channel"]["state"])
+            )
         }
         None => text(&node["name"]),
     };
@@ -48,8 +53,14 @@ fn edges_start_at_the_reported_source() {
 #[test]
 fn the_primary_is_the_root_of_circular_replication() {
     let world = || with_source("db1", &address("db2"), None);
-    assert_eq!(diagram(world()), ["db1", "db2 < db1 (semi-sync)", "db3 < db1 (semi-sync)"]);
-    assert_eq!(content(&AgentFixture::of(world()))["diagram"][0]["channel"]["source"], "db2");
+    assert_eq!(
+        diagram(world()),
+        ["db1", "db2 < db1 (semi-sync)", "db3 < db1 (semi-sync)"]
+    );
+    assert_eq!(
+        content(&AgentFixture::of(world()))["diagram"][0]["channel"]["source"],
+        "db2"
+    );
 }
 
 #[test]
@@ -58,7 +69,10 @@ fn edges_show_the_state_of_the_channel() {
         world.agent("db2").source.as_mut().unwrap().io_running = false;
         world.agent("db3").healthy = false;
     });
-    assert_eq!(diagram(broken), ["db1", "db2 < db1 (not connected)", "db3 < db1 (unknown)"]);
+    assert_eq!(
+        diagram(broken),
+        ["db1", "db2 < db1 (not connected)", "db3 < db1 (unknown)"]
+    );
     let partial = replica().with(|world| {
         world.agent("db2").acknowledging = false;
         world.view.snapshot.agents.remove("db3");
@@ -74,7 +88,10 @@ fn problems_have_their_hints_and_are_not_repeated() {
     let hint = "run 'systemctl start mysql-ha-agent' on db2, db3";
     let text = "db2, db3: the agent is not running or cannot reach ZooKeeper";
     let expected = json!({"level": "problem", "text": text, "hints": [hint]});
-    assert_eq!((&content["notices"][0], &content["health"]["text"]), (&expected, &json!("1 problem")));
+    assert_eq!(
+        (&content["notices"][0], &content["health"]["text"]),
+        (&expected, &json!("1 problem"))
+    );
 }
 
 #[test]
@@ -95,12 +112,23 @@ fn the_page_loads_only_its_own_files_by_relative_urls() {
     let agent = AgentFixture::of(replica());
     let page = agent.ask("GET", "/ui");
     let policy = page.headers()["content-security-policy"].to_str().unwrap();
-    assert!(policy.starts_with("default-src 'none';") && !policy.contains("unsafe"), "{policy}");
+    assert!(
+        policy.starts_with("default-src 'none';") && !policy.contains("unsafe"),
+        "{policy}"
+    );
     for attribute in [" href=\"", " src=\""] {
-        for (link, _) in page.body().split(attribute).skip(1).filter_map(|rest| rest.split_once('"')) {
+        for (link, _) in page
+            .body()
+            .split(attribute)
+            .skip(1)
+            .filter_map(|rest| rest.split_once('"'))
+        {
             assert_eq!(agent.code(&format!("/{link}")), 200, "{link}");
         }
     }
     assert_eq!(agent.ask("GET", "/ui/").headers()["location"], "../ui");
-    assert_eq!(["/ui/index.html", "/ui/../Cargo.toml"].map(|path| agent.code(path)), [404, 404]);
+    assert_eq!(
+        ["/ui/index.html", "/ui/../Cargo.toml"].map(|path| agent.code(path)),
+        [404, 404]
+    );
 }

@@ -51,16 +51,28 @@ impl Program {
         });
         std::fs::write(&file, config.to_string()).unwrap();
         let mut command = Command::new(support::binary());
-        command.args([subcommand, "--config"]).arg(file).stderr(Stdio::null()).kill_on_drop(true);
+        command
+            .args([subcommand, "--config"])
+            .arg(file)
+            .stderr(Stdio::null())
+            .kill_on_drop(true);
         let process = command.spawn().unwrap();
         listens(&address).await;
-        Self { address, _process: process, _folder: folder }
+        Self {
+            address,
+            _process: process,
+            _folder: folder,
+        }
     }
 
     /// A rebinding page can add the headers of a proxy.
     async fn get(&self, path: &str, host: &str) -> (u16, String) {
         let forged = "X-Forwarded-Host: localhost\r\nX-Forwarded-For: 127.0.0.1\r\nForwarded: host=localhost";
-        exchange(&self.address, format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n{forged}\r\n\r\n").as_bytes()).await
+        exchange(
+            &self.address,
+            format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n{forged}\r\n\r\n").as_bytes(),
+        )
+        .await
     }
 
     async fn assert_protects(&self, paths: &[&str]) {
@@ -82,28 +94,51 @@ impl Program {
 #[track_caller]
 fn assert_no_data(response: &str) {
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
-    assert!(body.lines().count() == 1 && body.contains("http.allowed_hosts") && !head.contains("orders"), "{response}");
+    assert!(
+        body.lines().count() == 1 && body.contains("http.allowed_hosts") && !head.contains("orders"),
+        "{response}"
+    );
 }
 
 #[tokio::test]
 async fn agent_gives_a_foreign_host_only_the_status_of_health_checks() {
     let agent = Program::start("run").await;
-    agent.assert_protects(&["/status", "/topology", "/history", "/metrics", "/ui", "/ui/state"]).await;
-    wait_for("the control loop runs", PATIENCE, async || match agent.get("/liveness", "localhost").await {
-        (200, _) => Ok(()),
-        (_, text) => Err(text),
+    agent
+        .assert_protects(&["/status", "/topology", "/history", "/metrics", "/ui", "/ui/state"])
+        .await;
+    wait_for("the control loop runs", PATIENCE, async || {
+        match agent.get("/liveness", "localhost").await {
+            (200, _) => Ok(()),
+            (_, text) => Err(text),
+        }
     })
     .await;
-    for path in ["/liveness", "/", "/primary", "/read-write", "/replica?lag=5s", "/read-only", "/health"] {
+    for path in [
+        "/liveness",
+        "/",
+        "/primary",
+        "/read-write",
+        "/replica?lag=5s",
+        "/read-only",
+        "/health",
+    ] {
         let expected = if path == "/liveness" { 200 } else { 503 };
         let (code, text) = agent.get(path, "balancer.example").await;
         assert_eq!(code, expected, "{path}: {text}");
         assert_no_data(&text);
-        assert_eq!(exchange(&agent.address, format!("OPTIONS {path} HTTP/1.0\r\n\r\n").as_bytes()).await.0, expected);
+        assert_eq!(
+            exchange(&agent.address, format!("OPTIONS {path} HTTP/1.0\r\n\r\n").as_bytes())
+                .await
+                .0,
+            expected
+        );
     }
 }
 
 #[tokio::test]
 async fn router_refuses_a_foreign_host() {
-    Program::start("route").await.assert_protects(&["/status", "/metrics", "/events"]).await;
+    Program::start("route")
+        .await
+        .assert_protects(&["/status", "/metrics", "/events"])
+        .await;
 }

@@ -60,7 +60,10 @@ const NAMES: [&str; 35] = [
 fn page(agent: &AgentFixture) -> String {
     let answer = agent.ask("GET", "/metrics");
     assert_eq!(answer.status(), 200);
-    assert_eq!(answer.headers()["content-type"], "text/plain; version=0.0.4; charset=utf-8");
+    assert_eq!(
+        answer.headers()["content-type"],
+        "text/plain; version=0.0.4; charset=utf-8"
+    );
     answer.into_body()
 }
 
@@ -70,12 +73,18 @@ fn samples(agent: &AgentFixture) -> BTreeMap<String, f64> {
         let (name, value) = line.rsplit_once(' ')?;
         Some((name.strip_prefix("mysql_ha_")?.to_owned(), value.parse().unwrap()))
     };
-    page(agent).lines().filter(|line| !line.starts_with('#')).map(|line| sample(line).unwrap()).collect()
+    page(agent)
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .map(|line| sample(line).unwrap())
+        .collect()
 }
 
 /// The families that a page declares.
 pub(crate) fn families(page: &str) -> BTreeSet<String> {
-    page.lines().filter_map(|line| Some(line.strip_prefix("# TYPE mysql_ha_")?.split(' ').next()?.to_owned())).collect()
+    page.lines()
+        .filter_map(|line| Some(line.strip_prefix("# TYPE mysql_ha_")?.split(' ').next()?.to_owned()))
+        .collect()
 }
 
 fn failover(at: &str) -> HistoryRecord {
@@ -98,17 +107,31 @@ fn failover(at: &str) -> HistoryRecord {
 /// Returns the pages of a primary and a replica, which together contain every metric.
 pub(crate) fn full() -> [String; 2] {
     [primary(), replica()].map(|mut world| {
-        let remote = Remote::Cluster { name: "dr".into(), zookeeper: Vec::new() };
+        let remote = Remote::Cluster {
+            name: "dr".into(),
+            zookeeper: Vec::new(),
+        };
         world.topology().link = Some(Link::new("link".into(), remote, 1, false));
-        let report = LinkReport { lag_ms: Some(0), ..LinkReport::default() };
+        let report = LinkReport {
+            lag_ms: Some(0),
+            ..LinkReport::default()
+        };
         world.view.snapshot.agents.get_mut("db1").unwrap().record.link = Some(report);
         let at = Some(Wall("2026-11-30T10:00:00.250Z".into()));
-        let verified = Verification { server_uuid: fixtures::world::uuid("db1"), at, ..Verification::default() };
+        let verified = Verification {
+            server_uuid: fixtures::world::uuid("db1"),
+            at,
+            ..Verification::default()
+        };
         world.topology().verification.insert("db1".into(), verified);
         let mut agent = AgentFixture::of(world);
         agent.history = Some(vec![failover("2026-11-30T10:00:00.250Z")]);
         agent.server.certificate_expiry = Some(1_900_000_000);
-        agent.server.disk_space = Some(DiskSpace { path: "/data".into(), free: 1 << 30, total: 1 << 32 });
+        agent.server.disk_space = Some(DiskSpace {
+            path: "/data".into(),
+            free: 1 << 30,
+            total: 1 << 32,
+        });
         agent.metrics.renewals.observe(0.003);
         agent.metrics.probes.observe(0.002);
         page(&agent)
@@ -136,8 +159,13 @@ fn promtool_finds_nothing_wrong() {
             .unwrap();
         promtool.stdin.take().unwrap().write_all(page.as_bytes()).unwrap();
         let output = promtool.wait_with_output().unwrap();
-        let message = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
-        assert!(output.status.success() && message.trim().is_empty(), "{message}\n{page}");
+        let message = [output.stdout, output.stderr]
+            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+            .concat();
+        assert!(
+            output.status.success() && message.trim().is_empty(),
+            "{message}\n{page}"
+        );
     }
 }
 
@@ -147,7 +175,11 @@ fn values_of_a_primary() {
     agent.now = NOW + Duration::from_secs(2);
     agent.server.commit_delay = Duration::from_millis(20);
     agent.history = Some(vec![failover("2026-11-30T10:00:00.250Z")]);
-    agent.metrics.failovers.with_label_values(&[Reason::MysqlDown.code()]).inc();
+    agent
+        .metrics
+        .failovers
+        .with_label_values(&[Reason::MysqlDown.code()])
+        .inc();
     agent.metrics.fences.with_label_values(&["kill_process"]).inc();
     let found = samples(&agent);
     for (name, expected) in [
@@ -175,7 +207,10 @@ fn values_of_a_primary() {
     ] {
         assert_eq!(found.get(name), Some(&expected), "{name}");
     }
-    assert!(!found.contains_key("replication_lag_seconds"), "a primary must not report lag");
+    assert!(
+        !found.contains_key("replication_lag_seconds"),
+        "a primary must not report lag"
+    );
 }
 
 /// Scripts match these lines as text.
@@ -227,12 +262,23 @@ fn histogram_buckets_are_cumulative_and_end_with_the_count() {
             .filter_map(|line| line.strip_prefix(&prefix)?.split_once("\"} "))
             .map(|(bound, count)| (bound.parse().unwrap(), count.parse().unwrap()))
             .collect();
-        assert!(buckets.is_sorted_by(|a, b| a.0 < b.0), "{name}: the bounds must increase: {buckets:?}");
+        assert!(
+            buckets.is_sorted_by(|a, b| a.0 < b.0),
+            "{name}: the bounds must increase: {buckets:?}"
+        );
         for &(bound, count) in &buckets {
-            assert_eq!(count, observed.iter().filter(|seconds| **seconds <= bound).count(), "{name}, le={bound}");
+            assert_eq!(
+                count,
+                observed.iter().filter(|seconds| **seconds <= bound).count(),
+                "{name}, le={bound}"
+            );
         }
         assert_eq!(buckets.last(), Some(&(f64::INFINITY, observed.len())), "{name}");
-        assert_eq!(found[&format!("{name}_bucket{{le=\"+Inf\"}}")], found[&format!("{name}_count")], "{name}");
+        assert_eq!(
+            found[&format!("{name}_bucket{{le=\"+Inf\"}}")],
+            found[&format!("{name}_count")],
+            "{name}"
+        );
     }
 }
 
@@ -252,10 +298,22 @@ fn unknown_values_are_omitted() {
     }
     agent.server.facts.as_mut().unwrap().0.heartbeat_age = Some(Duration::from_millis(750));
     assert_eq!(samples(&agent)["replication_lag_seconds"], 0.0);
-    agent.server.facts.as_mut().unwrap().0.channel.as_mut().unwrap().sql_running = false;
+    agent
+        .server
+        .facts
+        .as_mut()
+        .unwrap()
+        .0
+        .channel
+        .as_mut()
+        .unwrap()
+        .sql_running = false;
     agent.server.errant = gtids(3);
     let found = samples(&agent);
-    assert_eq!((found["replication_lag_seconds"], found["errant_transactions"]), (0.75, 3.0));
+    assert_eq!(
+        (found["replication_lag_seconds"], found["errant_transactions"]),
+        (0.75, 3.0)
+    );
     let nothing = samples(&AgentFixture::of(unadopted("db1")));
     assert!(!nothing.contains_key("epoch") && !nothing.contains_key("degraded"));
 }
@@ -280,7 +338,11 @@ fn failover_readiness_metric() {
     for (what, world, expected) in [
         ("all is well", primary(), Readiness::Ready),
         ("healthy, seen from a replica", replica(), Readiness::Ready),
-        ("not connected", primary().with(|w| w.view.snapshot.session = Session::default()), Readiness::NoZookeeper),
+        (
+            "not connected",
+            primary().with(|w| w.view.snapshot.session = Session::default()),
+            Readiness::NoZookeeper,
+        ),
         ("not adopted", unadopted("db1"), Readiness::NotAdopted),
         ("no primary", vacant(), Readiness::NoPrimary),
         (
@@ -291,11 +353,31 @@ fn failover_readiness_metric() {
             }),
             Readiness::NoPrimary,
         ),
-        ("paused", primary().with(|w| w.lease().paused = Some("op".into())), Readiness::Paused),
-        ("degraded", primary().with(|w| w.topology().durability.degraded = true), Readiness::Degraded),
-        ("empty sync set", primary().with(|w| w.topology().durability.sync.clear()), Readiness::Degraded),
-        ("a sync set member has diverged", primary().with(|w| w.agent("db3").errant = gtids(1)), Readiness::NoQuorum),
-        ("a sync set member is gone", primary().with(|w| gone(w, "db3")), Readiness::NoQuorum),
+        (
+            "paused",
+            primary().with(|w| w.lease().paused = Some("op".into())),
+            Readiness::Paused,
+        ),
+        (
+            "degraded",
+            primary().with(|w| w.topology().durability.degraded = true),
+            Readiness::Degraded,
+        ),
+        (
+            "empty sync set",
+            primary().with(|w| w.topology().durability.sync.clear()),
+            Readiness::Degraded,
+        ),
+        (
+            "a sync set member has diverged",
+            primary().with(|w| w.agent("db3").errant = gtids(1)),
+            Readiness::NoQuorum,
+        ),
+        (
+            "a sync set member is gone",
+            primary().with(|w| gone(w, "db3")),
+            Readiness::NoQuorum,
+        ),
         (
             "a sync set member is gone, ack count 2",
             primary().with(|w| {
@@ -317,7 +399,11 @@ fn failover_readiness_metric() {
             }),
             Readiness::NoCandidate,
         ),
-        ("all replicas are in manual mode", primary().with(|w| mode(w, Mode::Manual)), Readiness::NotAutomatic),
+        (
+            "all replicas are in manual mode",
+            primary().with(|w| mode(w, Mode::Manual)),
+            Readiness::NotAutomatic,
+        ),
         (
             "async, one is gone",
             primary().with(|w| {
@@ -337,7 +423,12 @@ fn failover_readiness_metric() {
         ),
         (
             "unreadable",
-            primary().with(|w| w.view.snapshot.topology = Node::Unreadable { why: String::new(), version: 1 }),
+            primary().with(|w| {
+                w.view.snapshot.topology = Node::Unreadable {
+                    why: String::new(),
+                    version: 1,
+                }
+            }),
             Readiness::NotAdopted,
         ),
     ] {
@@ -379,7 +470,9 @@ fn role_changes_count_once() {
         primary().with(began(8, Reason::MysqlDown)),
         primary().with(began(9, Reason::Switchover)),
         // db2 counts its own promotion.
-        primary().with(began(10, Reason::AgentLost)).with(|world| world.topology().primary = Some("db2".into())),
+        primary()
+            .with(began(10, Reason::AgentLost))
+            .with(|world| world.topology().primary = Some("db2".into())),
         // An undone switchover was counted above, and is not a failover.
         primary().with(began(11, Reason::SwitchoverUndone)),
     ] {

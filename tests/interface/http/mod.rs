@@ -38,7 +38,12 @@ impl AgentFixture {
     fn of(mut world: world::World) -> Self {
         let decision = world.step();
         let server = world.view.server.clone();
-        let last_cycle = Some(LoopSnapshot { view: world.view, decision, at: world.now, cooldown: None });
+        let last_cycle = Some(LoopSnapshot {
+            view: world.view,
+            decision,
+            at: world.now,
+            cooldown: None,
+        });
         Self {
             last_cycle,
             server,
@@ -51,7 +56,11 @@ impl AgentFixture {
 
     fn ask(&self, method: &str, target: &str) -> Response {
         // The fixture's records have no wall-clock times.
-        let ages = Ages { now: Wall::default(), between: |_, _| None, fresh_within: Duration::ZERO };
+        let ages = Ages {
+            now: Wall::default(),
+            between: |_, _| None,
+            fresh_within: Duration::ZERO,
+        };
         let state = AgentState {
             last_cycle: self.last_cycle.as_ref(),
             server: &self.server,
@@ -74,9 +83,14 @@ fn tool(name: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let path = root.join("target/servers/bin").join(name);
     if !path.exists() {
-        let status =
-            Command::new(root.join("tests/servers")).arg("tools").status().expect("tests/servers can be started");
-        assert!(status.success() && path.exists(), "tests/servers did not provide {name}");
+        let status = Command::new(root.join("tests/servers"))
+            .arg("tools")
+            .status()
+            .expect("tests/servers can be started");
+        assert!(
+            status.success() && path.exists(),
+            "tests/servers did not provide {name}"
+        );
     }
     path
 }

@@ -13,14 +13,23 @@ use super::metrics::{families, full};
 use super::tool;
 
 fn packaged(name: &str) -> String {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging").join(name).display().to_string()
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("packaging")
+        .join(name)
+        .display()
+        .to_string()
 }
 
 /// Asserts that `program` succeeds without warnings.
 fn approves(program: &str, args: &[&str]) {
     let output = Command::new(tool(program)).args(args).output().unwrap();
-    let message = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).concat();
-    assert!(output.status.success() && !message.contains("WARNING"), "{program} {args:?}: {message}");
+    let message = [output.stdout, output.stderr]
+        .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+        .concat();
+    assert!(
+        output.status.success() && !message.contains("WARNING"),
+        "{program} {args:?}: {message}"
+    );
 }
 
 #[test]
@@ -32,7 +41,10 @@ fn haproxy_accepts_its_configuration() {
 #[test]
 #[ignore = "needs servers"]
 fn promtool_accepts_the_alert_rules_and_their_tests() {
-    approves("promtool", &["check", "rules", "--lint-fatal", &packaged("prometheus-rules.yml")]);
+    approves(
+        "promtool",
+        &["check", "rules", "--lint-fatal", &packaged("prometheus-rules.yml")],
+    );
     approves("promtool", &["test", "rules", &packaged("prometheus-rules.test.yml")]);
 }
 
@@ -51,7 +63,10 @@ fn promtool_accepts_the_documented_configuration() {
 fn every_alert_is_tested() {
     let [rules, tests] = ["prometheus-rules.yml", "prometheus-rules.test.yml"]
         .map(|name| std::fs::read_to_string(packaged(name)).unwrap());
-    let alerts: Vec<&str> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
+    let alerts: Vec<&str> = rules
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("- alert: "))
+        .collect();
     assert!(alerts.len() > 10, "{alerts:?}");
     for alert in alerts {
         assert!(tests.contains(alert), "{alert} is not tested");
@@ -60,7 +75,10 @@ fn every_alert_is_tested() {
 
 /// Returns the metric names in `text`, without the `_bucket` suffix.
 fn metric_names(text: &str) -> BTreeSet<String> {
-    let end = |rest: &str| rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(rest.len());
+    let end = |rest: &str| {
+        rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+            .unwrap_or(rest.len())
+    };
     let names = text.split("mysql_ha_").skip(1).map(|rest| rest[..end(rest)].to_owned());
     names.map(|name| name.trim_end_matches("_bucket").to_owned()).collect()
 }
@@ -68,11 +86,19 @@ fn metric_names(text: &str) -> BTreeSet<String> {
 #[test]
 fn rules_and_dashboard_use_existing_metrics() {
     let there: BTreeSet<String> = full().iter().flat_map(|page| families(page)).collect();
-    for file in ["prometheus-rules.yml", "prometheus-rules.test.yml", "grafana-dashboard.json"] {
+    for file in [
+        "prometheus-rules.yml",
+        "prometheus-rules.test.yml",
+        "grafana-dashboard.json",
+    ] {
         let mut referenced = metric_names(&std::fs::read_to_string(packaged(file)).unwrap());
         // tests/live/datasource/router.rs checks these against a running router.
         referenced.retain(|metric| !metric.starts_with("router_"));
-        assert!(referenced.is_subset(&there), "{file}: {:?}", referenced.difference(&there).collect::<Vec<_>>());
+        assert!(
+            referenced.is_subset(&there),
+            "{file}: {:?}",
+            referenced.difference(&there).collect::<Vec<_>>()
+        );
         if file.ends_with("json") {
             assert_eq!(referenced, there, "the dashboard must show every metric");
         }
@@ -83,9 +109,15 @@ fn rules_and_dashboard_use_existing_metrics() {
 #[test]
 fn alerts_use_existing_reasons() {
     let rules = std::fs::read_to_string(packaged("prometheus-rules.yml")).unwrap();
-    let reasons = rules.split("failover_ready{reason").skip(1).map(|rest| rest.split('"').nth(1).unwrap());
+    let reasons = rules
+        .split("failover_ready{reason")
+        .skip(1)
+        .map(|rest| rest.split('"').nth(1).unwrap());
     for reason in reasons.flat_map(|reasons| reasons.split('|')) {
-        assert!(Readiness::ALL.iter().any(|readiness| readiness.code() == reason), "{reason}");
+        assert!(
+            Readiness::ALL.iter().any(|readiness| readiness.code() == reason),
+            "{reason}"
+        );
     }
 }
 
@@ -96,13 +128,19 @@ fn dashboard_is_complete() {
     let panels = dashboard["panels"].as_array().unwrap();
     let mut ids = BTreeSet::new();
     for panel in panels {
-        assert!(ids.insert(panel["id"].as_u64().unwrap()), "an id is used twice: {panel}");
+        assert!(
+            ids.insert(panel["id"].as_u64().unwrap()),
+            "an id is used twice: {panel}"
+        );
         assert!(panel["title"].is_string() && panel["gridPos"].is_object(), "{panel}");
         let targets = panel["targets"].as_array().map_or(0, Vec::len);
         assert_eq!(targets == 0, panel["type"] == "row", "{panel}");
     }
     // The dashboard's phase names must match the reason codes.
-    let phases = panels.iter().find(|panel| panel["title"] == "Reason code of each agent").unwrap();
+    let phases = panels
+        .iter()
+        .find(|panel| panel["title"] == "Reason code of each agent")
+        .unwrap();
     let names = &phases["fieldConfig"]["defaults"]["mappings"][0]["options"];
     for reason in Reason::ALL {
         assert_eq!(names[reason.phase_code().to_string()]["text"], reason.code());

@@ -21,7 +21,10 @@ struct Served {
 }
 
 fn endpoint(address: &str) -> Option<Endpoint> {
-    Some(Endpoint { address: address.to_owned(), hosts: Vec::new() })
+    Some(Endpoint {
+        address: address.to_owned(),
+        hosts: Vec::new(),
+    })
 }
 
 pub(super) fn free_address() -> String {
@@ -50,11 +53,17 @@ pub(super) async fn listens(address: &str) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, connected).await.expect("the server is listening");
+    tokio::time::timeout(PATIENCE, connected)
+        .await
+        .expect("the server is listening");
 }
 
 fn limits(connections: usize, timeout: Duration) -> Limits {
-    Limits { connections, streams: 2, timeout }
+    Limits {
+        connections,
+        streams: 2,
+        timeout,
+    }
 }
 
 fn usual() -> Limits {
@@ -71,9 +80,14 @@ pub(super) async fn exchange(address: &str, bytes: &[u8]) -> (u16, String) {
 
 async fn read(stream: &mut TcpStream) -> (u16, String) {
     let mut all = Vec::new();
-    let _ = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut all)).await.expect("the response ends");
+    let _ = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut all))
+        .await
+        .expect("the response ends");
     let text = String::from_utf8_lossy(&all).into_owned();
-    let code = text.strip_prefix("HTTP/1.").and_then(|rest| rest.get(2..5)).and_then(|code| code.parse().ok());
+    let code = text
+        .strip_prefix("HTTP/1.")
+        .and_then(|rest| rest.get(2..5))
+        .and_then(|code| code.parse().ok());
     (code.unwrap_or(0), text)
 }
 
@@ -95,7 +109,10 @@ async fn connection_closes_after_the_response() {
     for (method, body, allow) in [("HEAD", "", false), ("OPTIONS", "no\n", true)] {
         let (code, text) = exchange(&server.address, format!("{method} /no HTTP/1.0\r\n\r\n").as_bytes()).await;
         assert_eq!((code, text.contains("Allow: ")), (503, allow), "{text}");
-        assert!(text.contains("Content-Length: 3\r\n") && text.ends_with(&format!("\r\n\r\n{body}")), "{text}");
+        assert!(
+            text.contains("Content-Length: 3\r\n") && text.ends_with(&format!("\r\n\r\n{body}")),
+            "{text}"
+        );
     }
     let (_, text) = exchange(&server.address, b"GET /large HTTP/1.1\r\n\r\n").await;
     assert!(text.len() > 4_000_000);
@@ -106,8 +123,17 @@ async fn malformed_and_huge_requests_get_the_right_status() {
     let server = served(usual()).await;
     let long = [b"GET /".as_slice(), &[b'a'; 20_000], b" HTTP/1.1\r\n\r\n"].concat();
     let header = [b"GET / HTTP/1.1\r\nX: ".as_slice(), &[b'a'; 1_000_000], b"\r\n\r\n"].concat();
-    let lines = [b"GET / HTTP/1.1\r\n".to_vec(), b"X: y\r\n".repeat(200), b"\r\n".to_vec()].concat();
-    let body = [b"POST / HTTP/1.1\r\nContent-Length: 3000000\r\n\r\n".as_slice(), &[b'a'; 3_000_000]].concat();
+    let lines = [
+        b"GET / HTTP/1.1\r\n".to_vec(),
+        b"X: y\r\n".repeat(200),
+        b"\r\n".to_vec(),
+    ]
+    .concat();
+    let body = [
+        b"POST / HTTP/1.1\r\nContent-Length: 3000000\r\n\r\n".as_slice(),
+        &[b'a'; 3_000_000],
+    ]
+    .concat();
     for (what, bytes, expected) in [
         ("garbage", b"\x16\x03\x01\x02\x00\x01\x00".as_slice(), 400),
         ("no HTTP", b"hello, is anybody there?\r\n\r\n", 400),
@@ -120,7 +146,11 @@ async fn malformed_and_huge_requests_get_the_right_status() {
         ("a long header", &header, 431),
         ("many headers", &lines, 431),
         ("a body", &body, 200),
-        ("two requests at once", b"GET / HTTP/1.1\r\n\r\nGET / HTTP/1.1\r\n\r\n", 200),
+        (
+            "two requests at once",
+            b"GET / HTTP/1.1\r\n\r\nGET / HTTP/1.1\r\n\r\n",
+            200,
+        ),
     ] {
         let (code, text) = exchange(&server.address, bytes).await;
         assert_eq!(code, expected, "{what}: {text}");
@@ -136,9 +166,19 @@ async fn header_limits_are_exact() {
     let overhead = request("X: \r\n".to_owned()).len();
     for (excess, expected) in [(0, 200), (1, 431)] {
         let large = request(format!("X: {}\r\n", "a".repeat(8192 - overhead + excess)));
-        assert_eq!(exchange(&server.address, large.as_bytes()).await.0, expected, "{} bytes", large.len());
+        assert_eq!(
+            exchange(&server.address, large.as_bytes()).await.0,
+            expected,
+            "{} bytes",
+            large.len()
+        );
         let many = request("X: y\r\n".repeat(64 + excess));
-        assert_eq!(exchange(&server.address, many.as_bytes()).await.0, expected, "{} headers", 64 + excess);
+        assert_eq!(
+            exchange(&server.address, many.as_bytes()).await.0,
+            expected,
+            "{} headers",
+            64 + excess
+        );
     }
 }
 
@@ -245,21 +285,32 @@ async fn gone(address: &str) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, refused).await.expect("the listener is closed");
+    tokio::time::timeout(PATIENCE, refused)
+        .await
+        .expect("the listener is closed");
 }
 
 /// Reads from an event stream until `expected` has arrived, and returns what was read.
 async fn read_until(stream: &mut TcpStream, expected: &str) -> String {
     let mut text = String::new();
     while !text.contains(expected) {
-        text.push(tokio::time::timeout(PATIENCE, stream.read_u8()).await.expect("data arrives").unwrap().into());
+        text.push(
+            tokio::time::timeout(PATIENCE, stream.read_u8())
+                .await
+                .expect("data arrives")
+                .unwrap()
+                .into(),
+        );
     }
     text
 }
 
 async fn subscribe(server: &Served) -> (TcpStream, String) {
     let mut stream = TcpStream::connect(&server.address).await.unwrap();
-    stream.write_all(b"GET /events HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+    stream
+        .write_all(b"GET /events HTTP/1.1\r\nHost: x\r\n\r\n")
+        .await
+        .unwrap();
     let head = read_until(&mut stream, "\r\n\r\n").await;
     (stream, head)
 }

@@ -38,7 +38,10 @@ pub(crate) async fn waiting_clients_see_no_error(sandbox: Sandbox) {
     let written = applications.stop().await;
     let (cluster, _) = bed.end().await;
     let host = cluster.writable_host().await;
-    println!("closing servers answered the application through the router {} times", written[1].refused());
+    println!(
+        "closing servers answered the application through the router {} times",
+        written[1].refused()
+    );
     for progress in written {
         assert_eq!(host.value::<u64>(&progress.count()).await, progress.so_far());
     }
@@ -49,11 +52,13 @@ async fn no_writes_are_left_behind(cluster: &Cluster, old: &str, new: &str) {
     let executed: String = cluster.host(old).value("SELECT @@global.gtid_executed").await;
     let extra = format!("SELECT GTID_SUBTRACT('{executed}', @@global.gtid_executed)");
     // The old primary already replicates, so it may have a transaction that the new one is still committing.
-    wait_for(&format!("{new} has all transactions of {old}"), LIMIT, async || {
-        match cluster.host(new).try_query::<(String,)>(&extra).await?.first() {
+    wait_for(
+        &format!("{new} has all transactions of {old}"),
+        LIMIT,
+        async || match cluster.host(new).try_query::<(String,)>(&extra).await?.first() {
             Some((extra,)) if extra.is_empty() => Ok(()),
             other => Err(format!("{other:?}")),
-        }
-    })
+        },
+    )
     .await;
 }

@@ -15,12 +15,18 @@ pub(crate) struct Example {
 impl Example {
     /// Creates the example's table and starts both processes. db1 must be the primary.
     pub(crate) async fn start(cluster: &Cluster) -> Self {
-        cluster.host("db1").execute(&["CREATE TABLE app.visits (id BIGINT UNSIGNED PRIMARY KEY)"]).await;
+        cluster
+            .host("db1")
+            .execute(&["CREATE TABLE app.visits (id BIGINT UNSIGNED PRIMARY KEY)"])
+            .await;
         // The example hardcodes this address.
         let router = cluster.start_router(json!({"writes": "127.0.0.1:6446"}));
         let (example, hosts) = (built().display().to_string(), ensemble(cluster));
         let args = ["APP_PASSWORD=app-secret", &example, &hosts, &cluster.options.name];
-        Self { program: cluster.start_program("application", Path::new("env"), &args), _router: router }
+        Self {
+            program: cluster.start_program("application", Path::new("env"), &args),
+            _router: router,
+        }
     }
 
     /// Waits for more writes through both the library (even ids) and the router (odd ids).
@@ -41,8 +47,15 @@ impl Example {
 /// Returns the path of the example binary. Cargo does not build it when a single test target is selected.
 fn built() -> PathBuf {
     let test = std::env::current_exe().expect("the test binary has a path");
-    let folder = test.ancestors().nth(2).expect("the test binary is in a subdirectory of the profile");
+    let folder = test
+        .ancestors()
+        .nth(2)
+        .expect("the test binary is in a subdirectory of the profile");
     let example = folder.join("examples/application");
-    assert!(example.exists(), "{} is missing: cargo build --example application", example.display());
+    assert!(
+        example.exists(),
+        "{} is missing: cargo build --example application",
+        example.display()
+    );
     example
 }

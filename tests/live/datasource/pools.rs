@@ -16,7 +16,11 @@ async fn open(manual: &ManualTopology, what: &str, expected: [u64; 2]) {
         for (count, host) in now.iter_mut().zip(&manual.cluster.hosts) {
             *count = host.try_query::<(u64,)>(COUNT).await?.first().map_or(0, |row| row.0);
         }
-        if now == expected { Ok(()) } else { Err(format!("{now:?}")) }
+        if now == expected {
+            Ok(())
+        } else {
+            Err(format!("{now:?}"))
+        }
     })
     .await;
 }
@@ -38,7 +42,10 @@ pub(crate) async fn a_pool_is_emptied_and_filled_with_and_without_a_group(manual
         manual.publish(["NA", "READ_WRITE"]).await;
         open(manual, "db1 is lost", [1, after_switchover]).await;
         assert!(!used.is_good());
-        let answer: Option<u8> = used.query_first("SELECT 1").await.expect("a connection in use stays open");
+        let answer: Option<u8> = used
+            .query_first("SELECT 1")
+            .await
+            .expect("a connection in use stays open");
         assert_eq!(answer, Some(1));
         drop(used);
         open(manual, "returned", [0, after_switchover]).await;
@@ -54,19 +61,30 @@ pub(crate) async fn a_pool_is_emptied_and_filled_with_and_without_a_group(manual
 pub(crate) async fn connections_in_use_close_with_their_server_if_configured(manual: &ManualTopology) {
     let pool = ConnectionPool::new(manual.primary().await, PoolOptions::default().ending_when_lost());
     let mut used = pool.get_connection().await.expect("db1 is available");
-    let mut own = pool.get_connection_as("app", "app-secret").await.expect("db1 is available");
+    let mut own = pool
+        .get_connection_as("app", "app-secret")
+        .await
+        .expect("db1 is available");
     let mut sleeping = [used.query_drop("DO SLEEP(1000)"), own.query_drop("DO SLEEP(1000)")];
     assert!(sleeping.iter_mut().all(|statement| statement.now_or_never().is_none()));
     manual.publish(["NA", "READ"]).await;
     for statement in sleeping {
-        let ended = tokio::time::timeout(LIMIT, statement).await.expect("the statement ends in time");
+        let ended = tokio::time::timeout(LIMIT, statement)
+            .await
+            .expect("the statement ends in time");
         let error = ended.expect_err("db1 is down").to_string();
         assert!(error.contains("db1 became unavailable"), "{error}");
     }
     let impatient = pool.waiting_up_to(Duration::from_millis(50));
-    let message =
-        impatient.get_connection_as("app", "app-secret").await.expect_err("no server is writable").to_string();
-    assert!(message.contains("waiting for a pooled connection"), "expected a pool timeout: {message}");
+    let message = impatient
+        .get_connection_as("app", "app-secret")
+        .await
+        .expect_err("no server is writable")
+        .to_string();
+    assert!(
+        message.contains("waiting for a pooled connection"),
+        "expected a pool timeout: {message}"
+    );
     drop((used, own));
     manual.publish(["READ_WRITE", "READ"]).await;
 }
@@ -77,15 +95,26 @@ pub(crate) async fn returned_connection_is_reset(manual: &ManualTopology) {
     let mut first = pool.get_connection().await.expect("db1 is available");
     let busy = pool.waiting_up_to(Duration::from_millis(50)).get_connection().await;
     let message = busy.expect_err("the only connection is in use").to_string();
-    assert!(message.contains("1 of 1 connections") && message.contains("db1 READ_WRITE"), "{message}");
+    assert!(
+        message.contains("1 of 1 connections") && message.contains("db1 READ_WRITE"),
+        "{message}"
+    );
     let id = first.id();
     first.query_drop("SET @left = 1").await.expect("db1 answers");
     first.query_drop("BEGIN").await.expect("db1 answers");
-    first.query_drop("INSERT INTO t (id) VALUES (100)").await.expect("db1 answers");
+    first
+        .query_drop("INSERT INTO t (id) VALUES (100)")
+        .await
+        .expect("db1 answers");
     drop(first);
-    let mut second = pool.get_connection().await.expect("the connection was returned to the pool");
-    let left: Option<(Option<u8>, u64)> =
-        second.query_first("SELECT @left, (SELECT COUNT(*) FROM t WHERE id = 100)").await.expect("db1 answers");
+    let mut second = pool
+        .get_connection()
+        .await
+        .expect("the connection was returned to the pool");
+    let left: Option<(Option<u8>, u64)> = second
+        .query_first("SELECT @left, (SELECT COUNT(*) FROM t WHERE id = 100)")
+        .await
+        .expect("db1 answers");
     assert_eq!((second.id(), left), (id, Some((None, 0))));
 
     let cancelled = tokio::time::timeout(Duration::from_millis(50), second.query_drop("SELECT SLEEP(100)")).await;

@@ -19,7 +19,10 @@ struct Furthest;
 
 impl DsSelector for Furthest {
     fn select<'a>(&self, among: &[&'a dyn StateDataSource]) -> Option<&'a dyn StateDataSource> {
-        let replicas = among.iter().copied().filter(|server| server.is_readable() && !server.is_writable());
+        let replicas = among
+            .iter()
+            .copied()
+            .filter(|server| server.is_readable() && !server.is_writable());
         replicas.max_by_key(|server| server.lag())
     }
 }
@@ -30,7 +33,11 @@ pub(crate) async fn reads_are_spread_over_current_replicas(cluster: &Cluster) {
     let port = free();
     let router = cluster.start_router(json!({"max_lag": "5s", "reads": format!("127.0.0.1:{port}")}));
     let watcher = ZkWatcher::start(options(cluster).with_lag());
-    let near = GroupDataSource::new(&watcher, app(), ReadingDsSelector::default().within(Duration::from_secs(5)));
+    let near = GroupDataSource::new(
+        &watcher,
+        app(),
+        ReadingDsSelector::default().within(Duration::from_secs(5)),
+    );
     let furthest = GroupDataSource::new(&watcher, app(), Furthest);
     let all = ["db2", "db3", "db4"];
     reads_go_to(&router, &near, &all).await;
@@ -54,9 +61,11 @@ async fn waiting_reader_gets_a_replica_that_caught_up(cluster: &Cluster, near: &
     for replica in replicas {
         locks.push(cluster.host(replica).hold("LOCK TABLES app.t READ").await);
     }
-    wait_for("all replicas lag", LIMIT, async || match replicas.iter().find(|replica| near.still_gives(replica)) {
-        Some(replica) => Err(format!("{replica} is not lagging")),
-        None => Ok(()),
+    wait_for("all replicas lag", LIMIT, async || {
+        match replicas.iter().find(|replica| near.still_gives(replica)) {
+            Some(replica) => Err(format!("{replica} is not lagging")),
+            None => Ok(()),
+        }
     })
     .await;
     let patient = near.waiting_up_to(LIMIT);
@@ -72,11 +81,19 @@ async fn reads_go_to(router: &Router, near: &GroupDataSource, expected: &[&str])
     let servers = json!({"db1": "READ_WRITE", "db2": "READ", "db3": "READ", "db4": "READ"});
     let status = json!({"servers": servers, "ports": {"reads": {"leads_to": expected}}});
     shows(router, &format!("the router leads readers to {expected:?}"), &status).await;
-    wait_for(&format!("the library routes reads to {expected:?}"), LIMIT, async || {
-        let servers = near.servers().into_iter().map(|server| server.name().to_owned());
-        let now: Vec<String> = servers.filter(|server| near.still_gives(server)).collect();
-        if now == expected { Ok(()) } else { Err(format!("{now:?}")) }
-    })
+    wait_for(
+        &format!("the library routes reads to {expected:?}"),
+        LIMIT,
+        async || {
+            let servers = near.servers().into_iter().map(|server| server.name().to_owned());
+            let now: Vec<String> = servers.filter(|server| near.still_gives(server)).collect();
+            if now == expected {
+                Ok(())
+            } else {
+                Err(format!("{now:?}"))
+            }
+        },
+    )
     .await;
 }
 
@@ -101,7 +118,12 @@ async fn least_connections_is_preferred(router: &Router, port: u16) {
     servers.sort_unstable();
     assert_eq!(servers, ["db2", "db2", "db3", "db3", "db4", "db4"]);
     readers.retain(|(server, _)| server != "db3");
-    shows(router, "two readers are gone", &json!({"ports": {"reads": {"open": {"db3": 0}}}})).await;
+    shows(
+        router,
+        "two readers are gone",
+        &json!({"ports": {"reads": {"open": {"db3": 0}}}}),
+    )
+    .await;
     for _ in 0..2 {
         readers.push(reader(port).await);
         assert_eq!(readers.last().map(|(server, _)| server.as_str()), Some("db3"));
@@ -118,8 +140,18 @@ async fn reader(port: u16) -> (String, Conn) {
 /// Routing keys select a member by name, whatever its role, or a replica by number.
 pub(crate) async fn each_key_routes_to_its_server(cluster: &Cluster) {
     let shop = RoutingDataSource::of_cluster(&ZkWatcher::start(options(cluster)), app(), PoolOptions::default());
-    for (key, server) in [("master", "db1"), ("db1", "db1"), ("db4", "db4"), ("slave1", "db2"), ("slave2", "db3")] {
+    for (key, server) in [
+        ("master", "db1"),
+        ("db1", "db1"),
+        ("db4", "db4"),
+        ("slave1", "db2"),
+        ("slave2", "db3"),
+    ] {
         let connection = shop.scope(key, shop.get_connection()).await.expect("the key is known");
-        assert_eq!(connection.expect("the key's server is available").server(), Some(server), "{key}");
+        assert_eq!(
+            connection.expect("the key's server is available").server(),
+            Some(server),
+            "{key}"
+        );
     }
 }

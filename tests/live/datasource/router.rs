@@ -45,12 +45,14 @@ pub(crate) async fn shows(router: &Router, what: &str, expected: &Value) {
 /// Waits until `session` is in `state`.
 async fn wait_for_state(host: &Host, session: u32, state: &str) {
     let find = format!("SELECT ID FROM performance_schema.processlist WHERE ID = {session} AND STATE = '{state}'");
-    wait_for(&format!("the statement is running: {state}"), LIMIT, async || {
-        match host.try_query::<(u64,)>(&find).await?.len() {
+    wait_for(
+        &format!("the statement is running: {state}"),
+        LIMIT,
+        async || match host.try_query::<(u64,)>(&find).await?.len() {
             0 => Err("not yet".to_owned()),
             _ => Ok(()),
-        }
-    })
+        },
+    )
     .await;
 }
 
@@ -60,14 +62,21 @@ pub(crate) async fn forwards_to_the_right_server(manual: &ManualTopology) {
     let router = manual.cluster.start_router(json!({}));
     let mut writing = forwards_to(&router, "db1").await;
     let text = "x".repeat(3_000_000);
-    let length: Option<u64> =
-        writing.exec_first("SELECT LENGTH(?)", (&text,)).await.expect("the router forwards a large packet");
+    let length: Option<u64> = writing
+        .exec_first("SELECT LENGTH(?)", (&text,))
+        .await
+        .expect("the router forwards a large packet");
     assert_eq!(length, Some(3_000_000));
-    let back: Option<String> =
-        writing.query_first("SELECT REPEAT('x', 3000000)").await.expect("the router forwards a large packet");
+    let back: Option<String> = writing
+        .query_first("SELECT REPEAT('x', 3000000)")
+        .await
+        .expect("the router forwards a large packet");
     assert!(back.as_ref() == Some(&text), "the response was altered");
     // The router must survive a SIGHUP meant for an agent on the same host.
-    let hung_up = Command::new("kill").args(["-HUP", &router.pid().to_string()]).status().expect("kill runs");
+    let hung_up = Command::new("kill")
+        .args(["-HUP", &router.pid().to_string()])
+        .status()
+        .expect("kill runs");
     assert!(hung_up.success());
     writing.ping().await.expect("the router keeps running");
 
@@ -78,7 +87,9 @@ pub(crate) async fn forwards_to_the_right_server(manual: &ManualTopology) {
     let mut root = manual.cluster.host("db2").hold("SET GLOBAL max_connections = 1").await;
     let mut other = router.reads().await.expect("db1 is available");
     assert_eq!(name(&mut other).await.expect("db1 answers"), "db1");
-    root.query_drop("SET GLOBAL max_connections = DEFAULT").await.expect("db2 answers");
+    root.query_drop("SET GLOBAL max_connections = DEFAULT")
+        .await
+        .expect("db2 answers");
     manual.publish(["READ_WRITE", "NA"]).await;
     assert!(ends(&mut reading).await);
     let mut reading = router.reads().await.expect("db1 is available");
@@ -94,7 +105,10 @@ pub(crate) async fn readers_leave_a_server_that_has_become_the_primary(manual: &
     assert_eq!(name(&mut reading).await.expect("db2 answers"), "db2");
     let epoch = manual.publish(["NA", "READ_WRITE"]).await;
     let mut writing = forwards_to(&router, "db2").await;
-    reading.ping().await.expect("the reader stays connected while no replica is available");
+    reading
+        .ping()
+        .await
+        .expect("the reader stays connected while no replica is available");
     let mut last_resort = router.reads().await.expect("db2 is available");
     assert_eq!(name(&mut last_resort).await.expect("db2 answers"), "db2");
     // A new epoch would count as another promotion and close all connections to db2.
@@ -125,7 +139,9 @@ pub(crate) async fn forwards_held_clients_that_are_still_connected(manual: &Manu
     freeze(db1).await;
     let mut waiting = router.writes().boxed();
     assert!((&mut waiting).now_or_never().is_none());
-    let impatient = TcpStream::connect(("127.0.0.1", router.port)).await.expect("the router listens");
+    let impatient = TcpStream::connect(("127.0.0.1", router.port))
+        .await
+        .expect("the router listens");
     shows(&router, "both are held", &json!({"ports": {"writes": {"held": 2}}})).await;
     drop(impatient);
     shows(&router, "one has given up", &json!({"ports": {"writes": {"held": 1}}})).await;
@@ -145,7 +161,9 @@ pub(crate) async fn closes_lost_connections_and_holds_new_ones(manual: &ManualTo
     let db1 = manual.cluster.host("db1");
     let lock = db1.hold("DO GET_LOCK('answer', 0)").await;
     let session = busy.id();
-    let mut answer = busy.query_first::<(u8, u8), _>("SELECT GET_LOCK('answer', 60), @@server_id").boxed();
+    let mut answer = busy
+        .query_first::<(u8, u8), _>("SELECT GET_LOCK('answer', 60), @@server_id")
+        .boxed();
     assert!((&mut answer).now_or_never().is_none());
     wait_for_state(db1, session, "User lock").await;
     manual.publish(["READ", "READ_WRITE"]).await;
@@ -173,8 +191,15 @@ async fn wait_for_event(stream: &mut BufReader<TcpStream>, expected: Value) {
     let (mut lines, mut seen) = (stream.lines(), Vec::new());
     let arrived = async {
         while seen.last() != Some(&expected) {
-            let line = lines.next_line().await.expect("the stream works").expect("the stream stays open");
-            seen.extend(line.strip_prefix("data: ").map(|data| serde_json::from_str::<Value>(data).expect("JSON")));
+            let line = lines
+                .next_line()
+                .await
+                .expect("the stream works")
+                .expect("the stream stays open");
+            seen.extend(
+                line.strip_prefix("data: ")
+                    .map(|data| serde_json::from_str::<Value>(data).expect("JSON")),
+            );
         }
     };
     let arrived = tokio::time::timeout(LIMIT, arrived).await;
@@ -188,15 +213,31 @@ pub(crate) async fn streams_a_drain_and_keeps_its_connections(manual: &ManualTop
     let mut open = forwards_to(&router, "db1").await;
     open.query_drop("BEGIN").await.expect("db1 answers");
     shows(&router, "HTTP is served", &json!({"epoch": epoch})).await;
-    let mut events = BufReader::new(TcpStream::connect(("127.0.0.1", router.http)).await.expect("the router listens"));
-    events.write_all(b"GET /events HTTP/1.0\r\n\r\n").await.expect("the request is sent");
+    let mut events = BufReader::new(
+        TcpStream::connect(("127.0.0.1", router.http))
+            .await
+            .expect("the router listens"),
+    );
+    events
+        .write_all(b"GET /events HTTP/1.0\r\n\r\n")
+        .await
+        .expect("the request is sent");
     let steady = json!({"epoch": epoch, "draining": null, "writes": ["db1"], "reads": ["db2"]});
     wait_for_event(&mut events, steady.clone()).await;
     manual.start_draining().await;
-    wait_for_event(&mut events, json!({"epoch": epoch, "draining": "db1", "writes": [], "reads": ["db2"]})).await;
+    wait_for_event(
+        &mut events,
+        json!({"epoch": epoch, "draining": "db1", "writes": [], "reads": ["db2"]}),
+    )
+    .await;
     let mut held = router.writes().boxed();
     assert!((&mut held).now_or_never().is_none());
-    shows(&router, "the new client is held", &json!({"ports": {"writes": {"held": 1}}})).await;
+    shows(
+        &router,
+        "the new client is held",
+        &json!({"ports": {"writes": {"held": 1}}}),
+    )
+    .await;
     open.query_drop("COMMIT").await.expect("the connection stays open");
     manual.publish_under(epoch, ["READ_WRITE", "READ"]).await;
     wait_for_event(&mut events, steady).await;
@@ -216,7 +257,9 @@ pub(crate) async fn waits_for_responses_only_until_the_timeout(manual: &ManualTo
     assert!((&mut answer).now_or_never().is_none());
     wait_for_state(db1, session, "Waiting for table metadata lock").await;
     manual.publish(["READ", "READ_WRITE"]).await;
-    let ended = tokio::time::timeout(LIMIT, answer).await.expect("the router keeps waiting");
+    let ended = tokio::time::timeout(LIMIT, answer)
+        .await
+        .expect("the router keeps waiting");
     ended.expect_err("the table is locked");
     drop(lock);
     manual.publish(["READ_WRITE", "READ"]).await;
@@ -228,9 +271,15 @@ pub(crate) async fn passes_tls_through(manual: &ManualTopology) {
     drop(forwards_to(&router, "db1").await);
     // Skip verification, because mysqld's certificate is self-signed.
     let careless = SslOpts::default().with_danger_accept_invalid_certs(true);
-    let options = app().ip_or_hostname("127.0.0.1").tcp_port(router.port).prefer_socket(false).ssl_opts(careless);
+    let options = app()
+        .ip_or_hostname("127.0.0.1")
+        .tcp_port(router.port)
+        .prefer_socket(false)
+        .ssl_opts(careless);
     let mut conn = Conn::new(options).await.expect("db1 supports TLS");
-    let status = conn.query_first::<(String, String), _>("SHOW SESSION STATUS LIKE 'Ssl_cipher'").await;
+    let status = conn
+        .query_first::<(String, String), _>("SHOW SESSION STATUS LIKE 'Ssl_cipher'")
+        .await;
     let (_, cipher) = status.expect("db1 answers").expect("the status variable exists");
     assert!(!cipher.is_empty(), "the connection is not encrypted");
 }
@@ -246,27 +295,41 @@ pub(crate) async fn idle_connections_use_little_memory(manual: &ManualTopology) 
         idle.push(router.writes().await.expect("db1 is writable"));
     }
     let now = resident_kb(router.pid());
-    assert!(now <= before + MORE_KB, "{now} kB resident with {} connections, {before} kB with one", idle.len());
+    assert!(
+        now <= before + MORE_KB,
+        "{now} kB resident with {} connections, {before} kB with one",
+        idle.len()
+    );
 }
 
 /// A refused client gets a MySQL error instead of the greeting.
 pub(crate) async fn reports_why_it_cannot_forward(manual: &ManualTopology) {
-    let router = manual.cluster.start_router(json!({"wait": "100ms", "max_connections": 1}));
+    let router = manual
+        .cluster
+        .start_router(json!({"wait": "100ms", "max_connections": 1}));
     let error_of = |refused: mysql_async::Result<Conn>| match refused {
         Err(Error::Server(error)) => (error.code, error.message),
         other => panic!("{other:?}"),
     };
     let mut only = forwards_to(&router, "db1").await;
     let (code, text) = error_of(router.reads().await);
-    assert!(code == 1040 && text.contains("route.max_connections is 1"), "{code} {text}");
+    assert!(
+        code == 1040 && text.contains("route.max_connections is 1"),
+        "{code} {text}"
+    );
     manual.publish(["NA", "READ"]).await;
     assert!(ends(&mut only).await);
-    let (code, text) = wait_for("a connection slot is free", LIMIT, async || match error_of(router.writes().await) {
-        (1040, text) => Err(text),
-        other => Ok(other),
+    let (code, text) = wait_for("a connection slot is free", LIMIT, async || {
+        match error_of(router.writes().await) {
+            (1040, text) => Err(text),
+            other => Ok(other),
+        }
     })
     .await;
-    assert!(code == 2003 && text.contains("waiting for a writable server in cluster live"), "{code} {text}");
+    assert!(
+        code == 2003 && text.contains("waiting for a writable server in cluster live"),
+        "{code} {text}"
+    );
     manual.publish(["READ_WRITE", "READ"]).await;
 }
 
@@ -319,20 +382,32 @@ pub(crate) async fn sends_the_client_address_to_servers(manual: &ManualTopology)
     file.write_all(text.as_bytes()).expect("the file is writable");
     let haproxy = repository().join("target/servers/bin/haproxy");
     let receiver =
-        manual.cluster.start_program("receiver", &haproxy, &["-db", "-f", &file.path().display().to_string()]);
-    let mut topology = manual.cluster.tree.get("topology").await.expect("the read succeeds").expect("the entry exists");
+        manual
+            .cluster
+            .start_program("receiver", &haproxy, &["-db", "-f", &file.path().display().to_string()]);
+    let mut topology = manual
+        .cluster
+        .tree
+        .get("topology")
+        .await
+        .expect("the read succeeds")
+        .expect("the entry exists");
     topology["members"]["db1"]["address"] = json!(at);
     manual.cluster.tree.put("topology", &topology.to_string()).await;
 
     let router = manual.cluster.start_router(json!({"proxy_protocol": true}));
     drop(forwards_to(&router, "db1").await);
-    let mut application = TcpStream::connect(("127.0.0.1", router.port)).await.expect("the router listens");
+    let mut application = TcpStream::connect(("127.0.0.1", router.port))
+        .await
+        .expect("the router listens");
     application.read_u8().await.expect("db1 sends its handshake");
     let own = application.local_addr().expect("the socket has a local address");
     drop(application);
-    wait_for("HAProxy has logged the connection", LIMIT, async || match receiver.log() {
-        log if log.contains(&format!("from {own}")) => Ok(()),
-        log => Err(log),
+    wait_for("HAProxy has logged the connection", LIMIT, async || {
+        match receiver.log() {
+            log if log.contains(&format!("from {own}")) => Ok(()),
+            log => Err(log),
+        }
     })
     .await;
     manual.publish(["READ_WRITE", "READ"]).await;
@@ -353,10 +428,18 @@ fn approved_by_promtool(page: &str) {
         .stderr(Stdio::piped())
         .spawn()
         .expect("tests/servers installed promtool");
-    promtool.stdin.take().expect("stdin is piped").write_all(page.as_bytes()).expect("the read succeeds");
+    promtool
+        .stdin
+        .take()
+        .expect("stdin is piped")
+        .write_all(page.as_bytes())
+        .expect("the read succeeds");
     let output = promtool.wait_with_output().expect("the process exits");
     let error_of = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && error_of.trim().is_empty(), "{error_of}\n{page}");
+    assert!(
+        output.status.success() && error_of.trim().is_empty(),
+        "{error_of}\n{page}"
+    );
 }
 
 /// An alert on a metric that the router does not export would never fire.
@@ -364,8 +447,14 @@ fn alerts_use_existing_metrics(page: &str) {
     let rules =
         std::fs::read_to_string(repository().join("packaging/prometheus-rules.yml")).expect("the read succeeds");
     for last_requests in rules.split("mysql_ha_router_").skip(1) {
-        let name = last_requests.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next().unwrap_or_default();
-        assert!(page.contains(&format!("\n# TYPE mysql_ha_router_{name} ")), "router_{name}: {page}");
+        let name = last_requests
+            .split(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+            .next()
+            .unwrap_or_default();
+        assert!(
+            page.contains(&format!("\n# TYPE mysql_ha_router_{name} ")),
+            "router_{name}: {page}"
+        );
     }
 }
 
@@ -379,10 +468,18 @@ async fn last_requests(manual: &ManualTopology, before: &BTreeMap<String, Reques
 /// Makes the new session read two topologies whose primary it must not use. One has an old epoch, as from a lagging
 /// ZooKeeper member. The other announces a switchover.
 async fn unusable_topologies_are_read(manual: &ManualTopology, before: &BTreeMap<String, Requests>) {
-    let topology = manual.cluster.tree.get("topology").await.expect("the read succeeds").expect("the entry exists");
+    let topology = manual
+        .cluster
+        .tree
+        .get("topology")
+        .await
+        .expect("the read succeeds")
+        .expect("the entry exists");
     for (key, value) in [("epoch", json!(1)), ("closing", json!(true))] {
-        let earlier =
-            wait_for("the client's session appears", LIMIT, async || last_requests(manual, before).await).await;
+        let earlier = wait_for("the client's session appears", LIMIT, async || {
+            last_requests(manual, before).await
+        })
+        .await;
         let mut other = topology.clone();
         other[key] = value;
         other["members"]["db2"]["address"] = json!("nowhere:3306");
@@ -402,20 +499,31 @@ async fn unusable_topologies_are_read(manual: &ManualTopology, before: &BTreeMap
 /// The Python example watches `topology`. It ignores an old epoch and a primary that is about to switch over.
 pub(crate) async fn python_example_follows_the_primary(manual: &ManualTopology) {
     let before = wait_for("ZooKeeper lists its sessions", LIMIT, async || sessions(manual).await).await;
-    let example = repository().join("crates/client/examples/follow.py").display().to_string();
+    let example = repository()
+        .join("crates/client/examples/follow.py")
+        .display()
+        .to_string();
     let python = repository().join("target/servers/python/bin/python");
     let args = [example, ensemble(&manual.cluster), manual.cluster.options.node()];
-    let application = manual.cluster.start_program("follow", &python, &args.each_ref().map(String::as_str));
+    let application = manual
+        .cluster
+        .start_program("follow", &python, &args.each_ref().map(String::as_str));
     let mut expected = String::new();
-    for (states, name) in
-        [(["READ_WRITE", "READ"], "db1"), (["READ", "READ_WRITE"], "db2"), (["READ_WRITE", "READ"], "db1")]
-    {
+    for (states, name) in [
+        (["READ_WRITE", "READ"], "db1"),
+        (["READ", "READ_WRITE"], "db2"),
+        (["READ_WRITE", "READ"], "db1"),
+    ] {
         manual.publish(states).await;
         expected += &format!("writes go to {}:{MYSQL_PORT}\n", manual.cluster.host(name).address);
-        wait_for(&format!("the client reports {name} as writable"), LIMIT, async || match application.log() {
-            log if log == expected => Ok(()),
-            log => Err(log),
-        })
+        wait_for(
+            &format!("the client reports {name} as writable"),
+            LIMIT,
+            async || match application.log() {
+                log if log == expected => Ok(()),
+                log => Err(log),
+            },
+        )
         .await;
         // Acting on either would print an extra line and fail the next round.
         if name == "db2" {

@@ -17,11 +17,20 @@ pub(crate) async fn a_write_after_a_scope_that_failed_reaches_the_primary(manual
         assert_eq!(connection.server(), Some("db1"), "on purpose");
     };
     // Panic in the same task that writes afterwards.
-    let failure = AssertUnwindSafe(shop.scope("slave1", work)).catch_unwind().await.expect_err("the work panics");
+    let failure = AssertUnwindSafe(shop.scope("slave1", work))
+        .catch_unwind()
+        .await
+        .expect_err("the work panics");
     let message = failure.downcast_ref::<String>().expect("the panic payload is a string");
-    assert!(message.contains("\"db2\""), "the panic must happen inside the scope: {message}");
+    assert!(
+        message.contains("\"db2\""),
+        "the panic must happen inside the scope: {message}"
+    );
     let mut connection = shop.get_connection().await.expect("db1 is available");
-    connection.query_drop("INSERT INTO t (id) VALUES (200)").await.expect("the primary accepts the write");
+    connection
+        .query_drop("INSERT INTO t (id) VALUES (200)")
+        .await
+        .expect("the primary accepts the write");
 }
 
 /// The library rejects obvious writes. The server rejects the rest, even when reads fall back to the primary.
@@ -34,18 +43,31 @@ pub(crate) async fn a_write_inside_a_reading_scope_is_refused(manual: &ManualTop
         let reads = async {
             let mut connection = shop.get_connection().await.expect("a server is available for reads");
             assert_eq!(connection.server(), Some(server));
-            let sum: Option<u64> = connection.exec_first("SELECT ? + 1", (1,)).await.expect("the read succeeds");
+            let sum: Option<u64> = connection
+                .exec_first("SELECT ? + 1", (1,))
+                .await
+                .expect("the read succeeds");
             assert_eq!(sum, Some(2));
             let shown = connection
                 .query_drop("INSERT INTO t (id) VALUES (201)")
                 .await
                 .expect_err("a read scope rejects writes");
-            assert!(shown.to_string().contains("read-only scope `slave`: INSERT was not sent"), "{shown}");
+            assert!(
+                shown
+                    .to_string()
+                    .contains("read-only scope `slave`: INSERT was not sent"),
+                "{shown}"
+            );
             let hidden = connection
                 .exec_drop("INSERT INTO t (id) VALUES (?)", (202,))
                 .await
                 .expect_err("a read scope rejects writes");
-            assert!(hidden.to_string().contains("read-only scope `slave`: rejected by the server"), "{hidden}");
+            assert!(
+                hidden
+                    .to_string()
+                    .contains("read-only scope `slave`: rejected by the server"),
+                "{hidden}"
+            );
             let inside = run(&shop, Work::idempotent(), |mut transaction| async move {
                 transaction.exec_drop("INSERT INTO t (id) VALUES (?)", (203,)).await
             });
@@ -70,24 +92,42 @@ pub(crate) async fn a_write_inside_a_reading_scope_is_refused(manual: &ManualTop
 pub(crate) async fn a_pool_around_it_keeps_nothing_of_a_scope(manual: &ManualTopology) {
     let shop = RoutingDataSource::of_cluster(&manual.watcher().await, app(), PoolOptions::default());
     let pool = ConnectionPool::new(shop.clone(), PoolOptions::default().max(1));
-    drop(shop.scope("slave1", pool.get_connection()).await.expect("the key is known").expect("a server is available"));
+    drop(
+        shop.scope("slave1", pool.get_connection())
+            .await
+            .expect("the key is known")
+            .expect("a server is available"),
+    );
     let mut connection = pool.get_connection().await.expect("db1 is available");
     assert_eq!(connection.server(), Some("db1"));
-    connection.query_drop("INSERT INTO t (id) VALUES (205)").await.expect("the primary accepts the write");
+    connection
+        .query_drop("INSERT INTO t (id) VALUES (205)")
+        .await
+        .expect("the primary accepts the write");
 }
 
 /// A removed member's key fails immediately, even if it was used before.
 pub(crate) async fn a_member_that_was_removed_is_refused(manual: &ManualTopology) {
     let watcher = manual.watcher().await;
     let shop = RoutingDataSource::of_cluster(&watcher, app(), PoolOptions::default());
-    drop(shop.scope("db2", shop.get_connection()).await.expect("the key is known").expect("db2 is available"));
+    drop(
+        shop.scope("db2", shop.get_connection())
+            .await
+            .expect("the key is known")
+            .expect("db2 is available"),
+    );
     let last = serde_json::to_value(watcher.last_topology()).expect("the topology can be serialized");
     let mut topology = last["topology"].clone();
-    topology["members"].as_object_mut().expect("the topology has members").remove("db2");
+    topology["members"]
+        .as_object_mut()
+        .expect("the topology has members")
+        .remove("db2");
     manual.cluster.tree.put("topology", &topology.to_string()).await;
-    wait_for("the key is refused", LIMIT, async || match shop.scope("db2", async {}).await {
-        Err(Error::UnknownKey { .. }) => Ok(()),
-        other => Err(format!("{other:?}")),
+    wait_for("the key is refused", LIMIT, async || {
+        match shop.scope("db2", async {}).await {
+            Err(Error::UnknownKey { .. }) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
     })
     .await;
     manual.publish(["READ_WRITE", "READ"]).await;
@@ -122,7 +162,10 @@ pub(crate) async fn work_is_retried_when_its_session_is_killed(manual: &ManualTo
     })
     .await;
     db1.execute(&[&format!("KILL {id}")]).await;
-    working.await.expect("the task does not panic").expect("the retry succeeds");
+    working
+        .await
+        .expect("the task does not panic")
+        .expect("the retry succeeds");
 }
 
 /// Running work, even if not retryable, can finish between the announcement of a switchover and read-only.
@@ -144,11 +187,17 @@ pub(crate) async fn running_work_finishes_before_a_switchover(manual: &ManualTop
 /// After db1 is lost, the work's own timeout limits the wait for a new primary, even if the pool's is longer.
 pub(crate) async fn work_is_not_retried_after_its_limit(manual: &ManualTopology) {
     let pool = ConnectionPool::new(manual.primary().await, PoolOptions::default().waiting_up_to(10 * LIMIT));
-    let working = run(&pool, Work::idempotent().within(Duration::from_secs(5)), |mut transaction| async move {
-        manual.publish(["NA", "READ"]).await;
-        transaction.query_drop("DO SLEEP(1000)").await
-    });
-    let ended = tokio::time::timeout(LIMIT, working).await.expect("the work ends at the pool's timeout");
+    let working = run(
+        &pool,
+        Work::idempotent().within(Duration::from_secs(5)),
+        |mut transaction| async move {
+            manual.publish(["NA", "READ"]).await;
+            transaction.query_drop("DO SLEEP(1000)").await
+        },
+    );
+    let ended = tokio::time::timeout(LIMIT, working)
+        .await
+        .expect("the work ends at the pool's timeout");
     let error = ended.expect_err("db1 is down").to_string();
     assert!(error.contains("db1 became unavailable"), "{error}");
     manual.publish(["READ_WRITE", "READ"]).await;
@@ -158,7 +207,9 @@ pub(crate) async fn work_is_not_retried_after_its_limit(manual: &ManualTopology)
 pub(crate) async fn new_work_follows_a_switchover(manual: &ManualTopology) {
     let group = manual.primary().await;
     let pool = ConnectionPool::new(group.clone(), PoolOptions::default().max(1));
-    let [db1, db2] = &manual.cluster.hosts[..] else { panic!("expected two hosts") };
+    let [db1, db2] = &manual.cluster.hosts[..] else {
+        panic!("expected two hosts")
+    };
     let mut announced = pool.get_connection().await.expect("db1 is writable");
     let mut overtaking = group.get_connection().await.expect("db1 is writable");
     let mut used = group.get_connection().await.expect("db1 is writable");
@@ -171,9 +222,14 @@ pub(crate) async fn new_work_follows_a_switchover(manual: &ManualTopology) {
     assert!((&mut rejected).now_or_never().is_none());
     manual.publish(["READ", "READ_WRITE"]).await;
     rejected.await.expect("the statement is sent again");
-    announced.exec_drop(WRITE, ()).await.expect("the statement is sent to db2");
+    announced
+        .exec_drop(WRITE, ())
+        .await
+        .expect("the statement is sent to db2");
     assert_eq!((overtaking.server(), announced.server()), (Some("db2"), Some("db2")));
-    used.query_drop(WRITE).await.expect_err("a session with state stays on db1");
+    used.query_drop(WRITE)
+        .await
+        .expect_err("a session with state stays on db1");
     db2.execute(&["SET GLOBAL super_read_only = ON"]).await;
     db1.execute(&["SET GLOBAL read_only = OFF"]).await;
     manual.publish(["READ_WRITE", "READ"]).await;
@@ -183,7 +239,9 @@ pub(crate) async fn new_work_follows_a_switchover(manual: &ManualTopology) {
 /// on db2. Other work runs once, and does not start on a read-only server.
 pub(crate) async fn retryable_transaction_survives_a_switchover(manual: &ManualTopology) {
     let pool = ConnectionPool::new(manual.primary().await, PoolOptions::default());
-    let [db1, db2] = &manual.cluster.hosts[..] else { panic!("expected two hosts") };
+    let [db1, db2] = &manual.cluster.hosts[..] else {
+        panic!("expected two hosts")
+    };
     let insert = "INSERT INTO t (id) VALUES (300)";
     let mut attempts = 0;
     for kind in [Work::once(), Work::once().within(Duration::from_millis(200))] {
@@ -216,9 +274,17 @@ pub(crate) async fn retryable_transaction_survives_a_switchover(manual: &ManualT
         run(&pool, Work::idempotent().within(Duration::from_secs(50)), work).await
     });
     let mut servers = vec![begun.recv().await.expect("the work starts")];
-    db2.execute(&["STOP REPLICA", "SET GLOBAL super_read_only = OFF", "SET GLOBAL read_only = OFF"]).await;
+    db2.execute(&[
+        "STOP REPLICA",
+        "SET GLOBAL super_read_only = OFF",
+        "SET GLOBAL read_only = OFF",
+    ])
+    .await;
     manual.publish(["READ", "READ_WRITE"]).await;
-    working.await.expect("the task does not panic").expect("the work completes on db2");
+    working
+        .await
+        .expect("the task does not panic")
+        .expect("the work completes on db2");
     while let Some(server) = begun.recv().await {
         servers.push(server);
     }

@@ -34,8 +34,14 @@ pub(crate) async fn listeners_are_notified_with_and_without_a_group(manual: &Man
     for (who, source) in sources {
         let tell = Mutex::new(tell.clone());
         source.add_listener(Arc::new(move |change: DsChangeEvent| {
-            let message = format!("{who}: {} {}>{} in {}", change.name, change.old, change.new, change.epoch);
-            tell.lock().expect("the mutex is not poisoned").send(message).expect("the test listens");
+            let message = format!(
+                "{who}: {} {}>{} in {}",
+                change.name, change.old, change.new, change.epoch
+            );
+            tell.lock()
+                .expect("the mutex is not poisoned")
+                .send(message)
+                .expect("the test listens");
         }));
     }
     let lost = manual.publish(["NA", "READ"]).await;
@@ -51,8 +57,10 @@ pub(crate) async fn listeners_are_notified_with_and_without_a_group(manual: &Man
         expected.push(format!("{who}: db1 NA>READ in {switched}"));
         expected.push(format!("{who}: db1 READ_WRITE>NA in {lost}"));
     }
-    let mut all: Vec<String> =
-        expected.iter().map(|_| events.recv_timeout(LIMIT).expect("every change is delivered")).collect();
+    let mut all: Vec<String> = expected
+        .iter()
+        .map(|_| events.recv_timeout(LIMIT).expect("every change is delivered"))
+        .collect();
     let at = |what: &str| all.iter().position(|message| message.starts_with(what));
     assert!(
         at("group: db1 READ_WRITE>NA") < at("group: db2"),
@@ -61,7 +69,10 @@ pub(crate) async fn listeners_are_notified_with_and_without_a_group(manual: &Man
     all.sort();
     expected.sort();
     assert_eq!(all, expected);
-    assert_eq!((alone.state(), alone.is_readable(), alone.is_writable()), (DsState::Read, true, false));
+    assert_eq!(
+        (alone.state(), alone.is_readable(), alone.is_writable()),
+        (DsState::Read, true, false)
+    );
     drop(release);
 }
 
@@ -69,14 +80,20 @@ pub(crate) async fn listeners_are_notified_with_and_without_a_group(manual: &Man
 pub(crate) async fn a_waiter_is_woken_by_the_change(manual: &ManualTopology) {
     let group = manual.primary().await;
     manual.publish(["NA", "READ"]).await;
-    wait_for("no server is writable", LIMIT, async || match group.server("db2").is_some_and(|db2| db2.is_writable()) {
-        true => Err("db2 is still writable".to_owned()),
-        false => Ok(()),
+    wait_for("no server is writable", LIMIT, async || {
+        match group.server("db2").is_some_and(|db2| db2.is_writable()) {
+            true => Err("db2 is still writable".to_owned()),
+            false => Ok(()),
+        }
     })
     .await;
     let impatient = group.waiting_up_to(Duration::from_millis(50)).get_connection().await;
     let message = impatient.expect_err("no server is writable").to_string();
-    for part in ["timed out after ", "a writable server in cluster live: epoch", "db1 NA, db2 READ"] {
+    for part in [
+        "timed out after ",
+        "a writable server in cluster live: epoch",
+        "db1 NA, db2 READ",
+    ] {
         assert!(message.contains(part), "no '{part}': {message}");
     }
 
@@ -86,33 +103,57 @@ pub(crate) async fn a_waiter_is_woken_by_the_change(manual: &ManualTopology) {
     let begun = Instant::now();
     manual.publish(["READ_WRITE", "READ"]).await;
     let mut connection = waiting.await.expect("db1 is writable");
-    assert!(begun.elapsed() < Duration::from_secs(20), "the change did not wake the waiter: {:?}", begun.elapsed());
+    assert!(
+        begun.elapsed() < Duration::from_secs(20),
+        "the change did not wake the waiter: {:?}",
+        begun.elapsed()
+    );
     assert_eq!(connection.server(), Some("db1"));
-    connection.query_drop("INSERT INTO t (id) VALUES (1)").await.expect("db1 is writable");
-    let refused = group.get_connection_as("nobody", "x").await.expect_err("the account does not exist");
-    assert!(matches!(&refused, Error::Mysql { at, .. } if at == "db1"), "the error must not be retryable: {refused}");
+    connection
+        .query_drop("INSERT INTO t (id) VALUES (1)")
+        .await
+        .expect("db1 is writable");
+    let refused = group
+        .get_connection_as("nobody", "x")
+        .await
+        .expect_err("the account does not exist");
+    assert!(
+        matches!(&refused, Error::Mysql { at, .. } if at == "db1"),
+        "the error must not be retryable: {refused}"
+    );
 }
 
 /// Pauses mysqld and waits until the process has stopped.
 pub(crate) async fn freeze(host: &Host) {
     host.pause(Kind::Mysqld);
     let status = format!("/proc/{}/stat", host.pid(Kind::Mysqld).expect("the process is running"));
-    wait_for(&format!("{} is paused", host.name), LIMIT, async || match std::fs::read_to_string(&status) {
-        Ok(text) if text.contains(") T ") => Ok(()),
-        other => Err(format!("{other:?}")),
-    })
+    wait_for(
+        &format!("{} is paused", host.name),
+        LIMIT,
+        async || match std::fs::read_to_string(&status) {
+            Ok(text) if text.contains(") T ") => Ok(()),
+            other => Err(format!("{other:?}")),
+        },
+    )
     .await;
 }
 
 /// A connection attempt and a statement both hang on a paused db1. Both are cancelled when `topology` names db2.
 pub(crate) async fn a_connection_is_not_given_to_a_server_that_is_lost_meanwhile(manual: &ManualTopology) {
     let group = manual.primary().await;
-    let mut ending = group.get_connection().await.expect("db1 is writable").ending_when_lost();
+    let mut ending = group
+        .get_connection()
+        .await
+        .expect("db1 is writable")
+        .ending_when_lost();
     let db1 = manual.cluster.host("db1");
     freeze(db1).await;
     let mut statement = ending.query_drop("DO 1");
     let mut connecting = group.get_connection();
-    assert!((&mut statement).now_or_never().is_none() && (&mut connecting).now_or_never().is_none(), "db1 is frozen");
+    assert!(
+        (&mut statement).now_or_never().is_none() && (&mut connecting).now_or_never().is_none(),
+        "db1 is frozen"
+    );
     manual.publish(["NA", "READ_WRITE"]).await;
     let error = statement.await.expect_err("db1 is frozen").to_string();
     assert!(error.contains("db1 became unavailable"), "{error}");
@@ -128,7 +169,10 @@ pub(crate) async fn unreachable_replica_does_not_delay_readers(manual: &ManualTo
     let early = ZkStateDataSource::new(&watcher, "db2", app()).get_connection().await;
     assert_eq!(early.expect("the request waits for the topology").server(), Some("db2"));
     let readers = GroupDataSource::new(&watcher, app(), ReadingDsSelector::default().or_primary());
-    let refused = readers.get_connection_as("app", "wrong").await.expect_err("the password is wrong");
+    let refused = readers
+        .get_connection_as("app", "wrong")
+        .await
+        .expect_err("the password is wrong");
     assert!(matches!(&refused, Error::Mysql { at, .. } if at == "db2"), "{refused}");
     let connection = readers.get_connection().await;
     assert_eq!(
@@ -142,23 +186,35 @@ pub(crate) async fn unreachable_replica_does_not_delay_readers(manual: &ManualTo
         let connection = readers.waiting_up_to(Duration::from_secs(5)).get_connection().await;
         assert_eq!(connection.expect("db1 is available").server(), Some("db1"));
     }
-    assert!(readers.still_gives("db1"), "a pool would discard its connections and log in for every read");
+    assert!(
+        readers.still_gives("db1"),
+        "a pool would discard its connections and log in for every read"
+    );
     // The pool reports the cause long before the underlying data source times out.
     let replicas = GroupDataSource::new(&watcher, app(), ReadingDsSelector::default());
-    let pool = ConnectionPool::new(replicas, PoolOptions::default().waiting_up_to(Duration::from_millis(200)));
-    wait_for("the pool reports why it has no connection", LIMIT, async || match pool.get_connection().await {
-        Err(error) if error.to_string().contains(" db2: Input/output error") => Ok(()),
-        other => Err(format!("{other:?}")),
-    })
+    let pool = ConnectionPool::new(
+        replicas,
+        PoolOptions::default().waiting_up_to(Duration::from_millis(200)),
+    );
+    wait_for(
+        "the pool reports why it has no connection",
+        LIMIT,
+        async || match pool.get_connection().await {
+            Err(error) if error.to_string().contains(" db2: Input/output error") => Ok(()),
+            other => Err(format!("{other:?}")),
+        },
+    )
     .await;
     manual.cluster.start_mysqld("db2").await;
     manual.publish(["READ_WRITE", "NA"]).await;
     // Otherwise the two updates may be coalesced.
     manual.followed(&watcher).await;
     manual.publish(["READ_WRITE", "READ"]).await;
-    wait_for("readers leave db1 after db2 returns", LIMIT, async || match readers.still_gives("db1") {
-        true => Err("a pool would keep connections to db1".to_owned()),
-        false => Ok(()),
+    wait_for("readers leave db1 after db2 returns", LIMIT, async || {
+        match readers.still_gives("db1") {
+            true => Err("a pool would keep connections to db1".to_owned()),
+            false => Ok(()),
+        }
     })
     .await;
 }
@@ -170,9 +226,11 @@ async fn cancelled_connect_still_avoids_the_replica(manual: &ManualTopology, wat
     freeze(db2).await;
     let readers = GroupDataSource::new(watcher, app(), ReadingDsSelector::default().or_primary());
     let pool = ConnectionPool::new(readers, PoolOptions::default().waiting_up_to(Duration::from_secs(1)));
-    wait_for("a reader is routed to db1", LIMIT, async || match pool.get_connection().await {
-        Ok(connection) if connection.server() == Some("db1") => Ok(()),
-        other => Err(format!("{other:?}")),
+    wait_for("a reader is routed to db1", LIMIT, async || {
+        match pool.get_connection().await {
+            Ok(connection) if connection.server() == Some("db1") => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
     })
     .await;
     db2.resume(Kind::Mysqld);
@@ -186,14 +244,19 @@ pub(crate) async fn older_topology_is_not_trusted(manual: &ManualTopology) {
     let tell = Mutex::new(tell);
     db1.add_listener(Arc::new(move |change: DsChangeEvent| {
         if change.epoch == 1 {
-            tell.lock().expect("the mutex is not poisoned").send(Instant::now()).expect("the test listens");
+            tell.lock()
+                .expect("the mutex is not poisoned")
+                .send(Instant::now())
+                .expect("the test listens");
         }
     }));
     let epoch = manual.publish(["READ_WRITE", "READ"]).await;
     manual.followed(&watcher).await;
     let begun = Instant::now();
     manual.publish_under(1, ["NA", "READ"]).await;
-    let at = events.recv_timeout(LIMIT).expect("the older topology is eventually accepted");
+    let at = events
+        .recv_timeout(LIMIT)
+        .expect("the older topology is eventually accepted");
     assert!(at - begun >= Duration::from_secs(3), "accepted after {:?}", at - begun);
     assert!(manual.publish(["READ_WRITE", "READ"]).await > epoch);
 }
@@ -205,14 +268,25 @@ pub(crate) async fn unreadable_topology_is_ignored(manual: &ManualTopology) {
     manual.publish(["NA", "READ"]).await;
     manual.followed(&watcher).await;
     manual.cluster.tree.put("topology", r#"{"format": 99}"#).await;
-    wait_for("the watcher reports the topology's age", LIMIT, async || match watcher.age() {
-        Duration::ZERO => Err(format!("{watcher:?}")),
-        _ => Ok(()),
-    })
+    wait_for(
+        "the watcher reports the topology's age",
+        LIMIT,
+        async || match watcher.age() {
+            Duration::ZERO => Err(format!("{watcher:?}")),
+            _ => Ok(()),
+        },
+    )
     .await;
     let primary = GroupDataSource::new(&watcher, app(), ActiveDsSelector).waiting_up_to(Duration::ZERO);
-    let message = primary.get_connection().await.expect_err("no server is writable").to_string();
-    assert!(message.contains("db2 READ; ") && message.contains("format 99 is newer"), "{message}");
+    let message = primary
+        .get_connection()
+        .await
+        .expect_err("no server is writable")
+        .to_string();
+    assert!(
+        message.contains("db2 READ; ") && message.contains("format 99 is newer"),
+        "{message}"
+    );
     let last = watcher.last_topology().expect("the only connection is in use");
     let late = ZkWatcher::start(options(&manual.cluster).beginning_with(last, Duration::ZERO));
     manual.followed(&late).await;
@@ -239,10 +313,22 @@ pub(crate) async fn sessions(manual: &ManualTopology) -> Result<BTreeMap<String,
     for host in &manual.cluster.hosts {
         let answer = manual.cluster.four_letters(&host.name, "cons").await?;
         for line in answer.lines() {
-            let field = |name: &str| line.split(',').find_map(|field| field.strip_prefix(name)).map(str::to_owned);
+            let field = |name: &str| {
+                line.split(',')
+                    .find_map(|field| field.strip_prefix(name))
+                    .map(str::to_owned)
+            };
             if let (Some(id), Some(last), Some(number)) = (field("sid="), field("lop="), field("lcxid=")) {
                 let received = field("recved=").and_then(|count| count.parse().ok()).ok_or(line)?;
-                all.insert(id, Requests { last, number, received, connected: field("est=").ok_or(line)? });
+                all.insert(
+                    id,
+                    Requests {
+                        last,
+                        number,
+                        received,
+                        connected: field("est=").ok_or(line)?,
+                    },
+                );
             }
         }
     }
@@ -262,16 +348,23 @@ async fn idle_session(manual: &ManualTopology, before: &BTreeMap<String, Request
 /// Asserts that the new session does not poll: it sends only pings while nothing changes.
 async fn assert_no_zookeeper_requests(manual: &ManualTopology, before: &BTreeMap<String, Requests>) {
     loop {
-        let first = wait_for("the session is idle", LIMIT, async || idle_session(manual, before).await).await;
-        let later =
-            wait_for("five more packets have arrived", LIMIT, async || match idle_session(manual, before).await? {
+        let first = wait_for("the session is idle", LIMIT, async || {
+            idle_session(manual, before).await
+        })
+        .await;
+        let later = wait_for("five more packets have arrived", LIMIT, async || {
+            match idle_session(manual, before).await? {
                 now if now.connected != first.connected || now.received >= first.received + 5 => Ok(now),
                 now => Err(format!("{now:?} after {first:?}")),
-            })
-            .await;
+            }
+        })
+        .await;
         // A one-second ZooKeeper stall causes a reconnect, which rereads everything.
         if later.connected == first.connected {
-            assert_eq!(later.number, first.number, "ZooKeeper was queried although nothing changed");
+            assert_eq!(
+                later.number, first.number,
+                "ZooKeeper was queried although nothing changed"
+            );
             return;
         }
     }
@@ -291,20 +384,37 @@ pub(crate) async fn refused_write_refreshes_the_topology(manual: &ManualTopology
     let db1 = manual.cluster.host("db1");
     db1.execute(&["SET GLOBAL super_read_only = ON"]).await;
     for in_a_statement in [true, false] {
-        let asked = wait_for("the session is idle", LIMIT, async || idle_session(manual, &before).await).await;
-        let refused = match in_a_statement {
-            true => connection.query_drop(WRITE).await.expect_err("db1 is read-only").to_string(),
-            false => at_login.get_connection().await.expect_err("db1 is read-only").to_string(),
-        };
-        assert!(refused.contains("1290"), "{refused}");
-        wait_for("ZooKeeper is queried again", LIMIT, async || match idle_session(manual, &before).await? {
-            now if now.number != asked.number => Ok(()),
-            same => Err(format!("{same:?}")),
+        let asked = wait_for("the session is idle", LIMIT, async || {
+            idle_session(manual, &before).await
         })
         .await;
-        assert!(group.server("db1").is_some_and(|db1| db1.is_writable()), "the server's state overrode `topology`");
+        let refused = match in_a_statement {
+            true => connection
+                .query_drop(WRITE)
+                .await
+                .expect_err("db1 is read-only")
+                .to_string(),
+            false => at_login
+                .get_connection()
+                .await
+                .expect_err("db1 is read-only")
+                .to_string(),
+        };
+        assert!(refused.contains("1290"), "{refused}");
+        wait_for("ZooKeeper is queried again", LIMIT, async || {
+            match idle_session(manual, &before).await? {
+                now if now.number != asked.number => Ok(()),
+                same => Err(format!("{same:?}")),
+            }
+        })
+        .await;
+        assert!(
+            group.server("db1").is_some_and(|db1| db1.is_writable()),
+            "the server's state overrode `topology`"
+        );
     }
-    db1.execute(&["SET GLOBAL super_read_only = OFF", "SET GLOBAL read_only = OFF"]).await;
+    db1.execute(&["SET GLOBAL super_read_only = OFF", "SET GLOBAL read_only = OFF"])
+        .await;
 }
 
 /// A primary that is about to switch over gets no readers, because they would soon be disconnected.
@@ -332,14 +442,19 @@ pub(crate) async fn without_zookeeper_the_last_topology_stays(manual: &ManualTop
     .await;
     assert_eq!(watcher.age(), Duration::ZERO);
     manual.start_draining().await;
-    wait_for("no server is writable", LIMIT, async || match group.server("db1").is_some_and(|db1| db1.is_writable()) {
-        true => Err("db1 is still writable".to_owned()),
-        false => Ok(()),
+    wait_for("no server is writable", LIMIT, async || {
+        match group.server("db1").is_some_and(|db1| db1.is_writable()) {
+            true => Err("db1 is still writable".to_owned()),
+            false => Ok(()),
+        }
     })
     .await;
     readers_stay_with_the_replica(&watcher, &router).await;
     let cached = serde_json::to_value(watcher.last_topology()).expect("the topology can be serialized");
-    assert!(cached["topology"]["closing"].is_null(), "the cached topology includes an old switchover: {cached}");
+    assert!(
+        cached["topology"]["closing"].is_null(),
+        "the cached topology includes an old switchover: {cached}"
+    );
     manual.cluster.hosts.iter().for_each(|host| host.kill(Kind::Zookeeper));
     wait_for("the disconnect is detected", LIMIT, async || match watcher.age() {
         Duration::ZERO => Err(format!("{watcher:?}")),
@@ -347,7 +462,10 @@ pub(crate) async fn without_zookeeper_the_last_topology_stays(manual: &ManualTop
     })
     .await;
     let mut connection = group.get_connection().await.expect("db1 is still writable");
-    connection.query_drop("INSERT INTO t (id) VALUES (2)").await.expect("db1 is still writable");
+    connection
+        .query_drop("INSERT INTO t (id) VALUES (2)")
+        .await
+        .expect("db1 is still writable");
     router.writes().await.expect("the router still forwards to db1");
     let same_folder = json!({"state_dir": router.state});
     drop(router);

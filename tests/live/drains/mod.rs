@@ -32,9 +32,11 @@ async fn count_rows(cluster: &Cluster) -> u64 {
 /// Waits until `count` more rows have been written.
 async fn wait_for_rows(cluster: &Cluster, count: u64) {
     let wanted = count_rows(cluster).await + count;
-    wait_for("the application writes", LIMIT, async || match count_rows(cluster).await {
-        rows if rows >= wanted => Ok(()),
-        rows => Err(format!("{rows} of {wanted} rows")),
+    wait_for("the application writes", LIMIT, async || {
+        match count_rows(cluster).await {
+            rows if rows >= wanted => Ok(()),
+            rows => Err(format!("{rows} of {wanted} rows")),
+        }
     })
     .await;
 }
@@ -103,7 +105,12 @@ fn library_sees_no_error_in_switchovers() {
         switch_over(&cluster, "idle", 3, 0).await;
         let primary = GroupDataSource::new(&ZkWatcher::start(options(&cluster)), app(), ActiveDsSelector);
         let pool = ConnectionPool::new(primary, PoolOptions::default().max(16));
-        let mut writers = Writers { pool, next_id: Arc::default(), stopped: Arc::default(), tasks: JoinSet::new() };
+        let mut writers = Writers {
+            pool,
+            next_id: Arc::default(),
+            stopped: Arc::default(),
+            tasks: JoinSet::new(),
+        };
         writers.add(|pool, insert| async move {
             let pause = tokio::time::sleep(Duration::from_millis(5));
             let mut connection = pool.get_connection().await.expect("a primary is available");
@@ -130,7 +137,11 @@ fn library_sees_no_error_in_switchovers() {
 }
 
 async fn wait_for_announcement(cluster: &Cluster) {
-    cluster.wait_for_topology("the switchover is announced", LIMIT, |topology| topology["closing"] == true).await;
+    cluster
+        .wait_for_topology("the switchover is announced", LIMIT, |topology| {
+            topology["closing"] == true
+        })
+        .await;
 }
 
 /// The test bed's writer ignores the announcement, and keeps writing throughout.
@@ -138,21 +149,43 @@ async fn wait_for_announcement(cluster: &Cluster) {
 #[ignore = "needs servers"]
 fn switchover_waits_for_an_open_transaction_until_the_timeout() {
     run("drain_timeout", async |sandbox| {
-        let bed = TestBed::start(&sandbox, lossless().standalone().set("db1", "switchover.drain_timeout", "1m")).await;
+        let bed = TestBed::start(
+            &sandbox,
+            lossless().standalone().set("db1", "switchover.drain_timeout", "1m"),
+        )
+        .await;
         let cluster = &bed.cluster;
         let mut open = cluster.host("db1").hold("BEGIN").await;
-        let plan = cluster.subcommand("db3", &["promote", "db2", "--dry-run"]).await.expect_code(0);
-        assert!(plan.stdout.contains("for 1 open transaction(s) on db1"), "{}", plan.stdout);
+        let plan = cluster
+            .subcommand("db3", &["promote", "db2", "--dry-run"])
+            .await
+            .expect_code(0);
+        assert!(
+            plan.stdout.contains("for 1 open transaction(s) on db1"),
+            "{}",
+            plan.stdout
+        );
         let commit = async {
             wait_for_announcement(cluster).await;
             bed.writer.wait_for_acknowledged(100).await;
-            open.query_drop("INSERT INTO app.t (id) VALUES (0); COMMIT").await.expect("db1 is still writable");
+            open.query_drop("INSERT INTO app.t (id) VALUES (0); COMMIT")
+                .await
+                .expect("db1 is still writable");
         };
-        let (promoted, ()) = tokio::join!(cluster.subcommand("db3", &["promote", "db2", "--timeout", "50s"]), commit);
+        let (promoted, ()) = tokio::join!(
+            cluster.subcommand("db3", &["promote", "db2", "--timeout", "50s"]),
+            commit
+        );
         promoted.expect_code(0);
         assert_eq!(last_drain(cluster).await["timed_out"], false);
         at_rest(cluster, "db2").await;
-        assert_eq!(cluster.host("db2").value::<u64>("SELECT COUNT(*) FROM app.t WHERE id = 0").await, 1);
+        assert_eq!(
+            cluster
+                .host("db2")
+                .value::<u64>("SELECT COUNT(*) FROM app.t WHERE id = 0")
+                .await,
+            1
+        );
 
         let _abandoned = cluster.host("db2").hold("BEGIN").await;
         let promoted = cluster.subcommand("db3", &["promote", "db3"]).await.expect_code(0);
@@ -167,21 +200,39 @@ fn switchover_waits_for_an_open_transaction_until_the_timeout() {
 #[ignore = "needs servers"]
 fn interrupt_cancels_a_draining_switchover() {
     run("drain_cancelled", async |sandbox| {
-        let bed = TestBed::start(&sandbox, lossless().standalone().set("db1", "switchover.drain_timeout", "1m")).await;
+        let bed = TestBed::start(
+            &sandbox,
+            lossless().standalone().set("db1", "switchover.drain_timeout", "1m"),
+        )
+        .await;
         let cluster = &bed.cluster;
         let mut open = cluster.host("db1").hold("BEGIN").await;
         let line = cluster.subcommand_line("db3", &["promote", "db2", "--timeout", "50s"]);
-        let promote =
-            Command::new(&line[0]).args(&line[1..]).stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+        let promote = Command::new(&line[0])
+            .args(&line[1..])
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
         wait_for_announcement(cluster).await;
         let pid = Pid::from_raw(promote.id().unwrap().try_into().unwrap()).unwrap();
         kill_process(pid, Signal::INT).unwrap();
         let output = promote.wait_with_output().await.unwrap();
         let text = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.code() == Some(1) && text.contains("was cancelled"), "{}: {text}", output.status);
+        assert!(
+            output.status.code() == Some(1) && text.contains("was cancelled"),
+            "{}: {text}",
+            output.status
+        );
 
-        cluster.wait_for_topology("the announcement is withdrawn", LIMIT, |topology| topology["closing"] != true).await;
-        open.query_drop("INSERT INTO app.t (id) VALUES (0); COMMIT").await.expect("db1 is still writable");
+        cluster
+            .wait_for_topology("the announcement is withdrawn", LIMIT, |topology| {
+                topology["closing"] != true
+            })
+            .await;
+        open.query_drop("INSERT INTO app.t (id) VALUES (0); COMMIT")
+            .await
+            .expect("db1 is still writable");
         at_rest(cluster, "db1").await;
         bed.end().await;
     });
@@ -198,14 +249,22 @@ fn switchover_aborted_follows_pre_demote_after_a_veto_and_an_agent_crash() {
         let folder = sandbox.folder().to_owned();
         let mut options = lossless().standalone().set("db1", "switchover.drain_timeout", "1m");
         for event in ["pre_demote", "switchover_aborted", "post_demote"] {
-            options = options.set("db1", &format!("hooks.{event}"), json!(["sh", "-c", HOOK_SCRIPT, folder]));
+            options = options.set(
+                "db1",
+                &format!("hooks.{event}"),
+                json!(["sh", "-c", HOOK_SCRIPT, folder]),
+            );
         }
         let bed = TestBed::start(&sandbox, options).await;
         let (cluster, db1) = (&bed.cluster, bed.cluster.host("db1"));
         let wait_for_events = async |expected: &[&str]| {
             wait_for(&format!("the hooks {expected:?} have run"), LIMIT, async || {
                 let events = std::fs::read_to_string(folder.join("events")).unwrap_or_default();
-                if events.lines().eq(expected.iter().copied()) { Ok(()) } else { Err(events) }
+                if events.lines().eq(expected.iter().copied()) {
+                    Ok(())
+                } else {
+                    Err(events)
+                }
             })
             .await;
         };
@@ -213,7 +272,11 @@ fn switchover_aborted_follows_pre_demote_after_a_veto_and_an_agent_crash() {
 
         std::fs::write(folder.join("veto"), "").expect("the file can be written");
         let refused = cluster.subcommand("db3", &["promote", "db2"]).await.expect_code(5);
-        assert!(refused.stderr.contains("hooks.pre_demote on db1 failed"), "{}", refused.stderr);
+        assert!(
+            refused.stderr.contains("hooks.pre_demote on db1 failed"),
+            "{}",
+            refused.stderr
+        );
         wait_for_events(&[drain, resume]).await;
         std::fs::remove_file(folder.join("veto")).expect("the file exists");
 
@@ -226,7 +289,10 @@ fn switchover_aborted_follows_pre_demote_after_a_veto_and_an_agent_crash() {
             wait_for_events(&[drain, resume, drain, resume, drain]).await;
             drop(open);
         };
-        let (promoted, ()) = tokio::join!(cluster.subcommand("db3", &["promote", "db2", "--timeout", "50s"]), crash);
+        let (promoted, ()) = tokio::join!(
+            cluster.subcommand("db3", &["promote", "db2", "--timeout", "50s"]),
+            crash
+        );
         promoted.expect_code(0);
         at_rest(cluster, "db2").await;
         wait_for_events(&[drain, resume, drain, resume, drain, "post_demote db1 db2"]).await;

@@ -33,13 +33,22 @@ fn attacks() -> Vec<(&'static str, Vec<Step>)> {
         ("short-greeting", vec![send(&GREETING[..20])]),
         ("garbage-key", key(b"\x01garbage")),
         ("empty-key", key(b"")),
-        ("invalid-der", key(b"\x01-----BEGIN PUBLIC KEY-----\nMAA=\n-----END PUBLIC KEY-----\n")),
+        (
+            "invalid-der",
+            key(b"\x01-----BEGIN PUBLIC KEY-----\nMAA=\n-----END PUBLIC KEY-----\n"),
+        ),
         ("huge-key", key(&padded(b"\x01"))),
         ("cleartext", login(&[switch("mysql_clear_password")])),
         ("ed25519", login(&[switch("client_ed25519")])),
         (
             "empty-nonce",
-            login(&[send(b"\xfecaching_sha2_password\0"), Receive, send(b"\x01\x04"), Receive, send(b"\x01key")]),
+            login(&[
+                send(b"\xfecaching_sha2_password\0"),
+                Receive,
+                send(b"\x01\x04"),
+                Receive,
+                send(b"\x01key"),
+            ]),
         ),
         ("second-switch", login(&[native.clone(), Receive, native])),
         ("local-infile", query(&[send(b"\xfb/etc/passwd")])),
@@ -64,7 +73,11 @@ impl Peer {
         for (name, script) in attacks() {
             let listener = TcpListener::bind((ip, 0)).await.expect("a port is free");
             let address = listener.local_addr().expect("the socket is bound").to_string();
-            let peer = Arc::new(Self { name, address, closed: Mutex::default() });
+            let peer = Arc::new(Self {
+                name,
+                address,
+                closed: Mutex::default(),
+            });
             peers.push(peer.clone());
             tokio::spawn(async move {
                 while let Ok((stream, client)) = listener.accept().await {
@@ -83,7 +96,9 @@ impl Peer {
     /// Returns whether a client has sent a statement on a connection that is now closed.
     pub(super) fn was_queried(&self) -> bool {
         let closed = self.closed.lock().expect("not poisoned");
-        closed.iter().any(|(_, received)| String::from_utf8_lossy(received).contains("SET SESSION"))
+        closed
+            .iter()
+            .any(|(_, received)| String::from_utf8_lossy(received).contains("SET SESSION"))
     }
 
     /// Returns the number of closed connections. Panics if one carried a password or the requested file.
@@ -91,7 +106,11 @@ impl Peer {
         let closed = self.closed.lock().expect("not poisoned");
         for (client, received) in closed.iter() {
             let text = String::from_utf8_lossy(received);
-            assert!(!text.contains("secret") && !text.contains("root:"), "{client} sent to {}: {text}", self.name);
+            assert!(
+                !text.contains("secret") && !text.contains("root:"),
+                "{client} sent to {}: {text}",
+                self.name
+            );
         }
         closed.len()
     }
@@ -104,7 +123,10 @@ async fn play(mut stream: TcpStream, script: &[Step], received: &mut Vec<u8>) ->
             Step::Receive => {
                 let header = stream.read_u32_le().await?;
                 sequence = (header >> 24) as u8 + 1;
-                (&mut stream).take((header & 0xff_ffff).into()).read_to_end(received).await?;
+                (&mut stream)
+                    .take((header & 0xff_ffff).into())
+                    .read_to_end(received)
+                    .await?;
             }
             Step::Send(payload) => write_packet(&mut stream, &mut sequence, payload).await?,
         }

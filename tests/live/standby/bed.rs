@@ -11,11 +11,18 @@ use support::{
 use tokio::time::sleep;
 
 pub(super) fn options() -> ClusterOptions {
-    ClusterOptions { own_accounts: true, mysqld: light_mysqld(), ..lossless().standalone().default_timing() }
+    ClusterOptions {
+        own_accounts: true,
+        mysqld: light_mysqld(),
+        ..lossless().standalone().default_timing()
+    }
 }
 
 pub(super) fn writer() -> WriterOptions {
-    WriterOptions { rate: Some(50), ..WriterOptions::default() }
+    WriterOptions {
+        rate: Some(50),
+        ..WriterOptions::default()
+    }
 }
 
 /// Runs a command line on the first host of `cluster`, and restarts each mysqld that a clone ends.
@@ -46,19 +53,33 @@ pub(super) async fn status(host: &Host) -> Result<Value, String> {
 
 /// Waits until `status` on the first host of `cluster` has a problem or a warning with all of `parts`.
 pub(super) async fn reports(cluster: &Cluster, parts: &[&str]) {
-    wait_until_settled(&format!("{} reports {parts:?}", cluster.options.name), LIMIT, async || {
-        let status = status(&cluster.hosts[0]).await?;
-        let text = format!("{} {}", status["problems"], status["warnings"]);
-        if parts.iter().all(|part| text.contains(part)) { Ok(()) } else { Err(text) }
-    })
+    wait_until_settled(
+        &format!("{} reports {parts:?}", cluster.options.name),
+        LIMIT,
+        async || {
+            let status = status(&cluster.hosts[0]).await?;
+            let text = format!("{} {}", status["problems"], status["warnings"]);
+            if parts.iter().all(|part| text.contains(part)) {
+                Ok(())
+            } else {
+                Err(text)
+            }
+        },
+    )
     .await;
 }
 
 /// Returns the primary, or the leader of a standby.
 pub(super) async fn head(cluster: &Cluster) -> &Host {
-    let name =
-        |topology: &Value| topology["primary"].as_str().or(topology["link"]["leader"].as_str()).map(String::from);
-    let topology = cluster.wait_for_topology("it has a primary or a leader", LIMIT, |it| name(it).is_some()).await;
+    let name = |topology: &Value| {
+        topology["primary"]
+            .as_str()
+            .or(topology["link"]["leader"].as_str())
+            .map(String::from)
+    };
+    let topology = cluster
+        .wait_for_topology("it has a primary or a leader", LIMIT, |it| name(it).is_some())
+        .await;
     cluster.host(&name(&topology).expect("checked above"))
 }
 
@@ -68,13 +89,18 @@ pub(super) async fn is_ready(cluster: &Cluster) -> Result<(), String> {
         let status = status(host).await?;
         let is_linked = status["link"].is_null() || status["link"]["switchover_ready"] == true;
         let is_available = |member: &Value| member["state"] != "NA";
-        let is_complete = status["members"].as_array().is_some_and(|all| all.iter().all(is_available));
+        let is_complete = status["members"]
+            .as_array()
+            .is_some_and(|all| all.iter().all(is_available));
         if !(is_linked
             && is_complete
             && status["problems"] == serde_json::json!([])
             && status["failover"]["ready"] == true)
         {
-            return Err(format!("{}: {} {} {}", host.name, status["problems"], status["link"], status["failover"]));
+            return Err(format!(
+                "{}: {} {} {}",
+                host.name, status["problems"], status["link"], status["failover"]
+            ));
         }
     }
     Ok(())
@@ -85,7 +111,12 @@ pub(super) async fn start_empty(cluster: &Cluster) {
     for host in &cluster.hosts {
         let read_only: bool = host.value("SELECT @@super_read_only").await;
         let restore = format!("SET GLOBAL super_read_only={read_only}");
-        let statements = ["SET sql_log_bin=0", "SET GLOBAL super_read_only=OFF", "DROP SCHEMA app", "DROP USER app"];
+        let statements = [
+            "SET sql_log_bin=0",
+            "SET GLOBAL super_read_only=OFF",
+            "DROP SCHEMA app",
+            "DROP USER app",
+        ];
         host.execute(&[&statements[..], &[&restore]].concat()).await;
     }
     cluster.start_agents();
@@ -96,7 +127,9 @@ pub(super) async fn start_empty(cluster: &Cluster) {
 pub(super) async fn create_accounts(source: &Host, standby: &Cluster) {
     for user in standby.hosts.iter().map(|host| standby.options.account(&host.name)) {
         let create = format!("CREATE USER IF NOT EXISTS {user} IDENTIFIED BY 'repl-secret'");
-        source.execute(&[&create, &format!("GRANT REPLICATION SLAVE ON *.* TO {user}")]).await;
+        source
+            .execute(&[&create, &format!("GRANT REPLICATION SLAVE ON *.* TO {user}")])
+            .await;
     }
 }
 
@@ -112,7 +145,11 @@ pub(super) async fn follow_outside(standby: &Cluster, source: &Host, line: &str)
 }
 
 pub(super) fn follow_line(source: &Cluster) -> String {
-    format!("standby follow {} --zookeeper {}", source.options.name, source.ensemble().join(","))
+    format!(
+        "standby follow {} --zookeeper {}",
+        source.options.name,
+        source.ensemble().join(",")
+    )
 }
 
 pub(super) struct Bed {
@@ -131,8 +168,15 @@ impl Bed {
         let writer = support::Writer::start(&sites.east, writer());
         command(&sites.west, &follow_line(&sites.east)).await.expect_code(0);
         let written = writer.stop().await;
-        assert_eq!((written.counts().1, written.counts().2), (0, 0), "the clone disturbed the source");
-        let bed = Self { writers: SiteWriters::start(&sites, [self::writer(), self::writer()]), sites };
+        assert_eq!(
+            (written.counts().1, written.counts().2),
+            (0, 0),
+            "the clone disturbed the source"
+        );
+        let bed = Self {
+            writers: SiteWriters::start(&sites, [self::writer(), self::writer()]),
+            sites,
+        };
         bed.ready().await;
         bed
     }
@@ -168,10 +212,18 @@ pub(super) async fn assert_everywhere(sites: &Sites, written: &Written) {
     let [active, standby] = sites.roles().await;
     assert_nothing_lost(active, written).await;
     for host in &standby.hosts {
-        wait_for(&format!("every acknowledged write is on {}", host.name), LIMIT, async || {
-            let missing = missing(host, &written.acknowledged_ids()).await?;
-            if missing.is_empty() { Ok(()) } else { Err(format!("{} are missing", missing.len())) }
-        })
+        wait_for(
+            &format!("every acknowledged write is on {}", host.name),
+            LIMIT,
+            async || {
+                let missing = missing(host, &written.acknowledged_ids()).await?;
+                if missing.is_empty() {
+                    Ok(())
+                } else {
+                    Err(format!("{} are missing", missing.len()))
+                }
+            },
+        )
         .await;
     }
 }

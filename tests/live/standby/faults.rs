@@ -45,7 +45,12 @@ const FAULTS: [Fault; 11] = [
 fn slug(text: &str) -> String {
     let words = text.split(|c: char| !c.is_alphanumeric());
     let is_fixed = |word: &&str| word.chars().all(char::is_alphabetic) && !["", "east", "west"].contains(word);
-    words.filter(is_fixed).take(16).collect::<Vec<_>>().join("-").to_lowercase()
+    words
+        .filter(is_fixed)
+        .take(16)
+        .collect::<Vec<_>>()
+        .join("-")
+        .to_lowercase()
 }
 
 /// The clusters and their heads before a fault, in the order of [`Side`].
@@ -57,12 +62,19 @@ struct Roles<'a> {
 impl<'a> Roles<'a> {
     async fn of(bed: &'a Bed) -> Self {
         let [active, standby] = bed.sites.roles().await;
-        Self { bed, sides: [(active, head(active).await), (standby, head(standby).await)] }
+        Self {
+            bed,
+            sides: [(active, head(active).await), (standby, head(standby).await)],
+        }
     }
 
     fn replica(&self, side: Side) -> &'a Host {
         let (cluster, head) = self.sides[side as usize];
-        cluster.hosts.iter().find(|host| host.name != head.name).expect("there is a replica")
+        cluster
+            .hosts
+            .iter()
+            .find(|host| host.name != head.name)
+            .expect("there is a replica")
     }
 
     fn inject(&self, fault: Fault) {
@@ -78,7 +90,9 @@ impl<'a> Roles<'a> {
     /// Runs `standby switchover`, and returns its exit code.
     async fn switch_sites(&self) -> i32 {
         let (standby, host) = (self.sides[1].0, self.replica(Side::Standby));
-        command_on(standby, &host.name, "standby switchover --timeout 5s").await.code
+        command_on(standby, &host.name, "standby switchover --timeout 5s")
+            .await
+            .code
     }
 }
 
@@ -109,8 +123,14 @@ async fn recover(bed: &Bed) -> Vec<&'static str> {
         }
         for (cluster, host) in bed.sites.hosts() {
             let status = status(host).await?;
-            let own = status["members"].as_array().into_iter().flatten().find(|member| member["name"] == *host.name);
-            let detail = own.and_then(|member| member["agent"]["detail"].as_str()).unwrap_or_default();
+            let own = status["members"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .find(|member| member["name"] == *host.name);
+            let detail = own
+                .and_then(|member| member["agent"]["detail"].as_str())
+                .unwrap_or_default();
             let detail = format!(
                 "{detail}; {}",
                 status["link"]["obstacle"]
@@ -149,15 +169,27 @@ fn pick<T: Copy>(rng: &mut Rng, all: &[T]) -> T {
 /// Runs a site switchover, and holds the two heads at each new decision. `choose` gets its name, and may return a fault
 /// for that moment. Returns whether it did.
 async fn trial(bed: &Bed, socket: &std::path::Path, mut choose: impl FnMut(&str) -> Option<Fault>) -> bool {
-    let (roles, listener, mut hit) =
-        (Roles::of(bed).await, UnixListener::bind(socket).expect("the path is free"), None);
+    let (roles, listener, mut hit) = (
+        Roles::of(bed).await,
+        UnixListener::bind(socket).expect("the path is free"),
+        None,
+    );
     let debugger = async {
         loop {
-            let (mut agent, mut line) = (BufReader::new(listener.accept().await.expect("an agent").0), String::new());
+            let (mut agent, mut line) = (
+                BufReader::new(listener.accept().await.expect("an agent").0),
+                String::new(),
+            );
             let _ = timeout(Duration::from_millis(500), agent.read_line(&mut line)).await;
             let (name, decision) = line.split_once(' ').unwrap_or_default();
-            let side = roles.sides.iter().position(|(_, head)| head.name == name).filter(|_| hit.is_none());
-            let Some(side) = side.map(|side| [Side::Active, Side::Standby][side]) else { continue };
+            let side = roles
+                .sides
+                .iter()
+                .position(|(_, head)| head.name == name)
+                .filter(|_| hit.is_none());
+            let Some(side) = side.map(|side| [Side::Active, Side::Standby][side]) else {
+                continue;
+            };
             let step = slug(&format!("{side:?} {decision}"));
             if let Some(fault) = choose(&step) {
                 roles.inject(fault);
@@ -177,7 +209,10 @@ async fn trial(bed: &Bed, socket: &std::path::Path, mut choose: impl FnMut(&str)
     let commands = recover(bed).await;
     let has_moved = bed.sites.roles().await[0].options.name == roles.sides[1].0.options.name;
     println!("  moved: {has_moved}, needed {commands:?}");
-    assert!(code == 6 || has_moved == (code == 0), "exit code {code}, but moved: {has_moved}");
+    assert!(
+        code == 6 || has_moved == (code == 0),
+        "exit code {code}, but moved: {has_moved}"
+    );
     assert!(hit.is_some() || code == 0, "a switchover without a fault has failed");
     hit.is_some()
 }
@@ -224,10 +259,21 @@ fn a_fault_at_any_step_of_a_site_switchover_leaves_one_active_cluster() {
         // Some steps occur only if an agent has to wait.
         let (count, mut misses) = (open.len(), 0);
         while !open.is_empty() && misses < 3 {
-            let take = |step: &str| open.iter().position(|(at, _)| *at == step).map(|index| open.remove(index).1);
-            misses = if trial(&bed, &socket, take).await { 0 } else { misses + 1 };
+            let take = |step: &str| {
+                open.iter()
+                    .position(|(at, _)| *at == step)
+                    .map(|index| open.remove(index).1)
+            };
+            misses = if trial(&bed, &socket, take).await {
+                0
+            } else {
+                misses + 1
+            };
         }
-        println!("{} of {count} cases have run; not reached: {open:?}", count - open.len());
+        println!(
+            "{} of {count} cases have run; not reached: {open:?}",
+            count - open.len()
+        );
         assert!(open.len() < count, "no case has run");
         bed.end().await;
     });
@@ -274,9 +320,15 @@ impl Roles<'_> {
             }
         };
         let host = &self.replica(Side::Standby).name;
-        let (promote, ()) = tokio::join!(command_on(standby, host, "standby promote --allow-data-loss"), meanwhile);
+        let (promote, ()) = tokio::join!(
+            command_on(standby, host, "standby promote --allow-data-loss"),
+            meanwhile
+        );
         let may_fail = fault.is_some() || matches!(disaster, Disaster::Blackout(_));
-        assert!(promote.code == 0 || may_fail, "nothing stood in the way of the promotion");
+        assert!(
+            promote.code == 0 || may_fail,
+            "nothing stood in the way of the promotion"
+        );
         if let Disaster::Fenced = disaster {
             for line in ["unfence", "resume"] {
                 command_on(active, &primary.name, line).await.expect_code(0);
@@ -299,10 +351,16 @@ async fn compare_rows(bed: &Bed) -> BTreeSet<u64> {
         for (_, host) in bed.sites.hosts() {
             checksums.push(host.try_query::<(String, u64)>("CHECKSUM TABLE app.t").await?);
         }
-        checksums.iter().all(|it| *it == checksums[0]).then_some(()).ok_or(format!("{checksums:?}"))
+        checksums
+            .iter()
+            .all(|it| *it == checksums[0])
+            .then_some(())
+            .ok_or(format!("{checksums:?}"))
     })
     .await;
-    missing(&bed.sites.east.hosts[0], &bed.writers.so_far().acknowledged_ids()).await.expect("the server answers")
+    missing(&bed.sites.east.hosts[0], &bed.writers.so_far().acknowledged_ids())
+        .await
+        .expect("the server answers")
 }
 
 /// One or two faults at a time, often during a site switchover, and in every fourth round a lost site. `LASTING=1800`
@@ -344,17 +402,29 @@ fn chaos_on_two_sites_loses_only_what_a_forced_promotion_gives_up() {
                 lost.len()
             );
             if !lost.is_empty() {
-                let received = received.filter(|_| has_moved).expect("writes were lost without a forced promotion");
+                let received = received
+                    .filter(|_| has_moved)
+                    .expect("writes were lost without a forced promotion");
                 let writes = bed.writers.so_far().writes;
                 assert!(lost.is_disjoint(&received), "the standby has lost writes that it had");
-                assert!(lost.iter().all(|id| writes[id].host == roles.sides[0].1.name), "the new site has lost writes");
-                assert!(commands.contains(&"standby follow"), "the old site has dropped its writes unasked");
+                assert!(
+                    lost.iter().all(|id| writes[id].host == roles.sides[0].1.name),
+                    "the new site has lost writes"
+                );
+                assert!(
+                    commands.contains(&"standby follow"),
+                    "the old site has dropped its writes unasked"
+                );
             }
             given_up.extend(lost);
         }
         let (mut written, probed) = bed.writers.stop().await;
         probed.assert_one_writer();
-        println!("{} writes were acknowledged, and {} given up", written.counts().0, given_up.len());
+        println!(
+            "{} writes were acknowledged, and {} given up",
+            written.counts().0,
+            given_up.len()
+        );
         written.writes.retain(|id, _| !given_up.contains(id));
         assert_everywhere(&bed.sites, &written).await;
     });
@@ -362,7 +432,9 @@ fn chaos_on_two_sites_loses_only_what_a_forced_promotion_gives_up() {
 
 async fn inject_at_random(roles: &Roles<'_>, rng: &mut Rng) {
     let switches = rng.percent(50);
-    let faults: Vec<_> = (0..rng.between(1, 3)).map(|_| (rng.between(0, 1000), pick(rng, &FAULTS))).collect();
+    let faults: Vec<_> = (0..rng.between(1, 3))
+        .map(|_| (rng.between(0, 1000), pick(rng, &FAULTS)))
+        .collect();
     let length = Duration::from_millis(rng.between(500, 10_000));
     println!("{faults:?} for {length:?}, during a site switchover: {switches}");
     let injection = async {
@@ -372,5 +444,11 @@ async fn inject_at_random(roles: &Roles<'_>, rng: &mut Rng) {
         }
         sleep(length).await;
     };
-    tokio::join!(injection, async { if switches { Some(roles.switch_sites().await) } else { None } });
+    tokio::join!(injection, async {
+        if switches {
+            Some(roles.switch_sites().await)
+        } else {
+            None
+        }
+    });
 }

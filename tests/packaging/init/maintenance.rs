@@ -30,20 +30,30 @@ pub(super) fn cluster(zookeeper: &zookeeper::Server) -> [Host; 3] {
     for replica in replicas {
         replica.join(db1, &join, zookeeper);
     }
-    wait_for("both replicas are candidates", || db1.machine.attempt("mysql-ha-agent status | grep 'db2 or db3 would'"));
+    wait_for("both replicas are candidates", || {
+        db1.machine.attempt("mysql-ha-agent status | grep 'db2 or db3 would'")
+    });
     hosts
 }
 
 /// Runs a documented script with the test's MySQL clients.
 pub(super) fn run(host: &Host, script: &str) -> String {
-    let (servers, login) = (servers().display().to_string(), format!("--user=root --socket={}", host.mysql.socket));
+    let (servers, login) = (
+        servers().display().to_string(),
+        format!("--user=root --socket={}", host.mysql.socket),
+    );
     let clients =
         ["mysql", "mysqldump", "mysqlbinlog"].map(|it| format!("{it}() {{ {servers}/bin/{it} {login} \"$@\"; }}\n"));
-    host.machine.shell(&format!("set -e; cd /root; PATH=$PATH:{servers}/bin\n{}{script}", clients.concat()))
+    host.machine.shell(&format!(
+        "set -e; cd /root; PATH=$PATH:{servers}/bin\n{}{script}",
+        clients.concat()
+    ))
 }
 
 pub(super) fn has_rows(host: &Host, written: &Written) {
-    wait_for("every acknowledged write is present", || host.mysql.has_all(&host.machine, written));
+    wait_for("every acknowledged write is present", || {
+        host.mysql.has_all(&host.machine, written)
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -53,7 +63,11 @@ async fn hosts_are_restarted_in_turn() {
     let [db1, db2, db3] = &cluster(&zookeeper);
     let documented = documented::ROLLING_RESTART.text();
     let while_down = format!("systemctl stop mysql && {READY} && systemctl start mysql");
-    let step = documented.split('\'').nth(1).unwrap().replace("systemctl restart mysql", &while_down);
+    let step = documented
+        .split('\'')
+        .nth(1)
+        .unwrap()
+        .replace("systemctl restart mysql", &while_down);
 
     let writer = db1.mysql.start_writer().await;
     run(db2, &step);
@@ -67,8 +81,14 @@ async fn hosts_are_restarted_in_turn() {
     }
 
     // The same holds without the commands, when the units stop as in a shutdown.
-    run(db1, "systemctl stop mysql-ha-handover; systemctl stop mysql-ha-agent mysql-ha-guard; systemctl stop mysql");
-    run(db2, &format!("mysql-ha-agent status | grep 'db1: out of service' && {READY}"));
+    run(
+        db1,
+        "systemctl stop mysql-ha-handover; systemctl stop mysql-ha-agent mysql-ha-guard; systemctl stop mysql",
+    );
+    run(
+        db2,
+        &format!("mysql-ha-agent status | grep 'db1: out of service' && {READY}"),
+    );
     run(db1, "systemctl start mysql mysql-ha-guard mysql-ha-agent");
     wait_for("db1 is back", || db2.machine.attempt("mysql-ha-agent status"));
 }
@@ -85,8 +105,14 @@ async fn replica_is_backed_up_and_restored() {
     has_rows(db3, &none_refused(writer).await);
     run(db3, "! systemctl is-enabled mysql-ha-verify.timer");
     run(db3, &documented::VERIFY_TIMER.text());
-    run(db3, "systemctl list-timers | grep mysql-ha-verify.service && systemctl start mysql-ha-verify.service");
-    run(db3, "mysql-ha-agent status | grep 'data last verified: db1, db2, db3 at'");
+    run(
+        db3,
+        "systemctl list-timers | grep mysql-ha-verify.service && systemctl start mysql-ha-verify.service",
+    );
+    run(
+        db3,
+        "mysql-ha-agent status | grep 'data last verified: db1, db2, db3 at'",
+    );
     run(db3, "mysql-ha-agent promote db3");
     db3.ask("INSERT INTO app.later VALUES (1)");
 }

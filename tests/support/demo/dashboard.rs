@@ -14,9 +14,14 @@ pub(crate) fn listen() -> TcpListener {
 
 /// Starts forwarding, and returns the dashboard's URL.
 pub(crate) fn serve(listener: TcpListener, cluster: &Cluster) -> String {
-    let listener = listener.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listener));
+    let listener = listener
+        .set_nonblocking(true)
+        .and_then(|()| tokio::net::TcpListener::from_std(listener));
     let listener = listener.expect("a bound socket can be registered");
-    let url = format!("http://{}/ui", listener.local_addr().expect("a bound socket has an address"));
+    let url = format!(
+        "http://{}/ui",
+        listener.local_addr().expect("a bound socket has an address")
+    );
     let hosts = cluster.hosts.clone();
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {

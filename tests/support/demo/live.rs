@@ -29,13 +29,19 @@ pub(crate) async fn show(screen: &Screen, cluster: &Cluster, writer: &OnceLock<W
             let running = host.is_running(Kind::Mysqld);
             lines.push(server_line(&host.name, running, &topology, &agent, written.as_ref()));
         }
-        lines.push(written.as_ref().map_or_else(|| "  client  not started".into(), client_line));
+        lines.push(
+            written
+                .as_ref()
+                .map_or_else(|| "  client  not started".into(), client_line),
+        );
         screen.draw(lines);
     }
 }
 
 fn header(topology: &Value) -> String {
-    let epoch = topology["epoch"].as_u64().map_or_else(|| "-".into(), |epoch| epoch.to_string());
+    let epoch = topology["epoch"]
+        .as_u64()
+        .map_or_else(|| "-".into(), |epoch| epoch.to_string());
     format!(
         "\x1b[1m  {:<6}  {:<8} {:<11} {:<8} {:>7} {:>7}   {}\x1b[0m",
         "server",
@@ -50,8 +56,9 @@ fn header(topology: &Value) -> String {
 
 fn server_line(name: &str, running: bool, topology: &Value, agent: &Value, written: Option<&Written>) -> String {
     let state = topology["members"][name]["state"].as_str().unwrap_or("-");
-    let lag =
-        agent["server"]["lag_ms"].as_u64().map_or_else(|| "-".into(), |ms| format!("{:.1} s", ms as f64 / 1000.0));
+    let lag = agent["server"]["lag_ms"]
+        .as_u64()
+        .map_or_else(|| "-".into(), |ms| format!("{:.1} s", ms as f64 / 1000.0));
     let writes = written.map_or(0, |written| written.acknowledged_by(name));
     format!(
         "  {name:<6}  {:<8} {state:<11} {:<8} {writes:>7} {lag:>7}   {}",

@@ -103,7 +103,10 @@ fn report_panics(interrupt: Interrupt, screen: Screen) {
         }
         screen.leave_table();
         let payload = panic.payload();
-        let text = payload.downcast_ref::<String>().map(String::as_str).or(payload.downcast_ref::<&str>().copied());
+        let text = payload
+            .downcast_ref::<String>()
+            .map(String::as_str)
+            .or(payload.downcast_ref::<&str>().copied());
         eprintln!("\nThe demo failed: {}", text.unwrap_or("unknown error"));
     }));
 }

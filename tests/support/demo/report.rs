@@ -18,7 +18,10 @@ pub(crate) struct Mark {
 impl Mark {
     /// Reads both clocks.
     pub(crate) fn now() -> Self {
-        Self { instant: Instant::now(), wall: Timestamp::now() }
+        Self {
+            instant: Instant::now(),
+            wall: Timestamp::now(),
+        }
     }
 }
 
@@ -58,32 +61,64 @@ impl RoleChange<'_> {
             "phase", "took", "at", self.from_what
         );
         for row in self.rows() {
-            let _ = writeln!(text, "  {:<17} {:>9.1} {:>10.1}   {}", row.phase, row.took, row.at, row.what);
+            let _ = writeln!(
+                text,
+                "  {:<17} {:>9.1} {:>10.1}   {}",
+                row.phase, row.took, row.at, row.what
+            );
         }
-        let _ = writeln!(text, "\n  client's write gap          {:.0} ms", millis(self.gap.length()));
+        let _ = writeln!(
+            text,
+            "\n  client's write gap          {:.0} ms",
+            millis(self.gap.length())
+        );
         if self.longest.length() > self.gap.length() {
-            let _ = writeln!(text, "  longest other write gap     {:.0} ms", millis(self.longest.length()));
+            let _ = writeln!(
+                text,
+                "  longest other write gap     {:.0} ms",
+                millis(self.longest.length())
+            );
         }
-        let _ = writeln!(text, "  acknowledged writes lost    {} of {}", self.lost, self.acknowledged);
+        let _ = writeln!(
+            text,
+            "  acknowledged writes lost    {} of {}",
+            self.lost, self.acknowledged
+        );
         text
     }
 
     fn rows(&self) -> Vec<Row> {
         let record = self.record;
-        let (from, to) = (record["from"].as_str().unwrap_or("?"), record["to"].as_str().unwrap_or("?"));
+        let (from, to) = (
+            record["from"].as_str().unwrap_or("?"),
+            record["to"].as_str().unwrap_or("?"),
+        );
         let planned = record["cause"] == "switchover";
         let phase = |name: &str| record["phases"][name].as_f64().unwrap_or(0.0);
         let total: f64 = PHASES.iter().map(|(name, _)| phase(name)).sum();
         // `at` is the end of the last phase; the first one begins when the winner's agent notices.
         let noticed = self.at_of_record() - total;
         let (first, what) = match planned {
-            true => ("lease release", format!("{from} is read-only and released its lease to {to}")),
+            true => (
+                "lease release",
+                format!("{from} is read-only and released its lease to {to}"),
+            ),
             false => ("detection", format!("{to} detected the failure of {from}")),
         };
-        let mut rows = vec![Row { phase: first, took: noticed, at: noticed, what }];
+        let mut rows = vec![Row {
+            phase: first,
+            took: noticed,
+            at: noticed,
+            what,
+        }];
         for (name, label) in PHASES {
             let (took, at) = (phase(name), rows[rows.len() - 1].at + phase(name));
-            rows.push(Row { phase: label, took, at, what: explain(name, planned, to) });
+            rows.push(Row {
+                phase: label,
+                took,
+                at,
+                what: explain(name, planned, to),
+            });
         }
         let gap_over = millis(self.gap.to.saturating_duration_since(self.begin.instant));
         let published = rows[rows.len() - 1].at;

@@ -26,7 +26,10 @@ const KEPT: &str = "\0";
 const RESTART: Duration = Duration::from_secs(5);
 
 /// Runs the front process and returns its exit code.
-#[expect(clippy::zombie_processes, reason = "a keeper that stays outlives the front; init reaps it")]
+#[expect(
+    clippy::zombie_processes,
+    reason = "a keeper that stays outlives the front; init reaps it"
+)]
 pub(crate) fn front(interrupt: &Interrupt, terminal: bool) -> i32 {
     let (output, writer) = std::io::pipe().expect("a pipe can be made");
     let mut keeper = start_keeper(writer, terminal);
@@ -34,7 +37,9 @@ pub(crate) fn front(interrupt: &Interrupt, terminal: bool) -> i32 {
     let bond = keeper.stdin.take();
     let ours = interrupt.clone();
     std::thread::spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime can be built");
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .expect("a runtime can be built");
         runtime.block_on(ours.raised());
         drop(bond);
     });
@@ -51,9 +56,15 @@ fn start_keeper(output: PipeWriter, terminal: bool) -> Child {
     let errors = output.try_clone().expect("a pipe can be shared");
     let mut command = Command::new(program);
     // Redirect both streams. An inherited one would keep `tests/demo --keep | tee log` from ending.
-    command.stdin(Stdio::piped()).stdout(output).stderr(errors).process_group(0);
+    command
+        .stdin(Stdio::piped())
+        .stdout(output)
+        .stderr(errors)
+        .process_group(0);
     command.env(KEEPER, if terminal { "terminal" } else { "lines" });
-    command.spawn().unwrap_or_else(|error| panic!("cannot start the background process: {error}"))
+    command
+        .spawn()
+        .unwrap_or_else(|error| panic!("cannot start the background process: {error}"))
 }
 
 /// Relays the keeper's output. Returns true if it stays running, and false if it exits.
@@ -111,11 +122,18 @@ pub(crate) async fn stay(screen: &Screen, cluster: &Cluster, stage: &Sandbox, da
 /// Writes wrapper scripts for the agent binary and the MySQL client of each host.
 fn write_commands(cluster: &Cluster, folder: &Path) {
     for host in &cluster.hosts {
-        let line: Vec<String> =
-            cluster.subcommand_line(&host.name, &["$@"]).iter().map(|word| format!("\"{word}\"")).collect();
+        let line: Vec<String> = cluster
+            .subcommand_line(&host.name, &["$@"])
+            .iter()
+            .map(|word| format!("\"{word}\""))
+            .collect();
         write_script(&folder.join(&host.name), &format!("exec {}", line.join(" ")));
         let client = repository().join("target/servers/bin/mysql");
-        let line = format!("exec \"{}\" -uroot -S \"{}\" \"$@\"", client.display(), host.socket().display());
+        let line = format!(
+            "exec \"{}\" -uroot -S \"{}\" \"$@\"",
+            client.display(),
+            host.socket().display()
+        );
         write_script(&folder.join(format!("{}-mysql", host.name)), &line);
     }
 }
@@ -127,7 +145,10 @@ fn write_script(path: &Path, line: &str) {
 }
 
 fn commands(folder: &Path, dashboard: &str) -> String {
-    let folder = std::env::current_dir().ok().and_then(|here| folder.strip_prefix(here).ok()).unwrap_or(folder);
+    let folder = std::env::current_dir()
+        .ok()
+        .and_then(|here| folder.strip_prefix(here).ok())
+        .unwrap_or(folder);
     let at = folder.display();
     format!(
         "

@@ -45,7 +45,11 @@ impl Table {
 impl Screen {
     /// `terminal`: whether a table can be drawn.
     pub(crate) fn new(terminal: bool) -> Self {
-        Self(Arc::new(Inner { started: Instant::now(), terminal, table: Mutex::default() }))
+        Self(Arc::new(Inner {
+            started: Instant::now(),
+            terminal,
+            table: Mutex::default(),
+        }))
     }
 
     /// Whether there is a live table.

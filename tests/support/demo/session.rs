@@ -19,14 +19,23 @@ impl Session {
         let router = cluster.start_router(json!({"keep_sessions": true}));
         let connect = async || router.writes().await.map_err(|error| error.to_string());
         let mut conn = wait_for("the router accepts a connection", LIMIT, connect).await;
-        let statement = conn.prep("SELECT CONCAT(?, @@server_id)").await.expect("the statement can be prepared");
-        Self { conn, statement, _router: router }
+        let statement = conn
+            .prep("SELECT CONCAT(?, @@server_id)")
+            .await
+            .expect("the statement can be prepared");
+        Self {
+            conn,
+            statement,
+            _router: router,
+        }
     }
 
     /// Executes the statement, and returns the name of the server that ran it.
     pub(crate) async fn execute(&mut self) -> Result<String, String> {
         let answer = tokio::time::timeout(LIMIT, self.conn.exec_first(&self.statement, ("db",))).await;
-        let row = answer.map_err(|_| format!("no answer within {LIMIT:?}"))?.map_err(|error| error.to_string())?;
+        let row = answer
+            .map_err(|_| format!("no answer within {LIMIT:?}"))?
+            .map_err(|error| error.to_string())?;
         row.ok_or_else(|| "no row".to_owned())
     }
 }

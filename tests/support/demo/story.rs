@@ -31,7 +31,10 @@ pub(crate) struct Verdicts(Vec<Verdict>);
 
 impl Verdicts {
     fn add(&mut self, what: impl Into<String>, held: bool) {
-        self.0.push(Verdict { what: what.into(), held });
+        self.0.push(Verdict {
+            what: what.into(),
+            held,
+        });
     }
 
     /// Whether everything held.
@@ -41,21 +44,42 @@ impl Verdicts {
 
     /// Formats one line per check.
     pub(crate) fn text(&self) -> String {
-        let line =
-            |verdict: &Verdict| format!("  {}  {}\n", if verdict.held { "ok    " } else { "FAILED" }, verdict.what);
+        let line = |verdict: &Verdict| {
+            format!(
+                "  {}  {}\n",
+                if verdict.held { "ok    " } else { "FAILED" },
+                verdict.what
+            )
+        };
         self.0.iter().map(line).collect()
     }
 }
 
 /// Starts three hosts with db1 as the primary. Does not start the agents.
 pub(crate) async fn set_up(screen: &Screen, stage: &Sandbox) -> Cluster {
-    let kind = if stage.can_partition() { "network namespaces" } else { "loopback addresses" };
-    screen.say(&format!("starting three hosts ({kind}), each with mysqld and a ZooKeeper server"));
-    let options = ClusterOptions { name: "demo".into(), ..ClusterOptions::default() };
-    let options = options.set("db1", "zone", "a").set("db2", "zone", "b").set("db3", "zone", "c");
+    let kind = if stage.can_partition() {
+        "network namespaces"
+    } else {
+        "loopback addresses"
+    };
+    screen.say(&format!(
+        "starting three hosts ({kind}), each with mysqld and a ZooKeeper server"
+    ));
+    let options = ClusterOptions {
+        name: "demo".into(),
+        ..ClusterOptions::default()
+    };
+    let options = options
+        .set("db1", "zone", "a")
+        .set("db2", "zone", "b")
+        .set("db3", "zone", "c");
     let cluster = Cluster::start(stage, options.set("*", "failover.durability", "lossless")).await;
     for host in &cluster.hosts {
-        let role = if host.name == "db1" { "primary" } else { "replica of db1" };
+        let role = if host.name == "db1" {
+            "primary"
+        } else {
+            "replica of db1"
+        };
         screen.say(&format!(
             "  {}  {:<12}  MySQL {}, {role}",
             host.name,
@@ -127,7 +151,15 @@ async fn failover(screen: &Screen, cluster: &Cluster, writer: &Writer, verdicts:
     let primary = topology["primary"].as_str().unwrap_or_default().to_owned();
     screen.say(&format!("{primary} is writable"));
     writer.wait_for_acknowledged(A_WHILE).await;
-    let figures = Figures { screen, cluster, writer, title: "failover", from_what: "the kill", begin, before };
+    let figures = Figures {
+        screen,
+        cluster,
+        writer,
+        title: "failover",
+        from_what: "the kill",
+        begin,
+        before,
+    };
     figures.show(&topology, verdicts).await;
     primary
 }
@@ -140,15 +172,22 @@ async fn come_back(screen: &Screen, cluster: &Cluster, primary: &str, verdicts: 
     cluster.wait_for_replica("db1", primary).await;
     let read_only = cluster.host("db1").is_writable().await == Ok(false);
     screen.say(&format!("db1 rejoined as a read-only replica of {primary}"));
-    verdicts.add(format!("the old primary db1 is read-only and replicates from {primary}"), read_only);
+    verdicts.add(
+        format!("the old primary db1 is read-only and replicates from {primary}"),
+        read_only,
+    );
 }
 
 /// Switches over to db1.
 async fn switch_back(screen: &Screen, cluster: &Cluster, writer: &Writer, primary: &str, verdicts: &mut Verdicts) {
     let mut session = Session::open(cluster).await;
-    let first = session.execute().await.unwrap_or_else(|error| panic!("the prepared statement failed: {error}"));
-    screen
-        .say(&format!("a client connects through the router (keep_sessions); its prepared statement runs on {first}"));
+    let first = session
+        .execute()
+        .await
+        .unwrap_or_else(|error| panic!("the prepared statement failed: {error}"));
+    screen.say(&format!(
+        "a client connects through the router (keep_sessions); its prepared statement runs on {first}"
+    ));
     let before = Instant::now();
     writer.wait_for_acknowledged(20).await;
     screen.say("switchover: mysql-ha-agent promote db1");
@@ -166,11 +205,24 @@ async fn switch_back(screen: &Screen, cluster: &Cluster, writer: &Writer, primar
         Err(error) => format!("the prepared statement failed: {error}"),
     });
     let survived = first == primary && second.is_ok_and(|server| server == "db1");
-    verdicts.add("switchover: a connection through the router and its prepared statement survived", survived);
+    verdicts.add(
+        "switchover: a connection through the router and its prepared statement survived",
+        survived,
+    );
     at_rest(cluster, "db1").await;
     writer.wait_for_acknowledged(A_WHILE).await;
-    let topology = cluster.wait_for_topology("db1 is writable", LIMIT, |topology| topology["primary"] == "db1").await;
-    let figures = Figures { screen, cluster, writer, title: "switchover", from_what: "the command", begin, before };
+    let topology = cluster
+        .wait_for_topology("db1 is writable", LIMIT, |topology| topology["primary"] == "db1")
+        .await;
+    let figures = Figures {
+        screen,
+        cluster,
+        writer,
+        title: "switchover",
+        from_what: "the command",
+        begin,
+        before,
+    };
     figures.show(&topology, verdicts).await;
 }
 
@@ -207,26 +259,41 @@ impl Figures<'_> {
         };
         self.screen.print(&change.text());
         self.screen.print("\n");
-        verdicts
-            .add(format!("{}: no acknowledged write lost ({lost} of {})", self.title, acknowledged.len()), lost == 0);
+        verdicts.add(
+            format!(
+                "{}: no acknowledged write lost ({lost} of {})",
+                self.title,
+                acknowledged.len()
+            ),
+            lost == 0,
+        );
     }
 
     /// Waits for an epoch's history record, which is written shortly after `topology`.
     async fn record(&self, epoch: u64) -> Value {
         wait_for(&format!("history/{epoch} is written"), LIMIT, async || {
-            self.cluster.tree.get(&format!("history/{epoch}")).await?.ok_or_else(|| "no such znode".to_owned())
+            self.cluster
+                .tree
+                .get(&format!("history/{epoch}"))
+                .await?
+                .ok_or_else(|| "no such znode".to_owned())
         })
         .await
     }
 }
 
 async fn lost(cluster: &Cluster, host: &str, acknowledged: &BTreeSet<u64>) -> usize {
-    missing(cluster.host(host), acknowledged).await.unwrap_or_else(|failure| panic!("{failure}")).len()
+    missing(cluster.host(host), acknowledged)
+        .await
+        .unwrap_or_else(|failure| panic!("{failure}"))
+        .len()
 }
 
 /// Stops the client and the probe, and runs the final checks.
 async fn close(cluster: &Cluster, writer: OnceLock<Writer>, probe: ReadOnlyProbe, verdicts: &mut Verdicts) {
-    let Some(writer) = writer.into_inner() else { panic!("the client was never started") };
+    let Some(writer) = writer.into_inner() else {
+        panic!("the client was never started")
+    };
     let acknowledged = writer.stop().await.acknowledged_ids();
     let probed = probe.stop().await;
     let answers: usize = cluster.hosts.iter().map(|host| probed.answers(&host.name)).sum();
@@ -238,7 +305,10 @@ async fn close(cluster: &Cluster, writer: OnceLock<Writer>, probe: ReadOnlyProbe
     verdicts.add(what, probed.overlap().is_none() && all_answered);
     for host in &cluster.hosts {
         let lost = settled(cluster, &host.name, &acknowledged).await;
-        verdicts.add(format!("{} has all {} acknowledged writes", host.name, acknowledged.len()), lost == 0);
+        verdicts.add(
+            format!("{} has all {} acknowledged writes", host.name, acknowledged.len()),
+            lost == 0,
+        );
     }
 }
 

@@ -39,17 +39,25 @@ pub fn first(
         Node::Absent => {}
         Node::Present(seen) => {
             let primary = seen.record.primary.as_deref().unwrap_or("none");
-            return Err(format!("the cluster already exists (primary: {primary}); hint: mysql-ha-agent status"));
+            return Err(format!(
+                "the cluster already exists (primary: {primary}); hint: mysql-ha-agent status"
+            ));
         }
         Node::Unreadable { why, .. } => return Err(format!("the topology znode exists but is unreadable: {why}")),
     }
     if let Node::Unreadable { why, .. } = &snapshot.lease {
-        return Err(format!("cannot read the lease znode: {why}; hint: delete it once no server is writable"));
+        return Err(format!(
+            "cannot read the lease znode: {why}; hint: delete it once no server is writable"
+        ));
     }
     let own = findings::agent(snapshot, &candidate.name)?;
-    if own.server.as_ref().is_none_or(|server| server.server_uuid != facts.server_uuid) {
+    if own
+        .server
+        .as_ref()
+        .is_none_or(|server| server.server_uuid != facts.server_uuid)
+    {
         return Err(
-            "the agent with this name is not monitoring this server; hint: check that 'name' is unique".to_owned()
+            "the agent with this name is not monitoring this server; hint: check that 'name' is unique".to_owned(),
         );
     }
     if let Some(why) = problems::dump(own) {
@@ -65,8 +73,10 @@ pub fn first(
                 .to_owned(),
         );
     }
-    if let Some(lease) =
-        snapshot.lease.record().filter(|lease| lease.writes_enabled && !lease.released && lease.name != candidate.name)
+    if let Some(lease) = snapshot
+        .lease
+        .record()
+        .filter(|lease| lease.writes_enabled && !lease.released && lease.name != candidate.name)
     {
         return Err(format!(
             "{} has not released its lease and may still be writable; \
@@ -75,9 +85,16 @@ pub fn first(
         ));
     }
     if let Some(channel) = facts.channel.as_ref().filter(|channel| channel.io == IoThread::Yes) {
-        return Err(format!("this server replicates from {}, which is still running", channel.source));
+        return Err(format!(
+            "this server replicates from {}, which is still running",
+            channel.source
+        ));
     }
-    let mut others = snapshot.agents.values().map(|seen| &seen.record).filter(|agent| agent.name != candidate.name);
+    let mut others = snapshot
+        .agents
+        .values()
+        .map(|seen| &seen.record)
+        .filter(|agent| agent.name != candidate.name);
     let blocker = others.find_map(|agent| bootstrap_blocker(snapshot, agent, facts));
     if let Some(why) = blocker.or_else(|| left_behind(snapshot, facts)) {
         return Err(why);
@@ -87,9 +104,19 @@ pub fn first(
     // Never reuse an epoch if the cluster ran before. The claim increments it again.
     let epoch = snapshot.lease.record().map_or(0, |lease| lease.epoch + 1);
     let durability = alone(candidate, own, facts);
-    let topology =
-        Topology::initial(&candidate.cluster, epoch, &candidate.name, since, Reason::Bootstrap, members, durability);
-    Ok(Topology { primary: None, ..topology })
+    let topology = Topology::initial(
+        &candidate.cluster,
+        epoch,
+        &candidate.name,
+        since,
+        Reason::Bootstrap,
+        members,
+        durability,
+    );
+    Ok(Topology {
+        primary: None,
+        ..topology
+    })
 }
 
 /// Returns why another member prevents the bootstrap, if it does.
@@ -110,11 +137,17 @@ pub(crate) fn bootstrap_blocker(
         let cascades =
             non_sync::source_uuid(snapshot, agent).is_some_and(|uuid| source.server_uuid.as_deref() == Some(uuid));
         if !ours && !cascades {
-            return Some(format!("{} replicates from {}, which is still running", agent.name, source.address));
+            return Some(format!(
+                "{} replicates from {}, which is still running",
+                agent.name, source.address
+            ));
         }
     }
     if server.writable {
-        return Some(format!("{} is writable; hint: make {0} read-only, or use it as the primary", agent.name));
+        return Some(format!(
+            "{} is writable; hint: make {0} read-only, or use it as the primary",
+            agent.name
+        ));
     }
     let more = server.received().subtract(&facts.received());
     (!more.is_empty()).then(|| {
@@ -144,9 +177,15 @@ fn left_behind(snapshot: &ClusterSnapshot, facts: &ServerFacts) -> Option<String
 /// Returns the initial durability record: an empty sync set, and this server's current incarnation.
 fn alone(candidate: &NodeConfig, own: &AgentRecord, facts: &ServerFacts) -> Durability {
     let lossless = candidate.durability == DurabilityMode::Lossless;
-    let mut durability =
-        Durability { degraded: lossless, ..Durability::without_members(candidate.durability_settings()) };
-    let incarnation = own.server.as_ref().map(|server| server.incarnation.clone()).unwrap_or_default();
+    let mut durability = Durability {
+        degraded: lossless,
+        ..Durability::without_members(candidate.durability_settings())
+    };
+    let incarnation = own
+        .server
+        .as_ref()
+        .map(|server| server.incarnation.clone())
+        .unwrap_or_default();
     durability.record_own_incarnation(&candidate.name, incarnation, facts.synced_commits);
     durability
 }

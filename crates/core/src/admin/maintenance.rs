@@ -26,10 +26,21 @@ pub(crate) fn describe(name: &str, entry: &Maintenance) -> String {
         return findings::restore(name, entry.restore.as_ref()).into();
     }
     if entry.stopping.is_some() {
-        return format!("out of service since its shutdown at {}; it returns when mysqld is back", entry.at.0);
+        return format!(
+            "out of service since its shutdown at {}; it returns when mysqld is back",
+            entry.at.0
+        );
     }
-    let until = entry.until.as_ref().map(|until| format!(" until {}", until.0)).unwrap_or_default();
-    let why = if entry.reason.is_empty() { String::new() } else { format!(": {}", entry.reason) };
+    let until = entry
+        .until
+        .as_ref()
+        .map(|until| format!(" until {}", until.0))
+        .unwrap_or_default();
+    let why = if entry.reason.is_empty() {
+        String::new()
+    } else {
+        format!(": {}", entry.reason)
+    };
     format!(
         "in maintenance since {}{until} ({}{why}); hint: mysql-ha-agent maintenance off {name}",
         entry.at.0, entry.by
@@ -41,7 +52,11 @@ pub fn set(snapshot: &ClusterSnapshot, name: &str, entry: Option<Maintenance>) -
     let mut entries: BTreeMap<String, Maintenance> = snapshot.maintenance.record().cloned().unwrap_or_default();
     entries.remove(name);
     entries.extend(entry.map(|entry| (name.to_owned(), entry)));
-    Op::put(Path::Maintenance, Record::Maintenance(entries), snapshot.maintenance.version())
+    Op::put(
+        Path::Maintenance,
+        Record::Maintenance(entries),
+        snapshot.maintenance.version(),
+    )
 }
 
 /// Removes an entry that is over. A member's own agent ends a shutdown, and the primary's ends all others.
@@ -69,13 +84,18 @@ pub(crate) fn end(ctx: &Context<'_>, role: Role) -> Option<Outcome> {
 /// # Errors
 /// It is not, or `topology` is unusable.
 pub fn topology_with<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Result<&'a Topology, String> {
-    let topology =
-        snapshot.topology.record().ok_or("the topology is missing or unreadable; hint: mysql-ha-agent status")?;
+    let topology = snapshot
+        .topology
+        .record()
+        .ok_or("the topology is missing or unreadable; hint: mysql-ha-agent status")?;
     if topology.members.contains_key(name) {
         return Ok(topology);
     }
     let members: Vec<&str> = topology.members.keys().map(String::as_str).collect();
-    Err(format!("{name} is not a member; hint: name one of {}", members.join(", ")))
+    Err(format!(
+        "{name} is not a member; hint: name one of {}",
+        members.join(", ")
+    ))
 }
 
 /// What the other members must still provide during a maintenance.
@@ -98,7 +118,12 @@ pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(),
     let (primary, source) = (topology.primary.as_ref())
         .and_then(|primary| topology.members.get_key_value(primary))
         .ok_or("the cluster has no primary; hint: mysql-ha-agent status")?;
-    let observes = |name: &str| snapshot.agents.get(name).is_some_and(|agent| agent.record.mode == Mode::Observe);
+    let observes = |name: &str| {
+        snapshot
+            .agents
+            .get(name)
+            .is_some_and(|agent| agent.record.mode == Mode::Observe)
+    };
     if observes(name) || observes(primary) {
         return Err("failover.mode is observe, so the agents change nothing".to_owned());
     }
@@ -114,13 +139,22 @@ pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(),
     let promoted = usize::from(name == primary);
     let (durability, remaining) = (&topology.durability, replicas.len().saturating_sub(promoted));
     let lossless = topology.is_lossless();
-    let may_degrade = snapshot.agents.iter().all(|(other, agent)| other == name || !agent.record.never_degrades);
+    let may_degrade = snapshot
+        .agents
+        .iter()
+        .all(|(other, agent)| other == name || !agent.record.never_degrades);
     if needs == Needs::Commits && may_degrade {
         // A degraded primary evicts nobody, so the member's own agent must confirm that it leaves.
-        return findings::agent(snapshot, name).map(drop).map_err(|absent| absent.on(name).into());
+        return findings::agent(snapshot, name)
+            .map(drop)
+            .map_err(|absent| absent.on(name).into());
     }
     if lossless && !durability.is_enough(remaining) {
-        let first = if may_degrade { "" } else { ", which needs degrade.allow_times above 0" };
+        let first = if may_degrade {
+            ""
+        } else {
+            ", which needs degrade.allow_times above 0"
+        };
         return Err(format!(
             "commits would block without {name}: {remaining} of {} required replicas would remain \
              (failover.sync_replicas); hint: add or repair a replica, end another member's maintenance, or do without \
@@ -132,7 +166,13 @@ pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(),
         return Err("durability is degraded; hint: try again when semi-sync has resumed".to_owned());
     }
     // A failover ignores the MySQL version of a non-sync member, and of the old primary.
-    let (mut later, vacant) = (snapshot.clone(), Topology { primary: None, ..topology.clone() });
+    let (mut later, vacant) = (
+        snapshot.clone(),
+        Topology {
+            primary: None,
+            ..topology.clone()
+        },
+    );
     later.agents.remove(name);
     replicas.retain(|agent| candidates::why_not_chosen(&later, &vacant, &agent.name, false).is_none());
     let blocks = |agent: &&AgentRecord| agent.never_degrades && !durability.is_enough(remaining.saturating_sub(1));
@@ -153,7 +193,10 @@ pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(),
 
 /// Returns what a member in maintenance has yet to give up, if anything.
 pub fn why_not_out(snapshot: &ClusterSnapshot, name: &str) -> Option<String> {
-    let member = snapshot.topology.record().and_then(|topology| topology.members.get(name));
+    let member = snapshot
+        .topology
+        .record()
+        .and_then(|topology| topology.members.get(name));
     let Some(member) = member.filter(|_| snapshot.is_usable()) else {
         return Some("the topology is unavailable".to_owned());
     };
@@ -185,11 +228,18 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
     if name == primary {
         return None;
     }
-    let mut damage = agent.server.iter().filter(|server| server.lacks_rows).flat_map(|server| &server.ineligible);
+    let mut damage = agent
+        .server
+        .iter()
+        .filter(|server| server.lacks_rows)
+        .flat_map(|server| &server.ineligible);
     if let Some(problem) = damage.find(|problem| problem.kind == IneligibleKind::Filters) {
         return Some(format!("{name} is not back: {}", problem.why));
     }
-    let is_readable = topology.members.get(name).is_some_and(|member| member.state == MemberState::Read)
+    let is_readable = topology
+        .members
+        .get(name)
+        .is_some_and(|member| member.state == MemberState::Read)
         || verification::withholds_reads(topology, name);
     let replicates = agent.reason == Reason::Replicating && topology::receives(agent);
     let Some(server) = agent.server.as_ref().filter(|_| replicates) else {
@@ -200,7 +250,10 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
         false => server.executed.contains(target),
     };
     if !caught_up || !is_readable {
-        let lag = server.lag_ms.map(|lag| format!(", lag {} s", lag / 1000)).unwrap_or_default();
+        let lag = server
+            .lag_ms
+            .map(|lag| format!(", lag {} s", lag / 1000))
+            .unwrap_or_default();
         return Some(format!("{name} is catching up{lag}"));
     }
     let durability = &topology.durability;
@@ -208,9 +261,17 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
         let votes = topology.standby().is_some() || durability.retains_all(name, &server.incarnation);
         durability.counts_on(name) && server.acknowledging && votes
     } else {
-        let is_local =
-            agent.zone.is_some() && snapshot.agents.get(primary).is_some_and(|p| p.record.zone == agent.zone);
-        let is_remote = |other: &String| snapshot.agents.get(other).is_some_and(|node| node.record.zone != agent.zone);
+        let is_local = agent.zone.is_some()
+            && snapshot
+                .agents
+                .get(primary)
+                .is_some_and(|p| p.record.zone == agent.zone);
+        let is_remote = |other: &String| {
+            snapshot
+                .agents
+                .get(other)
+                .is_some_and(|node| node.record.zone != agent.zone)
+        };
         let others = count_other_acknowledgers(snapshot, topology, name);
         // The sync set leaves out the primary's zone while the others suffice.
         agent.non_sync || (is_local && durability.sync.iter().all(is_remote) && durability.is_enough(others))
@@ -223,10 +284,19 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
 
 /// Returns whether a member's agent reports a problem that waiting is unlikely to resolve.
 pub fn needs_operator(snapshot: &ClusterSnapshot, name: &str) -> bool {
-    snapshot.agents.get(name).map(|agent| &agent.record).is_some_and(|agent| {
-        let reasons = [Reason::WaitingForRejoin, Reason::Diverged, Reason::ReplicationBroken, Reason::NotMember];
-        agent.login_denied
-            || reasons.contains(&agent.reason)
-            || (agent.reason == Reason::Replicating && problems::lacks_data(agent))
-    })
+    snapshot
+        .agents
+        .get(name)
+        .map(|agent| &agent.record)
+        .is_some_and(|agent| {
+            let reasons = [
+                Reason::WaitingForRejoin,
+                Reason::Diverged,
+                Reason::ReplicationBroken,
+                Reason::NotMember,
+            ];
+            agent.login_denied
+                || reasons.contains(&agent.reason)
+                || (agent.reason == Reason::Replicating && problems::lacks_data(agent))
+        })
 }

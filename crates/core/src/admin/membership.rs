@@ -28,9 +28,11 @@ pub fn check_removable<'a>(
     }
     let has_primary = topology.primary.is_some() && topology.handover.is_none() && snapshot.master.present().is_some();
     if !has_primary {
-        return Err("the cluster has no primary, and the election may need this member's vote; \
+        return Err(
+            "the cluster has no primary, and the election may need this member's vote; \
              hint: mysql-ha-agent status"
-            .to_owned());
+                .to_owned(),
+        );
     }
     if topology.primary.as_deref() == Some(name) || topology.last_writer.as_deref() == Some(name) {
         return Err(format!("{name} is the primary"));
@@ -76,14 +78,19 @@ pub fn remove(topology: &Versioned<Topology>, snapshot: &ClusterSnapshot, names:
 /// Checks that this member can leave, and returns the primary.
 pub fn may_leave<'a>(me: &str, snapshot: &'a ClusterSnapshot) -> Result<&'a Member, String> {
     let topology = findings::topology(snapshot)?;
-    let name = topology.primary.as_ref().ok_or("the cluster has no primary; hint: mysql-ha-agent status")?;
+    let name = topology
+        .primary
+        .as_ref()
+        .ok_or("the cluster has no primary; hint: mysql-ha-agent status")?;
     if name == me || topology.last_writer.as_deref() == Some(me) {
         return Err(
-            "this server is the primary; hint: start the agent and run 'mysql-ha-agent promote' first".to_owned()
+            "this server is the primary; hint: start the agent and run 'mysql-ha-agent promote' first".to_owned(),
         );
     }
     if topology.standby().is_some() {
-        return Err(format!("this cluster is a standby; hint: stop mysqld, and run 'mysql-ha-agent remove {me}'"));
+        return Err(format!(
+            "this cluster is a standby; hint: stop mysqld, and run 'mysql-ha-agent remove {me}'"
+        ));
     }
     if topology.handover.is_some() || snapshot.master.record().is_none_or(|master| master.name != *name) {
         return Err("a role change is in progress; hint: try again when it has finished".to_owned());
@@ -91,7 +98,10 @@ pub fn may_leave<'a>(me: &str, snapshot: &'a ClusterSnapshot) -> Result<&'a Memb
     if let Some(why) = commits_would_block(me, snapshot) {
         return Err(why);
     }
-    topology.members.get(name).ok_or_else(|| "the primary is missing from the member list".to_owned())
+    topology
+        .members
+        .get(name)
+        .ok_or_else(|| "the primary is missing from the member list".to_owned())
 }
 
 /// Returns why commits would block without this member. Only members that currently acknowledge count, or writes would
@@ -133,6 +143,14 @@ fn drop_members(mut next: Topology, version: i32, snapshot: &ClusterSnapshot, na
     // Delete a stopped agent's node, or the primary would add its host again.
     let agents = snapshot.agents.iter().filter(|(name, _)| names.contains(name));
     ops.extend(agents.map(|(name, agent)| Op::Delete(Path::Agent(name.clone()), agent.version)));
-    ops.extend(snapshot.master.present().map(|master| Op::Check(Path::Master, master.version)));
-    Write { purpose: Purpose::Members, ops }
+    ops.extend(
+        snapshot
+            .master
+            .present()
+            .map(|master| Op::Check(Path::Master, master.version)),
+    );
+    Write {
+        purpose: Purpose::Members,
+        ops,
+    }
 }

@@ -24,7 +24,9 @@ pub struct Options<'a> {
 /// Returns whether there is a primary whose agent can perform a switchover.
 pub fn can_switch_over(ctx: &Context<'_>, topology: &Topology) -> bool {
     let primary = topology.primary.as_ref().and_then(|name| ctx.agent(name));
-    primary.and_then(|agent| agent.server.as_ref()).is_some_and(|server| server.healthy)
+    primary
+        .and_then(|agent| agent.server.as_ref())
+        .is_some_and(|server| server.healthy)
 }
 
 /// Returns the target of a switchover, or why it is refused. Ready replicas rank before those with a transient
@@ -41,19 +43,34 @@ pub fn switchover_target(ctx: &Context<'_>, topology: &Topology, options: Option
         return must_wait(name).map(|_| name.to_owned());
     }
     let rank = |name: &String| {
-        let agent = ctx.agent(name).filter(|_| only_by_name(&ctx.view.snapshot, name).is_none())?;
-        let lag = agent.server.as_ref()?.lag_ms.map_or(Duration::MAX, Duration::from_millis);
+        let agent = ctx
+            .agent(name)
+            .filter(|_| only_by_name(&ctx.view.snapshot, name).is_none())?;
+        let lag = agent
+            .server
+            .as_ref()?
+            .lag_ms
+            .map_or(Duration::MAX, Duration::from_millis);
         // The heartbeat age and received set of a caught-up replica only reflect when it last published.
-        let lag = if lag <= switchover::max_target_lag(ctx) { Duration::ZERO } else { lag };
+        let lag = if lag <= switchover::max_target_lag(ctx) {
+            Duration::ZERO
+        } else {
+            lag
+        };
         Some((must_wait(name).ok()?, lag, Reverse(agent.priority), name.clone()))
     };
     let best = topology.members.keys().filter_map(rank).min();
-    best.map(|(.., name)| name).ok_or_else(|| "no replica can be promoted".to_owned())
+    best.map(|(.., name)| name)
+        .ok_or_else(|| "no replica can be promoted".to_owned())
 }
 
 /// Returns the only server that may lead a manual election, or why it is refused. It needs a quorum unless forced.
 pub fn failover_target(ctx: &Context<'_>, topology: &Topology, options: Options<'_>) -> Result<String, String> {
-    let Options { target, force, allow_newer } = options;
+    let Options {
+        target,
+        force,
+        allow_newer,
+    } = options;
     let is_running = |name: &str| ctx.server_of(name).is_some_and(|server| server.healthy);
     if let Some(name) = target.filter(|name| force && topology.is_detached(name) && is_running(name)) {
         return Ok(name.to_owned());
@@ -72,7 +89,9 @@ pub fn failover_target(ctx: &Context<'_>, topology: &Topology, options: Options<
         }
         _ => {
             let target = target.or_else(|| best_candidate(ctx, topology, allow_newer));
-            target.map(str::to_owned).ok_or_else(|| "no available server can be promoted".to_owned())
+            target
+                .map(str::to_owned)
+                .ok_or_else(|| "no available server can be promoted".to_owned())
         }
     }
 }

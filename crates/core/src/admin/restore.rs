@@ -57,14 +57,22 @@ pub(crate) fn stops_writes<'a>(ctx: &Context<'a>) -> Option<&'a String> {
         return None;
     }
 
-    let phase = RestorePhase::StoppingWrites { epoch: ctx.topology()?.record.epoch };
-    entries.record.keys().find(|name| ctx.view.snapshot.restore_of(name).is_some_and(|it| it.phase == phase))
+    let phase = RestorePhase::StoppingWrites {
+        epoch: ctx.topology()?.record.epoch,
+    };
+    entries
+        .record
+        .keys()
+        .find(|name| ctx.view.snapshot.restore_of(name).is_some_and(|it| it.phase == phase))
 }
 
 /// Holds back the election while a restore has stopped the writes.
 pub(crate) fn await_new_data(ctx: &Context<'_>) -> Option<Outcome> {
     let name = stops_writes(ctx)?;
-    let text = format!("writes are stopped, for at most {} s, by the restore on {name}", WRITE_STOP_LIMIT.as_secs());
+    let text = format!(
+        "writes are stopped, for at most {} s, by the restore on {name}",
+        WRITE_STOP_LIMIT.as_secs()
+    );
     Some(Outcome::wait(Role::Replica, Reason::Restoring, text))
 }
 
@@ -75,10 +83,16 @@ pub(crate) fn await_new_data(ctx: &Context<'_>) -> Option<Outcome> {
 pub fn check_replica(snapshot: &ClusterSnapshot, name: &str) -> Result<(), Finding> {
     let topology = findings::topology(snapshot)?;
     if findings::primary(topology)? == name {
-        return Err(Finding::new(format!("{name} is the {}", topology.title()), "run this command on a replica"));
+        return Err(Finding::new(
+            format!("{name} is the {}", topology.title()),
+            "run this command on a replica",
+        ));
     }
     if !topology.members.contains_key(name) {
-        return Err(Finding::new(format!("{name} is not a member"), "run this command on a replica"));
+        return Err(Finding::new(
+            format!("{name} is not a member"),
+            "run this command on a replica",
+        ));
     }
 
     let own = findings::agent(snapshot, name)?;
@@ -90,7 +104,10 @@ pub fn check_replica(snapshot: &ClusterSnapshot, name: &str) -> Result<(), Findi
             ));
         }
         if agent.record.mode == Mode::Observe && topology.members.contains_key(other) {
-            return Err(Finding::new(format!("failover.mode is observe on {other}"), "use another mode"));
+            return Err(Finding::new(
+                format!("failover.mode is observe on {other}"),
+                "use another mode",
+            ));
         }
     }
     Ok(())
@@ -103,7 +120,12 @@ pub fn check_replica(snapshot: &ClusterSnapshot, name: &str) -> Result<(), Findi
 /// # Errors
 /// The member is not out of service.
 pub fn record(snapshot: &ClusterSnapshot, name: &str, uuid: &str, restore: Restore) -> Result<Vec<Op>, Finding> {
-    let in_service = || Finding::new(format!("{name} is no longer in maintenance"), "see 'mysql-ha-agent status'");
+    let in_service = || {
+        Finding::new(
+            format!("{name} is no longer in maintenance"),
+            "see 'mysql-ha-agent status'",
+        )
+    };
     let entry = snapshot.planned_maintenance(name).ok_or_else(in_service)?;
     if !non_sync::is_outside(snapshot, name) || snapshot.last_writer() == Some(name) {
         return Err(in_service());
@@ -121,9 +143,16 @@ pub fn record(snapshot: &ClusterSnapshot, name: &str, uuid: &str, restore: Resto
     }
 
     // A needless write would invalidate the votes of an election.
-    let topology =
-        if next == old.record { Op::Check(Path::Topology, old.version) } else { Op::set_topology(next, old.version) };
-    let entry = Maintenance { until: None, restore: Some(restore), ..entry.clone() };
+    let topology = if next == old.record {
+        Op::Check(Path::Topology, old.version)
+    } else {
+        Op::set_topology(next, old.version)
+    };
+    let entry = Maintenance {
+        until: None,
+        restore: Some(restore),
+        ..entry.clone()
+    };
     Ok(vec![maintenance::set(snapshot, name, Some(entry)), topology])
 }
 
@@ -147,12 +176,23 @@ pub fn check_promotable<'a>(
         is_recorded && server.healthy && !server.writable && server.received() == *executed && !agent.login_denied
     };
     let Some(server) = agent.server.as_ref().filter(is_current) else {
-        return Err(Finding::new(format!("the agent on {name} does not report the restored server"), "see its log"));
+        return Err(Finding::new(
+            format!("the agent on {name} does not report the restored server"),
+            "see its log",
+        ));
     };
 
     // A detached server reports `Filters`.
-    let ends_with_restore = [IneligibleKind::Filters, IneligibleKind::NoProgress, IneligibleKind::DiskNearlyFull];
-    match server.ineligible.iter().find(|problem| !ends_with_restore.contains(&problem.kind)) {
+    let ends_with_restore = [
+        IneligibleKind::Filters,
+        IneligibleKind::NoProgress,
+        IneligibleKind::DiskNearlyFull,
+    ];
+    match server
+        .ineligible
+        .iter()
+        .find(|problem| !ends_with_restore.contains(&problem.kind))
+    {
         Some(problem) => Err(Finding::new(format!("{name} cannot be promoted: {}", problem.why), "")),
         None => Ok(Promotable(server)),
     }
@@ -173,7 +213,10 @@ pub fn check_policy(node: &NodeConfig, snapshot: &ClusterSnapshot) -> Result<(),
 
     let agent = findings::agent(snapshot, name)?;
     if agent.manually_fenced {
-        return Err(Finding::new(format!("{name} is manually fenced"), "mysql-ha-agent unfence"));
+        return Err(Finding::new(
+            format!("{name} is manually fenced"),
+            "mysql-ha-agent unfence",
+        ));
     }
     if node.priority == 0 || node.non_sync {
         let hint = "set its failover.priority above 0 and replica.sync to true, and reload its agent";
@@ -196,7 +239,11 @@ pub fn writes_stopped(snapshot: &ClusterSnapshot, epoch: u64) -> Option<WritesSt
 
     let is_vacant = topology.record.epoch == epoch && topology.record.primary.is_none();
     let is_released = lease.record.epoch == epoch && lease.record.released;
-    (is_vacant && is_released).then_some(WritesStopped { snapshot, topology, lease })
+    (is_vacant && is_released).then_some(WritesStopped {
+        snapshot,
+        topology,
+        lease,
+    })
 }
 
 /// Returns the transaction after which only the local server can be elected. The servers in
@@ -215,14 +262,20 @@ pub fn replace_data(
 ) -> Vec<Op> {
     let old = &stopped.topology.record;
     let uuid = &server.server_uuid;
-    assert!(lost.of_server(uuid).is_empty(), "invariant: discarded GTIDs are never used again");
+    assert!(
+        lost.of_server(uuid).is_empty(),
+        "invariant: discarded GTIDs are never used again"
+    );
 
     let mut members = old.members.clone();
     members.values_mut().for_each(|member| member.state = MemberState::Na);
     members.insert(node.name.clone(), new_member(&node.address, uuid, MemberState::Na));
 
     let degraded = node.durability == DurabilityMode::Lossless;
-    let mut durability = Durability { degraded, ..Durability::without_members(node.durability_settings()) };
+    let mut durability = Durability {
+        degraded,
+        ..Durability::without_members(node.durability_settings())
+    };
     // Its vote counts although it has lost transactions.
     durability.record_own_incarnation(&node.name, server.incarnation.clone(), true);
 
@@ -235,13 +288,25 @@ pub fn replace_data(
         detached: old.detached.clone(),
         filters: old.filters.clone(),
         link: old.link.clone(),
-        ..Topology::initial(&old.cluster, epoch, &node.name, now, Reason::Restored, members, durability)
+        ..Topology::initial(
+            &old.cluster,
+            epoch,
+            &node.name,
+            now,
+            Reason::Restored,
+            members,
+            durability,
+        )
     };
     next.detach_all_but(&node.name);
     next.discarded = recipients;
 
     // The old watermark has the discarded transactions. The lease stays released, so the promotion need not wait.
-    let lease = Lease { watermark: GtidSet::new(), paused: None, ..stopped.lease.record.clone() };
+    let lease = Lease {
+        watermark: GtidSet::new(),
+        paused: None,
+        ..stopped.lease.record.clone()
+    };
     vec![
         Op::Set(Path::Lease, Record::Lease(lease), stopped.lease.version),
         maintenance::set(stopped.snapshot, &node.name, None),

@@ -101,7 +101,12 @@ pub struct Dispatcher {
 impl Dispatcher {
     /// Starts from the previous process's state files and lease file.
     pub fn restore(persisted: DurableState, inherited: Option<LocalLease>) -> Self {
-        Self { controller: Controller::restore(persisted.clone()), persisted, inherited, last: None }
+        Self {
+            controller: Controller::restore(persisted.clone()),
+            persisted,
+            inherited,
+            last: None,
+        }
     }
 
     /// Returns the lease for the next view. The inherited one applies until this process has held its own.
@@ -119,7 +124,9 @@ impl Dispatcher {
 
     /// Returns when `failover.cooldown` ends, if it is running.
     pub fn cooldown_end(&self, view: &View, now: Moment) -> Option<Moment> {
-        self.controller.cooldown_left(&Context { view, now }).map(|left| now + left)
+        self.controller
+            .cooldown_left(&Context { view, now })
+            .map(|left| now + left)
     }
 
     /// Decides what to do next.
@@ -140,7 +147,11 @@ impl Dispatcher {
                 Action::Mysql(_) if busy.mysql => continue,
                 Action::Mysql(action) => {
                     busy.mysql = true;
-                    Command::Mysql { id: ActionId(now), after: prerequisite(&action), action }
+                    Command::Mysql {
+                        id: ActionId(now),
+                        after: prerequisite(&action),
+                        action,
+                    }
                 }
                 Action::Write(write) if executor.is_none() => Command::Archive(write),
                 Action::Write(_) if busy.zookeeper => {
@@ -158,7 +169,11 @@ impl Dispatcher {
             });
         }
         let last = self.last.replace(decision.clone());
-        let interval = if decision.outcome.urgent { BUSY_INTERVAL } else { IDLE_INTERVAL };
+        let interval = if decision.outcome.urgent {
+            BUSY_INTERVAL
+        } else {
+            IDLE_INTERVAL
+        };
         // `observe` mode must persist nothing that a later run in another mode would rely on.
         let persists = view.config.mode != Mode::Observe;
         let before = std::mem::replace(&mut self.persisted, self.controller.persisted());
@@ -185,7 +200,9 @@ fn prerequisite(action: &MysqlAction) -> Option<Prerequisite> {
 
 /// Returns the server's UUID once it is a member, or has replaced one. A rebuilt server needs a new marker.
 fn managed_uuid(ctx: &Context<'_>) -> Option<String> {
-    let facts = ctx.facts().filter(|_| ctx.member().is_some() || replaced::is_local(ctx))?;
+    let facts = ctx
+        .facts()
+        .filter(|_| ctx.member().is_some() || replaced::is_local(ctx))?;
     // The guard fences a marked, writable server that has no lease in the file. During adoption, the `topology` watch
     // fires before the reply that grants the lease.
     let guarded = facts.super_read_only || ctx.view.lease.as_ref().is_some_and(|lease| lease.writes_enabled);

@@ -56,7 +56,13 @@ impl Execution {
             _ => {}
         }
         let has_new_secrets = server.is_switching_secrets();
-        Self { id, action, started: now, earlier_enabling_writes, has_new_secrets }
+        Self {
+            id,
+            action,
+            started: now,
+            earlier_enabling_writes,
+            has_new_secrets,
+        }
     }
 
     /// Returns the action.
@@ -124,18 +130,48 @@ impl Execution {
                 server.actions.enabling_writes_until = self.earlier_enabling_writes;
             }
         }
-        let failure = Failure { kind, why: error.why, at: now, touched: error.touched };
-        server.actions.record(kind, Returned { id: self.id, result: Err(failure) });
+        let failure = Failure {
+            kind,
+            why: error.why,
+            at: now,
+            touched: error.touched,
+        };
+        server.actions.record(
+            kind,
+            Returned {
+                id: self.id,
+                result: Err(failure),
+            },
+        );
     }
 
     fn record_success(&self, server: &mut Server, result: ActionResult, now: Moment) {
-        let Self { id, action, started, .. } = self;
+        let Self {
+            id, action, started, ..
+        } = self;
         let actions = &mut server.actions;
-        actions.record(action.kind(), Returned { id: *id, result: Ok(now) });
-        let account_change = || Some(AccountChange { action: action.clone(), begun: *started, ended: now });
+        actions.record(
+            action.kind(),
+            Returned {
+                id: *id,
+                result: Ok(now),
+            },
+        );
+        let account_change = || {
+            Some(AccountChange {
+                action: action.clone(),
+                begun: *started,
+                ended: now,
+            })
+        };
         match (action, result) {
             (_, ActionResult::Diverged { extra }) => server.errant = extra.subtract(&server.no_ops),
-            (_, ActionResult::Locked { members }) => actions.locked = Some(LockedFor { members, begun: *started }),
+            (_, ActionResult::Locked { members }) => {
+                actions.locked = Some(LockedFor {
+                    members,
+                    begun: *started,
+                })
+            }
             // A writable server's data is authoritative. GTIDs found errant against an earlier, unfinished promotion
             // would otherwise exclude it from the next election.
             (MysqlAction::EnableWrites { .. }, _) => {

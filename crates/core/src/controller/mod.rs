@@ -64,7 +64,9 @@ macro_rules! enter {
         if !matches!($state, State::$role(_)) {
             *$state = State::$role($new);
         }
-        let State::$role(role) = $state else { unreachable!("the role was just entered") };
+        let State::$role(role) = $state else {
+            unreachable!("the role was just entered")
+        };
         role
     }};
 }
@@ -96,7 +98,11 @@ impl State {
         enter!(
             self,
             Primary,
-            if adopted || promoted { Primary::new_term(promoted.then_some(ctx.now)) } else { Primary::default() }
+            if adopted || promoted {
+                Primary::new_term(promoted.then_some(ctx.now))
+            } else {
+                Primary::default()
+            }
         )
     }
 
@@ -105,7 +111,11 @@ impl State {
     }
 
     fn candidate(&self) -> Option<&Election> {
-        if let Self::Candidate(election) = self { Some(election) } else { None }
+        if let Self::Candidate(election) = self {
+            Some(election)
+        } else {
+            None
+        }
     }
 }
 
@@ -121,7 +131,10 @@ pub struct Controller {
 impl Controller {
     /// Creates the controller of a restarted agent.
     pub fn restore(persisted: DurableState) -> Self {
-        Self { local: LocalState::restore(persisted), ..Self::default() }
+        Self {
+            local: LocalState::restore(persisted),
+            ..Self::default()
+        }
     }
 
     /// Returns the state that must survive an agent restart.
@@ -143,16 +156,24 @@ impl Controller {
             return self.decide(&Context { view, now });
         }
         let assumed = observe::simulated_view(&mut self.simulated, view, now);
-        observe::report_only(self.decide(&Context { view: assumed.as_ref().unwrap_or(view), now }))
+        observe::report_only(self.decide(&Context {
+            view: assumed.as_ref().unwrap_or(view),
+            now,
+        }))
     }
 
     fn decide(&mut self, ctx: &Context<'_>) -> Decision {
         self.observe(ctx);
-        let ruling = self.check_safety(ctx).or_else(|| self.dispatch(ctx)).unwrap_or_else(|| {
-            // `master` and `topology` have different epochs, or a vacancy is not confirmed yet.
-            let text = "waiting to confirm which server is the primary";
-            Outcome::wait(Role::Replica, Reason::WaitingForPrimary, text).urgent().by(Rule::AwaitRoles)
-        });
+        let ruling = self
+            .check_safety(ctx)
+            .or_else(|| self.dispatch(ctx))
+            .unwrap_or_else(|| {
+                // `master` and `topology` have different epochs, or a vacancy is not confirmed yet.
+                let text = "waiting to confirm which server is the primary";
+                Outcome::wait(Role::Replica, Reason::WaitingForPrimary, text)
+                    .urgent()
+                    .by(Rule::AwaitRoles)
+            });
         let decision = self.complete(ctx, ruling);
         assert_safe(ctx, &decision);
         decision
@@ -168,22 +189,38 @@ impl Controller {
     /// Applies the rules that come before any role's. The role does not change while one of them applies.
     fn check_safety(&mut self, ctx: &Context<'_>) -> Option<Ruling> {
         let Self { state, local, .. } = self;
-        let adopting = if let State::Unadopted(unadopted) = state { unadopted.adopting } else { None };
+        let adopting = if let State::Unadopted(unadopted) = state {
+            unadopted.adopting
+        } else {
+            None
+        };
         try_rule!(Rule::UnsupportedServer, safety::unsupported(ctx));
         try_rule!(Rule::DuplicateUuid, safety::duplicate_uuid(ctx));
         try_rule!(Rule::PrepareReplica, adoption::prepare_replica(ctx));
-        try_rule!(Rule::WritableNonMember, safety::unidentified(ctx).or_else(|| safety::writable_non_member(ctx)));
-        try_rule!(Rule::WritableWithoutLease, safety::writable_without_lease(ctx, local, adopting));
+        try_rule!(
+            Rule::WritableNonMember,
+            safety::unidentified(ctx).or_else(|| safety::writable_non_member(ctx))
+        );
+        try_rule!(
+            Rule::WritableWithoutLease,
+            safety::writable_without_lease(ctx, local, adopting)
+        );
         if !local.switchover.is_disabling_writes() {
             try_rule!(Rule::RaiseAckCount, unmanaged::raise_ack_count(ctx, &local.unmanaged));
         }
         if let State::Replica(replica) = state
             && !non_sync::is_local_outside(ctx)
         {
-            try_rule!(Rule::ProbePrimaryWithoutSession, probe::without_session(ctx, replica, local));
+            try_rule!(
+                Rule::ProbePrimaryWithoutSession,
+                probe::without_session(ctx, replica, local)
+            );
         }
         try_rule!(Rule::AwaitZookeeper, safety::no_zookeeper(ctx, local));
-        try_rule!(Rule::UnreadableRecord, safety::unreadable_record(ctx).or_else(|| safety::overwritten_master(ctx)));
+        try_rule!(
+            Rule::UnreadableRecord,
+            safety::unreadable_record(ctx).or_else(|| safety::overwritten_master(ctx))
+        );
         try_rule!(Rule::StrayMaster, safety::stray_master(ctx, local));
         None
     }
@@ -217,7 +254,10 @@ impl Controller {
             return step_without_primary(ctx, state, local, cause);
         }
         let primary = ctx.other_primary()?;
-        try_rule!(Rule::LeaveElection, state.candidate().and_then(|election| state::stop_fetch(ctx, election)));
+        try_rule!(
+            Rule::LeaveElection,
+            state.candidate().and_then(|election| state::stop_fetch(ctx, election))
+        );
         replica::step(ctx, state.become_replica(), local, primary)
     }
 
@@ -226,19 +266,33 @@ impl Controller {
         // Hooks run alongside the other actions and do not delay them.
         let hooks = [
             pre_promote::due(ctx, self.state.candidate().and_then(Election::leading)).map(AwaitedHook::PrePromote),
-            self.local.demotion_hooks.due(ctx, self.local.switchover.demotion(ctx.now)),
+            self.local
+                .demotion_hooks
+                .due(ctx, self.local.switchover.demotion(ctx.now)),
         ];
         outcome.actions.extend(hooks.into_iter().flatten().map(Action::RunHook));
-        outcome.actions.extend(flushing::restore(ctx, &outcome).map(Action::Mysql));
+        outcome
+            .actions
+            .extend(flushing::restore(ctx, &outcome).map(Action::Mysql));
         outcome.withhold_retries(ctx);
         failsafe::record_decision(ctx, &mut self.local.receiver, &outcome);
         let lease = ctx.view.lease.as_ref();
         let heartbeat_write = ctx.may_write() && ctx.writable() && !self.local.switchover.is_disabling_writes();
         let lag = match standby::lag::applies(ctx) {
             true => Lag::Sampled(self.local.source_samples.lag(ctx.now)),
-            false => Lag::ByHeartbeat(ctx.primary_intervals().heartbeat().max(ctx.view.config.heartbeat_interval)),
+            false => Lag::ByHeartbeat(
+                ctx.primary_intervals()
+                    .heartbeat()
+                    .max(ctx.view.config.heartbeat_interval),
+            ),
         };
-        let own_lag = || ctx.view.server.facts.as_ref().and_then(|(facts, at)| lag.of(facts, ctx.now.since(*at)));
+        let own_lag = || {
+            ctx.view
+                .server
+                .facts
+                .as_ref()
+                .and_then(|(facts, at)| lag.of(facts, ctx.now.since(*at)))
+        };
         // To clients and monitoring, the leader of a standby is a replica.
         if outcome.role == Role::Primary && ctx.standby().is_some() {
             outcome.role = Role::Replica;
@@ -274,7 +328,9 @@ impl Controller {
             target_probed_at: switchover::target_probed_at(ctx),
             lag,
             leads_standby: ctx.standby().is_some() && ctx.term().is_some(),
-            link: ctx.link().and_then(|link| standby::report::of_holder(ctx, link, own_lag())),
+            link: ctx
+                .link()
+                .and_then(|link| standby::report::of_holder(ctx, link, own_lag())),
             standby_grace: self.local.witness.grace_left(ctx),
             suspects: match &self.state {
                 State::Replica(replica) => replica.checks.and_then(|checks| checks.suspects(ctx)),
@@ -327,7 +383,10 @@ fn step_without_primary(ctx: &Context<'_>, state: &mut State, local: &mut LocalS
 fn assert_safe(ctx: &Context<'_>, decision: &Decision) {
     for action in &decision.outcome.actions {
         if let Action::Mysql(MysqlAction::EnableWrites { not_after, .. }) = action {
-            assert!(ctx.is_active_side(), "invariant: a standby or a superseded cluster never enables writes");
+            assert!(
+                ctx.is_active_side(),
+                "invariant: a standby or a superseded cluster never enables writes"
+            );
             let lease = ctx.lease().expect("invariant: enabling writes requires a valid lease");
             assert!(
                 lease.writes_enabled && *not_after < lease.until,
@@ -336,7 +395,10 @@ fn assert_safe(ctx: &Context<'_>, decision: &Decision) {
         }
         let claims = matches!(action, Action::Write(write) if write.purpose == Purpose::Claim);
         if claims || matches!(action, Action::Mysql(MysqlAction::EnableWrites { .. })) {
-            assert!(!flushing::is_relaxed(ctx), "invariant: a claim and enabling writes require restored log flushing");
+            assert!(
+                !flushing::is_relaxed(ctx),
+                "invariant: a claim and enabling writes require restored log flushing"
+            );
         }
         if *action == Action::StartUnit {
             let server = &ctx.view.server;
@@ -346,7 +408,9 @@ fn assert_safe(ctx: &Context<'_>, decision: &Decision) {
             );
         }
         if let Action::Mysql(MysqlAction::Clone(_)) = action {
-            let relied_on = ctx.topology().is_none_or(|topology| preconditions::is_relied_on(ctx, &topology.record));
+            let relied_on = ctx
+                .topology()
+                .is_none_or(|topology| preconditions::is_relied_on(ctx, &topology.record));
             let read_only = ctx.facts().is_some_and(|facts| facts.super_read_only);
             let competes = ctx.own_master().is_some() || ctx.may_write() || ctx.own_locks().next().is_some();
             assert!(

@@ -27,9 +27,21 @@ use crate::records::topology;
 
 /// Strips a decision of everything that has an effect.
 pub(super) fn report_only(mut decision: Decision) -> Decision {
-    let actions: Vec<String> = decision.outcome.actions.drain(..).map(|action| describe(&action)).collect();
-    let summary = if actions.is_empty() { "nothing".to_owned() } else { actions.join(", ") };
-    decision.outcome.detail = format!("observe mode; would do: {summary}; decision: {}", decision.outcome.detail);
+    let actions: Vec<String> = decision
+        .outcome
+        .actions
+        .drain(..)
+        .map(|action| describe(&action))
+        .collect();
+    let summary = if actions.is_empty() {
+        "nothing".to_owned()
+    } else {
+        actions.join(", ")
+    };
+    decision.outcome.detail = format!(
+        "observe mode; would do: {summary}; decision: {}",
+        decision.outcome.detail
+    );
     // No action runs, so there is no result to poll for.
     decision.outcome.urgent = false;
     Decision {
@@ -71,23 +83,39 @@ pub(super) fn simulated_view(simulated: &mut Option<Topology>, view: &View, now:
     }
     // Adoption would set `super_read_only` on the replicas that have only `read_only`.
     let mut view = view.clone();
-    for server in view.snapshot.agents.values_mut().filter_map(|agent| agent.record.server.as_mut()) {
+    for server in view
+        .snapshot
+        .agents
+        .values_mut()
+        .filter_map(|agent| agent.record.server.as_mut())
+    {
         server.writable &= !(server.read_only && server.source.is_some());
     }
     if let Some((facts, _)) = &mut view.server.facts {
         facts.super_read_only |= facts.read_only && facts.channel.is_some();
     }
     let view = &view;
-    let agents: Vec<&AgentRecord> = view.snapshot.agents.values().map(|versioned| &versioned.record).collect();
-    let writable: Vec<&AgentRecord> =
-        agents.iter().copied().filter(|agent| agent.server.as_ref().is_some_and(|server| server.writable)).collect();
+    let agents: Vec<&AgentRecord> = view
+        .snapshot
+        .agents
+        .values()
+        .map(|versioned| &versioned.record)
+        .collect();
+    let writable: Vec<&AgentRecord> = agents
+        .iter()
+        .copied()
+        .filter(|agent| agent.server.as_ref().is_some_and(|server| server.writable))
+        .collect();
     if let [primary] = writable[..] {
         // Rebuild each time, because some agents report late. Members stay after their agent disappears.
         let (epoch, members) = match &*simulated {
             Some(previous) if previous.primary.as_ref() == Some(&primary.name) => {
                 (previous.epoch, previous.members.clone())
             }
-            previous => (previous.as_ref().map_or(1, |previous| previous.epoch + 1), BTreeMap::new()),
+            previous => (
+                previous.as_ref().map_or(1, |previous| previous.epoch + 1),
+                BTreeMap::new(),
+            ),
         };
         *simulated = adopted(view, primary, &agents, epoch, members).or(simulated.take());
     }
@@ -95,7 +123,11 @@ pub(super) fn simulated_view(simulated: &mut Option<Topology>, view: &View, now:
     let name = topology.primary.clone()?;
     // Assume that the accounts are recorded. Otherwise recording them would be the only action ever reported.
     let accounts_of = |agent: &&AgentRecord| Some((agent.name.clone(), eviction::reported_users(agent)?));
-    topology.durability.accounts = agents.iter().filter(|agent| agent.name != name).filter_map(accounts_of).collect();
+    topology.durability.accounts = agents
+        .iter()
+        .filter(|agent| agent.name != name)
+        .filter_map(accounts_of)
+        .collect();
     let mut next = view.clone();
     let is_primary = name == view.config.name;
     // A failed primary's agent may still be running, so check the health that it reports.
@@ -107,7 +139,11 @@ pub(super) fn simulated_view(simulated: &mut Option<Topology>, view: &View, now:
         };
         let member = topology.members.get(&name)?;
         let own = master_of(&view.config, topology.epoch, member.server_uuid.clone());
-        let master = Master { name: name.clone(), address: member.address.clone(), ..own };
+        let master = Master {
+            name: name.clone(),
+            address: member.address.clone(),
+            ..own
+        };
         next.snapshot.master = Node::Present(versioned(master, owner, now));
         next.snapshot.lease = Node::Present(versioned(just_renewed(&name, topology.epoch, view), 0, now));
         let until = now + view.config.cooldown.max(view.config.fencing_budget * 4);
@@ -145,7 +181,13 @@ fn just_renewed(name: &str, epoch: u64, view: &View) -> Lease {
 }
 
 fn versioned<T>(record: T, owner: i64, now: Moment) -> Versioned<T> {
-    Versioned { record, version: 0, owner, created: 0, first_seen: now }
+    Versioned {
+        record,
+        version: 0,
+        owner,
+        created: 0,
+        first_seen: now,
+    }
 }
 
 /// The first `topology` as the agent of `primary` would write it.
@@ -169,11 +211,23 @@ fn adopted(
         members.insert(agent.name.clone(), Member { non_sync, ..member });
     }
     let durability = Durability {
-        sync: members.keys().filter(|name| **name != primary.name && !members[*name].non_sync).cloned().collect(),
+        sync: members
+            .keys()
+            .filter(|name| **name != primary.name && !members[*name].non_sync)
+            .cloned()
+            .collect(),
         ..Durability::without_members(view.config.durability_settings())
     };
     // As in a real adoption, a primary needs at least one replica.
     members.values().find(|member| member.state == MemberState::Read)?;
     let since = view.wall.clone();
-    Some(Topology::initial(&view.config.cluster, epoch, &primary.name, since, Reason::Adopted, members, durability))
+    Some(Topology::initial(
+        &view.config.cluster,
+        epoch,
+        &primary.name,
+        since,
+        Reason::Adopted,
+        members,
+        durability,
+    ))
 }

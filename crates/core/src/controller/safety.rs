@@ -22,7 +22,10 @@ use crate::recovery::clone;
 /// Exits without changing anything if the agent cannot manage this server.
 pub(super) fn unsupported(ctx: &Context<'_>) -> Option<Outcome> {
     let bad_setting = || {
-        problems::settings(ctx.facts()?, ctx.view.config.durability).into_iter().next().map(|ineligible| ineligible.why)
+        problems::settings(ctx.facts()?, ctx.view.config.durability)
+            .into_iter()
+            .next()
+            .map(|ineligible| ineligible.why)
     };
     let why = ctx.view.server.unsupported.clone().or_else(bad_setting)?;
     // An existing member still needs its agent, to renew the lease or to fence.
@@ -43,23 +46,33 @@ pub(super) fn duplicate_uuid(ctx: &Context<'_>) -> Option<Outcome> {
         return None; // the newcomer must exit instead
     }
     let renamed = recorded.map(|(name, _)| {
-        let hint =
-            format!("if this server was renamed, set name: {name} in agent.yaml; otherwise {}", findings::NEW_UUID);
+        let hint = format!(
+            "if this server was renamed, set name: {name} in agent.yaml; otherwise {}",
+            findings::NEW_UUID
+        );
         Finding::new(format!("server_uuid {uuid} is already used by {name}"), hint)
     });
     let duplicate = findings::duplicate_uuid(ctx.others(), uuid).or(renamed)?;
-    Some(refuse(Reason::DuplicateUuid, duplicate.and("nothing was changed").into()))
+    Some(refuse(
+        Reason::DuplicateUuid,
+        duplicate.and("nothing was changed").into(),
+    ))
 }
 
 /// Keeps the later rules from fencing an unexpected server until it has answered at `mysql.advertise`. Exits if it does
 /// not, because it may be somebody else's.
 pub(super) fn unidentified(ctx: &Context<'_>) -> Option<Outcome> {
-    let uuid = ctx.unexpected_uuid().filter(|_| ctx.view.server.clone_record.is_none())?;
+    let uuid = ctx
+        .unexpected_uuid()
+        .filter(|_| ctx.view.server.clone_record.is_none())?;
     let has_inherited = ctx.view.lease.as_ref().is_some_and(|lease| lease.inherited);
     if ctx.reading_is_stale() || (ctx.facts()?.super_read_only && !has_inherited) {
         return None;
     }
-    let (found, address) = (format!("this server ({uuid}) is not a member"), &ctx.view.config.address);
+    let (found, address) = (
+        format!("this server ({uuid}) is not a member"),
+        &ctx.view.config.address,
+    );
     match replaced::is_advertised(ctx) {
         Some(true) => None,
         Some(false) => Some(refuse(
@@ -131,19 +144,30 @@ pub(super) fn writable_without_lease(
             Reason::LeaseLost,
             "the contained server has lost the primary role, and cannot become read-only".to_owned(),
         ),
-        _ if ctx.standby().is_some() => (Reason::Standby, "the server is writable in a standby cluster".to_owned()),
+        _ if ctx.standby().is_some() => (
+            Reason::Standby,
+            "the server is writable in a standby cluster".to_owned(),
+        ),
         _ if !ctx.is_active_side() => (Reason::Superseded, "the standby cluster has been promoted".to_owned()),
         (Some(lease), Some(topology)) if lease.epoch != topology.record.epoch => (
             Reason::LeaseLost,
-            format!("epoch {} has started, but this agent's lease is for epoch {}", topology.record.epoch, lease.epoch),
+            format!(
+                "epoch {} has started, but this agent's lease is for epoch {}",
+                topology.record.epoch, lease.epoch
+            ),
         ),
         (Some(lease), _) if lease.writes_enabled => {
             (Reason::LeaseLost, "the lease could not be renewed in time".to_owned())
         }
-        _ => (Reason::WritableWithoutLease, "the server is writable without a lease".to_owned()),
+        _ => (
+            Reason::WritableWithoutLease,
+            "the server is writable without a lease".to_owned(),
+        ),
     };
     Some(
-        Outcome::wait(Role::Replica, reason, format!("{why}; fencing this server")).act(Action::Fence(reason)).urgent(),
+        Outcome::wait(Role::Replica, reason, format!("{why}; fencing this server"))
+            .act(Action::Fence(reason))
+            .urgent(),
     )
 }
 
@@ -156,7 +180,9 @@ fn started_current_epoch(ctx: &Context<'_>) -> bool {
     let master_epoch = ctx.own_master().map(|master| master.record.epoch);
     epoch.is_some()
         && epoch == master_epoch
-        && ctx.lease().is_some_and(|lease| lease.writes_enabled && Some(lease.epoch) < epoch)
+        && ctx
+            .lease()
+            .is_some_and(|lease| lease.writes_enabled && Some(lease.epoch) < epoch)
 }
 
 /// Returns true while a first adoption may be awaiting confirmation. The other members respect the lease it wrote.
@@ -182,10 +208,16 @@ pub(super) fn no_zookeeper(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
             (Role::Unknown, Reason::NoZookeeper, CONTAINED.into())
         }
         // Not urgent: we will see the registration when it appears, and it may never succeed.
-        _ if ctx.view.snapshot.complete => {
-            (Role::Unknown, Reason::Starting, "this agent is not registered in ZooKeeper".into())
-        }
-        _ => (Role::Unknown, Reason::NoZookeeper, "waiting for a ZooKeeper session".into()),
+        _ if ctx.view.snapshot.complete => (
+            Role::Unknown,
+            Reason::Starting,
+            "this agent is not registered in ZooKeeper".into(),
+        ),
+        _ => (
+            Role::Unknown,
+            Reason::NoZookeeper,
+            "waiting for a ZooKeeper session".into(),
+        ),
     };
     Some(Outcome::wait(role, reason, text))
 }
@@ -205,7 +237,10 @@ fn describe_lease(ctx: &Context<'_>, local: &LocalState, lease: &LocalLease) -> 
 
 /// Describes a primary that the failsafe keeps writable after its lease expired.
 fn describe_failsafe(ctx: &Context<'_>) -> String {
-    let sync = ctx.topology().map(|topology| topology.record.durability.sync.join(", ")).unwrap_or_default();
+    let sync = ctx
+        .topology()
+        .map(|topology| topology.record.durability.sync.join(", "))
+        .unwrap_or_default();
     let left = failsafe_deadline(ctx).map(|until| (until - ctx.view.config.fencing_budget).until(ctx.now));
     format!(
         "ZooKeeper is unavailable; writes continue while the sync set ({sync}) acknowledges them \
@@ -231,12 +266,19 @@ pub(super) fn unreadable_record(ctx: &Context<'_>) -> Option<Outcome> {
 
 /// Recreates our `master` after another client has written to it. Renewals fail until then.
 pub(super) fn overwritten_master(ctx: &Context<'_>) -> Option<Outcome> {
-    let (topology, master) = (ctx.term()?.topology, ctx.own_master().filter(|node| node.version != MASTER_VERSION)?);
+    let (topology, master) = (
+        ctx.term()?.topology,
+        ctx.own_master().filter(|node| node.version != MASTER_VERSION)?,
+    );
     let text = "the master znode was overwritten; recreating it";
     let next = master_of(&ctx.view.config, master.record.epoch, ctx.member()?.server_uuid.clone());
     let mut ops = delete_master(topology, master);
     ops.push(Op::Create(Path::Master, Record::Master(next)));
-    Some(Outcome::wait(Role::Primary, Reason::UnreadableRecord, text).write(Purpose::RecreateMaster, ops).urgent())
+    Some(
+        Outcome::wait(Role::Primary, Reason::UnreadableRecord, text)
+            .write(Purpose::RecreateMaster, ops)
+            .urgent(),
+    )
 }
 
 /// Removes a `master` that our session owns without a lease, because it blocks the other members. A transaction that
@@ -248,8 +290,11 @@ pub(super) fn stray_master(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
         return None;
     }
     let epoch = ctx.topology().map(|topology| topology.record.epoch);
-    let has_lease =
-        ctx.view.lease.as_ref().is_some_and(|lease| Some(lease.epoch) == epoch && master.record.epoch == lease.epoch);
+    let has_lease = ctx
+        .view
+        .lease
+        .as_ref()
+        .is_some_and(|lease| Some(lease.epoch) == epoch && master.record.epoch == lease.epoch);
     if has_lease {
         return None;
     }
@@ -261,13 +306,20 @@ pub(super) fn stray_master(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
     // (`docs/internals/hazards.md#2-early-release`).
     let ops = delete_master(ctx.topology()?, master);
     let text = "removing the master node, which this agent owns without a lease";
-    Some(Outcome::wait(Role::Replica, Reason::StrayMaster, text).write(Purpose::DropStrayMaster, ops).urgent())
+    Some(
+        Outcome::wait(Role::Replica, Reason::StrayMaster, text)
+            .write(Purpose::DropStrayMaster, ops)
+            .urgent(),
+    )
 }
 
 /// Every claim rewrites `topology`, but each new `master` has version 0. Without the `topology` check, this could
 /// delete the next holder's node (`docs/internals/hazards.md#1-stale-renewal`).
 fn delete_master(topology: &Versioned<Topology>, master: &Versioned<Master>) -> Vec<Op> {
-    vec![Op::Check(Path::Topology, topology.version), Op::Delete(Path::Master, master.version)]
+    vec![
+        Op::Check(Path::Topology, topology.version),
+        Op::Delete(Path::Master, master.version),
+    ]
 }
 
 /// Returns true if the recorded lease may still be ours, which the next renewal will show.
@@ -280,5 +332,6 @@ fn may_still_hold_lease(ctx: &Context<'_>) -> bool {
     let is_ours = |lease: &Lease| lease.name == config.name && Some(lease.epoch) == epoch && !lease.released;
     // Allow for that transaction and one renewal, each with a read to verify it.
     let timeout = (config.renew_interval + config.op_timeout) * 2;
-    ctx.lease_node().is_some_and(|lease| is_ours(&lease.record) && ctx.now < lease.first_seen + timeout)
+    ctx.lease_node()
+        .is_some_and(|lease| is_ours(&lease.record) && ctx.now < lease.first_seen + timeout)
 }

@@ -21,19 +21,31 @@ pub(super) fn enforced_since(
     unmanaged: &Tracker,
     count: u32,
 ) -> Result<Moment, Option<MysqlAction>> {
-    let Some((facts, read_at)) = &ctx.view.server.facts else { return Err(None) };
+    let Some((facts, read_at)) = &ctx.view.server.facts else {
+        return Err(None);
+    };
     let count = unmanaged.ack_count(count);
     let asked = state.setting.filter(|setting| setting.count == count);
-    let setting = state.setting.insert(asked.unwrap_or(AckCountChange { count, asked: ctx.now, since: None }));
+    let setting = state.setting.insert(asked.unwrap_or(AckCountChange {
+        count,
+        asked: ctx.now,
+        since: None,
+    }));
     let source = facts.semi_sync.source;
     let matches_request = match count {
         0 => source.is_none_or(|source| !source.on),
         _ => facts.semi_sync.waits_for_exactly(count),
     };
 
-    let came_back = ctx.attempts(MysqlKind::AwaitAcknowledgements).since(setting.asked).succeeded_at();
+    let came_back = ctx
+        .attempts(MysqlKind::AwaitAcknowledgements)
+        .since(setting.asked)
+        .succeeded_at();
     let read_since = came_back.is_some_and(|at| *read_at > at);
-    setting.since = setting.since.or(read_since.then_some(*read_at)).filter(|_| matches_request);
+    setting.since = setting
+        .since
+        .or(read_since.then_some(*read_at))
+        .filter(|_| matches_request);
     match setting.since {
         Some(since) => Ok(since),
         None if came_back.is_some() && !read_since => Err(None),
@@ -52,5 +64,10 @@ pub(super) fn confirm_degraded(state: &mut SyncState, topology: &Versioned<Topol
     }
     state.degraded_over = Some(version);
     let text = "degraded: recording the state in ZooKeeper before disabling semi-sync".to_owned();
-    Some(record_durability(topology, topology.record.durability.clone(), Vec::new(), text))
+    Some(record_durability(
+        topology,
+        topology.record.durability.clone(),
+        Vec::new(),
+        text,
+    ))
 }

@@ -47,7 +47,11 @@ fn required_change(ctx: &Context<'_>) -> Option<bool> {
     let lossless = topology.durability.has_sync_set();
     let on = lossless && allowed(ctx);
     // Without the source plugin, semi-sync never activates and we would restart the IO thread endlessly.
-    if on && ctx.agent(&master.record.name).is_some_and(|agent| problems::has(agent, IneligibleKind::SemiSync)) {
+    if on
+        && ctx
+            .agent(&master.record.name)
+            .is_some_and(|agent| problems::has(agent, IneligibleKind::SemiSync))
+    {
         return None;
     }
     let is_correct = match on {

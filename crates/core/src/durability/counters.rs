@@ -44,7 +44,10 @@ impl Counters {
     /// Returns counters for a primary that this process has just adopted, promoted or switched to `lossless`. Nothing
     /// has failed yet, so semi-sync can be enabled without waiting for successes.
     pub(crate) fn never_failed() -> Self {
-        Self { never_failed: true, ..Self::default() }
+        Self {
+            never_failed: true,
+            ..Self::default()
+        }
     }
 
     /// Updates the counters. `received` returns whether enough sync set members have received a GTID set.
@@ -60,7 +63,10 @@ impl Counters {
         // An acknowledgement resets the failures immediately, even if its heartbeat was sent in an earlier period.
         let was_acknowledged = acks.acknowledged > self.last_counted;
         // So does a client's commit, because the heartbeat may be failing.
-        let has_committed = self.executed.back().is_some_and(|(_, set)| acks.executed.count() > set.count());
+        let has_committed = self
+            .executed
+            .back()
+            .is_some_and(|(_, set)| acks.executed.count() > set.count());
         if !degraded && (was_acknowledged || (has_committed && acks.missing.is_none())) {
             self.failures = 0;
         }
@@ -69,11 +75,18 @@ impl Counters {
         }
         let failed = acks.missing.is_some_and(|sent| now.since(sent) >= policy.period);
         // Compare with an older set. Reports always trail a busy primary, which would otherwise stay degraded forever.
-        while self.executed.get(1).is_some_and(|(at, _)| now.since(*at) >= acks.report_age) {
+        while self
+            .executed
+            .get(1)
+            .is_some_and(|(at, _)| now.since(*at) >= acks.report_age)
+        {
             self.executed.pop_front();
         }
-        let succeeded =
-            if degraded { self.executed.front().is_none_or(|(_, set)| received(set)) } else { was_acknowledged };
+        let succeeded = if degraded {
+            self.executed.front().is_none_or(|(_, set)| received(set))
+        } else {
+            was_acknowledged
+        };
         if failed || (degraded && !succeeded) {
             self.failures = self.failures.saturating_add(1);
             (self.successes, self.never_failed) = (0, false);
@@ -106,7 +119,10 @@ mod tests {
     use super::*;
 
     const REPORT_AGE: Duration = Duration::from_secs(3);
-    const POLICY: Policy = Policy { period: Duration::from_secs(2), times: Some(3) };
+    const POLICY: Policy = Policy {
+        period: Duration::from_secs(2),
+        times: Some(3),
+    };
 
     fn at(ms: u64) -> Moment {
         Moment(0) + Duration::from_millis(ms)
@@ -138,7 +154,10 @@ mod tests {
         assert!(!counters.too_many_failures(POLICY), "{counters:?}");
         run(&mut counters, false, now, &[false]);
         assert!(counters.too_many_failures(POLICY), "{counters:?}");
-        assert!(!counters.too_many_failures(Policy { times: None, ..POLICY }), "0: block and never degrade");
+        assert!(
+            !counters.too_many_failures(Policy { times: None, ..POLICY }),
+            "0: block and never degrade"
+        );
     }
 
     #[test]
@@ -153,11 +172,20 @@ mod tests {
     /// The primary writes continuously, and the replicas' reports are a few seconds old.
     #[test]
     fn busy_cluster_is_restored_despite_late_reports() {
-        let upto = |count: u64| format!("3E11FA47-71CA-11E1-9E33-C80AA9429562:1-{count}").parse::<GtidSet>().unwrap();
+        let upto = |count: u64| {
+            format!("3E11FA47-71CA-11E1-9E33-C80AA9429562:1-{count}")
+                .parse::<GtidSet>()
+                .unwrap()
+        };
         let after = |late: u64| {
             let mut counters = Counters::default();
             for now in (1000..30_000).step_by(500) {
-                let acks = AckState { acknowledged: None, missing: None, executed: &upto(now), report_age: REPORT_AGE };
+                let acks = AckState {
+                    acknowledged: None,
+                    missing: None,
+                    executed: &upto(now),
+                    report_age: REPORT_AGE,
+                };
                 counters.observe(
                     POLICY,
                     true,
@@ -187,8 +215,12 @@ mod tests {
             let waits = now < sent + latency_ms;
             let last = if waits { sent.checked_sub(round) } else { Some(sent) };
             let missing = waits.then(|| at(sent));
-            let acks =
-                AckState { acknowledged: last.map(at), missing, executed: &GtidSet::new(), report_age: REPORT_AGE };
+            let acks = AckState {
+                acknowledged: last.map(at),
+                missing,
+                executed: &GtidSet::new(),
+                report_age: REPORT_AGE,
+            };
             counters.observe(POLICY, false, acks, |_| true, at(now));
             counters.too_many_failures(POLICY)
         })

@@ -74,13 +74,19 @@ pub(crate) struct Eviction {
 /// Returns a server's configured and current replication users, or `None` if one of them is unknown.
 pub(crate) fn reported_users(agent: &AgentRecord) -> Option<BTreeSet<String>> {
     let channel_user = agent.server.as_ref()?.source.as_ref().map(|source| &source.user);
-    let users: BTreeSet<String> = channel_user.into_iter().chain([&agent.replication_user]).cloned().collect();
+    let users: BTreeSet<String> = channel_user
+        .into_iter()
+        .chain([&agent.replication_user])
+        .cloned()
+        .collect();
     Some(users).filter(|users| !users.contains(""))
 }
 
 /// Returns true if our recorded accounts, if any, include both the configured user and the channel's.
 pub(super) fn accounts_are_recorded(ctx: &Context<'_>, durability: &Durability) -> bool {
-    let Some(entry) = durability.accounts.get(ctx.me()) else { return true };
+    let Some(entry) = durability.accounts.get(ctx.me()) else {
+        return true;
+    };
     let channel = ctx.channel();
     entry.contains(&ctx.view.config.replication_user) && channel.is_none_or(|channel| entry.contains(&channel.user))
 }
@@ -90,7 +96,12 @@ pub(crate) fn record_accounts(ctx: &Context<'_>) -> Option<Outcome> {
     let topology = as_lossless_leader(ctx)?;
     let durability = &topology.record.durability;
     let (name, version, users) = durability.sync.iter().find_map(|name| {
-        let agent = ctx.view.snapshot.agents.get(name).filter(|agent| agent.record.server.is_some())?;
+        let agent = ctx
+            .view
+            .snapshot
+            .agents
+            .get(name)
+            .filter(|agent| agent.record.server.is_some())?;
         let users = reported_users(&agent.record);
         (durability.accounts.get(name) != users.as_ref()).then_some((name, agent.version, users))
     })?;
@@ -111,7 +122,11 @@ pub(crate) fn record_accounts(ctx: &Context<'_>) -> Option<Outcome> {
 }
 
 fn quote_users<'a>(users: impl IntoIterator<Item = &'a String>) -> String {
-    users.into_iter().map(|user| format!("'{user}'")).collect::<Vec<_>>().join(", ")
+    users
+        .into_iter()
+        .map(|user| format!("'{user}'"))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Returns this member's replication users, provided that no other member uses them.
@@ -124,14 +139,27 @@ pub(crate) fn dedicated_accounts<'a>(
     name: &str,
 ) -> Result<&'a BTreeSet<String>, String> {
     let durability = &topology.durability;
-    let users = durability.accounts.get(name).ok_or("the member's replication account was never recorded")?;
+    let users = durability
+        .accounts
+        .get(name)
+        .ok_or("the member's replication account was never recorded")?;
     let reported = |member: &str| agents.get(member).and_then(|agent| reported_users(&agent.record));
-    let others: BTreeSet<&String> =
-        topology.members.keys().chain(agents.keys()).filter(|member| *member != name).collect();
+    let others: BTreeSet<&String> = topology
+        .members
+        .keys()
+        .chain(agents.keys())
+        .filter(|member| *member != name)
+        .collect();
     let mut sharing = Vec::new();
     for other in others {
-        let other_users: BTreeSet<String> =
-            durability.accounts.get(other).cloned().into_iter().chain(reported(other)).flatten().collect();
+        let other_users: BTreeSet<String> = durability
+            .accounts
+            .get(other)
+            .cloned()
+            .into_iter()
+            .chain(reported(other))
+            .flatten()
+            .collect();
         let configured = agents.get(other).map(|agent| &agent.record.replication_user);
         if durability.sync.contains(other) && other_users.is_empty() && configured.is_none() {
             return Err(format!("the replication account of {other} is unknown"));
@@ -143,12 +171,17 @@ pub(crate) fn dedicated_accounts<'a>(
     if sharing.is_empty() {
         return Ok(users);
     }
-    Err(format!("the replication account {} is shared with {}", quote_users(users), sharing.join(", ")))
+    Err(format!(
+        "the replication account {} is shared with {}",
+        quote_users(users),
+        sharing.join(", ")
+    ))
 }
 
 /// Returns whether a member has no agent, or is stalled and has been asked to stop acknowledging.
 fn is_silent(ctx: &Context<'_>, durability: &Durability, name: &String) -> bool {
-    ctx.agent(name).is_none_or(|agent| stalls::is_stalled(agent) && durability.retiring.contains(name))
+    ctx.agent(name)
+        .is_none_or(|agent| stalls::is_stalled(agent) && durability.retiring.contains(name))
 }
 
 /// Returns a retiring member to evict, and its dedicated accounts. It must have been silent for a lease TTL, and
@@ -161,16 +194,31 @@ fn member_to_evict<'a>(
     let (_, session_timeout) = ctx.connected()?;
     let durability = &topology.durability;
     let agents = &ctx.view.snapshot.agents;
-    ctx.track(&mut state.silent, durability.sync.iter().filter(|name| is_silent(ctx, durability, name)));
+    ctx.track(
+        &mut state.silent,
+        durability.sync.iter().filter(|name| is_silent(ctx, durability, name)),
+    );
     if !durability.is_enforced() || policy::paused_lease(ctx) || ctx.view.snapshot.pause.present().is_some() {
         return None;
     }
-    let silent_too_long =
-        |name: &&String| state.silent.get(*name).is_some_and(|since| ctx.now.since(*since) > session_timeout);
-    let enough_without = |name: &&String| {
-        durability.is_enough(acknowledging_members(ctx, durability).filter(|other| other != name).count())
+    let silent_too_long = |name: &&String| {
+        state
+            .silent
+            .get(*name)
+            .is_some_and(|since| ctx.now.since(*since) > session_timeout)
     };
-    let mut retiring = durability.retiring.iter().filter(silent_too_long).filter(enough_without);
+    let enough_without = |name: &&String| {
+        durability.is_enough(
+            acknowledging_members(ctx, durability)
+                .filter(|other| other != name)
+                .count(),
+        )
+    };
+    let mut retiring = durability
+        .retiring
+        .iter()
+        .filter(silent_too_long)
+        .filter(enough_without);
     retiring.find_map(|name| Some((name, dedicated_accounts(topology, agents, name).ok()?)))
 }
 
@@ -185,15 +233,28 @@ pub(crate) fn evict(ctx: &Context<'_>, state: &mut Evictions) -> Option<Outcome>
     };
     if !durability.is_locked_at(name, ctx.me()) {
         let mut next = durability.clone();
-        next.evicted.entry(name.clone()).or_default().insert(ctx.me().to_owned());
+        next.evicted
+            .entry(name.clone())
+            .or_default()
+            .insert(ctx.me().to_owned());
         let text = format!("recording the eviction of {name} before locking its account");
         return Some(record_durability(topology, next, Vec::new(), text));
     }
     let epoch = topology.record.epoch;
-    let begun = state.eviction.take().filter(|begun| begun.member == *name && begun.epoch == epoch);
+    let begun = state
+        .eviction
+        .take()
+        .filter(|begun| begun.member == *name && begun.epoch == epoch);
     let asked = begun.map_or(ctx.now, |begun| begun.asked);
-    state.eviction = Some(Eviction { member: name.clone(), epoch, asked });
-    let action = MysqlAction::Evict { member: name.clone(), users: users.clone() };
+    state.eviction = Some(Eviction {
+        member: name.clone(),
+        epoch,
+        asked,
+    });
+    let action = MysqlAction::Evict {
+        member: name.clone(),
+        users: users.clone(),
+    };
     let of_this_term = |change: &&AccountChange| change.action == action && change.begun >= asked;
     if let Some(change) = ctx.actions().accounts.as_ref().filter(of_this_term) {
         return remove_evicted(ctx, state, topology, name, users, change.ended);
@@ -218,7 +279,11 @@ fn remove_evicted(
     let (facts, read_at) = ctx.view.server.facts.as_ref()?;
     let uuid = &topology.record.members.get(name)?.server_uuid;
     // If it is still connected, it uses an unrecorded account.
-    if facts.replicas.iter().any(|connected| connected.eq_ignore_ascii_case(uuid)) {
+    if facts
+        .replicas
+        .iter()
+        .any(|connected| connected.eq_ignore_ascii_case(uuid))
+    {
         state.eviction.take_if(|_| retry::EVICT_AGAIN.is_due(since, ctx.now));
         return None;
     }
@@ -270,15 +335,30 @@ pub(crate) fn readmit(ctx: &Context<'_>) -> Option<Outcome> {
     let name = evicted.find(|name| may_connect(ctx, &topology.record, name))?;
     let action = MysqlAction::Readmit { member: name.clone() };
     // Readmission clears this entry. If it is back, a clone brought the lock with it.
-    let locked = ctx.actions().locked.as_ref().is_some_and(|locked| locked.members.contains(name));
-    if locked || ctx.actions().accounts.as_ref().is_none_or(|change| change.action != action) {
+    let locked = ctx
+        .actions()
+        .locked
+        .as_ref()
+        .is_some_and(|locked| locked.members.contains(name));
+    if locked
+        || ctx
+            .actions()
+            .accounts
+            .as_ref()
+            .is_none_or(|change| change.action != action)
+    {
         let text = format!("readmitting {name}: unlocking its replication account");
         return Some(Outcome::wait(Role::Primary, Reason::Primary, text).mysql(action));
     }
     let mut next = durability.clone();
     next.evicted.entry(name.clone()).or_default().remove(ctx.me());
     next.evicted.retain(|_, locked_on| !locked_on.is_empty());
-    Some(record_durability(topology, next, Vec::new(), format!("{name} was readmitted")))
+    Some(record_durability(
+        topology,
+        next,
+        Vec::new(),
+        format!("{name} was readmitted"),
+    ))
 }
 
 /// Ends the delayed login of an evicted member whose agent is back. `STOP REPLICA` waits for that login, so the agent
@@ -296,7 +376,9 @@ pub(crate) fn end_login_delays(ctx: &Context<'_>) -> Option<MysqlAction> {
 
 /// Returns true if this agent's server is failing to replicate from ours.
 fn is_refused(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
-    let Some(source) = agent.server.as_ref().and_then(|server| server.source.as_ref()) else { return false };
+    let Some(source) = agent.server.as_ref().and_then(|server| server.source.as_ref()) else {
+        return false;
+    };
     let own_uuid = ctx.facts().map(|facts| facts.server_uuid.as_str());
     let is_our_replica = source.address == ctx.view.config.address
         || (source.server_uuid.is_some() && source.server_uuid.as_deref() == own_uuid);
@@ -314,14 +396,20 @@ pub(crate) fn recover_locks(ctx: &Context<'_>, state: &mut Evictions) -> Option<
     let current_search = state.lock_search.filter(|(searched_epoch, _)| *searched_epoch == epoch);
     let (_, since) = *state.lock_search.insert(current_search.unwrap_or((epoch, ctx.now)));
     let Some(locked) = ctx.actions().locked.as_ref().filter(|locked| locked.begun >= since) else {
-        let text = format!("{} cannot replicate; checking for accounts locked by an earlier eviction", refused.name);
+        let text = format!(
+            "{} cannot replicate; checking for accounts locked by an earlier eviction",
+            refused.name
+        );
         return Some(Outcome::wait(Role::Primary, Reason::Primary, text).mysql(MysqlAction::FindLocked));
     };
     let is_unrecorded =
         |name: &&String| !durability.is_locked_at(name, ctx.me()) && is_safe_to_readmit(ctx, durability, name);
     let name = locked.members.iter().find(is_unrecorded)?;
     let mut next = durability.clone();
-    next.evicted.entry(name.clone()).or_default().insert(ctx.me().to_owned());
+    next.evicted
+        .entry(name.clone())
+        .or_default()
+        .insert(ctx.me().to_owned());
     let text = format!("the account of {name} is locked by an unrecorded eviction; preparing to readmit it");
     Some(record_durability(topology, next, Vec::new(), text))
 }
@@ -330,7 +418,10 @@ pub(crate) fn recover_locks(ctx: &Context<'_>, state: &mut Evictions) -> Option<
 pub(crate) fn describe(ctx: &Context<'_>) -> Option<String> {
     let topology = as_writable_primary(ctx)?;
     let members = describe_members(&topology.record, &ctx.view.snapshot.agents);
-    members.into_iter().map(|(name, text)| format!("{name}: {text}")).reduce(|all, next| join(&all, &next))
+    members
+        .into_iter()
+        .map(|(name, text)| format!("{name}: {text}"))
+        .reduce(|all, next| join(&all, &next))
 }
 
 /// Returns a message for each member that is evicted or cannot be evicted, keyed by name.
@@ -340,8 +431,12 @@ pub(crate) fn describe_members(
 ) -> BTreeMap<String, String> {
     let durability = &topology.durability;
     // A lock on a former primary does not affect a member that has returned.
-    let locked_on_primary =
-        |locked_on: &BTreeSet<String>| topology.primary.as_ref().is_some_and(|primary| locked_on.contains(primary));
+    let locked_on_primary = |locked_on: &BTreeSet<String>| {
+        topology
+            .primary
+            .as_ref()
+            .is_some_and(|primary| locked_on.contains(primary))
+    };
     let is_evicted = |(name, locked_on): &(&String, &BTreeSet<String>)| {
         !durability.sync.contains(*name) && (locked_on_primary(locked_on) || !agents.contains_key(*name))
     };

@@ -71,11 +71,21 @@ impl History {
         }
         // A standby's transactions all come from the source.
         let primary = match ctx.standby() {
-            Some(_) => ctx.view.server.remote.head.as_ref().map(|head| head.server_uuid.clone()),
+            Some(_) => ctx
+                .view
+                .server
+                .remote
+                .head
+                .as_ref()
+                .map(|head| head.server_uuid.clone()),
             None => ctx.other_primary().map(|primary| primary.server_uuid.clone()),
         };
         let primary = primary.filter(|_| facts.channels.is_empty() && !ctx.is_detached());
-        let retrieved = primary.as_ref().and(ctx.channel()).map(|it| it.retrieved.clone()).unwrap_or_default();
+        let retrieved = primary
+            .as_ref()
+            .and(ctx.channel())
+            .map(|it| it.retrieved.clone())
+            .unwrap_or_default();
         let mut loaded = GtidSet::new();
         let unexplained = std::mem::take(&mut self.unexplained);
         if let Some((process, had, at)) = &self.last
@@ -105,7 +115,9 @@ impl History {
     }
 
     fn track_term(&mut self, ctx: &Context<'_>) {
-        if let Some(topology) = ctx.topology().filter(|node| node.record.writer().is_some_and(|name| name == ctx.me()))
+        if let Some(topology) = ctx
+            .topology()
+            .filter(|node| node.record.writer().is_some_and(|name| name == ctx.me()))
         {
             self.primary_term = Some((topology.record.since.clone(), ctx.now));
         }
@@ -119,7 +131,9 @@ impl History {
     fn check_loaded(&mut self, ctx: &Context<'_>, new: &GtidSet) {
         let (earlier, mut at) = self.loaded.take().unwrap_or_default();
         let loaded = earlier.union(new);
-        let Some(topology) = ctx.topology().map(|node| &node.record) else { return };
+        let Some(topology) = ctx.topology().map(|node| &node.record) else {
+            return;
+        };
         if loaded.is_empty() || ctx.last_writer() != Some(ctx.me()) {
             return;
         }
@@ -127,9 +141,16 @@ impl History {
             at = ctx.view.wall.clone();
         }
 
-        let others = topology.members.keys().filter(|name| *name != ctx.me() && !topology.is_detached(name));
+        let others = topology
+            .members
+            .keys()
+            .filter(|name| *name != ctx.me() && !topology.is_detached(name));
         let reports: Vec<_> = others.map(|name| ctx.server_of(name)).collect();
-        if reports.iter().flatten().any(|server| !server.executed.contains(&loaded)) {
+        if reports
+            .iter()
+            .flatten()
+            .any(|server| !server.executed.contains(&loaded))
+        {
             self.is_broken = true;
         } else if reports.iter().any(Option::is_none) {
             self.loaded = Some((loaded, at));
@@ -139,8 +160,14 @@ impl History {
 
 /// Returns the GTIDs that the primary has gained since it `had` those, and that no replica can receive.
 fn unlogged_gain(ctx: &Context<'_>, had: &GtidSet) -> GtidSet {
-    let Some((facts, topology)) = ctx.facts().zip(ctx.topology()) else { return GtidSet::new() };
-    facts.purged.of_others(&facts.server_uuid).subtract(had).subtract(&topology.record.durability.floor)
+    let Some((facts, topology)) = ctx.facts().zip(ctx.topology()) else {
+        return GtidSet::new();
+    };
+    facts
+        .purged
+        .of_others(&facts.server_uuid)
+        .subtract(had)
+        .subtract(&topology.record.durability.floor)
 }
 
 /// Returns `topology` with the latest sign of an unlogged write on this primary or former primary,
@@ -165,7 +192,8 @@ pub(crate) fn own_watermark<'a>(ctx: &Context<'a>) -> Option<&'a GtidSet> {
 
 /// Returns whether this process has committed a heartbeat without a GTID.
 fn is_unlogged(ctx: &Context<'_>) -> bool {
-    ctx.facts().is_some_and(|facts| ctx.view.server.unlogged_in.as_ref() == Some(&facts.incarnation))
+    ctx.facts()
+        .is_some_and(|facts| ctx.view.server.unlogged_in.as_ref() == Some(&facts.incarnation))
 }
 
 /// Describes why the primary's commits cannot be replicated, if so.
@@ -175,7 +203,9 @@ pub(crate) fn describe_primary(ctx: &Context<'_>) -> Option<&'static str> {
          replica";
     const RESET: &str = "the GTID history was reset (RESET BINARY LOGS AND GTIDS), so no replica can acknowledge; \
          hint: run 'mysql-ha-agent fence' here to fail over without loss, then 'rejoin --clone' and 'unfence'";
-    is_unlogged(ctx).then_some(UNLOGGED).or(ctx.is_detached().then_some(RESET))
+    is_unlogged(ctx)
+        .then_some(UNLOGGED)
+        .or(ctx.is_detached().then_some(RESET))
 }
 
 /// Records a broken history on the primary. Its data is complete, so it keeps its role and the others are detached.
@@ -203,11 +233,24 @@ pub(crate) fn on_primary(ctx: &Context<'_>, history: &mut History, sync: &mut Sy
         // Semi-sync cannot block a commit that is not logged.
         let why = describe_primary(ctx).filter(|_| lossless && ctx.view.config.degrade.times.is_none())?;
         let outcome = Outcome::wait(Role::Primary, Reason::Blocked, format!("writes are disabled: {why}"));
-        return Some(if ctx.writable() { outcome.act(Action::Fence(Reason::Blocked)).exclusive() } else { outcome });
+        return Some(if ctx.writable() {
+            outcome.act(Action::Fence(Reason::Blocked)).exclusive()
+        } else {
+            outcome
+        });
     }
     (sync.degrade, sync.degraded_over) = (Counters::default(), Some(topology.version));
-    let cause = if unlogged { "commits are no longer logged" } else { "the GTID history was reset or edited" };
-    Some(record(ctx, Role::Primary, next, format!("{cause}; there is no failover until a replica is cloned again")))
+    let cause = if unlogged {
+        "commits are no longer logged"
+    } else {
+        "the GTID history was reset or edited"
+    };
+    Some(record(
+        ctx,
+        Role::Primary,
+        next,
+        format!("{cause}; there is no failover until a replica is cloned again"),
+    ))
 }
 
 /// Records that this server's history was changed manually.
@@ -222,8 +265,13 @@ pub(crate) fn detach_self(ctx: &Context<'_>, history: &mut History) -> Option<Ou
 
 fn record(ctx: &Context<'_>, role: Role, next: Topology, text: String) -> Outcome {
     let version = ctx.topology().map_or(0, |topology| topology.version);
-    let ops = vec![incident(ctx, Reason::Diverged, ctx.me(), text.clone()), Op::set_topology(next, version)];
-    Outcome::wait(role, Reason::Diverged, text).write(Purpose::Members, ops).exclusive()
+    let ops = vec![
+        incident(ctx, Reason::Diverged, ctx.me(), text.clone()),
+        Op::set_topology(next, version),
+    ];
+    Outcome::wait(role, Reason::Diverged, text)
+        .write(Purpose::Members, ops)
+        .exclusive()
 }
 
 /// Leaves replication alone while this replica or the primary is detached. MySQL would skip reused GTIDs, or apply

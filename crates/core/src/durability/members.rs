@@ -29,13 +29,16 @@ pub(super) fn as_lossless_leader<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<
         node.record.primary.as_deref() == Some(ctx.me()) && node.record.durability.mode == DurabilityMode::Standby
     };
     let standby = ctx.own_master().and(ctx.topology()).filter(leads);
-    standby.filter(|_| ctx.leased() && ctx.healthy()).or_else(|| as_lossless_primary(ctx))
+    standby
+        .filter(|_| ctx.leased() && ctx.healthy())
+        .or_else(|| as_lossless_primary(ctx))
 }
 
 /// Returns a member's record if it replicates from this server.
 pub(super) fn replica_record<'a>(ctx: &Context<'a>, name: &str) -> Option<&'a AgentRecord> {
     let facts = ctx.facts()?;
-    ctx.agent(name).filter(|agent| topology::replicates_from(agent, &facts.server_uuid))
+    ctx.agent(name)
+        .filter(|agent| topology::replicates_from(agent, &facts.server_uuid))
 }
 
 /// Returns true if a member replicates from this server and reports that it acknowledges.
@@ -62,7 +65,10 @@ pub(crate) fn acknowledging_members<'a>(
 /// Returns a sync set member that commits need, and whose maintenance allows degrading instead.
 pub(super) fn degrades_for<'a>(ctx: &Context<'_>, durability: &'a Durability) -> Option<&'a String> {
     let entry = |name: &str| ctx.view.snapshot.maintenance_of(name);
-    let name = durability.sync.iter().find(|name| entry(name).is_some_and(|entry| entry.degrades))?;
+    let name = durability
+        .sync
+        .iter()
+        .find(|name| entry(name).is_some_and(|entry| entry.degrades))?;
     let staying = acknowledging_members(ctx, durability).filter(|name| entry(name).is_none());
     (!durability.is_enough(staying.count())).then_some(name)
 }
@@ -83,7 +89,10 @@ pub(super) fn record_durability(
     mut checks: Vec<Op>,
     text: String,
 ) -> Outcome {
-    let next = Topology { durability, ..topology.record.clone() };
+    let next = Topology {
+        durability,
+        ..topology.record.clone()
+    };
     checks.push(Op::set_topology(next, topology.version));
     Outcome::wait(Role::Primary, Reason::Primary, text).write(Purpose::Members, checks)
 }

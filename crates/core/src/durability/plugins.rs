@@ -49,7 +49,10 @@ pub(crate) fn load(
     progress: &ReplicationProgress,
     lift: bool,
 ) -> Option<MysqlAction> {
-    let semi_sync = ctx.facts().filter(|_| ctx.healthy() && !ctx.view.server.manually_fenced)?.semi_sync;
+    let semi_sync = ctx
+        .facts()
+        .filter(|_| ctx.healthy() && !ctx.view.server.manually_fenced)?
+        .semi_sync;
     let lossless =
         ctx.topology()?.record.durability.has_sync_set() || ctx.view.config.durability == DurabilityMode::Lossless;
     if !lossless || (semi_sync.source.is_some() && semi_sync.replica.is_some()) {
@@ -59,17 +62,32 @@ pub(crate) fn load(
     if lift && progress.is_stalled(LONG_TRANSACTION) {
         return None;
     }
-    let loading = state.get_or_insert(Loading { asked: None, tries: 0, due: ctx.now });
+    let loading = state.get_or_insert(Loading {
+        asked: None,
+        tries: 0,
+        due: ctx.now,
+    });
     if ctx.now < loading.due {
         return None;
     }
     // Repeat until it completes, since a busy executor drops actions. Refresh a timestamp too old for `is_loading`.
-    let asked = loading.asked.filter(|asked| ctx.now.since(*asked) < LOAD_TIMEOUT).unwrap_or(ctx.now);
+    let asked = loading
+        .asked
+        .filter(|asked| ctx.now.since(*asked) < LOAD_TIMEOUT)
+        .unwrap_or(ctx.now);
     loading.asked = Some(asked);
     let attempts = ctx.attempts(MysqlKind::LoadSemiSync);
     if attempts.returned_at() >= Some(asked) {
-        let tries = if attempts.failure().is_some_and(|failure| !failure.touched) { 0 } else { loading.tries + 1 };
-        *loading = Loading { asked: None, tries, due: retry::LOAD_PLUGINS.after(tries).due_at(ctx.now) };
+        let tries = if attempts.failure().is_some_and(|failure| !failure.touched) {
+            0
+        } else {
+            loading.tries + 1
+        };
+        *loading = Loading {
+            asked: None,
+            tries,
+            due: retry::LOAD_PLUGINS.after(tries).due_at(ctx.now),
+        };
         return None;
     }
     Some(MysqlAction::LoadSemiSync { lift })
@@ -77,6 +95,8 @@ pub(crate) fn load(
 
 /// Returns true if loading may be in progress, with `super_read_only` disabled.
 pub(crate) fn is_loading(ctx: &Context<'_>, state: Option<&Loading>) -> bool {
-    let Some(asked) = state.and_then(|loading| loading.asked) else { return false };
+    let Some(asked) = state.and_then(|loading| loading.asked) else {
+        return false;
+    };
     ctx.now.since(asked) < LOAD_TIMEOUT && ctx.attempts(MysqlKind::LoadSemiSync).returned_at() < Some(asked)
 }

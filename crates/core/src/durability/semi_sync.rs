@@ -27,16 +27,27 @@ const ATTACH_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Updates the counters. `missed` carries their failures over to this server's next term.
 pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState, missed: &mut Option<Counters>) {
-    let (Some(topology), Some(facts)) = (as_lossless_primary(ctx), ctx.facts()) else { return };
+    let (Some(topology), Some(facts)) = (as_lossless_primary(ctx), ctx.facts()) else {
+        return;
+    };
     let durability = &topology.record.durability;
     let server = &ctx.view.server;
     let executed = &facts.executed;
-    if server.heartbeat.as_ref().is_some_and(|heartbeat| heartbeat.epoch == topology.record.epoch) {
+    if server
+        .heartbeat
+        .as_ref()
+        .is_some_and(|heartbeat| heartbeat.epoch == topology.record.epoch)
+    {
         state.promoted_at = None;
     }
     let acknowledged = server.heartbeat.as_ref().map(|heartbeat| heartbeat.sent);
     let report_age = timing::report_age(&ctx.view.snapshot);
-    let acks = AckState { acknowledged, missing: server.unacknowledged, executed, report_age };
+    let acks = AckState {
+        acknowledged,
+        missing: server.unacknowledged,
+        executed,
+        report_age,
+    };
     let received = |set: &GtidSet| {
         let has_received = |name: &&String| {
             let record = ctx.server_of(name);
@@ -48,7 +59,9 @@ pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState, missed: &mut 
     if let Some(earlier) = missed.take() {
         state.degrade = earlier;
     }
-    state.degrade.observe(ctx.view.config.degrade, durability.degraded, acks, received, ctx.now);
+    state
+        .degrade
+        .observe(ctx.view.config.degrade, durability.degraded, acks, received, ctx.now);
 
     let (failures, _) = state.degrade.consecutive();
     if (failures > 0 || server.unacknowledged.is_some()) && !durability.degraded {
@@ -86,7 +99,10 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
     } else if let Some(name) = planned {
         format!("{name} is in maintenance")
     } else if state.degrade.too_many_failures(policy) {
-        format!("no acknowledgement {times} times in a row ({:.1} s each)", policy.period.as_secs_f64())
+        format!(
+            "no acknowledgement {times} times in a row ({:.1} s each)",
+            policy.period.as_secs_f64()
+        )
     } else {
         return None;
     };
@@ -95,7 +111,10 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
         "{cause}; degrading to asynchronous replication: new commits may exist only on the primary, and automatic \
          failover is off"
     );
-    let next = Durability { degraded: true, ..durability.clone() };
+    let next = Durability {
+        degraded: true,
+        ..durability.clone()
+    };
     let incident_op = incident(ctx, Reason::Degraded, ctx.me(), text.clone());
     // Write both atomically. The counters persist until that succeeds, so a failed write is retried at once.
     Some(record_durability(topology, next, vec![incident_op], text))
@@ -103,7 +122,11 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
 
 /// Returns whether no replica can acknowledge until it has been cloned. A clone needs commits to finish.
 fn replicas_are_detached(ctx: &Context<'_>, topology: &Topology) -> bool {
-    !topology.detached.is_empty() && topology.members.keys().all(|name| name == ctx.me() || topology.is_detached(name))
+    !topology.detached.is_empty()
+        && topology
+            .members
+            .keys()
+            .all(|name| name == ctx.me() || topology.is_detached(name))
 }
 
 /// Counts the other members that may still attach and acknowledge. A member without an agent cannot, because nothing
@@ -112,7 +135,10 @@ fn running_replicas(ctx: &Context<'_>, topology: &Topology, promoted_at: Moment)
     let is_deposed = |server: &ServerRecord| topology.reason == Reason::FastTakeover && server.writable;
     let is_late = ctx.now.since(promoted_at) > ATTACH_TIMEOUT;
     let is_refused = |agent: &AgentRecord, server: &ServerRecord| {
-        let source = server.source.as_ref().filter(|source| source.address == ctx.view.config.address);
+        let source = server
+            .source
+            .as_ref()
+            .filter(|source| source.address == ctx.view.config.address);
         source.is_none_or(|source| !source.io_running)
             && (source.is_some_and(|source| source.error.is_some())
                 || rehearsals::between(agent, ctx.me()).is_some_and(|found| found.refused))
@@ -122,7 +148,9 @@ fn running_replicas(ctx: &Context<'_>, topology: &Topology, promoted_at: Moment)
         !server.healthy || is_deposed(server) || rehearsals::is_excluded(topology, agent) || (is_late && is_stuck)
     };
     let agents = rehearsals::allowed_replicas(&ctx.view.snapshot, ctx.me()).into_iter();
-    agents.filter(|agent| agent.server.as_ref().is_none_or(|server| !is_lost(agent, server))).count()
+    agents
+        .filter(|agent| agent.server.as_ref().is_none_or(|server| !is_lost(agent, server)))
+        .count()
 }
 
 /// Commits a marker if commits are blocked and a member has since enabled semi-sync
@@ -131,7 +159,9 @@ fn running_replicas(ctx: &Context<'_>, topology: &Topology, promoted_at: Moment)
 pub(crate) fn write_marker(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
     let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
-    state.marked.retain(|name, _| durability.sync.contains(name) && is_acknowledging(ctx, name));
+    state
+        .marked
+        .retain(|name, _| durability.sync.contains(name) && is_acknowledging(ctx, name));
     if durability.degraded {
         return None;
     }
@@ -139,27 +169,54 @@ pub(crate) fn write_marker(ctx: &Context<'_>, state: &mut SyncState) -> Option<O
         // Any later commit acts as a marker.
         for name in acknowledging_members(ctx, durability) {
             let joined = state.marked.get(name).map_or(Some(ctx.now), |marker| marker.joined);
-            state.marked.insert(name.clone(), Marker { at: ctx.now, sent: true, retries: 0, joined });
+            state.marked.insert(
+                name.clone(),
+                Marker {
+                    at: ctx.now,
+                    sent: true,
+                    retries: 0,
+                    joined,
+                },
+            );
         }
         return None;
     }
     // A heartbeat is reported only after its timeout, so it may have been waiting already when a member joined.
-    state.marked.retain(|_, marker| marker.joined <= ctx.view.server.unacknowledged);
+    state
+        .marked
+        .retain(|_, marker| marker.joined <= ctx.view.server.unacknowledged);
     let is_overdue = |marker: &Marker| retry::MARKER.after(marker.retries).is_due(marker.at, ctx.now);
     // With too few replicas, each marker would block a session until the connections ran out.
     let enough = durability.is_enough(acknowledging_members(ctx, durability).count());
-    let due =
-        |name: &&String| state.marked.get(*name).is_none_or(|marker| !marker.sent || (enough && is_overdue(marker)));
+    let due = |name: &&String| {
+        state
+            .marked
+            .get(*name)
+            .is_none_or(|marker| !marker.sent || (enough && is_overdue(marker)))
+    };
     let name = acknowledging_members(ctx, durability).find(due)?;
-    let marker =
-        state.marked.entry(name.clone()).or_insert(Marker { at: ctx.now, sent: false, retries: 0, joined: None });
+    let marker = state.marked.entry(name.clone()).or_insert(Marker {
+        at: ctx.now,
+        sent: false,
+        retries: 0,
+        joined: None,
+    });
     if marker.sent {
-        *marker = Marker { at: ctx.now, sent: false, retries: marker.retries + 1, joined: None };
+        *marker = Marker {
+            at: ctx.now,
+            sent: false,
+            retries: marker.retries + 1,
+            joined: None,
+        };
     }
     let asked = *marker;
     if ctx.attempts(MysqlKind::CommitMarker).since(asked.at).has_returned() {
         // One marker covers every member that was acknowledging when it was requested.
-        let sent = Marker { at: ctx.now, sent: true, ..asked };
+        let sent = Marker {
+            at: ctx.now,
+            sent: true,
+            ..asked
+        };
         let served = |name: &&String| state.marked.get(*name).is_some_and(|marker| marker.at <= asked.at);
         let served: Vec<String> = acknowledging_members(ctx, durability).filter(served).cloned().collect();
         state.marked.extend(served.into_iter().map(|name| (name, sent)));
@@ -203,8 +260,20 @@ pub(crate) fn restore(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Trac
     let watermark = acknowledged_since(ctx, since, durability.ack_count())?;
     state.setting = None;
     state.restored_over = Some(topology.version);
-    let next = Durability { degraded: false, floor: watermark.clone(), ..durability.clone() };
-    Some(record_durability(topology, next, Vec::new(), "semi-sync is working; no longer degraded".to_owned()).urgent())
+    let next = Durability {
+        degraded: false,
+        floor: watermark.clone(),
+        ..durability.clone()
+    };
+    Some(
+        record_durability(
+            topology,
+            next,
+            Vec::new(),
+            "semi-sync is working; no longer degraded".to_owned(),
+        )
+        .urgent(),
+    )
 }
 
 /// Describes why this primary is degraded, if it is.

@@ -51,7 +51,10 @@ fn lossless_agents<'a>(ctx: &Context<'a>) -> impl Iterator<Item = &'a str> {
 
 /// Returns our configured ack count if it exceeds the recorded one and enough members acknowledge.
 pub(super) fn higher_ack_count(ctx: &Context<'_>, durability: &Durability) -> Option<u32> {
-    let configured = Durability { sync_replicas: ctx.view.config.sync_replicas, ..durability.clone() };
+    let configured = Durability {
+        sync_replicas: ctx.view.config.sync_replicas,
+        ..durability.clone()
+    };
     (configured.ack_count() > durability.ack_count()
         && configured.is_enough(acknowledging_members(ctx, durability).count()))
     .then(|| configured.ack_count())
@@ -65,11 +68,21 @@ fn why_not_lossless(ctx: &Context<'_>) -> Option<String> {
             "the semi-sync plugin is not loaded yet; hint: if this persists, check the agent's log".to_owned(),
         );
     }
-    let configured = Durability { sync_replicas: ctx.view.config.sync_replicas, ..topology.durability.clone() };
-    let replicating =
-        topology.members.keys().filter(|name| replica_record(ctx, name).is_some_and(|agent| !agent.non_sync)).count();
-    (!configured.is_enough(replicating))
-        .then(|| format!("only {replicating} of {} required replicas are replicating", configured.ack_count()))
+    let configured = Durability {
+        sync_replicas: ctx.view.config.sync_replicas,
+        ..topology.durability.clone()
+    };
+    let replicating = topology
+        .members
+        .keys()
+        .filter(|name| replica_record(ctx, name).is_some_and(|agent| !agent.non_sync))
+        .count();
+    (!configured.is_enough(replicating)).then(|| {
+        format!(
+            "only {replicating} of {} required replicas are replicating",
+            configured.ack_count()
+        )
+    })
 }
 
 /// Switches between `lossless` and `async`.
@@ -84,9 +97,18 @@ pub(crate) fn change_mode(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &
             state.degrade = Counters::never_failed();
             state.setting = None;
             let members = &topology.record.members;
-            let sync = members.keys().filter(|name| *name != ctx.me() && !members[*name].non_sync).cloned().collect();
+            let sync = members
+                .keys()
+                .filter(|name| *name != ctx.me() && !members[*name].non_sync)
+                .cloned()
+                .collect();
             let accounts = durability.accounts.clone();
-            let mut next = Durability { degraded: true, sync, accounts, ..as_configured(ctx, durability) };
+            let mut next = Durability {
+                degraded: true,
+                sync,
+                accounts,
+                ..as_configured(ctx, durability)
+            };
             topology::record_incarnations(&mut next, ctx);
             let text = "failover.durability is now lossless; automatic failover is off until semi-sync is working";
             Some(record_with_incident(ctx, topology, next, text.to_owned()))
@@ -105,7 +127,10 @@ fn leave_lossless(
     if !durability.degraded {
         state.setting = None;
         state.degraded_over = Some(topology.version);
-        let next = Durability { degraded: true, ..durability.clone() };
+        let next = Durability {
+            degraded: true,
+            ..durability.clone()
+        };
         let text = "failover.durability is changing to async; semi-sync will be disabled";
         return Some(record_with_incident(ctx, topology, next, text.to_owned()));
     }
@@ -118,19 +143,31 @@ fn leave_lossless(
     }
     state.setting = None;
     let text = "semi-sync is disabled; recording async durability".to_owned();
-    Some(record_durability(topology, as_configured(ctx, durability), Vec::new(), text))
+    Some(record_durability(
+        topology,
+        as_configured(ctx, durability),
+        Vec::new(),
+        text,
+    ))
 }
 
 /// Returns a record with our configured settings and no sync set. The floor and the account locks outlast the change.
 fn as_configured(ctx: &Context<'_>, old: &Durability) -> Durability {
     let empty = Durability::without_members(ctx.view.config.durability_settings());
-    Durability { evicted: old.evicted.clone(), floor: old.floor.clone(), ..empty }
+    Durability {
+        evicted: old.evicted.clone(),
+        floor: old.floor.clone(),
+        ..empty
+    }
 }
 
 pub(crate) fn change_ack_count(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {
     let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
-    let next = Durability { sync_replicas: ctx.view.config.sync_replicas, ..durability.clone() };
+    let next = Durability {
+        sync_replicas: ctx.view.config.sync_replicas,
+        ..durability.clone()
+    };
     let (from, to) = (durability.ack_count(), next.ack_count());
     let text = format!("failover.sync_replicas changed from {from} to {to}");
     if to < from {
@@ -181,7 +218,10 @@ pub(crate) fn describe(ctx: &Context<'_>) -> Option<String> {
         }
         (DurabilityMode::Async, DurabilityMode::Lossless) => {
             let why = why_not_lossless(ctx)?;
-            Some(format!("failover.durability is lossless on {}, but async is in effect: {why}", ctx.me()))
+            Some(format!(
+                "failover.durability is lossless on {}, but async is in effect: {why}",
+                ctx.me()
+            ))
         }
         _ => Some(format!(
             "failover.sync_replicas is {} on {}, but {} is in effect (acknowledging replicas: {})",

@@ -34,7 +34,11 @@ pub(crate) struct SyncState {
 
 impl SyncState {
     pub(crate) fn new_term(promoted_at: Option<Moment>) -> Self {
-        Self { degrade: Counters::never_failed(), promoted_at, ..Self::default() }
+        Self {
+            degrade: Counters::never_failed(),
+            promoted_at,
+            ..Self::default()
+        }
     }
 }
 

@@ -89,13 +89,22 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
         return Some(record_durability(topology, next, Vec::new(), text));
     }
     if !durability.is_enforced() {
-        let name = durability.sync.iter().find(|name| durability.counts_on(name) && leaves_degraded(ctx, name))?;
+        let name = durability
+            .sync
+            .iter()
+            .find(|name| durability.counts_on(name) && leaves_degraded(ctx, name))?;
         let mut next = durability.clone();
         next.retiring.push(name.clone());
-        let text = format!("{name} {}; removing it from the sync set", non_sync::cause(&ctx.view.snapshot, name));
+        let text = format!(
+            "{name} {}; removing it from the sync set",
+            non_sync::cause(&ctx.view.snapshot, name)
+        );
         return Some(record_durability(topology, next, Vec::new(), text));
     }
-    ctx.track(&mut state.missed, durability.sync.iter().filter(|name| !is_acknowledging(ctx, name)));
+    ctx.track(
+        &mut state.missed,
+        durability.sync.iter().filter(|name| !is_acknowledging(ctx, name)),
+    );
     let acknowledging_without = |leaving: &String| {
         // Replicas with errant transactions must be able to leave one at a time, or none could be cloned.
         let rejoin = ctx.agent(leaving).and_then(|agent| agent.rejoin.as_ref());
@@ -109,7 +118,12 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
         acknowledging_members(ctx, durability).filter(stays).count()
     };
     let settled = zones::has_settled(ctx, &mut state.remote_since, enough_remote, session_timeout);
-    let missed = |name: &str| state.missed.get(name).is_some_and(|since| ctx.now.since(*since) > session_timeout);
+    let missed = |name: &str| {
+        state
+            .missed
+            .get(name)
+            .is_some_and(|since| ctx.now.since(*since) > session_timeout)
+    };
     let leaving = durability.sync.iter().find(|name| {
         !durability.retiring.contains(name)
             && (missed(name) || lacks_data(name) || is_non_sync(name) || (settled && ctx.in_our_zone(name)))
@@ -134,23 +148,32 @@ pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
 /// Returns whether a member may leave the sync set of a degraded primary or a standby without a substitute. No commit
 /// waits for it, no election needs its vote, and restoring semi-sync records a new floor.
 fn leaves_degraded(ctx: &Context<'_>, name: &str) -> bool {
-    let is_off = ctx.facts().is_some_and(|facts| facts.semi_sync.source.is_none_or(|source| !source.on));
+    let is_off = ctx
+        .facts()
+        .is_some_and(|facts| facts.semi_sync.source.is_none_or(|source| !source.on));
     let is_standing_by = ctx.standby().is_some() && non_sync::is_configured(&ctx.view.snapshot, name);
-    is_off && (is_standing_by || ctx.view.snapshot.maintenance_of(name).is_some_and(|entry| entry.degrades))
+    is_off
+        && (is_standing_by
+            || ctx
+                .view
+                .snapshot
+                .maintenance_of(name)
+                .is_some_and(|entry| entry.degrades))
 }
 
 /// Removes a retiring member once it has stopped acknowledging and the others have acknowledged a later heartbeat.
 pub(crate) fn remove(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
     let topology = as_lossless_leader(ctx)?;
     let durability = &topology.record.durability;
-    let confirmed =
-        durability.retiring.iter().filter(|name| durability.is_enforced() || leaves_degraded(ctx, name)).find_map(
-            |name| {
-                let agent = ctx.view.snapshot.agents.get(name)?;
-                let server = agent.record.server.as_ref()?;
-                (!server.acknowledges || server.on_last_ack_connection).then_some((name, agent))
-            },
-        );
+    let confirmed = durability
+        .retiring
+        .iter()
+        .filter(|name| durability.is_enforced() || leaves_degraded(ctx, name))
+        .find_map(|name| {
+            let agent = ctx.view.snapshot.agents.get(name)?;
+            let server = agent.record.server.as_ref()?;
+            (!server.acknowledges || server.on_last_ack_connection).then_some((name, agent))
+        });
     let Some((name, agent)) = confirmed else {
         state.confirmed = None;
         return None;
@@ -176,19 +199,30 @@ pub(crate) fn remove(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
         // The heartbeat counts only if semi-sync was enforced throughout
         // (`docs/internals/hazards.md#9-semi-sync-fallback`).
         let is_enforced = ctx.facts()?.semi_sync.waits_for(durability.ack_count());
-        next.floor = acknowledged_since(ctx, since, durability.ack_count()).filter(|_| is_enforced)?.clone();
+        next.floor = acknowledged_since(ctx, since, durability.ack_count())
+            .filter(|_| is_enforced)?
+            .clone();
     }
     let checks = vec![Op::Check(Path::Agent(name.clone()), agent.version)];
-    Some(record_durability(topology, next, checks, format!("{name} has left the sync set")))
+    Some(record_durability(
+        topology,
+        next,
+        checks,
+        format!("{name} has left the sync set"),
+    ))
 }
 
 /// Kills the dump thread of a member's last semi-sync connection, at most once per heartbeat interval.
 fn end_old_connection(ctx: &Context<'_>, name: &str, uuid: String) -> Option<Outcome> {
-    ctx.attempts(MysqlKind::DisconnectReplicas).is_due(retry::every(ctx.view.config.heartbeat_interval)).then(|| {
-        let text = format!("{name} has disabled semi-sync; closing its old connection");
-        let action = MysqlAction::DisconnectReplicas { replicas: [uuid].into() };
-        Outcome::wait(Role::Primary, Reason::Primary, text).mysql(action)
-    })
+    ctx.attempts(MysqlKind::DisconnectReplicas)
+        .is_due(retry::every(ctx.view.config.heartbeat_interval))
+        .then(|| {
+            let text = format!("{name} has disabled semi-sync; closing its old connection");
+            let action = MysqlAction::DisconnectReplicas {
+                replicas: [uuid].into(),
+            };
+            Outcome::wait(Role::Primary, Reason::Primary, text).mysql(action)
+        })
 }
 
 /// Records a sync set member's new incarnation, which may have lost acknowledged writes. The member must first receive
@@ -206,8 +240,16 @@ pub(crate) fn record_incarnation(ctx: &Context<'_>, state: &mut SyncState) -> Op
     state
         .new_incarnations
         .retain(|name, pending| durability.sync.contains(name) && new_incarnation(name) == Some(&pending.incarnation));
-    for (name, incarnation) in durability.sync.iter().filter_map(|name| Some((name, new_incarnation(name)?))) {
-        let initial = NewIncarnation { incarnation: incarnation.to_owned(), since: ctx.now, watermark: None };
+    for (name, incarnation) in durability
+        .sync
+        .iter()
+        .filter_map(|name| Some((name, new_incarnation(name)?)))
+    {
+        let initial = NewIncarnation {
+            incarnation: incarnation.to_owned(),
+            since: ctx.now,
+            watermark: None,
+        };
         let pending = state.new_incarnations.entry(name.clone()).or_insert(initial);
         pending.watermark = pending
             .watermark
@@ -217,7 +259,9 @@ pub(crate) fn record_incarnation(ctx: &Context<'_>, state: &mut SyncState) -> Op
     let (name, pending, agent) = state.new_incarnations.iter().find_map(|(name, pending)| {
         let agent = ctx.view.snapshot.agents.get(name)?;
         let received = agent.record.server.as_ref()?.received();
-        received.contains(pending.watermark.as_ref()?).then_some((name, pending, agent))
+        received
+            .contains(pending.watermark.as_ref()?)
+            .then_some((name, pending, agent))
     })?;
     let mut next = durability.clone();
     next.incarnations.insert(name.clone(), pending.incarnation.clone());

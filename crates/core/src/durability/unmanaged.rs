@@ -46,7 +46,10 @@ pub struct Tracker {
 impl Tracker {
     /// Restores the result of [`Tracker::persisted`].
     pub fn restore(replicas: Vec<String>) -> Self {
-        Self { replicas: replicas.into_iter().map(|id| (id, None)).collect(), ..Self::default() }
+        Self {
+            replicas: replicas.into_iter().map(|id| (id, None)).collect(),
+            ..Self::default()
+        }
     }
 
     /// The state that must survive an agent restart.
@@ -56,21 +59,34 @@ impl Tracker {
 
     /// The server's ack count that guarantees `members` acknowledgements from the sync set. 0 (off) stays 0.
     pub fn ack_count(&self, members: u32) -> u32 {
-        if members == 0 { 0 } else { members.saturating_add(saturate(self.replicas.len())) }
+        if members == 0 {
+            0
+        } else {
+            members.saturating_add(saturate(self.replicas.len()))
+        }
     }
 
     /// Updates the tracker from the latest facts. Runs before every decision.
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
-        let (Some(topology), Some((facts, read_at))) = (ctx.topology(), &ctx.view.server.facts) else { return };
+        let (Some(topology), Some((facts, read_at))) = (ctx.topology(), &ctx.view.server.facts) else {
+            return;
+        };
         let (topology, before) = (&topology.record, self.replicas.clone());
         let connected = connected(ctx);
         let guards_commits = topology.durability.is_enforced() && is_writer(ctx, topology);
         self.replicas.retain(|id, disconnected| {
             let since = *disconnected.get_or_insert(*read_at);
-            let reconfigured = facts.dump_threads.iter().any(|thread| thread.replica == *id && !thread.semi_sync);
+            let reconfigured = facts
+                .dump_threads
+                .iter()
+                .any(|thread| thread.replica == *id && !thread.semi_sync);
             // A later heartbeat proves that no commit still waits with this replica's acknowledgement.
-            let drained =
-                ctx.view.server.heartbeat.as_ref().is_some_and(|heartbeat| heartbeat.sent > since + grace(ctx));
+            let drained = ctx
+                .view
+                .server
+                .heartbeat
+                .as_ref()
+                .is_some_and(|heartbeat| heartbeat.sent > since + grace(ctx));
             let gone = drained && (reconfigured || read_at.since(since) > RETENTION);
             guards_commits && !gone && !in_sync_set(topology, id)
         });
@@ -87,13 +103,19 @@ impl Tracker {
             .unacknowledged
             .is_some_and(|sent| *read_at > sent.max(self.changed.unwrap_or(sent)) + grace(ctx))
             && !self.replicas.is_empty()
-            && facts.semi_sync.waits_for_exactly(self.ack_count(topology.durability.ack_count()));
+            && facts
+                .semi_sync
+                .waits_for_exactly(self.ack_count(topology.durability.ack_count()));
         if !stalled {
             self.blocked = GtidSet::new();
         } else if facts.executed.contains(&self.blocked) {
             self.blocked = facts.committing.subtract(&facts.executed);
         }
-        let disconnected = self.replicas.iter().filter_map(|(id, since)| Some(((*since)?, id.clone()))).min();
+        let disconnected = self
+            .replicas
+            .iter()
+            .filter_map(|(id, since)| Some(((*since)?, id.clone())))
+            .min();
         if let Some((_, id)) = disconnected.filter(|_| self.blocks_needlessly(ctx)) {
             self.replicas.remove(&id);
             (self.changed, self.blocked) = (Some(ctx.now), GtidSet::new());
@@ -102,11 +124,17 @@ impl Tracker {
 
     /// Whether commits are blocked although enough members have received them. A partition never looks like this.
     fn blocks_needlessly(&self, ctx: &Context<'_>) -> bool {
-        let Some(topology) = ctx.topology().filter(|_| !self.blocked.is_empty()) else { return false };
+        let Some(topology) = ctx.topology().filter(|_| !self.blocked.is_empty()) else {
+            return false;
+        };
         let durability = &topology.record.durability;
         let others = durability.sync.iter().filter(|name| *name != ctx.me());
         let servers = others.filter_map(|name| ctx.server_of(name));
-        durability.is_enough(servers.filter(|server| server.received().contains(&self.blocked)).count())
+        durability.is_enough(
+            servers
+                .filter(|server| server.received().contains(&self.blocked))
+                .count(),
+        )
     }
 }
 
@@ -122,20 +150,41 @@ fn is_writer(ctx: &Context<'_>, topology: &Topology) -> bool {
 /// Also runs on replicas, so that a promotion starts with the right count. Members are ignored there: a former primary
 /// still lists the dump thread of its successor for a while.
 fn connected(ctx: &Context<'_>) -> BTreeMap<String, String> {
-    let topology = ctx.topology().map(|node| &node.record).filter(|topology| topology.durability.has_sync_set());
-    let Some((topology, facts)) = topology.zip(ctx.facts()) else { return BTreeMap::new() };
+    let topology = ctx
+        .topology()
+        .map(|node| &node.record)
+        .filter(|topology| topology.durability.has_sync_set());
+    let Some((topology, facts)) = topology.zip(ctx.facts()) else {
+        return BTreeMap::new();
+    };
     let expected = |uuid: &str| match is_writer(ctx, topology) {
         true => in_sync_set(topology, uuid),
-        false => topology.members.values().any(|member| member.server_uuid.eq_ignore_ascii_case(uuid)),
+        false => topology
+            .members
+            .values()
+            .any(|member| member.server_uuid.eq_ignore_ascii_case(uuid)),
     };
-    let threads = facts.dump_threads.iter().filter(|thread| thread.semi_sync && !expected(&thread.replica));
-    threads.map(|thread| (thread.replica.clone(), thread.client.clone())).collect()
+    let threads = facts
+        .dump_threads
+        .iter()
+        .filter(|thread| thread.semi_sync && !expected(&thread.replica));
+    threads
+        .map(|thread| (thread.replica.clone(), thread.client.clone()))
+        .collect()
 }
 
 pub(crate) fn report(ctx: &Context<'_>) -> Option<Report> {
     let replicas = Some(connected(ctx)).filter(|replicas| !replicas.is_empty())?;
-    let needed = ctx.topology()?.record.durability.ack_count().saturating_add(saturate(replicas.len()));
-    Some(Report { replicas, protected: ctx.facts()?.semi_sync.waits_for(needed) })
+    let needed = ctx
+        .topology()?
+        .record
+        .durability
+        .ack_count()
+        .saturating_add(saturate(replicas.len()));
+    Some(Report {
+        replicas,
+        protected: ctx.facts()?.semi_sync.waits_for(needed),
+    })
 }
 
 /// Raises the ack count. Needs no ZooKeeper session, so it also works under the failsafe.
@@ -160,7 +209,9 @@ pub(crate) fn disconnect_stalled(ctx: &Context<'_>, tracker: &mut Tracker) -> Op
     let since = *tracker.disconnecting.get_or_insert(ctx.now);
     let returned = ctx.attempts(MysqlKind::DisconnectReplicas).since(since).has_returned();
     (!returned && ctx.now.since(since) <= ctx.view.config.heartbeat_interval).then(|| {
-        let action = MysqlAction::DisconnectReplicas { replicas: tracker.replicas.keys().cloned().collect() };
+        let action = MysqlAction::DisconnectReplicas {
+            replicas: tracker.replicas.keys().cloned().collect(),
+        };
         let text = "commits wait only for unmanaged semi-sync replicas; disconnecting them";
         Outcome::wait(Role::Primary, Reason::Blocked, text).mysql(action)
     })

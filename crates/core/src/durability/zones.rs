@@ -21,7 +21,9 @@ use crate::model::time::Moment;
 
 /// Returns true if enough sync set members in other zones acknowledge and the last check missed no acknowledgement.
 pub(crate) fn enough_in_other_zones(ctx: &Context<'_>, counters: &Counters) -> bool {
-    let Some(topology) = as_lossless_primary(ctx) else { return false };
+    let Some(topology) = as_lossless_primary(ctx) else {
+        return false;
+    };
     let durability = &topology.record.durability;
     let remote = acknowledging_members(ctx, durability)
         .filter(|name| ctx.in_another_zone(name) && !durability.retiring.contains(name))

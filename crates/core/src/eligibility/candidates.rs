@@ -19,9 +19,14 @@ pub fn allows_promotion(agent: &AgentRecord) -> bool {
 
 /// Returns true if this agent is likely to vote. `topology` marks a lost primary `NA` before its own record changes.
 pub(crate) fn is_likely_voter(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
-    let Some(topology) = ctx.topology().map(|node| &node.record) else { return false };
+    let Some(topology) = ctx.topology().map(|node| &node.record) else {
+        return false;
+    };
     let only_lacks_reads = problems::why_stale(agent).is_some() || verification::withholds_reads(topology, &agent.name);
-    topology.members.get(&agent.name).is_some_and(|member| member.state != MemberState::Na || only_lacks_reads)
+    topology
+        .members
+        .get(&agent.name)
+        .is_some_and(|member| member.state != MemberState::Na || only_lacks_reads)
         && takes_part(ctx, agent)
         && can_vote(ctx, agent)
 }
@@ -62,7 +67,10 @@ pub(crate) fn yields_for_data(
         let address = topology.members.get(name).map(|member| &member.address);
         let fetch = server.source.as_ref().filter(|source| Some(&source.address) == address);
         fetch.is_none_or(|source| source.error.is_none())
-            && server.ineligible.iter().all(|problem| problem.kind == IneligibleKind::DiskNearlyFull)
+            && server
+                .ineligible
+                .iter()
+                .all(|problem| problem.kind == IneligibleKind::DiskNearlyFull)
     };
     let is_preferred = |agent: &AgentRecord| {
         snapshot.last_writer() != Some(&agent.name)
@@ -81,7 +89,10 @@ pub(crate) fn yields_for_series(snapshot: &ClusterSnapshot, topology: &Topology,
     let is_preferred = |agent: &AgentRecord| {
         snapshot.last_writer() != Some(&agent.name)
             && agent.mode == Mode::Automatic
-            && agent.server.as_ref().is_some_and(|server| server.ineligible.is_empty() && catches_up(server))
+            && agent
+                .server
+                .as_ref()
+                .is_some_and(|server| server.ineligible.is_empty() && catches_up(server))
             && downgrade(snapshot, &agent.name).is_none()
             && !verification::is_worse(topology, &agent.name, name)
             && why_not_chosen(snapshot, topology, &agent.name, false).is_none()
@@ -111,7 +122,10 @@ fn yields_for_backup(snapshot: &ClusterSnapshot, topology: &Topology, name: &str
     let backup = |name: &str| {
         let server = snapshot.agents.get(name)?.record.server.as_ref()?;
         server.source.as_ref().filter(|source| !source.sql_running)?;
-        server.ineligible.iter().find(|problem| problem.kind == IneligibleKind::NoProgress)
+        server
+            .ineligible
+            .iter()
+            .find(|problem| problem.kind == IneligibleKind::NoProgress)
     };
     let is_preferred = |other: &String| {
         let is_replica = topology.primary.as_ref() != Some(other);
@@ -119,7 +133,11 @@ fn yields_for_backup(snapshot: &ClusterSnapshot, topology: &Topology, name: &str
         is_replica && is_sound && why_not_chosen(snapshot, topology, other, false).is_none()
     };
     let problem = backup(name)?;
-    topology.members.keys().any(is_preferred).then(|| format!("{name} is only a last resort: {}", problem.why))
+    topology
+        .members
+        .keys()
+        .any(is_preferred)
+        .then(|| format!("{name} is only a last resort: {}", problem.why))
 }
 
 /// Returns why `to` cannot lead an election. This does not require a primary.
@@ -139,7 +157,10 @@ pub fn why_not_promotable(
         return Some(findings::restore(to, Some(restore)).on(to).into());
     }
     if snapshot.maintenance_of(to).is_some() {
-        return Some(format!("{to} {}; hint: mysql-ha-agent maintenance off {to}", non_sync::cause(snapshot, to)));
+        return Some(format!(
+            "{to} {}; hint: mysql-ha-agent maintenance off {to}",
+            non_sync::cause(snapshot, to)
+        ));
     }
     let agent = match findings::agent(snapshot, to) {
         Ok(agent) => agent,
@@ -152,13 +173,18 @@ pub fn why_not_promotable(
         return Some(format!("{to} is in observe mode (failover.mode: observe)"));
     }
     if agent.manually_fenced {
-        return Some(format!("{to} was manually fenced; hint: run 'mysql-ha-agent unfence' on {to}"));
+        return Some(format!(
+            "{to} was manually fenced; hint: run 'mysql-ha-agent unfence' on {to}"
+        ));
     }
     if agent.priority == 0 {
         return Some(format!("{to} has failover.priority 0 and is never promoted"));
     }
     if !server.healthy {
-        let why = server.blocked.as_deref().map_or("no probe has finished", |why| split_hints(why).0);
+        let why = server
+            .blocked
+            .as_deref()
+            .map_or("no probe has finished", |why| split_hints(why).0);
         return Some(format!("MySQL on {to} is unavailable: {why}"));
     }
     if !server.errant.is_empty() {
@@ -175,7 +201,11 @@ pub fn why_not_promotable(
         return Some(format!("{to} cannot be promoted: {}", problem.why));
     }
     // An election restarts a stopped applier, but one with an error needs an operator.
-    let broken = server.source.as_ref().filter(|source| !source.sql_running).and_then(|source| source.error.as_ref());
+    let broken = server
+        .source
+        .as_ref()
+        .filter(|source| !source.sql_running)
+        .and_then(|source| source.error.as_ref());
     if let Some(error) = broken.filter(|_| !server.executed.contains(&server.retrieved)) {
         return Some(format!("replication on {to} has failed: {error}"));
     }
@@ -187,13 +217,17 @@ pub fn why_not_promotable(
 /// Returns whether an agent's record shows that it can vote. That does not make it promotable, and its vote may not
 /// count towards the quorum (`quorum::check`).
 pub(crate) fn can_vote(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
-    let member = ctx.topology().and_then(|topology| topology.record.members.get(&agent.name));
+    let member = ctx
+        .topology()
+        .and_then(|topology| topology.record.members.get(&agent.name));
     let usable = agent.server.as_ref().zip(member).is_some_and(|(server, member)| {
         server.healthy && server.errant.is_empty() && server.server_uuid == member.server_uuid
     });
     // The last writer's data is authoritative, whatever its filters are.
     let complete = !problems::lacks_data(agent) || ctx.last_writer() == Some(&agent.name);
-    let is_detached = ctx.topology().is_some_and(|topology| topology.record.is_detached(&agent.name));
+    let is_detached = ctx
+        .topology()
+        .is_some_and(|topology| topology.record.is_detached(&agent.name));
     usable && complete && !stalls::waits_for_disk(agent) && !is_detached && agent.mode != Mode::Observe
 }
 
@@ -225,14 +259,19 @@ pub(crate) fn deprioritized(ctx: &Context<'_>, state: &Eligibility) -> Option<St
     };
     // An operator may choose it all the same.
     if policy::promotion_for_us(ctx).is_none()
-        && ctx.others().any(|agent| is_newer(agent) && is_eligible(ctx, topology, agent))
+        && ctx
+            .others()
+            .any(|agent| is_newer(agent) && is_eligible(ctx, topology, agent))
         && let Some(why) = yields_for_series(&ctx.view.snapshot, topology, ctx.me())
     {
         return Some(why);
     }
     let problem = problems.first()?;
     let better = other_eligible(ctx, topology)?;
-    Some(format!("{} is preferred over this server: {}", better.name, problem.why))
+    Some(format!(
+        "{} is preferred over this server: {}",
+        better.name, problem.why
+    ))
 }
 
 /// Returns another agent that is fully eligible for promotion.
@@ -251,7 +290,10 @@ fn is_eligible(ctx: &Context<'_>, topology: &Topology, agent: &AgentRecord) -> b
         && agent.mode == Mode::Automatic
         && can_vote(ctx, agent)
         && !verification::is_worse(topology, &agent.name, ctx.me())
-        && agent.server.as_ref().is_some_and(|server| server.ineligible.is_empty() && catches_up(server))
+        && agent
+            .server
+            .as_ref()
+            .is_some_and(|server| server.ineligible.is_empty() && catches_up(server))
         && too_new(&ctx.view.snapshot, topology, &agent.name, ctx.last_writer()).is_none()
 }
 

@@ -9,16 +9,30 @@ use crate::verification;
 /// Returns the replicas that could be promoted, and whose transactions survive a failover: an election fetches from
 /// every voter.
 pub fn replicas(cluster: &ClusterSnapshot) -> Vec<RemoteServer> {
-    let Some(topology) = cluster.topology.record() else { return Vec::new() };
+    let Some(topology) = cluster.topology.record() else {
+        return Vec::new();
+    };
     let may_feed = |agent: &&AgentRecord| {
         let (name, durability) = (&agent.name, &topology.durability);
-        (if durability.mode == DurabilityMode::Async { !agent.non_sync } else { durability.counts_on(name) })
-            && topology.primary.as_ref() != Some(name)
-            && topology.members.get(name).is_some_and(|member| member.state == MemberState::Read)
+        (if durability.mode == DurabilityMode::Async {
+            !agent.non_sync
+        } else {
+            durability.counts_on(name)
+        }) && topology.primary.as_ref() != Some(name)
+            && topology
+                .members
+                .get(name)
+                .is_some_and(|member| member.state == MemberState::Read)
             && candidates::why_not_promotable(cluster, topology, name, true).is_none()
             && defect(topology, agent).is_none()
     };
-    cluster.agents.values().map(|node| &node.record).filter(may_feed).filter_map(RemoteServer::of).collect()
+    cluster
+        .agents
+        .values()
+        .map(|node| &node.record)
+        .filter(may_feed)
+        .filter_map(RemoteServer::of)
+        .collect()
 }
 
 /// Returns why a member's data or binary log may not be the cluster's.

@@ -16,7 +16,9 @@ use crate::model::records::Topology;
 /// unfiltered primary while any member may have them: promoting that server must not disqualify all the others.
 /// Non-sync replicas have no say.
 pub(crate) fn to_record(topology: &Topology, ctx: &Context<'_>) -> Vec<String> {
-    let Some(local) = ctx.facts().map(ServerFacts::replication_filters) else { return topology.filters.clone() };
+    let Some(local) = ctx.facts().map(ServerFacts::replication_filters) else {
+        return topology.filters.clone();
+    };
     let agrees = |name: &String| {
         let server = ctx.server_of(name);
         name == ctx.me()
@@ -59,7 +61,12 @@ pub fn heartbeat_not_logged(filters: &[String], schema: &str) -> Option<Finding>
 /// Source: MySQL manual, "How Servers Evaluate Replication Filtering Rules".
 pub fn heartbeat_not_applied(filters: &[String], schema: &str) -> Option<Finding> {
     let rewritten = values(filters, "Replicate_Rewrite_DB").contains(&format!("({schema}").as_str());
-    let rewrite = rewritten.then(|| ("replicate_rewrite_db".to_owned(), format!("remove the rule for {schema}")));
+    let rewrite = rewritten.then(|| {
+        (
+            "replicate_rewrite_db".to_owned(),
+            format!("remove the rule for {schema}"),
+        )
+    });
     let (setting, fix) = rewrite
         .or_else(|| database_excluded(filters, "Replicate", schema))
         .or_else(|| table_excluded(filters, schema, "heartbeat"))?;
@@ -76,12 +83,18 @@ pub fn excluding(filters: &[String], schema: &str, table: Option<&str>) -> Optio
         return Some("replicate_rewrite_db".to_owned());
     }
     // A rule for all tables of a schema also applies to `CREATE SCHEMA`.
-    let wild: Vec<String> = filters.iter().filter(|filter| filter.starts_with("Replicate_Wild")).cloned().collect();
+    let wild: Vec<String> = filters
+        .iter()
+        .filter(|filter| filter.starts_with("Replicate_Wild"))
+        .cloned()
+        .collect();
     let by_table = || match table {
         Some(table) => table_excluded(filters, schema, table),
         None => table_excluded(&wild, schema, ""),
     };
-    let by_schema = ["Binlog", "Replicate"].into_iter().find_map(|prefix| database_excluded(filters, prefix, schema));
+    let by_schema = ["Binlog", "Replicate"]
+        .into_iter()
+        .find_map(|prefix| database_excluded(filters, prefix, schema));
     by_schema.or_else(by_table).map(|(setting, _)| setting)
 }
 
@@ -91,7 +104,9 @@ fn database_excluded(filters: &[String], prefix: &str, schema: &str) -> Option<(
     let option = prefix.to_lowercase();
     if only.is_empty() {
         let setting = format!("{option}_ignore_db={schema}");
-        return ignored.contains(&schema).then(|| (setting.clone(), format!("remove {setting}")));
+        return ignored
+            .contains(&schema)
+            .then(|| (setting.clone(), format!("remove {setting}")));
     }
     let fix = format!("add {option}_do_db={schema}, or remove {option}_do_db,");
     (!only.contains(&schema)).then(|| (format!("{option}_do_db={}", only.join(",")), fix))
@@ -115,7 +130,9 @@ fn table_excluded(filters: &[String], schema: &str, table: &str) -> Option<(Stri
 }
 
 fn values<'a>(filters: &'a [String], name: &str) -> Vec<&'a str> {
-    let lists = filters.iter().filter_map(|filter| filter.strip_prefix(name)?.strip_prefix(": "));
+    let lists = filters
+        .iter()
+        .filter_map(|filter| filter.strip_prefix(name)?.strip_prefix(": "));
     lists.flat_map(|list| list.split(',')).collect()
 }
 
@@ -131,10 +148,15 @@ fn like(pattern: &[u8], text: &[u8]) -> bool {
 
 /// Returns the mark that the previous agent process published, for recovery from a lost `state_dir`.
 pub fn inherited(ctx: &Context<'_>) -> Option<FilteredData> {
-    let record = ctx.agent(ctx.me()).filter(|record| record.instance != ctx.view.config.instance)?;
+    let record = ctx
+        .agent(ctx.me())
+        .filter(|record| record.instance != ctx.view.config.instance)?;
     let server = record.server.as_ref()?;
     // We may publish before the first reading. That reading drops a mark with another UUID (`FilteredData::after`).
-    server.filtered.as_ref().map(|filters| FilteredData { uuid: server.server_uuid.clone(), filters: filters.clone() })
+    server.filtered.as_ref().map(|filters| FilteredData {
+        uuid: server.server_uuid.clone(),
+        filters: filters.clone(),
+    })
 }
 
 #[cfg(test)]
@@ -151,13 +173,20 @@ mod tests {
             ("Replicate_Do_DB: app", Some("replicate_do_db=app")),
             ("Replicate_Do_Table: app.t", Some("replicate_do_table=app.t")),
             (r"Replicate_Do_Table: app.t;Replicate_Wild_Do_Table: mysql\_ha.%", None),
-            ("Replicate_Wild_Ignore_Table: mysql%.%", Some("replicate_wild_ignore_table=mysql%.%")),
+            (
+                "Replicate_Wild_Ignore_Table: mysql%.%",
+                Some("replicate_wild_ignore_table=mysql%.%"),
+            ),
             ("Replicate_Wild_Ignore_Table: mysql.%", None),
             ("Replicate_Rewrite_DB: (a,b),(mysql_ha,c)", Some("replicate_rewrite_db")),
         ] {
             let filters: Vec<String> = filters.split(';').map(str::to_owned).collect();
             let found = heartbeat_not_logged(&filters, "mysql_ha").or(heartbeat_not_applied(&filters, "mysql_ha"));
-            assert_eq!(found.as_ref().and_then(|found| found.problem.split(' ').next()), expected, "{filters:?}");
+            assert_eq!(
+                found.as_ref().and_then(|found| found.problem.split(' ').next()),
+                expected,
+                "{filters:?}"
+            );
         }
     }
 }

@@ -53,12 +53,19 @@ pub fn proofs_survive(before: &ServerFacts, now: &ServerFacts) -> bool {
 /// GTIDs with the primary's own UUID are excluded, because it may assign those numbers to clients at any time. The
 /// exception is what it logs after a handover. For a standby, the source is the primary.
 pub fn candidates(server: &Server, snapshot: &ClusterSnapshot) -> Option<GtidSet> {
-    let (facts, _) = server.facts.as_ref().filter(|_| snapshot.is_usable() && server.clone_record.is_none())?;
+    let (facts, _) = server
+        .facts
+        .as_ref()
+        .filter(|_| snapshot.is_usable() && server.clone_record.is_none())?;
     let topology = snapshot.topology.record()?;
     if let Some(link) = topology.standby() {
         let (known, local) = (server.remote.head.as_ref()?, link.local.as_ref()?);
         let own = facts.executed.of_server(&facts.server_uuid).subtract(local);
-        return Some(own.union(&server.errant).union(&server.no_ops).subtract(&known.executed));
+        return Some(
+            own.union(&server.errant)
+                .union(&server.no_ops)
+                .subtract(&known.executed),
+        );
     }
     let writer = topology.members.get(snapshot.last_writer()?)?;
     if writer.server_uuid == facts.server_uuid {
@@ -66,10 +73,21 @@ pub fn candidates(server: &Server, snapshot: &ClusterSnapshot) -> Option<GtidSet
     }
     let on_primary = snapshot.lease.record()?.watermark.union(&topology.durability.floor);
     // Right after adoption the primary has published nothing, and the whole history would be a candidate.
-    let unpublished =
-        if on_primary.is_empty() { server.no_ops.clone() } else { facts.received().subtract(&on_primary) };
-    let late = topology.handover.as_ref().map(|handover| facts.received().subtract(&handover.final_set));
-    Some(unpublished.union(&server.errant).of_others(&writer.server_uuid).union(&late.unwrap_or_default()))
+    let unpublished = if on_primary.is_empty() {
+        server.no_ops.clone()
+    } else {
+        facts.received().subtract(&on_primary)
+    };
+    let late = topology
+        .handover
+        .as_ref()
+        .map(|handover| facts.received().subtract(&handover.final_set));
+    Some(
+        unpublished
+            .union(&server.errant)
+            .of_others(&writer.server_uuid)
+            .union(&late.unwrap_or_default()),
+    )
 }
 
 /// Returns the GTIDs that a read-only server has assigned between the last reading and `next`.
@@ -86,9 +104,9 @@ pub fn newly_logged(server: &Server, next: &ServerFacts) -> GtidSet {
 /// logged since the last reading, or no comparison would ever pass. The next reading classifies them.
 pub fn not_compared(server: &Server) -> GtidSet {
     match &server.facts {
-        Some((facts, _)) if facts.super_read_only && !server.no_ops.is_empty() => {
-            server.no_ops.union(&GtidSet::all_of(&facts.server_uuid).subtract(&facts.executed))
-        }
+        Some((facts, _)) if facts.super_read_only && !server.no_ops.is_empty() => server
+            .no_ops
+            .union(&GtidSet::all_of(&facts.server_uuid).subtract(&facts.executed)),
         _ => server.no_ops.clone(),
     }
 }
@@ -96,21 +114,33 @@ pub fn not_compared(server: &Server) -> GtidSet {
 /// Returns the GTIDs that this server's vote offers. Its own no-ops are left out, unless they are in `acknowledged`,
 /// which the next primary must have.
 pub(crate) fn offered(server: &Server, facts: &ServerFacts, acknowledged: &GtidSet) -> GtidSet {
-    facts.received().subtract(&server.no_ops.of_server(&facts.server_uuid).subtract(acknowledged))
+    facts
+        .received()
+        .subtract(&server.no_ops.of_server(&facts.server_uuid).subtract(acknowledged))
 }
 
 /// Returns the no-ops that other members have proven. A member is believed only about GTIDs with its own UUID.
 pub fn proven_by_peers(snapshot: &ClusterSnapshot, own_uuid: &str) -> GtidSet {
-    let peers = snapshot.agents.values().filter_map(|agent| agent.record.server.as_ref());
+    let peers = snapshot
+        .agents
+        .values()
+        .filter_map(|agent| agent.record.server.as_ref());
     peers
         .filter(|peer| peer.server_uuid != own_uuid)
-        .fold(GtidSet::new(), |all, peer| all.union(&peer.no_ops.of_server(&peer.server_uuid)))
+        .fold(GtidSet::new(), |all, peer| {
+            all.union(&peer.no_ops.of_server(&peer.server_uuid))
+        })
 }
 
 /// Returns the no-ops proven by this agent or its peers.
 pub(crate) fn known(ctx: &Context<'_>) -> GtidSet {
-    let Some(facts) = ctx.facts() else { return GtidSet::new() };
-    ctx.view.server.no_ops.union(&proven_by_peers(&ctx.view.snapshot, &facts.server_uuid))
+    let Some(facts) = ctx.facts() else {
+        return GtidSet::new();
+    };
+    ctx.view
+        .server
+        .no_ops
+        .union(&proven_by_peers(&ctx.view.snapshot, &facts.server_uuid))
 }
 
 /// Returns the action that commits this replica's no-ops on the primary, if one is due.

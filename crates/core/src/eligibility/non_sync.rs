@@ -15,10 +15,22 @@ use crate::model::snapshot::ClusterSnapshot;
 /// Returns whether a member has `replica.sync: false` or is in maintenance. Without an agent, `topology` has the
 /// setting.
 pub(crate) fn is_configured(snapshot: &ClusterSnapshot, name: &str) -> bool {
-    let recorded = || snapshot.topology.record()?.members.get(name).map(|member| member.non_sync);
+    let recorded = || {
+        snapshot
+            .topology
+            .record()?
+            .members
+            .get(name)
+            .map(|member| member.non_sync)
+    };
     // A restarted agent reports before it has read its maintenance.
     snapshot.maintenance_of(name).is_some()
-        || snapshot.agents.get(name).map(|agent| agent.record.non_sync).or_else(recorded).unwrap_or(false)
+        || snapshot
+            .agents
+            .get(name)
+            .map(|agent| agent.record.non_sync)
+            .or_else(recorded)
+            .unwrap_or(false)
 }
 
 /// Like [`is_configured`] for the local server, whose configuration may be newer than its record.
@@ -46,7 +58,10 @@ pub(crate) fn is_local_outside(ctx: &Context<'_>) -> bool {
 }
 
 pub(crate) fn is_listed(snapshot: &ClusterSnapshot, name: &str) -> bool {
-    snapshot.topology.record().is_some_and(|topology| topology.durability.sync.iter().any(|member| member == name))
+    snapshot
+        .topology
+        .record()
+        .is_some_and(|topology| topology.durability.sync.iter().any(|member| member == name))
 }
 
 /// Returns whether an election uses the vote of a non-sync member. Usually it does not, because the leader would have
@@ -70,7 +85,10 @@ pub(crate) fn all_vote(snapshot: &ClusterSnapshot, target: &str, force: bool) ->
 /// the target's place in the sync set, but a non-sync one does not.
 pub(crate) fn why_commits_would_block(ctx: &Context<'_>, topology: &Topology, to: &str) -> Option<String> {
     let (snapshot, durability) = (&ctx.view.snapshot, &topology.durability);
-    let primary = topology.primary.as_deref().filter(|primary| is_outside(snapshot, primary))?;
+    let primary = topology
+        .primary
+        .as_deref()
+        .filter(|primary| is_outside(snapshot, primary))?;
     let waits = durability.is_enforced() && ctx.agent(to)?.never_degrades;
     let may_acknowledge = |name: &&String| {
         *name != to && !is_outside(snapshot, name) && ctx.server_of(name).is_some_and(|server| server.healthy)
@@ -89,8 +107,9 @@ pub(crate) fn why_commits_would_block(ctx: &Context<'_>, topology: &Topology, to
 /// with that mark is left out of every later sync set.
 pub(crate) fn record(members: &mut BTreeMap<String, Member>, sync: &[String], ctx: &Context<'_>) {
     for (name, member) in members {
-        let reported =
-            ctx.server_of(name).map(|server| is_configured(&ctx.view.snapshot, name) && !server.acknowledges);
+        let reported = ctx
+            .server_of(name)
+            .map(|server| is_configured(&ctx.view.snapshot, name) && !server.acknowledges);
         member.non_sync = !sync.contains(name) && reported.unwrap_or(member.non_sync);
     }
 }
@@ -106,9 +125,16 @@ pub(crate) fn source_uuid<'a>(snapshot: &'a ClusterSnapshot, agent: &AgentRecord
 
 /// Returns why the `replica.source` of `name` is invalid: it is not a member, or it closes a cycle.
 pub fn invalid_source(snapshot: &ClusterSnapshot, name: &str, source: &str) -> Option<Finding> {
-    if snapshot.topology.record().is_some_and(|topology| !topology.members.contains_key(source)) {
+    if snapshot
+        .topology
+        .record()
+        .is_some_and(|topology| !topology.members.contains_key(source))
+    {
         let hint = format!("correct replica.source on {name} and reload");
-        return Some(Finding::new(format!("replica.source {source} is not a cluster member"), hint));
+        return Some(Finding::new(
+            format!("replica.source {source} is not a cluster member"),
+            hint,
+        ));
     }
     let mut chain = vec![name];
     let mut next = source;

@@ -108,7 +108,10 @@ pub fn paused_lease(ctx: &Context<'_>) -> bool {
 
 /// Returns when a pause expires. Counts from when we first saw it, so the result is never too early.
 fn end_of(pause: &Versioned<Pause>) -> Moment {
-    let ms = pause.record.for_ms.map_or(Lease::FOREVER_MS, |ms| ms.min(Lease::FOREVER_MS));
+    let ms = pause
+        .record
+        .for_ms
+        .map_or(Lease::FOREVER_MS, |ms| ms.min(Lease::FOREVER_MS));
     pause.first_seen + Duration::from_millis(ms)
 }
 
@@ -119,14 +122,23 @@ pub(crate) fn is_over(ctx: &Context<'_>, pause: &Versioned<Pause>) -> bool {
 
 /// Returns whether an unexpired pause request exists, even if it has not taken effect.
 pub(crate) fn pause_requested(ctx: &Context<'_>) -> bool {
-    ctx.view.snapshot.pause.present().is_some_and(|pause| !is_over(ctx, pause))
+    ctx.view
+        .snapshot
+        .pause
+        .present()
+        .is_some_and(|pause| !is_over(ctx, pause))
 }
 
 /// Returns a description of the pause that is in effect, if any.
 pub(crate) fn paused(ctx: &Context<'_>) -> Option<String> {
     let lease = &ctx.lease_node()?.record;
     let operation = lease.paused.as_ref()?;
-    let request = ctx.view.snapshot.pause.present().filter(|pause| pause.record.operation == *operation);
+    let request = ctx
+        .view
+        .snapshot
+        .pause
+        .present()
+        .filter(|pause| pause.record.operation == *operation);
     match request {
         // A lease released during a pause has no expiry. Use the pause's, or elections would be blocked forever.
         Some(pause) if paused_lease(ctx) || (lease.released && !is_over(ctx, pause)) => {
@@ -147,9 +159,18 @@ pub(crate) fn describe(lease: &Lease, pause: Option<&Pause>) -> String {
             lease.name
         );
     };
-    let why = if pause.reason.is_empty() { String::new() } else { format!(" ({})", pause.reason) };
-    let end = pause.for_ms.map_or_else(String::new, |ms| format!(", for at most {} s", ms / 1000));
-    format!("failover paused since {}{why}{end}; hint: mysql-ha-agent resume", pause.at.0)
+    let why = if pause.reason.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", pause.reason)
+    };
+    let end = pause
+        .for_ms
+        .map_or_else(String::new, |ms| format!(", for at most {} s", ms / 1000));
+    format!(
+        "failover paused since {}{why}{end}; hint: mysql-ha-agent resume",
+        pause.at.0
+    )
 }
 
 /// Returns what prevents an automatic promotion of this server, if anything. Manual promotions ignore it.
@@ -159,7 +180,10 @@ pub(crate) fn promotion_blocker(ctx: &Context<'_>, epochs: &Epochs) -> Option<Bl
         return Some((Reason::Paused, why));
     }
     if ctx.view.server.manually_fenced {
-        return Some((Reason::ManualFence, "the server is manually fenced; hint: mysql-ha-agent unfence".to_owned()));
+        return Some((
+            Reason::ManualFence,
+            "the server is manually fenced; hint: mysql-ha-agent unfence".to_owned(),
+        ));
     }
     if ctx.last_writer() == Some(ctx.me()) {
         // This applies only until another member takes over and becomes the last writer.
@@ -177,11 +201,17 @@ pub(crate) fn promotion_blocker(ctx: &Context<'_>, epochs: &Epochs) -> Option<Bl
         return Some((Reason::NotAutomatic, text));
     }
     let cooldown = describe_cooldown(cooldown_left(ctx, epochs)?);
-    Some((Reason::NotAutomatic, format!("{cooldown}; hint: run 'promote NAME' to skip the wait")))
+    Some((
+        Reason::NotAutomatic,
+        format!("{cooldown}; hint: run 'promote NAME' to skip the wait"),
+    ))
 }
 
 pub(crate) fn describe_cooldown(left: Duration) -> String {
-    format!("failover.cooldown allows the next failover in {} s", left.as_secs_f64().ceil())
+    format!(
+        "failover.cooldown allows the next failover in {} s",
+        left.as_secs_f64().ceil()
+    )
 }
 
 /// Returns the remaining `failover.cooldown`, if any.
@@ -191,7 +221,10 @@ pub(crate) fn cooldown_left(ctx: &Context<'_>, epochs: &Epochs) -> Option<Durati
     // The cooldown guards against faults that move with the primary role. Skip it after a manual fence, and if the
     // primary served few or no writes: it could not enable them, or failed before it was published.
     let unpublished = ctx.last_writer() != topology.last_writer.as_deref();
-    let given_up = matches!(topology.reason, Reason::ManualFence | Reason::Restoring | Reason::CannotEnableWrites);
+    let given_up = matches!(
+        topology.reason,
+        Reason::ManualFence | Reason::Restoring | Reason::CannotEnableWrites
+    );
     let exempt = topology.primary.is_none() && (unpublished || given_up);
     let left = (writable.at + ctx.view.config.cooldown).until(ctx.now);
     (writable.failover && !exempt && !left.is_zero()).then_some(left)
@@ -199,13 +232,16 @@ pub(crate) fn cooldown_left(ctx: &Context<'_>, epochs: &Epochs) -> Option<Durati
 
 /// Records when this agent first sees that an epoch has enabled writes.
 pub(crate) fn record_writable_epoch(ctx: &Context<'_>, epochs: &mut Epochs) {
-    let Some(topology) = ctx.connected().and_then(|_| ctx.topology()) else { return };
+    let Some(topology) = ctx.connected().and_then(|_| ctx.topology()) else {
+        return;
+    };
     let topology = &topology.record;
     let previous = epochs.writable.as_ref();
     // A winner that died before it was published still recorded `writes_enabled` in its lease.
     let lease = ctx.lease_node().map(|lease| &lease.record);
-    let unpublished =
-        lease.filter(|lease| lease.writes_enabled && lease.epoch == topology.epoch).map(|lease| &lease.name);
+    let unpublished = lease
+        .filter(|lease| lease.writes_enabled && lease.epoch == topology.epoch)
+        .map(|lease| &lease.name);
     let primary = topology.primary.as_ref().or(unpublished);
     if previous.is_some_and(|previous| previous.epoch >= topology.epoch || primary.is_none()) {
         return;
@@ -223,12 +259,19 @@ pub(crate) fn record_writable_epoch(ctx: &Context<'_>, epochs: &mut Epochs) {
 
 /// Returns the newest writable epoch, if this agent saw it before the latest reading of its server.
 pub(crate) fn last_seen_epoch(ctx: &Context<'_>, epochs: &Epochs) -> Option<u64> {
-    epochs.writable.as_ref().filter(|writable| ctx.facts_at() >= Some(writable.at)).map(|writable| writable.epoch)
+    epochs
+        .writable
+        .as_ref()
+        .filter(|writable| ctx.facts_at() >= Some(writable.at))
+        .map(|writable| writable.epoch)
 }
 
 /// Records that the local server was read while it was the primary of the newest epoch.
 pub(crate) fn record_primary_epoch(ctx: &Context<'_>, epochs: &mut Epochs) {
-    let led = epochs.writable.as_ref().is_some_and(|writable| writable.primary == *ctx.me());
+    let led = epochs
+        .writable
+        .as_ref()
+        .is_some_and(|writable| writable.primary == *ctx.me());
     if let Some(epoch) = last_seen_epoch(ctx, epochs).filter(|_| led) {
         epochs.last_primary_epoch = Some(epoch);
     }
@@ -254,22 +297,38 @@ pub(crate) fn acknowledge(ctx: &Context<'_>, recorded: Option<&PauseTerm>) -> Op
     if ctx.connected().is_none() || ctx.view.snapshot.lease.is_unreadable() {
         return recorded.cloned();
     }
-    let lease = ctx.lease_node().filter(|lease| lease.record.name == ctx.me() && !lease.record.released);
+    let lease = ctx
+        .lease_node()
+        .filter(|lease| lease.record.name == ctx.me() && !lease.record.released);
     lease.and_then(|lease| {
         // Only `resume` or its expiry ends a pause whose request has become unreadable.
         if ctx.view.snapshot.pause.is_unreadable() {
-            let is_inherited = lease.record.sent.as_ref().is_none_or(|sent| sent.instance != ctx.view.config.instance);
+            let is_inherited = lease
+                .record
+                .sent
+                .as_ref()
+                .is_none_or(|sent| sent.instance != ctx.view.config.instance);
             let operation = lease.record.paused.clone().filter(|_| is_inherited);
-            let inherited = operation.map(|operation| PauseTerm { operation, until: ctx.lease_over_at() });
+            let inherited = operation.map(|operation| PauseTerm {
+                operation,
+                until: ctx.lease_over_at(),
+            });
             return recorded.cloned().or(inherited).filter(|pause| ctx.now < pause.until);
         }
         let pause = ctx.view.snapshot.pause.present()?;
         let requested_end = end_of(pause);
         // If the previous agent process recorded this pause, continue with the remaining time.
         let in_lease = lease.record.paused.as_ref() == Some(&pause.record.operation);
-        let until = if in_lease { requested_end.min(ctx.lease_over_at()) } else { requested_end };
+        let until = if in_lease {
+            requested_end.min(ctx.lease_over_at())
+        } else {
+            requested_end
+        };
         let current = recorded.filter(|current| current.operation == pause.record.operation);
         let until = current.map_or(until, |current| current.until);
-        (ctx.now < until).then(|| PauseTerm { operation: pause.record.operation.clone(), until })
+        (ctx.now < until).then(|| PauseTerm {
+            operation: pause.record.operation.clone(),
+            until,
+        })
     })
 }

@@ -95,11 +95,17 @@ impl Eligibility {
         }
 
         let Some(facts) = ctx.facts() else { return };
-        self.skipped = find_gap(ctx).unwrap_or_default().union(&self.skipped).subtract(&facts.executed);
+        self.skipped = find_gap(ctx)
+            .unwrap_or_default()
+            .union(&self.skipped)
+            .subtract(&facts.executed);
         // A forced promotion may have given them up.
         let lease = ctx.lease_node().filter(|lease| !lease.record.watermark.is_empty());
         if let Some(lease) = lease.filter(|_| !self.skipped.is_empty()) {
-            let floor = ctx.topology().map(|topology| topology.record.durability.floor.clone()).unwrap_or_default();
+            let floor = ctx
+                .topology()
+                .map(|topology| topology.record.durability.floor.clone())
+                .unwrap_or_default();
             self.skipped = self.skipped.intersection(&lease.record.watermark.union(&floor));
         }
     }
@@ -140,7 +146,9 @@ pub(crate) struct ReplicationProgress {
 impl ReplicationProgress {
     /// Processes the latest reading, unless it was already processed.
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
-        let Some((facts, at)) = &ctx.view.server.facts else { return };
+        let Some((facts, at)) = &ctx.view.server.facts else {
+            return;
+        };
         if self.read >= Some(*at) {
             return;
         }
@@ -158,8 +166,10 @@ impl ReplicationProgress {
         let applier_idle = current.1 == previous.1 && rows == self.row_operations;
         let receiver_idle = current.0 == previous.0 && position == self.read_position;
         (self.read_position, self.row_operations) = (position, rows);
-        self.applier_stalled_since =
-            since(applies && current.1 < current.0 && applier_idle, self.applier_stalled_since);
+        self.applier_stalled_since = since(
+            applies && current.1 < current.0 && applier_idle,
+            self.applier_stalled_since,
+        );
         self.receiver_stalled_since = since(receives && receiver_idle, self.receiver_stalled_since);
         self.behind_since = since(primary_is_ahead && current.0 == previous.0, self.behind_since);
 
@@ -177,7 +187,9 @@ impl ReplicationProgress {
     }
 
     fn has_lasted(&self, since: Option<Moment>) -> bool {
-        since.zip(self.read).is_some_and(|(since, read_at)| read_at >= since + RECEIVE_TIME)
+        since
+            .zip(self.read)
+            .is_some_and(|(since, read_at)| read_at >= since + RECEIVE_TIME)
     }
 
     /// See `ServerRecord::receives_nothing`.
@@ -187,7 +199,9 @@ impl ReplicationProgress {
 
     /// Returns whether the running applier has been stalled with a backlog for at least `duration`.
     pub(crate) fn is_stalled(&self, duration: Duration) -> bool {
-        self.applier_stalled_since.zip(self.read).is_some_and(|(since, read_at)| read_at >= since + duration)
+        self.applier_stalled_since
+            .zip(self.read)
+            .is_some_and(|(since, read_at)| read_at >= since + duration)
     }
 }
 
@@ -197,8 +211,16 @@ pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Ineligib
     for (is_off, requirement, kind) in [
         (facts.no_binary_log, LOG_BIN, IneligibleKind::BinaryLog),
         // `skip_log_bin` turns it off too.
-        (facts.no_replica_updates && !facts.no_binary_log, LOG_REPLICA_UPDATES, IneligibleKind::BinaryLog),
-        (facts.no_performance_schema, PERFORMANCE_SCHEMA, IneligibleKind::PerformanceSchema),
+        (
+            facts.no_replica_updates && !facts.no_binary_log,
+            LOG_REPLICA_UPDATES,
+            IneligibleKind::BinaryLog,
+        ),
+        (
+            facts.no_performance_schema,
+            PERFORMANCE_SCHEMA,
+            IneligibleKind::PerformanceSchema,
+        ),
     ] {
         if is_off && requirement.applies(durability) {
             let found = Finding::new(format!("{} is OFF", requirement.variable), requirement.hint());
@@ -223,21 +245,41 @@ pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Inel
     let mut add = |kind, why: Option<String>| problems.extend(why.map(|why| Ineligibility::new(kind, why)));
     let (server, channel) = (&ctx.view.server, facts.channel.as_ref());
     add(IneligibleKind::Filters, missing_data(ctx, state, facts));
-    add(IneligibleKind::BinaryLog, facts.heartbeat_not_logged.as_ref().map(Finding::to_string));
+    add(
+        IneligibleKind::BinaryLog,
+        facts.heartbeat_not_logged.as_ref().map(Finding::to_string),
+    );
     if let Some((kind, why)) = foreign_address(ctx, facts) {
         add(kind, Some(why));
     }
     add(IneligibleKind::SourceDelay, channel.and_then(source_delay));
-    add(IneligibleKind::ApplierUntil, channel.filter(|channel| channel.until).map(|_| APPLIER_UNTIL.to_owned()));
+    add(
+        IneligibleKind::ApplierUntil,
+        channel
+            .filter(|channel| channel.until)
+            .map(|_| APPLIER_UNTIL.to_owned()),
+    );
     add(IneligibleKind::SemiSync, semi_sync_unavailable(ctx, facts));
     add(IneligibleKind::CannotEnableWrites, write_enable_failed(ctx, state));
-    add(IneligibleKind::UnstableLease, state.renewals.is_unstable().then(|| UNSTABLE_LEASE.to_owned()));
+    add(
+        IneligibleKind::UnstableLease,
+        state.renewals.is_unstable().then(|| UNSTABLE_LEASE.to_owned()),
+    );
     add(IneligibleKind::NoProgress, no_progress(ctx, &state.progress));
     add(IneligibleKind::NoProgress, stopped_for_backup(ctx));
-    add(IneligibleKind::DiskNearlyFull, server.disk_space.as_ref().and_then(nearly_full));
-    let login = server.login_refused.as_ref().map(|why| format!("MySQL refuses new connections from the agent: {why}"));
+    add(
+        IneligibleKind::DiskNearlyFull,
+        server.disk_space.as_ref().and_then(nearly_full),
+    );
+    let login = server
+        .login_refused
+        .as_ref()
+        .map(|why| format!("MySQL refuses new connections from the agent: {why}"));
     add(IneligibleKind::LoginRefused, login);
-    add(IneligibleKind::Dump, server.has_replaced_accounts.then(|| REPLACED_ACCOUNTS.to_owned()));
+    add(
+        IneligibleKind::Dump,
+        server.has_replaced_accounts.then(|| REPLACED_ACCOUNTS.to_owned()),
+    );
     // A standby's leader has yet to become a primary.
     let is_candidate = (ctx.last_writer() != Some(ctx.me()) || ctx.standby().is_some()) && !non_sync::is_local(ctx);
     let refusal = rehearsals::obstacle(&ctx.view.snapshot, ctx.me()).filter(|found| found.refused && is_candidate);
@@ -261,7 +303,12 @@ fn unobserved(ctx: &Context<'_>) -> Option<String> {
     // A probe of a blocked primary takes up to four timeouts.
     let limit = (config.heartbeat_interval + config.heartbeat_timeout * 4).max(MAX_READING_AGE);
     let is_old = !ctx.exited() && ctx.now.since(ctx.facts_at()?) > limit;
-    let old = || format!("the agent has been unable to read the server's state for more than {} s", limit.as_secs());
+    let old = || {
+        format!(
+            "the agent has been unable to read the server's state for more than {} s",
+            limit.as_secs()
+        )
+    };
     ctx.view.server.unsupported.clone().or_else(|| is_old.then(old))
 }
 
@@ -279,8 +326,10 @@ pub(crate) fn missing_rows(ctx: &Context<'_>, state: &Eligibility) -> Option<Str
 
     let unflushed = "data may be missing because the host restarted while it applied a backlog without flushing; \
          hint: run 'mysql-ha-agent rejoin --clone' (without a primary, see docs/reference/readiness.md#backlogs)";
-    let known =
-        ctx.is_detached().then(|| describe_detached(ctx)).or(flushing::was_interrupted(ctx).then_some(unflushed));
+    let known = ctx
+        .is_detached()
+        .then(|| describe_detached(ctx))
+        .or(flushing::was_interrupted(ctx).then_some(unflushed));
     known.map(str::to_owned).or_else(|| state.skipped_transactions())
 }
 
@@ -292,17 +341,23 @@ fn find_gap(ctx: &Context<'_>) -> Option<GtidSet> {
     let (topology, lease) = (&ctx.topology()?.record, &ctx.lease_node()?.record);
     // The lease also covers the election, in which the gap matters most.
     let writer = topology.members.get(&lease.name).filter(|_| lease.name != ctx.me())?;
-    let facts = ctx.facts().filter(|_| lease.writes_enabled && lease.epoch == topology.epoch)?;
+    let facts = ctx
+        .facts()
+        .filter(|_| lease.writes_enabled && lease.epoch == topology.epoch)?;
     let gap_in = |set: &GtidSet| {
         let from_writer = set.of_server(&writer.server_uuid);
         // The writer assigns its numbers in order.
         let gap = |earlier: &GtidSet| match earlier.contains(&from_writer) {
-            true => {
-                earlier.of_server(&writer.server_uuid).intersection(&from_writer.without_gaps()).subtract(&from_writer)
-            }
+            true => earlier
+                .of_server(&writer.server_uuid)
+                .intersection(&from_writer.without_gaps())
+                .subtract(&from_writer),
             false => earlier.subtract(set),
         };
-        [&lease.watermark, &topology.durability.floor].into_iter().map(gap).find(|gap| !gap.is_empty())
+        [&lease.watermark, &topology.durability.floor]
+            .into_iter()
+            .map(gap)
+            .find(|gap| !gap.is_empty())
     };
     // The retrieved set still lists transactions that the applier has passed, and whose GTIDs were lost since.
     gap_in(&facts.received()).or_else(|| gap_in(&facts.executed).filter(|_| facts.commits_in_order))
@@ -320,9 +375,18 @@ fn filters(ctx: &Context<'_>, facts: &ServerFacts) -> Option<String> {
     let members = ctx.topology().map(|topology| &topology.record.members);
     let differs = |agent: &AgentRecord| {
         let member = members.is_some_and(|members| members.contains_key(&agent.name));
-        member && !agent.non_sync && agent.server.as_ref().is_some_and(|server| server.log_filters != facts.log_filters)
+        member
+            && !agent.non_sync
+            && agent
+                .server
+                .as_ref()
+                .is_some_and(|server| server.log_filters != facts.log_filters)
     };
-    let log: &[String] = if ctx.others().any(differs) { &facts.log_filters } else { &[] };
+    let log: &[String] = if ctx.others().any(differs) {
+        &facts.log_filters
+    } else {
+        &[]
+    };
     let active: BTreeSet<&str> = replication.iter().chain(log).map(String::as_str).collect();
     if let Some(recorded) = recorded.filter(|_| active.is_empty()) {
         return Some(format!(
@@ -362,7 +426,11 @@ fn foreign_address(ctx: &Context<'_>, facts: &ServerFacts) -> Option<(Ineligible
         return Some((IneligibleKind::Address, why));
     }
     let shares_address = |agent: &&AgentRecord| {
-        agent.address == *address && agent.server.as_ref().is_some_and(|server| is_other_server(&server.server_uuid))
+        agent.address == *address
+            && agent
+                .server
+                .as_ref()
+                .is_some_and(|server| is_other_server(&server.server_uuid))
     };
     let name = &ctx.others().find(shares_address)?.name;
     let why = format!(
@@ -379,9 +447,14 @@ fn semi_sync_unavailable(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Strin
 }
 
 pub(super) fn write_enable_failed(ctx: &Context<'_>, state: &Eligibility) -> Option<String> {
-    let (at, why) = state.write_enable_failure.as_ref().filter(|(at, _)| ctx.now < *at + WRITE_ENABLE_PENALTY)?;
+    let (at, why) = state
+        .write_enable_failure
+        .as_ref()
+        .filter(|(at, _)| ctx.now < *at + WRITE_ENABLE_PENALTY)?;
     let ago = ctx.now.since(*at).as_secs();
-    Some(format!("the server could not be made writable when promoted {ago} s ago: {why}"))
+    Some(format!(
+        "the server could not be made writable when promoted {ago} s ago: {why}"
+    ))
 }
 
 fn no_progress(ctx: &Context<'_>, progress: &ReplicationProgress) -> Option<String> {
@@ -391,17 +464,23 @@ fn no_progress(ctx: &Context<'_>, progress: &ReplicationProgress) -> Option<Stri
     };
     if let Some(seconds) = stalled_seconds(progress.applier_stalled_since) {
         let hint = "check SHOW PROCESSLIST and the error log for long-running DDL, a lock or a full disk";
-        return Some(format!("the applier has made no progress for {seconds} s; hint: {hint}"));
+        return Some(format!(
+            "the applier has made no progress for {seconds} s; hint: {hint}"
+        ));
     }
     let seconds = stalled_seconds(progress.receiver_stalled_since)?;
     let hint = "check the MySQL error log for a full disk";
-    Some(format!("the IO thread has received nothing for {seconds} s although the primary is ahead; hint: {hint}"))
+    Some(format!(
+        "the IO thread has received nothing for {seconds} s although the primary is ahead; hint: {hint}"
+    ))
 }
 
 /// Describes the backup for which the applier is stopped.
 pub(crate) fn stopped_for_backup(ctx: &Context<'_>) -> Option<String> {
     let backup = ctx.channel()?.backup.as_ref()?;
-    Some(format!("the applier is stopped during a backup: {backup}; hint: let it finish, or run START REPLICA"))
+    Some(format!(
+        "the applier is stopped during a backup: {backup}; hint: let it finish, or run START REPLICA"
+    ))
 }
 
 /// Reports free space below both 5% and 2 GiB, or below 64 MiB.
@@ -430,16 +509,34 @@ pub(crate) fn lacks_data(agent: &AgentRecord) -> bool {
 /// Returns what `agent` has published about a dump in its server.
 #[must_use]
 pub fn dump(agent: &AgentRecord) -> Option<&str> {
-    Some(&agent.server.as_ref()?.ineligible.iter().find(|problem| problem.kind == IneligibleKind::Dump)?.why)
+    Some(
+        &agent
+            .server
+            .as_ref()?
+            .ineligible
+            .iter()
+            .find(|problem| problem.kind == IneligibleKind::Dump)?
+            .why,
+    )
 }
 
 /// Returns whether `agent` has published a problem of this kind.
 pub(crate) fn has(agent: &AgentRecord, kind: IneligibleKind) -> bool {
-    agent.server.as_ref().is_some_and(|server| server.ineligible.iter().any(|problem| problem.kind == kind))
+    agent
+        .server
+        .as_ref()
+        .is_some_and(|server| server.ineligible.iter().any(|problem| problem.kind == kind))
 }
 
 /// Returns why a replica that is `NA` gets no reads although it is healthy and its applier runs.
 pub(crate) fn why_stale(agent: &AgentRecord) -> Option<&'static str> {
-    let server = agent.server.as_ref().filter(|it| it.healthy && it.errant.is_empty() && !it.lacks_rows)?;
-    server.source.as_ref().filter(|source| source.sql_running).and(server.freshness.why_no_reads(false))
+    let server = agent
+        .server
+        .as_ref()
+        .filter(|it| it.healthy && it.errant.is_empty() && !it.lacks_rows)?;
+    server
+        .source
+        .as_ref()
+        .filter(|source| source.sql_running)
+        .and(server.freshness.why_no_reads(false))
 }

@@ -16,7 +16,10 @@ pub(crate) struct Break {
 /// Returns why an agent could not change its own server.
 pub(crate) fn local_obstacle(agent: &AgentRecord) -> Option<Break> {
     let why = agent.server.as_ref()?.rehearsals.as_ref()?.source.obstacle.as_ref()?;
-    Some(Break { refused: true, why: format!("{} could not change its role or source: {why}", agent.name) })
+    Some(Break {
+        refused: true,
+        why: format!("{} could not change its role or source: {why}", agent.name),
+    })
 }
 
 /// Returns why `replica` may be unable to replicate from `source`. An agent that does not rehearse is trusted.
@@ -29,8 +32,16 @@ pub(crate) fn between(replica: &AgentRecord, source: &str) -> Option<Break> {
     let (refused, why) = match server.rehearsals.as_ref()?.results.get(source) {
         // The channel has options that the agent cannot imitate, so it must work too.
         Some(Rehearsal::Passed) => {
-            let error = server.source.as_ref().filter(|channel| !channel.io_running)?.error.as_ref()?;
-            (false, format!("{name} may be unable to replicate from {source}, because its channel fails: {error}"))
+            let error = server
+                .source
+                .as_ref()
+                .filter(|channel| !channel.io_running)?
+                .error
+                .as_ref()?;
+            (
+                false,
+                format!("{name} may be unable to replicate from {source}, because its channel fails: {error}"),
+            )
         }
         Some(Rehearsal::Refused(why)) => (true, format!("{name} could not replicate from {source}: {why}")),
         Some(Rehearsal::Unproven(why)) => (false, format!("{name} may be unable to replicate from {source}: {why}")),
@@ -42,7 +53,9 @@ pub(crate) fn between(replica: &AgentRecord, source: &str) -> Option<Break> {
 
 /// Returns whether a member's agent will attach it to no primary until an operator has acted.
 pub(crate) fn is_excluded(topology: &Topology, agent: &AgentRecord) -> bool {
-    let Some((member, server)) = topology.members.get(&agent.name).zip(agent.server.as_ref()) else { return false };
+    let Some((member, server)) = topology.members.get(&agent.name).zip(agent.server.as_ref()) else {
+        return false;
+    };
     let excludes = |kind| matches!(kind, IneligibleKind::Filters | IneligibleKind::ApplierUntil);
     member.server_uuid != server.server_uuid || server.ineligible.iter().any(|problem| excludes(problem.kind))
 }
@@ -61,14 +74,22 @@ pub(crate) fn future_replicas<'a>(snapshot: &'a ClusterSnapshot, candidate: &str
 
 /// Returns the members that have an agent and are allowed to acknowledge the commits of `source`, in any condition.
 pub(crate) fn allowed_replicas<'a>(snapshot: &'a ClusterSnapshot, source: &str) -> Vec<&'a AgentRecord> {
-    let members = snapshot.topology.record().into_iter().flat_map(|topology| topology.members.keys());
+    let members = snapshot
+        .topology
+        .record()
+        .into_iter()
+        .flat_map(|topology| topology.members.keys());
     let allowed = members.filter(|name| *name != source && !non_sync::is_outside(snapshot, name));
-    allowed.filter_map(|name| Some(&snapshot.agents.get(name)?.record)).collect()
+    allowed
+        .filter_map(|name| Some(&snapshot.agents.get(name)?.record))
+        .collect()
 }
 
 /// Returns those of the [`allowed_replicas`] that are in a condition to acknowledge.
 pub(crate) fn possible_replicas<'a>(snapshot: &'a ClusterSnapshot, source: &str) -> Vec<&'a AgentRecord> {
-    let Some(topology) = snapshot.topology.record() else { return Vec::new() };
+    let Some(topology) = snapshot.topology.record() else {
+        return Vec::new();
+    };
     let is_usable = |server: &ServerRecord| server.healthy && !has_diverged(server);
     let mut replicas = allowed_replicas(snapshot, source);
     replicas.retain(|agent| !is_excluded(topology, agent) && agent.server.as_ref().is_some_and(is_usable));
@@ -82,7 +103,17 @@ pub(crate) fn obstacle(snapshot: &ClusterSnapshot, candidate: &str) -> Option<Br
         return Some(found);
     }
     let replicas = future_replicas(snapshot, candidate);
-    let breaks: Vec<Break> = replicas.iter().filter_map(|replica| between(replica, candidate)).collect();
-    let is_enough = snapshot.topology.record()?.durability.is_enough(replicas.len() - breaks.len());
-    breaks.into_iter().filter(|_| !is_enough).max_by_key(|found| found.refused)
+    let breaks: Vec<Break> = replicas
+        .iter()
+        .filter_map(|replica| between(replica, candidate))
+        .collect();
+    let is_enough = snapshot
+        .topology
+        .record()?
+        .durability
+        .is_enough(replicas.len() - breaks.len());
+    breaks
+        .into_iter()
+        .filter(|_| !is_enough)
+        .max_by_key(|found| found.refused)
 }

@@ -67,7 +67,10 @@ impl Requirement {
     }
 
     const fn init(self, init: Init) -> Self {
-        Self { init: Some(init), ..self }
+        Self {
+            init: Some(init),
+            ..self
+        }
     }
 }
 
@@ -78,7 +81,14 @@ const fn row(
     accepts: fn(&str) -> bool,
     fix: &'static str,
 ) -> Requirement {
-    Requirement { rule, need, variable, accepts, fix, init: None }
+    Requirement {
+        rule,
+        need,
+        variable,
+        accepts,
+        fix,
+        init: None,
+    }
 }
 
 /// Returns the requirements that matter with this `failover.durability`, and are unmet.
@@ -86,7 +96,8 @@ pub fn unmet(
     variables: &BTreeMap<String, String>,
     durability: DurabilityMode,
 ) -> impl Iterator<Item = &'static Requirement> {
-    ALL.iter().filter(move |row| row.applies(durability) && row.is_unmet(variables))
+    ALL.iter()
+        .filter(move |row| row.applies(durability) && row.is_unmet(variables))
 }
 
 /// Returns the hint for `changes` to mysqld's startup options.
@@ -117,10 +128,22 @@ const UNSEEN_SQL: &str = "make sure that it neither writes data nor changes read
 
 pub(super) const LOG_BIN: Requirement =
     row("binary-log", Always, "log_bin", is_on, "remove skip_log_bin").init(Init::Refuse);
-pub(super) const LOG_REPLICA_UPDATES: Requirement =
-    row("binary-log", Always, "log_replica_updates", is_on, "set log_replica_updates=ON").init(Init::Refuse);
-pub(super) const PERFORMANCE_SCHEMA: Requirement =
-    row(SERVER_RULE, Lossless, "performance_schema", is_on, "set performance_schema=ON").init(Init::Refuse);
+pub(super) const LOG_REPLICA_UPDATES: Requirement = row(
+    "binary-log",
+    Always,
+    "log_replica_updates",
+    is_on,
+    "set log_replica_updates=ON",
+)
+.init(Init::Refuse);
+pub(super) const PERFORMANCE_SCHEMA: Requirement = row(
+    SERVER_RULE,
+    Lossless,
+    "performance_schema",
+    is_on,
+    "set performance_schema=ON",
+)
+.init(Init::Refuse);
 
 #[rustfmt::skip] // keep the table compact
 pub const ALL: &[Requirement] = &[
@@ -193,15 +216,25 @@ mod tests {
     /// Otherwise `check` could report a rule as passed beside its failure.
     #[test]
     fn rows_of_a_rule_are_adjacent() {
-        let rules: Vec<_> = ALL.chunk_by(|one, next| one.rule == next.rule).map(|rows| rows[0].rule).collect();
-        assert_eq!(rules.iter().collect::<std::collections::BTreeSet<_>>().len(), rules.len(), "{rules:?}");
+        let rules: Vec<_> = ALL
+            .chunk_by(|one, next| one.rule == next.rule)
+            .map(|rows| rows[0].rule)
+            .collect();
+        assert_eq!(
+            rules.iter().collect::<std::collections::BTreeSet<_>>().len(),
+            rules.len(),
+            "{rules:?}"
+        );
     }
 
     #[test]
     fn statements_are_not_shown() {
         let variables = BTreeMap::from([("init_replica".to_owned(), "SET @secret=1".to_owned())]);
-        let unmet: Vec<_> =
-            ALL.iter().filter(|row| row.is_unmet(&variables)).map(|row| row.finding(&variables).problem).collect();
+        let unmet: Vec<_> = ALL
+            .iter()
+            .filter(|row| row.is_unmet(&variables))
+            .map(|row| row.finding(&variables).problem)
+            .collect();
         assert_eq!(unmet, ["init_replica is set"]);
     }
 }

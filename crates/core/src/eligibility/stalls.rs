@@ -9,7 +9,10 @@ pub(crate) fn is_stalled(agent: &AgentRecord) -> bool {
 
 /// Returns whether a replica's IO thread waits for the disk, so that it cannot be stopped for a vote.
 pub(crate) fn waits_for_disk(agent: &AgentRecord) -> bool {
-    agent.server.as_ref().is_some_and(|server| server.io_stall == Some(IoStall::Disk))
+    agent
+        .server
+        .as_ref()
+        .is_some_and(|server| server.io_stall == Some(IoStall::Disk))
 }
 
 /// Returns whether a server could not commit as the primary.

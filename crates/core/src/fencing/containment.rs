@@ -27,9 +27,15 @@ pub enum IfBlocked {
 /// mysqld, and that no fence has completed since.
 pub(crate) fn if_blocked(ctx: &Context<'_>, may_still_commit: bool, reason: Reason) -> IfBlocked {
     // These fences make way for another server, and the release needs this one to be read-only or dead.
-    let gives_up_role =
-        matches!(reason, Reason::MysqlSilent | Reason::UnstableLease | Reason::ManualFence | Reason::ManualReadOnly);
-    if gives_up_role || !may_resume(ctx, may_still_commit) { IfBlocked::Kill } else { IfBlocked::Contain }
+    let gives_up_role = matches!(
+        reason,
+        Reason::MysqlSilent | Reason::UnstableLease | Reason::ManualFence | Reason::ManualReadOnly
+    );
+    if gives_up_role || !may_resume(ctx, may_still_commit) {
+        IfBlocked::Kill
+    } else {
+        IfBlocked::Contain
+    }
 }
 
 /// Returns whether the server is contained, and may yet take the role back.

@@ -79,8 +79,12 @@ pub fn escalation(budget: Duration, process_known: bool, command: bool) -> Vec<S
         (FenceStep::KillProcess, 100, process_known),
     ];
     let available = all.into_iter().filter(|(.., is_available)| *is_available);
-    let mut steps: Vec<ScheduledStep> =
-        available.map(|(fence_step, percent, _)| ScheduledStep { fence_step, ends: budget * percent / 100 }).collect();
+    let mut steps: Vec<ScheduledStep> = available
+        .map(|(fence_step, percent, _)| ScheduledStep {
+            fence_step,
+            ends: budget * percent / 100,
+        })
+        .collect();
     if let Some(last) = steps.last_mut() {
         last.ends = budget;
     }
@@ -119,12 +123,19 @@ mod tests {
             (5000, None, 99_000, 900),
             (200, Some(at(9000)), 8990, 200),
         ] {
-            assert_eq!(time_for(ms(budget), until, at(now)), ms(expected), "{budget} {until:?} {now}");
+            assert_eq!(
+                time_for(ms(budget), until, at(now)),
+                ms(expected),
+                "{budget} {until:?} {now}"
+            );
         }
     }
 
     fn fence_steps(process_known: bool, command: bool) -> Vec<FenceStep> {
-        escalation(Duration::from_secs(1), process_known, command).iter().map(|step| step.fence_step).collect()
+        escalation(Duration::from_secs(1), process_known, command)
+            .iter()
+            .map(|step| step.fence_step)
+            .collect()
     }
 
     #[test]
@@ -148,14 +159,22 @@ mod tests {
     fn commits_finish_and_clients_disconnect_before_any_kill() {
         assert_eq!(
             fence_steps(true, false),
-            [FenceStep::ReadOnly, FenceStep::Offline, FenceStep::KillSessions, FenceStep::KillProcess]
+            [
+                FenceStep::ReadOnly,
+                FenceStep::Offline,
+                FenceStep::KillSessions,
+                FenceStep::KillProcess
+            ]
         );
     }
 
     #[test]
     fn sigkill_needs_a_known_process_and_follows_the_command() {
         assert_eq!(fence_steps(false, false).last(), Some(&FenceStep::KillSessions));
-        assert_eq!(fence_steps(true, true)[3..], [FenceStep::Command, FenceStep::KillProcess]);
+        assert_eq!(
+            fence_steps(true, true)[3..],
+            [FenceStep::Command, FenceStep::KillProcess]
+        );
         assert_eq!(fence_steps(false, true)[3..], [FenceStep::Command]);
     }
 }

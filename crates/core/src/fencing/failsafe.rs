@@ -138,18 +138,29 @@ pub(crate) struct ReachabilityChecks {
 /// Returns the failsafe window to record in our lease, or zero if the failsafe does not apply.
 pub(crate) fn window(ctx: &Context<'_>) -> Duration {
     let config = &ctx.view.config;
-    let lossless = ctx.view.snapshot.last_topology().is_some_and(|last| last.durability.has_sync_set());
+    let lossless = ctx
+        .view
+        .snapshot
+        .last_topology()
+        .is_some_and(|last| last.durability.has_sync_set());
     let (true, true, Some((_, session_timeout))) = (config.failsafe, lossless, ctx.connected()) else {
         return Duration::ZERO;
     };
-    failsafe_window(session_timeout, config.heartbeat_interval, config.heartbeat_timeout, config.fencing_budget)
-        .unwrap_or_default()
+    failsafe_window(
+        session_timeout,
+        config.heartbeat_interval,
+        config.heartbeat_timeout,
+        config.fencing_budget,
+    )
+    .unwrap_or_default()
 }
 
 /// Returns `failsafe_window_ms` for a claim. It covers the window of the old primary too, which may still be writable.
 pub(crate) fn window_for_claim(ctx: &Context<'_>) -> u64 {
-    let replaced =
-        ctx.lease_node().filter(|lease| !lease.record.released).map_or(0, |lease| lease.record.failsafe_window_ms);
+    let replaced = ctx
+        .lease_node()
+        .filter(|lease| !lease.record.released)
+        .map_or(0, |lease| lease.record.failsafe_window_ms);
     milliseconds(window(ctx)).max(replaced)
 }
 
@@ -165,10 +176,15 @@ pub(crate) fn window_end(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Moment {
         return Moment(0);
     }
     // The last writer's vote proves that it is read-only, and no other server can be using the failsafe.
-    if ctx.last_writer().is_some_and(|last| counted.iter().any(|(_, lock)| lock.record.name == last)) {
+    if ctx
+        .last_writer()
+        .is_some_and(|last| counted.iter().any(|(_, lock)| lock.record.name == last))
+    {
         return Moment(0);
     }
-    let Some(durability) = &ctx.counted_by() else { return ctx.now + window };
+    let Some(durability) = &ctx.counted_by() else {
+        return ctx.now + window;
+    };
     // In a forced promotion, members that did not vote keep acknowledging until they see the claim and change their
     // source (found by simulation).
     if quorum::check(counted, durability, None).is_err() {
@@ -183,7 +199,11 @@ pub(crate) fn window_end(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Moment {
 
 /// Returns how long the local IO thread is known to have been stopped.
 pub(crate) fn io_stopped_for(ctx: &Context<'_>, receiver: &Receiver) -> Duration {
-    receiver.io_stop.since.as_ref().map_or(Duration::ZERO, |(since, _)| ctx.now.since(*since))
+    receiver
+        .io_stop
+        .since
+        .as_ref()
+        .map_or(Duration::ZERO, |(since, _)| ctx.now.since(*since))
 }
 
 /// Before a decision, records whether the primary has entered the failsafe.
@@ -214,7 +234,9 @@ pub(crate) fn observe_receiver(ctx: &Context<'_>, receiver: &mut Receiver) {
 }
 
 fn record_io_stopped(ctx: &Context<'_>, io_stop: &mut IoStop) {
-    let Some((facts, at)) = &ctx.view.server.facts else { return };
+    let Some((facts, at)) = &ctx.view.server.facts else {
+        return;
+    };
     let running = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
     if running {
         io_stop.last_running = io_stop.last_running.max(Some(*at));
@@ -233,7 +255,9 @@ fn record_io_stopped(ctx: &Context<'_>, io_stop: &mut IoStop) {
     if let Some(stopped) =
         stopped.filter(|stopped| !ctx.reading_is_stale() && io_stop.last_running.is_none_or(|at| at < *stopped))
     {
-        io_stop.since.get_or_insert_with(|| (stopped, facts.incarnation.clone()));
+        io_stop
+            .since
+            .get_or_insert_with(|| (stopped, facts.incarnation.clone()));
     }
 }
 
@@ -251,6 +275,9 @@ pub(crate) fn record_decision(ctx: &Context<'_>, receiver: &mut Receiver, outcom
         )
     };
     if outcome.actions.iter().any(starts) {
-        receiver.io_stop = IoStop { since: None, last_running: Some(ctx.now) };
+        receiver.io_stop = IoStop {
+            since: None,
+            last_running: Some(ctx.now),
+        };
     }
 }

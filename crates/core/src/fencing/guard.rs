@@ -145,7 +145,10 @@ impl GuardState {
     /// Records the start of a fence with the deadline `deadline`. Publish this before the fence's first statement.
     pub fn fence_begins(&mut self, reason: Reason, deadline: Moment) {
         self.had_report = self.report.fence_report.is_some();
-        self.report.fence_report = Some(FenceReport { reason, state: FenceProgress::UnderWay(deadline) });
+        self.report.fence_report = Some(FenceReport {
+            reason,
+            state: FenceProgress::UnderWay(deadline),
+        });
     }
 
     /// Records the result of a fence. `lease` is the lease whose expiry caused it.
@@ -212,18 +215,34 @@ impl GuardState {
 
 /// Evaluates the guard's rules in order. The first match decides.
 pub fn step(state: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdict {
-    let verdict = |rule, message, action| Verdict { rule, message, is_warning: false, action };
-    let warning = |rule, message, action| Verdict { rule, message, is_warning: true, action };
+    let verdict = |rule, message, action| Verdict {
+        rule,
+        message,
+        is_warning: false,
+        action,
+    };
+    let warning = |rule, message, action| Verdict {
+        rule,
+        message,
+        is_warning: true,
+        action,
+    };
     let until = inputs.lease.as_ref().and_then(|lease| lease.until);
-    let expired =
-        inputs.lease.as_ref().zip(until).map(|(lease, until)| LeaseId { until, instance: lease.instance.clone() });
+    let expired = inputs.lease.as_ref().zip(until).map(|(lease, until)| LeaseId {
+        until,
+        instance: lease.instance.clone(),
+    });
     if let Some(answer) = &inputs.answer {
         // An answer during the lease proves nothing about the time after it.
         let lease_is_over = until.is_none_or(|until| now >= until - inputs.budget);
         state.record_answer(answer, expired.as_ref().filter(|_| lease_is_over), now);
     }
     if inputs.observe {
-        return verdict(GuardRule::ObserveOnly, "failover.mode is observe: fencing is disabled", Action::Wait(None));
+        return verdict(
+            GuardRule::ObserveOnly,
+            "failover.mode is observe: fencing is disabled",
+            Action::Wait(None),
+        );
     }
     if let Some(start) = until.map(|until| until - inputs.budget).filter(|start| now < *start) {
         state.contained = false;
@@ -231,11 +250,19 @@ pub fn step(state: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdic
     }
     match (&inputs.marker, &state.uuid) {
         (Marker::Absent, _) => {
-            return verdict(GuardRule::Unmanaged, "the server is unmanaged: fencing is disabled", Action::Wait(None));
+            return verdict(
+                GuardRule::Unmanaged,
+                "the server is unmanaged: fencing is disabled",
+                Action::Wait(None),
+            );
         }
         // Another server is using the socket. Keep querying, because the managed one may return.
         (Marker::Of(managed_uuid), Some(uuid)) if managed_uuid != uuid => {
-            let action = if inputs.answer.is_some() { Action::Wait(None) } else { Action::Query };
+            let action = if inputs.answer.is_some() {
+                Action::Wait(None)
+            } else {
+                Action::Query
+            };
             return warning(
                 GuardRule::UuidChanged,
                 "server_uuid has changed (normal after a clone): fencing is disabled until the server rejoins",
@@ -245,14 +272,19 @@ pub fn step(state: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdic
         _ => {}
     }
     let unproven = expired.filter(|expired| state.report.proven.as_ref() != Some(expired));
-    let fence = |lease| Action::Fence { within: escalation::time_for(inputs.budget, until, now), lease };
+    let fence = |lease| Action::Fence {
+        within: escalation::time_for(inputs.budget, until, now),
+        lease,
+    };
     let within_grace = state.writable_since.is_some_and(|since| now < since + ADMIN_GRACE);
     match (&inputs.answer, unproven) {
         (_, lease) if state.contained => verdict(GuardRule::Contained, "the server was contained", fence(lease)),
         // The fence queries the server first anyway, so skip the extra round trip.
-        (None, Some(lease)) if state.down == Some(false) => {
-            verdict(GuardRule::LeaseNotRenewed, "the lease was not renewed in time", fence(Some(lease)))
-        }
+        (None, Some(lease)) if state.down == Some(false) => verdict(
+            GuardRule::LeaseNotRenewed,
+            "the lease was not renewed in time",
+            fence(Some(lease)),
+        ),
         (None, _) => verdict(GuardRule::QueryServer, "no lease; checking the server", Action::Query),
         // The server was writable under that lease, and may still be.
         (Some(Answer::Unresponsive(_)), Some(lease)) => verdict(
@@ -266,23 +298,31 @@ pub fn step(state: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdic
             Action::Wait(None),
         ),
         // With an unreadable marker, only a lease shows that the server is managed.
-        (Some(Answer::Writable { .. }), None) if inputs.marker == Marker::Unknown && until.is_none() => {
-            warning(GuardRule::UnreadableMarker, "cannot determine whether the server is managed", Action::Wait(None))
-        }
+        (Some(Answer::Writable { .. }), None) if inputs.marker == Marker::Unknown && until.is_none() => warning(
+            GuardRule::UnreadableMarker,
+            "cannot determine whether the server is managed",
+            Action::Wait(None),
+        ),
         (Some(Answer::Writable { admins_only: true, .. }), None) if within_grace => verdict(
             GuardRule::AdminGrace,
             "no lease, and super_read_only is off; read_only is still on",
             Action::Wait(None),
         ),
-        (Some(Answer::Writable { .. }), lease) => {
-            verdict(GuardRule::FoundWritable, "the server was found writable without a valid lease", fence(lease))
-        }
-        (Some(Answer::ReadOnly { .. }), _) => {
-            verdict(GuardRule::ReadOnly, "no lease, and the server is read-only", Action::Wait(None))
-        }
-        (Some(Answer::Down), _) => {
-            verdict(GuardRule::ServerDown, "no lease, and the server is down", Action::Wait(None))
-        }
+        (Some(Answer::Writable { .. }), lease) => verdict(
+            GuardRule::FoundWritable,
+            "the server was found writable without a valid lease",
+            fence(lease),
+        ),
+        (Some(Answer::ReadOnly { .. }), _) => verdict(
+            GuardRule::ReadOnly,
+            "no lease, and the server is read-only",
+            Action::Wait(None),
+        ),
+        (Some(Answer::Down), _) => verdict(
+            GuardRule::ServerDown,
+            "no lease, and the server is down",
+            Action::Wait(None),
+        ),
     }
 }
 
@@ -298,15 +338,27 @@ mod tests {
     }
 
     fn lease(until: Option<u64>) -> Lease {
-        Lease { until: until.map(at), instance: "agent".into() }
+        Lease {
+            until: until.map(at),
+            instance: "agent".into(),
+        }
     }
 
     fn inputs(lease: Option<Lease>, answer: Option<Answer>) -> GuardInputs {
-        GuardInputs { lease, marker: Marker::Of(UUID.into()), answer, observe: false, budget: BUDGET }
+        GuardInputs {
+            lease,
+            marker: Marker::Of(UUID.into()),
+            answer,
+            observe: false,
+            budget: BUDGET,
+        }
     }
 
     fn writable() -> Option<Answer> {
-        Some(Answer::Writable { uuid: UUID.into(), admins_only: false })
+        Some(Answer::Writable {
+            uuid: UUID.into(),
+            admins_only: false,
+        })
     }
 
     fn read_only() -> Option<Answer> {
@@ -315,7 +367,11 @@ mod tests {
 
     /// A guard that has seen its server answer.
     fn connected_guard() -> GuardState {
-        GuardState { uuid: Some(UUID.into()), down: Some(false), ..GuardState::default() }
+        GuardState {
+            uuid: Some(UUID.into()),
+            down: Some(false),
+            ..GuardState::default()
+        }
     }
 
     fn fenced(state: &mut GuardState, result: FenceResult, now: u64) -> Option<FenceProgress> {
@@ -337,12 +393,24 @@ mod tests {
         let mut state = connected_guard();
         let inputs = inputs(Some(lease(Some(10))), None);
         let before = step(&mut state, &inputs, Moment(at(9).0 - 1));
-        assert_eq!((before.rule, before.action), (GuardRule::LeaseValid, Action::Wait(Some(at(9)))));
+        assert_eq!(
+            (before.rule, before.action),
+            (GuardRule::LeaseValid, Action::Wait(Some(at(9))))
+        );
         let then = step(&mut state, &inputs, at(9));
-        let id = LeaseId { until: at(10), instance: "agent".into() };
+        let id = LeaseId {
+            until: at(10),
+            instance: "agent".into(),
+        };
         assert_eq!(
             (then.rule, then.action),
-            (GuardRule::LeaseNotRenewed, Action::Fence { within: BUDGET, lease: Some(id) })
+            (
+                GuardRule::LeaseNotRenewed,
+                Action::Fence {
+                    within: BUDGET,
+                    lease: Some(id)
+                }
+            )
         );
     }
 
@@ -356,15 +424,27 @@ mod tests {
             GuardRule::QueryServer,
             "proven: asked, not fenced"
         );
-        assert_eq!(rule(&mut state, &inputs(Some(lease(Some(20))), None), 11), GuardRule::LeaseValid);
-        assert_eq!(rule(&mut state, &inputs(Some(lease(Some(20))), None), 19), GuardRule::LeaseNotRenewed);
+        assert_eq!(
+            rule(&mut state, &inputs(Some(lease(Some(20))), None), 11),
+            GuardRule::LeaseValid
+        );
+        assert_eq!(
+            rule(&mut state, &inputs(Some(lease(Some(20))), None), 19),
+            GuardRule::LeaseNotRenewed
+        );
     }
 
     #[test]
     fn read_only_during_the_lease_proves_nothing_after_expiry() {
         let mut state = GuardState::default();
-        assert_eq!(rule(&mut state, &inputs(Some(lease(Some(10))), read_only()), 5), GuardRule::LeaseValid);
-        assert_eq!(rule(&mut state, &inputs(Some(lease(Some(10))), None), 9), GuardRule::LeaseNotRenewed);
+        assert_eq!(
+            rule(&mut state, &inputs(Some(lease(Some(10))), read_only()), 5),
+            GuardRule::LeaseValid
+        );
+        assert_eq!(
+            rule(&mut state, &inputs(Some(lease(Some(10))), None), 9),
+            GuardRule::LeaseNotRenewed
+        );
     }
 
     /// The guard fences every time writes are enabled after the deadline
@@ -374,11 +454,24 @@ mod tests {
         let mut state = connected_guard();
         let lease = Some(lease(Some(10)));
         assert!(fences(&mut state, &inputs(lease.clone(), None), 9));
-        state.fence_ended(FenceResult::Fenced, Some(LeaseId { until: at(10), instance: "agent".into() }), at(9));
+        state.fence_ended(
+            FenceResult::Fenced,
+            Some(LeaseId {
+                until: at(10),
+                instance: "agent".into(),
+            }),
+            at(9),
+        );
         for now in [11, 20, 3000] {
-            assert_eq!(rule(&mut state, &inputs(lease.clone(), None), now), GuardRule::QueryServer);
+            assert_eq!(
+                rule(&mut state, &inputs(lease.clone(), None), now),
+                GuardRule::QueryServer
+            );
             assert!(fences(&mut state, &inputs(lease.clone(), writable()), now));
-            assert_eq!(rule(&mut state, &inputs(lease.clone(), read_only()), now), GuardRule::ReadOnly);
+            assert_eq!(
+                rule(&mut state, &inputs(lease.clone(), read_only()), now),
+                GuardRule::ReadOnly
+            );
         }
     }
 
@@ -386,29 +479,56 @@ mod tests {
     fn without_a_lease_only_a_responding_server_is_fenced() {
         for lease in [None, Some(lease(None))] {
             let mut state = connected_guard();
-            assert_eq!(rule(&mut state, &inputs(lease.clone(), None), 5), GuardRule::QueryServer);
+            assert_eq!(
+                rule(&mut state, &inputs(lease.clone(), None), 5),
+                GuardRule::QueryServer
+            );
             assert!(fences(&mut state, &inputs(lease.clone(), writable()), 5));
-            assert_eq!(rule(&mut state, &inputs(lease.clone(), read_only()), 5), GuardRule::ReadOnly);
-            assert_eq!(rule(&mut state, &inputs(lease.clone(), Some(Answer::Down)), 5), GuardRule::ServerDown);
+            assert_eq!(
+                rule(&mut state, &inputs(lease.clone(), read_only()), 5),
+                GuardRule::ReadOnly
+            );
+            assert_eq!(
+                rule(&mut state, &inputs(lease.clone(), Some(Answer::Down)), 5),
+                GuardRule::ServerDown
+            );
             // The guard ignores a replica that hangs or rejects an outdated password.
             let unresponsive = Some(Answer::Unresponsive("no answer".into()));
-            assert_eq!(rule(&mut state, &inputs(lease, unresponsive), 5), GuardRule::Unresponsive);
+            assert_eq!(
+                rule(&mut state, &inputs(lease, unresponsive), 5),
+                GuardRule::Unresponsive
+            );
         }
     }
 
     #[test]
     fn replica_may_briefly_lift_super_read_only() {
-        let lifted = |lease| inputs(lease, Some(Answer::Writable { uuid: UUID.into(), admins_only: true }));
+        let lifted = |lease| {
+            inputs(
+                lease,
+                Some(Answer::Writable {
+                    uuid: UUID.into(),
+                    admins_only: true,
+                }),
+            )
+        };
         let mut state = connected_guard();
         assert_eq!(rule(&mut state, &lifted(None), 5), GuardRule::AdminGrace);
         assert_eq!(rule(&mut state, &inputs(None, read_only()), 6), GuardRule::ReadOnly);
-        assert_eq!(rule(&mut state, &lifted(None), 20), GuardRule::AdminGrace, "each time counts separately");
+        assert_eq!(
+            rule(&mut state, &lifted(None), 20),
+            GuardRule::AdminGrace,
+            "each time counts separately"
+        );
         assert_eq!(
             rule(&mut state, &inputs(None, Some(Answer::Unresponsive(String::new()))), 21),
             GuardRule::Unresponsive
         );
         assert!(fences(&mut state, &lifted(None), 22));
-        assert!(fences(&mut connected_guard(), &lifted(Some(lease(Some(10)))), 9), "an expiring lease gets no grace");
+        assert!(
+            fences(&mut connected_guard(), &lifted(Some(lease(Some(10)))), 9),
+            "an expiring lease gets no grace"
+        );
     }
 
     #[test]
@@ -425,7 +545,10 @@ mod tests {
             rule(&mut state, &inputs(lease.clone(), unresponsive.clone()), 20),
             GuardRule::UnresponsiveAfterLease
         );
-        assert_eq!(rule(&mut state, &inputs(lease.clone(), Some(Answer::Down)), 20), GuardRule::ServerDown);
+        assert_eq!(
+            rule(&mut state, &inputs(lease.clone(), Some(Answer::Down)), 20),
+            GuardRule::ServerDown
+        );
         assert_eq!(
             rule(&mut state, &inputs(lease, unresponsive), 20),
             GuardRule::Unresponsive,
@@ -437,27 +560,55 @@ mod tests {
     fn unmanaged_server_is_never_fenced() {
         for lease in [None, Some(lease(None)), Some(lease(Some(10)))] {
             for answer in [None, writable(), Some(Answer::Unresponsive(String::new()))] {
-                let absent = GuardInputs { marker: Marker::Absent, ..inputs(lease.clone(), answer.clone()) };
+                let absent = GuardInputs {
+                    marker: Marker::Absent,
+                    ..inputs(lease.clone(), answer.clone())
+                };
                 assert!(!fences(&mut connected_guard(), &absent, 20), "no marker");
-                let observe = GuardInputs { observe: true, ..inputs(lease.clone(), answer.clone()) };
+                let observe = GuardInputs {
+                    observe: true,
+                    ..inputs(lease.clone(), answer.clone())
+                };
                 assert!(!fences(&mut connected_guard(), &observe, 20), "observe");
-                let mut other_server = GuardState { uuid: Some("another".into()), ..connected_guard() };
+                let mut other_server = GuardState {
+                    uuid: Some("another".into()),
+                    ..connected_guard()
+                };
                 let answer = answer.map(|answer| match answer {
-                    Answer::Writable { .. } => Answer::Writable { uuid: "another".into(), admins_only: false },
+                    Answer::Writable { .. } => Answer::Writable {
+                        uuid: "another".into(),
+                        admins_only: false,
+                    },
                     other => other,
                 });
-                assert!(!fences(&mut other_server, &inputs(lease.clone(), answer), 20), "another server_uuid");
+                assert!(
+                    !fences(&mut other_server, &inputs(lease.clone(), answer), 20),
+                    "another server_uuid"
+                );
             }
         }
-        let mut state = GuardState { uuid: Some("another".into()), ..connected_guard() };
+        let mut state = GuardState {
+            uuid: Some("another".into()),
+            ..connected_guard()
+        };
         assert!(fences(&mut state, &inputs(None, writable()), 20), "ours came back");
     }
 
     #[test]
     fn lease_decides_if_the_marker_is_unreadable() {
-        let unknown = |lease, answer| GuardInputs { marker: Marker::Unknown, ..inputs(lease, answer) };
-        assert_eq!(rule(&mut connected_guard(), &unknown(None, writable()), 20), GuardRule::UnreadableMarker);
-        assert!(fences(&mut connected_guard(), &unknown(Some(lease(Some(10))), writable()), 20));
+        let unknown = |lease, answer| GuardInputs {
+            marker: Marker::Unknown,
+            ..inputs(lease, answer)
+        };
+        assert_eq!(
+            rule(&mut connected_guard(), &unknown(None, writable()), 20),
+            GuardRule::UnreadableMarker
+        );
+        assert!(fences(
+            &mut connected_guard(),
+            &unknown(Some(lease(Some(10))), writable()),
+            20
+        ));
     }
 
     #[test]
@@ -478,7 +629,10 @@ mod tests {
     fn external_read_only_is_not_reported_as_a_fence() {
         let mut state = connected_guard();
         assert_eq!(fenced(&mut state, FenceResult::NothingToDo, 5), None);
-        assert_eq!(fenced(&mut state, FenceResult::Fenced, 6), Some(FenceProgress::Returned(at(6))));
+        assert_eq!(
+            fenced(&mut state, FenceResult::Fenced, 6),
+            Some(FenceProgress::Returned(at(6)))
+        );
         assert_eq!(
             fenced(&mut state, FenceResult::NothingToDo, 7),
             Some(FenceProgress::Returned(at(7))),
@@ -490,8 +644,14 @@ mod tests {
     #[test]
     fn interrupted_fence_is_reported_as_finished_once_confirmed() {
         let mut state = connected_guard();
-        assert_eq!(fenced(&mut state, FenceResult::Failed, 5), Some(FenceProgress::UnderWay(at(6))));
+        assert_eq!(
+            fenced(&mut state, FenceResult::Failed, 5),
+            Some(FenceProgress::UnderWay(at(6)))
+        );
         step(&mut state, &inputs(Some(lease(Some(4))), read_only()), at(8));
-        assert_eq!(state.report.fence_report.map(|report| report.state), Some(FenceProgress::Returned(at(8))));
+        assert_eq!(
+            state.report.fence_report.map(|report| report.state),
+            Some(FenceProgress::Returned(at(8)))
+        );
     }
 }

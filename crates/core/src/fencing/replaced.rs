@@ -27,10 +27,15 @@ pub fn unattended<'a>(ctx: &Context<'a>) -> BTreeSet<&'a str> {
         // A dead agent's record lasts as long as its session.
         let agent = ctx.view.snapshot.agents.get(name);
         agent.is_some_and(|agent| !timing::has_missed(agent, 2, Duration::ZERO, ctx.now))
-            && ctx.server_of(name).is_some_and(|server| server.server_uuid == member.server_uuid)
+            && ctx
+                .server_of(name)
+                .is_some_and(|server| server.server_uuid == member.server_uuid)
     };
-    let members =
-        ctx.topology().filter(|_| ctx.connected().is_some()).into_iter().flat_map(|node| &node.record.members);
+    let members = ctx
+        .topology()
+        .filter(|_| ctx.connected().is_some())
+        .into_iter()
+        .flat_map(|node| &node.record.members);
     let unreported = members.filter(|(name, member)| *name != ctx.me() && !is_reported(name, member));
     unreported.map(|(_, member)| member.address.as_str()).collect()
 }

@@ -77,16 +77,27 @@ impl Server {
         self.answered_at = Some(now);
         self.high_water.observe(&mut facts, asked, now);
         self.apply_rate.observe(&facts, asked);
-        if self.facts.as_ref().is_some_and(|(before, _)| !no_ops::proofs_survive(before, &facts)) {
+        if self
+            .facts
+            .as_ref()
+            .is_some_and(|(before, _)| !no_ops::proofs_survive(before, &facts))
+        {
             self.no_ops = Default::default();
         }
         self.filtered = FilteredData::after(self.filtered.take(), &facts);
         if let Some(channel) = facts.channel.as_mut().filter(|channel| !channel.sql_running) {
             channel.until |= channel.sql_error.is_empty() && self.until_on.as_ref() == Some(&facts.server_uuid);
         }
-        self.until_on = facts.channel.as_ref().filter(|channel| channel.until).map(|_| facts.server_uuid.clone());
+        self.until_on = facts
+            .channel
+            .as_ref()
+            .filter(|channel| channel.until)
+            .map(|_| facts.server_uuid.clone());
         if facts.super_read_only {
-            match report.filter(|_| !self.fence.is_complete()).map(|report| (report.reason, report.state)) {
+            match report
+                .filter(|_| !self.fence.is_complete())
+                .map(|report| (report.reason, report.state))
+            {
                 Some((reason, FenceProgress::Returned(at))) if self.fence.lifted_at() < Some(at) => {
                     self.fence_returned(reason, at);
                 }
@@ -106,7 +117,11 @@ impl Server {
 
     /// Returns why mysqld exited: the reason of the fence that killed it, or otherwise `MysqlDown`.
     pub(crate) fn exit_cause(&self) -> Reason {
-        if self.manually_fenced { Reason::ManualFence } else { self.fence.begun_for().unwrap_or(Reason::MysqlDown) }
+        if self.manually_fenced {
+            Reason::ManualFence
+        } else {
+            self.fence.begun_for().unwrap_or(Reason::MysqlDown)
+        }
     }
 
     /// Records that a fence completed at `at`, leaving the server read-only or dead.
@@ -167,12 +182,27 @@ impl GuardReport {
         }
         while let (Some(key), Some(at), Some(name)) = (fields.next(), fields.next(), fields.next()) {
             let Ok(at) = at.parse().map(Moment) else { return parsed };
-            let report = |state| Some(FenceReport { reason: Reason::from_code(name), state });
+            let report = |state| {
+                Some(FenceReport {
+                    reason: Reason::from_code(name),
+                    state,
+                })
+            };
             match key {
-                "proven" => parsed.proven = Some(LeaseId { until: at, instance: name.to_owned() }),
+                "proven" => {
+                    parsed.proven = Some(LeaseId {
+                        until: at,
+                        instance: name.to_owned(),
+                    })
+                }
                 "fencing" => parsed.fence_report = report(FenceProgress::UnderWay(at)),
                 "fenced" => parsed.fence_report = report(FenceProgress::Returned(at)),
-                "killed" => parsed.killed = Some(Killed { at, incarnation: name.to_owned() }),
+                "killed" => {
+                    parsed.killed = Some(Killed {
+                        at,
+                        incarnation: name.to_owned(),
+                    })
+                }
                 _ => return parsed,
             }
         }
@@ -194,11 +224,18 @@ mod tests {
     use super::*;
 
     fn facts(super_read_only: bool) -> ServerFacts {
-        ServerFacts { super_read_only, read_only: super_read_only, ..ServerFacts::default() }
+        ServerFacts {
+            super_read_only,
+            read_only: super_read_only,
+            ..ServerFacts::default()
+        }
     }
 
     fn report(state: FenceProgress) -> FenceReport {
-        FenceReport { reason: Reason::LeaseLost, state }
+        FenceReport {
+            reason: Reason::LeaseLost,
+            state,
+        }
     }
 
     /// A server as read at `read_at`.
@@ -215,8 +252,14 @@ mod tests {
 
     #[test]
     fn guard_fence_counts_as_our_fence() {
-        assert_eq!(fenced_after(server(false, 5), 10, FenceProgress::Returned(Moment(9))), Some(Reason::LeaseLost));
-        assert_eq!(fenced_after(Server::default(), 10, FenceProgress::Returned(Moment(9))), Some(Reason::LeaseLost));
+        assert_eq!(
+            fenced_after(server(false, 5), 10, FenceProgress::Returned(Moment(9))),
+            Some(Reason::LeaseLost)
+        );
+        assert_eq!(
+            fenced_after(Server::default(), 10, FenceProgress::Returned(Moment(9))),
+            Some(Reason::LeaseLost)
+        );
     }
 
     #[test]
@@ -224,7 +267,12 @@ mod tests {
         let mut server = server(false, 5);
         server.fence.begin(Some(Reason::ManualFence), Moment(6));
         server.fence.lift(Moment(7));
-        server.take_reading(facts(true), Moment(8), Some(&report(FenceProgress::UnderWay(Moment(20)))), Moment(9));
+        server.take_reading(
+            facts(true),
+            Moment(8),
+            Some(&report(FenceProgress::UnderWay(Moment(20)))),
+            Moment(9),
+        );
         assert!(server.fence.is_active());
         assert_eq!(server.fence.begun_for(), None);
     }
@@ -240,12 +288,18 @@ mod tests {
     fn fence_that_ends_after_enabling_writes_started_counts() {
         let mut opened = server(true, 5);
         opened.fence.lift(Moment(10));
-        assert_eq!(fenced_after(opened, 20, FenceProgress::Returned(Moment(11))), Some(Reason::LeaseLost));
+        assert_eq!(
+            fenced_after(opened, 20, FenceProgress::Returned(Moment(11))),
+            Some(Reason::LeaseLost)
+        );
     }
 
     #[test]
     fn fences_2_stale_report_does_not_explain_a_later_manual_change() {
-        assert_eq!(fenced_after(server(false, 10), 20, FenceProgress::Returned(Moment(9))), None);
+        assert_eq!(
+            fenced_after(server(false, 10), 20, FenceProgress::Returned(Moment(9))),
+            None
+        );
     }
 
     #[test]
@@ -264,7 +318,10 @@ mod tests {
         let under_way = report(FenceProgress::UnderWay(Moment(100)));
         server.take_reading(facts(true), Moment(20), Some(&under_way), Moment(21));
         assert_eq!(server.fence.completed(), None);
-        assert!(server.facts.as_ref().is_some_and(|(facts, _)| !facts.super_read_only), "the reading has to wait");
+        assert!(
+            server.facts.as_ref().is_some_and(|(facts, _)| !facts.super_read_only),
+            "the reading has to wait"
+        );
     }
 
     #[test]
@@ -302,14 +359,31 @@ mod tests {
 
     #[test]
     fn guard_report_round_trips() {
-        let proven = Some(LeaseId { until: Moment(7), instance: "agent".into() });
-        let killed = Some(Killed { at: Moment(9), incarnation: "boot/7/9".into() });
+        let proven = Some(LeaseId {
+            until: Moment(7),
+            instance: "agent".into(),
+        });
+        let killed = Some(Killed {
+            at: Moment(9),
+            incarnation: "boot/7/9".into(),
+        });
         for state in [FenceProgress::UnderWay(Moment(8)), FenceProgress::Returned(Moment(9))] {
             for guard_report in [
                 GuardReport::default(),
-                GuardReport { proven: proven.clone(), ..GuardReport::default() },
-                GuardReport { fence_report: Some(report(state)), killed: killed.clone(), ..GuardReport::default() },
-                GuardReport { proven: proven.clone(), fence_report: Some(report(state)), killed: killed.clone() },
+                GuardReport {
+                    proven: proven.clone(),
+                    ..GuardReport::default()
+                },
+                GuardReport {
+                    fence_report: Some(report(state)),
+                    killed: killed.clone(),
+                    ..GuardReport::default()
+                },
+                GuardReport {
+                    proven: proven.clone(),
+                    fence_report: Some(report(state)),
+                    killed: killed.clone(),
+                },
             ] {
                 let text = guard_report.text("boot");
                 assert_eq!(GuardReport::parse(&text, "boot"), guard_report, "{text}");

@@ -99,7 +99,10 @@ pub struct FailureDetector {
 impl FailureDetector {
     /// Creates a detector in the state `Health::Unknown`.
     pub fn new(config: Config) -> Self {
-        Self { config, ..Self::default() }
+        Self {
+            config,
+            ..Self::default()
+        }
     }
 
     pub fn health(&self) -> &Health {
@@ -118,7 +121,13 @@ impl FailureDetector {
             Outcome::Slow { why } => self.progressed(Health::Slow { why }),
             Outcome::Stalled { why } => self.stalled(Health::Slow { why: why.clone() }, &why, now),
             Outcome::ShuttingDown => {
-                self.stalled(Health::Unreachable { why: SHUTTING_DOWN.into() }, SHUTTING_DOWN, now);
+                self.stalled(
+                    Health::Unreachable {
+                        why: SHUTTING_DOWN.into(),
+                    },
+                    SHUTTING_DOWN,
+                    now,
+                );
             }
             Outcome::Failure { why } => self.failed(why, now),
             Outcome::Blocked { by } | Outcome::Rejected { why: by } => self.responded(Health::Blocked { by }),
@@ -259,15 +268,21 @@ impl FailureDetector {
 mod tests {
     use super::*;
 
-    const CONFIG: Config =
-        Config { retries: 3, recover_after: 3, exit_grace: Duration::ZERO, stall_timeout: Duration::from_secs(30) };
+    const CONFIG: Config = Config {
+        retries: 3,
+        recover_after: 3,
+        exit_grace: Duration::ZERO,
+        stall_timeout: Duration::from_secs(30),
+    };
 
     fn at(seconds: u64) -> Moment {
         Moment(seconds * 1_000_000_000)
     }
 
     fn failure() -> Outcome {
-        Outcome::Failure { why: "no answer".into() }
+        Outcome::Failure {
+            why: "no answer".into(),
+        }
     }
 
     fn healthy(config: Config) -> FailureDetector {
@@ -282,7 +297,13 @@ mod tests {
     fn a_failed_server_is_described_by_the_latest_observation() {
         let observations = [
             (Outcome::NewProcess, "has started"),
-            (Outcome::Refused { why: "denied".into(), login_denied: false }, "denied"),
+            (
+                Outcome::Refused {
+                    why: "denied".into(),
+                    login_denied: false,
+                },
+                "denied",
+            ),
             (Outcome::Failure { why: "silent".into() }, "silent"),
             (Outcome::Stalled { why: "stalled".into() }, "stalled"),
             (Outcome::ShuttingDown, "shutting down"),
@@ -294,7 +315,10 @@ mod tests {
                 for outcome in [&Outcome::Exited, &Outcome::NewProcess, earlier, latest] {
                     detector.observe(outcome.clone(), at(1));
                 }
-                assert!(matches!(detector.health(), Health::Failed { why, .. } if why.contains(text)), "{detector:?}");
+                assert!(
+                    matches!(detector.health(), Health::Failed { why, .. } if why.contains(text)),
+                    "{detector:?}"
+                );
             }
         }
     }
@@ -307,7 +331,13 @@ mod tests {
             assert_eq!((detector.health(), detector.next()), (&Health::Healthy, Next::Retry));
         }
         detector.observe(failure(), at(4));
-        assert_eq!(detector.health(), &Health::Failed { since: at(1), why: "no answer".into() });
+        assert_eq!(
+            detector.health(),
+            &Health::Failed {
+                since: at(1),
+                why: "no answer".into()
+            }
+        );
         assert_eq!(detector.next(), Next::Interval);
     }
 
@@ -318,7 +348,11 @@ mod tests {
         for second in 1..=130 {
             let progress = second <= 100 && second % 20 == 0;
             detector.observe(
-                if progress { Outcome::Slow { why: why() } } else { Outcome::Stalled { why: why() } },
+                if progress {
+                    Outcome::Slow { why: why() }
+                } else {
+                    Outcome::Stalled { why: why() }
+                },
                 at(second),
             );
             assert_eq!(detector.health(), &Health::Slow { why: why() });
@@ -353,7 +387,13 @@ mod tests {
         let mut detector = healthy(CONFIG);
         detector.observe(Outcome::Exited, at(1));
         detector.observe(Outcome::NewProcess, at(2));
-        let not_enough = [Outcome::Success, Outcome::Success, failure(), Outcome::Success, Outcome::Success];
+        let not_enough = [
+            Outcome::Success,
+            Outcome::Success,
+            failure(),
+            Outcome::Success,
+            Outcome::Success,
+        ];
         for outcome in not_enough {
             detector.observe(outcome, at(3));
             assert!(matches!(detector.health(), Health::Failed { .. }));
@@ -366,13 +406,22 @@ mod tests {
     fn exited_process_fails_without_retries() {
         let mut detector = healthy(CONFIG);
         detector.observe(Outcome::Exited, at(7));
-        assert_eq!(detector.health(), &Health::Failed { since: at(7), why: "mysqld has exited".into() });
+        assert_eq!(
+            detector.health(),
+            &Health::Failed {
+                since: at(7),
+                why: "mysqld has exited".into()
+            }
+        );
         assert_eq!(detector.process(), Process::Exited { at: at(7) });
     }
 
     #[test]
     fn failed_probes_do_not_shorten_the_exit_grace() {
-        let mut detector = healthy(Config { exit_grace: Duration::from_secs(10), ..CONFIG });
+        let mut detector = healthy(Config {
+            exit_grace: Duration::from_secs(10),
+            ..CONFIG
+        });
         detector.observe(Outcome::Exited, at(1));
         for second in 2..11 {
             detector.observe(failure(), at(second));
@@ -380,17 +429,29 @@ mod tests {
         }
         assert_eq!(detector.wake_at(), Some(at(11)));
         detector.tick(at(11));
-        assert_eq!(detector.health(), &Health::Failed { since: at(1), why: "mysqld has exited".into() });
+        assert_eq!(
+            detector.health(),
+            &Health::Failed {
+                since: at(1),
+                why: "mysqld has exited".into()
+            }
+        );
         assert_eq!(detector.wake_at(), None);
     }
 
     #[test]
     fn restart_within_the_grace_is_no_failure() {
-        let mut detector = healthy(Config { exit_grace: Duration::from_secs(10), ..CONFIG });
+        let mut detector = healthy(Config {
+            exit_grace: Duration::from_secs(10),
+            ..CONFIG
+        });
         detector.observe(Outcome::Exited, at(1));
         detector.observe(Outcome::NewProcess, at(4));
         detector.tick(at(60));
-        assert_eq!((detector.health(), detector.process()), (&Health::Healthy, Process::Started));
+        assert_eq!(
+            (detector.health(), detector.process()),
+            (&Health::Healthy, Process::Started)
+        );
         detector.observe(Outcome::Success, at(61));
         assert_eq!(detector.process(), Process::Alive);
     }
@@ -402,8 +463,19 @@ mod tests {
             detector.observe(Outcome::Blocked { by: "a backup".into() }, at(second));
         }
         assert_eq!(detector.health(), &Health::Blocked { by: "a backup".into() });
-        detector.observe(Outcome::Refused { why: "wrong password".into(), login_denied: false }, at(100));
-        assert_eq!(detector.health(), &Health::Unreachable { why: "wrong password".into() });
+        detector.observe(
+            Outcome::Refused {
+                why: "wrong password".into(),
+                login_denied: false,
+            },
+            at(100),
+        );
+        assert_eq!(
+            detector.health(),
+            &Health::Unreachable {
+                why: "wrong password".into()
+            }
+        );
         detector.observe(Outcome::Success, at(101));
         assert_eq!(detector.health(), &Health::Healthy);
     }
@@ -412,7 +484,13 @@ mod tests {
     fn a_failed_server_that_refuses_is_still_failed() {
         let mut detector = healthy(CONFIG);
         detector.observe(Outcome::Exited, at(1));
-        detector.observe(Outcome::Refused { why: "all connections taken".into(), login_denied: false }, at(2));
+        detector.observe(
+            Outcome::Refused {
+                why: "all connections taken".into(),
+                login_denied: false,
+            },
+            at(2),
+        );
         assert!(matches!(detector.health(), Health::Failed { .. }));
         assert_eq!(detector.process(), Process::Alive);
     }

@@ -46,15 +46,28 @@ impl Renewals {
             return;
         }
 
-        let versions = ctx.view.snapshot.agents.iter().map(|(name, agent)| (name.clone(), agent.version)).collect();
-        let Some(previous) = self.last.replace(Renewal { at: ctx.now, until: term.lease.until, versions }) else {
+        let versions = ctx
+            .view
+            .snapshot
+            .agents
+            .iter()
+            .map(|(name, agent)| (name.clone(), agent.version))
+            .collect();
+        let Some(previous) = self.last.replace(Renewal {
+            at: ctx.now,
+            until: term.lease.until,
+            versions,
+        }) else {
             return;
         };
 
         let config = &ctx.view.config;
         let is_late = ctx.now.since(previous.at) > config.renew_interval + config.op_timeout;
         if is_late && others_kept_reporting(ctx, &previous) {
-            self.late.push(LateRenewal { at: ctx.now, was_lost: ctx.now + config.fencing_budget >= previous.until });
+            self.late.push(LateRenewal {
+                at: ctx.now,
+                was_lost: ctx.now + config.fencing_budget >= previous.until,
+            });
         }
     }
 

@@ -80,7 +80,13 @@ mod tests {
         let mut progress = WriteProgress::default();
         for second in 1..100 {
             progress.record_executed(7);
-            progress.record_logs(LogBytes { binlog: second * 4096, redo: second * 8192 }, at(second));
+            progress.record_logs(
+                LogBytes {
+                    binlog: second * 4096,
+                    redo: second * 8192,
+                },
+                at(second),
+            );
             assert!(!progress.take(at(second)));
         }
         progress.record_executed(8);
@@ -92,9 +98,24 @@ mod tests {
     fn a_large_binlog_write_gets_time_to_sync() {
         let mut progress = WriteProgress::default();
         progress.record_logs(LogBytes { binlog: 0, redo: 0 }, at(0));
-        progress.record_logs(LogBytes { binlog: 500 << 20, redo: 0 }, at(1));
-        assert_eq!([1, 100, 102].map(|second| progress.take(at(second))), [true, true, false]);
-        progress.record_logs(LogBytes { binlog: 1000 << 20, redo: 0 }, at(103));
+        progress.record_logs(
+            LogBytes {
+                binlog: 500 << 20,
+                redo: 0,
+            },
+            at(1),
+        );
+        assert_eq!(
+            [1, 100, 102].map(|second| progress.take(at(second))),
+            [true, true, false]
+        );
+        progress.record_logs(
+            LogBytes {
+                binlog: 1000 << 20,
+                redo: 0,
+            },
+            at(103),
+        );
         progress.reset();
         assert!(!progress.take(at(104)));
     }

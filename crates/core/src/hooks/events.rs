@@ -56,7 +56,10 @@ pub struct HookMember {
 impl HookMember {
     fn of(topology: &Topology, name: &str) -> Self {
         let address = topology.members.get(name).map(|member| member.address.clone());
-        Self { name: name.to_owned(), address: address.unwrap_or_default() }
+        Self {
+            name: name.to_owned(),
+            address: address.unwrap_or_default(),
+        }
     }
 }
 
@@ -77,7 +80,13 @@ pub struct Call {
 impl Call {
     /// Creates a call without an epoch or roles, for the guard or an agent that has no topology yet.
     pub fn without_topology(event: Event, reason: Reason) -> Self {
-        Self { event, epoch: 0, reason, old: None, new: None }
+        Self {
+            event,
+            epoch: 0,
+            reason,
+            old: None,
+            new: None,
+        }
     }
 
     /// Creates a call of `pre_demote` or `switchover_aborted`. Both get the same roles, whatever has changed since.
@@ -86,19 +95,35 @@ impl Call {
             event,
             epoch: demotion.epoch,
             reason: Reason::Switchover,
-            old: Some(HookMember { name: config.name.clone(), address: config.address.clone() }),
-            new: Some(HookMember { name: demotion.to.clone(), address: demotion.to_address.clone() }),
+            old: Some(HookMember {
+                name: config.name.clone(),
+                address: config.address.clone(),
+            }),
+            new: Some(HookMember {
+                name: demotion.to.clone(),
+                address: demotion.to_address.clone(),
+            }),
         }
     }
 
     /// Returns the hook's environment variables. Unknown values are empty.
     pub fn environment(&self, cluster: &str, name: &str) -> [(&'static str, String); 9] {
-        let (old, new) = (self.old.clone().unwrap_or_default(), self.new.clone().unwrap_or_default());
+        let (old, new) = (
+            self.old.clone().unwrap_or_default(),
+            self.new.clone().unwrap_or_default(),
+        );
         [
             ("MYSQL_HA_EVENT", self.event.name().to_owned()),
             ("MYSQL_HA_CLUSTER", cluster.to_owned()),
             ("MYSQL_HA_NAME", name.to_owned()),
-            ("MYSQL_HA_EPOCH", if self.epoch == 0 { String::new() } else { self.epoch.to_string() }),
+            (
+                "MYSQL_HA_EPOCH",
+                if self.epoch == 0 {
+                    String::new()
+                } else {
+                    self.epoch.to_string()
+                },
+            ),
             ("MYSQL_HA_REASON", self.reason.code().to_owned()),
             ("MYSQL_HA_OLD_PRIMARY", old.name),
             ("MYSQL_HA_OLD_PRIMARY_ADDRESS", old.address),
@@ -131,7 +156,10 @@ struct Vacancy {
 impl HookTracker {
     /// Resumes from the `term` persisted during this boot. The effects of hooks do not survive a reboot.
     pub fn new(term: Option<u64>) -> Self {
-        Self { term, ..Self::default() }
+        Self {
+            term,
+            ..Self::default()
+        }
     }
 
     /// Returns the epoch to persist: that of the last `post_promote` without a `post_demote`.
@@ -146,12 +174,16 @@ impl HookTracker {
     }
 
     fn record_primary(&mut self, ctx: &Context<'_>) {
-        let Some(topology) = ctx.connected().and_then(|_| ctx.topology()).map(|node| &node.record) else { return };
+        let Some(topology) = ctx.connected().and_then(|_| ctx.topology()).map(|node| &node.record) else {
+            return;
+        };
         let Some(primary) = &topology.primary else { return };
         let known_epoch = self.primary.as_ref().map(|(epoch, _)| *epoch);
         if known_epoch != Some(topology.epoch) {
-            self.previous_primary =
-                self.primary.replace((topology.epoch, HookMember::of(topology, primary))).map(|(_, member)| member);
+            self.previous_primary = self
+                .primary
+                .replace((topology.epoch, HookMember::of(topology, primary)))
+                .map(|(_, member)| member);
         }
     }
 
@@ -176,7 +208,11 @@ impl HookTracker {
         }
         self.term = None;
         let fence_reason = ctx.view.server.fence.completed().unwrap_or(Reason::LeaseLost);
-        Some(self.call(ctx, Event::PostDemote, if is_published { fence_reason } else { topology.reason }))
+        Some(self.call(
+            ctx,
+            Event::PostDemote,
+            if is_published { fence_reason } else { topology.reason },
+        ))
     }
 
     /// Returns `failover_failed` when due, only on the first agent by name. Waits longer while an agent makes progress.
@@ -188,12 +224,27 @@ impl HookTracker {
             self.vacancy = None;
             return None;
         }
-        let vacancy = self.vacancy.get_or_insert(Vacancy { since: ctx.now, reported: false });
-        let timeout = match ctx.view.snapshot.agents.values().any(|node| makes_progress(&node.record)) {
+        let vacancy = self.vacancy.get_or_insert(Vacancy {
+            since: ctx.now,
+            reported: false,
+        });
+        let timeout = match ctx
+            .view
+            .snapshot
+            .agents
+            .values()
+            .any(|node| makes_progress(&node.record))
+        {
             true => session_timeout + ctx.view.config.catch_up_timeout,
             false => session_timeout,
         };
-        let is_first_agent = ctx.view.snapshot.agents.keys().next().is_some_and(|name| name == ctx.me());
+        let is_first_agent = ctx
+            .view
+            .snapshot
+            .agents
+            .keys()
+            .next()
+            .is_some_and(|name| name == ctx.me());
         if vacancy.reported || !is_first_agent || ctx.now < vacancy.since + timeout {
             return None;
         }
@@ -201,17 +252,32 @@ impl HookTracker {
         // The election leader's reason says what blocks the failover.
         let own_reason = Some(decision.outcome.reason).filter(|_| !decision.non_sync);
         let others = ctx.others().filter(|agent| !agent.non_sync).map(|agent| agent.reason);
-        let reason = own_reason.into_iter().chain(others).find(|reason| *reason != Reason::AnotherLeads);
+        let reason = own_reason
+            .into_iter()
+            .chain(others)
+            .find(|reason| *reason != Reason::AnotherLeads);
         Some(self.call(ctx, Event::FailoverFailed, reason.unwrap_or(topology.reason)))
     }
 
     /// Returns the reason for promoting this server.
     pub fn cause(ctx: &Context<'_>) -> Reason {
         if ctx.own_master().and(ctx.standby()).is_some() {
-            let request = ctx.view.snapshot.switchover.record().filter(|it| it.progress == Progress::Requested);
-            return if request.is_some_and(|it| it.force) { Reason::Forced } else { Reason::SiteSwitchover };
+            let request = ctx
+                .view
+                .snapshot
+                .switchover
+                .record()
+                .filter(|it| it.progress == Progress::Requested);
+            return if request.is_some_and(|it| it.force) {
+                Reason::Forced
+            } else {
+                Reason::SiteSwitchover
+            };
         }
-        let vacancy = ctx.topology().map(|node| &node.record).filter(|topology| topology.primary.is_none());
+        let vacancy = ctx
+            .topology()
+            .map(|node| &node.record)
+            .filter(|topology| topology.primary.is_none());
         vacancy.map_or(Reason::Switchover, |topology| topology.reason)
     }
 

@@ -36,7 +36,9 @@ impl DemotionHooks {
         let pending = self.pending.as_ref().or(current)?.clone();
         if current == Some(&pending) {
             self.pending = Some(pending.clone());
-            return run_for(runs.pre_demote.as_ref(), &pending).is_none().then_some(AwaitedHook::PreDemote(pending));
+            return run_for(runs.pre_demote.as_ref(), &pending)
+                .is_none()
+                .then_some(AwaitedHook::PreDemote(pending));
         }
         let aborted = run_for(runs.switchover_aborted.as_ref(), &pending);
         if aborted.is_some_and(|run| run.answer.is_some()) || has_completed(ctx, &pending) {
@@ -44,7 +46,10 @@ impl DemotionHooks {
             return None;
         }
         let ended = *self.ended.get_or_insert(ctx.now);
-        let successor = ctx.topology().and_then(|node| node.record.primary.as_deref()).filter(|name| *name != ctx.me());
+        let successor = ctx
+            .topology()
+            .and_then(|node| node.record.primary.as_deref())
+            .filter(|name| *name != ctx.me());
         let is_decided = ctx.writable() || successor.is_some() || ctx.now >= ended + OUTCOME_TIMEOUT;
         (aborted.is_none() && is_decided).then_some(AwaitedHook::SwitchoverAborted(pending))
     }
@@ -69,7 +74,12 @@ pub(crate) fn new_attempt(ctx: &Context<'_>, operation: &str, to: &str) -> Optio
         attempt: format!("{operation} {}", ctx.now.0),
         epoch: topology.epoch,
         to: to.to_owned(),
-        to_address: topology.members.get(to).map(|member| &member.address).or_else(standby)?.clone(),
+        to_address: topology
+            .members
+            .get(to)
+            .map(|member| &member.address)
+            .or_else(standby)?
+            .clone(),
     })
 }
 
@@ -82,5 +92,8 @@ pub(crate) fn has_succeeded(ctx: &Context<'_>, demotion: &Demotion) -> bool {
 pub(crate) fn veto<'a>(ctx: &Context<'a>, operation: &str) -> Option<&'a String> {
     let run = ctx.actions().pre_demote.as_ref()?;
     let (answer, _) = run.answer.as_ref()?;
-    answer.as_ref().err().filter(|_| run.occasion.rsplit_once(' ').is_some_and(|(id, _)| id == operation))
+    answer
+        .as_ref()
+        .err()
+        .filter(|_| run.occasion.rsplit_once(' ').is_some_and(|(id, _)| id == operation))
 }

@@ -42,9 +42,16 @@ pub(crate) fn due(ctx: &Context<'_>, leading: Option<Moment>) -> Option<String> 
         Some(operation) => (operation.to_owned(), Moment(0)),
         None => (election_attempt(ctx).filter(|_| is_promotion(ctx))?, leading?),
     };
-    let asked = ctx.actions().pre_promote.as_ref().filter(|asked| asked.occasion == occasion && asked.at >= since);
+    let asked = ctx
+        .actions()
+        .pre_promote
+        .as_ref()
+        .filter(|asked| asked.occasion == occasion && asked.at >= since);
     let due = asked.is_none_or(|asked| {
-        asked.answer.as_ref().is_some_and(|(answer, at)| answer.is_err() && retry::ELECTION_TURN.is_due(*at, ctx.now))
+        asked
+            .answer
+            .as_ref()
+            .is_some_and(|(answer, at)| answer.is_err() && retry::ELECTION_TURN.is_due(*at, ctx.now))
     });
     due.then_some(occasion)
 }
@@ -53,7 +60,11 @@ pub(crate) fn due(ctx: &Context<'_>, leading: Option<Moment>) -> Option<String> 
 /// any member can be elected, and the request stays `Released` until one is. `None` before the handover or after a
 /// claim.
 pub fn held_until(topology: &Versioned<Topology>, operation: &str) -> Option<Moment> {
-    let handover = topology.record.handover.as_ref().filter(|handover| handover.operation == operation)?;
+    let handover = topology
+        .record
+        .handover
+        .as_ref()
+        .filter(|handover| handover.operation == operation)?;
     Some(topology.first_seen + Duration::from_millis(handover.hold_ms))
 }
 
@@ -63,8 +74,13 @@ fn takeover<'a>(ctx: &Context<'a>) -> Option<&'a str> {
     let own = ctx.view.snapshot.switchover.record().filter(|request| {
         request.site && request.progress == Progress::Requested && (request.force || !link.remote.is_cluster())
     });
-    let offered = remote.offer(link).map(|_| remote.request.as_ref().map_or(&link.id, |it| &it.operation));
-    own.map(|request| &request.operation).or(offered).or(remote.pending(false)).map(String::as_str)
+    let offered = remote
+        .offer(link)
+        .map(|_| remote.request.as_ref().map_or(&link.id, |it| &it.operation));
+    own.map(|request| &request.operation)
+        .or(offered)
+        .or(remote.pending(false))
+        .map(String::as_str)
 }
 
 /// Returns the hook's result for that takeover.
@@ -116,7 +132,11 @@ fn hook_state<'a>(ctx: &Context<'a>, occasion: &str, since: Moment) -> PrePromot
     if !ctx.view.config.pre_promote {
         return PrePromoteState::Approved(Approved(()));
     }
-    let asked = ctx.actions().pre_promote.as_ref().filter(|asked| asked.occasion == occasion && asked.at >= since);
+    let asked = ctx
+        .actions()
+        .pre_promote
+        .as_ref()
+        .filter(|asked| asked.occasion == occasion && asked.at >= since);
     match asked.and_then(|asked| asked.answer.as_ref()) {
         None => PrePromoteState::Pending,
         Some((Ok(()), _)) => PrePromoteState::Approved(Approved(())),
@@ -135,7 +155,10 @@ pub(crate) fn record(ctx: &Context<'_>) -> Option<PrePromoteRecord> {
             PrePromoteState::Approved(_) => None,
             PrePromoteState::Refused(why) => Some(why.to_owned()),
         };
-        Some(PrePromoteRecord { operation: operation.to_owned(), refused })
+        Some(PrePromoteRecord {
+            operation: operation.to_owned(),
+            refused,
+        })
     });
     Some(answered.unwrap_or_default())
 }

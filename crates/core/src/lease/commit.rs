@@ -8,8 +8,12 @@ use crate::model::time::Moment;
 
 /// Returns whether a transaction writes the lease, and so must run as a [`Commit`].
 pub fn writes_lease(ops: &[Op]) -> bool {
-    ops.iter()
-        .any(|op| matches!(op, Op::Set(Path::Lease, Record::Lease(_), _) | Op::Create(Path::Lease, Record::Lease(_))))
+    ops.iter().any(|op| {
+        matches!(
+            op,
+            Op::Set(Path::Lease, Record::Lease(_), _) | Op::Create(Path::Lease, Record::Lease(_))
+        )
+    })
 }
 
 /// A transaction in progress. On success it acquires, extends or releases the local lease.
@@ -29,18 +33,37 @@ pub struct Commit {
 impl Commit {
     /// Starts a transaction for which [`writes_lease`] holds.
     pub fn start(keeper: &mut Keeper, connection: Connection, ops: Vec<Op>, now: Moment) -> Step<Self> {
-        let commit = Self { session: connection.session, ops, sent: None, unanswered: String::new() };
-        if keeper.has_pending() { Step::Read(commit) } else { commit.send(keeper, now) }
+        let commit = Self {
+            session: connection.session,
+            ops,
+            sent: None,
+            unanswered: String::new(),
+        };
+        if keeper.has_pending() {
+            Step::Read(commit)
+        } else {
+            commit.send(keeper, now)
+        }
     }
 
     fn send(mut self, keeper: &mut Keeper, now: Moment) -> Step<Self> {
         let Some((record, version)) = complete_lease_write(&mut self.ops, keeper, now) else {
-            return Step::Done(Outcome::NotDone { why: "the lease can only be created or updated".to_owned() });
+            return Step::Done(Outcome::NotDone {
+                why: "the lease can only be created or updated".to_owned(),
+            });
         };
         let creates_master = self.ops.iter().any(|op| matches!(op, Op::Create(Path::Master, _)));
-        let session = keeper.confirmed().filter(|_| !creates_master).map_or(self.session, |last| last.session);
+        let session = keeper
+            .confirmed()
+            .filter(|_| !creates_master)
+            .map_or(self.session, |last| last.session);
         self.sent = Some((record.clone(), version));
-        keeper.begin(Attempt { record, sent: now, version, session });
+        keeper.begin(Attempt {
+            record,
+            sent: now,
+            version,
+            session,
+        });
         let ops = self.ops.clone();
         Step::Write(self, ops)
     }
@@ -52,7 +75,11 @@ impl Commit {
             Ok(Resolved::Acquired) => "an earlier transaction already acquired the lease".to_owned(),
             Ok(Resolved::Lost(why)) => format!("the lease was already lost: {why}"),
             Err(why) => {
-                let write = if keeper.confirmed().is_some() { "renewal" } else { "acquisition" };
+                let write = if keeper.confirmed().is_some() {
+                    "renewal"
+                } else {
+                    "acquisition"
+                };
                 format!("the outcome of the last lease {write} is unknown: {why}")
             }
         };
@@ -64,8 +91,12 @@ impl Operation for Commit {
     type Output = Outcome;
 
     fn on_read(self, keeper: &mut Keeper, result: ReadResult, now: Moment) -> Step<Self> {
-        let Some((record, version)) = &self.sent else { return self.resolve_earlier_write(keeper, result, now) };
-        let not_applied = || Outcome::NotDone { why: format!("the lease update was not applied: {}", self.unanswered) };
+        let Some((record, version)) = &self.sent else {
+            return self.resolve_earlier_write(keeper, result, now);
+        };
+        let not_applied = || Outcome::NotDone {
+            why: format!("the lease update was not applied: {}", self.unanswered),
+        };
         let outcome = match result {
             Ok(Some(node)) if node.is(record, *version) => {
                 keeper.report(Event::CommitConfirmed);
@@ -83,13 +114,18 @@ impl Operation for Commit {
     fn on_write(self, keeper: &mut Keeper, outcome: Outcome, _: Moment) -> Step<Self> {
         match &outcome {
             Outcome::Done { .. } => keeper.confirm(),
-            Outcome::Rejected { path: Path::Lease, why, .. } if keeper.confirmed().is_some() => {
+            Outcome::Rejected {
+                path: Path::Lease, why, ..
+            } if keeper.confirmed().is_some() => {
                 keeper.lose(&format!("lease: {why}"));
             }
             Outcome::Rejected { .. } | Outcome::NotDone { .. } => keeper.discard(),
             Outcome::Unknown { why } => {
                 keeper.report(Event::CommitUnanswered(why.clone()));
-                return Step::Read(Self { unanswered: why.clone(), ..self });
+                return Step::Read(Self {
+                    unanswered: why.clone(),
+                    ..self
+                });
             }
         }
         Step::Done(outcome)

@@ -134,7 +134,14 @@ pub struct Keeper {
 impl Keeper {
     /// Creates the keeper for process `instance` of agent `name`. `directory` is the cluster's node, for messages.
     pub fn new(name: String, instance: String, directory: String) -> Self {
-        Self { name, instance, directory, confirmed: None, pending: None, events: VecDeque::new() }
+        Self {
+            name,
+            instance,
+            directory,
+            confirmed: None,
+            pending: None,
+            events: VecDeque::new(),
+        }
     }
 
     /// Returns the local lease. `None` means never held, released or lost. An expired lease remains `Some`.
@@ -150,7 +157,10 @@ impl Keeper {
             writes_enabled: confirmed.record.writes_enabled,
             inherited: false,
             failsafe_window: Duration::from_millis(
-                confirmed.record.failsafe_window_ms.min(latest.record.failsafe_window_ms),
+                confirmed
+                    .record
+                    .failsafe_window_ms
+                    .min(latest.record.failsafe_window_ms),
             ),
         })
     }
@@ -218,7 +228,9 @@ impl Keeper {
     /// A write that is not visible now can no longer be applied. ZooKeeper executes a session's calls in order, and
     /// rejects those sent through a server that the session has left.
     pub(super) fn resolve(&mut self, node: Option<&LeaseNode>) -> Resolved {
-        let Some(pending) = &self.pending else { return Resolved::NotApplied };
+        let Some(pending) = &self.pending else {
+            return Resolved::NotApplied;
+        };
         let Some(confirmed) = &self.confirmed else {
             if node.is_some_and(|node| node.is(&pending.record, pending.version)) {
                 self.confirm();

@@ -44,7 +44,11 @@ impl Outcome {
             Outcome::Done { created, .. } => created.as_slice(),
             _ => &[],
         };
-        let named = write.ops.iter().map(Op::path).filter(|path| !matches!(path, Path::NewLock | Path::NewIncident));
+        let named = write
+            .ops
+            .iter()
+            .map(Op::path)
+            .filter(|path| !matches!(path, Path::NewLock | Path::NewIncident));
         let mut paths: Vec<Path> = named.chain(created).cloned().collect();
         paths.sort();
         paths.dedup();

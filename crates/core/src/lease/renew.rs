@@ -103,7 +103,13 @@ impl Renew {
         agent_update: Option<Op>,
         now: Moment,
     ) -> Step<Self> {
-        let Wanted { writes_enabled, pause, failsafe_window, topology, watermark_limit } = wanted;
+        let Wanted {
+            writes_enabled,
+            pause,
+            failsafe_window,
+            topology,
+            watermark_limit,
+        } = wanted;
         let (pause, reading, replacing, sent) = (pause.cloned(), Reading::EarlierWrite, None, now);
         let renew = Self {
             connection,
@@ -118,26 +124,46 @@ impl Renew {
             sent,
             reading,
         };
-        if keeper.has_pending() { Step::Read(renew) } else { renew.send(keeper, now) }
+        if keeper.has_pending() {
+            Step::Read(renew)
+        } else {
+            renew.send(keeper, now)
+        }
     }
 
     fn send(self, keeper: &mut Keeper, now: Moment) -> Step<Self> {
-        let Some(last) = keeper.confirmed() else { return Step::Done(Renewal::NotHeld) };
+        let Some(last) = keeper.confirmed() else {
+            return Step::Done(Renewal::NotHeld);
+        };
         if last.session != self.connection.session {
             // Another session owns `master` (`docs/internals/hazards.md#1-stale-renewal`).
-            return Step::Read(Self { reading: Reading::Takeover, ..self });
+            return Step::Read(Self {
+                reading: Reading::Takeover,
+                ..self
+            });
         }
         // Count from before the call. Other agents may start their wait before the response arrives.
-        let record = Lease { sent: keeper.stamp(now), ..self.next_record(&last.record, now) };
+        let record = Lease {
+            sent: keeper.stamp(now),
+            ..self.next_record(&last.record, now)
+        };
         let version = self.replacing.map_or(Some(last.version), |(version, _)| version);
         let (write, version) = match version {
-            Some(version) => (Op::Set(Path::Lease, Record::Lease(record.clone()), version), version + 1),
+            Some(version) => (
+                Op::Set(Path::Lease, Record::Lease(record.clone()), version),
+                version + 1,
+            ),
             None => (Op::Create(Path::Lease, Record::Lease(record.clone())), 0),
         };
         let mut ops = vec![Op::Check(Path::Master, MASTER_VERSION), write];
         ops.extend(self.replacing.map(|(_, topology)| Op::Check(Path::Topology, topology)));
         ops.extend(self.agent_update.clone());
-        let attempt = Attempt { record, sent: now, version, session: last.session };
+        let attempt = Attempt {
+            record,
+            sent: now,
+            version,
+            session: last.session,
+        };
         keeper.begin(attempt);
         Step::Write(Self { sent: now, ..self }, ops)
     }
@@ -146,10 +172,17 @@ impl Renew {
     /// every claim begins an epoch.
     fn replace(self, keeper: &mut Keeper, node: Option<&LeaseNode>, now: Moment) -> Step<Self> {
         let (epoch, why) = (keeper.confirmed().map(|last| last.record.epoch), describe_loss(node));
-        match self.topology.filter(|(current, _)| Some(*current) == epoch && self.replacing.is_none()) {
+        match self
+            .topology
+            .filter(|(current, _)| Some(*current) == epoch && self.replacing.is_none())
+        {
             Some((_, topology)) => {
                 keeper.report(Event::Replacing(why));
-                Self { replacing: Some((node.map(|node| node.version), topology)), ..self }.send(keeper, now)
+                Self {
+                    replacing: Some((node.map(|node| node.version), topology)),
+                    ..self
+                }
+                .send(keeper, now)
             }
             None if node.is_some() => Step::Done(Renewal::NotDone { why }),
             // The other members do not wait for a lease that they cannot see.
@@ -163,7 +196,10 @@ impl Renew {
     fn next_record(&self, last: &Lease, now: Moment) -> Lease {
         // The granted timeout can change with `session_timeout` or the ensemble's limits.
         let granted = self.connection.granted;
-        let ttl = self.pause.as_ref().map_or(granted, |pause| pause.until.until(now).max(granted));
+        let ttl = self
+            .pause
+            .as_ref()
+            .map_or(granted, |pause| pause.until.until(now).max(granted));
         let failsafe_window_ms = match self.failsafe_window.map(milliseconds) {
             None => last.failsafe_window_ms,
             Some(wanted) if last.writes_enabled => wanted,
@@ -178,7 +214,10 @@ impl Renew {
             failsafe_window_ms,
             // Never clear `writes_enabled`: the request may predate the acquisition.
             writes_enabled: last.writes_enabled || self.writes_enabled,
-            watermark: self.watermark_limit.iter().fold(watermark, |all, limit| all.intersection(limit)),
+            watermark: self
+                .watermark_limit
+                .iter()
+                .fold(watermark, |all, limit| all.intersection(limit)),
             paused: self.pause.as_ref().map(|pause| pause.operation.clone()),
             ..last.clone()
         }
@@ -199,7 +238,9 @@ impl Operation for Renew {
             // A missing node is no takeover (`docs/internals/hazards.md#32-empty-ensemble`).
             (Reading::Takeover, Ok(None)) => Renewal::OtherSession,
             (Reading::Takeover, Ok(Some(node)))
-                if keeper.confirmed().is_some_and(|last| node.is(&last.record, last.version)) =>
+                if keeper
+                    .confirmed()
+                    .is_some_and(|last| node.is(&last.record, last.version)) =>
             {
                 Renewal::OtherSession
             }
@@ -212,8 +253,12 @@ impl Operation for Renew {
                 Renewal::Lost { why }
             }
             (Reading::OwnWrite(why), Ok(node)) => match keeper.resolve(node.as_ref()) {
-                Resolved::Acquired | Resolved::Applied => Renewal::Renewed { took: now.since(self.sent) },
-                Resolved::NotApplied => Renewal::NotDone { why: format!("the renewal was not applied: {why}") },
+                Resolved::Acquired | Resolved::Applied => Renewal::Renewed {
+                    took: now.since(self.sent),
+                },
+                Resolved::NotApplied => Renewal::NotDone {
+                    why: format!("the renewal was not applied: {why}"),
+                },
                 Resolved::Lost(why) => Renewal::Lost { why },
             },
         })
@@ -223,10 +268,16 @@ impl Operation for Renew {
         Step::Done(match outcome {
             Outcome::Done { .. } => {
                 keeper.confirm();
-                Renewal::Renewed { took: now.since(self.sent) }
+                Renewal::Renewed {
+                    took: now.since(self.sent),
+                }
             }
             // The agent record must not cost the lease. Recreate it if it was deleted, or else leave it out.
-            Outcome::Rejected { path: Path::Agent(_), why, .. } => {
+            Outcome::Rejected {
+                path: Path::Agent(_),
+                why,
+                ..
+            } => {
                 keeper.report(Event::AgentRecordRejected(why.to_string()));
                 self.agent_update = match (self.agent_update.take(), why) {
                     (Some(Op::Set(path, record, _)), Refusal::NoNode) => Some(Op::Create(path, record)),
@@ -234,9 +285,16 @@ impl Operation for Renew {
                 };
                 return self.send(keeper, now);
             }
-            Outcome::Rejected { path: Path::Lease, why: Refusal::BadVersion | Refusal::NoNode, .. } => {
+            Outcome::Rejected {
+                path: Path::Lease,
+                why: Refusal::BadVersion | Refusal::NoNode,
+                ..
+            } => {
                 keeper.discard();
-                return Step::Read(Self { reading: Reading::Conflict, ..self });
+                return Step::Read(Self {
+                    reading: Reading::Conflict,
+                    ..self
+                });
             }
             // No agent rewrites `master`, so another version of it is no takeover. The controller recreates it.
             Outcome::Rejected { path, why: refusal, .. } => {
@@ -253,7 +311,12 @@ impl Operation for Renew {
                 keeper.discard();
                 Renewal::NotDone { why }
             }
-            Outcome::Unknown { why } => return Step::Read(Self { reading: Reading::OwnWrite(why), ..self }),
+            Outcome::Unknown { why } => {
+                return Step::Read(Self {
+                    reading: Reading::OwnWrite(why),
+                    ..self
+                });
+            }
         })
     }
 }

@@ -39,7 +39,13 @@ pub struct Schedule {
 impl Schedule {
     /// Creates a schedule whose first renewal is due now.
     pub fn new(interval: Duration, now: Moment) -> Self {
-        Self { interval, next_periodic: now, requested: false, session: 0, state: State::Idle }
+        Self {
+            interval,
+            next_periodic: now,
+            requested: false,
+            session: 0,
+            state: State::Idle,
+        }
     }
 
     /// Requests a renewal as soon as possible. One renewal serves all earlier requests.
@@ -90,6 +96,10 @@ impl Schedule {
     pub fn finish(&mut self, renewal: &Renewal, now: Moment) {
         let failed = matches!(renewal, Renewal::Unknown { .. } | Renewal::NotDone { .. });
         let was_retry = matches!(self.state, State::Running(Trigger::Retry));
-        self.state = if failed && !was_retry { State::RetryAt(now + self.interval / 4) } else { State::Idle };
+        self.state = if failed && !was_retry {
+            State::RetryAt(now + self.interval / 4)
+        } else {
+            State::Idle
+        };
     }
 }

@@ -6,7 +6,10 @@ use crate::model::gtid::GtidSet;
 use crate::model::records::Lease;
 use crate::model::time::Moment;
 
-const CONNECTION: Connection = Connection { session: 1, granted: Duration::from_secs(10) };
+const CONNECTION: Connection = Connection {
+    session: 1,
+    granted: Duration::from_secs(10),
+};
 
 fn at(ms: u64) -> Moment {
     Moment(0) + Duration::from_millis(ms)
@@ -30,7 +33,10 @@ fn lease() -> Lease {
 }
 
 fn applied() -> Outcome {
-    Outcome::Done { created: Vec::new(), versions: Vec::new() }
+    Outcome::Done {
+        created: Vec::new(),
+        versions: Vec::new(),
+    }
 }
 
 fn unanswered() -> Outcome {
@@ -39,28 +45,40 @@ fn unanswered() -> Outcome {
 
 /// Expects a write, and returns the operation and the `lease` node that the write would produce.
 fn expect_write<O: Operation>(step: Step<O>) -> (O, LeaseNode) {
-    let Step::Write(operation, ops) = step else { panic!("expected a write") };
+    let Step::Write(operation, ops) = step else {
+        panic!("expected a write")
+    };
     let node = ops.into_iter().find_map(|op| match op {
-        Op::Set(Path::Lease, Record::Lease(lease), version) => {
-            Some(LeaseNode { record: Ok(lease), version: version + 1 })
-        }
+        Op::Set(Path::Lease, Record::Lease(lease), version) => Some(LeaseNode {
+            record: Ok(lease),
+            version: version + 1,
+        }),
         _ => None,
     });
     (operation, node.unwrap())
 }
 
 fn expect_read<O: Operation>(step: Step<O>) -> O {
-    let Step::Read(operation) = step else { panic!("expected a read") };
+    let Step::Read(operation) = step else {
+        panic!("expected a read")
+    };
     operation
 }
 
 fn expect_done<O: Operation>(step: Step<O>) -> O::Output {
-    let Step::Done(output) = step else { panic!("expected a result") };
+    let Step::Done(output) = step else {
+        panic!("expected a result")
+    };
     output
 }
 
 fn commit(keeper: &mut Keeper, lease: Lease, now: Moment) -> Step<Commit> {
-    Commit::start(keeper, CONNECTION, vec![Op::Set(Path::Lease, Record::Lease(lease), 0)], now)
+    Commit::start(
+        keeper,
+        CONNECTION,
+        vec![Op::Set(Path::Lease, Record::Lease(lease), 0)],
+        now,
+    )
 }
 
 fn renew(keeper: &mut Keeper, connection: Connection, now: Moment) -> Step<Renew> {
@@ -89,16 +107,30 @@ fn renewal_counts_from_its_sending_once_confirmed() {
     let (renewal, _) = expect_write(renew(&mut keeper, CONNECTION, at(1_000)));
     assert_eq!(until(&keeper), Some(at(9_800)));
     let result = expect_done(renewal.on_write(&mut keeper, applied(), at(1_500)));
-    assert_eq!(result, Renewal::Renewed { took: Duration::from_millis(500) });
+    assert_eq!(
+        result,
+        Renewal::Renewed {
+            took: Duration::from_millis(500)
+        }
+    );
     assert_eq!(until(&keeper), Some(at(10_800)));
-    assert!(keeper.lease().unwrap().writes_enabled, "the renewal did not ask for it, but must keep it");
+    assert!(
+        keeper.lease().unwrap().writes_enabled,
+        "the renewal did not ask for it, but must keep it"
+    );
 }
 
 #[test]
 fn unanswered_renewal_is_resolved_by_reading_the_node() {
     let (_, before) = holder();
     let (_, our_node) = expect_write(renew(&mut holder().0, CONNECTION, at(1_000)));
-    let other_node = LeaseNode { record: Ok(Lease { name: "db2".into(), ..lease() }), version: our_node.version };
+    let other_node = LeaseNode {
+        record: Ok(Lease {
+            name: "db2".into(),
+            ..lease()
+        }),
+        version: our_node.version,
+    };
     for (read, expected) in [
         (Ok(Some(our_node)), Some(at(10_800))),
         (Ok(Some(before)), Some(at(9_800))),
@@ -118,13 +150,29 @@ fn unanswered_renewal_is_resolved_by_reading_the_node() {
 /// The other members may have seen the write before the node disappeared, and would then wait less.
 #[test]
 fn missing_node_ends_a_lease_that_an_unanswered_write_may_have_shortened() {
-    let shorter = Lease { ttl_ms: 1_000, ..lease() };
-    for record in [shorter, Lease { failsafe_window_ms: 500, ..lease() }, Lease { released: true, ..lease() }] {
+    let shorter = Lease {
+        ttl_ms: 1_000,
+        ..lease()
+    };
+    for record in [
+        shorter,
+        Lease {
+            failsafe_window_ms: 500,
+            ..lease()
+        },
+        Lease {
+            released: true,
+            ..lease()
+        },
+    ] {
         let (mut keeper, _) = holder();
         expect_write(commit(&mut keeper, record.clone(), at(100)));
         let renewal = expect_read(renew(&mut keeper, CONNECTION, at(300)));
         let result = expect_done(renewal.on_read(&mut keeper, Ok(None), at(400)));
-        assert!(matches!(result, Renewal::Lost { .. }) && !keeper.may_hold(), "{record:?}: {result:?}");
+        assert!(
+            matches!(result, Renewal::Lost { .. }) && !keeper.may_hold(),
+            "{record:?}: {result:?}"
+        );
     }
 }
 
@@ -134,10 +182,25 @@ fn unanswered_claim_is_resolved_only_by_a_conclusive_read() {
         let mut keeper = new_keeper();
         let (claim, _) = expect_write(commit(&mut keeper, lease(), at(0)));
         let claim = expect_read(claim.on_write(&mut keeper, unanswered(), at(300)));
-        (expect_done(claim.on_read(&mut keeper, read, at(400))), until(&keeper), keeper.may_hold())
+        (
+            expect_done(claim.on_read(&mut keeper, read, at(400))),
+            until(&keeper),
+            keeper.may_hold(),
+        )
     };
-    let other_node = |version| Ok(Some(LeaseNode { record: Ok(Lease { name: "db2".into(), ..lease() }), version }));
-    let done = Outcome::Done { created: Vec::new(), versions: vec![(Path::Lease, 1)] };
+    let other_node = |version| {
+        Ok(Some(LeaseNode {
+            record: Ok(Lease {
+                name: "db2".into(),
+                ..lease()
+            }),
+            version,
+        }))
+    };
+    let done = Outcome::Done {
+        created: Vec::new(),
+        versions: vec![(Path::Lease, 1)],
+    };
     assert_eq!(resolve(Ok(Some(holder().1))), (done, Some(at(9_800)), true));
     assert!(matches!(resolve(other_node(0)), (Outcome::NotDone { .. }, None, false)));
     for read in [other_node(1), other_node(2), Ok(None), Err("timeout".to_owned())] {
@@ -149,55 +212,144 @@ fn unanswered_claim_is_resolved_only_by_a_conclusive_read() {
 fn failsafe_window_shrinks_only_after_writes_are_enabled() {
     for (writes_enabled, expected_ms) in [(false, 4_000), (true, 1_000)] {
         let mut keeper = new_keeper();
-        let (claim, _) = expect_write(commit(&mut keeper, Lease { writes_enabled, ..lease() }, at(0)));
+        let (claim, _) = expect_write(commit(
+            &mut keeper,
+            Lease {
+                writes_enabled,
+                ..lease()
+            },
+            at(0),
+        ));
         expect_done(claim.on_write(&mut keeper, applied(), at(10)));
-        let wanted = Wanted { failsafe_window: Some(Duration::from_secs(1)), ..Wanted::default() };
-        let (_, node) = expect_write(Renew::start(&mut keeper, CONNECTION, wanted, GtidSet::new(), None, at(1_000)));
+        let wanted = Wanted {
+            failsafe_window: Some(Duration::from_secs(1)),
+            ..Wanted::default()
+        };
+        let (_, node) = expect_write(Renew::start(
+            &mut keeper,
+            CONNECTION,
+            wanted,
+            GtidSet::new(),
+            None,
+            at(1_000),
+        ));
         assert_eq!(node.record.unwrap().failsafe_window_ms, expected_ms);
     }
 }
 
 #[test]
 fn unreadable_lease_is_replaced_only_in_the_same_epoch() {
-    let garbage = LeaseNode { record: Err("not JSON".into()), version: 5 };
+    let garbage = LeaseNode {
+        record: Err("not JSON".into()),
+        version: 5,
+    };
     let conflict = |keeper: &mut Keeper, epoch, node: &LeaseNode| {
-        let wanted = Wanted { topology: Some((epoch, 9)), ..Wanted::default() };
-        let (renewal, _) = expect_write(Renew::start(keeper, CONNECTION, wanted, GtidSet::new(), None, at(1_000)));
-        let rejected = Outcome::Rejected { op: 1, path: Path::Lease, why: Refusal::BadVersion };
+        let wanted = Wanted {
+            topology: Some((epoch, 9)),
+            ..Wanted::default()
+        };
+        let (renewal, _) = expect_write(Renew::start(
+            keeper,
+            CONNECTION,
+            wanted,
+            GtidSet::new(),
+            None,
+            at(1_000),
+        ));
+        let rejected = Outcome::Rejected {
+            op: 1,
+            path: Path::Lease,
+            why: Refusal::BadVersion,
+        };
         expect_read(renewal.on_write(keeper, rejected, at(1_000))).on_read(keeper, Ok(Some(node.clone())), at(1_000))
     };
     let (mut keeper, _) = holder();
-    assert!(matches!(expect_done(conflict(&mut keeper, 2, &garbage)), Renewal::NotDone { .. }));
-    let Step::Write(renewal, ops) = conflict(&mut keeper, 1, &garbage) else { panic!("expected a write") };
-    assert!(matches!(ops[..], [_, Op::Set(Path::Lease, _, 5), Op::Check(Path::Topology, 9)]), "{ops:?}");
-    let rejected = Outcome::Rejected { op: 2, path: Path::Topology, why: Refusal::BadVersion };
+    assert!(matches!(
+        expect_done(conflict(&mut keeper, 2, &garbage)),
+        Renewal::NotDone { .. }
+    ));
+    let Step::Write(renewal, ops) = conflict(&mut keeper, 1, &garbage) else {
+        panic!("expected a write")
+    };
+    assert!(
+        matches!(ops[..], [_, Op::Set(Path::Lease, _, 5), Op::Check(Path::Topology, 9)]),
+        "{ops:?}"
+    );
+    let rejected = Outcome::Rejected {
+        op: 2,
+        path: Path::Topology,
+        why: Refusal::BadVersion,
+    };
     expect_done(renewal.on_write(&mut keeper, rejected, at(1_100)));
     assert_eq!(until(&keeper), Some(at(9_800)), "neither renewed nor lost");
     let (renewal, _) = expect_write(conflict(&mut keeper, 1, &garbage));
     let renewal = expect_read(renewal.on_write(&mut keeper, unanswered(), at(1_100)));
     expect_done(renewal.on_read(&mut keeper, Ok(Some(garbage.clone())), at(1_100)));
-    assert_eq!(until(&keeper), Some(at(9_800)), "an unchanged node shows that the replacement was not applied");
-    expect_done(expect_write(conflict(&mut keeper, 1, &garbage)).0.on_write(&mut keeper, applied(), at(1_100)));
+    assert_eq!(
+        until(&keeper),
+        Some(at(9_800)),
+        "an unchanged node shows that the replacement was not applied"
+    );
+    expect_done(
+        expect_write(conflict(&mut keeper, 1, &garbage))
+            .0
+            .on_write(&mut keeper, applied(), at(1_100)),
+    );
     assert_eq!(until(&keeper), Some(at(10_800)));
 
-    let claimed = LeaseNode { record: Ok(Lease { name: "db2".into(), ..lease() }), version: 7 };
-    assert!(matches!(expect_done(conflict(&mut keeper, 1, &claimed)), Renewal::Lost { .. }));
+    let claimed = LeaseNode {
+        record: Ok(Lease {
+            name: "db2".into(),
+            ..lease()
+        }),
+        version: 7,
+    };
+    assert!(matches!(
+        expect_done(conflict(&mut keeper, 1, &claimed)),
+        Renewal::Lost { .. }
+    ));
 }
 
 #[test]
 fn deleted_lease_is_recreated_only_in_the_same_epoch() {
     let deleted = |keeper: &mut Keeper, topology| {
-        let wanted = Wanted { topology, ..Wanted::default() };
-        let (renewal, _) = expect_write(Renew::start(keeper, CONNECTION, wanted, GtidSet::new(), None, at(1_000)));
-        let rejected = Outcome::Rejected { op: 1, path: Path::Lease, why: Refusal::NoNode };
+        let wanted = Wanted {
+            topology,
+            ..Wanted::default()
+        };
+        let (renewal, _) = expect_write(Renew::start(
+            keeper,
+            CONNECTION,
+            wanted,
+            GtidSet::new(),
+            None,
+            at(1_000),
+        ));
+        let rejected = Outcome::Rejected {
+            op: 1,
+            path: Path::Lease,
+            why: Refusal::NoNode,
+        };
         expect_read(renewal.on_write(keeper, rejected, at(1_000))).on_read(keeper, Ok(None), at(1_000))
     };
     for topology in [None, Some((2, 9))] {
-        assert!(matches!(expect_done(deleted(&mut holder().0, topology)), Renewal::Lost { .. }));
+        assert!(matches!(
+            expect_done(deleted(&mut holder().0, topology)),
+            Renewal::Lost { .. }
+        ));
     }
     let (mut keeper, _) = holder();
-    let Step::Write(renewal, ops) = deleted(&mut keeper, Some((1, 9))) else { panic!("expected a write") };
-    assert!(matches!(ops[..], [Op::Check(Path::Master, _), Op::Create(Path::Lease, _), Op::Check(Path::Topology, 9)]));
+    let Step::Write(renewal, ops) = deleted(&mut keeper, Some((1, 9))) else {
+        panic!("expected a write")
+    };
+    assert!(matches!(
+        ops[..],
+        [
+            Op::Check(Path::Master, _),
+            Op::Create(Path::Lease, _),
+            Op::Check(Path::Topology, 9)
+        ]
+    ));
     expect_done(renewal.on_write(&mut keeper, applied(), at(1_100)));
     assert_eq!(until(&keeper), Some(at(10_800)));
     assert_eq!(expect_write(renew(&mut keeper, CONNECTION, at(2_000))).1.version, 1);
@@ -206,15 +358,33 @@ fn deleted_lease_is_recreated_only_in_the_same_epoch() {
 #[test]
 fn shorter_lease_applies_as_soon_as_it_is_sent() {
     let (mut keeper, _) = holder();
-    expect_write(commit(&mut keeper, Lease { ttl_ms: 1_000, failsafe_window_ms: 500, ..lease() }, at(100)));
+    expect_write(commit(
+        &mut keeper,
+        Lease {
+            ttl_ms: 1_000,
+            failsafe_window_ms: 500,
+            ..lease()
+        },
+        at(100),
+    ));
     let local = keeper.lease().unwrap();
-    assert_eq!((local.until, local.failsafe_window), (at(1_080), Duration::from_millis(500)));
+    assert_eq!(
+        (local.until, local.failsafe_window),
+        (at(1_080), Duration::from_millis(500))
+    );
 }
 
 #[test]
 fn release_suspends_the_lease_until_it_is_known_to_have_failed() {
     let (mut keeper, before) = holder();
-    expect_write(commit(&mut keeper, Lease { released: true, ..lease() }, at(100)));
+    expect_write(commit(
+        &mut keeper,
+        Lease {
+            released: true,
+            ..lease()
+        },
+        at(100),
+    ));
     assert_eq!(keeper.lease(), None);
     let renewal = expect_read(renew(&mut keeper, CONNECTION, at(200)));
     expect_write(renewal.on_read(&mut keeper, Ok(Some(before)), at(300)));
@@ -226,9 +396,23 @@ fn release_suspends_the_lease_until_it_is_known_to_have_failed() {
 fn release_keeps_the_watermark_of_the_last_renewal() {
     let (mut keeper, _) = holder();
     let acknowledged: GtidSet = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-201".parse().unwrap();
-    let renewal = Renew::start(&mut keeper, CONNECTION, Wanted::default(), acknowledged.clone(), None, at(100));
+    let renewal = Renew::start(
+        &mut keeper,
+        CONNECTION,
+        Wanted::default(),
+        acknowledged.clone(),
+        None,
+        at(100),
+    );
     expect_done(expect_write(renewal).0.on_write(&mut keeper, applied(), at(110)));
-    let (_, node) = expect_write(commit(&mut keeper, Lease { released: true, ..lease() }, at(111)));
+    let (_, node) = expect_write(commit(
+        &mut keeper,
+        Lease {
+            released: true,
+            ..lease()
+        },
+        at(111),
+    ));
     assert_eq!(node.record.unwrap().watermark, acknowledged);
 }
 
@@ -247,13 +431,22 @@ fn abandoned_claim_is_picked_up_and_voids_the_next_transaction() {
 #[test]
 fn new_session_only_checks_for_a_takeover() {
     let (mut keeper, node) = holder();
-    let new_session = Connection { session: 2, ..CONNECTION };
+    let new_session = Connection {
+        session: 2,
+        ..CONNECTION
+    };
     let mut read = |node| {
         let renewal = expect_read(renew(&mut keeper, new_session, at(100)));
         expect_done(renewal.on_read(&mut keeper, Ok(Some(node)), at(200)))
     };
     assert_eq!(read(node.clone()), Renewal::OtherSession);
-    assert!(matches!(read(LeaseNode { version: node.version + 1, ..node }), Renewal::Lost { .. }));
+    assert!(matches!(
+        read(LeaseNode {
+            version: node.version + 1,
+            ..node
+        }),
+        Renewal::Lost { .. }
+    ));
     assert_eq!(keeper.lease(), None);
 }
 

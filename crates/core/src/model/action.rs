@@ -54,7 +54,10 @@ impl Action {
     pub(crate) fn executor(&self) -> Option<Executor> {
         match self {
             Self::Mysql(_) => Some(Executor::Mysql),
-            Self::Write(Write { purpose: Purpose::Incident | Purpose::History, .. }) => None,
+            Self::Write(Write {
+                purpose: Purpose::Incident | Purpose::History,
+                ..
+            }) => None,
             Self::Write(_) => Some(Executor::Zookeeper),
             _ => None,
         }
@@ -443,7 +446,12 @@ impl MysqlAction {
     /// Returns the [`Self::FenceRemote`] for `member`.
     pub(crate) fn fence_remote(member: &Member, limit: Duration, acknowledged: bool) -> Self {
         let (address, server_uuid) = (member.address.clone(), member.server_uuid.clone());
-        Self::FenceRemote { address, server_uuid, limit, acknowledged }
+        Self::FenceRemote {
+            address,
+            server_uuid,
+            limit,
+            acknowledged,
+        }
     }
 
     /// Returns whether the action enables replica-side semi-sync.

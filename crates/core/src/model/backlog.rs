@@ -35,8 +35,13 @@ impl ApplyRate {
             return;
         }
         let (received, executed) = (facts.received().count(), facts.executed.count());
-        let Some(last) = self.last.replace(Sample { at, received, executed }) else { return };
-        let (applied, backlog) = (executed.saturating_sub(last.executed), received.saturating_sub(executed));
+        let Some(last) = self.last.replace(Sample { at, received, executed }) else {
+            return;
+        };
+        let (applied, backlog) = (
+            executed.saturating_sub(last.executed),
+            received.saturating_sub(executed),
+        );
         let rate = (applied as f64 / at.since(last.at).as_secs_f64()).ceil() as u64;
         self.per_second = match self.per_second {
             // It may have been idle. The sample is then a lower bound, which helps only if it covers a large backlog.
@@ -67,22 +72,35 @@ pub(crate) struct Backlog {
 impl Backlog {
     /// Returns the part of `required` that a server has not executed, according to its published record.
     pub(crate) fn of(server: &ServerRecord, required: &GtidSet) -> Self {
-        Self { transactions: required.subtract(&server.executed).count(), rate: server.apply_rate }
+        Self {
+            transactions: required.subtract(&server.executed).count(),
+            rate: server.apply_rate,
+        }
     }
 
     /// Returns the time to apply it at the current rate, or `None` if that is unknown.
     pub(crate) fn duration(self) -> Option<Duration> {
         let is_negligible = self.transactions == 0 || (self.rate.is_none() && self.transactions < FAR);
-        if is_negligible { Some(Duration::ZERO) } else { self.measured_duration() }
+        if is_negligible {
+            Some(Duration::ZERO)
+        } else {
+            self.measured_duration()
+        }
     }
 
     fn measured_duration(self) -> Option<Duration> {
-        self.transactions.saturating_mul(1000).checked_div(self.rate?).map(Duration::from_millis)
+        self.transactions
+            .saturating_mul(1000)
+            .checked_div(self.rate?)
+            .map(Duration::from_millis)
     }
 
     /// Returns a key that sorts the first to finish first. It is coarse, so that transactions in flight do not count.
     pub(crate) fn order(self) -> (u64, u64) {
-        (self.duration().map_or(u64::MAX, |duration| duration.as_secs()), self.transactions / FAR)
+        (
+            self.duration().map_or(u64::MAX, |duration| duration.as_secs()),
+            self.transactions / FAR,
+        )
     }
 
     /// Returns whether this has far fewer transactions than `other`.

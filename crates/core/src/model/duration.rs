@@ -22,11 +22,19 @@ pub struct DurationError {
 /// # Errors
 /// [`DurationError`] for a missing or unknown unit, a fraction, a sign, or more than 64 bits of milliseconds.
 pub fn parse(text: &str) -> Result<Duration, DurationError> {
-    let error = |what: &str, hint: String| Err(DurationError { what: format!("`{text}` {what}"), hint });
+    let error = |what: &str, hint: String| {
+        Err(DurationError {
+            what: format!("`{text}` {what}"),
+            hint,
+        })
+    };
     let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (digits, unit) = text.split_at(split);
     if digits.is_empty() || unit.starts_with(['.', ',']) {
-        return error("is not a duration", "use a whole number with a unit: 500ms, 3s, 2m or 1h".into());
+        return error(
+            "is not a duration",
+            "use a whole number with a unit: 500ms, 3s, 2m or 1h".into(),
+        );
     }
     if unit.is_empty() {
         return if digits.bytes().all(|b| b == b'0') {
@@ -36,9 +44,16 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
         };
     }
     let Some((_, length)) = UNITS.iter().find(|(name, _)| *name == unit.trim_start()) else {
-        return error("has an unknown unit", "use one of ms, s, m, h, for example 500ms".into());
+        return error(
+            "has an unknown unit",
+            "use one of ms, s, m, h, for example 500ms".into(),
+        );
     };
-    match digits.parse::<u64>().ok().and_then(|number| number.checked_mul(*length)) {
+    match digits
+        .parse::<u64>()
+        .ok()
+        .and_then(|number| number.checked_mul(*length))
+    {
         Some(ms) => Ok(Duration::from_millis(ms)),
         None => error("is too long", "use a smaller number".into()),
     }
@@ -52,7 +67,10 @@ pub fn written(duration: Duration) -> String {
         return "0s".to_owned();
     }
     // `60s` reads better than `1m`, so use minutes and hours only for two or more.
-    match UNITS.iter().find(|(_, length)| ms.is_multiple_of(*length) && (*length <= 1000 || ms / length >= 2)) {
+    match UNITS
+        .iter()
+        .find(|(_, length)| ms.is_multiple_of(*length) && (*length <= 1000 || ms / length >= 2))
+    {
         Some((unit, length)) => format!("{}{unit}", ms / length),
         None => format!("{ms}ms"),
     }
@@ -65,7 +83,11 @@ pub fn is_indefinite(left: Duration) -> bool {
 
 /// Describes how long a lease lasts.
 pub fn lasting(left: Duration) -> String {
-    if is_indefinite(left) { "until the pause ends".into() } else { format!("for another {:.1} s", left.as_secs_f64()) }
+    if is_indefinite(left) {
+        "until the pause ends".into()
+    } else {
+        format!("for another {:.1} s", left.as_secs_f64())
+    }
 }
 
 #[cfg(test)]
@@ -75,7 +97,14 @@ mod tests {
 
     #[test]
     fn parses_documented_formats() {
-        for (text, ms) in [("500ms", 500), ("3s", 3000), ("2m", 120_000), ("1h", 3_600_000), ("0", 0), ("0s", 0)] {
+        for (text, ms) in [
+            ("500ms", 500),
+            ("3s", 3000),
+            ("2m", 120_000),
+            ("1h", 3_600_000),
+            ("0", 0),
+            ("0s", 0),
+        ] {
             assert_eq!(parse(text).unwrap(), Duration::from_millis(ms), "{text}");
         }
     }

@@ -127,7 +127,11 @@ impl ServerFacts {
         let is_idle = channel.io == IoThread::Yes && channel.sql_running && self.executed.contains(&channel.retrieved);
         // A replica that is cut off looks idle too, but its next heartbeat or reading becomes overdue.
         let is_recent = heartbeat_age.max(age) <= interval + JITTER;
-        Some(if is_idle && is_recent { Duration::ZERO } else { heartbeat_age + age })
+        Some(if is_idle && is_recent {
+            Duration::ZERO
+        } else {
+            heartbeat_age + age
+        })
     }
 }
 
@@ -221,7 +225,8 @@ impl SemiSync {
     /// Whether every commit waits for at least `count` acknowledgements, with no fallback.
     #[must_use]
     pub fn waits_for(&self, count: u32) -> bool {
-        self.source.is_some_and(|source| source.on && source.strict && source.count >= count)
+        self.source
+            .is_some_and(|source| source.on && source.strict && source.count >= count)
     }
 
     /// Whether every commit waits for exactly `count` acknowledgements, with no fallback.
@@ -233,7 +238,9 @@ impl SemiSync {
     /// Returns the enforced ack count, or `None` if a commit can return unacknowledged.
     #[must_use]
     pub fn waits_for_any(&self) -> Option<u32> {
-        self.source.filter(|source| source.on && source.strict).map(|source| source.count)
+        self.source
+            .filter(|source| source.on && source.strict)
+            .map(|source| source.count)
     }
 
     /// Whether this server may acknowledge, now or after a start of its IO thread.
@@ -268,7 +275,9 @@ impl ServerFacts {
     /// Returns the replication filters in effect. Without a channel, returns those that a new channel would get.
     #[must_use]
     pub fn replication_filters(&self) -> &[String] {
-        self.channel.as_ref().map_or(&self.global_filters, |channel| &channel.filters)
+        self.channel
+            .as_ref()
+            .map_or(&self.global_filters, |channel| &channel.filters)
     }
 }
 
@@ -302,7 +311,11 @@ pub struct DumpThread {
 /// Returns the replicas among `threads` that acknowledge commits.
 #[must_use]
 pub fn ack_senders(threads: &[DumpThread]) -> BTreeSet<String> {
-    threads.iter().filter(|thread| thread.semi_sync).map(|thread| thread.replica.clone()).collect()
+    threads
+        .iter()
+        .filter(|thread| thread.semi_sync)
+        .map(|thread| thread.replica.clone())
+        .collect()
 }
 
 /// Absolute paths of a server's files.
@@ -337,10 +350,15 @@ impl ServerFiles {
         temp_path: &str,
     ) -> Option<Self> {
         let below = |folder: &str, name: &str| {
-            if name.starts_with('/') { name.to_owned() } else { format!("{}/{name}", folder.trim_end_matches('/')) }
+            if name.starts_with('/') {
+                name.to_owned()
+            } else {
+                format!("{}/{name}", folder.trim_end_matches('/'))
+            }
         };
-        let home =
-            data_home.filter(|home| !home.is_empty()).map_or_else(|| datadir.to_owned(), |home| below(datadir, home));
+        let home = data_home
+            .filter(|home| !home.is_empty())
+            .map_or_else(|| datadir.to_owned(), |home| below(datadir, home));
         // A semicolon-separated list of `name:size[:autoextend[:max:size]]`.
         let first = |path: &str| {
             let name = path.split(';').next()?.split(':').next()?.trim();

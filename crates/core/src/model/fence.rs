@@ -20,7 +20,10 @@ pub struct FenceStatus {
 impl FenceStatus {
     /// Restores a fence that the previous agent process completed.
     pub fn restore(reason: Reason) -> Self {
-        Self { completed: Some(reason), ..Self::default() }
+        Self {
+            completed: Some(reason),
+            ..Self::default()
+        }
     }
 
     /// Returns the reason of the fence that made the server read-only, once its statement has returned.

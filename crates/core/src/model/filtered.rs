@@ -38,24 +38,38 @@ impl FilteredData {
     #[must_use]
     pub fn after(known: Option<Self>, facts: &ServerFacts) -> Option<Self> {
         // A filter drops nothing while the applier is stopped.
-        let applies = facts.channel.as_ref().filter(|channel| channel.sql_running && !channel.filters.is_empty());
+        let applies = facts
+            .channel
+            .as_ref()
+            .filter(|channel| channel.sql_running && !channel.filters.is_empty());
         let known = known.filter(|known| known.uuid.is_empty() || known.uuid == facts.server_uuid);
-        let known = known.map(|known| Self { uuid: facts.server_uuid.clone(), ..known });
-        let Some(current) = applies.map(|channel| channel.filters.join(", ")) else { return known };
+        let known = known.map(|known| Self {
+            uuid: facts.server_uuid.clone(),
+            ..known
+        });
+        let Some(current) = applies.map(|channel| channel.filters.join(", ")) else {
+            return known;
+        };
         // Keep earlier filters: changing to the cluster's shared filters does not restore what they dropped.
         let filters = match known {
             Some(known) if format!(" | {} | ", known.filters).contains(&format!(" | {current} | ")) => known.filters,
             Some(known) => format!("{} | {current}", known.filters),
             None => current,
         };
-        Some(Self { uuid: facts.server_uuid.clone(), filters })
+        Some(Self {
+            uuid: facts.server_uuid.clone(),
+            filters,
+        })
     }
 
     /// Returns the state after `rejoin --data-complete`: only the filters still in effect are remembered.
     #[must_use]
     pub fn after_data_complete(facts: &ServerFacts) -> Option<Self> {
         let channel = facts.channel.as_ref().filter(|channel| !channel.filters.is_empty())?;
-        Some(Self { uuid: facts.server_uuid.clone(), filters: channel.filters.join(", ") })
+        Some(Self {
+            uuid: facts.server_uuid.clone(),
+            filters: channel.filters.join(", "),
+        })
     }
 
     /// Serializes the mark for the state file.
@@ -68,12 +82,18 @@ impl FilteredData {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (uuid, filters) = text.split_once(' ').unwrap_or((text, "unknown"));
-        gtid::is_uuid(uuid).then(|| Self { uuid: uuid.to_owned(), filters: filters.to_owned() })
+        gtid::is_uuid(uuid).then(|| Self {
+            uuid: uuid.to_owned(),
+            filters: filters.to_owned(),
+        })
     }
 
     /// Replaces an unreadable mark. The file exists only for a marked server.
     #[must_use]
     pub fn unknown() -> Self {
-        Self { uuid: String::new(), filters: "unknown".to_owned() }
+        Self {
+            uuid: String::new(),
+            filters: "unknown".to_owned(),
+        }
     }
 }

@@ -16,19 +16,28 @@ pub struct Finding {
 impl Finding {
     /// Returns a finding with this description and fix.
     pub fn new(problem: impl ToString, hint: impl ToString) -> Self {
-        Self { problem: problem.to_string(), hint: hint.to_string() }
+        Self {
+            problem: problem.to_string(),
+            hint: hint.to_string(),
+        }
     }
 
     /// Adds a clause to the problem.
     #[must_use]
     pub fn and(self, clause: &str) -> Self {
-        Self { problem: format!("{}; {clause}", self.problem), ..self }
+        Self {
+            problem: format!("{}; {clause}", self.problem),
+            ..self
+        }
     }
 
     /// Names the member that has the problem.
     #[must_use]
     pub fn on(self, member: &str) -> Self {
-        Self { problem: format!("{member}: {}", self.problem), ..self }
+        Self {
+            problem: format!("{member}: {}", self.problem),
+            ..self
+        }
     }
 
     /// Combines findings into one that lists their problems, and then their hints. `None` if there are none.
@@ -62,7 +71,10 @@ mod tests {
     #[test]
     fn hints_follow_all_problems() {
         assert_eq!(Finding::new("a", "").to_string(), "a");
-        assert_eq!(Finding::new("a", "x").and("b").on("db1").to_string(), "db1: a; b; hint: x");
+        assert_eq!(
+            Finding::new("a", "x").and("b").on("db1").to_string(),
+            "db1: a; b; hint: x"
+        );
         let all = [Finding::new("a", "x"), Finding::new("b", "x"), Finding::new("c", "y")];
         assert_eq!(Finding::merge(all).unwrap().to_string(), "a; b; c; hint: x; y");
         assert_eq!(Finding::merge([]), None);

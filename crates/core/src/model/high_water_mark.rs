@@ -34,7 +34,12 @@ impl HighWaterMark {
     /// Creates a mark that no reading of this process has changed. `uuid` is empty if it is unknown.
     #[must_use]
     pub fn new(uuid: String, gtids: GtidSet, losses: u64) -> Self {
-        Self { uuid, gtids, taken: None, losses }
+        Self {
+            uuid,
+            gtids,
+            taken: None,
+            losses,
+        }
     }
 
     /// Applies a reading that started at `asked`, and stores the loss count in it for `ServerFacts::data_incarnation`.
@@ -63,7 +68,10 @@ impl HighWaterMark {
     /// Returns the mark as the next process will read it.
     #[must_use]
     pub fn persisted(&self) -> Self {
-        Self { taken: None, ..self.clone() }
+        Self {
+            taken: None,
+            ..self.clone()
+        }
     }
 }
 
@@ -72,8 +80,17 @@ mod tests {
     use super::*;
 
     fn facts(last: u64) -> ServerFacts {
-        let executed = if last == 0 { GtidSet::new() } else { format!("{UUID}:1-{last}").parse().unwrap() };
-        ServerFacts { server_uuid: UUID.into(), executed, incarnation: "boot/7/9".into(), ..ServerFacts::default() }
+        let executed = if last == 0 {
+            GtidSet::new()
+        } else {
+            format!("{UUID}:1-{last}").parse().unwrap()
+        };
+        ServerFacts {
+            server_uuid: UUID.into(),
+            executed,
+            incarnation: "boot/7/9".into(),
+            ..ServerFacts::default()
+        }
     }
 
     const UUID: &str = "11111111-1111-1111-1111-111111111111";
@@ -95,8 +112,16 @@ mod tests {
     fn lost_transactions_start_a_new_incarnation() {
         let mut high_water = HighWaterMark::default();
         assert_eq!(incarnation(&mut high_water, &[5, 9, 9]), "boot");
-        assert_eq!(incarnation(&mut high_water, &[0, 3]), "boot+1", "a copy that was broken off");
-        assert_eq!(incarnation(&mut high_water, &[9, 12]), "boot+1", "it has caught up: the life stays");
+        assert_eq!(
+            incarnation(&mut high_water, &[0, 3]),
+            "boot+1",
+            "a copy that was broken off"
+        );
+        assert_eq!(
+            incarnation(&mut high_water, &[9, 12]),
+            "boot+1",
+            "it has caught up: the life stays"
+        );
         assert_eq!(incarnation(&mut high_water, &[11]), "boot+2", "an older backup");
     }
 
@@ -126,7 +151,10 @@ mod tests {
     fn changed_server_uuid_starts_a_new_incarnation() {
         let mut high_water = HighWaterMark::default();
         incarnation(&mut high_water, &[3]);
-        let mut other = ServerFacts { server_uuid: UUID.replace('1', "2"), ..facts(9) };
+        let mut other = ServerFacts {
+            server_uuid: UUID.replace('1', "2"),
+            ..facts(9)
+        };
         assert!(high_water.observe(&mut other, Moment(9), Moment(9)).is_some());
         assert_eq!(other.data_incarnation(), "boot+1");
     }

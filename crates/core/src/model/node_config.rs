@@ -87,18 +87,27 @@ impl NodeConfig {
     /// Returns the configured durability settings.
     #[must_use]
     pub(crate) fn durability_settings(&self) -> DurabilitySettings {
-        DurabilitySettings { durability: self.durability, sync_replicas: self.sync_replicas }
+        DurabilitySettings {
+            durability: self.durability,
+            sync_replicas: self.sync_replicas,
+        }
     }
 
     /// Returns the configured limits on promoting this node.
     #[must_use]
     pub(crate) fn limits(&self) -> Limits {
-        Limits { cooldown_ms: milliseconds(self.cooldown), max_lag_ms: milliseconds(self.max_lag) }
+        Limits {
+            cooldown_ms: milliseconds(self.cooldown),
+            max_lag_ms: milliseconds(self.max_lag),
+        }
     }
 
     /// Returns how often this agent reports.
     pub(crate) fn intervals(&self) -> Intervals {
-        Intervals { renew_ms: milliseconds(self.renew_interval), heartbeat_ms: milliseconds(self.heartbeat_interval) }
+        Intervals {
+            renew_ms: milliseconds(self.renew_interval),
+            heartbeat_ms: milliseconds(self.heartbeat_interval),
+        }
     }
 }
 

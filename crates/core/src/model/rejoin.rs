@@ -240,7 +240,11 @@ pub struct TableName {
 impl TableName {
     /// Returns the name for an SQL statement.
     pub fn quoted(&self) -> String {
-        format!("`{}`.`{}`", self.schema.replace('`', "``"), self.table.replace('`', "``"))
+        format!(
+            "`{}`.`{}`",
+            self.schema.replace('`', "``"),
+            self.table.replace('`', "``")
+        )
     }
 }
 

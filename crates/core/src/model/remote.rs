@@ -57,7 +57,11 @@ impl RemoteServer {
             server_uuid: server.server_uuid.clone(),
             writable: server.writable,
             executed: server.executed.clone(),
-            purged: server.rehearsals.as_ref().map(|it| it.source.purged.clone()).unwrap_or_default(),
+            purged: server
+                .rehearsals
+                .as_ref()
+                .map(|it| it.source.purged.clone())
+                .unwrap_or_default(),
             lag: server.lag_ms.map(Duration::from_millis),
         })
     }
@@ -80,9 +84,15 @@ impl RemoteView {
             head: head.and_then(|node| RemoteServer::of(&node.record)),
             cluster: Box::new(snapshot.clone()),
             agent: head.cloned().map(Box::new),
-            request: snapshot.switchover.record().filter(|it| it.site && it.epoch == topology.epoch).cloned(),
+            request: snapshot
+                .switchover
+                .record()
+                .filter(|it| it.site && it.epoch == topology.epoch)
+                .cloned(),
             addresses: topology.members.values().map(|member| member.address.clone()).collect(),
-            server_ids: agents().filter_map(|agent| Some(agent.server.as_ref()?.server_id)).collect(),
+            server_ids: agents()
+                .filter_map(|agent| Some(agent.server.as_ref()?.server_id))
+                .collect(),
         })
     }
 

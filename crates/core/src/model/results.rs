@@ -40,7 +40,8 @@ impl ActionResults {
     pub fn record(&mut self, kind: MysqlKind, returned: Returned) {
         if kind == MysqlKind::EnableWrites && returned.result.is_ok() {
             // An immediate retry of the remote fence would occupy the executor while the first commits wait for it.
-            self.last.retain(|kind, last| last.result.is_ok() || *kind == MysqlKind::FenceRemote);
+            self.last
+                .retain(|kind, last| last.result.is_ok() || *kind == MysqlKind::FenceRemote);
         }
         self.last.insert(kind, returned);
     }

@@ -127,7 +127,9 @@ pub struct Server {
 impl Server {
     /// Returns whether the replication channel has yet to get the secrets of a rotation.
     pub(crate) fn is_switching_secrets(&self) -> bool {
-        self.rotation.as_ref().is_some_and(|rotation| rotation.stage == Stage::Switching)
+        self.rotation
+            .as_ref()
+            .is_some_and(|rotation| rotation.stage == Stage::Switching)
     }
 
     /// Returns whether commits wait for replicas that may have to log in first.
@@ -139,14 +141,24 @@ impl Server {
     pub fn record_heartbeat(&mut self, beat: Heartbeat) {
         const EARLIER: usize = 4;
         if let Some(previous) = self.heartbeat.replace(beat) {
-            self.earlier_heartbeats.insert(0, Heartbeat { executed: GtidSet::new(), ..previous });
+            self.earlier_heartbeats.insert(
+                0,
+                Heartbeat {
+                    executed: GtidSet::new(),
+                    ..previous
+                },
+            );
             self.earlier_heartbeats.truncate(EARLIER);
         }
     }
 
     /// Records that `incarnation` is running, and forgets the termination of any other.
     pub fn found_incarnation(&mut self, incarnation: &str) {
-        if self.termination.as_ref().is_some_and(|end| end.incarnation != incarnation) {
+        if self
+            .termination
+            .as_ref()
+            .is_some_and(|end| end.incarnation != incarnation)
+        {
             (self.termination, self.unit, self.start) = (None, None, Start::None);
         }
     }
@@ -276,8 +288,20 @@ impl Examined {
     /// Returns the record for `agents/<name>`.
     #[must_use]
     pub(crate) fn record(&self) -> DivergenceRecord {
-        let Self { verdict, copy, whole, error, .. } = self.clone();
-        DivergenceRecord { unacknowledged: verdict.unacknowledged, why: verdict.why, copy, whole, error }
+        let Self {
+            verdict,
+            copy,
+            whole,
+            error,
+            ..
+        } = self.clone();
+        DivergenceRecord {
+            unacknowledged: verdict.unacknowledged,
+            why: verdict.why,
+            copy,
+            whole,
+            error,
+        }
     }
 
     /// Returns a summary for the operator.
@@ -299,7 +323,11 @@ impl Examined {
             None => "no copy was saved".to_owned(),
         };
         let separator = if self.copy.is_some() { " but" } else { ":" };
-        let error = self.error.as_ref().map(|error| format!("{separator} {error}")).unwrap_or_default();
+        let error = self
+            .error
+            .as_ref()
+            .map(|error| format!("{separator} {error}"))
+            .unwrap_or_default();
         format!("{class}; {copy}{error}")
     }
 }

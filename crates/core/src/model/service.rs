@@ -42,7 +42,11 @@ impl Window {
         self.samples.truncate(Self::SAMPLES);
 
         let bad = self.samples.iter().filter(|is_bad| **is_bad).count();
-        let threshold = if self.is_bad { Self::BAD_TO_CONTINUE } else { Self::BAD_TO_BEGIN };
+        let threshold = if self.is_bad {
+            Self::BAD_TO_CONTINUE
+        } else {
+            Self::BAD_TO_BEGIN
+        };
         self.is_bad = bad >= threshold;
     }
 

@@ -45,7 +45,9 @@ pub fn failsafe_window(
     heartbeat_timeout: Duration,
     fencing_budget: Duration,
 ) -> Option<Duration> {
-    let needed = heartbeat_interval.saturating_add(heartbeat_timeout.saturating_mul(2)).saturating_add(fencing_budget);
+    let needed = heartbeat_interval
+        .saturating_add(heartbeat_timeout.saturating_mul(2))
+        .saturating_add(fencing_budget);
     // needed + P / 50 ≤ P, in whole hundredths of a second.
     let step = Duration::from_millis(10);
     let steps = (needed.saturating_mul(50) / 49).as_nanos().div_ceil(step.as_nanos());
@@ -70,7 +72,9 @@ pub fn failsafe_window(
 #[must_use]
 pub fn sent_by(before: Option<&Versioned<Lease>>, lease: &Lease, reconnected: bool, seen_at: Moment) -> Moment {
     let Some(before) = before else { return seen_at };
-    let (Some(earlier), Some(this)) = (&before.record.sent, &lease.sent) else { return seen_at };
+    let (Some(earlier), Some(this)) = (&before.record.sent, &lease.sent) else {
+        return seen_at;
+    };
     let one_process = before.record.name == lease.name && earlier.instance == this.instance;
     if !reconnected || !one_process || this.at_us < earlier.at_us {
         return seen_at;
@@ -91,7 +95,10 @@ pub fn has_missed(agent: &Versioned<AgentRecord>, reports: u32, margin: Duration
 #[must_use]
 pub fn observation_age(snapshot: &ClusterSnapshot) -> Duration {
     let intervals = snapshot.agents.values().map(|agent| agent.record.intervals);
-    intervals.map(|it| it.heartbeat() + it.renew()).max().unwrap_or_default()
+    intervals
+        .map(|it| it.heartbeat() + it.renew())
+        .max()
+        .unwrap_or_default()
 }
 
 /// Returns [`observation_age`] with a 50% margin for delivery.
@@ -127,7 +134,11 @@ impl Timing {
     /// # Errors
     /// [`TimingError`] if it does not. The message shows the sum and the keys to change.
     pub fn check(&self) -> Result<(), TimingError> {
-        if self.sum() <= self.session_timeout { Ok(()) } else { Err(TimingError { timing: *self }) }
+        if self.sum() <= self.session_timeout {
+            Ok(())
+        } else {
+            Err(TimingError { timing: *self })
+        }
     }
 
     /// Returns the smallest session timeout that fits the other settings, rounded up to 100 ms.
@@ -143,8 +154,9 @@ impl Timing {
     /// Returns the largest `op_timeout` that fits, rounded down to 10 ms, or `None` if none does.
     #[must_use]
     pub(crate) fn largest_op_timeout(&self) -> Option<Duration> {
-        let room =
-            lease_length(self.session_timeout).checked_sub(self.renew_interval)?.checked_sub(self.fencing_budget)?;
+        let room = lease_length(self.session_timeout)
+            .checked_sub(self.renew_interval)?
+            .checked_sub(self.fencing_budget)?;
         let step = Duration::from_millis(10);
         let steps = (room / SLOW_CALLS).as_millis() / step.as_millis();
         let largest = step.saturating_mul(u32::try_from(steps).unwrap_or(u32::MAX));
@@ -192,11 +204,19 @@ impl TimingError {
         );
         let fix = match self.timing.largest_op_timeout() {
             Some(largest) => {
-                format!("lower zookeeper.op_timeout to {}ms or less, or {raise}", largest.as_millis())
+                format!(
+                    "lower zookeeper.op_timeout to {}ms or less, or {raise}",
+                    largest.as_millis()
+                )
             }
             None => format!("{raise}, or lower zookeeper.renew_interval or fencing.budget"),
         };
-        let Timing { session_timeout, fencing_budget, failsafe_heartbeat, .. } = self.timing;
+        let Timing {
+            session_timeout,
+            fencing_budget,
+            failsafe_heartbeat,
+            ..
+        } = self.timing;
         match failsafe_heartbeat {
             Some((interval, timeout))
                 if failsafe_window(session_timeout, interval, timeout, fencing_budget).is_none() =>
@@ -204,7 +224,11 @@ impl TimingError {
                 format!(
                     "{fix}; failover.failsafe is unavailable unless heartbeat.interval + 2 × heartbeat.timeout + \
                      fencing.budget (now {}) is also below 98% of the session timeout",
-                    seconds(interval.saturating_add(timeout.saturating_mul(2)).saturating_add(fencing_budget))
+                    seconds(
+                        interval
+                            .saturating_add(timeout.saturating_mul(2))
+                            .saturating_add(fencing_budget)
+                    )
                 )
             }
             _ => fix,
@@ -256,7 +280,10 @@ mod tests {
     fn hint_names_other_keys_if_no_op_timeout_fits() {
         let hint = timing(2000, 1000, 1200, 1000).check().unwrap_err().hint();
         assert!(!hint.contains("op_timeout"), "{hint}");
-        assert!(hint.contains("lower zookeeper.renew_interval or fencing.budget"), "{hint}");
+        assert!(
+            hint.contains("lower zookeeper.renew_interval or fencing.budget"),
+            "{hint}"
+        );
     }
 
     #[test]
@@ -264,9 +291,15 @@ mod tests {
         for t in [3000, 3500, 5000, 5700] {
             let broken = timing(t, 1000, 1200, 1000);
             assert!(broken.check().is_err(), "{t}");
-            let session = Timing { session_timeout: broken.least_session_timeout(), ..broken };
+            let session = Timing {
+                session_timeout: broken.least_session_timeout(),
+                ..broken
+            };
             assert_eq!(session.check(), Ok(()), "{t}");
-            let calls = Timing { op_timeout: broken.largest_op_timeout().unwrap(), ..broken };
+            let calls = Timing {
+                op_timeout: broken.largest_op_timeout().unwrap(),
+                ..broken
+            };
             assert_eq!(calls.check(), Ok(()), "{t}");
         }
     }
@@ -291,7 +324,10 @@ mod tests {
             mysql_version: String::new(),
             released: false,
             paused: None,
-            sent: Some(Sent { instance: instance.into(), at_us: at_ms * 1000 }),
+            sent: Some(Sent {
+                instance: instance.into(),
+                at_us: at_ms * 1000,
+            }),
         }
     }
 
@@ -300,7 +336,13 @@ mod tests {
     }
 
     fn seen_at(at: u64, record: Lease) -> Versioned<Lease> {
-        Versioned { record, version: 1, owner: 0, created: 1, first_seen: ms(at) }
+        Versioned {
+            record,
+            version: 1,
+            owner: 0,
+            created: 1,
+            first_seen: ms(at),
+        }
     }
 
     #[test]
@@ -315,8 +357,28 @@ mod tests {
         assert_eq!(by(Some(&before), &lease("a", 9900), reconnected), ms(52_600));
         // No reference point: another process, no timestamp, or no earlier version.
         assert_eq!(by(Some(&before), &lease("b", 7500), reconnected), ms(52_600));
-        assert_eq!(by(Some(&before), &Lease { name: "db2".into(), ..lease("a", 7500) }, reconnected), ms(52_600));
-        assert_eq!(by(Some(&before), &Lease { sent: None, ..lease("a", 7500) }, reconnected), ms(52_600));
+        assert_eq!(
+            by(
+                Some(&before),
+                &Lease {
+                    name: "db2".into(),
+                    ..lease("a", 7500)
+                },
+                reconnected
+            ),
+            ms(52_600)
+        );
+        assert_eq!(
+            by(
+                Some(&before),
+                &Lease {
+                    sent: None,
+                    ..lease("a", 7500)
+                },
+                reconnected
+            ),
+            ms(52_600)
+        );
         assert_eq!(by(None, &lease("a", 7500), reconnected), ms(52_600));
         // Without a reconnect the time seen applies, even if the holder's paused clock suggests an earlier one.
         assert_eq!(by(Some(&before), &lease("a", 7500), false), ms(52_600));
@@ -342,12 +404,22 @@ mod tests {
         let ms = Duration::from_millis;
         let length = |t, interval, timeout, budget| failsafe_window(ms(t), ms(interval), ms(timeout), ms(budget));
         assert_eq!(length(10_000, 1000, 1000, 1000), Some(ms(5000)), "the defaults");
-        assert_eq!(length(3000, 500, 500, 500), Some(ms(2050)), "a short session: no more than is needed");
-        assert_eq!(length(60_000, 1000, 1000, 1000), Some(ms(5453)), "a long one: a third more, not more");
+        assert_eq!(
+            length(3000, 500, 500, 500),
+            Some(ms(2050)),
+            "a short session: no more than is needed"
+        );
+        assert_eq!(
+            length(60_000, 1000, 1000, 1000),
+            Some(ms(5453)),
+            "a long one: a third more, not more"
+        );
         assert_eq!(length(3000, 1000, 1000, 1000), None, "does not fit");
-        for (t, interval, timeout, budget) in
-            [(10_000, 1000, 1000, 1000), (3000, 500, 500, 500), (9000, 900, 2000, 700)]
-        {
+        for (t, interval, timeout, budget) in [
+            (10_000, 1000, 1000, 1000),
+            (3000, 500, 500, 500),
+            (9000, 900, 2000, 700),
+        ] {
             let failsafe_window = length(t, interval, timeout, budget).unwrap();
             assert!(
                 ms(interval + 2 * timeout + budget) + drift(failsafe_window) <= failsafe_window
@@ -355,12 +427,18 @@ mod tests {
                 "{t}"
             );
         }
-        assert_eq!(failsafe_window(Duration::MAX, Duration::MAX, Duration::MAX, Duration::MAX), None);
+        assert_eq!(
+            failsafe_window(Duration::MAX, Duration::MAX, Duration::MAX, Duration::MAX),
+            None
+        );
     }
 
     #[test]
     fn nothing_overflows() {
-        let endless = Timing { op_timeout: Duration::MAX, ..timing(1000, 1, 1, 1) };
+        let endless = Timing {
+            op_timeout: Duration::MAX,
+            ..timing(1000, 1, 1, 1)
+        };
         assert!(!endless.check().unwrap_err().to_string().is_empty());
     }
 }

@@ -29,14 +29,18 @@ impl Termination {
     /// Returns whether the incarnation ran in this boot.
     #[must_use]
     pub fn is_from(&self, boot_id: &str) -> bool {
-        self.incarnation.strip_prefix(boot_id).is_some_and(|process| process.starts_with('/'))
+        self.incarnation
+            .strip_prefix(boot_id)
+            .is_some_and(|process| process.starts_with('/'))
     }
 }
 
 /// The value of `key` in the lines that `systemctl show` prints.
 #[must_use]
 pub fn property<'a>(text: &'a str, key: &str) -> Option<&'a str> {
-    let line = text.lines().find_map(|line| line.split_once('=').filter(|(name, _)| *name == key));
+    let line = text
+        .lines()
+        .find_map(|line| line.split_once('=').filter(|(name, _)| *name == key));
     line.map(|(_, value)| value.trim())
 }
 
@@ -62,7 +66,12 @@ impl Unit {
     #[must_use]
     pub fn of(text: &str) -> Self {
         let value = |key| property(text, key).unwrap_or_default();
-        let (load, active, sub, job) = (value("LoadState"), value("ActiveState"), value("SubState"), value("Job"));
+        let (load, active, sub, job) = (
+            value("LoadState"),
+            value("ActiveState"),
+            value("SubState"),
+            value("Job"),
+        );
         // Do not override a pending job, especially a stop.
         let waits = !matches!(job, "" | "0");
         match active {
@@ -72,7 +81,11 @@ impl Unit {
             "active" => Self::Active,
             "failed" => Self::Failed,
             "inactive" => Self::Inactive,
-            _ => Self::Busy(if sub.is_empty() { active.to_owned() } else { format!("{active}, {sub}") }),
+            _ => Self::Busy(if sub.is_empty() {
+                active.to_owned()
+            } else {
+                format!("{active}, {sub}")
+            }),
         }
     }
 
@@ -133,34 +146,65 @@ mod tests {
     #[test]
     fn parses_systemctl_output() {
         let of = |load: &str, active: &str, sub: &str, job: &str| {
-            Unit::of(&format!("LoadState={load}\nActiveState={active}\nSubState={sub}\n{job}"))
+            Unit::of(&format!(
+                "LoadState={load}\nActiveState={active}\nSubState={sub}\n{job}"
+            ))
         };
         assert_eq!(of("loaded", "failed", "failed", ""), Unit::Failed);
         assert_eq!(of("loaded", "failed", "failed", "Job=0\n"), Unit::Failed);
         assert_eq!(of("loaded", "inactive", "dead", ""), Unit::Inactive);
         assert_eq!(of("loaded", "active", "running", ""), Unit::Active);
-        assert_eq!(of("loaded", "activating", "auto-restart", ""), Unit::Busy("activating, auto-restart".into()));
-        assert_eq!(of("loaded", "deactivating", "stop", "Job=7\n"), Unit::Busy("deactivating, job pending".into()));
-        assert_eq!(of("loaded", "failed", "failed", "Job=7\n"), Unit::Busy("failed, job pending".into()));
-        assert_eq!(of("not-found", "inactive", "dead", ""), Unit::Unusable("not-found".into()));
+        assert_eq!(
+            of("loaded", "activating", "auto-restart", ""),
+            Unit::Busy("activating, auto-restart".into())
+        );
+        assert_eq!(
+            of("loaded", "deactivating", "stop", "Job=7\n"),
+            Unit::Busy("deactivating, job pending".into())
+        );
+        assert_eq!(
+            of("loaded", "failed", "failed", "Job=7\n"),
+            Unit::Busy("failed, job pending".into())
+        );
+        assert_eq!(
+            of("not-found", "inactive", "dead", ""),
+            Unit::Unusable("not-found".into())
+        );
         assert_eq!(of("masked", "failed", "failed", ""), Unit::Unusable("masked".into()));
         assert!(matches!(Unit::of(""), Unit::Unresponsive(_)));
-        assert!(matches!(Unit::of("System has not been booted with systemd\n"), Unit::Unresponsive(_)));
+        assert!(matches!(
+            Unit::of("System has not been booted with systemd\n"),
+            Unit::Unresponsive(_)
+        ));
     }
 
     #[test]
     fn termination_record_is_valid_only_in_its_boot() {
-        let end = |incarnation: &str| Termination { terminator: Terminator::Fence, incarnation: incarnation.into() };
+        let end = |incarnation: &str| Termination {
+            terminator: Terminator::Fence,
+            incarnation: incarnation.into(),
+        };
         assert!(end("boot/7/9").is_from("boot"));
-        for (incarnation, boot_id) in [("boot/7/9", "boo"), ("boot/7/9", "another"), ("boot", "boot"), ("", "boot")] {
+        for (incarnation, boot_id) in [
+            ("boot/7/9", "boo"),
+            ("boot/7/9", "another"),
+            ("boot", "boot"),
+            ("", "boot"),
+        ] {
             assert!(!end(incarnation).is_from(boot_id), "{incarnation} in {boot_id}");
         }
     }
 
     #[test]
     fn new_incarnation_clears_the_termination_record() {
-        let end = Termination { terminator: Terminator::Fence, incarnation: "boot/7/9".into() };
-        let mut server = Server { termination: Some(end.clone()), ..Server::default() };
+        let end = Termination {
+            terminator: Terminator::Fence,
+            incarnation: "boot/7/9".into(),
+        };
+        let mut server = Server {
+            termination: Some(end.clone()),
+            ..Server::default()
+        };
         server.found_incarnation("boot/7/9");
         assert_eq!(server.termination, Some(end));
         server.found_incarnation("boot/8/10");

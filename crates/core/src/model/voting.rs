@@ -52,7 +52,8 @@ impl VotingRules for Durability {
             self.incarnations.insert(name.to_owned(), incarnation);
         } else if let Some(losses) = losses(&incarnation) {
             // Valid across reboots, until the data is replaced again.
-            self.incarnations.insert(name.to_owned(), format!("{ANY_BOOT}+{losses}"));
+            self.incarnations
+                .insert(name.to_owned(), format!("{ANY_BOOT}+{losses}"));
         }
     }
 

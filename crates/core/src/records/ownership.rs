@@ -32,14 +32,27 @@ pub(crate) fn master_of(config: &NodeConfig, epoch: u64, server_uuid: String) ->
 pub(crate) fn next_lease(ctx: &Context<'_>) -> Option<Lease> {
     let (_, session_timeout) = ctx.connected()?;
     let lease = &ctx.lease_node()?.record;
-    let ttl_ms = if lease.paused.is_some() { lease.ttl_ms } else { milliseconds(session_timeout) };
-    Some(Lease { sequence: lease.sequence + 1, ttl_ms, overdue_ms: overdue_ms(&ctx.view.config), ..lease.clone() })
+    let ttl_ms = if lease.paused.is_some() {
+        lease.ttl_ms
+    } else {
+        milliseconds(session_timeout)
+    };
+    Some(Lease {
+        sequence: lease.sequence + 1,
+        ttl_ms,
+        overdue_ms: overdue_ms(&ctx.view.config),
+        ..lease.clone()
+    })
 }
 
 /// Returns [`Lease::overdue_ms`]. The margin allows for an ordinary variation in ZooKeeper's latency.
 fn overdue_ms(config: &NodeConfig) -> u64 {
     const MARGIN_MS: u64 = 50;
-    if config.fast_takeover { milliseconds(config.renew_interval) + MARGIN_MS } else { 0 }
+    if config.fast_takeover {
+        milliseconds(config.renew_interval) + MARGIN_MS
+    } else {
+        0
+    }
 }
 
 /// Returns a new lease for this server. The watermark is our executed set, which later candidates must have.
@@ -64,13 +77,20 @@ pub(crate) fn own_lease(ctx: &Context<'_>, epoch: u64, writes_enabled: bool) -> 
 
 /// Returns a write that replaces only the observed version of `lease`, or creates the node.
 pub(crate) fn write_lease(ctx: &Context<'_>, lease: Lease) -> Op {
-    Op::put(Path::Lease, Record::Lease(lease), ctx.lease_node().map(|node| node.version))
+    Op::put(
+        Path::Lease,
+        Record::Lease(lease),
+        ctx.lease_node().map(|node| node.version),
+    )
 }
 
 /// Returns the lease for a claim. If no wait is needed it already records `writes_enabled`, which saves a renewal.
 pub(crate) fn claim_lease(ctx: &Context<'_>, epoch: u64, wait_until: Moment) -> Option<Lease> {
     let lease = own_lease(ctx, epoch, ctx.now >= wait_until)?;
-    Some(Lease { failsafe_window_ms: failsafe::window_for_claim(ctx), ..lease })
+    Some(Lease {
+        failsafe_window_ms: failsafe::window_for_claim(ctx),
+        ..lease
+    })
 }
 
 /// Gives up the role. `proven` means that this server had writes enabled and is now certainly read-only or dead
@@ -83,7 +103,10 @@ pub(crate) fn release_ops(
 ) -> Option<Vec<Op>> {
     let master = ctx.own_master()?;
     let next = topology::without_primary(&topology.record, ctx, reason);
-    let mut ops = vec![Op::set_topology(next, topology.version), Op::Delete(Path::Master, master.version)];
+    let mut ops = vec![
+        Op::set_topology(next, topology.version),
+        Op::Delete(Path::Master, master.version),
+    ];
     // A dead or killed mysqld (perhaps still stuck in disk I/O) restarts writable unless read-only is persisted. In
     // that case let the lease expire, and fence the server when it returns.
     let terminated = ctx.exited() || ctx.view.server.termination.is_some();
@@ -97,6 +120,10 @@ pub(crate) fn release_ops(
 /// flight.
 pub(crate) fn released_lease(ctx: &Context<'_>) -> Option<Op> {
     let lease = ctx.lease_node()?;
-    let released = Lease { released: true, sequence: lease.record.sequence + 1, ..lease.record.clone() };
+    let released = Lease {
+        released: true,
+        sequence: lease.record.sequence + 1,
+        ..lease.record.clone()
+    };
     Some(Op::Set(Path::Lease, Record::Lease(released), lease.version))
 }

@@ -32,8 +32,15 @@ pub(crate) fn adopted(ctx: &Context<'_>) -> Option<Topology> {
         ..Durability::without_members(config.durability_settings())
     };
     let since = ctx.view.wall.clone();
-    let mut topology =
-        Topology::initial(&config.cluster, epoch, &config.name, since, Reason::Adopted, members, durability);
+    let mut topology = Topology::initial(
+        &config.cluster,
+        epoch,
+        &config.name,
+        since,
+        Reason::Adopted,
+        members,
+        durability,
+    );
     topology.filters = filters::to_record(&topology, ctx);
     // An operator may have enabled semi-sync on any replica.
     if config.durability == DurabilityMode::Lossless {
@@ -48,9 +55,14 @@ pub(crate) fn adopted(ctx: &Context<'_>) -> Option<Topology> {
 
 /// Returns whether a replica starts in the sync set. A non-sync one does only if it may be acknowledging the primary.
 pub(crate) fn is_adopted_into_sync_set(agent: &AgentRecord, primary_uuid: &str) -> bool {
-    let Some(server) = agent.server.as_ref().filter(|_| agent.non_sync) else { return true };
-    let source =
-        server.source.as_ref().filter(|source| source.io_running).and_then(|source| source.server_uuid.as_ref());
+    let Some(server) = agent.server.as_ref().filter(|_| agent.non_sync) else {
+        return true;
+    };
+    let source = server
+        .source
+        .as_ref()
+        .filter(|source| source.io_running)
+        .and_then(|source| source.server_uuid.as_ref());
     server.acknowledges && source.is_none_or(|uuid| uuid == primary_uuid)
 }
 
@@ -121,7 +133,10 @@ pub(crate) fn claimed(topology: &Topology, ctx: &Context<'_>, reason: Reason) ->
     next.handover = None;
     next.last_writer = ctx.last_writer().map(str::to_owned);
     // A forced claim clears this.
-    next.kept_since = topology.kept_since.or(Some(topology.epoch)).filter(|_| topology.is_lossless());
+    next.kept_since = topology
+        .kept_since
+        .or(Some(topology.epoch))
+        .filter(|_| topology.is_lossless());
     if topology.is_detached(ctx.me()) {
         next.detach_all_but(ctx.me());
         // Its writes since this server was detached will not show as errant transactions.
@@ -161,7 +176,10 @@ fn evicted_by_others(topology: &Topology, ctx: &Context<'_>) -> Vec<String> {
 
 /// Returns the GTIDs known to be acknowledged: the watermark and the floor.
 pub(crate) fn acknowledged(topology: &Topology, ctx: &Context<'_>) -> GtidSet {
-    let watermark = ctx.lease_node().map(|lease| lease.record.watermark.clone()).unwrap_or_default();
+    let watermark = ctx
+        .lease_node()
+        .map(|lease| lease.record.watermark.clone())
+        .unwrap_or_default();
     watermark.union(&topology.durability.floor)
 }
 
@@ -173,7 +191,10 @@ pub fn not_received(topology: &Topology, ctx: &Context<'_>, counted: &[Lock<'_>]
 /// Returns the GTIDs that the next primary must have. The next leader of a standby gets them from the source,
 /// unless that is still waiting for our final set.
 fn required(topology: &Topology, ctx: &Context<'_>) -> GtidSet {
-    topology.standby().map_or_else(|| acknowledged(topology, ctx), |link| link.final_set.clone().unwrap_or_default())
+    topology.standby().map_or_else(
+        || acknowledged(topology, ctx),
+        |link| link.final_set.clone().unwrap_or_default(),
+    )
 }
 
 /// Returns the acknowledged GTIDs, plus those that `topology` records as lost.
@@ -190,7 +211,11 @@ pub(crate) fn unpublished_gtids(ctx: &Context<'_>) -> Option<GtidSet> {
     let current = primary.epoch == topology.epoch && ctx.lease_node()?.record.epoch == topology.epoch;
     let facts = ctx.facts().filter(|_| current && topology.primary.is_some())?;
     let known = acknowledged(topology, ctx).union(&no_ops::known(ctx));
-    Some(ctx.not_from_writer(&facts.received().subtract(&known), &facts.server_uuid, &primary.server_uuid))
+    Some(ctx.not_from_writer(
+        &facts.received().subtract(&known),
+        &facts.server_uuid,
+        &primary.server_uuid,
+    ))
 }
 
 /// Returns the GTIDs that a replica reports and this primary lacks. Returns `None` if the report is newer than our
@@ -235,11 +260,18 @@ pub(crate) fn record_incarnations(durability: &mut Durability, ctx: &Context<'_>
         durability.incarnations.clear();
         return;
     }
-    let Durability { sync, incarnations, evicted, .. } = durability;
+    let Durability {
+        sync,
+        incarnations,
+        evicted,
+        ..
+    } = durability;
     incarnations.retain(|name, _| sync.contains(name) || evicted.contains_key(name));
     for name in sync.iter().filter(|name| *name != ctx.me()) {
         if let Some(server) = ctx.server_of(name) {
-            incarnations.entry(name.clone()).or_insert_with(|| server.incarnation.clone());
+            incarnations
+                .entry(name.clone())
+                .or_insert_with(|| server.incarnation.clone());
         }
     }
     if let Some(facts) = ctx.facts() {
@@ -260,7 +292,10 @@ pub(crate) fn record_incarnations_at_claim(durability: &mut Durability, ctx: &Co
         return;
     }
     let Durability { sync, incarnations, .. } = durability;
-    for name in sync.iter().filter(|name| *name != ctx.me() && ctx.server_of(name).is_none()) {
+    for name in sync
+        .iter()
+        .filter(|name| *name != ctx.me() && ctx.server_of(name).is_none())
+    {
         incarnations.entry(name.clone()).or_default();
     }
 }
@@ -285,11 +320,18 @@ pub(crate) fn members_changed(
         // Adding members is safe: the quorum grows with the sync set, so it still covers every earlier write.
         let joins = |(name, member): &(&String, &Member)| {
             // A replica that is too far behind for reads can still acknowledge.
-            let is_recorded = ctx.server_of(name).is_some_and(|server| server.server_uuid == member.server_uuid);
+            let is_recorded = ctx
+                .server_of(name)
+                .is_some_and(|server| server.server_uuid == member.server_uuid);
             let is_new = *name != ctx.me() && is_recorded && !durability.sync.contains(name);
             is_new && !(enough_remote && ctx.in_our_zone(name)) && may_join(ctx, name, own_uuid.as_deref())
         };
-        let joining: Vec<String> = next.members.iter().filter(joins).map(|(name, _)| name.clone()).collect();
+        let joining: Vec<String> = next
+            .members
+            .iter()
+            .filter(joins)
+            .map(|(name, _)| name.clone())
+            .collect();
         durability.sync.extend(joining);
         record_incarnations(durability, ctx);
     }
@@ -316,8 +358,10 @@ pub(crate) fn read_states_changed(
 fn may_join(ctx: &Context<'_>, name: &str, primary_uuid: Option<&str>) -> bool {
     let Some(agent) = ctx.agent(name) else { return false };
     // An observing agent never enables semi-sync, so its server joins only if an operator did.
-    let will_acknowledge =
-        agent.server.as_ref().is_some_and(|server| server.acknowledges || agent.mode != Mode::Observe);
+    let will_acknowledge = agent
+        .server
+        .as_ref()
+        .is_some_and(|server| server.acknowledges || agent.mode != Mode::Observe);
     // A replica that cannot receive (purged logs) never acknowledges, yet elections would wait for its vote.
     let replicates = primary_uuid.is_some_and(|uuid| replicates_from(agent, uuid)) && receives(agent);
     let has_right_data = !lacks_rows(agent) && !problems::lacks_data(agent) && has_no_errant(ctx, name);
@@ -338,15 +382,22 @@ fn briefly_unreported(
     ctx: &Context<'_>,
     unreported_since: &mut BTreeMap<String, Moment>,
 ) -> BTreeSet<String> {
-    ctx.track(unreported_since, topology.members.keys().filter(|name| ctx.server_of(name).is_none()));
-    let recent = unreported_since.iter().filter(|(_, since)| ctx.now.since(**since) < AGENT_RESTART_GRACE);
+    ctx.track(
+        unreported_since,
+        topology.members.keys().filter(|name| ctx.server_of(name).is_none()),
+    );
+    let recent = unreported_since
+        .iter()
+        .filter(|(_, since)| ctx.now.since(**since) < AGENT_RESTART_GRACE);
     recent.map(|(name, _)| name.clone()).collect()
 }
 
 fn current_members(topology: &Topology, ctx: &Context<'_>, unreported: &BTreeSet<String>) -> BTreeMap<String, Member> {
     let mut members = topology.members.clone();
     // An agent that has restarted and cannot log in has no reading.
-    let Some(primary) = own_member(ctx).or_else(|| ctx.member().cloned()) else { return members };
+    let Some(primary) = own_member(ctx).or_else(|| ctx.member().cloned()) else {
+        return members;
+    };
     let own_uuid = primary.server_uuid.clone();
     let answered = ctx.view.snapshot.switchover.present().map(|request| request.first_seen);
     let changed = ctx.own_master().map(|master| master.first_seen).max(answered);
@@ -363,28 +414,46 @@ fn current_members(topology: &Topology, ctx: &Context<'_>, unreported: &BTreeSet
             _ => MemberState::Na,
         };
     }
-    for agent in ctx.others().filter(|agent| is_attached(&ctx.view.snapshot, agent, &own_uuid)) {
-        let Some(member) = replica_member(ctx, agent, &own_uuid) else { continue };
+    for agent in ctx
+        .others()
+        .filter(|agent| is_attached(&ctx.view.snapshot, agent, &own_uuid))
+    {
+        let Some(member) = replica_member(ctx, agent, &own_uuid) else {
+            continue;
+        };
         // Rule `DuplicateUuid` refuses an agent with a duplicate server UUID, so never record one. Its entry would lock
         // out the real member, and every election would wait for it.
-        let is_duplicate =
-            members.iter().any(|(name, other)| *name != agent.name && other.server_uuid == member.server_uuid);
+        let is_duplicate = members
+            .iter()
+            .any(|(name, other)| *name != agent.name && other.server_uuid == member.server_uuid);
         if !is_duplicate {
             members.insert(agent.name.clone(), member);
         }
     }
     for (name, member) in &mut members {
         member.draining = member.state == MemberState::Read && ctx.view.snapshot.maintenance_of(name).is_some();
-        let has_reads = topology.members.get(name).is_some_and(|before| before.state != MemberState::Na);
-        let is_stale = ctx.server_of(name).is_some_and(|server| server.freshness.why_no_reads(has_reads).is_some());
+        let has_reads = topology
+            .members
+            .get(name)
+            .is_some_and(|before| before.state != MemberState::Na);
+        let is_stale = ctx
+            .server_of(name)
+            .is_some_and(|server| server.freshness.why_no_reads(has_reads).is_some());
         if member.draining || is_stale {
             member.state = MemberState::Na;
         }
     }
     members.insert(ctx.me().to_owned(), primary);
     non_sync::record(&mut members, &topology.durability.sync, ctx);
-    let next = Topology { members: members.clone(), primary: Some(ctx.me().to_owned()), ..topology.clone() };
-    for (_, member) in members.iter_mut().filter(|(name, _)| verification::withholds_reads(&next, name)) {
+    let next = Topology {
+        members: members.clone(),
+        primary: Some(ctx.me().to_owned()),
+        ..topology.clone()
+    };
+    for (_, member) in members
+        .iter_mut()
+        .filter(|(name, _)| verification::withholds_reads(&next, name))
+    {
         member.state = MemberState::Na;
     }
     members
@@ -405,7 +474,10 @@ pub fn is_attached(snapshot: &ClusterSnapshot, agent: &AgentRecord, primary_uuid
 
 /// Returns whether the server is healthy, read-only and free of errant transactions.
 fn is_readable(agent: &AgentRecord) -> bool {
-    agent.server.as_ref().is_some_and(|server| server.healthy && server.errant.is_empty() && !server.writable)
+    agent
+        .server
+        .as_ref()
+        .is_some_and(|server| server.healthy && server.errant.is_empty() && !server.writable)
 }
 
 /// A server that waits to be cloned has stopped replicating, and is about to lose all rows.
@@ -415,25 +487,42 @@ fn lacks_rows(agent: &AgentRecord) -> bool {
 
 /// Returns whether the IO thread of an agent's server is running, and is not stalled.
 pub fn receives(agent: &AgentRecord) -> bool {
-    let is_running =
-        agent.server.as_ref().and_then(|server| server.source.as_ref()).is_some_and(|source| source.io_running);
+    let is_running = agent
+        .server
+        .as_ref()
+        .and_then(|server| server.source.as_ref())
+        .is_some_and(|source| source.io_running);
     is_running && !stalls::is_stalled(agent)
 }
 
 fn replica_member(ctx: &Context<'_>, agent: &AgentRecord, primary_uuid: &str) -> Option<Member> {
     let server = agent.server.as_ref()?;
     let serves_reads = is_attached(&ctx.view.snapshot, agent, primary_uuid) && !lacks_rows(agent);
-    let state = if serves_reads { MemberState::Read } else { MemberState::Na };
+    let state = if serves_reads {
+        MemberState::Read
+    } else {
+        MemberState::Na
+    };
     Some(new_member(&agent.address, &server.server_uuid, state))
 }
 
 /// Returns the entry of this server as the primary.
 fn own_member(ctx: &Context<'_>) -> Option<Member> {
-    let state = if ctx.standby().is_some() { MemberState::Read } else { MemberState::ReadWrite };
+    let state = if ctx.standby().is_some() {
+        MemberState::Read
+    } else {
+        MemberState::ReadWrite
+    };
     Some(new_member(&ctx.view.config.address, &ctx.facts()?.server_uuid, state))
 }
 
 /// Returns the entry of a member that is neither non-sync nor draining.
 pub(crate) fn new_member(address: &str, server_uuid: &str, state: MemberState) -> Member {
-    Member { address: address.to_owned(), server_uuid: server_uuid.to_owned(), state, non_sync: false, draining: false }
+    Member {
+        address: address.to_owned(),
+        server_uuid: server_uuid.to_owned(),
+        state,
+        non_sync: false,
+        draining: false,
+    }
 }

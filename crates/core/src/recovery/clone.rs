@@ -39,7 +39,9 @@ pub(crate) fn may_clear_super_read_only(ctx: &Context<'_>, last: Option<&Attempt
 
 /// Returns true if the action that starts a clone may be running.
 pub(crate) fn is_starting(ctx: &Context<'_>, last: Option<&Attempt>) -> bool {
-    let Some(asked) = last.filter(|_| ctx.view.server.clone_record.is_some()) else { return false };
+    let Some(asked) = last.filter(|_| ctx.view.server.clone_record.is_some()) else {
+        return false;
+    };
     let result = ctx.attempts(MysqlKind::Clone).since(asked.asked).result();
     result.is_none() && ctx.now.since(asked.asked) < START_TIMEOUT
 }
@@ -55,7 +57,13 @@ pub(crate) fn start(
     let is_first = last.as_ref().is_none_or(|known| known.operation != operation);
     if let Some(why) = refusal(ctx, last.as_ref(), operation, 1) {
         // A request must not erase the server at some later time, when nobody is watching.
-        if ctx.view.server.rejoin.as_ref().is_some_and(|request| request.operation == operation) {
+        if ctx
+            .view
+            .server
+            .rejoin
+            .as_ref()
+            .is_some_and(|request| request.operation == operation)
+        {
             return give_up(operation, why);
         }
         if attempts.is_withheld() {
@@ -65,11 +73,22 @@ pub(crate) fn start(
 
     record_attempt(ctx, last, donor, operation, 1);
     let errant = &ctx.view.server.errant;
-    let lost = if errant.is_empty() { String::new() } else { format!(", including {},", describe_errant(errant)) };
-    let text = format!("after a last check, dropping this server's data{lost} and cloning from {}", donor.name);
+    let lost = if errant.is_empty() {
+        String::new()
+    } else {
+        format!(", including {},", describe_errant(errant))
+    };
+    let text = format!(
+        "after a last check, dropping this server's data{lost} and cloning from {}",
+        donor.name
+    );
     let action = preconditions::clone_action(ctx, donor, operation, from, 1, false);
     let outcome = waiting(text.clone()).mysql(action).urgent();
-    if is_first { record_incident(ctx, outcome, Reason::Rebuilding, text) } else { outcome }
+    if is_first {
+        record_incident(ctx, outcome, Reason::Rebuilding, text)
+    } else {
+        outcome
+    }
 }
 
 /// Returns why an attempt has ended before it was persisted: the gate has refused it, or `state_dir` is broken.
@@ -92,15 +111,26 @@ pub(crate) fn record_attempt(
     operation: &str,
     number: u32,
 ) {
-    let is_known = last.as_ref().is_some_and(|attempt| attempt.number == number && attempt.operation == operation);
+    let is_known = last
+        .as_ref()
+        .is_some_and(|attempt| attempt.number == number && attempt.operation == operation);
     if !is_known || refusal(ctx, last.as_ref(), operation, number).is_some() {
-        *last = Some(Attempt { operation: operation.to_owned(), number, donor: donor.name.clone(), asked: ctx.now });
+        *last = Some(Attempt {
+            operation: operation.to_owned(),
+            number,
+            donor: donor.name.clone(),
+            asked: ctx.now,
+        });
     }
 }
 
 /// Ends a clone that has dropped nothing.
 pub(crate) fn give_up(operation: &str, why: &str) -> Outcome {
-    finish(operation, Reason::Rebuilding, &format!("gave up, and this server's data is unchanged; {why}"))
+    finish(
+        operation,
+        Reason::Rebuilding,
+        &format!("gave up, and this server's data is unchanged; {why}"),
+    )
 }
 
 pub(crate) fn waiting(text: impl Into<String>) -> Outcome {
@@ -110,7 +140,11 @@ pub(crate) fn waiting(text: impl Into<String>) -> Outcome {
 /// Finishes a `rejoin` request. It has succeeded only if `reason` is [`Reason::Replicating`].
 pub(crate) fn finish(operation: &str, reason: Reason, detail: &str) -> Outcome {
     let done = reason == Reason::Replicating;
-    let result = RejoinResult { operation: operation.to_owned(), done, detail: detail.to_owned() };
+    let result = RejoinResult {
+        operation: operation.to_owned(),
+        done,
+        detail: detail.to_owned(),
+    };
     Outcome::wait(Role::Replica, reason, detail).act(Action::Rejoined(result))
 }
 

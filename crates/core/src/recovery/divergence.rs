@@ -68,7 +68,10 @@ pub fn classify(
         }
     }
     // Deliberately checked in release builds too.
-    assert!(errant.contains(&unacknowledged), "the unacknowledged set includes non-errant transactions");
+    assert!(
+        errant.contains(&unacknowledged),
+        "the unacknowledged set includes non-errant transactions"
+    );
     let why = match unacknowledged == *errant {
         true => String::new(),
         false => why.unwrap_or("no sign of a crash during commit").to_owned(),
@@ -85,7 +88,10 @@ fn check_unacknowledged(
     if trace.closed {
         return Err("mysqld shut down cleanly, which releases commits waiting for semi-sync");
     }
-    let Some(former) = former_incarnations.iter().find(|former| trace.files.contains(&former.log)) else {
+    let Some(former) = former_incarnations
+        .iter()
+        .find(|former| trace.files.contains(&former.log))
+    else {
         return Err("the agent has no record that this server was the primary at the time");
     };
     if !former.wrote.lossless {
@@ -123,7 +129,10 @@ mod tests {
     }
 
     fn topology() -> Topology {
-        let settings = DurabilitySettings { durability: DurabilityMode::Lossless, sync_replicas: 1 };
+        let settings = DurabilitySettings {
+            durability: DurabilityMode::Lossless,
+            sync_replicas: 1,
+        };
         Topology {
             link: None,
             verification: Default::default(),
@@ -149,18 +158,37 @@ mod tests {
     }
 
     fn former() -> FormerIncarnation {
-        let wrote = WriteConditions { epoch: 7, lossless: true, waited: true };
-        FormerIncarnation { log: "binlog.2".into(), wrote, answers: true, unmanaged_replicas: false }
+        let wrote = WriteConditions {
+            epoch: 7,
+            lossless: true,
+            waited: true,
+        };
+        FormerIncarnation {
+            log: "binlog.2".into(),
+            wrote,
+            answers: true,
+            unmanaged_replicas: false,
+        }
     }
 
     fn trace() -> Trace {
-        Trace { files: vec!["binlog.2".into(), "binlog.3".into()], closed: false, suffix: set("me:8-9") }
+        Trace {
+            files: vec!["binlog.2".into(), "binlog.3".into()],
+            closed: false,
+            suffix: set("me:8-9"),
+        }
     }
 
     #[test]
     fn final_commits_of_a_killed_lossless_primary_are_unacknowledged() {
         let verdict = classify(&set("me:8-9"), ME, Some(&topology()), &[former()], &[trace()]);
-        assert_eq!(verdict, Verdict { unacknowledged: set("me:8-9"), why: String::new() });
+        assert_eq!(
+            verdict,
+            Verdict {
+                unacknowledged: set("me:8-9"),
+                why: String::new()
+            }
+        );
         let more = classify(&set("me:7-9,other:4"), ME, Some(&topology()), &[former()], &[trace()]);
         assert_eq!(more.unacknowledged, set("me:8-9"));
         assert!(more.why.contains("no sign of a crash"), "{}", more.why);
@@ -186,11 +214,25 @@ mod tests {
             let (mut topology, mut former, mut trace) = (topology(), former(), trace());
             change(&mut topology, &mut former, &mut trace);
             let verdict = classify(&set("me:8-9,other:4"), ME, Some(&topology), &[former], &[trace]);
-            assert!(verdict.unacknowledged.is_empty() && verdict.why.contains(part), "{part}: {verdict:?}");
+            assert!(
+                verdict.unacknowledged.is_empty() && verdict.why.contains(part),
+                "{part}: {verdict:?}"
+            );
         }
-        let forced_before = Topology { forced: Some(7), ..topology() };
+        let forced_before = Topology {
+            forced: Some(7),
+            ..topology()
+        };
         let verdict = classify(&set("me:8-9"), ME, Some(&forced_before), &[former()], &[trace()]);
-        assert_eq!(verdict.unacknowledged, set("me:8-9"), "it held all that was acknowledged when it began");
-        assert!(classify(&set("me:8-9"), ME, None, &[former()], &[trace()]).unacknowledged.is_empty());
+        assert_eq!(
+            verdict.unacknowledged,
+            set("me:8-9"),
+            "it held all that was acknowledged when it began"
+        );
+        assert!(
+            classify(&set("me:8-9"), ME, None, &[former()], &[trace()])
+                .unacknowledged
+                .is_empty()
+        );
     }
 }

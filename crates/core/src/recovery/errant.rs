@@ -35,21 +35,42 @@ pub(crate) fn report_once(
     detail: String,
 ) -> Outcome {
     let errant = &ctx.view.server.errant;
-    let initial = Diverged { extra: errant.clone(), since: ctx.now, reported: false };
-    let diverged = last.take().filter(|diverged| diverged.extra == *errant).unwrap_or(initial);
+    let initial = Diverged {
+        extra: errant.clone(),
+        since: ctx.now,
+        reported: false,
+    };
+    let diverged = last
+        .take()
+        .filter(|diverged| diverged.extra == *errant)
+        .unwrap_or(initial);
     let is_due = !diverged.reported && (examined || ctx.now.since(diverged.since) > SCAN_TIMEOUT);
-    *last = Some(Diverged { reported: diverged.reported || is_due, ..diverged });
-    if is_due { record_incident(ctx, outcome, Reason::Diverged, detail) } else { outcome }
+    *last = Some(Diverged {
+        reported: diverged.reported || is_due,
+        ..diverged
+    });
+    if is_due {
+        record_incident(ctx, outcome, Reason::Diverged, detail)
+    } else {
+        outcome
+    }
 }
 
 /// Returns the result of the binlog scan for the current errant transactions.
 pub(crate) fn examined<'a>(ctx: &Context<'a>) -> Option<&'a Examined> {
-    ctx.view.server.examined.as_ref().filter(|examined| examined.extra == ctx.view.server.errant)
+    ctx.view
+        .server
+        .examined
+        .as_ref()
+        .filter(|examined| examined.extra == ctx.view.server.errant)
 }
 
 /// Returns true if all errant transactions are heartbeats that can be copied to the primary.
 pub(crate) fn are_only_heartbeats(ctx: &Context<'_>) -> bool {
     let errant = &ctx.view.server.errant;
-    let of_others = || ctx.other_primary().is_some_and(|primary| errant.of_others(&primary.server_uuid) == *errant);
+    let of_others = || {
+        ctx.other_primary()
+            .is_some_and(|primary| errant.of_others(&primary.server_uuid) == *errant)
+    };
     examined(ctx).is_some_and(|examined| examined.heartbeats) && errant.count() <= MAX_ERRANT_HEARTBEATS && of_others()
 }

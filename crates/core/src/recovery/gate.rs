@@ -27,8 +27,16 @@ pub struct Donor {
 impl Donor {
     /// Returns the server of this agent as a donor.
     pub fn of(agent: &AgentRecord) -> Self {
-        let server_uuid = agent.server.as_ref().map(|server| server.server_uuid.clone()).unwrap_or_default();
-        Self { name: agent.name.clone(), address: agent.address.clone(), server_uuid }
+        let server_uuid = agent
+            .server
+            .as_ref()
+            .map(|server| server.server_uuid.clone())
+            .unwrap_or_default();
+        Self {
+            name: agent.name.clone(),
+            address: agent.address.clone(),
+            server_uuid,
+        }
     }
 }
 
@@ -95,7 +103,11 @@ pub fn check(plan: &ClonePlan, inspection: Inspection) -> Result<Cleared, Refusa
             losses.push(loss);
         }
     }
-    if losses.is_empty() || plan.allow_data_loss { Ok(Cleared(losses)) } else { Err(Refusal::WouldLose(losses)) }
+    if losses.is_empty() || plan.allow_data_loss {
+        Ok(Cleared(losses))
+    } else {
+        Err(Refusal::WouldLose(losses))
+    }
 }
 
 /// Returns what the cluster's records say about replacing the server of `name` with a clone of `donor`.
@@ -107,7 +119,11 @@ pub fn plan(snapshot: &ClusterSnapshot, topology: &Topology, name: &str, donor: 
     let recorded = topology.members.get(name).map(|member| &member.server_uuid);
     let is_covered =
         server(snapshot, name).is_some_and(|it| Some(&it.server_uuid) == recorded || !it.errant.is_empty());
-    plan.recipient = if is_covered { Recipient::Member } else { Recipient::Unmanaged };
+    plan.recipient = if is_covered {
+        Recipient::Member
+    } else {
+        Recipient::Unmanaged
+    };
     plan
 }
 
@@ -116,10 +132,16 @@ pub(crate) fn plan_for_discarded(topology: &Topology, name: &str, donor: &Donor)
     let mut losses = Vec::new();
     let objects = verification::incomplete_objects(topology, &donor.name);
     if !objects.is_empty() {
-        losses.push(Loss::DonorIncomplete { donor: donor.name.clone(), objects });
+        losses.push(Loss::DonorIncomplete {
+            donor: donor.name.clone(),
+            objects,
+        });
     }
 
-    let primary = topology.primary.as_ref().and_then(|primary| topology.members.get(primary));
+    let primary = topology
+        .primary
+        .as_ref()
+        .and_then(|primary| topology.members.get(primary));
     ClonePlan {
         name: name.to_owned(),
         recipient: Recipient::Discarded,
@@ -143,7 +165,10 @@ pub fn plan_to_discard(
     match server(snapshot, name).filter(|server| server.healthy) {
         // Its agent will not wait until it has saved them.
         Some(server) if server.divergence.is_none() && !server.errant.is_empty() && !topology.is_detached(name) => {
-            losses.push(Loss::UnsavedTransactions { member, gtids: server.errant.clone() });
+            losses.push(Loss::UnsavedTransactions {
+                member,
+                gtids: server.errant.clone(),
+            });
         }
         Some(_) => {}
         None => losses.push(Loss::Unknown { member }),
@@ -151,7 +176,11 @@ pub fn plan_to_discard(
 
     ClonePlan {
         name: name.to_owned(),
-        recipient: if is_related { Recipient::Member } else { Recipient::Unmanaged },
+        recipient: if is_related {
+            Recipient::Member
+        } else {
+            Recipient::Unmanaged
+        },
         primary: source.to_owned(),
         losses,
         allow_data_loss: false,
@@ -160,10 +189,18 @@ pub fn plan_to_discard(
 
 /// Returns the loss of those `extra` transactions of the member `name` that its agent has not found.
 pub fn unnoticed_transactions(snapshot: &ClusterSnapshot, name: &str, extra: &GtidSet) -> Option<Loss> {
-    let found = server(snapshot, name).map(|server| server.errant.union(&server.no_ops)).unwrap_or_default();
+    let found = server(snapshot, name)
+        .map(|server| server.errant.union(&server.no_ops))
+        .unwrap_or_default();
     let gtids = extra.subtract(&found);
-    let is_detached = snapshot.topology.record().is_some_and(|topology| topology.is_detached(name));
-    (!gtids.is_empty() && !is_detached).then(|| Loss::UnsavedTransactions { member: name.to_owned(), gtids })
+    let is_detached = snapshot
+        .topology
+        .record()
+        .is_some_and(|topology| topology.is_detached(name));
+    (!gtids.is_empty() && !is_detached).then(|| Loss::UnsavedTransactions {
+        member: name.to_owned(),
+        gtids,
+    })
 }
 
 fn server<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Option<&'a ServerRecord> {
@@ -179,18 +216,26 @@ fn recorded_losses(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) 
     // A detached server's GTIDs say nothing about its data.
     let gtids = server.map(unsaved_transactions).unwrap_or_default();
     if !gtids.is_empty() && !topology.is_detached(name) {
-        losses.push(Loss::UnsavedTransactions { member: member.clone(), gtids });
+        losses.push(Loss::UnsavedTransactions {
+            member: member.clone(),
+            gtids,
+        });
     }
 
     // The findings may describe a data directory that has been replaced since.
-    let Some(record) = verification::of(topology, name) else { return losses };
+    let Some(record) = verification::of(topology, name) else {
+        return losses;
+    };
     if server.is_some_and(|server| server.server_uuid != record.server_uuid) {
         return losses;
     }
 
     let objects = verification::last_copies(topology, name);
     if !objects.is_empty() {
-        losses.push(Loss::LastCopy { member: member.clone(), objects });
+        losses.push(Loss::LastCopy {
+            member: member.clone(),
+            objects,
+        });
     }
     if unverified::may_be_ahead(topology, name) {
         losses.push(Loss::UnloggedWrites { member });
@@ -202,9 +247,10 @@ fn recorded_losses(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) 
 /// clone until it has tried to.
 fn unsaved_transactions(server: &ServerRecord) -> GtidSet {
     match &server.divergence {
-        Some(divergence) if !divergence.whole => {
-            server.errant.subtract(&divergence.unacknowledged).subtract(&server.given)
-        }
+        Some(divergence) if !divergence.whole => server
+            .errant
+            .subtract(&divergence.unacknowledged)
+            .subtract(&server.given),
         _ => GtidSet::new(),
     }
 }
@@ -229,10 +275,18 @@ impl Refusal {
             }
             Self::WouldLose(losses) => {
                 let hints = losses.iter().map(loss_hint).chain([overriding]);
-                ("would lose data", losses.iter().map(describe_loss).collect(), hints.collect())
+                (
+                    "would lose data",
+                    losses.iter().map(describe_loss).collect(),
+                    hints.collect(),
+                )
             }
         };
-        format!("the {operation} {title}: {}{HINT}{}", problems.join("; "), hints.join(HINT))
+        format!(
+            "the {operation} {title}: {}{HINT}{}",
+            problems.join("; "),
+            hints.join(HINT)
+        )
     }
 }
 
@@ -245,15 +299,25 @@ fn describe_obstacle(obstacle: &Obstacle) -> (String, String) {
             "run 'mysql-ha-agent status' to see what blocks them".to_owned(),
         ),
         Obstacle::UnloggedSessions(ids) => (
-            format!("a dump may be loading into the donor: sql_log_bin is off in its session {}", list(ids)),
+            format!(
+                "a dump may be loading into the donor: sql_log_bin is off in its session {}",
+                list(ids)
+            ),
             "let it finish, or close that session".to_owned(),
         ),
-        Obstacle::NotClonable(tables) => {
-            (format!("{} would be unreadable, because a clone copies only InnoDB", list(tables)), convert(tables))
-        }
+        Obstacle::NotClonable(tables) => (
+            format!(
+                "{} would be unreadable, because a clone copies only InnoDB",
+                list(tables)
+            ),
+            convert(tables),
+        ),
         Obstacle::BacktickInName(names) => (
             format!("MySQL's clone cannot drop {}, because of the backtick", list(names)),
-            format!("run 'maintenance on' and STOP REPLICA, and then {}", locally("RENAME TABLE …")),
+            format!(
+                "run 'maintenance on' and STOP REPLICA, and then {}",
+                locally("RENAME TABLE …")
+            ),
         ),
         Obstacle::FilesMissing(tables) => {
             let quoted: Vec<String> = tables.iter().map(TableName::quoted).collect();
@@ -271,10 +335,17 @@ fn describe_obstacle(obstacle: &Obstacle) -> (String, String) {
         ),
         Obstacle::PreparedXa => (
             "a prepared XA transaction on the recipient would block it".to_owned(),
-            format!("try again when XA RECOVER lists none; without replication, run {}", locally("XA ROLLBACK …")),
+            format!(
+                "try again when XA RECOVER lists none; without replication, run {}",
+                locally("XA ROLLBACK …")
+            ),
         ),
         Obstacle::DiskTooSmall { needed, available } => (
-            format!("the donor has {} MB, but the data directory has space for {} MB", needed / MB, available / MB),
+            format!(
+                "the donor has {} MB, but the data directory has space for {} MB",
+                needed / MB,
+                available / MB
+            ),
             "enlarge the disk".to_owned(),
         ),
     }
@@ -282,7 +353,10 @@ fn describe_obstacle(obstacle: &Obstacle) -> (String, String) {
 
 fn describe_loss(loss: &Loss) -> String {
     match loss {
-        Loss::NotCopied(tables) => format!("{} would be empty, because a clone copies only InnoDB rows", list(tables)),
+        Loss::NotCopied(tables) => format!(
+            "{} would be empty, because a clone copies only InnoDB rows",
+            list(tables)
+        ),
         Loss::DonorIncomplete { donor, objects } => format!("the donor {donor} lacks rows of {}", list(objects)),
         Loss::LastCopy { member, objects } => format!("{member} may have the only copy of rows in {}", list(objects)),
         Loss::UnsavedTransactions { member, gtids } => format!(
@@ -301,7 +375,10 @@ fn loss_hint(loss: &Loss) -> String {
         Loss::LastCopy { member, objects } => save(member, &dump_arguments(objects)),
         Loss::UnsavedTransactions { member, .. } => save(member, ALL_DATABASES),
         Loss::UnloggedWrites { member } => {
-            format!("run 'mysql-ha-agent verify'{HINT}if {member} does not replicate, {}", save(member, ALL_DATABASES))
+            format!(
+                "run 'mysql-ha-agent verify'{HINT}if {member} does not replicate, {}",
+                save(member, ALL_DATABASES)
+            )
         }
         Loss::Unknown { member } => format!("start MySQL and the agent on {member}"),
     }
@@ -332,8 +409,10 @@ fn save(member: &str, what: &str) -> String {
 }
 
 fn convert(tables: &[TableName]) -> String {
-    let statements: Vec<String> =
-        tables.iter().map(|it| format!("ALTER TABLE {} ENGINE=InnoDB", it.quoted())).collect();
+    let statements: Vec<String> = tables
+        .iter()
+        .map(|it| format!("ALTER TABLE {} ENGINE=InnoDB", it.quoted()))
+        .collect();
     // After the conversion, the gate can no longer see that an earlier clone has left a table empty.
     format!(
         "if a member was cloned before, first run 'verify', which protects rows that it lacks{HINT}converting blocks \
@@ -349,6 +428,10 @@ fn locally(statement: &str) -> String {
 }
 
 fn list(items: &[impl ToString]) -> String {
-    let names: Vec<String> = items.iter().take(verification::MAX_OBJECTS).map(ToString::to_string).collect();
+    let names: Vec<String> = items
+        .iter()
+        .take(verification::MAX_OBJECTS)
+        .map(ToString::to_string)
+        .collect();
     names.join(", ") + if items.len() > names.len() { " and more" } else { "" }
 }

@@ -90,7 +90,9 @@ fn due_reseed(ctx: &Context<'_>) -> Option<&'static str> {
 
     let has_failed = |it: &RejoinRecord| it.operation == operation && it.progress == RejoinProgress::Failed;
     let is_waiting = |name: &&String| {
-        let is_willing = ctx.agent(name).is_some_and(|agent| !agent.rejoin.as_ref().is_some_and(has_failed));
+        let is_willing = ctx
+            .agent(name)
+            .is_some_and(|agent| !agent.rejoin.as_ref().is_some_and(has_failed));
         is_willing && discarded_by(topology, name).is_some()
     };
     let next = topology.members.keys().find(is_waiting)?;
@@ -102,16 +104,30 @@ pub(crate) fn pending_clone<'a>(ctx: &Context<'a>) -> Option<PendingClone<'a>> {
     let server = &ctx.view.server;
     if let Some(request) = &server.rejoin {
         let from = request.from.as_deref();
-        return request.clone.then_some(PendingClone { operation: &request.operation, from, manual: true });
+        return request.clone.then_some(PendingClone {
+            operation: &request.operation,
+            from,
+            manual: true,
+        });
     }
     if let Some(operation) = due_reseed(ctx) {
-        return Some(PendingClone { operation, from: None, manual: true });
+        return Some(PendingClone {
+            operation,
+            from: None,
+            manual: true,
+        });
     }
     // The primary may still have the logs that `replica.source` has purged.
     let is_relayed = |channel: &Channel| {
-        ctx.view.config.non_sync && ctx.other_primary().is_none_or(|primary| primary.address != channel.source)
+        ctx.view.config.non_sync
+            && ctx
+                .other_primary()
+                .is_none_or(|primary| primary.address != channel.source)
     };
-    let purged = || ctx.channel().is_some_and(|channel| channel.is_purged() && !is_relayed(channel));
+    let purged = || {
+        ctx.channel()
+            .is_some_and(|channel| channel.is_purged() && !is_relayed(channel))
+    };
     // Errant heartbeats do not justify a clone, and the primary may need this server's acknowledgements.
     let needs_clone = (!server.errant.is_empty() && !errant::are_only_heartbeats(ctx)) || purged();
     // Nothing is known about the data of a replaced server, unless a clone or `rejoin` has started its replication.
@@ -123,7 +139,11 @@ pub(crate) fn pending_clone<'a>(ctx: &Context<'a>) -> Option<PendingClone<'a>> {
     let is_managed = ctx.view.snapshot.planned_maintenance(ctx.me()).is_none();
     // Without its source, this may be a standby's most advanced server.
     let is_managed = is_managed && (ctx.standby().is_none() || server.remote.head.is_some());
-    let automatic = PendingClone { operation: POLICY_OPERATION, from: None, manual: false };
+    let automatic = PendingClone {
+        operation: POLICY_OPERATION,
+        from: None,
+        manual: false,
+    };
     (ctx.view.config.rejoin == Policy::Clone && needs_clone && is_managed).then_some(automatic)
 }
 
@@ -143,7 +163,9 @@ pub(crate) fn is_relied_on(ctx: &Context<'_>, topology: &Topology) -> bool {
 
 /// Returns why no kind of `rejoin` can start yet.
 pub fn rejoin_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<String> {
-    let Some(topology) = ctx.topology() else { return Some("the cluster has no topology".to_owned()) };
+    let Some(topology) = ctx.topology() else {
+        return Some("the cluster has no topology".to_owned());
+    };
     let topology = &topology.record;
     if topology.primary.as_deref() == Some(ctx.me()) || ctx.own_master().is_some() {
         return Some("this server is the primary; hint: promote another member first".to_owned());
@@ -151,7 +173,12 @@ pub fn rejoin_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<S
     if ctx.other_primary().is_none() || topology.primary.is_none() {
         return Some("the cluster has no primary".to_owned());
     }
-    let switchover = ctx.view.snapshot.switchover.record().filter(|request| request.epoch == topology.epoch);
+    let switchover = ctx
+        .view
+        .snapshot
+        .switchover
+        .record()
+        .filter(|request| request.epoch == topology.epoch);
     let is_active = |request: &&SwitchoverRequest| matches!(request.progress, Progress::Requested | Progress::Released);
     if topology.handover.is_some() || switchover.filter(is_active).is_some() {
         return Some("a switchover is in progress".to_owned());
@@ -177,7 +204,9 @@ pub(crate) fn clone_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Op
     }
 
     let plan = clone_plan(ctx, &donor(ctx, None, None).ok()?, false);
-    gate::check(&plan, gate::Inspection::default()).err().map(|refusal| refusal.to_string())
+    gate::check(&plan, gate::Inspection::default())
+        .err()
+        .map(|refusal| refusal.to_string())
 }
 
 /// Returns why the cluster cannot do without this server for a clone.
@@ -202,7 +231,10 @@ pub fn cluster_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<
 /// Counts the sync set members, other than `me`, that report that they acknowledge.
 pub(crate) fn count_other_acknowledgers(snapshot: &ClusterSnapshot, topology: &Topology, me: &str) -> usize {
     let acknowledges = |name: &&String| {
-        let server = snapshot.agents.get(*name).and_then(|agent| agent.record.server.as_ref());
+        let server = snapshot
+            .agents
+            .get(*name)
+            .and_then(|agent| agent.record.server.as_ref());
         name.as_str() != me && topology.durability.counts_on(name) && server.is_some_and(|server| server.acknowledging)
     };
     topology.durability.sync.iter().filter(acknowledges).count()
@@ -231,15 +263,18 @@ fn unexamined(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<String> {
 
     // The gate reads the published record.
     let examined = errant::examined(ctx).map(Examined::record);
-    let is_published =
-        ctx.server_of(ctx.me()).is_some_and(|it| it.errant == server.errant && it.divergence == examined);
+    let is_published = ctx
+        .server_of(ctx.me())
+        .is_some_and(|it| it.errant == server.errant && it.divergence == examined);
     (examined.is_none() || server.scanning_no_ops || !is_published)
         .then(|| "the binlog scan for the errant transactions has not finished".to_owned())
 }
 
 /// Returns what the gate needs to know about a clone of `donor`. `dropped` says that the local data is already gone.
 pub fn clone_plan(ctx: &Context<'_>, donor: &Donor, dropped: bool) -> ClonePlan {
-    let Some(topology) = ctx.topology().map(|node| &node.record) else { return ClonePlan::default() };
+    let Some(topology) = ctx.topology().map(|node| &node.record) else {
+        return ClonePlan::default();
+    };
 
     // `standby follow` or `restore` has passed the gate for all members.
     let is_discarded = discarded_by(topology, ctx.me()).is_some();
@@ -260,9 +295,14 @@ pub fn clone_plan(ctx: &Context<'_>, donor: &Donor, dropped: bool) -> ClonePlan 
 /// A clone that fails while dropping tables leaves the GTID set unchanged. The clone status, which is stored with the
 /// data, distinguishes that case.
 pub(crate) fn holds_other_data(server: &Server, record: &CloneRecord) -> bool {
-    let Some(((facts, _), progress)) = server.facts.as_ref().zip(server.cloning.as_ref()) else { return false };
+    let Some(((facts, _), progress)) = server.facts.as_ref().zip(server.cloning.as_ref()) else {
+        return false;
+    };
     // The UUID is discarded along with the old data.
-    let uuid_changed = record.server_uuid.as_ref().is_some_and(|uuid| *uuid != facts.server_uuid);
+    let uuid_changed = record
+        .server_uuid
+        .as_ref()
+        .is_some_and(|uuid| *uuid != facts.server_uuid);
     let no_clone_known = progress.status.state == CloneState::None && progress.status.error.is_empty();
     // A status from an earlier incarnation may describe a clone that has since completed.
     (uuid_changed || (record.dropped && no_clone_known))
@@ -280,10 +320,18 @@ pub fn donor(ctx: &Context<'_>, from: Option<&str>, avoid: Option<&str>) -> Resu
     let topology = &ctx.topology().ok_or("the cluster has no topology")?.record;
     if let Some(link) = topology.standby().filter(|link| link.seed.is_some()) {
         let remote = &ctx.view.server.remote;
-        let servers = feeders::replicas(&remote.cluster).into_iter().chain(remote.head.clone());
+        let servers = feeders::replicas(&remote.cluster)
+            .into_iter()
+            .chain(remote.head.clone());
         let server = servers.min_by_key(|server| avoid == Some(&server.address));
-        let RemoteServer { address, server_uuid, .. } = server.ok_or(format!("{} has no primary", link.remote))?;
-        return Ok(Donor { name: address.clone(), address, server_uuid });
+        let RemoteServer {
+            address, server_uuid, ..
+        } = server.ok_or(format!("{} has no primary", link.remote))?;
+        return Ok(Donor {
+            name: address.clone(),
+            address,
+            server_uuid,
+        });
     }
     let mut eligible = Vec::new();
     let mut rejections = Vec::new();
@@ -300,9 +348,20 @@ pub fn donor(ctx: &Context<'_>, from: Option<&str>, avoid: Option<&str>) -> Resu
         let lag = agent.server.as_ref().and_then(|server| server.lag_ms).unwrap_or(0);
         let is_source = ctx.view.config.replica_source.as_ref() == Some(&agent.name);
         let is_primary = topology.primary.as_ref() == Some(&agent.name);
-        let data = (verification::weight(topology, &agent.name), unverified::reason(topology, &agent.name).is_some());
+        let data = (
+            verification::weight(topology, &agent.name),
+            unverified::reason(topology, &agent.name).is_some(),
+        );
         let is_avoided = avoid == Some(agent.name.as_str());
-        (data, is_avoided, !is_source, agent.non_sync, is_primary, lag, agent.name.clone())
+        (
+            data,
+            is_avoided,
+            !is_source,
+            agent.non_sync,
+            is_primary,
+            lag,
+            agent.name.clone(),
+        )
     };
     let donor = eligible.into_iter().min_by_key(key).map(Donor::of);
     donor.ok_or_else(|| match from {
@@ -318,8 +377,16 @@ fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result
     if agent.address.starts_with('[') {
         return Err("mysql.advertise is an IPv6 address, but CLONE needs a host name or IPv4 address");
     }
-    let server = agent.server.as_ref().filter(|server| server.healthy).ok_or("MySQL is unavailable")?;
-    if agent.rejoin.as_ref().is_some_and(|rejoin| rejoin.progress == RejoinProgress::Copying || rejoin.dropped) {
+    let server = agent
+        .server
+        .as_ref()
+        .filter(|server| server.healthy)
+        .ok_or("MySQL is unavailable")?;
+    if agent
+        .rejoin
+        .as_ref()
+        .is_some_and(|rejoin| rejoin.progress == RejoinProgress::Copying || rejoin.dropped)
+    {
         return Err("the server is being rebuilt");
     }
     if !server.errant.is_empty() {
@@ -333,7 +400,10 @@ fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result
         return Err("data may be missing because of a replication filter or a reboot during a catch-up");
     }
     // CLONE works only within a release series. MySQL 8.0 itself enforces its stricter same-version rule.
-    if ctx.facts().is_some_and(|facts| candidates::series(&facts.version) != candidates::series(&server.version)) {
+    if ctx
+        .facts()
+        .is_some_and(|facts| candidates::series(&facts.version) != candidates::series(&server.version))
+    {
         return Err("the server runs a different MySQL release series");
     }
     if topology.primary.as_deref() == Some(name) {
@@ -343,11 +413,17 @@ fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result
             Err("the primary is not writable")
         };
     }
-    let primary = topology.primary.as_ref().and_then(|primary| topology.members.get(primary));
+    let primary = topology
+        .primary
+        .as_ref()
+        .and_then(|primary| topology.members.get(primary));
     if !primary.is_some_and(|primary| topology::replicates_from(agent, &primary.server_uuid)) {
         return Err("the server does not replicate from the primary");
     }
-    let running = server.source.as_ref().is_some_and(|source| source.io_running && source.sql_running);
+    let running = server
+        .source
+        .as_ref()
+        .is_some_and(|source| source.io_running && source.sql_running);
     match server.lag_ms {
         Some(lag) if running && lag <= DONOR_LAG_MS => Ok(agent),
         _ => Err("replication is lagging or stopped"),

@@ -84,27 +84,54 @@ pub(crate) fn after_clone(ctx: &Context<'_>, state: &mut Option<Restart>) -> Opt
     let record = ctx.view.server.clone_record.as_ref()?;
     let down = down(ctx).filter(|down| down.termination.terminator == Terminator::Clone)?;
     let cause = format!("the clone from {} is complete and mysqld has exited", record.donor);
-    Some(start(ctx, state, &down, retry::START_MYSQLD.delay, Reason::Rebuilding, &cause))
+    Some(start(
+        ctx,
+        state,
+        &down,
+        retry::START_MYSQLD.delay,
+        Reason::Rebuilding,
+        &cause,
+    ))
 }
 
 /// Starts a mysqld that a fence killed, while there is no primary.
 pub(crate) fn without_primary(ctx: &Context<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
     let down = down_by_fence(ctx)?;
-    Some(start(ctx, state, &down, DELAY_WITHOUT_PRIMARY, Reason::Unhealthy, FENCED))
+    Some(start(
+        ctx,
+        state,
+        &down,
+        DELAY_WITHOUT_PRIMARY,
+        Reason::Unhealthy,
+        FENCED,
+    ))
 }
 
 /// Starts a mysqld that a fence killed, while another member is primary.
 pub(crate) fn as_replica(ctx: &Context<'_>, state: &mut Option<Restart>) -> Option<Outcome> {
     let down = down_by_fence(ctx)?;
-    Some(start(ctx, state, &down, retry::START_MYSQLD.delay, Reason::Unhealthy, FENCED))
+    Some(start(
+        ctx,
+        state,
+        &down,
+        retry::START_MYSQLD.delay,
+        Reason::Unhealthy,
+        FENCED,
+    ))
 }
 
 /// Starts a mysqld that a fence killed, on a primary that keeps its role (`outcome`). There is no election to wait for.
 pub(crate) fn as_primary(ctx: &Context<'_>, state: &mut Option<Restart>, outcome: Outcome) -> Outcome {
     // Let `outcome` publish first that no server is writable.
-    let Some(down) = down_by_fence(ctx).filter(|_| outcome.actions.is_empty()) else { return outcome };
+    let Some(down) = down_by_fence(ctx).filter(|_| outcome.actions.is_empty()) else {
+        return outcome;
+    };
     let started = start(ctx, state, &down, retry::START_MYSQLD.delay, outcome.reason, FENCED);
-    Outcome { role: outcome.role, detail: join(&outcome.detail, &started.detail), ..started }
+    Outcome {
+        role: outcome.role,
+        detail: join(&outcome.detail, &started.detail),
+        ..started
+    }
 }
 
 const FENCED: &str = "mysqld was stopped by a fence";
@@ -120,14 +147,22 @@ pub(crate) fn describe_exit(ctx: &Context<'_>) -> String {
     if down_by_fence(ctx).is_some() {
         return EXITED.to_owned();
     }
-    let by_fence =
-        ctx.view.server.termination.as_ref().is_some_and(|termination| termination.terminator == Terminator::Fence);
+    let by_fence = ctx
+        .view
+        .server
+        .termination
+        .as_ref()
+        .is_some_and(|termination| termination.terminator == Terminator::Fence);
     let cause = if by_fence { FENCED } else { EXITED };
     if let Some(unit) = &ctx.view.config.service_unit {
         return format!("{cause}; hint: run 'systemctl start {unit}' unless systemd restarts it");
     }
     // `mysql.service_unit` would only help after a fence.
-    let why = if by_fence { "; set mysql.service_unit to let the agent start it" } else { "" };
+    let why = if by_fence {
+        "; set mysql.service_unit to let the agent start it"
+    } else {
+        ""
+    };
     format!("{cause}; hint: start mysqld unless its service manager does{why}")
 }
 
@@ -145,7 +180,12 @@ fn start(
     cause: &str,
 ) -> Outcome {
     let wait = |text: String| Outcome::wait(Role::Replica, reason, format!("{cause}; {text}"));
-    let restart = state.get_or_insert(Restart { since: ctx.now, seen: ctx.now, tries: 0, due: ctx.now });
+    let restart = state.get_or_insert(Restart {
+        since: ctx.now,
+        seen: ctx.now,
+        tries: 0,
+        due: ctx.now,
+    });
     restart.seen = ctx.now;
     if let Some(why) = why_not_start(ctx, down) {
         return wait(why);
@@ -160,7 +200,12 @@ fn start(
     let tries = restart.tries + 1;
     (restart.tries, restart.due) = (tries, retry::START_MYSQLD.after(tries).due_at(ctx.now));
     let (starting, given_up) = (format!("starting {}", down.unit), describe_failure(ctx, down.unit));
-    let outcome = wait(if tries > TRIES { given_up.clone() } else { starting.clone() }).act(Action::StartUnit);
+    let outcome = wait(if tries > TRIES {
+        given_up.clone()
+    } else {
+        starting.clone()
+    })
+    .act(Action::StartUnit);
     let detail = match tries {
         1..=TRIES => format!("{cause}; {starting}, attempt {tries} of {TRIES}{}", last_error(ctx)),
         _ if tries == TRIES + 1 => format!("{cause}; {given_up}"),
@@ -179,7 +224,9 @@ fn why_not_start(ctx: &Context<'_>, down: &Down<'_>) -> Option<String> {
         ));
     }
     if down.termination.terminator == Terminator::Fence && ctx.view.snapshot.planned_maintenance(ctx.me()).is_some() {
-        return Some(format!("not restarting during maintenance; hint: run 'systemctl start {unit}'"));
+        return Some(format!(
+            "not restarting during maintenance; hint: run 'systemctl start {unit}'"
+        ));
     }
     if server.manually_fenced {
         return Some(format!(
@@ -196,7 +243,9 @@ fn why_not_start(ctx: &Context<'_>, down: &Down<'_>) -> Option<String> {
         .unit
         .as_ref()
         .filter(|status| Some(status.at) >= answered && ctx.now.since(status.at) < MAX_UNIT_STATE_AGE);
-    let Some(status) = status else { return Some(format!("querying systemd for the state of {unit}")) };
+    let Some(status) = status else {
+        return Some(format!("querying systemd for the state of {unit}"));
+    };
     if status.unit.may_start(down.termination.terminator) {
         return None;
     }

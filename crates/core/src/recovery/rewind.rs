@@ -182,11 +182,19 @@ pub enum NoRewindKind {
 
 impl NoRewind {
     pub fn nothing(rule: RewindRule, why: impl Into<String>) -> Self {
-        Self { rule, kind: NoRewindKind::Nothing, why: why.into() }
+        Self {
+            rule,
+            kind: NoRewindKind::Nothing,
+            why: why.into(),
+        }
     }
 
     pub fn refused(rule: RewindRule, why: impl Into<String>) -> Self {
-        Self { rule, kind: NoRewindKind::Refused, why: why.into() }
+        Self {
+            rule,
+            kind: NoRewindKind::Refused,
+            why: why.into(),
+        }
     }
 }
 
@@ -217,8 +225,14 @@ impl StoppedServer<'_> {
     /// Returns true if `prestart` has already let mysqld start on this binlog. The name is not enough, because
     /// numbering restarts after `RESET BINARY LOGS AND GTIDS` or a restore.
     fn was_started_before(&self) -> bool {
-        let same = |started: &StartedOn| started.id.zip(self.id).is_none_or(|(recorded, found)| recorded == found);
-        self.started_on.is_some_and(|started| started.path == self.file && same(started))
+        let same = |started: &StartedOn| {
+            started
+                .id
+                .zip(self.id)
+                .is_none_or(|(recorded, found)| recorded == found)
+        };
+        self.started_on
+            .is_some_and(|started| started.path == self.file && same(started))
     }
 }
 
@@ -247,7 +261,10 @@ pub fn check_local_state(server: &StoppedServer<'_>) -> Result<WriteConditions, 
     if !server.in_use {
         return Err(NoRewind::nothing(
             RewindRule::CleanShutdown,
-            format!("{} was closed cleanly, so all its transactions are committed", server.file),
+            format!(
+                "{} was closed cleanly, so all its transactions are committed",
+                server.file
+            ),
         ));
     }
     // A shutdown releases waiting commits, yet leaves the flag set if SIGKILL interrupts it.
@@ -265,13 +282,18 @@ pub fn check_local_state(server: &StoppedServer<'_>) -> Result<WriteConditions, 
     if server.was_started_before() {
         return Err(NoRewind::refused(
             RewindRule::InterruptedRecovery,
-            format!("an earlier mysqld start may already have committed the transactions in {}", server.file),
+            format!(
+                "an earlier mysqld start may already have committed the transactions in {}",
+                server.file
+            ),
         ));
     }
     // Catches a start that bypassed `prestart`, and an incarnation that the agent never observed.
     if server.incarnation != Some(last_seen.incarnation) {
-        let text =
-            format!("mysqld was restarted since the agent last saw it ({} has changed)", last_seen.files.temporary);
+        let text = format!(
+            "mysqld was restarted since the agent last saw it ({} has changed)",
+            last_seen.files.temporary
+        );
         return Err(NoRewind::refused(RewindRule::Restarted, text));
     }
     if !wrote.lossless || !wrote.waited {
@@ -342,7 +364,10 @@ pub fn cut(
         if !transaction.missing {
             return Err(NoRewind::refused(
                 RewindRule::NotASuffix,
-                format!("the new primary has {gtid} but lacks the earlier transaction {}", first.gtid),
+                format!(
+                    "the new primary has {gtid} but lacks the earlier transaction {}",
+                    first.gtid
+                ),
             ));
         }
         // Replicated transactions commit without waiting for semi-sync.
@@ -370,7 +395,10 @@ pub fn cut(
             }
         }
     }
-    let gtids = tail.transactions.iter().fold(GtidSet::new(), |all, transaction| all.union(&transaction.gtid));
+    let gtids = tail
+        .transactions
+        .iter()
+        .fold(GtidSet::new(), |all, transaction| all.union(&transaction.gtid));
     let received = |server: &ServerRecord| !gtids.subtract(&server.received()).eq(&gtids);
     let holder = snapshot.agents.values().find(|agent| {
         let server = agent.record.server.as_ref();
@@ -382,10 +410,25 @@ pub fn cut(
             format!("{} has received some of {gtids}", holder.record.name),
         ));
     }
-    let cut = Cut { at: first.at, head: tail.head, whole: tail.whole, count: tail.transactions.len(), gtids };
+    let cut = Cut {
+        at: first.at,
+        head: tail.head,
+        whole: tail.whole,
+        count: tail.transactions.len(),
+        gtids,
+    };
     // Checked in release builds too: only a suffix that the new primary lacks may be truncated.
-    assert!(cut.gtids.subtract(executed) == cut.gtids, "rewind would remove transactions that the new primary has");
-    assert!(cut.head <= cut.at && cut.at < cut.whole && cut.whole <= tail.length, "rewind offset is out of range");
-    assert!(u64::try_from(cut.count) == Ok(cut.gtids.count()), "duplicate GTID in the binlog");
+    assert!(
+        cut.gtids.subtract(executed) == cut.gtids,
+        "rewind would remove transactions that the new primary has"
+    );
+    assert!(
+        cut.head <= cut.at && cut.at < cut.whole && cut.whole <= tail.length,
+        "rewind offset is out of range"
+    );
+    assert!(
+        u64::try_from(cut.count) == Ok(cut.gtids.count()),
+        "duplicate GTID in the binlog"
+    );
     Ok(cut)
 }

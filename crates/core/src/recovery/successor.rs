@@ -78,7 +78,11 @@ pub enum ExitCause {
 impl ExitCause {
     /// Classifies an exit that no fence caused.
     pub fn by(no_rewind: &NoRewind) -> Self {
-        if no_rewind.rule == RewindRule::NoZookeeper { Self::Unasked } else { Self::Asked }
+        if no_rewind.rule == RewindRule::NoZookeeper {
+            Self::Unasked
+        } else {
+            Self::Asked
+        }
     }
 }
 
@@ -142,7 +146,11 @@ pub fn remaining_delay(no_rewind: &NoRewind, down: Down, timeouts: TakeoverTimeo
 /// Turns `no_rewind` from `NoSuccessor` into `FailoverExpected` if a failover is forecast. Our agent died with mysqld
 /// or lost ZooKeeper, so the others are waiting for its lease to expire.
 pub fn expect_failover(no_rewind: NoRewind, forecast: &Forecast) -> NoRewind {
-    if forecast.ready { NoRewind::refused(RewindRule::FailoverExpected, forecast.text.clone()) } else { no_rewind }
+    if forecast.ready {
+        NoRewind::refused(RewindRule::FailoverExpected, forecast.text.clone())
+    } else {
+        no_rewind
+    }
 }
 
 /// Determines from the ZooKeeper snapshot whether another server has replaced ours.
@@ -151,14 +159,26 @@ pub fn takeover_progress(
     down_server: DownServer<'_>,
     may_move: MayMove,
 ) -> TakeoverProgress {
-    let DownServer { name: me, seen: last_seen, wrote, .. } = down_server;
+    let DownServer {
+        name: me,
+        seen: last_seen,
+        wrote,
+        ..
+    } = down_server;
     let never = |rule, why: &str| TakeoverProgress::Never(NoRewind::refused(rule, why));
     let Some(topology) = snapshot.topology.present() else {
         return never(RewindRule::NotInTopology, "the topology znode is missing or unreadable");
     };
     let record = &topology.record;
-    if record.members.get(me).is_none_or(|member| member.server_uuid != last_seen.server_uuid) {
-        let text = format!("the topology has no member {me} with server_uuid {}", last_seen.server_uuid);
+    if record
+        .members
+        .get(me)
+        .is_none_or(|member| member.server_uuid != last_seen.server_uuid)
+    {
+        let text = format!(
+            "the topology has no member {me} with server_uuid {}",
+            last_seen.server_uuid
+        );
         return never(RewindRule::NotInTopology, &text);
     }
     let other = record.primary.as_deref().filter(|primary| *primary != me);
@@ -191,9 +211,10 @@ pub fn takeover_progress(
         // repeatedly killed primary.
         let promoting = taking_over(snapshot, topology, me);
         let (rule, why) = match snapshot.last_writer() {
-            Some(writer) if writer != me && has_other_candidate(snapshot, me) => {
-                (RewindRule::SuccessorLost, format!("{writer} was promoted after this server but is not writable now"))
-            }
+            Some(writer) if writer != me && has_other_candidate(snapshot, me) => (
+                RewindRule::SuccessorLost,
+                format!("{writer} was promoted after this server but is not writable now"),
+            ),
             _ => (RewindRule::NoWritableSuccessor, why),
         };
         TakeoverProgress::Unsettled(promoting.unwrap_or_else(|| NoRewind::refused(rule, why)))
@@ -208,8 +229,11 @@ pub fn takeover_progress(
     {
         return not_yet(format!("{name} is recorded as the primary but is not active"));
     }
-    let primary =
-        NewPrimary { name: name.clone(), address: member.address.clone(), server_uuid: member.server_uuid.clone() };
+    let primary = NewPrimary {
+        name: name.clone(),
+        address: member.address.clone(),
+        server_uuid: member.server_uuid.clone(),
+    };
     match unknown_server(snapshot, record, name, down_server) {
         None => TakeoverProgress::Settled(primary),
         Some(unknown) => {
@@ -223,7 +247,10 @@ pub fn takeover_progress(
 
 /// Whether another server is a candidate. One whose mysqld is down counts, since it may be back soon.
 fn has_other_candidate(snapshot: &ClusterSnapshot, me: &str) -> bool {
-    snapshot.agents.values().any(|agent| agent.record.name != me && candidates::allows_promotion(&agent.record))
+    snapshot
+        .agents
+        .values()
+        .any(|agent| agent.record.name != me && candidates::allows_promotion(&agent.record))
 }
 
 /// Returns `PromotionInProgress` if another server has claimed the role, or leads the election with a quorum and is
@@ -239,13 +266,15 @@ fn taking_over(snapshot: &ClusterSnapshot, topology: &Versioned<Topology>, me: &
     let locks = snapshot.locks.iter().map(|(sequence, lock)| (*sequence, lock));
     let counted = quorum::counted(locks, topology.version);
     let (_, leader) = quorum::leader(&counted).filter(|(_, lock)| lock.record.name != me)?;
-    quorum::check(&counted, durability, topology.record.last_writer.as_deref()).is_ok().then(|| {
-        let name = &leader.record.name;
-        NoRewind::refused(
-            RewindRule::PromotionInProgress,
-            format!("{name} has won the election and is applying its relay log"),
-        )
-    })
+    quorum::check(&counted, durability, topology.record.last_writer.as_deref())
+        .is_ok()
+        .then(|| {
+            let name = &leader.record.name;
+            NoRewind::refused(
+                RewindRule::PromotionInProgress,
+                format!("{name} has won the election and is applying its relay log"),
+            )
+        })
 }
 
 /// Returns a server that may have received transactions from us that its record does not show.
@@ -272,11 +301,20 @@ fn unknown_server(
     primary: &str,
     down_server: DownServer<'_>,
 ) -> Option<String> {
-    let DownServer { name: me, seen: last_seen, wrote, published_after } = down_server;
+    let DownServer {
+        name: me,
+        seen: last_seen,
+        wrote,
+        published_after,
+    } = down_server;
     let server = |name: &String| snapshot.agents.get(name).and_then(|agent| agent.record.server.as_ref());
     let read_since = |server: &ServerRecord| server.last_seen_epoch >= Some(topology.epoch);
-    let published_since =
-        |name: &String| snapshot.agents.get(name).is_some_and(|agent| agent.first_seen >= published_after);
+    let published_since = |name: &String| {
+        snapshot
+            .agents
+            .get(name)
+            .is_some_and(|agent| agent.first_seen >= published_after)
+    };
     let our_address = topology.members.get(me).map(|member| &member.address);
     let from_us = |source: &SourceRecord| match &source.server_uuid {
         Some(uuid) => uuid.eq_ignore_ascii_case(&last_seen.server_uuid),
@@ -293,13 +331,21 @@ fn unknown_server(
                 && (is_up_to_date || server.last_primary_epoch.is_some_and(|led| led > wrote.epoch))
         })
     };
-    let members = topology.members.iter().filter(|(name, member)| !known(name, &member.server_uuid));
-    let unmanaged_replicas = snapshot.agents.keys().filter(|name| !topology.members.contains_key(*name));
+    let members = topology
+        .members
+        .iter()
+        .filter(|(name, member)| !known(name, &member.server_uuid));
+    let unmanaged_replicas = snapshot
+        .agents
+        .keys()
+        .filter(|name| !topology.members.contains_key(*name));
     let unmanaged_replicas = unmanaged_replicas.filter(|name| server(name).is_some_and(|server| !read_since(server)));
     // An eviction (`Durability::evicted`) does not limit what a member has received. It is recorded before the account
     // is locked, and the next primary counts the member in the sync set again.
-    let unknown =
-        members.map(|(name, _)| name).chain(unmanaged_replicas).filter(|name| *name != me && *name != primary);
+    let unknown = members
+        .map(|(name, _)| name)
+        .chain(unmanaged_replicas)
+        .filter(|name| *name != me && *name != primary);
     // Prefer a server without a published observation: it may never report.
     unknown.min_by_key(|name| server(name).is_some()).cloned()
 }

@@ -60,7 +60,9 @@ pub fn agent_record(
         rotation: server.rotation.clone(),
         fingerprints: &server.fingerprints | &server.guard_fingerprints,
         link: decision.and_then(|decision| decision.link.clone()),
-        standby_grace_s: decision.and_then(|decision| decision.standby_grace).map(|left| left.as_secs()),
+        standby_grace_s: decision
+            .and_then(|decision| decision.standby_grace)
+            .map(|left| left.as_secs()),
     }
 }
 
@@ -76,13 +78,24 @@ fn rejoin_record(server: &Server, outcome: Option<&Outcome>) -> Option<RejoinRec
         of: None,
     };
     if let Some(clone) = &server.clone_record {
-        let status = server.cloning.as_ref().filter(|status| status.status.began != clone.before);
+        let status = server
+            .cloning
+            .as_ref()
+            .filter(|status| status.status.began != clone.before);
         // A new request replaces the clone's operation id.
-        let new_operation = server.rejoin.as_ref().filter(|request| request.clone).map(|request| &request.operation);
+        let new_operation = server
+            .rejoin
+            .as_ref()
+            .filter(|request| request.clone)
+            .map(|request| &request.operation);
         // Rule `MonitorClone` has handed the clone over to an operator.
         let given_up = new_operation.is_none_or(|new_operation| *new_operation == clone.operation)
             && outcome.is_some_and(|outcome| outcome.reason == Reason::WaitingForRejoin);
-        let progress = if given_up { RejoinProgress::Failed } else { RejoinProgress::Copying };
+        let progress = if given_up {
+            RejoinProgress::Failed
+        } else {
+            RejoinProgress::Copying
+        };
         return Some(RejoinRecord {
             dropped: given_up || clone.dropped || status.is_some_and(|status| status.status.dropped),
             bytes: status.map(|status| status.status.bytes),
@@ -94,7 +107,11 @@ fn rejoin_record(server: &Server, outcome: Option<&Outcome>) -> Option<RejoinRec
         return Some(record(&request.operation, RejoinProgress::Asked, message));
     }
     let result = server.rejoined.as_ref()?;
-    let progress = if result.done { RejoinProgress::Done } else { RejoinProgress::Failed };
+    let progress = if result.done {
+        RejoinProgress::Done
+    } else {
+        RejoinProgress::Failed
+    };
     Some(record(&result.operation, progress, &result.detail))
 }
 
@@ -119,11 +136,17 @@ fn server_record(
         writable: facts.writable() && !exited && !(is_replacing_data && facts.read_only),
         read_only: facts.read_only,
         executed: facts.executed.clone(),
-        retrieved: facts.channel.as_ref().map(|channel| channel.retrieved.clone()).unwrap_or_default(),
+        retrieved: facts
+            .channel
+            .as_ref()
+            .map(|channel| channel.retrieved.clone())
+            .unwrap_or_default(),
         source: facts.channel.as_ref().map(source_record),
         // A new primary keeps its stopped channel for a while.
         lag_ms: lag.filter(|_| !facts.writable()).map(milliseconds),
-        probe_age_ms: decision.and_then(|decision| decision.target_probed_at).map(|at| milliseconds(now.since(at))),
+        probe_age_ms: decision
+            .and_then(|decision| decision.target_probed_at)
+            .map(|at| milliseconds(now.since(at))),
         reading_age_ms: server.facts.as_ref().map(|(_, at)| milliseconds(now.since(*at))),
         apply_rate: server.apply_rate.per_second(),
         commit_delay_us: Some(server.commit_delay.as_micros() as u64).filter(|delay| *delay > 0),
@@ -154,7 +177,11 @@ fn server_record(
         filtered: server.filtered.as_ref().map(|filtered| filtered.filters.clone()),
         lacks_rows: decision.is_some_and(|decision| decision.lacks_rows),
         receives_nothing: decision.is_some_and(|decision| decision.receives_nothing),
-        io_stall: if exited { None } else { decision.and_then(|decision| decision.io_stall) },
+        io_stall: if exited {
+            None
+        } else {
+            decision.and_then(|decision| decision.io_stall)
+        },
         on_last_ack_connection: facts.on_last_ack_connection && !may_enable_acks,
         disk_full: server.disk_space.as_ref().is_some_and(DiskSpace::is_full),
         refuses_connections: server.service.connections.is_bad(),
@@ -174,11 +201,17 @@ fn server_record(
 
 /// Returns the binlog scan result if it matches the current errant set.
 fn examined(server: &Server) -> Option<&Examined> {
-    server.examined.as_ref().filter(|examined| examined.extra == server.errant && !server.errant.is_empty())
+    server
+        .examined
+        .as_ref()
+        .filter(|examined| examined.extra == server.errant && !server.errant.is_empty())
 }
 
 fn source_record(channel: &Channel) -> SourceRecord {
-    let error = [&channel.sql_error, &channel.io_error].into_iter().find(|error| !error.is_empty()).cloned();
+    let error = [&channel.sql_error, &channel.io_error]
+        .into_iter()
+        .find(|error| !error.is_empty())
+        .cloned();
     SourceRecord {
         address: channel.source.clone(),
         user: channel.user.clone(),

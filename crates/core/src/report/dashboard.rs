@@ -37,7 +37,11 @@ struct Notice {
 impl Notice {
     fn new(level: Level, message: &str) -> Self {
         let (text, hints) = split_hints(message);
-        Self { level, text: text.to_owned(), hints: hints.split(HINT).skip(1).map(str::to_owned).collect() }
+        Self {
+            level,
+            text: text.to_owned(),
+            hints: hints.split(HINT).skip(1).map(str::to_owned).collect(),
+        }
     }
 }
 
@@ -92,19 +96,29 @@ impl Dashboard {
             (count, _) => Notice::new(Level::Problem, &plural(count, "problem")),
         };
         let problems = problems.iter().map(|problem| Notice::new(Level::Problem, problem));
-        let durability = status.topology.as_ref().map(|topology| durability_tile(&topology.durability));
+        let durability = status
+            .topology
+            .as_ref()
+            .map(|topology| durability_tile(&topology.durability));
         let link = status.link.as_ref().map(link_tile);
         Self {
             cluster: status.cluster.clone(),
             agent: agent.to_owned(),
             stale,
             health,
-            tiles: [Some(primary_tile(status)), status.failover.as_ref().map(failover_tile), durability, link]
-                .into_iter()
-                .flatten()
-                .chain(status.topology.as_ref().map(|_| data_tile(&status.members)))
+            tiles: [
+                Some(primary_tile(status)),
+                status.failover.as_ref().map(failover_tile),
+                durability,
+                link,
+            ]
+            .into_iter()
+            .flatten()
+            .chain(status.topology.as_ref().map(|_| data_tile(&status.members)))
+            .collect(),
+            notices: problems
+                .chain(warnings.iter().map(|warning| Notice::new(Level::Warning, warning)))
                 .collect(),
-            notices: problems.chain(warnings.iter().map(|warning| Notice::new(Level::Warning, warning))).collect(),
             columns: COLUMNS,
             members: status.members.iter().map(|each| member(status, each)).collect(),
             diagram: diagram(status),
@@ -119,7 +133,11 @@ fn primary_tile(status: &Status) -> Tile {
     let since = status.since.as_ref().zip(status.reason.as_ref());
     let since = since.map(|(since, reason)| format!("since {since} ({reason})"));
     Tile {
-        title: if status.link.as_ref().is_some_and(|link| link.standby) { "Leader" } else { "Primary" },
+        title: if status.link.as_ref().is_some_and(|link| link.standby) {
+            "Leader"
+        } else {
+            "Primary"
+        },
         level: primary.map_or(Level::Problem, Level::of_member),
         value: name.map_or("none", String::as_str).to_owned(),
         details: [format!("epoch {}", status.epoch)].into_iter().chain(since).collect(),
@@ -132,46 +150,89 @@ fn failover_tile(forecast: &Forecast) -> Tile {
         title: "Readiness",
         level: Level::of_forecast(forecast),
         value: forecast.verdict(),
-        details: [split_hints(&forecast.text).0.to_owned()].into_iter().chain(estimate).collect(),
+        details: [split_hints(&forecast.text).0.to_owned()]
+            .into_iter()
+            .chain(estimate)
+            .collect(),
     }
 }
 
 fn data_tile(members: &[MemberStatus]) -> Tile {
-    let differing: Vec<&str> = members.iter().filter(|it| !it.differs.is_empty()).map(|it| it.name.as_str()).collect();
+    let differing: Vec<&str> = members
+        .iter()
+        .filter(|it| !it.differs.is_empty())
+        .map(|it| it.name.as_str())
+        .collect();
     let (level, value) = match differing[..] {
         [] if members.iter().all(|member| member.verified_at.is_some()) => (Level::Good, "equal".to_owned()),
         [] => (Level::Normal, "not verified".to_owned()),
         _ => (Level::Problem, format!("differs on {}", differing.join(", "))),
     };
-    let details = display::verified(members).iter().map(|when| format!("last verified: {when}")).collect();
-    Tile { title: "Data", level, value, details }
+    let details = display::verified(members)
+        .iter()
+        .map(|when| format!("last verified: {when}"))
+        .collect();
+    Tile {
+        title: "Data",
+        level,
+        value,
+        details,
+    }
 }
 
 fn link_tile(link: &LinkStatus) -> Tile {
-    Tile { title: "Standby", level: Level::of_link(link), value: link.sides(), details: link.details().into() }
+    Tile {
+        title: "Standby",
+        level: Level::of_link(link),
+        value: link.sides(),
+        details: link.details().into(),
+    }
 }
 
 fn durability_tile(durability: &Durability) -> Tile {
-    let sync_set = if durability.sync.is_empty() { "empty".to_owned() } else { durability.sync.join(", ") };
+    let sync_set = if durability.sync.is_empty() {
+        "empty".to_owned()
+    } else {
+        durability.sync.join(", ")
+    };
     let sync_set = format!("sync set: {sync_set}");
     let (level, suffix, details) = match durability.mode {
         DurabilityMode::Async => (Level::Normal, "", vec!["a failover can lose recent writes".to_owned()]),
-        DurabilityMode::Standby => (Level::Normal, "", vec!["lossless after a takeover".to_owned(), sync_set]),
-        DurabilityMode::Lossless if durability.degraded => {
-            (Level::Problem, ", DEGRADED", vec!["commits do not wait for replicas".to_owned(), sync_set])
-        }
+        DurabilityMode::Standby => (
+            Level::Normal,
+            "",
+            vec!["lossless after a takeover".to_owned(), sync_set],
+        ),
+        DurabilityMode::Lossless if durability.degraded => (
+            Level::Problem,
+            ", DEGRADED",
+            vec!["commits do not wait for replicas".to_owned(), sync_set],
+        ),
         DurabilityMode::Lossless => {
-            let waits = format!("each commit waits for {}", plural(durability.ack_count().into(), "replica"));
+            let waits = format!(
+                "each commit waits for {}",
+                plural(durability.ack_count().into(), "replica")
+            );
             (Level::Good, "", vec![waits, sync_set])
         }
     };
-    Tile { title: "Durability", level, value: format!("{}{suffix}", durability.mode), details }
+    Tile {
+        title: "Durability",
+        level,
+        value: format!("{}{suffix}", durability.mode),
+        details,
+    }
 }
 
 fn member(status: &Status, member: &MemberStatus) -> Member {
-    let decision = member.agent.as_ref().map(|_| Notice::new(Level::Normal, &member.message()));
+    let decision = member
+        .agent
+        .as_ref()
+        .map(|_| Notice::new(Level::Normal, &member.message()));
     let not_promoted = status.not_promoted.get(&member.name).map(|_| {
-        let why = display::why_not_promoted(status, member).map(|why| format!(": {why}")).unwrap_or_default();
+        let why = display::why_not_promoted(status, member)
+            .map(|why| format!(": {why}"))
+            .unwrap_or_default();
         Notice::new(Level::Warning, &format!("not eligible for promotion{why}"))
     });
     Member {
@@ -191,24 +252,42 @@ fn server(member: &MemberStatus) -> Option<&ServerRecord> {
 fn diagram(status: &Status) -> Vec<DiagramNode> {
     let mut members: Vec<(usize, &MemberStatus)> = status.members.iter().enumerate().collect();
     members.sort_by_key(|(_, member)| Some(&member.name) != status.primary.as_ref());
-    let node = |member, name: &String| DiagramNode { member, name: name.clone(), parent: None, channel: None };
-    let mut nodes: Vec<_> = members.iter().map(|(index, member)| node(Some(*index), &member.name)).collect();
+    let node = |member, name: &String| DiagramNode {
+        member,
+        name: name.clone(),
+        parent: None,
+        channel: None,
+    };
+    let mut nodes: Vec<_> = members
+        .iter()
+        .map(|(index, member)| node(Some(*index), &member.name))
+        .collect();
     // In reverse, so that the edge that closes a cycle is the primary's.
     for (child, (_, member)) in members.iter().enumerate().rev() {
-        let Some((own, source)) = server(member).and_then(|own| Some((own, own.source.as_ref()?))) else { continue };
+        let Some((own, source)) = server(member).and_then(|own| Some((own, own.source.as_ref()?))) else {
+            continue;
+        };
         // An adopted channel may use another address than the advertised one. Its UUID then identifies the source.
         let has_uuid =
             |other| server(other).is_some_and(|other| source.server_uuid.as_ref() == Some(&other.server_uuid));
         let parent = (members.iter().position(|(_, other)| other.address == source.address))
             .or_else(|| members.iter().position(|(_, other)| has_uuid(other)))
-            .or_else(|| nodes.iter().position(|other| other.member.is_none() && other.name == source.address))
+            .or_else(|| {
+                nodes
+                    .iter()
+                    .position(|other| other.member.is_none() && other.name == source.address)
+            })
             .unwrap_or_else(|| {
                 nodes.push(node(None, &source.address));
                 nodes.len() - 1
             });
         let circular = std::iter::successors(Some(parent), |at| nodes[*at].parent).any(|at| at == child);
         let (level, state) = channel_state(member, own, source);
-        nodes[child].channel = Some(Channel { source: nodes[parent].name.clone(), level, state });
+        nodes[child].channel = Some(Channel {
+            source: nodes[parent].name.clone(),
+            level,
+            state,
+        });
         nodes[child].parent = Some(parent).filter(|_| !circular);
     }
     nodes

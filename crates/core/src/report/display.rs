@@ -25,9 +25,19 @@ impl Level {
     /// Problem: unavailable, or no recent agent report. Warning: in maintenance, or not in its desired role.
     /// Good: writable.
     pub fn of_member(member: &MemberStatus) -> Self {
-        let role = member.agent.as_ref().filter(|_| member.stale_ms.is_none()).map(|agent| agent.role);
+        let role = member
+            .agent
+            .as_ref()
+            .filter(|_| member.stale_ms.is_none())
+            .map(|agent| agent.role);
         match (member.state, role) {
-            _ if member.maintenance.as_ref().is_some_and(|entry| entry.stopping.is_none()) => Self::Warning,
+            _ if member
+                .maintenance
+                .as_ref()
+                .is_some_and(|entry| entry.stopping.is_none()) =>
+            {
+                Self::Warning
+            }
             (Some(MemberState::Na) | None, _) | (_, None) => Self::Problem,
             (_, role) if role != member.wanted => Self::Warning,
             (Some(MemberState::ReadWrite | MemberState::Write), _) => Self::Good,
@@ -36,16 +46,34 @@ impl Level {
     }
 
     pub fn of_link(link: &LinkStatus) -> Self {
-        if link.switchover_ready { Self::Good } else { Self::Warning }
+        if link.switchover_ready {
+            Self::Good
+        } else {
+            Self::Warning
+        }
     }
 
     pub fn of_forecast(forecast: &Forecast) -> Self {
-        if forecast.ready && !forecast.may_be_slow() { Self::Good } else { Self::Warning }
+        if forecast.ready && !forecast.may_be_slow() {
+            Self::Good
+        } else {
+            Self::Warning
+        }
     }
 }
 
 /// The column names of [`row`].
-pub const COLUMNS: [&str; 9] = ["server", "address", "role", "state", "sync", "lag", "unapplied", "seen", "version"];
+pub const COLUMNS: [&str; 9] = [
+    "server",
+    "address",
+    "role",
+    "state",
+    "sync",
+    "lag",
+    "unapplied",
+    "seen",
+    "version",
+];
 
 /// Returns a member's cells in the server table (`docs/reference/cli.md#status-output`). An unknown value is `-`.
 pub fn row(member: &MemberStatus) -> [String; 9] {
@@ -72,7 +100,9 @@ pub fn row(member: &MemberStatus) -> [String; 9] {
         server.and_then(|server| server.lag_ms).map_or_else(dash, seconds),
         member.unapplied.map_or_else(dash, |count| count.to_string()),
         member.age_ms.map_or_else(dash, seconds),
-        server.and_then(|server| server.version.split('-').next()).map_or_else(dash, str::to_owned),
+        server
+            .and_then(|server| server.version.split('-').next())
+            .map_or_else(dash, str::to_owned),
     ]
 }
 
@@ -80,17 +110,29 @@ pub fn row(member: &MemberStatus) -> [String; 9] {
 pub fn verified(members: &[MemberStatus]) -> Vec<String> {
     let mut by_time = BTreeMap::<_, Vec<&str>>::new();
     for member in members {
-        by_time.entry(Reverse(&member.verified_at)).or_default().push(&member.name);
+        by_time
+            .entry(Reverse(&member.verified_at))
+            .or_default()
+            .push(&member.name);
     }
     let describe = |(Reverse(at), names): (Reverse<&Option<String>>, Vec<&str>)| {
-        format!("{} {}", names.join(", "), at.as_ref().map_or("never".to_owned(), |at| format!("at {at}")))
+        format!(
+            "{} {}",
+            names.join(", "),
+            at.as_ref().map_or("never".to_owned(), |at| format!("at {at}"))
+        )
     };
     by_time.into_iter().map(describe).collect()
 }
 
 /// Returns a member's tags as `name=value`.
 pub fn tags(member: &MemberStatus) -> Vec<String> {
-    member.agent.iter().flat_map(|agent| &agent.tags).map(|(name, value)| format!("{name}={value}")).collect()
+    member
+        .agent
+        .iter()
+        .flat_map(|agent| &agent.tags)
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect()
 }
 
 /// Returns why a member cannot be promoted, unless the list of problems already shows that.
@@ -99,7 +141,10 @@ pub fn why_not_promoted<'a>(status: &'a Status, member: &MemberStatus) -> Option
         let diverged = agent.reason == Reason::Diverged;
         diverged || agent.manually_fenced || agent.server.as_ref().is_none_or(|server| !server.healthy)
     });
-    status.not_promoted.get(&member.name).filter(|_| !is_a_problem && member.maintenance.is_none())
+    status
+        .not_promoted
+        .get(&member.name)
+        .filter(|_| !is_a_problem && member.maintenance.is_none())
 }
 
 /// Removes repetition from the messages of one page.
@@ -110,7 +155,10 @@ pub struct Messages<'a> {
 
 impl<'a> Messages<'a> {
     pub fn new(members: &'a [MemberStatus]) -> Self {
-        Self { members, shown: Vec::new() }
+        Self {
+            members,
+            shown: Vec::new(),
+        }
     }
 
     /// Returns the messages that say something new. Members with the same message share one.
@@ -148,7 +196,9 @@ impl<'a> Messages<'a> {
         let (problem, hints) = split_hints(message);
         let cause = problem.split_once(": ").map_or(problem, |(_, cause)| cause);
         let covers = |shown: &String| shown.contains(cause) && shown.contains(hints);
-        self.shown.iter().any(|shown| subject(shown) == subject(message) && covers(shown))
+        self.shown
+            .iter()
+            .any(|shown| subject(shown) == subject(message) && covers(shown))
     }
 }
 
@@ -158,7 +208,9 @@ const NAMES: &str = "\0";
 /// If `message` is about the member `name`, replaces the name with [`NAMES`] as the subject and in a final `on NAME`.
 /// Other mentions stay, because they may be arguments of a command.
 fn template<'a>(name: &'a str, message: &str) -> Option<(&'a str, String)> {
-    let rest = message.strip_prefix(name).filter(|rest| rest.starts_with(": ") || rest.starts_with(" has "))?;
+    let rest = message
+        .strip_prefix(name)
+        .filter(|rest| rest.starts_with(": ") || rest.starts_with(" has "))?;
     Some(match rest.strip_suffix(&format!(" on {name}")) {
         Some(rest) => (name, format!("{NAMES}{rest} on {NAMES}")),
         None => (name, format!("{NAMES}{rest}")),
@@ -187,7 +239,14 @@ pub struct RoleChange {
 impl RoleChange {
     pub fn of(record: &HistoryRecord) -> Self {
         let from = record.from.as_ref().filter(|from| **from != record.to);
-        let Phases { elected, caught_up, claimed, waited, promoted, published } = record.phases;
+        let Phases {
+            elected,
+            caught_up,
+            claimed,
+            waited,
+            promoted,
+            published,
+        } = record.phases;
         let downtime = match record.writes_stopped_ms {
             Some(ms @ ..1000.0) => format!("≤ {:.0} ms", ms.ceil()),
             Some(ms) => format!("≤ {:.1} s", (ms / 100.0).ceil() / 10.0),
@@ -200,7 +259,10 @@ impl RoleChange {
         };
         let drain = record.drain.map(|drain| {
             let timed_out = if drain.timed_out { " (timed out)" } else { "" };
-            format!("drain before the switchover: {} ms{timed_out}, in addition to the downtime", drain.ms)
+            format!(
+                "drain before the switchover: {} ms{timed_out}, in addition to the downtime",
+                drain.ms
+            )
         });
         Self {
             epoch: record.epoch,

@@ -54,8 +54,19 @@ impl ClusterSummary {
         } else {
             ClusterState::Healthy
         };
-        let Status { cluster, failover, problems, warnings, .. } = status;
-        Self { failover, problems, warnings, ..Self::of_topology(cluster, state, topology) }
+        let Status {
+            cluster,
+            failover,
+            problems,
+            warnings,
+            ..
+        } = status;
+        Self {
+            failover,
+            problems,
+            warnings,
+            ..Self::of_topology(cluster, state, topology)
+        }
     }
 
     /// Summarizes a cluster whose ACLs hide the agents' records. Such a cluster is never reported as healthy, because
@@ -76,12 +87,21 @@ impl ClusterSummary {
             Node::Unreadable { why, .. } => format!("cannot read the topology: {why}"),
             _ => "cannot read the agents' reports: permission denied; hint: use this cluster's zookeeper.auth".into(),
         };
-        Self { problems, warnings: vec![warning], ..Self::of_topology(cluster, state, topology) }
+        Self {
+            problems,
+            warnings: vec![warning],
+            ..Self::of_topology(cluster, state, topology)
+        }
     }
 
     fn of_topology(cluster: String, state: ClusterState, topology: Option<&Topology>) -> Self {
-        let available =
-            |topology: &Topology| topology.members.values().filter(|member| member.state != MemberState::Na).count();
+        let available = |topology: &Topology| {
+            topology
+                .members
+                .values()
+                .filter(|member| member.state != MemberState::Na)
+                .count()
+        };
         Self {
             cluster,
             state,
@@ -100,6 +120,10 @@ impl ClusterSummary {
 /// Sorts by state. Within a state, clusters that could not fail over come first.
 pub fn sort_worst_first(clusters: &mut [ClusterSummary]) {
     clusters.sort_by_cached_key(|summary| {
-        (summary.state, summary.failover.as_ref().is_none_or(|forecast| forecast.ready), summary.cluster.clone())
+        (
+            summary.state,
+            summary.failover.as_ref().is_none_or(|forecast| forecast.ready),
+            summary.cluster.clone(),
+        )
     });
 }

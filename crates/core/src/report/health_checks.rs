@@ -64,7 +64,10 @@ pub struct HealthCheck<'a> {
 impl<'a> HealthCheck<'a> {
     /// Returns the last view, evaluated at the time of the request.
     pub fn context(&self) -> Context<'a> {
-        Context { view: &self.last_cycle.view, now: self.now }
+        Context {
+            view: &self.last_cycle.view,
+            now: self.now,
+        }
     }
 
     /// Returns the remaining `failover.cooldown`, if any.
@@ -84,7 +87,11 @@ impl<'a> HealthCheck<'a> {
             Process::Started => return Err(STARTED.to_owned()),
             Process::Alive | Process::Unknown => {}
         }
-        let (facts, read_at) = self.server.facts.as_ref().ok_or("the agent has not reached MySQL yet")?;
+        let (facts, read_at) = self
+            .server
+            .facts
+            .as_ref()
+            .ok_or("the agent has not reached MySQL yet")?;
         let age = self.now.since(*read_at);
         // A slow server may delay the facts while it answers the liveness query. It must stay in the load balancer.
         let slow = matches!(self.server.health, Health::Slow { .. }) && !self.server.probe_retrying;
@@ -148,7 +155,13 @@ impl<'a> HealthCheck<'a> {
         if outcome.role != Role::Replica && outcome.reason != Reason::NoZookeeper {
             return Err(format!("the server's role is {}", outcome.role));
         }
-        if self.last_cycle.view.snapshot.maintenance_of(&self.config().name).is_some() {
+        if self
+            .last_cycle
+            .view
+            .snapshot
+            .maintenance_of(&self.config().name)
+            .is_some()
+        {
             return Err("the server is in maintenance, or is shutting down".to_owned());
         }
         self.responds()?;
@@ -167,11 +180,18 @@ impl<'a> HealthCheck<'a> {
         if topology.is_some_and(|topology| verification::withholds_reads(topology, &self.config().name)) {
             return Err("the server's data differs; hint: see 'mysql-ha-agent status'".to_owned());
         }
-        let Some(channel) = &facts.channel else { return Err("replication is not configured".to_owned()) };
+        let Some(channel) = &facts.channel else {
+            return Err("replication is not configured".to_owned());
+        };
         if !channel.sql_running {
             return Err("the applier is not running".to_owned());
         }
-        if let Some(why) = self.last_cycle.decision.freshness.why_no_reads(member.state != MemberState::Na) {
+        if let Some(why) = self
+            .last_cycle
+            .decision
+            .freshness
+            .why_no_reads(member.state != MemberState::Na)
+        {
             return Err(why.to_owned());
         }
         self.matches(filter)?;

@@ -77,10 +77,19 @@ impl LinkStatus {
     /// Returns `None` without a link, or after the cut-over from an outside server.
     pub fn of(snapshot: &ClusterSnapshot) -> Option<Self> {
         let topology = snapshot.topology.record()?;
-        let link = topology.link.as_ref().filter(|link| link.standby || link.remote.is_cluster())?;
-        let report = topology.primary.as_ref().and_then(|name| snapshot.agents.get(name)?.record.link.clone());
+        let link = topology
+            .link
+            .as_ref()
+            .filter(|link| link.standby || link.remote.is_cluster())?;
+        let report = topology
+            .primary
+            .as_ref()
+            .and_then(|name| snapshot.agents.get(name)?.record.link.clone());
         let obstacle = Some(format!("this cluster has no {}", topology.title()));
-        let report = report.unwrap_or(LinkReport { obstacle, ..LinkReport::default() });
+        let report = report.unwrap_or(LinkReport {
+            obstacle,
+            ..LinkReport::default()
+        });
         Some(Self {
             standby: link.standby,
             remote: link.remote.to_string(),
@@ -92,13 +101,23 @@ impl LinkStatus {
 
     /// Describes the two sides.
     pub fn sides(&self) -> String {
-        if self.standby { format!("standby of {}", self.remote) } else { format!("{} is the standby", self.remote) }
+        if self.standby {
+            format!("standby of {}", self.remote)
+        } else {
+            format!("{} is the standby", self.remote)
+        }
     }
 
     /// Describes the lag, and whether a site switchover would succeed.
     pub fn details(&self) -> [String; 2] {
-        let LinkReport { lag_ms, problem, obstacle } = &self.report;
-        let lag = lag_ms.map_or("lag unknown".to_owned(), |ms| format!("lag {:.1} s", ms as f64 / 1000.0));
+        let LinkReport {
+            lag_ms,
+            problem,
+            obstacle,
+        } = &self.report;
+        let lag = lag_ms.map_or("lag unknown".to_owned(), |ms| {
+            format!("lag {:.1} s", ms as f64 / 1000.0)
+        });
         let readiness = match obstacle {
             None => "site switchover ready".to_owned(),
             // It is listed already.
@@ -173,7 +192,9 @@ const REJOIN_GRACE: Duration = Duration::from_secs(10);
 /// Builds the status from a ZooKeeper snapshot.
 pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status {
     let topology = snapshot.topology.record();
-    let mut names: Vec<&String> = topology.map(|topology| topology.members.keys().collect()).unwrap_or_default();
+    let mut names: Vec<&String> = topology
+        .map(|topology| topology.members.keys().collect())
+        .unwrap_or_default();
     names.extend(snapshot.agents.keys().chain(snapshot.unreadable_agents.keys()));
     names.sort_unstable();
     names.dedup();
@@ -182,35 +203,69 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
         let planned = matches!(topology.reason, Reason::Switchover | Reason::SwitchoverUndone);
         planned && (ages.between)(&topology.since, &ages.now).is_some_and(|age| age < REJOIN_GRACE)
     });
-    let in_service: Vec<&MemberStatus> = members.iter().filter(|member| !is_silenced(snapshot, &member.name)).collect();
-    let (rejoining, others): (Vec<&MemberStatus>, Vec<&MemberStatus>) =
-        in_service.iter().copied().partition(|member| switched && is_rejoining(member));
-    let mut problems = problems(snapshot, &others);
-    let differing = rejoining.iter().filter_map(|it| Some(verification::finding(topology?, &it.name)?.on(&it.name)));
-    problems.extend(differing.map(String::from));
-    let rejoining = rejoining
+    let in_service: Vec<&MemberStatus> = members
         .iter()
-        .map(|member| format!("{}: rejoining as a replica after the switchover: {}", member.name, member.message()));
+        .filter(|member| !is_silenced(snapshot, &member.name))
+        .collect();
+    let (rejoining, others): (Vec<&MemberStatus>, Vec<&MemberStatus>) = in_service
+        .iter()
+        .copied()
+        .partition(|member| switched && is_rejoining(member));
+    let mut problems = problems(snapshot, &others);
+    let differing = rejoining
+        .iter()
+        .filter_map(|it| Some(verification::finding(topology?, &it.name)?.on(&it.name)));
+    problems.extend(differing.map(String::from));
+    let rejoining = rejoining.iter().map(|member| {
+        format!(
+            "{}: rejoining as a replica after the switchover: {}",
+            member.name,
+            member.message()
+        )
+    });
     let link = LinkStatus::of(snapshot);
     // The standby's own status has it as a problem. It does not affect this cluster.
-    let standby = link.iter().filter(|link| !link.standby).filter_map(|link| link.report.problem.as_ref());
+    let standby = link
+        .iter()
+        .filter(|link| !link.standby)
+        .filter_map(|link| link.report.problem.as_ref());
     let warnings = overdue_renewal(snapshot, &members)
         .into_iter()
         .chain(standby.map(|problem| format!("standby: {problem}")))
-        .chain(old_server(snapshot).and_then(|report| report.obstacle.as_deref()).map(|why| {
-            let hint = "once it is retired, run 'mysql-ha-agent standby remove'";
-            format!("writes on the old server would go unnoticed: {}; hint: {hint}", split_hints(why).0)
-        }))
+        .chain(
+            old_server(snapshot)
+                .and_then(|report| report.obstacle.as_deref())
+                .map(|why| {
+                    let hint = "once it is retired, run 'mysql-ha-agent standby remove'";
+                    format!(
+                        "writes on the old server would go unnoticed: {}; hint: {hint}",
+                        split_hints(why).0
+                    )
+                }),
+        )
         .chain(members.iter().filter_map(|member| {
-            Some(format!("{}: {}", member.name, maintenance::describe(&member.name, member.maintenance.as_ref()?)))
+            Some(format!(
+                "{}: {}",
+                member.name,
+                maintenance::describe(&member.name, member.maintenance.as_ref()?)
+            ))
         }))
         .chain(rejoining)
-        .chain(in_service.iter().filter(|member| !member.is_writable()).flat_map(|member| member.poor_service()))
+        .chain(
+            in_service
+                .iter()
+                .filter(|member| !member.is_writable())
+                .flat_map(|member| member.poor_service()),
+        )
         .chain(flow_control::describe(snapshot))
         .chain(in_service.iter().copied().filter_map(missing_guard))
         .chain(members.iter().filter_map(|member| certificate(member, false)))
         .chain(partial_fast_takeover(&members))
-        .chain(members.iter().filter_map(|member| unapplied_replica_keys(snapshot, member)))
+        .chain(
+            members
+                .iter()
+                .filter_map(|member| unapplied_replica_keys(snapshot, member)),
+        )
         .chain(unmanaged_replicas(snapshot).map(String::from))
         .chain(eligibility_warnings(topology, snapshot))
         .collect();
@@ -241,8 +296,10 @@ fn member(name: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> MemberStatus {
     let topology = snapshot.topology.record();
     let recorded = topology.and_then(|topology| topology.members.get(name));
     // Without `zookeeper.auth` the fingerprints have no key, so they must not leave ZooKeeper.
-    let mut agent =
-        snapshot.agents.get(name).map(|node| AgentRecord { fingerprints: [].into(), ..node.record.clone() });
+    let mut agent = snapshot.agents.get(name).map(|node| AgentRecord {
+        fingerprints: [].into(),
+        ..node.record.clone()
+    });
     let age = agent.as_ref().and_then(|agent| (ages.between)(&agent.at, &ages.now));
     let age_ms = age.and_then(|age| u64::try_from(age.as_millis()).ok());
     if let Some(server) = agent.as_mut().and_then(|agent| agent.server.as_mut())
@@ -269,7 +326,9 @@ fn member(name: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> MemberStatus {
         age_ms,
         stale_ms: age_ms.filter(|_| age > Some(ages.fresh_within)),
         verified_at: topology.and_then(|topology| Some(verification::of(topology, name)?.at.clone()?.0)),
-        differs: topology.map(|topology| verification::differences(topology, name)).unwrap_or_default(),
+        differs: topology
+            .map(|topology| verification::differences(topology, name))
+            .unwrap_or_default(),
     }
 }
 
@@ -277,7 +336,9 @@ fn source_name(snapshot: &ClusterSnapshot, server: &ServerRecord) -> Option<Stri
     // A primary's channel is a leftover.
     let source = server.source.as_ref().filter(|_| !server.writable)?;
     let mut members = snapshot.topology.record()?.members.iter();
-    members.find(|(_, member)| member.address == source.address).map(|(name, _)| name.clone())
+    members
+        .find(|(_, member)| member.address == source.address)
+        .map(|(name, _)| name.clone())
 }
 
 /// Returns a member's intended role. A switchover in progress overrides `topology`.
@@ -289,16 +350,20 @@ fn wanted(name: &str, topology: &Topology, snapshot: &ClusterSnapshot) -> Option
             && !request.site
     });
     let primary = request.map(|request| &request.to).or(topology.primary.as_ref());
-    Some(if primary.is_some_and(|primary| primary == name) && topology.standby().is_none() {
-        Role::Primary
-    } else {
-        Role::Replica
-    })
+    Some(
+        if primary.is_some_and(|primary| primary == name) && topology.standby().is_none() {
+            Role::Primary
+        } else {
+            Role::Replica
+        },
+    )
 }
 
 /// Returns true if a healthy member is still changing its source to the new primary.
 fn is_rejoining(member: &MemberStatus) -> bool {
-    let Some(agent) = member.agent.as_ref().filter(|_| member.stale_ms.is_none()) else { return false };
+    let Some(agent) = member.agent.as_ref().filter(|_| member.stale_ms.is_none()) else {
+        return false;
+    };
     let in_transition = matches!(
         agent.reason,
         Reason::Switchover | Reason::HeldBack | Reason::WaitingForPrimary | Reason::Repointing | Reason::Replicating
@@ -322,18 +387,26 @@ pub(super) fn topology_problem(topology: &Topology) -> Option<Finding> {
         "semi-sync resumes once enough replicas have been healthy for degrade.check_period × degrade.allow_times \
          (20 s by default)",
     );
-    findings::primary(topology).err().or(topology.durability.degraded.then_some(degraded))
+    findings::primary(topology)
+        .err()
+        .or(topology.durability.degraded.then_some(degraded))
 }
 
 /// Returns the primary's report on the outside server that this cluster has replaced.
 fn old_server(snapshot: &ClusterSnapshot) -> Option<&LinkReport> {
     let topology = snapshot.topology.record()?;
-    topology.link.as_ref().filter(|link| matches!(link.remote, Remote::Server { .. }))?;
+    topology
+        .link
+        .as_ref()
+        .filter(|link| matches!(link.remote, Remote::Server { .. }))?;
     snapshot.agents.get(topology.writer()?)?.record.link.as_ref()
 }
 
 fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String> {
-    let leaderless = snapshot.topology.record().is_some_and(|topology| topology.primary.is_none());
+    let leaderless = snapshot
+        .topology
+        .record()
+        .is_some_and(|topology| topology.primary.is_none());
     let no_agents = lacks_agents(snapshot) && !leaderless;
     let worst = match findings::topology(snapshot) {
         Err(missing) => Some(missing),
@@ -344,8 +417,11 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
         )),
         Ok(topology) => topology_problem(topology),
     };
-    let mut problems: Vec<String> =
-        worst.into_iter().chain(findings::damaged_records(snapshot)).map(String::from).collect();
+    let mut problems: Vec<String> = worst
+        .into_iter()
+        .chain(findings::damaged_records(snapshot))
+        .map(String::from)
+        .collect();
     problems.extend(old_server(snapshot).and_then(|report| report.problem.clone()));
     problems.extend(paused(snapshot));
     problems.extend(verification::unverified::finding(snapshot).map(String::from));
@@ -353,18 +429,26 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
     problems.extend(mixed_modes(snapshot));
     problems.extend(mismatched_settings(snapshot));
     problems.extend(members.iter().filter_map(|member| invalid_source(snapshot, member)));
-    let evictions = snapshot.topology.record().map(|topology| eviction::describe_members(topology, &snapshot.agents));
+    let evictions = snapshot
+        .topology
+        .record()
+        .map(|topology| eviction::describe_members(topology, &snapshot.agents));
     let evictions = evictions.unwrap_or_default();
     for member in members {
         let (name, topology) = (&member.name, snapshot.topology.record());
         problems.extend(topology.and_then(|topology| Some(verification::finding(topology, name)?.on(name).into())));
         let is_withheld = topology.is_some_and(|topology| verification::withholds_reads(topology, name));
-        let state = if is_withheld { Some(MemberState::Read) } else { member.state };
+        let state = if is_withheld {
+            Some(MemberState::Read)
+        } else {
+            member.state
+        };
         problems.extend(match (findings::agent(snapshot, name), evictions.get(name)) {
             (Ok(agent), _) => agent_problem(member, state, agent, leaderless).map(|it| format!("{name}: {it}")),
-            (Err(absent), Some(eviction)) => {
-                Some(with_hint(&format!("{name}: {}; {eviction}", absent.problem), &absent.hint))
-            }
+            (Err(absent), Some(eviction)) => Some(with_hint(
+                &format!("{name}: {}; {eviction}", absent.problem),
+                &absent.hint,
+            )),
             (Err(absent), None) => (!no_agents).then(|| absent.on(name).into()),
         });
 
@@ -395,13 +479,16 @@ fn agent_problem(
     leaderless: bool,
 ) -> Option<String> {
     let message = member.message();
-    let is_unwell = agent.server.as_ref().is_none_or(|server| !server.healthy || !server.errant.is_empty());
+    let is_unwell = agent
+        .server
+        .as_ref()
+        .is_none_or(|server| !server.healthy || !server.errant.is_empty());
     match state {
         _ if problems::dump(agent).is_some() => problems::dump(agent).map(str::to_owned),
         _ if NEEDS_OPERATOR.contains(&agent.reason) || agent.needs_operator => Some(message),
-        _ if agent.manually_fenced => {
-            Some(format!("manually fenced, not eligible until 'mysql-ha-agent unfence'; {message}"))
-        }
+        _ if agent.manually_fenced => Some(format!(
+            "manually fenced, not eligible until 'mysql-ha-agent unfence'; {message}"
+        )),
         Some(MemberState::Na) | None => {
             Some(why_stale(agent).map_or(message.clone(), |why| format!("{why}; {message}")))
         }
@@ -426,9 +513,10 @@ fn io_thread_problem(agent: &AgentRecord) -> Option<String> {
     match &source.error {
         Some(error) => Some(format!("not replicating from {}: {error}", source.address)),
         None if catching_up => None,
-        None if server.lag_ms.is_none_or(|lag| lag > MAX_STOPPED_LAG_MS) => {
-            Some(format!("not replicating from {}: the IO thread is not running", source.address))
-        }
+        None if server.lag_ms.is_none_or(|lag| lag > MAX_STOPPED_LAG_MS) => Some(format!(
+            "not replicating from {}: the IO thread is not running",
+            source.address
+        )),
         None => None,
     }
 }
@@ -439,7 +527,11 @@ fn overdue_renewal(snapshot: &ClusterSnapshot, members: &[MemberStatus]) -> Opti
     let primary = snapshot.topology.record()?.primary.as_ref()?;
     // Age means nothing without ZooKeeper, and a paused lease stays valid without renewals.
     let renews = |lease: &&Lease| lease.name == *primary && !lease.released && lease.paused.is_none();
-    let lease = snapshot.lease.record().filter(|_| snapshot.is_usable()).filter(renews)?;
+    let lease = snapshot
+        .lease
+        .record()
+        .filter(|_| snapshot.is_usable())
+        .filter(renews)?;
     let age_ms = members.iter().find(|member| member.name == *primary)?.stale_ms?;
     let seconds = |ms: u64| Duration::from_millis(ms).as_secs_f64();
     Some(format!(
@@ -472,11 +564,16 @@ fn unapplied_replica_keys(snapshot: &ClusterSnapshot, member: &MemberStatus) -> 
     if member.non_sync && member.in_sync_set {
         let hint = "it leaves once enough other replicas acknowledge and the primary's agent supports the setting";
         let cause = non_sync::cause(snapshot, name);
-        return Some(with_hint(&format!("{name} {cause}, but is still in the sync set"), hint));
+        return Some(with_hint(
+            &format!("{name} {cause}, but is still in the sync set"),
+            hint,
+        ));
     }
     // The warning must not clear during each attempt to return to the source.
-    let agent =
-        member.agent.as_ref().filter(|agent| matches!(agent.reason, Reason::Replicating | Reason::Repointing))?;
+    let agent = member
+        .agent
+        .as_ref()
+        .filter(|agent| matches!(agent.reason, Reason::Replicating | Reason::Repointing))?;
     let is_bypassed = agent.replica_source.is_some() && agent.replica_source != member.source;
     (is_bypassed && invalid_source(snapshot, member).is_none()).then(|| format!("{name}: {}", member.message()))
 }
@@ -491,8 +588,13 @@ pub fn unmanaged_replicas(snapshot: &ClusterSnapshot) -> impl Iterator<Item = Fi
 
 /// Returns the members that a failover would not promote, with the reason for each.
 fn not_promoted(topology: Option<&Topology>, snapshot: &ClusterSnapshot) -> BTreeMap<String, String> {
-    let Some(topology) = topology else { return BTreeMap::new() };
-    let others = topology.members.keys().filter(|name| topology.primary.as_ref() != Some(*name));
+    let Some(topology) = topology else {
+        return BTreeMap::new();
+    };
+    let others = topology
+        .members
+        .keys()
+        .filter(|name| topology.primary.as_ref() != Some(*name));
     let vacant = readiness::as_in_election(topology);
     let why = |name: &str| {
         candidates::why_not_chosen(snapshot, &vacant, name, false)
@@ -520,7 +622,11 @@ fn eligibility_warnings(topology: Option<&Topology>, snapshot: &ClusterSnapshot)
             let breaks = replicas.filter_map(|(_, replica)| rehearsals::between(&replica.record, name));
             // A break that the candidate cannot afford is already an eligibility problem.
             let is_new = |why: &String| !all.iter().any(|warning: &String| warning.ends_with(why));
-            let refusals: Vec<_> = breaks.filter(|found| found.refused).map(|found| found.why).filter(is_new).collect();
+            let refusals: Vec<_> = breaks
+                .filter(|found| found.refused)
+                .map(|found| found.why)
+                .filter(is_new)
+                .collect();
             all.extend(refusals);
         }
     }
@@ -534,9 +640,10 @@ fn paused(snapshot: &ClusterSnapshot) -> Option<String> {
         (Some(lease), Some(pause)) if lease.paused.as_ref() == Some(&pause.operation) => {
             Some(policy::describe(lease, Some(pause)))
         }
-        (_, Some(pause)) => {
-            Some(format!("the pause requested at {} is NOT in effect: the primary has not acknowledged it", pause.at.0))
-        }
+        (_, Some(pause)) => Some(format!(
+            "the pause requested at {} is NOT in effect: the primary has not acknowledged it",
+            pause.at.0
+        )),
         (Some(_), None) if snapshot.pause.is_unreadable() => Some("failover is paused".to_owned()),
         (Some(lease), None) if !lease.released => Some(policy::describe(lease, None)),
         _ => None,
@@ -546,38 +653,70 @@ fn paused(snapshot: &ClusterSnapshot) -> Option<String> {
 /// Reports agents that disagree on `failover.mode`. Each follows its own setting, so a mix is rarely intended.
 fn mixed_modes(snapshot: &ClusterSnapshot) -> Option<String> {
     let mode = |name: &String| snapshot.agents.get(name).map(|node| node.record.mode);
-    let differs = snapshot.agents.keys().any(|name| mode(name) != snapshot.agents.keys().next().and_then(mode));
-    let list = || snapshot.agents.iter().map(|(name, node)| format!("{name} {:?}", node.record.mode).to_lowercase());
-    differs.then(|| format!("failover.mode differs between the agents: {}", list().collect::<Vec<_>>().join(", ")))
+    let differs = snapshot
+        .agents
+        .keys()
+        .any(|name| mode(name) != snapshot.agents.keys().next().and_then(mode));
+    let list = || {
+        snapshot
+            .agents
+            .iter()
+            .map(|(name, node)| format!("{name} {:?}", node.record.mode).to_lowercase())
+    };
+    differs.then(|| {
+        format!(
+            "failover.mode differs between the agents: {}",
+            list().collect::<Vec<_>>().join(", ")
+        )
+    })
 }
 
 /// Reports members without `failover.fast_takeover` if others have it. That would otherwise show only in an outage.
 fn partial_fast_takeover(members: &[MemberStatus]) -> Option<String> {
-    let agents = members.iter().filter(|member| !member.non_sync).filter_map(|member| member.agent.as_ref());
-    let without: Vec<&str> =
-        agents.clone().filter(|agent| !agent.fast_takeover).map(|agent| agent.name.as_str()).collect();
+    let agents = members
+        .iter()
+        .filter(|member| !member.non_sync)
+        .filter_map(|member| member.agent.as_ref());
+    let without: Vec<&str> = agents
+        .clone()
+        .filter(|agent| !agent.fast_takeover)
+        .map(|agent| agent.name.as_str())
+        .collect();
     (!without.is_empty() && without.len() < agents.count()).then(|| {
-        let problem =
-            format!("failover.fast_takeover is off on {}, so a failover may wait for the lease", without.join(", "));
+        let problem = format!(
+            "failover.fast_takeover is off on {}, so a failover may wait for the lease",
+            without.join(", ")
+        );
         with_hint(&problem, "use the same setting on every host, and restart those agents")
     })
 }
 
 fn mismatched_settings(snapshot: &ClusterSnapshot) -> Option<String> {
-    let agents = snapshot.agents.values().map(|node| &node.record).filter(|agent| agent.mode != Mode::Observe);
+    let agents = snapshot
+        .agents
+        .values()
+        .map(|node| &node.record)
+        .filter(|agent| agent.mode != Mode::Observe);
     let hosts = agents.map(|agent| (&agent.name, agent.proposes));
     findings::durability_differs(&snapshot.topology.record()?.durability, hosts).map(String::from)
 }
 
 /// Describes a ZooKeeper outage that began `ago`, if that is known.
 pub fn outage(ago: Option<Duration>) -> String {
-    let since = ago.map(|ago| format!(" for {:.0} s", ago.as_secs_f64())).unwrap_or_default();
+    let since = ago
+        .map(|ago| format!(" for {:.0} s", ago.as_secs_f64()))
+        .unwrap_or_default();
     format!("ZooKeeper unavailable{since}")
 }
 
 /// Failover obstacles that are already reported as problems.
-const ALREADY_REPORTED: [Readiness; 5] =
-    [Readiness::NoZookeeper, Readiness::NotAdopted, Readiness::NoPrimary, Readiness::Paused, Readiness::Degraded];
+const ALREADY_REPORTED: [Readiness; 5] = [
+    Readiness::NoZookeeper,
+    Readiness::NotAdopted,
+    Readiness::NoPrimary,
+    Readiness::Paused,
+    Readiness::Degraded,
+];
 
 impl Status {
     /// Builds the whole report, for the subcommands, `/status` and the dashboard. `newest` is the last role change, and
@@ -586,7 +725,11 @@ impl Status {
         let snapshot = &ctx.view.snapshot;
         let status = status(&ctx.view.config.cluster, snapshot, ages).with_history(newest);
         let status = status.with_failover(readiness::forecast(ctx, cooldown));
-        if snapshot.is_usable() { status } else { status.mark_stale(snapshot.lost_for(ctx.now)) }
+        if snapshot.is_usable() {
+            status
+        } else {
+            status.mark_stale(snapshot.lost_for(ctx.now))
+        }
     }
 
     /// Adds failover readiness. An obstacle that is not yet reported becomes the first warning.
@@ -602,7 +745,8 @@ impl Status {
     /// Marks the status as stale because ZooKeeper is unavailable. `ago` is the length of the outage, if known.
     #[must_use]
     pub fn mark_stale(mut self, ago: Option<Duration>) -> Self {
-        self.problems.insert(0, format!("{}: showing the last known state", outage(ago)));
+        self.problems
+            .insert(0, format!("{}: showing the last known state", outage(ago)));
         self.healthy = false;
         self
     }

@@ -37,12 +37,17 @@ fn is_writable(agent: &AgentRecord) -> bool {
 
 /// Returns whether an agent's server is a replica with only `read_only`.
 fn is_unprepared(agent: &AgentRecord) -> bool {
-    agent.server.as_ref().is_some_and(|server| server.writable && server.read_only && server.source.is_some())
+    agent
+        .server
+        .as_ref()
+        .is_some_and(|server| server.writable && server.read_only && server.source.is_some())
 }
 
 /// Sets `super_read_only` on a new replica that has only `read_only`, once its source is known to be in this cluster.
 pub(crate) fn prepare_replica(ctx: &Context<'_>) -> Option<Outcome> {
-    let is_recorded = ctx.topology().is_some_and(|topology| topology.record.members.contains_key(ctx.me()));
+    let is_recorded = ctx
+        .topology()
+        .is_some_and(|topology| topology.record.members.contains_key(ctx.me()));
     let channel = ctx.channel().filter(|_| ctx.writable() && !ctx.accepts_writes())?;
     if is_recorded
         || ctx.view.config.managed
@@ -52,16 +57,28 @@ pub(crate) fn prepare_replica(ctx: &Context<'_>) -> Option<Outcome> {
         return None;
     }
     let is_source = |agent: &AgentRecord| {
-        agent.address == channel.source || agent.server.as_ref().is_some_and(|it| it.server_uuid == channel.source_uuid)
+        agent.address == channel.source
+            || agent
+                .server
+                .as_ref()
+                .is_some_and(|it| it.server_uuid == channel.source_uuid)
     };
     let wait = |text: String| Outcome::wait(Role::Unknown, Reason::WaitingForAdoption, text);
     if !ctx.others().any(is_source) {
-        let text = format!("waiting for the agent of this replica's source, {}; nothing was changed", channel.source);
+        let text = format!(
+            "waiting for the agent of this replica's source, {}; nothing was changed",
+            channel.source
+        );
         return Some(wait(text));
     }
-    let failure = ctx.attempts(MysqlKind::SetSuperReadOnly).failure().map(|failure| format!(": {}", failure.why));
-    let outcome =
-        wait(format!("this replica has only read_only; setting super_read_only{}", failure.unwrap_or_default()));
+    let failure = ctx
+        .attempts(MysqlKind::SetSuperReadOnly)
+        .failure()
+        .map(|failure| format!(": {}", failure.why));
+    let outcome = wait(format!(
+        "this replica has only read_only; setting super_read_only{}",
+        failure.unwrap_or_default()
+    ));
     Some(outcome.mysql(MysqlAction::SetSuperReadOnly))
 }
 
@@ -71,9 +88,10 @@ fn await_first_probe(ctx: &Context<'_>) -> Option<Outcome> {
         return None;
     }
     let text = match &ctx.view.server.health {
-        Health::Failed { why, .. } | Health::Unreachable { why } => {
-            with_hint(&format!("cannot use MySQL: {why}"), &format!("run 'mysql-ha-agent check' on {}", ctx.me()))
-        }
+        Health::Failed { why, .. } | Health::Unreachable { why } => with_hint(
+            &format!("cannot use MySQL: {why}"),
+            &format!("run 'mysql-ha-agent check' on {}", ctx.me()),
+        ),
         _ => "waiting for the first response from the local MySQL server".to_owned(),
     };
     Some(Outcome::wait(Role::Unknown, Reason::Starting, text))
@@ -81,8 +99,11 @@ fn await_first_probe(ctx: &Context<'_>) -> Option<Outcome> {
 
 /// Refuses adoption if several servers are writable, since the right primary cannot be determined.
 fn several_writable(ctx: &Context<'_>) -> Option<Outcome> {
-    let mut writable: Vec<&str> =
-        ctx.others().filter(|agent| is_writable(agent)).map(|agent| agent.name.as_str()).collect();
+    let mut writable: Vec<&str> = ctx
+        .others()
+        .filter(|agent| is_writable(agent))
+        .map(|agent| agent.name.as_str())
+        .collect();
     if ctx.writable() {
         writable.push(ctx.me());
     }
@@ -100,24 +121,40 @@ fn several_writable(ctx: &Context<'_>) -> Option<Outcome> {
     // Only the writable servers' agents exit. The others continue once the problem is fixed. Publish that we are
     // writable first, or the other writable server would not know and would adopt the set.
     let published = ctx.agent(ctx.me()).is_some_and(is_writable);
-    Some(if ctx.writable() && published { outcome.act(Action::Refuse(text)) } else { outcome })
+    Some(if ctx.writable() && published {
+        outcome.act(Action::Refuse(text))
+    } else {
+        outcome
+    })
 }
 
 /// Writes back the last `topology` if ZooKeeper has lost its data, and this server was the last writer
 /// (`docs/internals/hazards.md#32-empty-ensemble`).
 fn restore(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
     let (snapshot, facts) = (&ctx.view.snapshot, ctx.facts()?);
-    let lost = snapshot.lost_topology.as_ref().filter(|lost| lost.epoch > 0 && ctx.lease_node().is_none())?;
+    let lost = snapshot
+        .lost_topology
+        .as_ref()
+        .filter(|lost| lost.epoch > 0 && ctx.lease_node().is_none())?;
     let is_same_server = lost.members.get(ctx.me())?.server_uuid == facts.server_uuid;
     if !local.had_lease || lost.last_writer.as_deref() != Some(ctx.me()) || !is_same_server {
         return None;
     }
     let role = if ctx.may_write() { Role::Primary } else { Role::Unknown };
-    let outcome =
-        |text: &str| Outcome::wait(role, Reason::WaitingForAdoption, format!("ZooKeeper has lost its data; {text}"));
+    let outcome = |text: &str| {
+        Outcome::wait(
+            role,
+            Reason::WaitingForAdoption,
+            format!("ZooKeeper has lost its data; {text}"),
+        )
+    };
     let ops = if ctx.may_write() && ctx.writable() && ctx.view.lease.as_ref()?.epoch == lost.epoch {
         // A primary that was deposed within its lease has no replica.
-        if lost.members.len() > 1 && !ctx.others().any(|agent| topology::replicates_from(agent, &facts.server_uuid)) {
+        if lost.members.len() > 1
+            && !ctx
+                .others()
+                .any(|agent| topology::replicates_from(agent, &facts.server_uuid))
+        {
             return Some(outcome("waiting for a replica's agent"));
         }
         adoption_ops(ctx, topology::reclaimed(lost, ctx))?
@@ -135,10 +172,17 @@ fn restore(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
                 ctx.me()
             )));
         }
-        if let Some(why) = ctx.others().find_map(|agent| bootstrap::bootstrap_blocker(snapshot, agent, facts)) {
+        if let Some(why) = ctx
+            .others()
+            .find_map(|agent| bootstrap::bootstrap_blocker(snapshot, agent, facts))
+        {
             return Some(outcome(&why));
         }
-        let reason = if lost.primary.is_some() { Reason::LeaseLost } else { lost.reason };
+        let reason = if lost.primary.is_some() {
+            Reason::LeaseLost
+        } else {
+            lost.reason
+        };
         let mut next = topology::without_primary(lost, ctx, reason);
         // The watermark was lost with the lease.
         next.durability.floor = next.durability.floor.union(&facts.executed);
@@ -163,8 +207,10 @@ fn adopt(ctx: &Context<'_>, state: &mut Unadopted, local: &mut LocalState) -> Op
         let text = format!("adoption is waiting for super_read_only on {}", agent.name);
         return Some(Outcome::wait(Role::Unknown, Reason::WaitingForAdoption, text));
     }
-    let replicas: Vec<&AgentRecord> =
-        ctx.others().filter(|agent| topology::replicates_from(agent, &facts.server_uuid)).collect();
+    let replicas: Vec<&AgentRecord> = ctx
+        .others()
+        .filter(|agent| topology::replicates_from(agent, &facts.server_uuid))
+        .collect();
     if replicas.is_empty() {
         let text = "this server is writable but has no replica with an agent; \
              hint: start the replicas' agents, or run 'mysql-ha-agent bootstrap' for a new cluster";
@@ -174,7 +220,9 @@ fn adopt(ctx: &Context<'_>, state: &mut Unadopted, local: &mut LocalState) -> Op
     // Later ones join afterwards.
     let (since, session_timeout) = ctx.connected()?;
     let has_agent = |uuid: &String| {
-        replicas.iter().any(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == *uuid))
+        replicas
+            .iter()
+            .any(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == *uuid))
     };
     let missing = facts.replicas.iter().filter(|uuid| !has_agent(uuid)).count();
     if missing > 0 && ctx.now < since + session_timeout {
@@ -183,9 +231,16 @@ fn adopt(ctx: &Context<'_>, state: &mut Unadopted, local: &mut LocalState) -> Op
     }
     local.writable_incarnation = Some(facts.incarnation.clone());
     state.adopting = Some(ctx.now);
-    let text = format!("adopting the replica set with this server as primary (replicas: {})", replicas.len());
+    let text = format!(
+        "adopting the replica set with this server as primary (replicas: {})",
+        replicas.len()
+    );
     let ops = adoption_ops(ctx, topology::adopted(ctx)?)?;
-    Some(Outcome::wait(Role::Unknown, Reason::Adopted, text).write(Purpose::Adopt, ops).urgent())
+    Some(
+        Outcome::wait(Role::Unknown, Reason::Adopted, text)
+            .write(Purpose::Adopt, ops)
+            .urgent(),
+    )
 }
 
 /// The transaction that creates `topology` with us as its primary.
@@ -194,17 +249,29 @@ fn adoption_ops(ctx: &Context<'_>, topology: Topology) -> Option<Vec<Op>> {
     let mut ops = vec![Op::Create(Path::Topology, Record::Topology(Box::new(topology.clone())))];
     // We still hold `master` if someone deleted the `topology` of a running cluster.
     ops.extend(ctx.own_master().map(|master| Op::Delete(Path::Master, master.version)));
-    ops.push(Op::Create(Path::Master, Record::Master(own_master(ctx, topology.epoch)?)));
+    ops.push(Op::Create(
+        Path::Master,
+        Record::Master(own_master(ctx, topology.epoch)?),
+    ));
     ops.push(write_lease(ctx, lease));
     Some(ops)
 }
 
 fn wait_for_adoption(ctx: &Context<'_>) -> Outcome {
     if let Some(primary) = ctx.others().find(|agent| is_writable(agent)) {
-        let text = format!("waiting for the writable server {} to adopt the replica set", primary.name);
+        let text = format!(
+            "waiting for the writable server {} to adopt the replica set",
+            primary.name
+        );
         return Outcome::wait(Role::Unknown, Reason::WaitingForAdoption, text);
     }
-    if let Some(last) = ctx.view.snapshot.lost_topology.as_ref().and_then(|lost| lost.last_writer.as_ref()) {
+    if let Some(last) = ctx
+        .view
+        .snapshot
+        .lost_topology
+        .as_ref()
+        .and_then(|lost| lost.last_writer.as_ref())
+    {
         let text = format!(
             "ZooKeeper has lost its data; waiting for {last} to restore the topology; hint: only if its agent has \
              restarted or is gone, run 'mysql-ha-agent bootstrap' on the most advanced server"

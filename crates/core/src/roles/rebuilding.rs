@@ -74,7 +74,9 @@ fn phase_before_start<'a>(ctx: &Context<'a>, last: Option<&Attempt>, copy: &Clon
     if clone::is_starting(ctx, last) {
         return Phase::Beginning;
     }
-    let Some(seen) = ctx.view.server.cloning.as_ref().filter(|_| ctx.healthy()) else { return Phase::Unknown };
+    let Some(seen) = ctx.view.server.cloning.as_ref().filter(|_| ctx.healthy()) else {
+        return Phase::Unknown;
+    };
     let asked = last.filter(|asked| asked.number == copy.attempt && asked.operation == copy.operation);
     match asked.map(|asked| (asked, ctx.attempts(MysqlKind::Clone).since(asked.asked).result())) {
         Some((_, Some(Err(failure)))) => Phase::Broken(failure.why.clone()),
@@ -105,21 +107,27 @@ fn monitor(ctx: &Context<'_>, state: &mut Rebuilding, last: &mut Option<Attempt>
         Phase::Unknown if ctx.exited() => {
             // The agent starts a member's unit, and `init` that of a new server.
             let has_unit = ctx.view.config.service_unit.is_some();
-            let when = if has_unit { " only if it stays down" } else { "; the agent will not start it" };
+            let when = if has_unit {
+                " only if it stays down"
+            } else {
+                "; the agent will not start it"
+            };
             clone::waiting(format!(
                 "cloning from {donor}: mysqld has exited, which is normal at the end of a clone; \
                  hint: start mysqld on {}{when}",
                 ctx.me()
             ))
         }
-        Phase::Unknown => {
-            clone::waiting(format!("cloning from {donor}: waiting for the local MySQL server to respond"))
-        }
+        Phase::Unknown => clone::waiting(format!(
+            "cloning from {donor}: waiting for the local MySQL server to respond"
+        )),
         Phase::Running(progress) => report_progress(ctx, record, progress),
         Phase::Complete => inherit_verification(ctx, donor).unwrap_or_else(|| {
             let text = format!("the clone from {donor} is complete; resetting the cloned replication channel");
             let operation = record.operation.clone();
-            clone::waiting(text).mysql(MysqlAction::FinishClone { operation }).urgent()
+            clone::waiting(text)
+                .mysql(MysqlAction::FinishClone { operation })
+                .urgent()
         }),
         Phase::Broken(why) => handle_failure(ctx, state, last, record, &why),
     }
@@ -139,13 +147,21 @@ fn inherit_verification(ctx: &Context<'_>, donor: &str) -> Option<Outcome> {
 
     let next = verification::cloned(&topology.record, &clone)?;
     let outcome = clone::waiting(format!("the clone from {donor} is complete; recording that"));
-    Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]).urgent())
+    Some(
+        outcome
+            .write(Purpose::Members, vec![Op::set_topology(next, topology.version)])
+            .urgent(),
+    )
 }
 
 /// Hands a clone that failed at `since` over to an operator. The report ([`crate::report::agent_record`]) is
 /// delayed, because a completed clone can look failed until mysqld exits.
 fn await_operator(ctx: &Context<'_>, since: Moment, text: String) -> Outcome {
-    let reason = if retry::CLONE.is_due(since, ctx.now) { Reason::WaitingForRejoin } else { Reason::Rebuilding };
+    let reason = if retry::CLONE.is_due(since, ctx.now) {
+        Reason::WaitingForRejoin
+    } else {
+        Reason::Rebuilding
+    };
     Outcome::wait(Role::Replica, reason, text)
 }
 
@@ -156,9 +172,16 @@ fn report_progress(ctx: &Context<'_>, record: &CloneRecord, progress: &CloneProg
     };
     let megabytes = progress.status.bytes / 1_000_000;
     // The stage is empty until the first one starts.
-    let stage = if progress.status.stage.is_empty() { String::new() } else { format!("{}, ", progress.status.stage) };
+    let stage = if progress.status.stage.is_empty() {
+        String::new()
+    } else {
+        format!("{}, ", progress.status.stage)
+    };
     let attempt = describe_attempt(record.attempt);
-    let text = format!("cloning from {} ({stage}{megabytes} MB{percent}; {attempt})", record.donor);
+    let text = format!(
+        "cloning from {} ({stage}{megabytes} MB{percent}; {attempt})",
+        record.donor
+    );
     let server = ctx.server_of(&record.donor);
     let is_source = ctx.standby().is_some_and(|link| link.seed.is_some());
     let donor_is_down = !is_source && server.is_none_or(|server| !server.healthy);
@@ -184,10 +207,17 @@ fn handle_failure(
     why: &str,
 ) -> Outcome {
     let server = &ctx.view.server;
-    let failure_text = format!("the clone from {} failed ({}): {why}", record.donor, describe_attempt(record.attempt));
+    let failure_text = format!(
+        "the clone from {} failed ({}): {why}",
+        record.donor,
+        describe_attempt(record.attempt)
+    );
     let since = *state.failed_at.get_or_insert(ctx.now);
     // A new manual request resets the attempt count.
-    let new_request = server.rejoin.as_ref().filter(|request| request.clone && request.operation != record.operation);
+    let new_request = server
+        .rejoin
+        .as_ref()
+        .filter(|request| request.clone && request.operation != record.operation);
     if let Some(outcome) = handle_restored_backup(ctx, record, since, &failure_text).filter(|_| new_request.is_none()) {
         return outcome;
     }
@@ -239,7 +269,9 @@ fn handle_failure(
     // Attempts are numbered per request, and a new request supersedes the old one.
     clone::record_attempt(ctx, last, &donor, operation, next);
     let action = preconditions::clone_action(ctx, &donor, operation, from, next, dropped);
-    clone::waiting(format!("retrying from {}; {failure_text}", donor.name)).mysql(action).urgent()
+    clone::waiting(format!("retrying from {}; {failure_text}", donor.name))
+        .mysql(action)
+        .urgent()
 }
 
 /// Handles a backup restored after a failed clone. Only an operator may accept or discard it.

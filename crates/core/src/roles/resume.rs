@@ -27,19 +27,34 @@ pub(crate) fn after_outage(ctx: &Context<'_>, local: &LocalState) -> Option<Outc
     }
     // The next renewal records a pause again, if it has not expired.
     let (ttl_ms, failsafe_window_ms) = (milliseconds(ttl), milliseconds(failsafe::window(ctx)));
-    let next = Lease { ttl_ms, failsafe_window_ms, paused: None, ..next_lease(ctx)? };
+    let next = Lease {
+        ttl_ms,
+        failsafe_window_ms,
+        paused: None,
+        ..next_lease(ctx)?
+    };
     let reclaim = Op::set_topology(topology::reclaimed(&topology.record, ctx), topology.version);
     let ops = retake_ops(ctx, reclaim, own_master(ctx, topology.record.epoch)?, next);
     let text = "ZooKeeper is available again; recreating the master node in the same epoch";
-    Some(Outcome::wait(Role::Primary, Reason::Failsafe, text).write(Purpose::RecreateMaster, ops).urgent())
+    Some(
+        Outcome::wait(Role::Primary, Reason::Failsafe, text)
+            .write(Purpose::RecreateMaster, ops)
+            .urgent(),
+    )
 }
 
 /// Returns the transaction that replaces our predecessor's `master`, if any, and renews the lease. The versions ensure
 /// that no other epoch has begun (`on_topology`) and that the lease was not renewed.
 fn retake_ops(ctx: &Context<'_>, on_topology: Op, master: Master, lease: Lease) -> Vec<Op> {
     let mut ops = vec![on_topology];
-    ops.extend(ctx.predecessors_master().map(|old| Op::Delete(Path::Master, old.version)));
-    ops.extend([Op::Create(Path::Master, Record::Master(master)), write_lease(ctx, lease)]);
+    ops.extend(
+        ctx.predecessors_master()
+            .map(|old| Op::Delete(Path::Master, old.version)),
+    );
+    ops.extend([
+        Op::Create(Path::Master, Record::Master(master)),
+        write_lease(ctx, lease),
+    ]);
     ops
 }
 
@@ -57,12 +72,25 @@ pub(crate) fn after_restart(ctx: &Context<'_>) -> Option<Outcome> {
     let refused =
         ctx.facts().is_none() && matches!(ctx.view.server.health, Health::Unreachable { .. } | Health::Slow { .. });
     let new_master = match refused {
-        true => master_of(&ctx.view.config, topology.record.epoch, master.record.server_uuid.clone()),
+        true => master_of(
+            &ctx.view.config,
+            topology.record.epoch,
+            master.record.server_uuid.clone(),
+        ),
         false => own_master(ctx, topology.record.epoch)?,
     };
-    let ops = retake_ops(ctx, Op::Check(Path::Topology, topology.version), new_master, next_lease(ctx)?);
+    let ops = retake_ops(
+        ctx,
+        Op::Check(Path::Topology, topology.version),
+        new_master,
+        next_lease(ctx)?,
+    );
     let text = "taking over the lease from this agent's previous session";
-    Some(Outcome::wait(Role::Primary, Reason::AgentRestarted, text).write(Purpose::TakeOver, ops).urgent())
+    Some(
+        Outcome::wait(Role::Primary, Reason::AgentRestarted, text)
+            .write(Purpose::TakeOver, ops)
+            .urgent(),
+    )
 }
 
 /// Recreates `master` after a session loss, while a pause keeps our lease valid.
@@ -76,7 +104,16 @@ pub(crate) fn during_pause(ctx: &Context<'_>) -> Option<Outcome> {
         return None;
     }
     let master = own_master(ctx, topology.record.epoch)?;
-    let ops = retake_ops(ctx, Op::Check(Path::Topology, topology.version), master, next_lease(ctx)?);
+    let ops = retake_ops(
+        ctx,
+        Op::Check(Path::Topology, topology.version),
+        master,
+        next_lease(ctx)?,
+    );
     let text = "paused: recreating the master node after losing the ZooKeeper session";
-    Some(Outcome::wait(Role::Primary, Reason::Paused, text).write(Purpose::TakeOver, ops).urgent())
+    Some(
+        Outcome::wait(Role::Primary, Reason::Paused, text)
+            .write(Purpose::TakeOver, ops)
+            .urgent(),
+    )
 }

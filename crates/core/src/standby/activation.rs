@@ -35,8 +35,14 @@ pub(crate) fn check<'a>(ctx: &Context<'a>, term: Term<'_>, link: &Link) -> Optio
         None => {
             let is_caught_up = caught_up(ctx, link, ctx.view.server.remote.offer(link)?);
             let detail = |it: &Outcome| format!("no cluster is active; {}", it.detail);
-            let outage = |it: Outcome| Outcome { detail: detail(&it), needs_operator: true, ..it };
-            is_caught_up.and_then(|()| approved(ctx, |why| wait(&why))).map_err(outage)
+            let outage = |it: Outcome| Outcome {
+                detail: detail(&it),
+                needs_operator: true,
+                ..it
+            };
+            is_caught_up
+                .and_then(|()| approved(ctx, |why| wait(&why)))
+                .map_err(outage)
         }
     };
     Some(approved.map(|_approved| Takeover { request, _approved }))
@@ -48,7 +54,9 @@ fn approved(ctx: &Context<'_>, vetoed: impl FnOnce(String) -> Outcome) -> Checke
     match pre_promote::for_takeover(ctx) {
         PrePromoteState::Approved(approved) => Ok(approved),
         PrePromoteState::Pending => Err(wait("waiting for hooks.pre_promote")),
-        PrePromoteState::Refused(why) => Err(vetoed(format!("hooks.pre_promote on {me} refused the promotion: {why}"))),
+        PrePromoteState::Refused(why) => Err(vetoed(format!(
+            "hooks.pre_promote on {me} refused the promotion: {why}"
+        ))),
     }
 }
 
@@ -60,26 +68,48 @@ fn wait(text: &str) -> Outcome {
 fn requested(ctx: &Context<'_>, term: Term<'_>, link: &Link, node: &Versioned<SwitchoverRequest>) -> Checked<Approved> {
     let (request, remote) = (&node.record, &ctx.view.server.remote);
     let refuse = |detail: String| {
-        let outcome = Outcome::wait(Role::Replica, Reason::SwitchoverRefused, format!("not taking over: {detail}"));
-        let record = Record::Switchover(SwitchoverRequest { progress: Progress::Refused, detail, ..request.clone() });
-        outcome.write(Purpose::Progress, vec![Op::Set(Path::Switchover, record, node.version)]).urgent()
+        let outcome = Outcome::wait(
+            Role::Replica,
+            Reason::SwitchoverRefused,
+            format!("not taking over: {detail}"),
+        );
+        let record = Record::Switchover(SwitchoverRequest {
+            progress: Progress::Refused,
+            detail,
+            ..request.clone()
+        });
+        outcome
+            .write(Purpose::Progress, vec![Op::Set(Path::Switchover, record, node.version)])
+            .urgent()
     };
     // The cluster may have been active when the request was made.
     if request.epoch != term.topology.record.epoch || (link.remote.is_cluster() && !request.force) {
         return Err(refuse("the cluster has changed since the request was made".to_owned()));
     }
     // Only a later report counts, because the record of a dead primary lasts until its session expires.
-    let (since, reported) = (node.first_seen, remote.agent.as_ref().map(|agent| agent.first_seen).or(remote.read_at));
+    let (since, reported) = (
+        node.first_seen,
+        remote.agent.as_ref().map(|agent| agent.first_seen).or(remote.read_at),
+    );
     let caught_up = || match remote.head.as_ref().filter(|_| reported > Some(since)) {
         Some(head) if head.writable => Err(refuse(format!("{} is writable", link.remote))),
         _ if request.force && !source_must_ask(ctx, link, node) => {
             let seconds = link.grace().as_secs();
-            Err(wait(&format!("waiting {seconds} s, after which {} enables no writes without asking", link.remote)))
+            Err(wait(&format!(
+                "waiting {seconds} s, after which {} enables no writes without asking",
+                link.remote
+            )))
         }
         _ if request.force => upstream::stopped(ctx, since).map(drop).map_err(|action| {
-            let hint = format!("fix that, or discard the relay log with RESET REPLICA ALL on {}", ctx.me());
+            let hint = format!(
+                "fix that, or discard the relay log with RESET REPLICA ALL on {}",
+                ctx.me()
+            );
             let has_retried = ctx.attempts(MysqlKind::StartApplier).since(since).has_returned();
-            match ctx.channel().filter(|channel| has_retried && !channel.sql_error.is_empty()) {
+            match ctx
+                .channel()
+                .filter(|channel| has_retried && !channel.sql_error.is_empty())
+            {
                 Some(channel) => refuse(format!("{}; hint: {hint}", channel.sql_error)),
                 None => wait("applying the relay log").mysql(action).exclusive(),
             }
@@ -93,7 +123,9 @@ fn requested(ctx: &Context<'_>, term: Term<'_>, link: &Link, node: &Versioned<Sw
     if ctx.now < since + Duration::from_millis(request.timeout_ms) {
         return checked;
     }
-    Err(refuse(checked.err().map_or("timed out".to_owned(), |it| format!("timed out {}", it.detail))))
+    Err(refuse(checked.err().map_or("timed out".to_owned(), |it| {
+        format!("timed out {}", it.detail)
+    })))
 }
 
 /// Returns whether a source that has had no writable primary since the request can enable no writes without our answer.
@@ -117,14 +149,23 @@ fn caught_up(ctx: &Context<'_>, link: &Link, final_set: &GtidSet) -> Checked<()>
         return Ok(());
     }
     // A change of source needs the executor.
-    let action = MysqlAction::WaitApplied { set: final_set.clone(), limit: WAIT_SLICE };
-    let action = upstream::follow(ctx, link).is_none().then_some(action).filter(|_| upstream::is_connected(ctx));
+    let action = MysqlAction::WaitApplied {
+        set: final_set.clone(),
+        limit: WAIT_SLICE,
+    };
+    let action = upstream::follow(ctx, link)
+        .is_none()
+        .then_some(action)
+        .filter(|_| upstream::is_connected(ctx));
     Err(wait("waiting for the source's last transactions").maybe_mysql(action))
 }
 
 /// Makes `next` the topology of the active side.
 pub(crate) fn activate(ctx: &Context<'_>, next: &mut Topology, _: &Takeover<'_>) {
-    next.link = next.link.as_ref().map(|link| sides::activated(link, ctx.view.server.remote.counterpart(link)));
+    next.link = next
+        .link
+        .as_ref()
+        .map(|link| sides::activated(link, ctx.view.server.remote.counterpart(link)));
     let durability = &mut next.durability;
     if durability.mode == DurabilityMode::Standby {
         let has_enough = durability.is_enough(acknowledging_members(ctx, durability).count());

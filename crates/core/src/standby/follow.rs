@@ -39,34 +39,68 @@ const CLONE: &str = "add --clone to REPLACE ALL DATA of this cluster";
 /// # Errors
 /// Why the operator has to decide, or cannot have what was `asked`.
 pub fn choose(sides: &Sides<'_>, topology: &Topology, asked: Option<Data>) -> Result<Data, String> {
-    let servers: Vec<&ServerRecord> = sides.own.agents.values().filter_map(|it| it.record.server.as_ref()).collect();
+    let servers: Vec<&ServerRecord> = sides
+        .own
+        .agents
+        .values()
+        .filter_map(|it| it.record.server.as_ref())
+        .collect();
     let union = |of: fn(&ServerRecord) -> GtidSet| servers.iter().fold(GtidSet::new(), |all, it| all.union(&of(it)));
     let link = topology.standby();
-    let known = link.and_then(|link| link.local.clone()).unwrap_or_default().union(&union(|it| it.no_ops.clone()));
+    let known = link
+        .and_then(|link| link.local.clone())
+        .unwrap_or_default()
+        .union(&union(|it| it.no_ops.clone()));
     let executed = union(|it| it.executed.clone());
     let extra = executed.subtract(&known).subtract(&sides.source.executed);
     let saved = union(|it| match &it.divergence {
         Some(divergence) if divergence.whole => it.errant.clone(),
-        divergence => divergence.as_ref().map(|it| it.unacknowledged.clone()).unwrap_or_default(),
+        divergence => divergence
+            .as_ref()
+            .map(|it| it.unacknowledged.clone())
+            .unwrap_or_default(),
     });
-    let server = |name: &String| sides.own.agents.get(name)?.record.server.as_ref().filter(|server| server.healthy);
+    let server = |name: &String| {
+        sides
+            .own
+            .agents
+            .get(name)?
+            .record
+            .server
+            .as_ref()
+            .filter(|server| server.healthy)
+    };
     let is_complete = topology.members.keys().all(|name| server(name).is_some());
-    let purged = servers.iter().fold(GtidSet::new(), |all, it| all.union(&sides.source.purged.subtract(&it.executed)));
+    let purged = servers.iter().fold(GtidSet::new(), |all, it| {
+        all.union(&sides.source.purged.subtract(&it.executed))
+    });
     let has_logs = purged.is_empty();
     let is_seeding = link.is_some_and(|link| link.seed.is_some());
-    let has_diverged =
-        link.is_some() && topology.primary.as_ref().and_then(server).is_some_and(|it| !it.errant.is_empty());
+    let has_diverged = link.is_some()
+        && topology
+            .primary
+            .as_ref()
+            .and_then(server)
+            .is_some_and(|it| !it.errant.is_empty());
     let data = match asked {
         Some(Data::Keep) if has_diverged || is_seeding => {
-            return Err(format!("this cluster's data is not a copy of the source's; hint: {CLONE}"));
+            return Err(format!(
+                "this cluster's data is not a copy of the source's; hint: {CLONE}"
+            ));
         }
         Some(data) => data,
         None if is_seeding => Data::Replace,
         None if link.is_some() && !has_diverged => Data::Continue,
-        None if !is_complete => return Err(format!("a member is down, and may have more; hint: start it, or {CLONE}")),
+        None if !is_complete => {
+            return Err(format!(
+                "a member is down, and may have more; hint: start it, or {CLONE}"
+            ));
+        }
         None if has_diverged && saved.contains(&extra) => Data::Replace,
         None if has_diverged => {
-            return Err(format!("its extra transactions are not all saved; hint: wait, or {CLONE}"));
+            return Err(format!(
+                "its extra transactions are not all saved; hint: wait, or {CLONE}"
+            ));
         }
         None if sides.is_empty && sides.clone.is_err() && has_logs => Data::Keep,
         None if sides.is_empty => Data::Replace,
@@ -91,7 +125,9 @@ pub fn choose(sides: &Sides<'_>, topology: &Topology, asked: Option<Data>) -> Re
 /// clone it.
 pub fn following(topology: &Topology, mut link: Link, data: Data, seed: &str, now: Wall) -> Topology {
     let before = topology.standby().filter(|_| data == Data::Continue);
-    link.local = before.map_or((data == Data::Replace).then(GtidSet::new), |before| before.local.clone());
+    link.local = before.map_or((data == Data::Replace).then(GtidSet::new), |before| {
+        before.local.clone()
+    });
     // What is known about the data holds only for one source.
     let same = before.filter(|before| before.id == link.id || before.remote == link.remote);
     match same {
@@ -99,13 +135,22 @@ pub fn following(topology: &Topology, mut link: Link, data: Data, seed: &str, no
         None => link.unverified = (data != Data::Replace).then(|| "it is not a clone".into()),
     }
     let verification = same.map(|_| topology.verification.clone()).unwrap_or_default();
-    let topology = &Topology { verification, ..topology.clone() };
+    let topology = &Topology {
+        verification,
+        ..topology.clone()
+    };
     if data != Data::Replace {
         return sides::as_standby(topology, link, Reason::Standby, now);
     }
-    link.discarded = topology.members.values().map(|member| member.server_uuid.clone()).collect();
+    link.discarded = topology
+        .members
+        .values()
+        .map(|member| member.server_uuid.clone())
+        .collect();
     link.seed = Some(seed.to_owned());
-    let Durability { mode, sync_replicas, .. } = topology.durability;
+    let Durability {
+        mode, sync_replicas, ..
+    } = topology.durability;
     // A new epoch ends the lease, and everything that refers to the old data.
     let mut next = Topology {
         epoch: topology.epoch + 1,
@@ -115,10 +160,15 @@ pub fn following(topology: &Topology, mut link: Link, data: Data, seed: &str, no
         kept_since: None,
         lost: GtidSet::new(),
         detached: &topology.detached | &link.discarded,
-        durability: Durability::without_members(DurabilitySettings { durability: mode, sync_replicas }),
+        durability: Durability::without_members(DurabilitySettings {
+            durability: mode,
+            sync_replicas,
+        }),
         ..topology.clone()
     };
-    next.members.values_mut().for_each(|member| member.state = MemberState::Na);
+    next.members
+        .values_mut()
+        .for_each(|member| member.state = MemberState::Na);
     sides::as_standby(&next, link, Reason::Standby, now)
 }
 
@@ -128,8 +178,14 @@ pub fn without_seed(topology: &Topology) -> Option<Topology> {
     let mut next = topology.clone();
     let link = next.link.as_mut()?;
     let seed = link.seed.take()?;
-    let is_seed = |uuid: &String| topology.members.get(&seed).is_some_and(|member| member.server_uuid == *uuid);
-    next.detached.retain(|uuid| !link.discarded.contains(uuid) || is_seed(uuid));
+    let is_seed = |uuid: &String| {
+        topology
+            .members
+            .get(&seed)
+            .is_some_and(|member| member.server_uuid == *uuid)
+    };
+    next.detached
+        .retain(|uuid| !link.discarded.contains(uuid) || is_seed(uuid));
     (link.discarded, link.local) = (Default::default(), None);
     link.unverified = Some("its clone was given up".to_owned());
     Some(next)

@@ -27,22 +27,35 @@ impl SourceSamples {
         if !applies(ctx) {
             return *self = Self::default();
         }
-        let (remote, last) = (&ctx.view.server.remote, self.pending.back().map(|(at, _)| *at).or(self.applied));
-        if let Some((at, head)) = remote.read_at.zip(remote.head.as_ref()).filter(|(at, _)| Some(*at) > last) {
+        let (remote, last) = (
+            &ctx.view.server.remote,
+            self.pending.back().map(|(at, _)| *at).or(self.applied),
+        );
+        if let Some((at, head)) = remote
+            .read_at
+            .zip(remote.head.as_ref())
+            .filter(|(at, _)| Some(*at) > last)
+        {
             if self.pending.len() >= MAX_SAMPLES {
                 self.pending = std::mem::take(&mut self.pending).into_iter().step_by(2).collect();
             }
             self.pending.push_back((at, head.executed.clone()));
         }
         let Some(facts) = ctx.facts() else { return };
-        while self.pending.front().is_some_and(|(_, set)| facts.executed.contains(set)) {
+        while self
+            .pending
+            .front()
+            .is_some_and(|(_, set)| facts.executed.contains(set))
+        {
             self.applied = self.pending.pop_front().map(|(at, _)| at);
         }
     }
 
     /// Returns how long ago the source had no more than the local server has now. `None` if that is unknown.
     pub(crate) fn lag(&self, now: Moment) -> Option<Duration> {
-        self.applied.map(|at| now.since(at)).map(|age| if age <= CURRENT { Duration::ZERO } else { age })
+        self.applied
+            .map(|at| now.since(at))
+            .map(|age| if age <= CURRENT { Duration::ZERO } else { age })
     }
 }
 

@@ -33,22 +33,43 @@ pub(crate) fn of_holder(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -
     } else if !link.standby {
         let (topology, remote) = (&ctx.topology()?.record, &ctx.view.server.remote);
         let problem = writes_after_cut_over(topology, &ctx.facts()?.executed, remote);
-        return Some(LinkReport { lag_ms: None, problem, obstacle: remote.error.clone() });
+        return Some(LinkReport {
+            lag_ms: None,
+            problem,
+            obstacle: remote.error.clone(),
+        });
     }
     let problem = problem(ctx, link);
-    let obstacle = problem.clone().or_else(|| ineligible(ctx)).or_else(|| obstacle(ctx, link, lag));
-    Some(LinkReport { lag_ms: lag.map(milliseconds), problem, obstacle })
+    let obstacle = problem
+        .clone()
+        .or_else(|| ineligible(ctx))
+        .or_else(|| obstacle(ctx, link, lag));
+    Some(LinkReport {
+        lag_ms: lag.map(milliseconds),
+        problem,
+        obstacle,
+    })
 }
 
 /// Reports what the replaced outside server has committed beyond `executed`, or that it is writable. `read_only` does
 /// not stop an administrator.
 pub fn writes_after_cut_over(topology: &Topology, executed: &GtidSet, remote: &RemoteView) -> Option<String> {
-    let (head, name, members) = (remote.head.as_ref()?, &topology.link.as_ref()?.remote, topology.members.values());
+    let (head, name, members) = (
+        remote.head.as_ref()?,
+        &topology.link.as_ref()?.remote,
+        topology.members.values(),
+    );
     // As our replica, it can have a member's transactions before our own reading does.
-    let extra = members.fold(head.executed.subtract(executed), |set, it| set.of_others(&it.server_uuid));
+    let extra = members.fold(head.executed.subtract(executed), |set, it| {
+        set.of_others(&it.server_uuid)
+    });
     let what = match extra.count() {
         0 => (head.writable && remote.error.is_none()).then(|| "is writable again".to_owned())?,
-        count => format!("has {} that this cluster lacks ({})", plural(count, "transaction"), extra.first_intervals(3)),
+        count => format!(
+            "has {} that this cluster lacks ({})",
+            plural(count, "transaction"),
+            extra.first_intervals(3)
+        ),
     };
     Some(format!(
         "the old {name} {what} after the cut-over; hint: stop whatever writes there, and repeat its writes here; hint: \
@@ -60,17 +81,32 @@ pub fn writes_after_cut_over(topology: &Topology, executed: &GtidSet, remote: &R
 pub(crate) fn of_standby(ctx: &Context<'_>, link: &Link) -> LinkReport {
     const HINT: &str = "run 'mysql-ha-agent standby follow' there, or 'standby remove' here";
     let remote = &ctx.view.server.remote;
-    let leader = remote.agent.as_ref().filter(|agent| ctx.now.since(agent.first_seen) < MAX_REPORT_AGE);
-    match (leader.and_then(|agent| agent.record.link.as_ref()), remote.counterpart(link)) {
+    let leader = remote
+        .agent
+        .as_ref()
+        .filter(|agent| ctx.now.since(agent.first_seen) < MAX_REPORT_AGE);
+    match (
+        leader.and_then(|agent| agent.record.link.as_ref()),
+        remote.counterpart(link),
+    ) {
         _ if !remote.is_within(MAX_REPORT_AGE, ctx.now) => LinkReport::broken(describe_silence(ctx, link)),
         (_, None) => LinkReport::broken(format!("{} has no link to this cluster; hint: {HINT}", link.remote)),
         (Some(report), _) => report.clone(),
-        _ => LinkReport::broken(format!("{} has no working leader; hint: run 'status' there", link.remote)),
+        _ => LinkReport::broken(format!(
+            "{} has no working leader; hint: run 'status' there",
+            link.remote
+        )),
     }
 }
 
 fn describe_silence(ctx: &Context<'_>, link: &Link) -> String {
-    let why = ctx.view.server.remote.error.as_deref().unwrap_or("it has not answered yet");
+    let why = ctx
+        .view
+        .server
+        .remote
+        .error
+        .as_deref()
+        .unwrap_or("it has not answered yet");
     format!("cannot read {}: {why}", link.remote)
 }
 
@@ -78,7 +114,9 @@ fn describe_silence(ctx: &Context<'_>, link: &Link) -> String {
 pub(crate) fn problem(ctx: &Context<'_>, link: &Link) -> Option<String> {
     let (server, remote, name) = (&ctx.view.server, &ctx.view.server.remote, &link.remote);
     if !server.errant.is_empty() {
-        let saved = errant::examined(ctx).map(|examined| format!("; {}", examined.text())).unwrap_or_default();
+        let saved = errant::examined(ctx)
+            .map(|examined| format!("; {}", examined.text()))
+            .unwrap_or_default();
         return Some(format!(
             "the standby has diverged from {name}: {} on {}{saved}; hint: run 'mysql-ha-agent standby follow' on the \
              standby, which replaces its data with a clone",
@@ -94,15 +132,26 @@ pub(crate) fn problem(ctx: &Context<'_>, link: &Link) -> Option<String> {
     }
     if !remote.is_within(MAX_SILENCE, ctx.now) && remote.error.is_some() {
         let silence = describe_silence(ctx, link);
-        return Some(format!("{silence}; hint: if it is lost, see 'mysql-ha-agent standby promote --dry-run'"));
+        return Some(format!(
+            "{silence}; hint: if it is lost, see 'mysql-ha-agent standby promote --dry-run'"
+        ));
     }
     let is_known = remote.counterpart(link).is_some_and(|other| other.remote.is_cluster());
     if name.is_cluster() && remote.read_at.is_some() && !is_known {
         let hint = "run 'mysql-ha-agent standby follow'";
-        return Some(format!("{name} does not know this standby, and would not ask it after an outage; hint: {hint}"));
+        return Some(format!(
+            "{name} does not know this standby, and would not ask it after an outage; hint: {hint}"
+        ));
     }
-    let failure = ctx.attempts(MysqlKind::FollowSource).failure().map(|failure| failure.why.clone());
-    let why = ctx.channel().and_then(describe_error).or(failure).filter(|_| !upstream::is_connected(ctx));
+    let failure = ctx
+        .attempts(MysqlKind::FollowSource)
+        .failure()
+        .map(|failure| failure.why.clone());
+    let why = ctx
+        .channel()
+        .and_then(describe_error)
+        .or(failure)
+        .filter(|_| !upstream::is_connected(ctx));
     let why = why.map(|why| format!("not replicating from {name}: {why}"));
     upstream::shared_server_id(&ctx.view.snapshot, &remote.server_ids).or(why)
 }
@@ -110,45 +159,75 @@ pub(crate) fn problem(ctx: &Context<'_>, link: &Link) -> Option<String> {
 fn describe_error(channel: &Channel) -> Option<String> {
     const CLONE: &str = "run 'mysql-ha-agent standby follow --clone' on the standby, which replaces its data";
     let (error, hint) = match channel {
-        _ if !channel.sql_running && !channel.sql_error.is_empty() => {
-            (&channel.sql_error, format!("fix the cause and run START REPLICA on the leader, or {CLONE}"))
-        }
-        _ if channel.is_purged() => (&channel.io_error, format!("it has purged binary logs that are needed; {CLONE}")),
+        _ if !channel.sql_running && !channel.sql_error.is_empty() => (
+            &channel.sql_error,
+            format!("fix the cause and run START REPLICA on the leader, or {CLONE}"),
+        ),
+        _ if channel.is_purged() => (
+            &channel.io_error,
+            format!("it has purged binary logs that are needed; {CLONE}"),
+        ),
         _ if channel.io == IoThread::Yes || channel.io_error.is_empty() => return None,
-        _ if channel.is_refused() => {
-            (&channel.io_error, format!("give '{}' on the source the password in mysql.replication", channel.user))
-        }
-        _ => (&channel.io_error, "check the source, and the network between the sites".to_owned()),
+        _ if channel.is_refused() => (
+            &channel.io_error,
+            format!(
+                "give '{}' on the source the password in mysql.replication",
+                channel.user
+            ),
+        ),
+        _ => (
+            &channel.io_error,
+            "check the source, and the network between the sites".to_owned(),
+        ),
     };
     Some(format!("{error}; hint: {hint}"))
 }
 
 /// Returns why the leader must not take over, although it may have every GTID.
 pub(super) fn ineligible(ctx: &Context<'_>) -> Option<String> {
-    let Some(server) = ctx.server_of(ctx.me()) else { return Some("the leader has not reported yet".to_owned()) };
+    let Some(server) = ctx.server_of(ctx.me()) else {
+        return Some("the leader has not reported yet".to_owned());
+    };
     let filters = (!server.filters.is_empty() || server.filtered.is_some() || server.lacks_rows)
         .then(|| "it may lack rows; hint: remove any replication filter, and run 'standby follow --clone'".to_owned());
-    let why = filters.or(server.ineligible.first().map(|it| server.blocked.as_ref().unwrap_or(&it.why).clone()));
-    why.map(|why| format!("{} cannot be promoted: {why}", ctx.me())).or(trust::doubt(&ctx.topology()?.record, ctx.me()))
+    let why = filters.or(server
+        .ineligible
+        .first()
+        .map(|it| server.blocked.as_ref().unwrap_or(&it.why).clone()));
+    why.map(|why| format!("{} cannot be promoted: {why}", ctx.me()))
+        .or(trust::doubt(&ctx.topology()?.record, ctx.me()))
 }
 
 /// Returns why a standby whose link has no problem could not take over without a long wait.
 fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<String> {
-    let (durability, remote, name) = (&ctx.topology()?.record.durability, &ctx.view.server.remote, &link.remote);
+    let (durability, remote, name) = (
+        &ctx.topology()?.record.durability,
+        &ctx.view.server.remote,
+        &link.remote,
+    );
     let head = upstream::source(ctx, link).filter(|_| remote.is_within(MAX_REPORT_AGE, ctx.now));
-    let Some((head, local)) = head.zip(link.local.as_ref()) else { return Some(format!("{name} has no primary")) };
+    let Some((head, local)) = head.zip(link.local.as_ref()) else {
+        return Some(format!("{name} has no primary"));
+    };
     let Some(facts) = ctx.facts().filter(|_| ctx.healthy() && upstream::is_connected(ctx)) else {
         return Some(format!("the leader is not connected to {name}"));
     };
     let source = remote.agent.as_ref().map(|agent| &agent.record);
     let filters = source.and_then(|agent| Some(&agent.server.as_ref()?.log_filters));
     if let Some(filters) = filters.filter(|filters| !filters.is_empty() && **filters != facts.log_filters) {
-        return Some(format!("{name} does not log all writes ({}); hint: remove that filter", filters.join(", ")));
+        return Some(format!(
+            "{name} does not log all writes ({}); hint: remove that filter",
+            filters.join(", ")
+        ));
     } else if let Some(found) = source.and_then(rehearsals::local_obstacle) {
         return Some(found.why);
     }
     let applier = ", in the leader's applier; hint: look for a lock or a long statement in its SHOW PROCESSLIST";
-    let cause = if facts.executed.contains(&facts.received()) { "" } else { applier };
+    let cause = if facts.executed.contains(&facts.received()) {
+        ""
+    } else {
+        applier
+    };
     let is_handing_over = !name.is_cluster() || remote.pending(false).is_some() || remote.offer(link).is_some();
     match lag {
         _ if !head.writable && !is_handing_over => return Some(format!("the primary of {name} is read-only")),
@@ -159,9 +238,14 @@ fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<Str
         None => return Some("the standby's lag is not known yet".to_owned()),
     }
     if name.is_cluster() && !head.executed.contains(local) {
-        return Some(format!("{name} has yet to receive the GTIDs that the standby had before the link"));
+        return Some(format!(
+            "{name} has yet to receive the GTIDs that the standby had before the link"
+        ));
     }
     let count = acknowledging_members(ctx, durability).count();
-    let why = format!("{count} of {} required replicas of the standby could acknowledge", durability.ack_count());
+    let why = format!(
+        "{count} of {} required replicas of the standby could acknowledge",
+        durability.ack_count()
+    );
     (durability.has_sync_set() && !durability.is_enough(count)).then_some(why)
 }

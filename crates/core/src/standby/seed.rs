@@ -18,7 +18,10 @@ pub(crate) fn step(ctx: &Context<'_>, attempt: &mut Option<Attempt>) -> Option<O
     let Some(facts) = ctx.facts().filter(|_| ctx.healthy()) else {
         return Some(clone::waiting("waiting for the local MySQL server to respond"));
     };
-    let (server, operation) = (&ctx.view.server, format!("standby-{}-{}", topology.created, topology.record.epoch));
+    let (server, operation) = (
+        &ctx.view.server,
+        format!("standby-{}-{}", topology.created, topology.record.epoch),
+    );
     let preparing = |text| clone::waiting(format!("preparing to clone: {text}"));
     if let Some(ops) = quorum::withdraw_ops(ctx) {
         return Some(preparing("withdrawing this server's vote").write(Purpose::Withdraw, ops));
@@ -31,7 +34,10 @@ pub(crate) fn step(ctx: &Context<'_>, attempt: &mut Option<Attempt>) -> Option<O
     }
     // The request ends before `topology` shows that, and the server may have kept its UUID.
     let result = server.rejoined.as_ref().filter(|result| result.operation == operation);
-    let has_cloned = server.rejoin.as_ref().is_some_and(|request| request.operation == operation)
+    let has_cloned = server
+        .rejoin
+        .as_ref()
+        .is_some_and(|request| request.operation == operation)
         || result.is_some_and(|result| result.done);
     if has_cloned || !link.discarded.contains(&facts.server_uuid) {
         let mut next = topology.record.clone();
@@ -44,11 +50,16 @@ pub(crate) fn step(ctx: &Context<'_>, attempt: &mut Option<Attempt>) -> Option<O
         return Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]));
     }
     if let Some(failed) = result {
-        let text = format!("{}; hint: fix the cause, and run 'mysql-ha-agent standby follow' again", failed.detail);
+        let text = format!(
+            "{}; hint: fix the cause, and run 'mysql-ha-agent standby follow' again",
+            failed.detail
+        );
         return Some(Outcome::wait(Role::Replica, Reason::WaitingForRejoin, text));
     }
-    Some(match preconditions::donor(ctx, None, clone::failed_donor(ctx, attempt.as_ref())) {
-        Ok(donor) => clone::start(ctx, attempt, &donor, &operation, None),
-        Err(why) => clone::waiting(format!("cannot clone yet: {why}")),
-    })
+    Some(
+        match preconditions::donor(ctx, None, clone::failed_donor(ctx, attempt.as_ref())) {
+            Ok(donor) => clone::start(ctx, attempt, &donor, &operation, None),
+            Err(why) => clone::waiting(format!("cannot clone yet: {why}")),
+        },
+    )
 }

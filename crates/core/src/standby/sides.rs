@@ -14,7 +14,11 @@ use crate::verification::unverified;
 /// Returns our side after a look at the `other`. `None` if it stays as it is.
 pub fn after_reading(own: &Link, other: &Link) -> Option<Link> {
     // The generation of an offer is taken only together with the writes.
-    let generation = if other.standby { own.generation } else { own.generation.max(other.generation) };
+    let generation = if other.standby {
+        own.generation
+    } else {
+        own.generation.max(other.generation)
+    };
     if own.is_superseded_by(other) {
         return Some(own.with_role(generation, true));
     }
@@ -36,14 +40,23 @@ pub fn offering(own: &Link, final_set: GtidSet) -> Link {
 pub fn activated(own: &Link, other: Option<&Link>) -> Link {
     let generation = match other {
         Some(other) if own.offer(other).is_some() => other.generation,
-        _ => own.generation.max(other.map_or(0, |other| other.generation)).saturating_add(1),
+        _ => own
+            .generation
+            .max(other.map_or(0, |other| other.generation))
+            .saturating_add(1),
     };
     own.with_role(generation, false)
 }
 
 /// Returns `topology` as a standby with this side of a link. A primary stays on as the leader.
 pub fn as_standby(topology: &Topology, link: Link, reason: Reason, since: Wall) -> Topology {
-    let mut next = Topology { link: Some(link), reason, since, draining: false, ..topology.clone() };
+    let mut next = Topology {
+        link: Some(link),
+        reason,
+        since,
+        draining: false,
+        ..topology.clone()
+    };
     next.durability.stand_by();
     // The members are compared with the source from now on.
     if let Some(why) = next.unverified.take()
@@ -62,14 +75,27 @@ pub(crate) fn record(ctx: &Context<'_>) -> Option<Outcome> {
     let (topology, own) = (ctx.topology()?, ctx.link()?);
     let link = after_reading(own, ctx.view.server.remote.counterpart(own)?).or_else(|| challenged(ctx, own))?;
     if own.standby == link.standby {
-        let next = Topology { link: Some(link), ..topology.record.clone() };
+        let next = Topology {
+            link: Some(link),
+            ..topology.record.clone()
+        };
         let outcome = Outcome::wait(Role::Replica, Reason::Standby, format!("{} is taking over", own.remote));
         return Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]));
     }
-    let text = format!("{} was promoted in place of this cluster, which is now its standby", own.remote);
+    let text = format!(
+        "{} was promoted in place of this cluster, which is now its standby",
+        own.remote
+    );
     let next = as_standby(&topology.record, link, Reason::Superseded, ctx.view.wall.clone());
-    let ops = vec![Op::set_topology(next, topology.version), incident(ctx, Reason::Superseded, ctx.me(), text.clone())];
-    Some(Outcome::wait(Role::Replica, Reason::Superseded, text).write(Purpose::Members, ops).urgent())
+    let ops = vec![
+        Op::set_topology(next, topology.version),
+        incident(ctx, Reason::Superseded, ctx.me(), text.clone()),
+    ];
+    Some(
+        Outcome::wait(Role::Replica, Reason::Superseded, text)
+            .write(Purpose::Members, ops)
+            .urgent(),
+    )
 }
 
 /// Returns our side with the standby's forced promotion recorded, which then need not wait. No agent may be about to
@@ -91,9 +117,14 @@ pub(crate) fn maintained(ctx: &Context<'_>, topology: &Topology) -> Option<Topol
         link.servers.clone_from(&remote.addresses);
     }
     // Only a reading of a fenced server has all of its own transactions.
-    let facts = ctx.facts().filter(|facts| facts.super_read_only && ctx.read_since_fence());
+    let facts = ctx
+        .facts()
+        .filter(|facts| facts.super_read_only && ctx.read_since_fence());
     if let Some((facts, head)) = facts.zip(remote.head.as_ref()).filter(|_| link.local.is_none()) {
         link.local = Some(facts.executed.subtract(&head.executed));
     }
-    (topology.link.as_ref() != Some(&link)).then(|| Topology { link: Some(link), ..topology.clone() })
+    (topology.link.as_ref() != Some(&link)).then(|| Topology {
+        link: Some(link),
+        ..topology.clone()
+    })
 }

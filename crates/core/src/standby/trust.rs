@@ -17,7 +17,10 @@ use crate::verification::{self, unverified};
 pub fn doubt(topology: &Topology, leader: &str) -> Option<String> {
     topology.standby()?;
     let why = unverified::reason(topology, leader);
-    let differing = topology.members.keys().find_map(|name| Some(verification::finding(topology, name)?.on(name)));
+    let differing = topology
+        .members
+        .keys()
+        .find_map(|name| Some(verification::finding(topology, name)?.on(name)));
     let hint = "run 'mysql-ha-agent verify' on the standby";
     let unverified = why.map(|why| format!("the standby's data is not verified, and {why}; hint: {hint}"));
     differing.map(String::from).or(unverified)
@@ -27,7 +30,9 @@ pub fn doubt(topology: &Topology, leader: &str) -> Option<String> {
 fn report<'a>(ctx: &Context<'a>, uuid: &str) -> Option<(&'a Topology, &'a Versioned<AgentRecord>)> {
     let has_uuid = |agent: &&Versioned<AgentRecord>| agent.record.server.iter().any(|it| it.server_uuid == uuid);
     let sides = [&ctx.view.server.remote.cluster, &ctx.view.snapshot];
-    sides.into_iter().find_map(|side| side.topology.record().zip(side.agents.values().find(has_uuid)))
+    sides
+        .into_iter()
+        .find_map(|side| side.topology.record().zip(side.agents.values().find(has_uuid)))
 }
 
 /// Returns why a running feeder of the other side may not have passed all of `final_set` on. A defect shows only in a
@@ -36,10 +41,20 @@ pub(crate) fn unproven_feeder(ctx: &Context<'_>, final_set: &GtidSet) -> Option<
     ctx.view.server.remote.link.as_ref()?.feeders.iter().find_map(|uuid| {
         let Some((topology, Versioned { record, .. })) = report(ctx, uuid) else {
             // A member that was lost before this switchover is no longer `Read`.
-            let (name, member) = ctx.topology()?.record.members.iter().find(|(_, it)| it.server_uuid == *uuid)?;
+            let (name, member) = ctx
+                .topology()?
+                .record
+                .members
+                .iter()
+                .find(|(_, it)| it.server_uuid == *uuid)?;
             return (member.state == MemberState::Read).then(|| format!("{name}, which feeds the standby, is silent"));
         };
-        let is_behind = !record.server.as_ref().filter(|server| server.healthy)?.executed.contains(final_set);
+        let is_behind = !record
+            .server
+            .as_ref()
+            .filter(|server| server.healthy)?
+            .executed
+            .contains(final_set);
         let why = feeders::defect(topology, record).or(is_behind.then_some("has not reported the last transactions"));
         Some(format!("{}, which feeds the standby, {}", record.name, why?))
     })
@@ -53,12 +68,16 @@ fn source_unchanged_since(ctx: &Context<'_>) -> Option<Moment> {
 
     // An earlier leader, or an earlier process of this agent, may have changed it at its very end.
     let leading_since = ctx.own_master()?.first_seen;
-    ctx.attempts(MysqlKind::FollowSource).returned_at().max(Some(leading_since))
+    ctx.attempts(MysqlKind::FollowSource)
+        .returned_at()
+        .max(Some(leading_since))
 }
 
 /// Returns whether the agent's record shows its server as it was after `moment`. A new record can have an old reading.
 fn has_read_since(agent: &Versioned<AgentRecord>, moment: Moment) -> bool {
-    let Some(server) = &agent.record.server else { return false };
+    let Some(server) = &agent.record.server else {
+        return false;
+    };
     let reading_age = Duration::from_millis(server.reading_age_ms.unwrap_or(0));
 
     // A record is up to one heartbeat interval older than it looks.
@@ -69,8 +88,15 @@ fn has_read_since(agent: &Versioned<AgentRecord>, moment: Moment) -> bool {
 /// about the data.
 pub(crate) fn tracked(ctx: &Context<'_>, topology: &Topology) -> Option<Topology> {
     let (facts, remote, mut next) = (ctx.facts()?, &ctx.view.server.remote, topology.clone());
-    let link = next.link.as_mut().filter(|link| link.standby && remote.read_at.is_some())?;
-    let source = facts.channel.as_ref().filter(|_| upstream::is_connected(ctx)).map(|channel| &channel.source_uuid);
+    let link = next
+        .link
+        .as_mut()
+        .filter(|link| link.standby && remote.read_at.is_some())?;
+    let source = facts
+        .channel
+        .as_ref()
+        .filter(|_| upstream::is_connected(ctx))
+        .map(|channel| &channel.source_uuid);
     let left_at = source_unchanged_since(ctx);
     let mut defect = None;
     let sides = [remote.cluster.topology.record(), Some(topology)];
@@ -78,16 +104,31 @@ pub(crate) fn tracked(ctx: &Context<'_>, topology: &Topology) -> Option<Topology
         if let Some((topology, agent)) = report(ctx, uuid) {
             let record = &agent.record;
             let found = feeders::defect(topology, record);
-            defect = found.map(|what| format!("{} {what} while it fed the standby", record.name)).or(defect.take());
+            defect = found
+                .map(|what| format!("{} {what} while it fed the standby", record.name))
+                .or(defect.take());
             let is_later = left_at.is_some_and(|at| has_read_since(agent, at));
             return found.is_none() && !(source.is_some() && is_later && record.reason != Reason::Starting);
         }
-        let members = sides.into_iter().flatten().flat_map(|side| side.members.values().map(|it| &it.server_uuid));
-        let exists = members.chain(remote.head.iter().map(|head| &head.server_uuid)).any(|known| known == uuid);
-        defect = defect.take().or((!exists).then(|| "a server that fed it was replaced unchecked".to_owned()));
+        let members = sides
+            .into_iter()
+            .flatten()
+            .flat_map(|side| side.members.values().map(|it| &it.server_uuid));
+        let exists = members
+            .chain(remote.head.iter().map(|head| &head.server_uuid))
+            .any(|known| known == uuid);
+        defect = defect
+            .take()
+            .or((!exists).then(|| "a server that fed it was replaced unchecked".to_owned()));
         exists
     });
-    link.feeders.extend(source.into_iter().chain([&facts.server_uuid]).filter(|uuid| !uuid.is_empty()).cloned());
+    link.feeders.extend(
+        source
+            .into_iter()
+            .chain([&facts.server_uuid])
+            .filter(|uuid| !uuid.is_empty())
+            .cloned(),
+    );
 
     // No feeder passes on what the source's primary has not logged.
     let has_unlogged = |source: &Topology| {

@@ -27,7 +27,10 @@ pub(super) const WAIT_SLICE: Duration = Duration::from_millis(250);
 pub(crate) fn source<'a>(ctx: &Context<'a>, link: &Link) -> Option<&'a RemoteServer> {
     let remote = &ctx.view.server.remote;
     let is_standby = remote.link.as_ref().is_some_and(|other| other.standby);
-    remote.head.as_ref().filter(|_| !is_standby || remote.offer(link).is_some())
+    remote
+        .head
+        .as_ref()
+        .filter(|_| !is_standby || remote.offer(link).is_some())
 }
 
 /// Describes a member that has one of the other side's `server_ids`. MySQL would silently skip that server's
@@ -35,18 +38,25 @@ pub(crate) fn source<'a>(ctx: &Context<'a>, link: &Link) -> Option<&'a RemoteSer
 pub fn shared_server_id(own: &ClusterSnapshot, server_ids: &BTreeSet<u32>) -> Option<String> {
     let is_shared = |agent: &&AgentRecord| agent.server.iter().any(|server| server_ids.contains(&server.server_id));
     let name = &own.agents.values().map(|node| &node.record).find(is_shared)?.name;
-    Some(format!("{name} has a server_id that the source uses; hint: run SET PERSIST server_id=UNUSED on {name}"))
+    Some(format!(
+        "{name} has a server_id that the source uses; hint: run SET PERSIST server_id=UNUSED on {name}"
+    ))
 }
 
 /// Returns whether the local server replicates from the other side.
 pub(super) fn is_connected(ctx: &Context<'_>) -> bool {
     let is_remote = |channel: &Channel| ctx.view.server.remote.addresses.contains(&channel.source);
-    ctx.channel().is_some_and(|channel| channel.io == IoThread::Yes && channel.sql_running && is_remote(channel))
+    ctx.channel()
+        .is_some_and(|channel| channel.io == IoThread::Yes && channel.sql_running && is_remote(channel))
 }
 
 /// Keeps the leader replicating from the source, and compares the two if they may have diverged.
 pub(crate) fn follow(ctx: &Context<'_>, link: &Link) -> Option<Outcome> {
-    let (facts, head, local) = (ctx.facts().filter(|_| ctx.healthy())?, source(ctx, link)?, link.local.as_ref()?);
+    let (facts, head, local) = (
+        ctx.facts().filter(|_| ctx.healthy())?,
+        source(ctx, link)?,
+        link.local.as_ref()?,
+    );
     let (server, channel) = (&ctx.view.server, facts.channel.as_ref());
     let is_stopped = |it: &Channel| has_data_conflict(it) || (!it.sql_running && policy::paused_lease(ctx));
     let is_left_alone = channel.is_some_and(|it| it.until || it.backup.is_some() || is_stopped(it));
@@ -62,7 +72,10 @@ pub(crate) fn follow(ctx: &Context<'_>, link: &Link) -> Option<Outcome> {
     let outcome = |text: String| Outcome::wait(Role::Replica, Reason::Standby, text);
     if has_source && is_working && !needs_comparison && !facts.offline_mode && !server.is_switching_secrets() {
         let text = "disabling semi-sync: a standby does not acknowledge its source".to_owned();
-        return facts.semi_sync.may_acknowledge().then(|| outcome(text).mysql(MysqlAction::Acknowledge { on: false }));
+        return facts
+            .semi_sync
+            .may_acknowledge()
+            .then(|| outcome(text).mysql(MysqlAction::Acknowledge { on: false }));
     }
     let retry = match () {
         () if !server.errant.is_empty() || (is_working && attempts.failure().is_some()) => retry::FOLLOW_SLOWLY,
@@ -102,29 +115,52 @@ fn relay(ctx: &Context<'_>, facts: &ServerFacts) -> Option<RemoteServer> {
         !is_failing && relay.lag.is_some_and(|lag| lag <= max_lag) && received.contains(&relay.purged)
     };
     let replicas = feeders::replicas(&ctx.view.server.remote.cluster);
-    replicas.into_iter().filter(is_usable).min_by_key(|relay| !is_current(relay))
+    replicas
+        .into_iter()
+        .filter(is_usable)
+        .min_by_key(|relay| !is_current(relay))
 }
 
 /// Returns the action that commits this server's no-ops on a source with agents, which may one day replicate from us.
 /// The leader adds the transactions from before the link.
 pub(crate) fn reconcile(ctx: &Context<'_>, link: &Link) -> Option<MysqlAction> {
     let head = source(ctx, link).filter(|head| head.writable && link.remote.is_cluster())?;
-    let local = link.local.clone().filter(|_| ctx.own_master().is_some()).unwrap_or_default();
-    let set = ctx.view.server.no_ops.union(&local).subtract(&head.executed).of_others(&head.server_uuid);
+    let local = link
+        .local
+        .clone()
+        .filter(|_| ctx.own_master().is_some())
+        .unwrap_or_default();
+    let set = ctx
+        .view
+        .server
+        .no_ops
+        .union(&local)
+        .subtract(&head.executed)
+        .of_others(&head.server_uuid);
     let is_due = !set.is_empty() && ctx.attempts(MysqlKind::ReconcileNoOps).is_due(retry::RECONCILE_NO_OPS);
     let (address, server_uuid) = (head.address.clone(), head.server_uuid.clone());
-    is_due.then_some(MysqlAction::ReconcileNoOps { address, server_uuid, set })
+    is_due.then_some(MysqlAction::ReconcileNoOps {
+        address,
+        server_uuid,
+        set,
+    })
 }
 
 /// Returns the leader's executed set once it receives nothing more and has applied the rest. Until then, returns the
 /// next action. The stop was first requested at `since`.
 pub(crate) fn stopped(ctx: &Context<'_>, since: Moment) -> Result<GtidSet, MysqlAction> {
     let has_stopped = ctx.attempts(MysqlKind::StopIo).since(since).succeeded_at().is_some();
-    let facts = ctx.facts().filter(|_| has_stopped && ctx.facts_at() > Some(since)).ok_or(MysqlAction::StopIo)?;
+    let facts = ctx
+        .facts()
+        .filter(|_| has_stopped && ctx.facts_at() > Some(since))
+        .ok_or(MysqlAction::StopIo)?;
     match &facts.channel {
         Some(channel) if channel.io != IoThread::No => Err(MysqlAction::StopIo),
         Some(channel) if !facts.executed.contains(&channel.retrieved) => Err(match channel.sql_running {
-            true => MysqlAction::WaitApplied { set: channel.retrieved.clone(), limit: WAIT_SLICE },
+            true => MysqlAction::WaitApplied {
+                set: channel.retrieved.clone(),
+                limit: WAIT_SLICE,
+            },
             false => MysqlAction::StartApplier,
         }),
         _ => Ok(facts.executed.clone()),

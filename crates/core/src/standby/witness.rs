@@ -26,7 +26,11 @@ impl Witness {
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
         if let Some(lease) = ctx.connected().and(ctx.lease_node()) {
             let (epoch, size) = (lease.record.epoch, lease.record.watermark.count());
-            if self.watermark.replace((epoch, size)).is_some_and(|before| before.0 == epoch && before.1 < size) {
+            if self
+                .watermark
+                .replace((epoch, size))
+                .is_some_and(|before| before.0 == epoch && before.1 < size)
+            {
                 self.writable_at = self.writable_at.max(self.growths[1]);
                 self.growths = [Some(ctx.now), self.growths[0]];
             }
@@ -40,15 +44,23 @@ impl Witness {
 
     /// Returns for how much longer writes may be enabled. `None` if there is no limit, as while the standby answers.
     pub(crate) fn grace_left(&self, ctx: &Context<'_>) -> Option<Duration> {
-        let link = ctx.link().filter(|link| link.remote.is_cluster() && !link.standby && !link.overridden)?;
+        let link = ctx
+            .link()
+            .filter(|link| link.remote.is_cluster() && !link.standby && !link.overridden)?;
         let remote = &ctx.view.server.remote;
         // An answer from before a challenge may not show its request.
-        let challenged = link.challenge.as_ref().map(|_| ctx.topology().map_or(ctx.now, |node| node.first_seen));
+        let challenged = link
+            .challenge
+            .as_ref()
+            .map(|_| ctx.topology().map_or(ctx.now, |node| node.first_seen));
         let has_answered = remote.is_within(ANSWER_LIFETIME, ctx.now) && remote.read_at > challenged;
         match remote.counterpart(link).filter(|_| has_answered) {
             Some(_) => remote.pending(true).map(|_| Duration::ZERO),
             None if challenged.is_some() => Some(Duration::ZERO),
-            None => Some(self.writable_at.map_or(Duration::ZERO, |at| (at + link.grace()).until(ctx.now))),
+            None => Some(
+                self.writable_at
+                    .map_or(Duration::ZERO, |at| (at + link.grace()).until(ctx.now)),
+            ),
         }
     }
 
@@ -58,7 +70,9 @@ impl Witness {
             return Err(Outcome::wait(Role::Replica, Reason::Standby, "this cluster is a standby").urgent());
         }
         let must_ask = self.grace_left(ctx) == Some(Duration::ZERO);
-        let Some(link) = ctx.link().filter(|_| must_ask) else { return Ok(ActiveSide(())) };
+        let Some(link) = ctx.link().filter(|_| must_ask) else {
+            return Ok(ActiveSide(()));
+        };
         let remote = &ctx.view.server.remote;
         let why = match &remote.error {
             Some(error) => error,

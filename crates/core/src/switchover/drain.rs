@@ -61,7 +61,16 @@ mod tests {
         let mut sample = |ms: u64| {
             let begun = transactions.iter().filter(|(_, begin, _)| *begin <= ms);
             let by_session: std::collections::BTreeMap<u64, Transaction> = begun
-                .map(|&(session, begin, end)| (session, Transaction { session, number: begin, open: ms < end }))
+                .map(|&(session, begin, end)| {
+                    (
+                        session,
+                        Transaction {
+                            session,
+                            number: begin,
+                            open: ms < end,
+                        },
+                    )
+                })
                 .collect();
             drain.observe(Duration::from_millis(ms), &by_session.into_values().collect())
         };

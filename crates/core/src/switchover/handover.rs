@@ -24,8 +24,12 @@ pub(super) struct WritesDisabled {
 /// could omit those commits from the final set.
 pub(super) fn writes_disabled(ctx: &Context<'_>, since: Moment) -> Option<WritesDisabled> {
     ctx.view.server.fence.completed()?;
-    let facts = ctx.facts().filter(|facts| facts.super_read_only && ctx.read_since_fence())?;
-    (ctx.facts_at()? > since).then(|| WritesDisabled { final_set: facts.executed.clone() })
+    let facts = ctx
+        .facts()
+        .filter(|facts| facts.super_read_only && ctx.read_since_fence())?;
+    (ctx.facts_at()? > since).then(|| WritesDisabled {
+        final_set: facts.executed.clone(),
+    })
 }
 
 /// Returns the evidence for the leader of a standby, which changes its data only by replication. Until then, returns
@@ -44,12 +48,17 @@ pub(super) fn standby_caught_up(
     since: Moment,
 ) -> Result<StandbyCaughtUp, String> {
     let remote = &ctx.view.server.remote;
-    let leader = remote.head.as_ref().filter(|_| remote.agent.as_ref().is_some_and(|agent| agent.first_seen > since));
+    let leader = remote
+        .head
+        .as_ref()
+        .filter(|_| remote.agent.as_ref().is_some_and(|agent| agent.first_seen > since));
     if !leader.is_some_and(|leader| leader.executed.contains(&final_set)) {
         return Err("the standby has not applied the last transactions".to_owned());
     }
     let obstacle = ctx.link().and_then(|link| report::of_standby(ctx, link).obstacle);
-    obstacle.or_else(|| trust::unproven_feeder(ctx, &final_set)).map_or(Ok(StandbyCaughtUp(final_set)), Err)
+    obstacle
+        .or_else(|| trust::unproven_feeder(ctx, &final_set))
+        .map_or(Ok(StandbyCaughtUp(final_set)), Err)
 }
 
 /// Makes this cluster the standby, and offers the writes to the other side. There is no way back but a site switchover
@@ -59,13 +68,26 @@ pub(super) fn release_site(request: Request<'_>, caught_up: StandbyCaughtUp, dra
     let link = sides::offering(ctx.link().filter(|_| ctx.is_active_side())?, caught_up.0);
     let text = format!("site switchover: writes are disabled; handing over to {}", link.remote);
     let next = sides::as_standby(&topology.record, link, Reason::Switchover, ctx.view.wall.clone());
-    let done = SwitchoverRequest { progress: Progress::Done, drain: Some(drain), ..node.record.clone() };
+    let done = SwitchoverRequest {
+        progress: Progress::Done,
+        drain: Some(drain),
+        ..node.record.clone()
+    };
     let ops = vec![
         Op::set_topology(next, topology.version),
         Op::Set(Path::Switchover, Record::Switchover(done), node.version),
-        incident(ctx, Reason::SiteSwitchover, ctx.me(), format!("{text}, as asked by {}", node.record.by)),
+        incident(
+            ctx,
+            Reason::SiteSwitchover,
+            ctx.me(),
+            format!("{text}, as asked by {}", node.record.by),
+        ),
     ];
-    Some(Outcome::wait(Role::Replica, Reason::Switchover, text).write(Purpose::Members, ops).urgent())
+    Some(
+        Outcome::wait(Role::Replica, Reason::Switchover, text)
+            .write(Purpose::Members, ops)
+            .urgent(),
+    )
 }
 
 /// Releases the lease to the target with the final GTID set, in one transaction.
@@ -86,7 +108,11 @@ pub(super) fn release(
         hold_ms: milliseconds(hold),
     };
     let next = topology::handed_over(&topology.record, ctx, handover);
-    let released = SwitchoverRequest { progress: Progress::Released, drain: Some(drain), ..node.record.clone() };
+    let released = SwitchoverRequest {
+        progress: Progress::Released,
+        drain: Some(drain),
+        ..node.record.clone()
+    };
     let ops = vec![
         Op::set_topology(next, topology.version),
         Op::Delete(Path::Master, ctx.own_master()?.version),
@@ -94,5 +120,9 @@ pub(super) fn release(
         Op::Set(Path::Switchover, Record::Switchover(released), node.version),
     ];
     let text = format!("switchover: writes are disabled; handing over to {}", switchover.to);
-    Some(Outcome::wait(Role::Replica, Reason::Switchover, text).write(Purpose::Release, ops).urgent())
+    Some(
+        Outcome::wait(Role::Replica, Reason::Switchover, text)
+            .write(Purpose::Release, ops)
+            .urgent(),
+    )
 }

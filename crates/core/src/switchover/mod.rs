@@ -55,7 +55,10 @@ const TIMED_OUT: &str = "the deadline passed before the role could be released";
 
 /// Waits until the target is ready, and then hands over. `None` if there is no request.
 pub(super) fn step(ctx: &Context<'_>, state: &mut Switchover) -> Option<Ruling> {
-    try_rule!(Rule::ValidateSwitchover, validation::refuse_or_wait(Request::pending(ctx)?, state));
+    try_rule!(
+        Rule::ValidateSwitchover,
+        validation::refuse_or_wait(Request::pending(ctx)?, state)
+    );
     hand_over(ctx, state)
 }
 
@@ -74,8 +77,18 @@ pub(super) fn hand_over(ctx: &Context<'_>, state: &mut Switchover) -> Option<Rul
         switchover.phase = match switchover.phase.clone() {
             // A standby has no writes to drain.
             Phase::AwaitingTarget if ctx.standby().is_some() => {
-                let drain = DrainRecord { ms: 0, timed_out: false };
-                Phase::DisablingWrites { attempt: Attempt { began: now, demotion: None }, since: now, drain }
+                let drain = DrainRecord {
+                    ms: 0,
+                    timed_out: false,
+                };
+                Phase::DisablingWrites {
+                    attempt: Attempt {
+                        began: now,
+                        demotion: None,
+                    },
+                    since: now,
+                    drain,
+                }
             }
             Phase::AwaitingTarget => Phase::CheckingBlockers { since: now },
             Phase::CheckingBlockers { since } => {
@@ -87,13 +100,20 @@ pub(super) fn hand_over(ctx: &Context<'_>, state: &mut Switchover) -> Option<Rul
             }
             Phase::Preparing(attempt) => {
                 try_rule!(Rule::DrainClients, prepare(request, switchover, &attempt));
-                Phase::Draining { attempt, announced: now }
+                Phase::Draining {
+                    attempt,
+                    announced: now,
+                }
             }
             // The write that ended an earlier attempt's announcement has arrived late.
             Phase::Draining { attempt, .. } if !is_announced => Phase::Preparing(attempt),
             Phase::Draining { attempt, announced } => {
                 let drain = require!(Rule::DrainClients, await_drain(request, switchover, announced));
-                Phase::DisablingWrites { attempt, since: now, drain }
+                Phase::DisablingWrites {
+                    attempt,
+                    since: now,
+                    drain,
+                }
             }
             Phase::DisablingWrites { since, drain, .. } => {
                 let failure = ctx.attempts(MysqlKind::DisableWrites).failure();
@@ -133,11 +153,15 @@ fn find_blocker<'a>(
         return Err(request.report("waiting for replicas to attach to it"));
     }
     // The check is repeated after that wait.
-    match ctx.attempts(MysqlKind::CheckBlockers).since(since.max(attached.unwrap_or(since))).result() {
+    match ctx
+        .attempts(MysqlKind::CheckBlockers)
+        .since(since.max(attached.unwrap_or(since)))
+        .result()
+    {
         // After the announcement the check has passed, if only in an earlier attempt.
-        None if !request.topology.record.draining => {
-            Err(request.report("checking for blocking sessions").mysql(MysqlAction::CheckBlockers))
-        }
+        None if !request.topology.record.draining => Err(request
+            .report("checking for blocking sessions")
+            .mysql(MysqlAction::CheckBlockers)),
         result => Ok(result.and_then(Result::err)),
     }
 }
@@ -148,7 +172,11 @@ fn prepare(request: Request<'_>, switchover: &ActiveSwitchover, attempt: &Attemp
     if let Some(replicas) = early_replicas(request, switchover).filter(|_| !is_announced) {
         return Some(request.attach(request.report("telling replicas to attach to it"), replicas));
     }
-    if attempt.demotion.as_ref().is_some_and(|demotion| !pre_demote::has_succeeded(request.ctx, demotion)) {
+    if attempt
+        .demotion
+        .as_ref()
+        .is_some_and(|demotion| !pre_demote::has_succeeded(request.ctx, demotion))
+    {
         // An interrupted attempt may have left its announcement, which would hold clients while the hooks run.
         return Some(request.announce(request.report("waiting for hooks.pre_demote"), false));
     }
@@ -165,27 +193,49 @@ fn early_replicas(Request { ctx, topology, node }: Request<'_>, switchover: &Act
     let durability = &topology.record.durability;
     let count = usize::try_from(durability.ack_count()).ok()?;
     // The record of a dead host remains until its session expires.
-    let is_alive = |name: &str| ctx.view.snapshot.agents.get(name).is_some_and(|it| it.first_seen > switchover.started);
+    let is_alive = |name: &str| {
+        ctx.view
+            .snapshot
+            .agents
+            .get(name)
+            .is_some_and(|it| it.first_seen > switchover.started)
+    };
     let mut replicas: Vec<String> = acknowledging_members(ctx, durability).cloned().collect();
     replicas.retain(|name| durability.counts_on(name) && is_alive(name));
     let has_spare = replicas.len() >= 2 * count && ctx.facts()?.semi_sync.waits_for_exactly(durability.ack_count());
-    let can_log_in = |name: &str| ctx.agent(name).is_some_and(|it| rehearsals::between(it, &switchover.to).is_none());
+    let can_log_in = |name: &str| {
+        ctx.agent(name)
+            .is_some_and(|it| rehearsals::between(it, &switchover.to).is_none())
+    };
     replicas.retain(|name| *name != switchover.to && can_log_in(name));
     let is_worthwhile = switchover.tries == 0 && ctx.now + ATTACH_TIME * 4 < switchover.deadline;
-    replicas.get(..count).filter(|_| has_spare && is_worthwhile).map(<[String]>::to_vec)
+    replicas
+        .get(..count)
+        .filter(|_| has_spare && is_worthwhile)
+        .map(<[String]>::to_vec)
 }
 
 /// Waits for open transactions, and returns how that went.
 fn await_drain(request: Request<'_>, switchover: &ActiveSwitchover, announced: Moment) -> Checked<DrainRecord> {
     let ctx = request.ctx;
     // Leave half of the request's remaining time for the handover.
-    let until = announced + ctx.view.config.drain_timeout.min(switchover.deadline.until(announced) / 2);
+    let until = announced
+        + ctx
+            .view
+            .config
+            .drain_timeout
+            .min(switchover.deadline.until(announced) / 2);
     let is_drained = ctx.actions().drained == Some(announced);
     if is_drained || ctx.now >= until {
-        return Ok(DrainRecord { ms: milliseconds(ctx.now.since(announced)), timed_out: !is_drained });
+        return Ok(DrainRecord {
+            ms: milliseconds(ctx.now.since(announced)),
+            timed_out: !is_drained,
+        });
     }
     let limit = until.until(ctx.now).min(DRAIN_SLICE);
-    Err(request.report("waiting for open transactions and routers").mysql(MysqlAction::Drain { announced, limit }))
+    Err(request
+        .report("waiting for open transactions and routers")
+        .mysql(MysqlAction::Drain { announced, limit }))
 }
 
 /// Makes the server read-only, which was first requested at `since`.
@@ -196,7 +246,9 @@ fn disable_writes(request: Request<'_>, switchover: &ActiveSwitchover, since: Mo
     }
     handover::writes_disabled(request.ctx, since).ok_or_else(|| {
         let limit = (switchover.deadline.until(request.ctx.now) / 2).min(DISABLE_WRITES_TIMEOUT);
-        request.report("disabling writes").mysql(MysqlAction::DisableWrites { limit })
+        request
+            .report("disabling writes")
+            .mysql(MysqlAction::DisableWrites { limit })
     })
 }
 
@@ -213,7 +265,12 @@ fn release(
     if !request.node.record.site && !is_late {
         return handover::release(request, switchover, disabled, drain);
     }
-    match request.node.record.site.then(|| handover::standby_caught_up(request.ctx, disabled, since)) {
+    match request
+        .node
+        .record
+        .site
+        .then(|| handover::standby_caught_up(request.ctx, disabled, since))
+    {
         Some(Ok(caught_up)) if !is_late => handover::release_site(request, caught_up, drain),
         Some(Err(why)) if !is_late => Some(request.report(&format!("writes are disabled; waiting: {why}"))),
         Some(Err(why)) => Some(roll_back(request, switchover, &why)),
@@ -225,16 +282,32 @@ fn release(
 fn roll_back(request: Request<'_>, switchover: &mut ActiveSwitchover, why: &str) -> Outcome {
     // Record that writes were blocked, so that validation gives the same answer if this one is lost.
     switchover.phase = switchover.back_off(why, true, request.ctx.now);
-    let outcome = Outcome::wait(Role::Primary, Reason::SwitchoverUndone, "switchover rolled back: timed out");
-    outcome.write(Purpose::Progress, vec![request.answer(Progress::Undone, why.to_owned())]).urgent()
+    let outcome = Outcome::wait(
+        Role::Primary,
+        Reason::SwitchoverUndone,
+        "switchover rolled back: timed out",
+    );
+    outcome
+        .write(
+            Purpose::Progress,
+            vec![request.answer(Progress::Undone, why.to_owned())],
+        )
+        .urgent()
 }
 
 /// Recalls the replicas and releases the clients until the next attempt.
 fn await_retry(request: Request<'_>, switchover: &ActiveSwitchover) -> Outcome {
     let why = switchover.failure.as_deref().unwrap_or_default();
-    let outcome = request.attach(request.report(&format!("retrying until the timeout: {why}")), Vec::new());
+    let outcome = request.attach(
+        request.report(&format!("retrying until the timeout: {why}")),
+        Vec::new(),
+    );
     // If the server is still read-only, writes must be enabled first. The steady primary then releases the clients.
-    if request.ctx.writable() { request.announce(outcome, false) } else { outcome }
+    if request.ctx.writable() {
+        request.announce(outcome, false)
+    } else {
+        outcome
+    }
 }
 
 /// Returns whether an attempt has moved replicas, is holding clients or has disabled writes. The primary's upkeep would
@@ -249,7 +322,9 @@ pub(super) fn is_exclusive(ctx: &Context<'_>, state: &Switchover) -> bool {
 /// Clears the state of a finished or abandoned switchover.
 pub(super) fn clear_if_finished(ctx: &Context<'_>, state: &mut Switchover) {
     let Some(switchover) = &state.active else { return };
-    let is_published = ctx.topology().is_some_and(|topology| topology.record.primary.as_deref() == Some(ctx.me()));
+    let is_published = ctx
+        .topology()
+        .is_some_and(|topology| topology.record.primary.as_deref() == Some(ctx.me()));
     if !is_published && !state.is_disabling_writes() && ctx.own_master().is_some() {
         // The server became read-only for another reason, which `primary::read_only` handles.
         state.active = None;
@@ -262,9 +337,13 @@ pub(super) fn clear_if_finished(ctx: &Context<'_>, state: &mut Switchover) {
     });
     if finished {
         // Disconnect clients only now, so that they find the new primary at once and do not slow its promotion.
-        let has_successor = ctx
-            .topology()
-            .is_some_and(|topology| topology.record.primary.as_deref().is_some_and(|primary| primary != ctx.me()));
+        let has_successor = ctx.topology().is_some_and(|topology| {
+            topology
+                .record
+                .primary
+                .as_deref()
+                .is_some_and(|primary| primary != ctx.me())
+        });
         let has_lost_writes = match request.is_some_and(|request| request.site) {
             true => ctx.standby().is_some(),
             false => has_successor && ctx.standby().is_none(),

@@ -23,7 +23,11 @@ pub(crate) enum Phase {
     Draining { attempt: Attempt, announced: Moment },
     /// The server was asked to become read-only. This lasts through the release until the request is answered, because
     /// only ZooKeeper can tell whether the release has happened.
-    DisablingWrites { attempt: Attempt, since: Moment, drain: DrainRecord },
+    DisablingWrites {
+        attempt: Attempt,
+        since: Moment,
+        drain: DrainRecord,
+    },
     /// The attempt has failed. Writes continue until the next one.
     BackingOff { until: Moment },
 }
@@ -71,12 +75,18 @@ pub(crate) struct Switchover {
 impl Switchover {
     /// Returns whether an attempt relies on its announcement in `topology`.
     pub(crate) fn holds_clients(&self) -> bool {
-        self.is_disabling_writes() || self.active.as_ref().is_some_and(|it| matches!(it.phase, Phase::Draining { .. }))
+        self.is_disabling_writes()
+            || self
+                .active
+                .as_ref()
+                .is_some_and(|it| matches!(it.phase, Phase::Draining { .. }))
     }
 
     /// Returns whether the switchover has begun to disable writes.
     pub(crate) fn is_disabling_writes(&self) -> bool {
-        self.active.as_ref().is_some_and(|switchover| matches!(switchover.phase, Phase::DisablingWrites { .. }))
+        self.active
+            .as_ref()
+            .is_some_and(|switchover| matches!(switchover.phase, Phase::DisablingWrites { .. }))
     }
 
     /// Like [`Self::is_disabling_writes`], but only until the switchover's deadline.
@@ -86,7 +96,11 @@ impl Switchover {
 
     /// Returns the attempt in progress, if it has hooks.
     pub(crate) fn demotion(&self, now: Moment) -> Option<&Demotion> {
-        self.active.as_ref().filter(|switchover| now < switchover.deadline)?.phase.demotion()
+        self.active
+            .as_ref()
+            .filter(|switchover| now < switchover.deadline)?
+            .phase
+            .demotion()
     }
 
     /// Ends an attempt that cannot proceed because ZooKeeper, the lease, the server or the target is lost. Also
@@ -101,7 +115,9 @@ impl Switchover {
         self.exclusive_since = has_effect.then(|| self.exclusive_since.unwrap_or(ctx.now));
         // A failed target will not claim the role, so roll back at once. Only one claim can succeed in any case.
         if let Some(switchover) = &mut self.active
-            && ctx.topology().is_some_and(|topology| topology.record.handover.is_some())
+            && ctx
+                .topology()
+                .is_some_and(|topology| topology.record.handover.is_some())
             && ctx.server_of(&switchover.to).is_some_and(|server| !server.healthy)
         {
             switchover.deadline = switchover.deadline.min(ctx.now);
@@ -119,7 +135,9 @@ impl Switchover {
 
     /// Returns the switchover in progress if it led to this handover.
     pub(crate) fn source_of(&self, handover: &Handover) -> Option<&ActiveSwitchover> {
-        self.active.as_ref().filter(|switchover| switchover.operation == handover.operation)
+        self.active
+            .as_ref()
+            .filter(|switchover| switchover.operation == handover.operation)
     }
 }
 
@@ -146,8 +164,14 @@ impl ActiveSwitchover {
     pub(super) fn back_off(&mut self, why: &str, touched: bool, now: Moment) -> Phase {
         self.failure = Some(why.to_owned());
         self.tries += u32::from(touched);
-        let retry = if touched { retry::SWITCHOVER } else { retry::SWITCHOVER_BLOCKED };
-        Phase::BackingOff { until: retry.due_at(now) }
+        let retry = if touched {
+            retry::SWITCHOVER
+        } else {
+            retry::SWITCHOVER_BLOCKED
+        };
+        Phase::BackingOff {
+            until: retry.due_at(now),
+        }
     }
 }
 
@@ -170,13 +194,21 @@ impl<'a> Request<'a> {
 
     /// Returns an outcome that reports what the switchover is doing.
     pub(super) fn report(self, text: &str) -> Outcome {
-        Outcome::wait(Role::Primary, Reason::Switchover, format!("switchover to {}: {text}", self.node.record.to))
-            .urgent()
+        Outcome::wait(
+            Role::Primary,
+            Reason::Switchover,
+            format!("switchover to {}: {text}", self.node.record.to),
+        )
+        .urgent()
     }
 
     /// Returns the write that ends the request.
     pub(super) fn answer(self, progress: Progress, detail: String) -> Op {
-        let record = SwitchoverRequest { progress, detail, ..self.node.record.clone() };
+        let record = SwitchoverRequest {
+            progress,
+            detail,
+            ..self.node.record.clone()
+        };
         Op::Set(Path::Switchover, Record::Switchover(record), self.node.version)
     }
 
@@ -185,8 +217,14 @@ impl<'a> Request<'a> {
         if self.node.record.attach == attach {
             return outcome;
         }
-        let record = Record::Switchover(SwitchoverRequest { attach, ..self.node.record.clone() });
-        outcome.write(Purpose::Progress, vec![Op::Set(Path::Switchover, record, self.node.version)])
+        let record = Record::Switchover(SwitchoverRequest {
+            attach,
+            ..self.node.record.clone()
+        });
+        outcome.write(
+            Purpose::Progress,
+            vec![Op::Set(Path::Switchover, record, self.node.version)],
+        )
     }
 
     /// Adds the write that tells clients to drain, or to resume, unless `topology` says so already.
@@ -194,7 +232,10 @@ impl<'a> Request<'a> {
         if self.topology.record.draining == draining {
             return outcome;
         }
-        let next = Topology { draining, ..self.topology.record.clone() };
+        let next = Topology {
+            draining,
+            ..self.topology.record.clone()
+        };
         outcome.write(Purpose::Members, vec![Op::set_topology(next, self.topology.version)])
     }
 }

@@ -39,7 +39,9 @@ pub(super) fn refuse_or_wait(request: Request<'_>, state: &mut Switchover) -> Op
         let why = format!("the request is for {from} in epoch {asked}, but {me} is the primary of epoch {epoch}");
         return Some(refuse(state, request, why));
     }
-    state.active.take_if(|switchover| switchover.operation != record.operation);
+    state
+        .active
+        .take_if(|switchover| switchover.operation != record.operation);
     let switchover = state.active.get_or_insert_with(|| ActiveSwitchover {
         operation: record.operation.clone(),
         to: record.to.clone(),
@@ -72,28 +74,47 @@ fn check(Request { ctx, node, topology }: Request<'_>, switchover: &ActiveSwitch
     }
     // A restart, fence or operator disabled writes. Refuse now, so that `primary::read_only` can handle it.
     if !ctx.writable() && ctx.standby().is_none() {
-        let why = switchover.failure.clone().unwrap_or_else(|| format!("the primary {me} is currently read-only"));
+        let why = switchover
+            .failure
+            .clone()
+            .unwrap_or_else(|| format!("the primary {me} is currently read-only"));
         return Err(Objection::Permanent(why));
     }
     if let Some(obstacle) = obstacle(ctx, &topology.record, to, record.allow_newer).filter(|_| !record.site) {
-        let objection = if obstacle.transient { Objection::Transient } else { Objection::Permanent };
+        let objection = if obstacle.transient {
+            Objection::Transient
+        } else {
+            Objection::Permanent
+        };
         return Err(objection(obstacle.why));
     }
     if let Some(why) = pre_demote::veto(ctx, &record.operation) {
         return Err(Objection::Permanent(format!("hooks.pre_demote on {me} failed: {why}")));
     }
     // Only a target that has the hook publishes a result.
-    let target = if record.site { ctx.view.server.remote.agent.as_deref() } else { ctx.view.snapshot.agents.get(to) };
+    let target = if record.site {
+        ctx.view.server.remote.agent.as_deref()
+    } else {
+        ctx.view.snapshot.agents.get(to)
+    };
     if let Some(result) = target.and_then(|agent| agent.record.pre_promote.as_ref()) {
         if result.operation != record.operation {
-            return Err(Objection::Transient(format!("hooks.pre_promote on {to} has not finished")));
+            return Err(Objection::Transient(format!(
+                "hooks.pre_promote on {to} has not finished"
+            )));
         }
         if let Some(why) = &result.refused {
-            return Err(Objection::Permanent(format!("hooks.pre_promote on {to} refused the promotion: {why}")));
+            return Err(Objection::Permanent(format!(
+                "hooks.pre_promote on {to} refused the promotion: {why}"
+            )));
         }
     }
     if let Some(why) = switchover.failure.as_ref().filter(|_| ctx.now >= switchover.deadline) {
-        let times = if switchover.tries > 1 { format!("tried {} times: ", switchover.tries) } else { String::new() };
+        let times = if switchover.tries > 1 {
+            format!("tried {} times: ", switchover.tries)
+        } else {
+            String::new()
+        };
         return Err(Objection::Permanent(format!("{times}{why}")));
     }
     // Check this first: if our heartbeat is blocked, the target only appears to lag.
@@ -103,7 +124,9 @@ fn check(Request { ctx, node, topology }: Request<'_>, switchover: &ActiveSwitch
     if record.site {
         let link = ctx.link().filter(|link| link.remote.is_cluster());
         let link = link.ok_or_else(|| Objection::Permanent("this cluster has no standby".to_owned()))?;
-        standby::report::of_standby(ctx, link).obstacle.map_or(Ok(()), |why| Err(Objection::Transient(why)))?;
+        standby::report::of_standby(ctx, link)
+            .obstacle
+            .map_or(Ok(()), |why| Err(Objection::Transient(why)))?;
     }
     let late = ctx.now >= switchover.deadline;
     // Require a probe taken after the request. A record published within one heartbeat interval may predate it.
@@ -118,9 +141,15 @@ fn check(Request { ctx, node, topology }: Request<'_>, switchover: &ActiveSwitch
     if !late {
         return Ok(());
     }
-    let awaits_hook = switchover.phase.demotion().is_some_and(|demotion| !pre_demote::has_succeeded(ctx, demotion));
+    let awaits_hook = switchover
+        .phase
+        .demotion()
+        .is_some_and(|demotion| !pre_demote::has_succeeded(ctx, demotion));
     Err(Objection::Permanent(match awaits_hook {
-        true => format!("the request timed out while waiting for hooks.pre_demote on {}", ctx.me()),
+        true => format!(
+            "the request timed out while waiting for hooks.pre_demote on {}",
+            ctx.me()
+        ),
         false => "the request timed out before the switchover could start".to_owned(),
     }))
 }
@@ -128,7 +157,9 @@ fn check(Request { ctx, node, topology }: Request<'_>, switchover: &ActiveSwitch
 /// Passes if the target has caught up.
 fn check_catch_up(ctx: &Context<'_>, to: &str) -> Result<(), Objection> {
     if overdue(ctx, to) > ctx.view.config.op_timeout {
-        return Err(Objection::Transient(format!("mysqld or the agent on {to} does not respond")));
+        return Err(Objection::Transient(format!(
+            "mysqld or the agent on {to} does not respond"
+        )));
     }
     // In a standby, the lag includes the leader's.
     let lag_ms = |server: &ServerRecord| match ctx.standby() {
@@ -136,13 +167,17 @@ fn check_catch_up(ctx: &Context<'_>, to: &str) -> Result<(), Objection> {
         _ => server.lag_ms,
     };
     let Some(lag) = ctx.server_of(to).and_then(lag_ms).map(Duration::from_millis) else {
-        return Err(Objection::Transient(format!("{to} has not caught up: its lag is unknown")));
+        return Err(Objection::Transient(format!(
+            "{to} has not caught up: its lag is unknown"
+        )));
     };
     if lag > max_target_lag(ctx) {
         // Lag compares two hosts' clocks, which may disagree.
         let hint = "hint: if that looks wrong, compare clocks with 'mysql-ha-agent check'";
         let seconds = lag.as_secs_f64();
-        return Err(Objection::Transient(format!("{to} has not caught up: {seconds:.1} s behind; {hint}")));
+        return Err(Objection::Transient(format!(
+            "{to} has not caught up: {seconds:.1} s behind; {hint}"
+        )));
     }
     Ok(())
 }
@@ -158,9 +193,13 @@ fn refuse(state: &mut Switchover, request: Request<'_>, why: String) -> Outcome 
         false => (Progress::Refused, Reason::SwitchoverRefused, "refused"),
         true => (Progress::Undone, Reason::SwitchoverUndone, "rolled back"),
     };
-    Outcome::wait(Role::Primary, reason, format!("switchover to {} {verb}: {why}", request.node.record.to))
-        .write(Purpose::Progress, vec![request.answer(progress, why)])
-        .urgent()
+    Outcome::wait(
+        Role::Primary,
+        reason,
+        format!("switchover to {} {verb}: {why}", request.node.record.to),
+    )
+    .write(Purpose::Progress, vec![request.answer(progress, why)])
+    .urgent()
 }
 
 /// Returns when the local server last answered, if a pending switchover waits for its reports. A site switchover may
@@ -172,7 +211,11 @@ pub(crate) fn target_probed_at(ctx: &Context<'_>) -> Option<Moment> {
         request.is_some_and(|it| it.progress == Progress::Requested && (it.to == ctx.me() || (it.site && may_feed)));
     let takes_over = ctx.own_master().and(ctx.standby()).and(remote.pending(false)).is_some() && remote.error.is_none();
     ctx.topology()?.record.primary.as_ref()?;
-    ctx.view.server.answered_at.max(ctx.facts_at()).filter(|_| is_named || takes_over)
+    ctx.view
+        .server
+        .answered_at
+        .max(ctx.facts_at())
+        .filter(|_| is_named || takes_over)
 }
 
 /// Returns how long ago the target's server last answered a probe. `None` while it reports none: before it has seen
@@ -185,7 +228,9 @@ pub(crate) fn target_silence(ctx: &Context<'_>, to: &str) -> Option<Duration> {
 /// Returns by how long the target's next probe is overdue. Zero while it reports none.
 pub(super) fn overdue(ctx: &Context<'_>, to: &str) -> Duration {
     let silence = target_silence(ctx, to);
-    silence.unwrap_or_default().saturating_sub((TARGET_PROBE_INTERVAL * 3).max(ctx.view.config.heartbeat_timeout / 4))
+    silence
+        .unwrap_or_default()
+        .saturating_sub((TARGET_PROBE_INTERVAL * 3).max(ctx.view.config.heartbeat_timeout / 4))
 }
 
 /// An obstacle to a switchover.
@@ -209,7 +254,10 @@ pub fn obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_newer: b
 /// Transactions too recent to show here are caught by the target itself, against the final set.
 fn unclassified_errant(ctx: &Context<'_>, to: &str) -> Option<Obstacle> {
     let extra = topology::extra_on_replica(ctx, to).filter(|extra| !extra.is_empty())?;
-    Some(Obstacle { why: format!("{to} has {}", describe_errant(&extra)), transient: true })
+    Some(Obstacle {
+        why: format!("{to} has {}", describe_errant(&extra)),
+        transient: true,
+    })
 }
 
 /// Returns an obstacle that waiting will not resolve.
@@ -230,7 +278,12 @@ fn permanent_obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_ne
     if let Some(why) = non_sync::why_commits_would_block(ctx, topology, to) {
         return Some(why);
     }
-    let error = server.source.as_ref()?.error.as_ref().filter(|_| !is_cascading(ctx, topology, to))?;
+    let error = server
+        .source
+        .as_ref()?
+        .error
+        .as_ref()
+        .filter(|_| !is_cascading(ctx, topology, to))?;
     Some(format!("replication on {to} has failed: {error}"))
 }
 
@@ -238,10 +291,13 @@ fn permanent_obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_ne
 /// refuse, because the request makes it change its source to the primary.
 fn is_cascading(ctx: &Context<'_>, topology: &Topology, to: &str) -> bool {
     let configured = ctx.agent(to).and_then(|agent| agent.replica_source.as_ref());
-    let member =
-        configured.filter(|name| topology.primary.as_ref() != Some(*name)).and_then(|name| topology.members.get(name));
+    let member = configured
+        .filter(|name| topology.primary.as_ref() != Some(*name))
+        .and_then(|name| topology.members.get(name));
     let source = ctx.server_of(to).and_then(|server| server.source.as_ref());
-    member.zip(source).is_some_and(|(member, source)| source.address == member.address && source.sql_running)
+    member
+        .zip(source)
+        .is_some_and(|(member, source)| source.address == member.address && source.sql_running)
 }
 
 /// Returns an obstacle if the target is not replicating, which is transient after a restart or role change. This uses
@@ -260,7 +316,10 @@ fn not_replicating(ctx: &Context<'_>, topology: &Topology, to: &str) -> Option<O
         true => format!("{to}: {}", agent.detail),
         false => format!("{to} is not replicating from the primary yet"),
     };
-    Some(Obstacle { why, transient: !needs_operator })
+    Some(Obstacle {
+        why,
+        transient: !needs_operator,
+    })
 }
 
 /// Returns the maximum lag of a caught-up target. Writing and observing a heartbeat each take up to one interval. The

@@ -5,7 +5,10 @@ use crate::model::records::{Topology, Variants, Verification};
 /// Returns a member's record, unless its server has been replaced since.
 pub fn of<'a>(topology: &'a Topology, name: &str) -> Option<&'a Verification> {
     let member = topology.members.get(name)?;
-    topology.verification.get(name).filter(|record| record.server_uuid == member.server_uuid)
+    topology
+        .verification
+        .get(name)
+        .filter(|record| record.server_uuid == member.server_uuid)
 }
 
 /// Returns the primary, or the last one.
@@ -22,7 +25,11 @@ pub(super) fn head_variants(topology: &Topology) -> Variants {
 pub(super) fn entry<'a>(topology: &'a mut Topology, name: &str, source: &Variants) -> Option<&'a mut Verification> {
     if of(topology, name).is_none() {
         let server_uuid = topology.members.get(name)?.server_uuid.clone();
-        let new = Verification { server_uuid, variants: source.clone(), ..Verification::default() };
+        let new = Verification {
+            server_uuid,
+            variants: source.clone(),
+            ..Verification::default()
+        };
         topology.verification.insert(name.to_owned(), new);
     }
     topology.verification.get_mut(name)

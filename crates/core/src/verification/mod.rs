@@ -42,7 +42,9 @@ fn reference(topology: &Topology) -> Variants {
     let primary = head_variants(topology);
     let names = topology.members.keys().filter(|name| head(topology) != Some(name));
     let replicas: Vec<&Verification> = names.filter_map(|name| of(topology, name)).collect();
-    let objects = primary.keys().chain(replicas.iter().flat_map(|record| record.variants.keys()));
+    let objects = primary
+        .keys()
+        .chain(replicas.iter().flat_map(|record| record.variants.keys()));
     let right = |object: &String| {
         let variants = outvoting(&replicas, object, primary.get(object)).map_or(&primary, |record| &record.variants);
         Some((object.clone(), variants.get(object)?.clone()))
@@ -62,7 +64,9 @@ fn outvoting<'a>(replicas: &[&'a Verification], object: &str, primary: Option<&S
         return None;
     }
 
-    let best = replicas.iter().max_by_key(|record| witnesses(record.variants.get(object)))?;
+    let best = replicas
+        .iter()
+        .max_by_key(|record| witnesses(record.variants.get(object)))?;
     let variant = best.variants.get(object);
     let is_intended = best.accepted.contains(object);
     (witnesses(variant) >= 2 && has_own_rows(variant, primary) && !is_intended).then_some(best)
@@ -75,16 +79,26 @@ fn has_own_rows(one: Option<&String>, other: Option<&String>) -> bool {
 
 /// Returns whether an operator has accepted that this member and the primary differ in `object`.
 pub fn is_accepted(topology: &Topology, name: &str, object: &str) -> bool {
-    let mut records = head(topology).into_iter().chain([name]).filter_map(|name| of(topology, name));
+    let mut records = head(topology)
+        .into_iter()
+        .chain([name])
+        .filter_map(|name| of(topology, name));
     records.any(|record| record.accepted.contains(object))
 }
 
 /// Returns how a member differs from `other`, without what has been accepted.
 fn compared_with(topology: &Topology, name: &str, other: &Variants) -> Differences {
-    let Some(Verification { variants, .. }) = of(topology, name) else { return Differences::new() };
+    let Some(Verification { variants, .. }) = of(topology, name) else {
+        return Differences::new();
+    };
 
-    let objects = variants.keys().chain(other.keys()).filter(|object| !is_accepted(topology, name, object));
-    objects.filter_map(|object| Some((object.clone(), relation(variants.get(object), other.get(object))?))).collect()
+    let objects = variants
+        .keys()
+        .chain(other.keys())
+        .filter(|object| !is_accepted(topology, name, object));
+    objects
+        .filter_map(|object| Some((object.clone(), relation(variants.get(object), other.get(object))?)))
+        .collect()
 }
 
 fn faults(topology: &Topology, name: &str) -> Differences {
@@ -137,11 +151,21 @@ pub(crate) fn incomplete_objects(topology: &Topology, name: &str) -> Vec<String>
 /// Returns the objects in which a member may have rows that the primary lacks, or a standby's source. Accepted
 /// differences count too. Another replica is no safe copy: it is not compared with this one, and may be erased next.
 pub(crate) fn last_copies(topology: &Topology, name: &str) -> Vec<String> {
-    let Some(Verification { variants, .. }) = of(topology, name) else { return Vec::new() };
-    let source = if topology.standby().is_some() { Variants::new() } else { head_variants(topology) };
+    let Some(Verification { variants, .. }) = of(topology, name) else {
+        return Vec::new();
+    };
+    let source = if topology.standby().is_some() {
+        Variants::new()
+    } else {
+        head_variants(topology)
+    };
 
     let objects: BTreeSet<&String> = variants.keys().chain(source.keys()).collect();
-    objects.into_iter().filter(|object| has_own_rows(variants.get(*object), source.get(*object))).cloned().collect()
+    objects
+        .into_iter()
+        .filter(|object| has_own_rows(variants.get(*object), source.get(*object)))
+        .cloned()
+        .collect()
 }
 
 /// Describes what the promotion of `name` would lose, if its data is known to differ from the primary's.
@@ -164,7 +188,10 @@ fn list(differences: &Differences) -> String {
 
 /// Returns whether a replica gets no reads, because another replica with better data has them.
 pub(crate) fn withholds_reads(topology: &Topology, name: &str) -> bool {
-    let mut others = topology.members.iter().filter(|(other, _)| head(topology) != Some(other));
+    let mut others = topology
+        .members
+        .iter()
+        .filter(|(other, _)| head(topology) != Some(other));
     head(topology) != Some(name)
         && others.any(|(other, it)| it.state == MemberState::Read && !it.non_sync && is_worse(topology, name, other))
 }

@@ -33,7 +33,11 @@ pub struct Compared<'a> {
 
 impl Compared<'_> {
     fn covers(&self, object: &str) -> bool {
-        if is_overflow(object) { self.is_complete } else { (self.covers)(object) }
+        if is_overflow(object) {
+            self.is_complete
+        } else {
+            (self.covers)(object)
+        }
     }
 }
 
@@ -42,8 +46,13 @@ impl Compared<'_> {
 pub fn recorded(topology: &Topology, results: &BTreeMap<&str, Compared<'_>>, at: &Wall) -> Topology {
     let mut next = topology.clone();
     // A clone is recorded before its server becomes a member.
-    next.verification.retain(|name, record| of(topology, name).is_some() || record.clone.is_some());
-    let source = if topology.writer().is_some() { head_variants(topology) } else { Variants::new() };
+    next.verification
+        .retain(|name, record| of(topology, name).is_some() || record.clone.is_some());
+    let source = if topology.writer().is_some() {
+        head_variants(topology)
+    } else {
+        Variants::new()
+    };
     if results.values().any(|result| result.is_complete) {
         unverified::make_primary_the_reference(&mut next);
     }
@@ -58,11 +67,17 @@ pub fn recorded(topology: &Topology, results: &BTreeMap<&str, Compared<'_>>, at:
             }
         }
 
-        let Some(record) = entry(&mut next, name, &source) else { continue };
-        record.accepted.retain(|object| !result.covers(object) && !result.differences.contains_key(object));
+        let Some(record) = entry(&mut next, name, &source) else {
+            continue;
+        };
+        record
+            .accepted
+            .retain(|object| !result.covers(object) && !result.differences.contains_key(object));
         record.accepted.extend(result.accepted.iter().cloned());
         record.variants.retain(|object, _| !result.covers(object));
-        record.variants.extend(source.clone().into_iter().filter(|(object, _)| result.covers(object)));
+        record
+            .variants
+            .extend(source.clone().into_iter().filter(|(object, _)| result.covers(object)));
         add(record, &source, result.differences.clone());
         keep_agreements(record, name, topology, results, &source);
     }
@@ -70,7 +85,9 @@ pub fn recorded(topology: &Topology, results: &BTreeMap<&str, Compared<'_>>, at:
     // What was accepted for the primary as a replica now shows on the other members.
     if let Some(primary) = topology.writer().and_then(|name| next.verification.get_mut(name)) {
         let is_rejected = |object: &String| {
-            results.values().any(|result| result.differences.contains_key(object) && !result.accepted.contains(object))
+            results
+                .values()
+                .any(|result| result.differences.contains_key(object) && !result.accepted.contains(object))
         };
         primary.accepted.retain(|object| !is_rejected(object));
     }
@@ -89,7 +106,10 @@ fn add(record: &mut Verification, source: &Variants, differences: BTreeMap<Strin
             insert(&mut record.variants, source, &object, deviation);
         } else {
             let name = if is_definition { OTHER_DEFINITIONS } else { OTHER_TABLES };
-            overflow.entry(name).and_modify(|sum| *sum = sum.and(deviation)).or_insert(deviation);
+            overflow
+                .entry(name)
+                .and_modify(|sum| *sum = sum.and(deviation))
+                .or_insert(deviation);
         }
     }
 
@@ -131,7 +151,11 @@ fn keep_agreements(
 /// An object is no longer in question once all members agree on it.
 fn forget_settled(topology: &mut Topology, source: &Variants) {
     for (object, token) in source {
-        if topology.verification.values().all(|record| record.variants.get(object) == Some(token)) {
+        if topology
+            .verification
+            .values()
+            .all(|record| record.variants.get(object) == Some(token))
+        {
             for record in topology.verification.values_mut() {
                 record.variants.remove(object);
                 record.accepted.remove(object);
@@ -154,8 +178,14 @@ pub(crate) struct CompletedClone<'a> {
 
 /// Returns `topology` with the result of a clone, or `None` if it has that already.
 pub(crate) fn cloned(topology: &Topology, clone: &CompletedClone<'_>) -> Option<Topology> {
-    let current = topology.verification.get(clone.name).filter(|record| record.server_uuid == clone.server_uuid);
-    if current.and_then(|record| record.clone.as_ref()).is_some_and(|known| known.began == clone.began) {
+    let current = topology
+        .verification
+        .get(clone.name)
+        .filter(|record| record.server_uuid == clone.server_uuid);
+    if current
+        .and_then(|record| record.clone.as_ref())
+        .is_some_and(|known| known.began == clone.began)
+    {
         return None;
     }
 
@@ -174,21 +204,36 @@ pub(crate) fn cloned(topology: &Topology, clone: &CompletedClone<'_>) -> Option<
     }
 
     // A copy has its original's faults.
-    let unknown = Verification { server_uuid: clone.donor.to_owned(), ..Verification::default() };
+    let unknown = Verification {
+        server_uuid: clone.donor.to_owned(),
+        ..Verification::default()
+    };
     let donor = entry(&mut next, clone.donor, &source).map_or(unknown, |record| record.clone());
     let mut record = Verification {
         server_uuid: clone.server_uuid.to_owned(),
         at: None,
         copied_at: unverified::known_at(&donor).cloned(),
-        clone: Some(CloneOrigin { origin: donor.origin().to_owned(), began: clone.began.clone() }),
+        clone: Some(CloneOrigin {
+            origin: donor.origin().to_owned(),
+            began: clone.began.clone(),
+        }),
         ..donor
     };
 
     // The time tells this clone's variants from any others.
     let digits = clone.began.0.bytes().filter(u8::is_ascii_digit);
-    let id = digits.fold(0_u64, |id, digit| id.wrapping_mul(10).wrapping_add(u64::from(digit - b'0')));
-    let empty = Deviation { kind: Kind::MissingRows, id };
-    add(&mut record, &source, clone.omitted.iter().map(|table| (table.clone(), empty)).collect());
+    let id = digits.fold(0_u64, |id, digit| {
+        id.wrapping_mul(10).wrapping_add(u64::from(digit - b'0'))
+    });
+    let empty = Deviation {
+        kind: Kind::MissingRows,
+        id,
+    };
+    add(
+        &mut record,
+        &source,
+        clone.omitted.iter().map(|table| (table.clone(), empty)).collect(),
+    );
 
     next.verification.insert(clone.name.to_owned(), record);
     Some(next)

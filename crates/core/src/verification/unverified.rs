@@ -24,7 +24,10 @@ pub fn reason<'a>(topology: &'a Topology, name: &str) -> Option<&'a str> {
         Some(link) => (&link.unverified, is_known(topology, name)),
         None => {
             let primary = head(topology)?;
-            (&topology.unverified, name == primary || (is_known(topology, name) && is_known(topology, primary)))
+            (
+                &topology.unverified,
+                name == primary || (is_known(topology, name) && is_known(topology, primary)),
+            )
         }
     };
     if is_verified { None } else { why.as_deref() }
@@ -32,10 +35,19 @@ pub fn reason<'a>(topology: &'a Topology, name: &str) -> Option<&'a str> {
 
 /// Describes the unverified replicas of a cluster that is not a standby.
 pub fn finding(snapshot: &ClusterSnapshot) -> Option<Finding> {
-    let topology = snapshot.topology.record().filter(|topology| topology.standby().is_none())?;
+    let topology = snapshot
+        .topology
+        .record()
+        .filter(|topology| topology.standby().is_none())?;
     let can_be_compared = |name: &&str| {
-        let server = snapshot.agents.get(*name).and_then(|agent| agent.record.server.as_ref());
-        let is_delayed = server.iter().flat_map(|it| &it.ineligible).any(|it| it.kind == IneligibleKind::SourceDelay);
+        let server = snapshot
+            .agents
+            .get(*name)
+            .and_then(|agent| agent.record.server.as_ref());
+        let is_delayed = server
+            .iter()
+            .flat_map(|it| &it.ineligible)
+            .any(|it| it.kind == IneligibleKind::SourceDelay);
         !is_delayed && !topology.is_detached(name)
     };
     let members = topology.members.keys().map(String::as_str).filter(can_be_compared);
@@ -43,13 +55,19 @@ pub fn finding(snapshot: &ClusterSnapshot) -> Option<Finding> {
 
     let why = reason(topology, names.first()?)?;
     let problem = format!("the data on {} is unverified, because {why}", names.join(", "));
-    Some(Finding::new(problem, "run 'mysql-ha-agent verify' once that session has ended"))
+    Some(Finding::new(
+        problem,
+        "run 'mysql-ha-agent verify' once that session has ended",
+    ))
 }
 
 /// Returns why the logs may lack writes since `time`. A comparison or a clone from before then shows that they do not,
 /// because a later suspicion would have voided it.
 pub fn unlogged_since<'a>(topology: &'a Topology, time: Option<&Wall>) -> Option<&'a str> {
-    let mut known = topology.verification.values().flat_map(|record| record.at.iter().chain(&record.copied_at));
+    let mut known = topology
+        .verification
+        .values()
+        .flat_map(|record| record.at.iter().chain(&record.copied_at));
     if known.any(|at| Some(at) <= time) {
         return None;
     }
@@ -77,7 +95,11 @@ fn void(topology: &mut Topology, since: Option<&Wall>) {
 /// changes.
 pub(crate) fn after_unlogged_write(topology: &Topology, name: &str, at: &Wall) -> Option<Topology> {
     let mut next = topology.clone();
-    suspect(&mut next, format!("a session on {name} turned off sql_log_bin, as a dump does"), Some(at));
+    suspect(
+        &mut next,
+        format!("a session on {name} turned off sql_log_bin, as a dump does"),
+        Some(at),
+    );
     if !is_known(&next, name) {
         mark_unreplicated(&mut next, name);
     }

@@ -50,7 +50,10 @@ impl Deviation {
     /// Combines two deviations that are recorded under one name.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
-        Self { kind: self.kind.and(other.kind), id: self.id.wrapping_add(other.id) }
+        Self {
+            kind: self.kind.and(other.kind),
+            id: self.id.wrapping_add(other.id),
+        }
     }
 
     /// Returns the token for `topology`, given the source's. Its form is `ID:KIND:ID OF THE SOURCE'S VARIANT`.
@@ -71,8 +74,15 @@ impl<'a> Variant<'a> {
     fn parse(token: Option<&'a String>) -> Self {
         let mut parts = token.map_or("", String::as_str).split(':');
         let id = parts.next().unwrap_or_default();
-        let kind = parts.next().and_then(|kind| kind.parse().ok()).unwrap_or(Kind::ChangedRows);
-        Self { id, kind, base: parts.next() }
+        let kind = parts
+            .next()
+            .and_then(|kind| kind.parse().ok())
+            .unwrap_or(Kind::ChangedRows);
+        Self {
+            id,
+            kind,
+            base: parts.next(),
+        }
     }
 }
 

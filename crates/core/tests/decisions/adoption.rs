@@ -11,9 +11,21 @@ pub(crate) fn scenarios(case: Add<'_>) {
     empty_ensemble(case);
     replaced_server(case);
     let new = || unadopted("db2").with(|w| (w.facts().super_read_only, w.facts().read_only) = (false, true));
-    case(Rule::PrepareReplica, "waiting_for_adoption", "SetSuperReadOnly", "a replica with only read_only", new());
+    case(
+        Rule::PrepareReplica,
+        "waiting_for_adoption",
+        "SetSuperReadOnly",
+        "a replica with only read_only",
+        new(),
+    );
     let foreign = new().with(|w| drop(w.view.snapshot.agents.remove("db1")));
-    case(Rule::PrepareReplica, "waiting_for_adoption", "", "it may belong to another cluster", foreign);
+    case(
+        Rule::PrepareReplica,
+        "waiting_for_adoption",
+        "",
+        "it may belong to another cluster",
+        foreign,
+    );
 }
 
 fn empty_ensemble(case: Add<'_>) {
@@ -31,17 +43,43 @@ fn empty_ensemble(case: Add<'_>) {
         (lost.primary, lost.reason) = (None, Reason::ManualReadOnly);
     };
     for (actions, name, world) in [
-        ("Adopt", "a writable primary needs one replica", writable().with(without_db3)),
-        ("", "it may have been deposed", writable().with(without_db3).with(|w| w.agent("db2").source = None)),
+        (
+            "Adopt",
+            "a writable primary needs one replica",
+            writable().with(without_db3),
+        ),
+        (
+            "",
+            "it may have been deposed",
+            writable().with(without_db3).with(|w| w.agent("db2").source = None),
+        ),
         ("Adopt", "a fenced primary has everything", fenced()),
         ("", "a missing member may have more", fenced().with(without_db3)),
-        ("", "an operator has made it read-only", fenced().with(manually_read_only)),
-        ("", "a member has more", fenced().with(|w| w.agent("db3").executed = gtids(1_000_000))),
-        ("", "a member is writable", fenced().with(|w| w.agent("db3").writable = true)),
+        (
+            "",
+            "an operator has made it read-only",
+            fenced().with(manually_read_only),
+        ),
+        (
+            "",
+            "a member has more",
+            fenced().with(|w| w.agent("db3").executed = gtids(1_000_000)),
+        ),
+        (
+            "",
+            "a member is writable",
+            fenced().with(|w| w.agent("db3").writable = true),
+        ),
     ] {
         case(Rule::RestoreTopology, "waiting_for_adoption", actions, name, world);
     }
-    case(Rule::AwaitAdoption, "waiting_for_adoption", "", "a replica restores nothing", replica().with(emptied));
+    case(
+        Rule::AwaitAdoption,
+        "waiting_for_adoption",
+        "",
+        "a replica restores nothing",
+        replica().with(emptied),
+    );
 }
 
 fn replaced_server(case: Add<'_>) {
@@ -53,9 +91,31 @@ fn replaced_server(case: Add<'_>) {
             })
         };
         assert!(!world(None).step().heartbeat_write, "a lease covers an unknown server");
-        let reason = if start.view.lease.is_some() { "lease_lost" } else { "writable_without_lease" };
-        case(Rule::WritableNonMember, "not_member", "", "an unknown server behind the socket", world(None));
-        case(Rule::WritableNonMember, "not_member", "Refuse", "it is somebody else's", world(Some(false)));
-        case(Rule::WritableWithoutLease, reason, "Fence", "it answers at the member's address", world(Some(true)));
+        let reason = if start.view.lease.is_some() {
+            "lease_lost"
+        } else {
+            "writable_without_lease"
+        };
+        case(
+            Rule::WritableNonMember,
+            "not_member",
+            "",
+            "an unknown server behind the socket",
+            world(None),
+        );
+        case(
+            Rule::WritableNonMember,
+            "not_member",
+            "Refuse",
+            "it is somebody else's",
+            world(Some(false)),
+        );
+        case(
+            Rule::WritableWithoutLease,
+            reason,
+            "Fence",
+            "it answers at the member's address",
+            world(Some(true)),
+        );
     }
 }

@@ -21,7 +21,9 @@ fn read(world: &mut World, readings: &[(u64, u64)]) -> Option<u64> {
         let facts = world.facts().clone();
         world.view.server.take_reading(facts, world.now, None, world.now);
     }
-    agent_record(&world.view.config, &world.view.server, None, Wall::default(), world.now).server?.apply_rate
+    agent_record(&world.view.config, &world.view.server, None, Wall::default(), world.now)
+        .server?
+        .apply_rate
 }
 
 fn publish(world: &mut World, name: &str, backlog: u64, rate: Option<u64>) {
@@ -31,19 +33,37 @@ fn publish(world: &mut World, name: &str, backlog: u64, rate: Option<u64>) {
 }
 
 fn forecast_of(world: &World) -> Forecast {
-    forecast(&Context { view: &world.view, now: NOW }, None)
+    forecast(
+        &Context {
+            view: &world.view,
+            now: NOW,
+        },
+        None,
+    )
 }
 
 #[test]
 fn only_a_busy_applier_has_a_rate() {
     let rate = |readings: &[(u64, u64)]| read(&mut replica(), readings);
     assert_eq!(rate(&[(10, 11), (20, 21)]), None, "it keeps up");
-    assert_eq!(rate(&[(10, 10), (11, 9000)]), None, "the backlog has only just appeared");
-    assert_eq!(rate(&[(10, 900), (5010, 5900)]), Some(5000), "it keeps up with many transactions in flight");
+    assert_eq!(
+        rate(&[(10, 10), (11, 9000)]),
+        None,
+        "the backlog has only just appeared"
+    );
+    assert_eq!(
+        rate(&[(10, 900), (5010, 5900)]),
+        Some(5000),
+        "it keeps up with many transactions in flight"
+    );
     assert_eq!(rate(&[(10, 9000), (410, 9000)]), Some(400));
     assert_eq!(rate(&[(10, 9000), (410, 9000), (1210, 9000)]), Some(500));
     assert_eq!(rate(&[(10, 9000), (410, 9000), (410, 9000)]), Some(0));
-    assert_eq!(rate(&[(10, 9000), (10, 9000), (15, 9000)]), None, "it has only just resumed");
+    assert_eq!(
+        rate(&[(10, 9000), (10, 9000), (15, 9000)]),
+        None,
+        "it has only just resumed"
+    );
     assert_eq!(rate(&[(10, 9000), (410, 9000), (9000, 9000)]), None);
 }
 
@@ -53,14 +73,23 @@ fn the_estimate_is_that_of_the_fastest_candidate() {
         ((0, None), (20_000, Some(500)), Some(0), "failover ready"),
         ((20, None), (20, None), Some(0), "failover ready"),
         ((5_000, Some(100)), (8_000, Some(1_000)), Some(8_000), "failover ready"),
-        ((20_000, Some(500)), (3, Some(0)), Some(40_000), "failover ready but SLOW"),
+        (
+            (20_000, Some(500)),
+            (3, Some(0)),
+            Some(40_000),
+            "failover ready but SLOW",
+        ),
         ((20_000, None), (3, Some(0)), None, "failover ready but possibly SLOW"),
     ] {
         let mut world = primary();
         publish(&mut world, "db2", db2.0, db2.1);
         publish(&mut world, "db3", db3.0, db3.1);
         let forecast = forecast_of(&world);
-        assert_eq!((forecast.estimated_ms, forecast.verdict().as_str()), (estimate, verdict), "{db2:?} {db3:?}");
+        assert_eq!(
+            (forecast.estimated_ms, forecast.verdict().as_str()),
+            (estimate, verdict),
+            "{db2:?} {db3:?}"
+        );
     }
 }
 
@@ -83,13 +112,23 @@ fn forecast_and_election_prefer_the_candidate_that_finishes_first() {
         (0, None, 100, true),
     ] {
         let mut world = vacant().lock(1, "db2", RECEIVED).lock(2, "db3", RECEIVED);
-        let own_rate = read(&mut world, &[(RECEIVED - 6_500, RECEIVED), (RECEIVED - 6_000, RECEIVED)]);
+        let own_rate = read(
+            &mut world,
+            &[(RECEIVED - 6_500, RECEIVED), (RECEIVED - 6_000, RECEIVED)],
+        );
         publish(&mut world, "db2", 6_000, own_rate);
         publish(&mut world, "db3", backlog, rate);
         world.vote(2).priority = priority;
         world.view.snapshot.agents.get_mut("db3").unwrap().record.priority = priority;
         let topology = world.topology().clone();
-        let best = best_candidate(&Context { view: &world.view, now: NOW }, &topology, false) == Some("db3");
+        let best = best_candidate(
+            &Context {
+                view: &world.view,
+                now: NOW,
+            },
+            &topology,
+            false,
+        ) == Some("db3");
         let yields = names(&world.step()) == ["Withdraw"];
         assert_eq!((best, yields), (db3_wins, db3_wins), "{backlog} {rate:?} {priority}");
     }
@@ -104,7 +143,12 @@ fn leading(backlog: u64) -> World {
 }
 
 fn relax(world: &mut World) {
-    world.start(MysqlAction::RelaxFlushing { boot_id: world.view.config.boot_id.clone() }, NOW);
+    world.start(
+        MysqlAction::RelaxFlushing {
+            boot_id: world.view.config.boot_id.clone(),
+        },
+        NOW,
+    );
 }
 
 fn reboot(world: &mut World) {
@@ -124,11 +168,20 @@ fn flushing_is_relaxed_only_for_a_large_backlog_on_a_replaceable_leader() {
         ("small", leading(999)),
         ("nearly done", leading(2_000).with(fast)),
         ("already relaxed", leading(20_000).with(relax)),
-        ("tuned by the operator", leading(20_000).with(|w| w.facts().synced_commits = false)),
+        (
+            "tuned by the operator",
+            leading(20_000).with(|w| w.facts().synced_commits = false),
+        ),
         ("the only copy", leading(20_000).with(alone)),
-        ("the only complete copy", leading(20_000).with(|w| w.vote(2).received = gtids(RECEIVED - 1))),
+        (
+            "the only complete copy",
+            leading(20_000).with(|w| w.vote(2).received = gtids(RECEIVED - 1)),
+        ),
         ("the only candidate", leading(20_000).with(|w| w.vote(2).priority = 0)),
-        ("the last writer", leading(20_000).with(|w| w.lease().name = "db2".into())),
+        (
+            "the last writer",
+            leading(20_000).with(|w| w.lease().name = "db2".into()),
+        ),
     ] {
         assert_eq!(names(&world.step()), ["WaitApplied"], "{name}");
     }
@@ -137,7 +190,11 @@ fn flushing_is_relaxed_only_for_a_large_backlog_on_a_replaceable_leader() {
 #[test]
 fn flushing_is_restored_before_the_claim_and_before_writes() {
     let opening = promoted().with(|w| w.local_lease().writes_enabled = true);
-    for (world, next) in [(voted(), "Claim"), (handed_over("db2"), "Claim"), (opening, "EnableWrites")] {
+    for (world, next) in [
+        (voted(), "Claim"),
+        (handed_over("db2"), "Claim"),
+        (opening, "EnableWrites"),
+    ] {
         let mut world = world.with(relax);
         assert_eq!(names(&world.step()), ["RestoreFlushing"]);
         let restore = world.start(MysqlAction::RestoreFlushing, NOW);
@@ -151,9 +208,20 @@ fn flushing_is_restored_before_the_claim_and_before_writes() {
 fn flushing_is_restored_however_the_catch_up_ends() {
     for (name, world) in [
         ("another primary", replica()),
-        ("another leader", leading(20_000).lock(0, "db3", RECEIVED).with(|w| drop(w.view.snapshot.locks.remove(&2)))),
-        ("no quorum", leading(20_000).with(|w| drop(w.view.snapshot.locks.remove(&2)))),
-        ("no ZooKeeper", leading(20_000).with(|w| w.view.snapshot.complete = false)),
+        (
+            "another leader",
+            leading(20_000)
+                .lock(0, "db3", RECEIVED)
+                .with(|w| drop(w.view.snapshot.locks.remove(&2))),
+        ),
+        (
+            "no quorum",
+            leading(20_000).with(|w| drop(w.view.snapshot.locks.remove(&2))),
+        ),
+        (
+            "no ZooKeeper",
+            leading(20_000).with(|w| w.view.snapshot.complete = false),
+        ),
     ] {
         assert_eq!(names(&world.with(relax).step()), ["RestoreFlushing"], "{name}");
     }
@@ -170,7 +238,10 @@ fn a_leader_that_cannot_flush_yields() {
 #[test]
 fn a_reboot_with_relaxed_flushing_disqualifies_the_server() {
     let decision = vacant().with(relax).with(reboot).step();
-    assert_eq!((decision.outcome.reason, names(&decision)), (Reason::NotTrusted, vec![]));
+    assert_eq!(
+        (decision.outcome.reason, names(&decision)),
+        (Reason::NotTrusted, vec![])
+    );
     assert_eq!(decision.ineligible[0].kind, IneligibleKind::Filters);
     assert!(decision.lacks_rows);
     assert!(names(&handed_over("db2").with(relax).with(reboot).step()).is_empty());

@@ -33,7 +33,10 @@ fn all_read_only_servers_get_a_bootstrap_hint() {
     let decision = lost().step();
     assert_eq!(decision.rule, Rule::AwaitAdoption);
     let detail = decision.outcome.detail;
-    assert!(detail.contains("'mysql-ha-agent bootstrap'") && !detail.contains("read_only=OFF"), "{detail}");
+    assert!(
+        detail.contains("'mysql-ha-agent bootstrap'") && !detail.contains("read_only=OFF"),
+        "{detail}"
+    );
 }
 
 #[test]
@@ -46,11 +49,21 @@ fn last_writer_suffices_only_in_the_incarnation_that_has_its_data() {
         lost().with(move |w| w.agent("db2").incarnation = incarnation)
     };
     let cloned = bootstrapped(&mut incarnation("boot+2")).unwrap().durability;
-    assert!(cloned.retains_all("db2", "boot+2") && cloned.retains_all("db2", "next boot+2"), "{cloned:?}");
-    assert!(!cloned.retains_all("db2", "boot+3") && !cloned.retains_all("db2", "boot"), "{cloned:?}");
-    let unsynced =
-        bootstrapped(&mut incarnation("boot+2").with(|w| w.facts().synced_commits = false)).unwrap().durability;
-    assert!(unsynced.retains_all("db2", "boot+2") && !unsynced.retains_all("db2", "next boot+2"), "{unsynced:?}");
+    assert!(
+        cloned.retains_all("db2", "boot+2") && cloned.retains_all("db2", "next boot+2"),
+        "{cloned:?}"
+    );
+    assert!(
+        !cloned.retains_all("db2", "boot+3") && !cloned.retains_all("db2", "boot"),
+        "{cloned:?}"
+    );
+    let unsynced = bootstrapped(&mut incarnation("boot+2").with(|w| w.facts().synced_commits = false))
+        .unwrap()
+        .durability;
+    assert!(
+        unsynced.retains_all("db2", "boot+2") && !unsynced.retains_all("db2", "next boot+2"),
+        "{unsynced:?}"
+    );
 }
 
 /// This holds whether or not the lease was released, even if no running agent has the transactions.

@@ -47,19 +47,61 @@ fn silent(change: fn(&mut World)) -> World {
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
-    case(Rule::AwaitZookeeper, "no_zookeeper", "", "contained, without ZooKeeper", contained().with(disconnected));
-    case(Rule::ResumeAfterFailsafe, "failsafe", "RecreateMaster", "contained, and still the holder", contained());
+    case(
+        Rule::AwaitZookeeper,
+        "no_zookeeper",
+        "",
+        "contained, without ZooKeeper",
+        contained().with(disconnected),
+    );
+    case(
+        Rule::ResumeAfterFailsafe,
+        "failsafe",
+        "RecreateMaster",
+        "contained, and still the holder",
+        contained(),
+    );
     let during_election = contained().lock(1, "db2", 9).with(|w| w.topology().primary = None);
-    case(Rule::ResumeAfterFailsafe, "failsafe", "RecreateMaster", "contained, during an election", during_election);
-    case(Rule::WritableWithoutLease, "lease_lost", "Fence", "contained, and replaced", contained().with(replaced));
+    case(
+        Rule::ResumeAfterFailsafe,
+        "failsafe",
+        "RecreateMaster",
+        "contained, during an election",
+        during_election,
+    );
+    case(
+        Rule::WritableWithoutLease,
+        "lease_lost",
+        "Fence",
+        "contained, and replaced",
+        contained().with(replaced),
+    );
     let renewed = primary().with(|w| w.facts().offline_mode = true);
-    case(Rule::PrimaryReadOnly, "opening", "EnableWrites", "contained, and the lease is valid again", renewed);
+    case(
+        Rule::PrimaryReadOnly,
+        "opening",
+        "EnableWrites",
+        "contained, and the lease is valid again",
+        renewed,
+    );
 
     case(Rule::Reconnect, "following", "Reach", "nothing arrives", silent(|_| {}));
     let answers = |w: &mut World| w.succeeded(MysqlKind::Reach, w.now);
-    case(Rule::SteadyReplica, "following", "", "nothing arrives over a sound network", silent(|_| {}).with(answers));
+    case(
+        Rule::SteadyReplica,
+        "following",
+        "",
+        "nothing arrives over a sound network",
+        silent(|_| {}).with(answers),
+    );
     let half_open = silent(|w| w.agent("db1").replicas.clear()).with(answers);
-    case(Rule::Reconnect, "following", "Acknowledge", "the primary has lost the connection", half_open.clone());
+    case(
+        Rule::Reconnect,
+        "following",
+        "Acknowledge",
+        "the primary has lost the connection",
+        half_open.clone(),
+    );
     let done = half_open.with(|w| {
         w.step();
         w.succeeded(MysqlKind::Acknowledge, NOW);
@@ -73,7 +115,13 @@ pub(crate) fn scenarios(case: Add<'_>) {
     });
     case(Rule::Reconnect, "following", "Acknowledge", "the network is back", back);
     let large = silent(|_| {}).with(|w| w.channel().read_position += 1);
-    case(Rule::SteadyReplica, "following", "", "a large transaction is arriving", large);
+    case(
+        Rule::SteadyReplica,
+        "following",
+        "",
+        "a large transaction is arriving",
+        large,
+    );
 }
 
 #[test]
@@ -90,9 +138,18 @@ fn a_server_is_killed_only_if_it_cannot_resume() {
     assert_eq!(how_far(contained()), IfBlocked::Contain);
     assert_eq!(how_far(contained().with(disconnected)), IfBlocked::Contain);
     assert_eq!(how_far(contained().with(replaced)), IfBlocked::Kill);
-    assert_eq!(how_far(contained().with(|w| w.view.snapshot.topology = Node::Absent)), IfBlocked::Kill);
-    assert_eq!(how_far(contained().with(|w| w.facts().incarnation = "db1/2".into())), IfBlocked::Kill);
-    assert_eq!(how_far(primary().with(|w| w.view.server.manually_fenced = true)), IfBlocked::Kill);
+    assert_eq!(
+        how_far(contained().with(|w| w.view.snapshot.topology = Node::Absent)),
+        IfBlocked::Kill
+    );
+    assert_eq!(
+        how_far(contained().with(|w| w.facts().incarnation = "db1/2".into())),
+        IfBlocked::Kill
+    );
+    assert_eq!(
+        how_far(primary().with(|w| w.view.server.manually_fenced = true)),
+        IfBlocked::Kill
+    );
 }
 
 #[test]
@@ -112,7 +169,14 @@ fn a_primary_that_answers_again_gets_time_to_renew() {
             world.assert_step(&[]);
         }
         world.wait(SECOND * 2);
-        assert_eq!(world.step().rule, if answers { Rule::ProbePrimary } else { Rule::ClearPrimary });
+        assert_eq!(
+            world.step().rule,
+            if answers {
+                Rule::ProbePrimary
+            } else {
+                Rule::ClearPrimary
+            }
+        );
         world.wait(SECOND * 2);
         assert_eq!(world.step().rule, Rule::ClearPrimary);
     }

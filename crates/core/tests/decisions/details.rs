@@ -63,7 +63,10 @@ fn claim_over_an_unreleased_lease_does_not_enable_writes() {
         .ops
         .iter()
         .any(|op| matches!(op, Op::Set(Path::Lease, Record::Lease(l), _) if l.writes_enabled));
-    assert!(!writes_enabled, "the claim must not record `writes_enabled` before the wait ends");
+    assert!(
+        !writes_enabled,
+        "the claim must not record `writes_enabled` before the wait ends"
+    );
     assert_eq!(wait_after_claim(world, &decision), Duration::from_secs(9));
 }
 
@@ -100,8 +103,15 @@ fn enabling_writes_expires_before_the_lease_and_requires_acks() {
     world.local_lease().writes_enabled = true;
     let until = world.local_lease().until;
     let decision = world.step();
-    let expected = MysqlAction::EnableWrites { not_after: until - Duration::from_secs(1), acknowledgements: 1 };
-    assert_eq!(decision.outcome.actions, [Action::Mysql(expected)], "enabling writes must include the lease deadline");
+    let expected = MysqlAction::EnableWrites {
+        not_after: until - Duration::from_secs(1),
+        acknowledgements: 1,
+    };
+    assert_eq!(
+        decision.outcome.actions,
+        [Action::Mysql(expected)],
+        "enabling writes must include the lease deadline"
+    );
 }
 
 /// See `docs/internals/hazards.md#2-early-release`.
@@ -111,11 +121,20 @@ fn holder_that_never_enabled_writes_does_not_release_the_lease() {
         let mut world = promoted();
         world.local_lease().writes_enabled = writes_enabled;
         world.view.server.process = mysql_ha_core::model::server::Process::Exited { at: NOW };
-        world.view.server.health = mysql_ha_core::model::server::Health::Failed { since: NOW, why: "exited".into() };
+        world.view.server.health = mysql_ha_core::model::server::Health::Failed {
+            since: NOW,
+            why: "exited".into(),
+        };
         let decision = world.step();
         assert_eq!(decision.rule, Rule::PrimaryExited);
-        let released = write(&decision).ops.iter().any(|op| matches!(op, Op::Set(Path::Lease, ..)));
-        assert_eq!(released, writes_enabled, "only a holder that enabled writes may release the lease");
+        let released = write(&decision)
+            .ops
+            .iter()
+            .any(|op| matches!(op, Op::Set(Path::Lease, ..)));
+        assert_eq!(
+            released, writes_enabled,
+            "only a holder that enabled writes may release the lease"
+        );
     }
 }
 
@@ -158,7 +177,10 @@ fn floor_includes_later_acks_before_a_removal_or_restore() {
         assert_eq!(decision.rule, rule);
         if rule == Rule::RemoveRetiredMember {
             let next = next_topology(&decision);
-            assert_eq!((next.durability.sync, next.durability.floor), (vec!["db2".to_owned()], gtids(9)));
+            assert_eq!(
+                (next.durability.sync, next.durability.floor),
+                (vec!["db2".to_owned()], gtids(9))
+            );
         }
     }
     for (sent_after, rule) in [(0, Rule::SteadyPrimary), (1, Rule::RestoreSemiSync)] {
@@ -225,7 +247,10 @@ fn unacknowledged_heartbeat_proves_nothing() {
     });
     for (world, proven) in [(leaving, Rule::RemoveRetiredMember), (degraded, Rule::RestoreSemiSync)] {
         for (acknowledged_by, rule) in [(None, Rule::SteadyPrimary), (Some(1), proven)] {
-            let beat = Heartbeat { acknowledged_by, ..beat_at(NOW + Duration::from_millis(1)) };
+            let beat = Heartbeat {
+                acknowledged_by,
+                ..beat_at(NOW + Duration::from_millis(1))
+            };
             let mut world = world.clone().with(|w| w.view.server.heartbeat = Some(beat));
             assert_eq!(world.step().rule, rule, "{acknowledged_by:?}");
         }
@@ -238,11 +263,17 @@ fn unacknowledged_heartbeat_proves_nothing() {
 fn member_publishes_before_it_acknowledges() {
     for (output, actions) in [(false, ""), (true, "Acknowledge")] {
         let mut world = replica().with(|w| {
-            w.facts().semi_sync.replica = Some(SemiSyncReplica { enabled: false, active: false });
+            w.facts().semi_sync.replica = Some(SemiSyncReplica {
+                enabled: false,
+                active: false,
+            });
             w.agent("db2").acknowledges = output;
         });
         let decision = world.step();
-        assert_eq!((decision.rule, names(&decision).join(" ")), (Rule::ReconcileAcks, actions.to_owned()));
+        assert_eq!(
+            (decision.rule, names(&decision).join(" ")),
+            (Rule::ReconcileAcks, actions.to_owned())
+        );
         assert!(decision.may_acknowledge, "published with the next renewal");
     }
 }
@@ -259,7 +290,10 @@ fn request_from_an_old_epoch_or_past_its_timeout_is_void() {
             w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW;
         });
         let decision = world.step();
-        assert_eq!((decision.rule, decision.outcome.reason), (Rule::ValidateSwitchover, Reason::SwitchoverRefused));
+        assert_eq!(
+            (decision.rule, decision.outcome.reason),
+            (Rule::ValidateSwitchover, Reason::SwitchoverRefused)
+        );
     }
 }
 
@@ -319,7 +353,10 @@ fn lost_transactions_are_kept_until_a_primary_is_published() {
     });
     world.topology().lost = lost;
     let decision = world.step();
-    assert_eq!((decision.rule, next_topology(&decision).lost), (Rule::ClearPrimary, Default::default()));
+    assert_eq!(
+        (decision.rule, next_topology(&decision).lost),
+        (Rule::ClearPrimary, Default::default())
+    );
 }
 
 /// An inconsistent ZooKeeper server may lack `master`, so the leader must confirm its absence, even without mysqld.
@@ -337,7 +374,10 @@ fn leader_clears_the_primary_in_the_topology() {
         let decision = world.step();
         let ops = &write(&decision).ops;
         assert!(matches!(ops[0], Op::Create(Path::Master, _)), "{with_server}: {ops:?}");
-        assert_eq!(ops[1..3], [Op::Delete(Path::Master, 0), Op::Check(Path::Lease, version)]);
+        assert_eq!(
+            ops[1..3],
+            [Op::Delete(Path::Master, 0), Op::Check(Path::Lease, version)]
+        );
     }
 }
 
@@ -378,10 +418,17 @@ fn switchover_blocks_writes_for_seconds_at_most() {
     assert_eq!(disabled_at, [4, 8, 13]);
     world.now = NOW + Duration::from_secs(20);
     let decision = world.step();
-    assert!(decision.outcome.detail.contains("rolled back: tried 4 times: a lock"), "{}", decision.outcome.detail);
+    assert!(
+        decision.outcome.detail.contains("rolled back: tried 4 times: a lock"),
+        "{}",
+        decision.outcome.detail
+    );
     // If the result is lost, the next step repeats it.
     let again = world.step();
-    assert_eq!((again.rule, &again.outcome.detail), (Rule::ValidateSwitchover, &decision.outcome.detail));
+    assert_eq!(
+        (again.rule, &again.outcome.detail),
+        (Rule::ValidateSwitchover, &decision.outcome.detail)
+    );
     // After the release, the other members also wait only a few seconds.
     let mut closed = disabling_writes().with(|w| {
         w.facts().super_read_only = true;
@@ -395,7 +442,11 @@ fn switchover_blocks_writes_for_seconds_at_most() {
     closed.wait(Duration::from_millis(3999));
     assert_eq!(closed.step().rule, Rule::AwaitHandover);
     closed.wait(Duration::from_millis(1));
-    assert_eq!(closed.step().rule, Rule::ReclaimHandover, "the old primary must reclaim its role before the hold ends");
+    assert_eq!(
+        closed.step().rule,
+        Rule::ReclaimHandover,
+        "the old primary must reclaim its role before the hold ends"
+    );
 }
 
 /// The server became read-only, but unfinished XA transactions abort the switchover.
@@ -408,22 +459,40 @@ fn failed_switchover_enables_writes_again() {
     });
     assert_eq!(world.step().rule, Rule::DisableWrites);
     let undone = world.step();
-    assert_eq!((undone.rule, undone.outcome.reason), (Rule::ValidateSwitchover, Reason::SwitchoverUndone));
-    assert!(undone.outcome.detail.contains("two-phase commits"), "{}", undone.outcome.detail);
+    assert_eq!(
+        (undone.rule, undone.outcome.reason),
+        (Rule::ValidateSwitchover, Reason::SwitchoverUndone)
+    );
+    assert!(
+        undone.outcome.detail.contains("two-phase commits"),
+        "{}",
+        undone.outcome.detail
+    );
     world.view.snapshot.switchover = Node::Present(seen(request(Progress::Undone), 0, Duration::ZERO));
     let resumed = world.step();
-    assert_eq!((resumed.rule, names(&resumed).join(" ")), (Rule::PrimaryReadOnly, "EnableWrites".to_owned()));
+    assert_eq!(
+        (resumed.rule, names(&resumed).join(" ")),
+        (Rule::PrimaryReadOnly, "EnableWrites".to_owned())
+    );
 }
 
 #[test]
 fn answered_switchover_is_forgotten() {
     let mut world = switching();
-    assert_eq!(world.clone().step().rule, Rule::DrainClients, "a switchover in progress must not be forgotten");
+    assert_eq!(
+        world.clone().step().rule,
+        Rule::DrainClients,
+        "a switchover in progress must not be forgotten"
+    );
     world.view.snapshot.switchover = Node::Present(seen(request(Progress::Refused), 0, Duration::ZERO));
     world.step();
     // The same request starts over, and waits for a new report from its target.
     world.view.snapshot.switchover = asked().view.snapshot.switchover;
-    assert_eq!(world.step().rule, Rule::ValidateSwitchover, "the answered switchover must be forgotten");
+    assert_eq!(
+        world.step().rule,
+        Rule::ValidateSwitchover,
+        "the answered switchover must be forgotten"
+    );
 }
 
 #[test]

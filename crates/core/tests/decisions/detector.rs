@@ -9,7 +9,12 @@ use mysql_ha_core::model::snapshot::Node;
 
 fn failed_for(seconds: u64) -> World {
     let since = NOW - Duration::from_secs(seconds);
-    primary().with(|w| w.view.server.health = Health::Failed { since, why: "no answer".into() })
+    primary().with(|w| {
+        w.view.server.health = Health::Failed {
+            since,
+            why: "no answer".into(),
+        }
+    })
 }
 
 fn fences(mut world: World) -> bool {
@@ -30,15 +35,27 @@ fn fencing_needs_a_quorum_of_live_agents_and_an_automatic_candidate() {
     assert!(fences(failed_for(5)));
     assert!(!fences(failed_for(5).with(|w| w.agent("db3").healthy = false)));
     let stale = NOW - Duration::from_secs(5);
-    assert!(!fences(failed_for(5).with(|w| w.view.snapshot.agents.get_mut("db3").unwrap().first_seen = stale)));
-    let manual = |w: &mut World| w.view.snapshot.agents.values_mut().for_each(|agent| agent.record.mode = Mode::Manual);
+    assert!(!fences(
+        failed_for(5).with(|w| w.view.snapshot.agents.get_mut("db3").unwrap().first_seen = stale)
+    ));
+    let manual = |w: &mut World| {
+        w.view
+            .snapshot
+            .agents
+            .values_mut()
+            .for_each(|agent| agent.record.mode = Mode::Manual)
+    };
     assert!(!fences(failed_for(5).with(manual)));
 }
 
 #[test]
 fn a_forced_promotion_fences_without_a_quorum() {
     let mut world = failed_for(5).with(|w| w.agent("db3").healthy = false);
-    let forced = SwitchoverRequest { after_loss: true, force: true, ..request(Progress::Requested) };
+    let forced = SwitchoverRequest {
+        after_loss: true,
+        force: true,
+        ..request(Progress::Requested)
+    };
     world.view.snapshot.switchover = Node::Present(seen(forced, 0, Duration::ZERO));
     assert!(fences(world));
 }
@@ -53,7 +70,10 @@ fn an_applier_backlog_postpones_the_fence() {
     assert!(!fences(with_backlog(failed_for(5), 40, true)));
     assert!(fences(with_backlog(failed_for(30), 40, true)));
     assert!(!fences(with_backlog(failed_for(90), 3600, true)));
-    assert!(fences(with_backlog(failed_for(90), 3600, false)), "only an election restarts the applier");
+    assert!(
+        fences(with_backlog(failed_for(90), 3600, false)),
+        "only an election restarts the applier"
+    );
 }
 
 #[test]
@@ -79,6 +99,15 @@ fn transactions_that_the_only_candidate_must_fetch_postpone_the_fence() {
 
 #[test]
 fn a_switchover_waits_for_a_slow_primary() {
-    let decision = asked().with(|w| w.view.server.health = Health::Slow { why: "a large commit".into() }).step();
-    assert!(names(&decision).is_empty() && decision.outcome.detail.contains("a large commit"), "{decision:?}");
+    let decision = asked()
+        .with(|w| {
+            w.view.server.health = Health::Slow {
+                why: "a large commit".into(),
+            }
+        })
+        .step();
+    assert!(
+        names(&decision).is_empty() && decision.outcome.detail.contains("a large commit"),
+        "{decision:?}"
+    );
 }

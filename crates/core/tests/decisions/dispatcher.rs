@@ -14,7 +14,11 @@ fn result_of_an_action_that_was_already_running_does_not_answer_a_later_request(
     let mut world = replica();
     let running = world.start(MysqlAction::CheckBlockers, NOW);
     world.succeed(running, NOW + ms(20));
-    let attempts = Context { view: &world.view, now: NOW + ms(20) }.attempts(MysqlKind::CheckBlockers);
+    let attempts = Context {
+        view: &world.view,
+        now: NOW + ms(20),
+    }
+    .attempts(MysqlKind::CheckBlockers);
     assert_eq!(attempts.since(NOW).result(), Some(Ok(NOW + ms(20))));
     assert_eq!(attempts.since(NOW + ms(10)).result(), None);
     assert!(attempts.returned_within(ms(10)));
@@ -24,7 +28,19 @@ fn result_of_an_action_that_was_already_running_does_not_answer_a_later_request(
 fn action_for_a_busy_executor_is_dropped_and_repeated() {
     let world = replica().with(|w| w.facts().channel = None);
     let mut dispatcher = Dispatcher::default();
-    assert_eq!(dispatcher.step(&world.view, Busy { mysql: true, zookeeper: false }, NOW).commands, []);
+    assert_eq!(
+        dispatcher
+            .step(
+                &world.view,
+                Busy {
+                    mysql: true,
+                    zookeeper: false
+                },
+                NOW
+            )
+            .commands,
+        []
+    );
     let later = NOW + Duration::from_millis(5);
     let commands = dispatcher.step(&world.view, Busy::default(), later).commands;
     assert!(

@@ -57,19 +57,41 @@ fn drain_ends_with_the_last_transaction() {
     let mut world = draining();
     world.view.server.actions.drained = Some(NOW - ms(5_000));
     let decision = world.step();
-    assert_eq!(names(&decision), ["Drain"], "the result of an earlier drain does not count");
+    assert_eq!(
+        names(&decision),
+        ["Drain"],
+        "the result of an earlier drain does not count"
+    );
     assert!(decision.heartbeat_write, "the server is still the writable primary");
     (world.now, world.view.server.actions.drained) = (NOW + ms(7), Some(NOW));
-    assert_eq!(recorded_drain(&mut world), Some(DrainRecord { ms: 7, timed_out: false }));
+    assert_eq!(
+        recorded_drain(&mut world),
+        Some(DrainRecord {
+            ms: 7,
+            timed_out: false
+        })
+    );
 }
 
 #[test]
 fn drain_ends_at_its_timeout() {
     let mut world = draining();
     world.now = NOW + ms(990);
-    assert_eq!(world.step().outcome.actions, [Action::Mysql(MysqlAction::Drain { announced: NOW, limit: ms(10) })]);
+    assert_eq!(
+        world.step().outcome.actions,
+        [Action::Mysql(MysqlAction::Drain {
+            announced: NOW,
+            limit: ms(10)
+        })]
+    );
     world.now = NOW + ms(1_000);
-    assert_eq!(recorded_drain(&mut world), Some(DrainRecord { ms: 1_000, timed_out: true }));
+    assert_eq!(
+        recorded_drain(&mut world),
+        Some(DrainRecord {
+            ms: 1_000,
+            timed_out: true
+        })
+    );
 }
 
 #[test]
@@ -101,7 +123,9 @@ fn stalled_switchover_stops_excluding_the_upkeep() {
 #[test]
 fn interrupted_drain_releases_the_clients_and_starts_over() {
     let mut world = draining();
-    world.view.server.health = Health::Blocked { by: "a read lock".into() };
+    world.view.server.health = Health::Blocked {
+        by: "a read lock".into(),
+    };
     world.topology().draining = next_topology(&world.step()).draining;
     assert!(!world.topology().draining);
     (world.now, world.view.server.health) = (NOW + ms(2_000), Health::Healthy);
@@ -110,12 +134,20 @@ fn interrupted_drain_releases_the_clients_and_starts_over() {
 
 /// Steps once, and starts the hook that is due.
 fn start_hook(world: &mut World) -> Option<AwaitedHook> {
-    let hook = world.step().outcome.actions.into_iter().find_map(|action| match action {
-        Action::RunHook(hook) => Some(hook),
-        _ => None,
-    })?;
-    *world.view.server.actions.hook_run(&hook) =
-        Some(HookRun { occasion: hook.occasion(), at: world.now, answer: None });
+    let hook = world
+        .step()
+        .outcome
+        .actions
+        .into_iter()
+        .find_map(|action| match action {
+            Action::RunHook(hook) => Some(hook),
+            _ => None,
+        })?;
+    *world.view.server.actions.hook_run(&hook) = Some(HookRun {
+        occasion: hook.occasion(),
+        at: world.now,
+        answer: None,
+    });
     Some(hook)
 }
 
@@ -128,7 +160,11 @@ fn in_pre_demote() -> (World, AwaitedHook, AwaitedHook) {
     let mut world = checked(switching());
     world.view.config.demotion_hooks = true;
     let hook = start_hook(&mut world).unwrap();
-    let demotion = world.controller.persisted().demotion.expect("the attempt is persisted with the hook's start");
+    let demotion = world
+        .controller
+        .persisted()
+        .demotion
+        .expect("the attempt is persisted with the hook's start");
     assert_eq!(hook, AwaitedHook::PreDemote(demotion.clone()));
     (world, hook, AwaitedHook::SwitchoverAborted(demotion))
 }
@@ -143,15 +179,20 @@ fn announcement_waits_for_pre_demote() {
 
 #[test]
 fn failed_or_slow_pre_demote_refuses_the_switchover_and_is_undone() {
-    for (fails, expected) in [(true, "hooks.pre_demote on db1 failed: exit 1"), (false, "waiting for hooks.pre_demote")]
-    {
+    for (fails, expected) in [
+        (true, "hooks.pre_demote on db1 failed: exit 1"),
+        (false, "waiting for hooks.pre_demote"),
+    ] {
         let (mut world, pre_demote, aborted) = in_pre_demote();
         match fails {
             true => finish_hook(&mut world, &pre_demote, Err("exit 1".into())),
             false => world.wait(Duration::from_secs(20)),
         }
         let outcome = world.step().outcome;
-        assert!(outcome.reason == Reason::SwitchoverRefused && outcome.detail.contains(expected), "{outcome:?}");
+        assert!(
+            outcome.reason == Reason::SwitchoverRefused && outcome.detail.contains(expected),
+            "{outcome:?}"
+        );
         assert!(outcome.actions.contains(&Action::RunHook(aborted)), "{outcome:?}");
     }
 }
@@ -166,7 +207,10 @@ fn next_attempt_waits_for_switchover_aborted() {
     assert_eq!(start_hook(&mut world), Some(aborted.clone()));
     world.now = NOW + ms(4_000);
     assert_eq!(start_hook(&mut world), None);
-    assert!(world.controller.persisted().demotion.is_some(), "a restarted agent repeats an interrupted hook");
+    assert!(
+        world.controller.persisted().demotion.is_some(),
+        "a restarted agent repeats an interrupted hook"
+    );
     finish_hook(&mut world, &aborted, Ok(()));
     world.step();
     assert!(matches!(start_hook(&mut world), Some(next @ AwaitedHook::PreDemote(_)) if next != pre_demote));
@@ -199,7 +243,11 @@ fn switchover_aborted_waits_for_the_outcome_of_a_handover() {
         let mut world = world.clone();
         (world.topology().primary, world.topology().reason) = (primary.map(str::to_owned), reason);
         world.now = NOW + ms(after);
-        assert_eq!(start_hook(&mut world), is_aborted.then(|| aborted.clone()), "{primary:?} {reason}");
+        assert_eq!(
+            start_hook(&mut world),
+            is_aborted.then(|| aborted.clone()),
+            "{primary:?} {reason}"
+        );
         assert_eq!(world.controller.persisted().demotion.is_some(), is_aborted);
     }
 }

@@ -25,7 +25,10 @@ pub(crate) fn scenarios(case: Add<'_>) {
 
 /// The controller set the ack count to `count` a second ago, and a probe has confirmed it.
 pub(crate) fn settled(w: &mut World, count: u32) {
-    assert_eq!(names(&w.step_at(NOW - Duration::from_secs(1), |_| {})), ["AwaitAcknowledgements"]);
+    assert_eq!(
+        names(&w.step_at(NOW - Duration::from_secs(1), |_| {})),
+        ["AwaitAcknowledgements"]
+    );
     set_earlier(w, count);
 }
 
@@ -50,7 +53,9 @@ fn wants_async() -> World {
 fn giving_up() -> World {
     let mut world = wants_async();
     world.step_at(NOW - Duration::from_millis(1500), |past| {
-        let Node::Present(topology) = &mut past.view.snapshot.topology else { panic!("no topology") };
+        let Node::Present(topology) = &mut past.view.snapshot.topology else {
+            panic!("no topology")
+        };
         topology.version = VERSION - 1;
     });
     world.with(|w| w.topology().durability.degraded = true)
@@ -61,7 +66,10 @@ fn durability_settings(case: Add<'_>) {
     let wants = |k: u32| primary().with(|w| w.view.config.sync_replicas = k);
     let beat = |w: &mut World, after: u64, by: u32| {
         let beat = beat_at(NOW + Duration::from_millis(after));
-        w.view.server.heartbeat = Some(Heartbeat { acknowledged_by: Some(by), ..beat });
+        w.view.server.heartbeat = Some(Heartbeat {
+            acknowledged_by: Some(by),
+            ..beat
+        });
     };
     case(
         Rule::ChangeAckCount,
@@ -70,12 +78,18 @@ fn durability_settings(case: Add<'_>) {
         "ack count raised: on the server first",
         wants(2),
     );
-    case(Rule::SteadyPrimary, "primary", "", "the same, set, and no reading since", {
-        wants(2).with(|w| {
-            settled(w, 2);
-            w.succeeded(MysqlKind::AwaitAcknowledgements, NOW);
-        })
-    });
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "the same, set, and no reading since",
+        {
+            wants(2).with(|w| {
+                settled(w, 2);
+                w.succeeded(MysqlKind::AwaitAcknowledgements, NOW);
+            })
+        },
+    );
     case(
         Rule::ChangeAckCount,
         "durability_changed",
@@ -83,18 +97,30 @@ fn durability_settings(case: Add<'_>) {
         "two are waited for, by a reading from before our action",
         wants(2).with(|w| set_earlier(w, 2)),
     );
-    case(Rule::SteadyPrimary, "primary", "", "two are waited for, and the last heartbeat is from before", {
-        wants(2).with(|w| {
-            settled(w, 2);
-            beat(w, 0, 2);
-        })
-    });
-    case(Rule::SteadyPrimary, "primary", "", "two are waited for, and the last heartbeat has waited for one", {
-        wants(2).with(|w| {
-            settled(w, 2);
-            beat(w, 1, 1);
-        })
-    });
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "two are waited for, and the last heartbeat is from before",
+        {
+            wants(2).with(|w| {
+                settled(w, 2);
+                beat(w, 0, 2);
+            })
+        },
+    );
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "two are waited for, and the last heartbeat has waited for one",
+        {
+            wants(2).with(|w| {
+                settled(w, 2);
+                beat(w, 1, 1);
+            })
+        },
+    );
     case(
         Rule::ChangeAckCount,
         "primary",
@@ -107,9 +133,13 @@ fn durability_settings(case: Add<'_>) {
             })
         },
     );
-    case(Rule::SteadyPrimary, "primary", "", "ack count raised, but too few members acknowledge", {
-        wants(2).with(|w| w.agent("db3").acknowledging = false)
-    });
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "ack count raised, but too few members acknowledge",
+        { wants(2).with(|w| w.agent("db3").acknowledging = false) },
+    );
     case(
         Rule::EnforceSemiSync,
         "primary",
@@ -128,10 +158,20 @@ fn durability_settings(case: Add<'_>) {
             w.facts().semi_sync.source.as_mut().unwrap().count = 2;
         })
     };
-    case(Rule::ChangeAckCount, "primary", "Members", "ack count lowered: recorded first", lowered());
-    case(Rule::EnforceSemiSync, "primary", "AwaitAcknowledgements", "then the server", {
-        lowered().with(|w| w.topology().durability.sync_replicas = 1)
-    });
+    case(
+        Rule::ChangeAckCount,
+        "primary",
+        "Members",
+        "ack count lowered: recorded first",
+        lowered(),
+    );
+    case(
+        Rule::EnforceSemiSync,
+        "primary",
+        "AwaitAcknowledgements",
+        "then the server",
+        { lowered().with(|w| w.topology().durability.sync_replicas = 1) },
+    );
     case(
         Rule::ChangeAckCount,
         "primary",
@@ -147,16 +187,32 @@ fn durability_settings(case: Add<'_>) {
         wants(2).with(|w| w.topology().durability.degraded = true),
     );
 
-    case(Rule::ChangeDurability, "primary", "Members", "async: recorded as degraded first", wants_async());
-    case(Rule::SteadyPrimary, "primary", "", "async, and the file of another asks for lossless", {
-        wants_async().with(|w| w.proposes("db3", DurabilityMode::Lossless))
-    });
-    case(Rule::ChangeDurability, "primary", "Members", "async, and an observer's file asks for lossless", {
-        wants_async().with(|w| {
-            w.proposes("db3", DurabilityMode::Lossless);
-            w.view.snapshot.agents.get_mut("db3").unwrap().record.mode = Mode::Observe;
-        })
-    });
+    case(
+        Rule::ChangeDurability,
+        "primary",
+        "Members",
+        "async: recorded as degraded first",
+        wants_async(),
+    );
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "async, and the file of another asks for lossless",
+        { wants_async().with(|w| w.proposes("db3", DurabilityMode::Lossless)) },
+    );
+    case(
+        Rule::ChangeDurability,
+        "primary",
+        "Members",
+        "async, and an observer's file asks for lossless",
+        {
+            wants_async().with(|w| {
+                w.proposes("db3", DurabilityMode::Lossless);
+                w.view.snapshot.agents.get_mut("db3").unwrap().record.mode = Mode::Observe;
+            })
+        },
+    );
     let degraded = || wants_async().with(|w| w.topology().durability.degraded = true);
     case(
         Rule::ChangeDurability,
@@ -179,7 +235,13 @@ fn durability_settings(case: Add<'_>) {
         "off by a reading from before our action",
         giving_up().with(|w| set_earlier(w, 0)),
     );
-    case(Rule::ChangeDurability, "primary", "Members", "then async is recorded", giving_up().with(|w| settled(w, 0)));
+    case(
+        Rule::ChangeDurability,
+        "primary",
+        "Members",
+        "then async is recorded",
+        giving_up().with(|w| settled(w, 0)),
+    );
     case(
         Rule::RestoreSemiSync,
         "degraded",
@@ -202,12 +264,20 @@ fn durability_settings(case: Add<'_>) {
         "lossless: recorded as degraded, with all members in the sync set",
         in_async(),
     );
-    case(Rule::SteadyPrimary, "primary", "LoadSemiSync", "lossless, and the plugin is not loaded", {
-        in_async().with(|w| w.facts().semi_sync.source = None)
-    });
-    case(Rule::SteadyPrimary, "primary", "", "lossless, with fewer replicas than the ack count", {
-        in_async().with(|w| w.view.config.sync_replicas = 3)
-    });
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "LoadSemiSync",
+        "lossless, and the plugin is not loaded",
+        { in_async().with(|w| w.facts().semi_sync.source = None) },
+    );
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "lossless, with fewer replicas than the ack count",
+        { in_async().with(|w| w.view.config.sync_replicas = 3) },
+    );
 }
 
 /// The recorded sync set and semi-sync.
@@ -228,17 +298,27 @@ fn sync_set(case: Add<'_>) {
         "degraded, enough acknowledge",
         degraded().with(source_off),
     );
-    case(Rule::SteadyPrimary, "degraded", "", "the same after a restart of our agent: successes are counted first", {
-        degraded().with(source_off).with(World::restart_agent)
-    });
-    case(Rule::SteadyPrimary, "degraded", "", "degraded, no replica acknowledges", {
-        degraded().with(source_off).with(|w| {
-            for replica in ["db2", "db3"] {
-                w.agent(replica).acknowledges = false;
-                w.agent(replica).acknowledging = false;
-            }
-        })
-    });
+    case(
+        Rule::SteadyPrimary,
+        "degraded",
+        "",
+        "the same after a restart of our agent: successes are counted first",
+        { degraded().with(source_off).with(World::restart_agent) },
+    );
+    case(
+        Rule::SteadyPrimary,
+        "degraded",
+        "",
+        "degraded, no replica acknowledges",
+        {
+            degraded().with(source_off).with(|w| {
+                for replica in ["db2", "db3"] {
+                    w.agent(replica).acknowledges = false;
+                    w.agent(replica).acknowledging = false;
+                }
+            })
+        },
+    );
     let beat = |w: &mut World, after: u64| {
         w.view.server.heartbeat = Some(beat_at(NOW + Duration::from_millis(after)));
     };
@@ -250,12 +330,20 @@ fn sync_set(case: Add<'_>) {
         degraded().with(|w| beat(w, 1)),
     );
     let settled = |w: &mut World| settled(w, 1);
-    case(Rule::SteadyPrimary, "degraded", "", "commits wait, and the last heartbeat is from before", {
-        degraded().with(settled).with(|w| beat(w, 0))
-    });
-    case(Rule::RestoreSemiSync, "primary", "Members", "commits wait, and one has been acknowledged", {
-        degraded().with(settled).with(|w| beat(w, 1))
-    });
+    case(
+        Rule::SteadyPrimary,
+        "degraded",
+        "",
+        "commits wait, and the last heartbeat is from before",
+        { degraded().with(settled).with(|w| beat(w, 0)) },
+    );
+    case(
+        Rule::RestoreSemiSync,
+        "primary",
+        "Members",
+        "commits wait, and one has been acknowledged",
+        { degraded().with(settled).with(|w| beat(w, 1)) },
+    );
 
     // Three periods of 2 s without an acknowledgement.
     let unacknowledged = |periods: u64| {
@@ -271,7 +359,13 @@ fn sync_set(case: Add<'_>) {
         }
         world
     };
-    case(Rule::SteadyPrimary, "primary", "", "acknowledgements are missing, not long enough", unacknowledged(1));
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "acknowledgements are missing, not long enough",
+        unacknowledged(1),
+    );
     case(
         Rule::WriteMarker,
         "blocked",
@@ -286,11 +380,17 @@ fn sync_set(case: Add<'_>) {
         "acknowledgements are missing three times in a row",
         unacknowledged(3),
     );
-    case(Rule::Degrade, "primary", "Members CommitMarker", "the same where the record did not get out", {
-        unacknowledged(3).with(|w| {
-            w.step();
-        })
-    });
+    case(
+        Rule::Degrade,
+        "primary",
+        "Members CommitMarker",
+        "the same where the record did not get out",
+        {
+            unacknowledged(3).with(|w| {
+                w.step();
+            })
+        },
+    );
     let recorded = |w: &mut World| {
         w.step();
         w.topology().durability.degraded = true;
@@ -328,12 +428,20 @@ fn sync_set(case: Add<'_>) {
         w.assert_step(&["Members"]);
         w.view.config.degrade.times = times;
     };
-    case(Rule::Degrade, "primary", "Members", "its end was recorded on this topology and may land: replaced first", {
-        degraded_since().with(restore_sent)
-    });
-    case(Rule::Degrade, "degraded", "AwaitAcknowledgements", "the same, replaced", {
-        degraded_since().with(restore_sent).with(recorded)
-    });
+    case(
+        Rule::Degrade,
+        "primary",
+        "Members",
+        "its end was recorded on this topology and may land: replaced first",
+        { degraded_since().with(restore_sent) },
+    );
+    case(
+        Rule::Degrade,
+        "degraded",
+        "AwaitAcknowledgements",
+        "the same, replaced",
+        { degraded_since().with(restore_sent).with(recorded) },
+    );
     case(
         Rule::Degrade,
         "primary",
@@ -365,19 +473,31 @@ fn sync_set(case: Add<'_>) {
         "commits wait, and a replica has begun to acknowledge",
         came_back(),
     );
-    case(Rule::WriteMarker, "blocked", "CommitMarker", "the same before the heartbeat has timed out", {
-        came_back().with(|w| {
-            let sent = w.view.server.unacknowledged.take();
-            w.step();
-            w.view.server.unacknowledged = sent;
-        })
-    });
-    case(Rule::SteadyPrimary, "primary", "", "the same, and the marker is committed", {
-        came_back().with(|w| {
-            w.step();
-            w.succeeded(MysqlKind::CommitMarker, w.now);
-        })
-    });
+    case(
+        Rule::WriteMarker,
+        "blocked",
+        "CommitMarker",
+        "the same before the heartbeat has timed out",
+        {
+            came_back().with(|w| {
+                let sent = w.view.server.unacknowledged.take();
+                w.step();
+                w.view.server.unacknowledged = sent;
+            })
+        },
+    );
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "the same, and the marker is committed",
+        {
+            came_back().with(|w| {
+                w.step();
+                w.succeeded(MysqlKind::CommitMarker, w.now);
+            })
+        },
+    );
 
     // db3's applier has stopped, but its agent is running.
     let failing = |world: World| {
@@ -387,7 +507,13 @@ fn sync_set(case: Add<'_>) {
         })
     };
     let missed = |since: Duration| failing(primary()).with(|w| drop(w.step_at(NOW - since, |_| {})));
-    case(Rule::SteadyPrimary, "primary", "", "a sync set member fails for less than the lease TTL", missed(T));
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "a sync set member fails for less than the lease TTL",
+        missed(T),
+    );
     case(
         Rule::RetireMember,
         "primary",
@@ -395,14 +521,26 @@ fn sync_set(case: Add<'_>) {
         "a sync set member fails for longer than the lease TTL",
         missed(T + Duration::from_millis(1)),
     );
-    case(Rule::SteadyPrimary, "primary", "", "the same, and no other member is left", {
-        missed(T * 2).with(|w| {
-            w.agent("db2").source.as_mut().unwrap().sql_running = false;
-            w.topology().members.get_mut("db2").unwrap().state = MemberState::Na;
-        })
-    });
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "the same, and no other member is left",
+        {
+            missed(T * 2).with(|w| {
+                w.agent("db2").source.as_mut().unwrap().sql_running = false;
+                w.topology().members.get_mut("db2").unwrap().state = MemberState::Na;
+            })
+        },
+    );
     let retiring = |world: World| world.with(|w| w.topology().durability.retiring = vec!["db3".into()]);
-    case(Rule::RetireMember, "primary", "Members", "a retiring member replicates again", retiring(primary()));
+    case(
+        Rule::RetireMember,
+        "primary",
+        "Members",
+        "a retiring member replicates again",
+        retiring(primary()),
+    );
     let receives_nothing = |w: &mut World| w.agent("db3").source.as_mut().unwrap().io_running = false;
     case(
         Rule::SteadyPrimary,
@@ -411,9 +549,17 @@ fn sync_set(case: Add<'_>) {
         "connected but receives nothing: stays retiring",
         retiring(primary()).with(receives_nothing),
     );
-    case(Rule::SteadyPrimary, "primary", "", "connected but receives nothing: does not join", {
-        primary().with(receives_nothing).with(|w| w.topology().durability.forget("db3"))
-    });
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "connected but receives nothing: does not join",
+        {
+            primary()
+                .with(receives_nothing)
+                .with(|w| w.topology().durability.forget("db3"))
+        },
+    );
     let confirmed = |after: u64| {
         retiring(failing(primary())).with(|w| {
             w.agent("db3").acknowledges = false;
@@ -428,7 +574,13 @@ fn sync_set(case: Add<'_>) {
         "retiring, and still able to acknowledge",
         retiring(failing(primary())).with(|w| beat(w, 1)),
     );
-    case(Rule::SteadyPrimary, "primary", "", "confirmed, no heartbeat sent since has been acknowledged", confirmed(0));
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "confirmed, no heartbeat sent since has been acknowledged",
+        confirmed(0),
+    );
     case(
         Rule::RemoveRetiredMember,
         "primary",
@@ -437,7 +589,12 @@ fn sync_set(case: Add<'_>) {
         confirmed(1),
     );
     let still_listed = |semi_sync| {
-        let thread = DumpThread { connection: 1, replica: uuid("db3"), client: "db3".into(), semi_sync };
+        let thread = DumpThread {
+            connection: 1,
+            replica: uuid("db3"),
+            client: "db3".into(),
+            semi_sync,
+        };
         confirmed(1).with(|w| w.facts().dump_threads.push(thread))
     };
     case(
@@ -457,12 +614,19 @@ fn sync_set(case: Add<'_>) {
         "only its asynchronous dump thread remains",
         still_listed(false),
     );
-    case(Rule::SteadyPrimary, "primary", "", "confirmed and acknowledged, but its agent is gone again", {
-        confirmed(1).with(|w| w.view.snapshot.agents.retain(|name, _| name != "db3"))
-    });
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "confirmed and acknowledged, but its agent is gone again",
+        { confirmed(1).with(|w| w.view.snapshot.agents.retain(|name, _| name != "db3")) },
+    );
 
     let silent = |w: &mut World| {
-        w.facts().semi_sync.replica = Some(SemiSyncReplica { enabled: false, active: false });
+        w.facts().semi_sync.replica = Some(SemiSyncReplica {
+            enabled: false,
+            active: false,
+        });
     };
     case(
         Rule::ReconcileAcks,
@@ -471,40 +635,83 @@ fn sync_set(case: Add<'_>) {
         "recorded, and has published its intent",
         replica().with(silent),
     );
-    case(Rule::ReconcileAcks, "following", "", "recorded, and has not published its intent yet", {
-        replica().with(silent).with(|w| w.agent("db2").acknowledges = false)
-    });
-    case(Rule::DisableAcks, "following", "Acknowledge", "not recorded: switches off", {
-        replica().with(|w| w.topology().durability.sync.retain(|name| name != "db2"))
-    });
-    case(Rule::DisableAcks, "following", "Acknowledge", "retiring: switches off", {
-        replica().with(|w| w.topology().durability.retiring = vec!["db2".into()])
-    });
+    case(
+        Rule::ReconcileAcks,
+        "following",
+        "",
+        "recorded, and has not published its intent yet",
+        { replica().with(silent).with(|w| w.agent("db2").acknowledges = false) },
+    );
+    case(
+        Rule::DisableAcks,
+        "following",
+        "Acknowledge",
+        "not recorded: switches off",
+        { replica().with(|w| w.topology().durability.sync.retain(|name| name != "db2")) },
+    );
+    case(
+        Rule::DisableAcks,
+        "following",
+        "Acknowledge",
+        "retiring: switches off",
+        { replica().with(|w| w.topology().durability.retiring = vec!["db2".into()]) },
+    );
     let retiring = |w: &mut World| w.topology().durability.retiring = vec!["db2".into()];
-    case(Rule::DisableAcks, "following", "Acknowledge", "retiring, with errant transactions", {
-        replica().with(retiring).with(|w| w.view.server.errant = gtids(3))
-    });
-    case(Rule::DisableAcks, "following", "Acknowledge", "retiring, and its applier needs repair", {
-        replica().with(retiring).with(|w| {
-            w.channel().sql_running = false;
-            w.channel().sql_error = "disk full".into();
-        })
-    });
-    case(Rule::Diverged, "diverged", "Replicate", "errant transactions, and not acknowledging", {
-        replica().with(retiring).with(silent).with(|w| w.view.server.errant = gtids(3))
-    });
-    case(Rule::DisableAcks, "following", "Acknowledge", "semi-sync is off, but the IO thread was not restarted", {
-        replica().with(|w| {
-            w.topology().durability.sync.retain(|name| name != "db2");
-            w.facts().semi_sync.replica = Some(SemiSyncReplica { enabled: false, active: true });
-        })
-    });
+    case(
+        Rule::DisableAcks,
+        "following",
+        "Acknowledge",
+        "retiring, with errant transactions",
+        { replica().with(retiring).with(|w| w.view.server.errant = gtids(3)) },
+    );
+    case(
+        Rule::DisableAcks,
+        "following",
+        "Acknowledge",
+        "retiring, and its applier needs repair",
+        {
+            replica().with(retiring).with(|w| {
+                w.channel().sql_running = false;
+                w.channel().sql_error = "disk full".into();
+            })
+        },
+    );
+    case(
+        Rule::Diverged,
+        "diverged",
+        "Replicate",
+        "errant transactions, and not acknowledging",
+        {
+            replica()
+                .with(retiring)
+                .with(silent)
+                .with(|w| w.view.server.errant = gtids(3))
+        },
+    );
+    case(
+        Rule::DisableAcks,
+        "following",
+        "Acknowledge",
+        "semi-sync is off, but the IO thread was not restarted",
+        {
+            replica().with(|w| {
+                w.topology().durability.sync.retain(|name| name != "db2");
+                w.facts().semi_sync.replica = Some(SemiSyncReplica {
+                    enabled: false,
+                    active: true,
+                });
+            })
+        },
+    );
 }
 
 /// Records an acknowledged heartbeat, sent `after` ms from `NOW` and preceded by transactions up to `executed`.
 fn acknowledged(w: &mut World, after: u64, executed: u64) {
     let beat = beat_at(NOW + Duration::from_millis(after));
-    w.view.server.heartbeat = Some(Heartbeat { executed: gtids(executed), ..beat });
+    w.view.server.heartbeat = Some(Heartbeat {
+        executed: gtids(executed),
+        ..beat
+    });
 }
 
 /// db3's host has rebooted, which the primary noticed at `NOW`.
@@ -525,9 +732,13 @@ fn incarnations(case: Add<'_>) {
         "a member has a new incarnation: no later heartbeat is acknowledged",
         rebooted_member(),
     );
-    case(Rule::RecordIncarnation, "primary", "Members", "one is, and it has received all that was executed before", {
-        rebooted_member().with(|w| acknowledged(w, 1, 9))
-    });
+    case(
+        Rule::RecordIncarnation,
+        "primary",
+        "Members",
+        "one is, and it has received all that was executed before",
+        { rebooted_member().with(|w| acknowledged(w, 1, 9)) },
+    );
     case(
         Rule::SteadyPrimary,
         "primary",
@@ -535,23 +746,35 @@ fn incarnations(case: Add<'_>) {
         "one is, and it has not caught up",
         rebooted_member().with(|w| acknowledged(w, 1, 10)),
     );
-    case(Rule::RecordIncarnation, "primary", "Members", "caught up, and the next heartbeat is already ahead of it", {
-        rebooted_member().with(|w| {
-            acknowledged(w, 1, 9);
-            w.agent("db3").retrieved = gtids(8);
-            w.agent("db3").executed = gtids(8);
-            w.step();
-            acknowledged(w, 2, 11);
-            w.agent("db3").retrieved = gtids(10);
-        })
-    });
-    case(Rule::SteadyPrimary, "primary", "", "caught up, and restarted again: counted from then", {
-        rebooted_member().with(|w| {
-            acknowledged(w, 1, 9);
-            w.now = NOW + Duration::from_millis(2);
-            w.agent("db3").incarnation = "db3 once more".into();
-        })
-    });
+    case(
+        Rule::RecordIncarnation,
+        "primary",
+        "Members",
+        "caught up, and the next heartbeat is already ahead of it",
+        {
+            rebooted_member().with(|w| {
+                acknowledged(w, 1, 9);
+                w.agent("db3").retrieved = gtids(8);
+                w.agent("db3").executed = gtids(8);
+                w.step();
+                acknowledged(w, 2, 11);
+                w.agent("db3").retrieved = gtids(10);
+            })
+        },
+    );
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "caught up, and restarted again: counted from then",
+        {
+            rebooted_member().with(|w| {
+                acknowledged(w, 1, 9);
+                w.now = NOW + Duration::from_millis(2);
+                w.agent("db3").incarnation = "db3 once more".into();
+            })
+        },
+    );
     case(
         Rule::RestoreSemiSync,
         "degraded",
@@ -564,12 +787,20 @@ fn incarnations(case: Add<'_>) {
             })
         },
     );
-    case(Rule::SteadyPrimary, "primary", "Members", "a member without a recorded incarnation is accepted", {
-        primary().with(|w| drop(w.topology().durability.incarnations.remove("db3")))
-    });
-    case(Rule::SteadyPrimary, "primary", "Members", "our own commits are not synced: recorded", {
-        primary().with(|w| w.facts().synced_commits = false)
-    });
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "Members",
+        "a member without a recorded incarnation is accepted",
+        { primary().with(|w| drop(w.topology().durability.incarnations.remove("db3"))) },
+    );
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "Members",
+        "our own commits are not synced: recorded",
+        { primary().with(|w| w.facts().synced_commits = false) },
+    );
 
     let another = |sequence: i64| move |w: &mut World| w.vote(sequence).incarnation = "another life".into();
     case(
@@ -579,17 +810,38 @@ fn incarnations(case: Add<'_>) {
         "a vote from an incarnation other than the recorded one",
         voted().with(another(2)),
     );
-    case(Rule::Claim, "mysql_down", "Claim", "the same, and a heartbeat later it had been recorded", {
-        voted().with(another(2)).with(|w| {
-            w.topology().durability.incarnations.insert("db3".into(), "another life".into());
-        })
-    });
-    case(Rule::Claim, "mysql_down", "Claim", "the same, and no incarnation is recorded yet", {
-        voted().with(another(2)).with(|w| w.topology().durability.incarnations.clear())
-    });
-    case(Rule::Claim, "mysql_down", "Claim", "the same, and the last writer votes", {
-        voted().with(another(2)).with(|w| w.lease().name = "db2".into())
-    });
+    case(
+        Rule::Claim,
+        "mysql_down",
+        "Claim",
+        "the same, and a heartbeat later it had been recorded",
+        {
+            voted().with(another(2)).with(|w| {
+                w.topology()
+                    .durability
+                    .incarnations
+                    .insert("db3".into(), "another life".into());
+            })
+        },
+    );
+    case(
+        Rule::Claim,
+        "mysql_down",
+        "Claim",
+        "the same, and no incarnation is recorded yet",
+        {
+            voted()
+                .with(another(2))
+                .with(|w| w.topology().durability.incarnations.clear())
+        },
+    );
+    case(
+        Rule::Claim,
+        "mysql_down",
+        "Claim",
+        "the same, and the last writer votes",
+        { voted().with(another(2)).with(|w| w.lease().name = "db2".into()) },
+    );
     case(
         Rule::Claim,
         "mysql_down",
@@ -606,7 +858,10 @@ fn incarnations(case: Add<'_>) {
         voted().with(|w| {
             w.lease().writes_enabled = false;
             w.topology().durability.floor = gtids(9);
-            w.topology().durability.incarnations.insert("db3".into(), "boot+1".into());
+            w.topology()
+                .durability
+                .incarnations
+                .insert("db3".into(), "boot+1".into());
             w.vote(2).incarnation = incarnation.into();
         })
     };
@@ -626,7 +881,10 @@ fn incarnations(case: Add<'_>) {
     );
     let unsynced = |w: &mut World| {
         w.lease().name = "db2".into();
-        w.topology().durability.incarnations.insert("db2".into(), "the life in which it wrote".into());
+        w.topology()
+            .durability
+            .incarnations
+            .insert("db2".into(), "the life in which it wrote".into());
     };
     case(
         Rule::AwaitQuorum,
@@ -635,43 +893,88 @@ fn incarnations(case: Add<'_>) {
         "the last writer's commits were not synced, and it has a new incarnation",
         vacant().lock(1, "db2", 9).with(unsynced),
     );
-    case(Rule::Fetch, "fetching", "Fetch", "a vote from another incarnation has received more: still fetched from", {
+    case(
+        Rule::Fetch,
+        "fetching",
+        "Fetch",
+        "a vote from another incarnation has received more: still fetched from",
+        {
+            vacant()
+                .lock(1, "db2", 9)
+                .lock(2, "db3", 11)
+                .only_candidate()
+                .with(another(2))
+                .with(|w| w.lease().name = "db2".into())
+        },
+    );
+    let fetches = || {
         vacant()
             .lock(1, "db2", 9)
             .lock(2, "db3", 11)
             .only_candidate()
-            .with(another(2))
-            .with(|w| w.lease().name = "db2".into())
-    });
-    let fetches = || {
-        vacant().lock(1, "db2", 9).lock(2, "db3", 11).only_candidate().with(|w| {
-            w.step();
-            w.vote(2).received = gtids(9);
-            w.now = NOW + Duration::from_millis(100);
-        })
+            .with(|w| {
+                w.step();
+                w.vote(2).received = gtids(9);
+                w.now = NOW + Duration::from_millis(100);
+            })
     };
-    case(Rule::Claim, "fetching", "", "whose vote promised more is gone: the fetch may be under way still", fetches());
-    case(Rule::Claim, "mysql_down", "Claim", "the fetch has returned, and its result has been read", {
-        fetches().with(|w| {
-            w.succeeded(MysqlKind::Fetch, w.now);
-            w.view.server.facts.as_mut().unwrap().1 = w.now;
-        })
-    });
-    case(Rule::Claim, "mysql_down", "Claim", "nothing has come back for longer than it may take", {
-        fetches().with(|w| w.now = NOW + Duration::from_secs(3))
-    });
-    case(Rule::Vote, "racing", "Withdraw", "this server's vote is from an earlier incarnation", {
-        vacant().lock(1, "db2", 9).with(another(1))
-    });
-    case(Rule::AwaitLeader, "another_leads", "", "only mysqld was restarted: received transactions are kept", {
-        vacant().lock(1, "db3", 9).lock(2, "db2", 9).with(|w| w.facts().incarnation = "db2/2".into())
-    });
-    case(Rule::Vote, "racing", "Withdraw", "the same, and relay_log_recovery throws it away", {
-        vacant().lock(1, "db3", 9).lock(2, "db2", 9).with(|w| {
-            w.facts().incarnation = "db2/2".into();
-            w.facts().relay_log_recovery = true;
-        })
-    });
+    case(
+        Rule::Claim,
+        "fetching",
+        "",
+        "whose vote promised more is gone: the fetch may be under way still",
+        fetches(),
+    );
+    case(
+        Rule::Claim,
+        "mysql_down",
+        "Claim",
+        "the fetch has returned, and its result has been read",
+        {
+            fetches().with(|w| {
+                w.succeeded(MysqlKind::Fetch, w.now);
+                w.view.server.facts.as_mut().unwrap().1 = w.now;
+            })
+        },
+    );
+    case(
+        Rule::Claim,
+        "mysql_down",
+        "Claim",
+        "nothing has come back for longer than it may take",
+        { fetches().with(|w| w.now = NOW + Duration::from_secs(3)) },
+    );
+    case(
+        Rule::Vote,
+        "racing",
+        "Withdraw",
+        "this server's vote is from an earlier incarnation",
+        { vacant().lock(1, "db2", 9).with(another(1)) },
+    );
+    case(
+        Rule::AwaitLeader,
+        "another_leads",
+        "",
+        "only mysqld was restarted: received transactions are kept",
+        {
+            vacant()
+                .lock(1, "db3", 9)
+                .lock(2, "db2", 9)
+                .with(|w| w.facts().incarnation = "db2/2".into())
+        },
+    );
+    case(
+        Rule::Vote,
+        "racing",
+        "Withdraw",
+        "the same, and relay_log_recovery throws it away",
+        {
+            vacant().lock(1, "db3", 9).lock(2, "db2", 9).with(|w| {
+                w.facts().incarnation = "db2/2".into();
+                w.facts().relay_log_recovery = true;
+            })
+        },
+    );
 }
 
 /// Puts db1 and db2 in zone a, and db3 in zone b.
@@ -704,23 +1007,45 @@ fn zones(case: Add<'_>) {
         "the same for longer: the member in this zone retires",
         in_zones(primary()).with(long),
     );
-    case(Rule::SteadyPrimary, "primary", "", "the same, and no other member's zone is known", {
-        in_zones(primary()).with(long).with(|w| {
-            w.view.snapshot.agents.get_mut("db3").unwrap().record.zone = None;
-        })
-    });
-    case(Rule::SteadyPrimary, "primary", "", "the same, and the member elsewhere does not acknowledge", {
-        in_zones(primary()).with(long).with(db3_fails)
-    });
-    case(Rule::SteadyPrimary, "primary", "", "two are to acknowledge, one is elsewhere", {
-        in_zones(primary()).with(long).with(|w| {
-            w.topology().durability.sync_replicas = 2;
-            w.view.config.sync_replicas = 2;
-            w.facts().semi_sync.source.as_mut().unwrap().count = 2;
-        })
-    });
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "the same, and no other member's zone is known",
+        {
+            in_zones(primary()).with(long).with(|w| {
+                w.view.snapshot.agents.get_mut("db3").unwrap().record.zone = None;
+            })
+        },
+    );
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "the same, and the member elsewhere does not acknowledge",
+        { in_zones(primary()).with(long).with(db3_fails) },
+    );
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "two are to acknowledge, one is elsewhere",
+        {
+            in_zones(primary()).with(long).with(|w| {
+                w.topology().durability.sync_replicas = 2;
+                w.view.config.sync_replicas = 2;
+                w.facts().semi_sync.source.as_mut().unwrap().count = 2;
+            })
+        },
+    );
     let retiring = || in_zones(primary()).with(|w| w.topology().durability.retiring = vec!["db2".into()]);
-    case(Rule::SteadyPrimary, "primary", "", "retiring, and still replicating: stays retiring", retiring());
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "retiring, and still replicating: stays retiring",
+        retiring(),
+    );
     case(
         Rule::RetireMember,
         "primary",
@@ -734,7 +1059,13 @@ fn zones(case: Add<'_>) {
             w.topology().durability.incarnations.remove("db2");
         })
     };
-    case(Rule::SteadyPrimary, "primary", "", "excluded: replicates and does not join", filtered());
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "excluded: replicates and does not join",
+        filtered(),
+    );
     case(
         Rule::SteadyPrimary,
         "primary",
@@ -786,7 +1117,11 @@ fn replica_with_errant_gtids_joins_only_after_the_comparison() {
     assert_eq!(recorded(&world().step()).sync, ["db2", "db3"]);
     assert_eq!(names(&world().with(manual).step()), [""; 0]);
     let retiring = || primary().with(|w| w.topology().durability.retiring = vec!["db3".into()]);
-    assert_eq!(recorded(&retiring().step()).retiring, [""; 0], "the member must replicate again");
+    assert_eq!(
+        recorded(&retiring().step()).retiring,
+        [""; 0],
+        "the member must replicate again"
+    );
     assert_eq!(names(&retiring().with(manual).step()), [""; 0]);
 }
 
@@ -794,7 +1129,10 @@ fn replica_with_errant_gtids_joins_only_after_the_comparison() {
 fn joining_the_sync_set_checks_the_agent_node() {
     let mut world = primary().with(|w| drop(w.topology().members.remove("db3")));
     let decision = world.step();
-    let checked = write(&decision).ops.iter().any(|op| matches!(op, Op::Check(Path::Agent(name), _) if name == "db3"));
+    let checked = write(&decision)
+        .ops
+        .iter()
+        .any(|op| matches!(op, Op::Check(Path::Agent(name), _) if name == "db3"));
     assert!(checked, "the member may have left since it was read: {decision:?}");
 }
 
@@ -805,7 +1143,11 @@ fn ack_count_is_raised_with_a_floor_and_lowered_without() {
         w.view.config.sync_replicas = 2;
         settled(w, 2);
         let beat = beat_at(NOW + Duration::from_millis(1));
-        w.view.server.heartbeat = Some(Heartbeat { executed: gtids(8), acknowledged_by: Some(2), ..beat });
+        w.view.server.heartbeat = Some(Heartbeat {
+            executed: gtids(8),
+            acknowledged_by: Some(2),
+            ..beat
+        });
     });
     let raised = recorded(&world.step());
     assert_eq!((raised.sync_replicas, raised.floor), (2, gtids(8)));
@@ -819,7 +1161,10 @@ fn ack_count_is_raised_with_a_floor_and_lowered_without() {
 fn async_empties_the_sync_set_and_lossless_fills_it() {
     let mut world = giving_up().with(|w| settled(w, 0));
     let next = recorded(&world.step());
-    assert_eq!((next.mode, next.degraded, next.sync.len()), (DurabilityMode::Async, false, 0));
+    assert_eq!(
+        (next.mode, next.degraded, next.sync.len()),
+        (DurabilityMode::Async, false, 0)
+    );
     let mut world = primary().with(|w| {
         w.topology().durability.mode = DurabilityMode::Async;
         w.topology().durability.sync.clear();
@@ -876,7 +1221,10 @@ fn replicas_get_time_to_attach_to_a_reelected_primary() {
 fn zone_change_asks_before_removing_and_records_before_adding() {
     let mut leaves = in_zones(primary()).with(|w| drop(w.step_at(NOW - T * 2, |_| {})));
     let next = recorded(&leaves.step());
-    assert_eq!((next.sync, next.retiring), (vec!["db2".to_owned(), "db3".to_owned()], vec!["db2".to_owned()]));
+    assert_eq!(
+        (next.sync, next.retiring),
+        (vec!["db2".to_owned(), "db3".to_owned()], vec!["db2".to_owned()])
+    );
     let mut joins = in_zones(primary()).with(|w| {
         w.topology().durability.sync = vec!["db3".into()];
         w.agent("db3").acknowledging = false;
@@ -888,7 +1236,10 @@ fn zone_change_asks_before_removing_and_records_before_adding() {
 fn reports_configured_durability_that_is_not_in_force() {
     let detail = |change: fn(&mut World)| primary().with(change).step().outcome.detail;
     let more = detail(|w| w.view.config.sync_replicas = 3);
-    assert!(more.contains("failover.sync_replicas is 3") && more.contains("1 is in effect"), "{more}");
+    assert!(
+        more.contains("failover.sync_replicas is 3") && more.contains("1 is in effect"),
+        "{more}"
+    );
     let less = detail(|w| {
         w.view.config.durability = DurabilityMode::Async;
         w.proposes("db2", DurabilityMode::Lossless);
@@ -901,15 +1252,30 @@ fn reports_configured_durability_that_is_not_in_force() {
 fn new_incarnation_is_recorded_with_a_version_check() {
     let decision = rebooted_member().with(|w| acknowledged(w, 1, 9)).step();
     assert_eq!(recorded(&decision).incarnations["db3"], "db3 anew");
-    let checked = write(&decision).ops.iter().any(|op| matches!(op, Op::Check(Path::Agent(name), _) if name == "db3"));
-    assert!(checked, "another restart would leave a stale incarnation recorded: {decision:?}");
+    let checked = write(&decision)
+        .ops
+        .iter()
+        .any(|op| matches!(op, Op::Check(Path::Agent(name), _) if name == "db3"));
+    assert!(
+        checked,
+        "another restart would leave a stale incarnation recorded: {decision:?}"
+    );
 }
 
 /// See `docs/internals/hazards.md#7-relay-log-loss`.
 #[test]
 fn missing_quorum_lists_rejected_votes_and_a_hint() {
-    let detail = voted().with(|w| w.vote(2).incarnation = "another life".into()).step().outcome.detail;
-    for part in ["1 of 2", "not counted: db3", "last primary (db1) back", "--allow-data-loss"] {
+    let detail = voted()
+        .with(|w| w.vote(2).incarnation = "another life".into())
+        .step()
+        .outcome
+        .detail;
+    for part in [
+        "1 of 2",
+        "not counted: db3",
+        "last primary (db1) back",
+        "--allow-data-loss",
+    ] {
         assert!(detail.contains(part), "{detail}");
     }
 }

@@ -70,7 +70,11 @@ pub(crate) fn later(world: &mut World, seconds: u64) {
 }
 
 fn little_disk_space(world: &mut World) {
-    world.view.server.disk_space = Some(DiskSpace { path: "/data".into(), free: 100 << 20, total: 100 << 30 });
+    world.view.server.disk_space = Some(DiskSpace {
+        path: "/data".into(),
+        free: 100 << 20,
+        total: 100 << 30,
+    });
 }
 
 type Change = fn(&mut World);
@@ -80,17 +84,45 @@ type Problem = (IneligibleKind, Change, &'static str);
 
 /// Problems that prevent a promotion.
 const HARD: &[Problem] = &[
-    (IneligibleKind::SourceDelay, |w| w.channel().delay = Duration::from_secs(3600), "3600 s"),
-    (IneligibleKind::Address, |w| w.view.config.address = address("db1"), "mysql.advertise db1:3306"),
-    (IneligibleKind::SemiSync, |w| w.facts().semi_sync.source = None, "packaging/mysql-ha.cnf"),
+    (
+        IneligibleKind::SourceDelay,
+        |w| w.channel().delay = Duration::from_secs(3600),
+        "3600 s",
+    ),
+    (
+        IneligibleKind::Address,
+        |w| w.view.config.address = address("db1"),
+        "mysql.advertise db1:3306",
+    ),
+    (
+        IneligibleKind::SemiSync,
+        |w| w.facts().semi_sync.source = None,
+        "packaging/mysql-ha.cnf",
+    ),
 ];
 
 /// Problems that also keep a server from joining.
 const UNSUITABLE: &[Problem] = &[
-    (IneligibleKind::BinaryLog, |w| w.facts().no_binary_log = true, "skip_log_bin"),
-    (IneligibleKind::BinaryLog, |w| w.facts().no_replica_updates = true, "log_replica_updates"),
-    (IneligibleKind::SeveralSources, |w| w.facts().channels = vec!["other".into()], "FOR CHANNEL"),
-    (IneligibleKind::PerformanceSchema, |w| w.facts().no_performance_schema = true, "performance_schema is OFF"),
+    (
+        IneligibleKind::BinaryLog,
+        |w| w.facts().no_binary_log = true,
+        "skip_log_bin",
+    ),
+    (
+        IneligibleKind::BinaryLog,
+        |w| w.facts().no_replica_updates = true,
+        "log_replica_updates",
+    ),
+    (
+        IneligibleKind::SeveralSources,
+        |w| w.facts().channels = vec!["other".into()],
+        "FOR CHANNEL",
+    ),
+    (
+        IneligibleKind::PerformanceSchema,
+        |w| w.facts().no_performance_schema = true,
+        "performance_schema is OFF",
+    ),
 ];
 
 fn all_hard() -> impl Iterator<Item = Problem> {
@@ -106,13 +138,24 @@ const FILTERS: [Change; 2] = [
 fn ineligibility_is_reported_and_does_not_stop_replication() {
     let filters = FILTERS.map(|change| (IneligibleKind::Filters, change, "rejoin --clone"));
     let disk_space: Problem = (IneligibleKind::DiskNearlyFull, little_disk_space, "/data");
-    let login: Problem =
-        (IneligibleKind::LoginRefused, |w| w.view.server.login_refused = Some("access denied".into()), "access denied");
+    let login: Problem = (
+        IneligibleKind::LoginRefused,
+        |w| w.view.server.login_refused = Some("access denied".into()),
+        "access denied",
+    );
     for (fault, change, part) in all_hard().chain(filters).chain([disk_space, login]) {
         let decision = replica().with(change).step();
-        let found: Vec<(IneligibleKind, bool)> =
-            decision.ineligible.iter().map(|one| (one.kind, one.why.contains(part))).collect();
-        assert_eq!((decision.rule, found), (Rule::SteadyReplica, vec![(fault, true)]), "{:?}", decision.ineligible);
+        let found: Vec<(IneligibleKind, bool)> = decision
+            .ineligible
+            .iter()
+            .map(|one| (one.kind, one.why.contains(part)))
+            .collect();
+        assert_eq!(
+            (decision.rule, found),
+            (Rule::SteadyReplica, vec![(fault, true)]),
+            "{:?}",
+            decision.ineligible
+        );
     }
     assert_eq!(replica().step().ineligible, vec![]);
 }
@@ -140,7 +183,11 @@ fn stalled_applier_is_handled() {
         assert_eq!(names(&world.step()), [expected], "after {seconds} s");
     }
     world.succeeded(MysqlKind::StartApplier, world.now);
-    assert_eq!(names(&world.step()), ["WaitApplied"], "the action must not repeat on every step");
+    assert_eq!(
+        names(&world.step()),
+        ["WaitApplied"],
+        "the action must not repeat on every step"
+    );
 }
 
 /// Changing to a new source takes tenths of a second and must not disconnect readers.
@@ -150,7 +197,9 @@ fn replica_stays_readable_while_changing_source() {
         let mut world = primary();
         world.agent("db3").source.as_mut().unwrap().server_uuid = Some(uuid("db2"));
         world.agent("db3").healthy = healthy;
-        let Node::Present(master) = &mut world.view.snapshot.master else { panic!("expected a `master` node") };
+        let Node::Present(master) = &mut world.view.snapshot.master else {
+            panic!("expected a `master` node")
+        };
         master.first_seen = NOW - Duration::from_secs(age);
         topology(&world.step()).map_or(MemberState::Read, |next| next.members["db3"].state)
     };
@@ -189,7 +238,10 @@ fn failure_to_enable_writes_defers_to_other_candidates() {
         vote(&world.step()).unwrap().priority
     };
     assert_eq!(priority_after(gave_up.clone(), 1), 0);
-    assert_eq!(priority_after(gave_up.clone().with(|w| w.agent("db3").healthy = false), 1), 100);
+    assert_eq!(
+        priority_after(gave_up.clone().with(|w| w.agent("db3").healthy = false), 1),
+        100
+    );
     assert_eq!(priority_after(gave_up, 60), 100);
 }
 
@@ -252,7 +304,11 @@ fn filtered_replica_does_not_vote() {
             "{}",
             decision.outcome.detail
         );
-        assert_eq!(names(&decision), ["Withdraw"], "its received transactions cannot all be fetched");
+        assert_eq!(
+            names(&decision),
+            ["Withdraw"],
+            "its received transactions cannot all be fetched"
+        );
     }
 }
 
@@ -272,8 +328,16 @@ fn removed_filter_counts_until_the_data_is_replaced() {
         read(w, 1, gone);
     };
     let reported = replica().with(add_filter).step().ineligible;
-    assert_eq!(reported.iter().map(|ineligible| ineligible.kind).collect::<Vec<_>>(), [IneligibleKind::Filters]);
-    for part in ["Replicate_Do_DB: app", "earlier replication filter", "rejoin --clone", "--data-complete"] {
+    assert_eq!(
+        reported.iter().map(|ineligible| ineligible.kind).collect::<Vec<_>>(),
+        [IneligibleKind::Filters]
+    );
+    for part in [
+        "Replicate_Do_DB: app",
+        "earlier replication filter",
+        "rejoin --clone",
+        "--data-complete",
+    ] {
         assert!(reported[0].why.contains(part), "{}", reported[0].why);
     }
     let decision = voted().with(add_filter).step();
@@ -291,7 +355,13 @@ fn removed_filter_counts_until_the_data_is_replaced() {
         record.instance = "before".into();
         record.server.as_mut().unwrap().filtered = Some(recorded.filters.clone());
     });
-    assert_eq!(filters::inherited(&Context { view: &lost.view, now: lost.now }), Some(recorded));
+    assert_eq!(
+        filters::inherited(&Context {
+            view: &lost.view,
+            now: lost.now
+        }),
+        Some(recorded)
+    );
     // A filter does not count if the applier was stopped, or if the data has been replaced.
     let stopped = replica().with(|w| {
         read(w, 1, |w| {
@@ -304,7 +374,9 @@ fn removed_filter_counts_until_the_data_is_replaced() {
         });
     });
     assert_eq!(stopped.clone().step().ineligible, vec![]);
-    let fresh = replica().with(add_filter).with(|w| read(w, 1, |w| w.facts().server_uuid = uuid("db9")));
+    let fresh = replica()
+        .with(add_filter)
+        .with(|w| read(w, 1, |w| w.facts().server_uuid = uuid("db9")));
     assert_eq!(fresh.view.server.filtered, None);
 }
 
@@ -322,7 +394,10 @@ fn binlog_filters_shared_by_all_members_are_accepted() {
 }
 
 fn filters(world: &mut World, name: &str) {
-    world.agent(name).ineligible = vec![Ineligibility { kind: IneligibleKind::Filters, why: "filters".into() }];
+    world.agent(name).ineligible = vec![Ineligibility {
+        kind: IneligibleKind::Filters,
+        why: "filters".into(),
+    }];
 }
 
 #[test]
@@ -334,7 +409,10 @@ fn a_filtered_replica_neither_joins_the_sync_set_nor_stays_in_it() {
     let joined = topology(&outside.clone().step()).expect("db3 is recorded as a replica");
     assert_eq!(joined.durability.sync, ["db2", "db3"]);
     let joined = topology(&outside.with(|w| filters(w, "db3")).step()).expect("db3 is recorded as a replica");
-    assert_eq!((joined.durability.sync, joined.members["db3"].state), (vec!["db2".to_owned()], MemberState::Read));
+    assert_eq!(
+        (joined.durability.sync, joined.members["db3"].state),
+        (vec!["db2".to_owned()], MemberState::Read)
+    );
     let decision = primary().with(|w| filters(w, "db3")).step();
     assert_eq!(
         (decision.rule, topology(&decision).unwrap().durability.retiring),
@@ -345,7 +423,12 @@ fn a_filtered_replica_neither_joins_the_sync_set_nor_stays_in_it() {
         w.topology().durability.retiring = vec!["db3".into()];
         filters(w, "db3");
     });
-    assert_ne!(asked.clone().step().rule, Rule::RetireMember, "{:?}", asked.clone().step());
+    assert_ne!(
+        asked.clone().step().rule,
+        Rule::RetireMember,
+        "{:?}",
+        asked.clone().step()
+    );
 }
 
 #[test]
@@ -354,10 +437,17 @@ fn cluster_wide_problems_only_lower_the_priority() {
     assert_eq!(priority(vacant()), 0);
     let ineligible = |w: &mut World| {
         let why = "full".to_owned();
-        w.agent("db3").ineligible = vec![Ineligibility { kind: IneligibleKind::DiskNearlyFull, why }];
+        w.agent("db3").ineligible = vec![Ineligibility {
+            kind: IneligibleKind::DiskNearlyFull,
+            why,
+        }];
     };
     assert_eq!(priority(vacant().with(ineligible)), 100, "all disks are full");
-    assert_eq!(priority(vacant().with(|w| w.agent("db3").healthy = false)), 100, "no other candidate is healthy");
+    assert_eq!(
+        priority(vacant().with(|w| w.agent("db3").healthy = false)),
+        100,
+        "no other candidate is healthy"
+    );
     // Both have received transactions up to `last`; db3 has applied 9 of them.
     let behind = |last: u64, applies: bool| {
         vacant().with(|w| {
@@ -367,15 +457,31 @@ fn cluster_wide_problems_only_lower_the_priority() {
             server.source.as_mut().unwrap().sql_running = applies;
         })
     };
-    assert_eq!(priority(behind(9, false)), 0, "the applier has stopped without a backlog");
-    assert_eq!(priority(behind(12, true)), 0, "the applier is applying the last three transactions");
-    assert_eq!(priority(behind(12, false)), 100, "the applier has stopped with a backlog");
+    assert_eq!(
+        priority(behind(9, false)),
+        0,
+        "the applier has stopped without a backlog"
+    );
+    assert_eq!(
+        priority(behind(12, true)),
+        0,
+        "the applier is applying the last three transactions"
+    );
+    assert_eq!(
+        priority(behind(12, false)),
+        100,
+        "the applier has stopped with a backlog"
+    );
     assert_eq!(priority(behind(1_000, true)), 100, "the backlog is too large");
     let cannot_fetch = |w: &mut World| {
         let source = w.agent("db3").source.as_mut().unwrap();
         (source.address, source.error) = (address("db2"), Some("error 1236".into()));
     };
-    assert_eq!(priority(vacant().with(cannot_fetch)), 100, "db3 has failed to fetch from this server");
+    assert_eq!(
+        priority(vacant().with(cannot_fetch)),
+        100,
+        "db3 has failed to fetch from this server"
+    );
 }
 
 /// The agents cannot tell which replica's address is wrong. The primary's is right, since replicas connect to it.
@@ -383,7 +489,10 @@ fn cluster_wide_problems_only_lower_the_priority() {
 fn replicas_sharing_an_address_lead_as_a_last_resort() {
     let shares = |w: &mut World, name: &str| {
         w.view.snapshot.agents.get_mut("db3").unwrap().record.address = address(name);
-        w.agent("db3").ineligible = vec![Ineligibility { kind: IneligibleKind::SharedAddress, why: String::new() }];
+        w.agent("db3").ineligible = vec![Ineligibility {
+            kind: IneligibleKind::SharedAddress,
+            why: String::new(),
+        }];
     };
     let reported = replica().with(|w| shares(w, "db2")).step().ineligible;
     assert!(
@@ -402,7 +511,12 @@ fn stalled_threads_are_reported_after_a_delay() {
     let mut world = replica();
     let read = |world: &mut World, second: u64| {
         later(world, second);
-        world.step().ineligible.into_iter().map(|ineligible| (ineligible.kind, ineligible.why)).collect::<Vec<_>>()
+        world
+            .step()
+            .ineligible
+            .into_iter()
+            .map(|ineligible| (ineligible.kind, ineligible.why))
+            .collect::<Vec<_>>()
     };
     world.facts().executed = gtids(5);
     for second in 0..30 {
@@ -410,7 +524,10 @@ fn stalled_threads_are_reported_after_a_delay() {
     }
     // The stall counts from the second probe, one second after the first.
     let reported = read(&mut world, 31);
-    assert!(reported[0].0 == IneligibleKind::NoProgress && reported[0].1.contains("applier"), "{reported:?}");
+    assert!(
+        reported[0].0 == IneligibleKind::NoProgress && reported[0].1.contains("applier"),
+        "{reported:?}"
+    );
     world.facts().executed = gtids(6);
     assert_eq!(read(&mut world, 32), vec![], "the applier is making progress");
     // The IO thread receives nothing although the primary is ahead.
@@ -418,13 +535,19 @@ fn stalled_threads_are_reported_after_a_delay() {
     world.facts().executed = gtids(9);
     world.lease().watermark = gtids(12);
     let reported = (0..40).fold(Vec::new(), |_, second| read(&mut world, second));
-    assert!(reported[0].0 == IneligibleKind::NoProgress && reported[0].1.contains("IO thread"), "{reported:?}");
+    assert!(
+        reported[0].0 == IneligibleKind::NoProgress && reported[0].1.contains("IO thread"),
+        "{reported:?}"
+    );
     // `SOURCE_DELAY` is not a stall.
     let mut world = replica();
     world.facts().executed = gtids(5);
     world.channel().delay = Duration::from_secs(60);
     let reported = (0..40).fold(Vec::new(), |_, second| read(&mut world, second));
-    assert_eq!(reported.iter().map(|reported| reported.0).collect::<Vec<_>>(), [IneligibleKind::SourceDelay]);
+    assert_eq!(
+        reported.iter().map(|reported| reported.0).collect::<Vec<_>>(),
+        [IneligibleKind::SourceDelay]
+    );
 }
 
 #[test]
@@ -432,14 +555,20 @@ fn newer_version_leads_only_with_allow_newer() {
     let newer = |w: &mut World| w.agent("db2").version = "10.0.1".into();
     let mut world = primary().with(newer);
     let against = |world: &World, allow: bool| {
-        let ctx = Context { view: &world.view, now: world.now };
+        let ctx = Context {
+            view: &world.view,
+            now: world.now,
+        };
         let record = ctx.topology().unwrap().record.clone();
         let switch = obstacle(&ctx, &record, "db2", allow).map(|against| against.why);
         (switch, why_not_promotable(&world.view.snapshot, &record, "db2", allow))
     };
     let (switch, election) = against(&world, false);
     for why in [switch.unwrap(), election.unwrap()] {
-        assert!(why.contains("db1 (9.7.0), db3 (9.7.0)") && why.contains("--allow-newer"), "{why}");
+        assert!(
+            why.contains("db1 (9.7.0), db3 (9.7.0)") && why.contains("--allow-newer"),
+            "{why}"
+        );
     }
     assert_eq!(against(&world, true), (None, None));
     for version in ["9.7.9", "9.6.0", "8.4.5-log"] {
@@ -448,12 +577,21 @@ fn newer_version_leads_only_with_allow_newer() {
     }
     // In a failover, the lost primary's version does not matter.
     let lost = vacant().with(newer);
-    assert_eq!(vote(&votes(lost.clone()).step()).unwrap().priority, 0, "db3 could not replicate from it");
+    assert_eq!(
+        vote(&votes(lost.clone()).step()).unwrap().priority,
+        0,
+        "db3 could not replicate from it"
+    );
     let rest = lost.with(|w| w.agent("db3").version = "10.0.0".into());
     assert_eq!(vote(&votes(rest).step()).unwrap().priority, 100);
     // The primary's agent honours `--allow-newer`.
     let refused = asked().with(newer).step();
-    assert_eq!(refused.outcome.reason, Reason::SwitchoverRefused, "{}", refused.outcome.detail);
+    assert_eq!(
+        refused.outcome.reason,
+        Reason::SwitchoverRefused,
+        "{}",
+        refused.outcome.detail
+    );
     let meant = asked().with(newer).with(|w| {
         let mut record = request(Progress::Requested);
         record.allow_newer = true;
@@ -465,16 +603,28 @@ fn newer_version_leads_only_with_allow_newer() {
 #[test]
 fn server_with_a_different_uuid_is_not_the_member() {
     let world = primary().with(|w| w.agent("db2").server_uuid = uuid("db9"));
-    let Node::Present(topology) = &world.view.snapshot.topology else { panic!() };
+    let Node::Present(topology) = &world.view.snapshot.topology else {
+        panic!()
+    };
     let why = why_not_promotable(&world.view.snapshot, &topology.record, "db2", false).unwrap();
-    assert!(why.contains("server_uuid of db2 has changed") && why.contains(&uuid("db9")), "{why}");
+    assert!(
+        why.contains("server_uuid of db2 has changed") && why.contains(&uuid("db9")),
+        "{why}"
+    );
 }
 
 #[test]
 fn diverged_server_is_reported_once_with_details() {
     let mut world = replica().with(|w| w.view.server.errant = gtids(2));
-    assert_eq!(incident(&world.step()), None, "the incident must wait for the binlog analysis");
-    let verdict = Verdict { unacknowledged: gtids(2), why: String::new() };
+    assert_eq!(
+        incident(&world.step()),
+        None,
+        "the incident must wait for the binlog analysis"
+    );
+    let verdict = Verdict {
+        unacknowledged: gtids(2),
+        why: String::new(),
+    };
     let examined = |extra| Examined {
         extra,
         verdict: verdict.clone(),
@@ -490,7 +640,10 @@ fn diverged_server_is_reported_once_with_details() {
     let reported = incident(&decision).expect("an incident");
     assert_eq!((reported.kind, reported.subject.as_str()), (Reason::Diverged, "db2"));
     for part in ["2 errant transactions", "never acknowledged", "/state/diverged/1"] {
-        assert!(reported.detail.contains(part) && decision.outcome.detail.contains(part), "{reported:?}");
+        assert!(
+            reported.detail.contains(part) && decision.outcome.detail.contains(part),
+            "{reported:?}"
+        );
     }
     assert_eq!(incident(&world.step()), None, "once");
     world.view.server.errant = gtids(3);
@@ -508,21 +661,47 @@ fn diverged_server_is_reported_once_with_details() {
 fn readiness_finds_automatic_candidates() {
     let detail_after = |change: fn(&mut World)| {
         let world = primary().with(change);
-        forecast(&Context { view: &world.view, now: world.now }, None).text
+        forecast(
+            &Context {
+                view: &world.view,
+                now: world.now,
+            },
+            None,
+        )
+        .text
     };
     let manual = |w: &mut World| w.view.snapshot.agents.get_mut("db3").unwrap().record.mode = Mode::Manual;
-    assert!(detail_after(|_| ()).starts_with("db2 or db3 would be promoted automatically"), "{}", detail_after(|_| ()));
-    assert!(detail_after(manual).starts_with("db2 would be promoted automatically"), "{}", detail_after(manual));
+    assert!(
+        detail_after(|_| ()).starts_with("db2 or db3 would be promoted automatically"),
+        "{}",
+        detail_after(|_| ())
+    );
+    assert!(
+        detail_after(manual).starts_with("db2 would be promoted automatically"),
+        "{}",
+        detail_after(manual)
+    );
     let copied = |w: &mut World| {
-        w.agent("db3").ineligible = vec![Ineligibility { kind: IneligibleKind::Address, why: String::new() }]
+        w.agent("db3").ineligible = vec![Ineligibility {
+            kind: IneligibleKind::Address,
+            why: String::new(),
+        }]
     };
-    assert!(detail_after(copied).starts_with("db2 would be promoted automatically"), "{}", detail_after(copied));
+    assert!(
+        detail_after(copied).starts_with("db2 would be promoted automatically"),
+        "{}",
+        detail_after(copied)
+    );
     let late = |w: &mut World| {
         w.topology().durability.mode = DurabilityMode::Async;
         w.agent("db2").lag_ms = Some(30_001);
         w.agent("db3").lag_ms = Some(0);
     };
-    assert!(detail_after(late).starts_with("db3 would be promoted automatically"), "{}", detail_after(late));
+    assert!(
+        detail_after(late).starts_with("db3 would be promoted automatically"),
+        "{}",
+        detail_after(late)
+    );
 }
 
 /// The caller's own configuration may be minimal and lack these limits.
@@ -533,7 +712,10 @@ fn readiness_uses_the_limits_of_the_candidates() {
             w.topology().reason = Reason::MysqlDown;
             for (name, cooldown_ms) in ["db2", "db3"].into_iter().zip(cooldowns) {
                 let agent = &mut w.view.snapshot.agents.get_mut(name).unwrap().record;
-                agent.limits = Limits { cooldown_ms, max_lag_ms };
+                agent.limits = Limits {
+                    cooldown_ms,
+                    max_lag_ms,
+                };
             }
         })
     };
@@ -544,15 +726,31 @@ fn readiness_uses_the_limits_of_the_candidates() {
     };
     let text = |cooldowns| {
         let world = limited(cooldowns, 30_000);
-        let ctx = Context { view: &world.view, now: world.now };
+        let ctx = Context {
+            view: &world.view,
+            now: world.now,
+        };
         forecast(&ctx, estimate_cooldown(&ctx, &ages, None)).text
     };
-    assert_eq!(text([3_600_000, 161_500]), "failover.cooldown allows the next failover in 42 s");
-    assert!(text([3_600_000, 60_000]).contains("would be promoted"), "one candidate's cooldown has expired");
+    assert_eq!(
+        text([3_600_000, 161_500]),
+        "failover.cooldown allows the next failover in 42 s"
+    );
+    assert!(
+        text([3_600_000, 60_000]).contains("would be promoted"),
+        "one candidate's cooldown has expired"
+    );
     let ready = |max_lag_ms| {
         let mut world = limited([0, 0], max_lag_ms);
         world.topology().durability.mode = DurabilityMode::Async;
-        forecast(&Context { view: &world.view, now: world.now }, None).ready
+        forecast(
+            &Context {
+                view: &world.view,
+                now: world.now,
+            },
+            None,
+        )
+        .ready
     };
     assert!(ready(500) && !ready(499), "both lag by half a second");
 }
@@ -563,9 +761,19 @@ fn readiness_counts_the_loss_in_async_mode() {
         w.topology().durability.mode = DurabilityMode::Async;
         w.agent("db1").executed = gtids(12);
     });
-    let found = forecast(&Context { view: &world.view, now: world.now }, None);
+    let found = forecast(
+        &Context {
+            view: &world.view,
+            now: world.now,
+        },
+        None,
+    );
     assert_eq!(found.would_be_lost, Some(3), "{}", found.text);
-    assert!(found.text.contains("about 3 transactions would be lost"), "{}", found.text);
+    assert!(
+        found.text.contains("about 3 transactions would be lost"),
+        "{}",
+        found.text
+    );
 }
 
 /// The floor rises when the member leaves the sync set. If that hid the gap, the member would be added again.
@@ -596,6 +804,11 @@ fn a_voter_stays_while_the_leader_that_vouched_for_its_gtids_fetches() {
     world.facts().executed = received.clone();
     world.agent("db3").source.as_mut().unwrap().server_uuid = Some(uuid("db2"));
     assert_eq!(world.clone().step().outcome.reason, Reason::Diverged);
-    world.view.snapshot.locks.values_mut().for_each(|lock| lock.record.received = received.clone());
+    world
+        .view
+        .snapshot
+        .locks
+        .values_mut()
+        .for_each(|lock| lock.record.received = received.clone());
     assert_eq!(world.step().outcome.reason, Reason::AnotherLeads);
 }

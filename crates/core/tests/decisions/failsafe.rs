@@ -46,7 +46,11 @@ pub(crate) fn outage() -> World {
 /// After the outage, db1 has a new session. `master` expired with the old one.
 fn back() -> World {
     outage().with(|w| {
-        w.view.snapshot.session = Session::Connected { since: NOW, granted: T, id: 1 };
+        w.view.snapshot.session = Session::Connected {
+            since: NOW,
+            granted: T,
+            id: 1,
+        };
         w.view.snapshot.complete = true;
         w.view.snapshot.master = Node::Absent;
     })
@@ -98,10 +102,22 @@ pub(crate) fn scenarios(case: Add<'_>) {
 }
 
 fn entered_at(case: Add<'_>) {
-    case(Rule::AwaitZookeeper, "failsafe", "", "no ZooKeeper, a lease long over, an acknowledged heartbeat", outage());
+    case(
+        Rule::AwaitZookeeper,
+        "failsafe",
+        "",
+        "no ZooKeeper, a lease long over, an acknowledged heartbeat",
+        outage(),
+    );
     // The limit is 4 s minus the drift and the fencing budget.
     let at = |age: u64| outage().with(move |w| beat(w).sent = NOW - ms(age));
-    case(Rule::AwaitZookeeper, "failsafe", "", "just before the proof ends", at(2919));
+    case(
+        Rule::AwaitZookeeper,
+        "failsafe",
+        "",
+        "just before the proof ends",
+        at(2919),
+    );
     case(
         Rule::WritableWithoutLease,
         "lease_lost",
@@ -152,9 +168,21 @@ fn entered_at(case: Add<'_>) {
         outage().with(|w| w.local_lease().failsafe_window = Duration::ZERO),
     );
     let unproven = outage().with(|w| beat(w).acknowledged_by = None);
-    case(Rule::WritableWithoutLease, "lease_lost", "Fence", "the heartbeat returned, perhaps unacknowledged", unproven);
+    case(
+        Rule::WritableWithoutLease,
+        "lease_lost",
+        "Fence",
+        "the heartbeat returned, perhaps unacknowledged",
+        unproven,
+    );
     let fewer = outage().with(|w| w.topology().durability.sync_replicas = 2);
-    case(Rule::WritableWithoutLease, "lease_lost", "Fence", "acknowledged by fewer than are recorded", fewer);
+    case(
+        Rule::WritableWithoutLease,
+        "lease_lost",
+        "Fence",
+        "acknowledged by fewer than are recorded",
+        fewer,
+    );
     case(
         Rule::WritableWithoutLease,
         "lease_lost",
@@ -170,13 +198,25 @@ fn entered_at(case: Add<'_>) {
         outage().with(|w| w.topology().epoch = 8),
     );
     let foreign = outage().with(|w| w.view.snapshot.master = Node::Present(seen(master("db2", 7), 2, T)));
-    case(Rule::WritableWithoutLease, "lease_lost", "Fence", "another holds master", foreign);
+    case(
+        Rule::WritableWithoutLease,
+        "lease_lost",
+        "Fence",
+        "another holds master",
+        foreign,
+    );
     let inherited = outage().with(|w| w.local_lease().inherited = true);
     assert!(
         !inherited.clone().step().want_writes_enabled,
         "an inherited lease must not let a later claim skip its wait"
     );
-    case(Rule::WritableWithoutLease, "lease_lost", "Fence", "a restarted agent knows of no proof", inherited);
+    case(
+        Rule::WritableWithoutLease,
+        "lease_lost",
+        "Fence",
+        "a restarted agent knows of no proof",
+        inherited,
+    );
     let new_session = back().with(|w| {
         w.topology().epoch = 8;
         w.view.config.managed = false;
@@ -209,11 +249,23 @@ fn entered_at(case: Add<'_>) {
         outage().with(lost),
     );
     let read_only = outage().with(|w| w.facts().super_read_only = true);
-    case(Rule::AwaitZookeeper, "no_zookeeper", "", "read-only, once come, is not undone by a proof", read_only);
+    case(
+        Rule::AwaitZookeeper,
+        "no_zookeeper",
+        "",
+        "read-only, once come, is not undone by a proof",
+        read_only,
+    );
 }
 
 fn zookeeper_is_back(case: Add<'_>) {
-    case(Rule::ResumeAfterFailsafe, "failsafe", "RecreateMaster", "back, without master", back());
+    case(
+        Rule::ResumeAfterFailsafe,
+        "failsafe",
+        "RecreateMaster",
+        "back, without master",
+        back(),
+    );
     let old = back().with(|w| w.view.snapshot.master = Node::Present(seen(master("db1", 7), 99, T)));
     case(
         Rule::ResumeAfterFailsafe,
@@ -251,7 +303,11 @@ fn zookeeper_is_back(case: Add<'_>) {
     );
     // The session survived, so `master` still exists. Nothing is published until the lease is renewed.
     let resumed = outage().with(|w| {
-        w.view.snapshot.session = Session::Connected { since: NOW, granted: T, id: 1 };
+        w.view.snapshot.session = Session::Connected {
+            since: NOW,
+            granted: T,
+            id: 1,
+        };
         w.view.snapshot.complete = true;
         w.agent("db3").healthy = false;
     });
@@ -266,7 +322,13 @@ fn zookeeper_is_back(case: Add<'_>) {
         w.step();
         w.local_lease().until = NOW + ms(9000);
     });
-    case(Rule::SteadyPrimary, "primary", "Members Incident", "renewed: the outage is written down", renewed);
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "Members Incident",
+        "renewed: the outage is written down",
+        renewed,
+    );
     let offline = with_failsafe(primary()).with(|w| {
         w.facts().super_read_only = true;
         w.facts().offline_mode = true;
@@ -284,7 +346,11 @@ fn the_others(case: Add<'_>) {
     let back_since = |since: u64, growth: Option<Moment>| {
         cut_off().with(move |w| {
             w.topology().primary = Some("db1".into());
-            w.view.snapshot.session = Session::Connected { since: NOW - ms(since), granted: T, id: 2 };
+            w.view.snapshot.session = Session::Connected {
+                since: NOW - ms(since),
+                granted: T,
+                id: 2,
+            };
             first_seen(w, NOW - T * 6);
             if let Some(at) = growth {
                 grew(w, at);
@@ -299,7 +365,13 @@ fn the_others(case: Add<'_>) {
         "ZooKeeper is back: 1 s + 2 × 1.2 s for the primary",
         back_since(3300, None),
     );
-    case(Rule::ClearPrimary, "agent_lost", "Members", "and no more", back_since(3400, None));
+    case(
+        Rule::ClearPrimary,
+        "agent_lost",
+        "Members",
+        "and no more",
+        back_since(3400, None),
+    );
     case(
         Rule::AwaitRenewal,
         "settling",
@@ -307,7 +379,13 @@ fn the_others(case: Add<'_>) {
         "the primary keeps sending: it gets the full lease TTL",
         back_since(9900, wrote),
     );
-    case(Rule::ClearPrimary, "agent_lost", "Members", "and no more than the lease TTL", back_since(10_000, wrote));
+    case(
+        Rule::ClearPrimary,
+        "agent_lost",
+        "Members",
+        "and no more than the lease TTL",
+        back_since(10_000, wrote),
+    );
     let short_lease = |w: &mut World| {
         w.lease().ttl_ms = 4000;
         first_seen(w, NOW - ms(4100));
@@ -333,15 +411,43 @@ fn the_others(case: Add<'_>) {
             w.now = NOW + ms(50);
         })
     };
-    case(Rule::StopIoThread, "racing", "StopIo", "the old primary could not be fenced", {
-        asked().with(|w| no_answer(w, MysqlKind::FenceRemote, NOW + ms(40)))
-    });
-    case(Rule::FenceBeforeVoting, "agent_lost", "FenceRemote", "no answer yet", asked());
-    case(Rule::StopIoThread, "racing", "StopIo", "none at all", asked().with(|w| w.now = NOW + ms(900)));
+    case(
+        Rule::StopIoThread,
+        "racing",
+        "StopIo",
+        "the old primary could not be fenced",
+        { asked().with(|w| no_answer(w, MysqlKind::FenceRemote, NOW + ms(40))) },
+    );
+    case(
+        Rule::FenceBeforeVoting,
+        "agent_lost",
+        "FenceRemote",
+        "no answer yet",
+        asked(),
+    );
+    case(
+        Rule::StopIoThread,
+        "racing",
+        "StopIo",
+        "none at all",
+        asked().with(|w| w.now = NOW + ms(900)),
+    );
     let plain = cut_off().with(|w| w.lease().failsafe_window_ms = 0);
-    case(Rule::StopIoThread, "racing", "StopIo", "without a failsafe it has fenced itself by then", plain);
+    case(
+        Rule::StopIoThread,
+        "racing",
+        "StopIo",
+        "without a failsafe it has fenced itself by then",
+        plain,
+    );
 
-    case(Rule::SteadyReplica, "following", "", "unrenewed, not for long enough", unrenewed(ms(5699)));
+    case(
+        Rule::SteadyReplica,
+        "following",
+        "",
+        "unrenewed, not for long enough",
+        unrenewed(ms(5699)),
+    );
     case(
         Rule::ProbePrimary,
         "following",
@@ -368,7 +474,13 @@ fn the_others(case: Add<'_>) {
             }
         })
     };
-    case(Rule::ProbePrimary, "frozen_early", "StopIo", "its server does not answer", after_check(1000, true));
+    case(
+        Rule::ProbePrimary,
+        "frozen_early",
+        "StopIo",
+        "its server does not answer",
+        after_check(1000, true),
+    );
     case(
         Rule::ProbePrimary,
         "following",
@@ -389,13 +501,25 @@ fn the_others(case: Add<'_>) {
         w.step();
         w.channel().io = IoThread::No;
     });
-    case(Rule::ProbePrimary, "frozen_early", "", "the IO thread stays stopped", io_stopped.clone());
+    case(
+        Rule::ProbePrimary,
+        "frozen_early",
+        "",
+        "the IO thread stays stopped",
+        io_stopped.clone(),
+    );
     let renewed = io_stopped.clone().with(|w| {
         if let Node::Present(lease) = &mut w.view.snapshot.lease {
             (lease.version, lease.first_seen) = (VERSION + 1, w.now);
         }
     });
-    case(Rule::ChangeSource, "repointing", "Replicate", "the lease is renewed after all: replication resumes", renewed);
+    case(
+        Rule::ChangeSource,
+        "repointing",
+        "Replicate",
+        "the lease is renewed after all: replication resumes",
+        renewed,
+    );
     let seen_later = |sent: u64| {
         io_stopped.clone().with(move |w| {
             if let Node::Present(lease) = &mut w.view.snapshot.lease {
@@ -410,7 +534,13 @@ fn the_others(case: Add<'_>) {
         "a renewal of before, seen after a break, changes nothing",
         seen_later(5700),
     );
-    case(Rule::ChangeSource, "repointing", "Replicate", "one that is younger does", seen_later(5699));
+    case(
+        Rule::ChangeSource,
+        "repointing",
+        "Replicate",
+        "one that is younger does",
+        seen_later(5699),
+    );
     let blind = |w: &mut World| {
         w.view.snapshot.session = Session::Lost { since: w.now };
         w.view.snapshot.complete = false;
@@ -436,7 +566,13 @@ fn the_others(case: Add<'_>) {
             no_answer(w, MysqlKind::Reach, w.now);
         })
     };
-    case(Rule::ProbePrimaryWithoutSession, "following", "", "two, while something came lately", twice(1999));
+    case(
+        Rule::ProbePrimaryWithoutSession,
+        "following",
+        "",
+        "two, while something came lately",
+        twice(1999),
+    );
     case(
         Rule::ProbePrimaryWithoutSession,
         "frozen_early",
@@ -450,9 +586,13 @@ fn the_others(case: Add<'_>) {
             *since = NOW;
         }
     };
-    case(Rule::ProbePrimary, "following", "Reach", "after a gap, one check is not enough", {
-        after_check(5000, true).with(broken_off)
-    });
+    case(
+        Rule::ProbePrimary,
+        "following",
+        "Reach",
+        "after a gap, one check is not enough",
+        { after_check(5000, true).with(broken_off) },
+    );
     let checked_twice = after_check(5000, true).with(broken_off).with(|w| {
         w.step();
         w.now = NOW + ms(900);
@@ -463,14 +603,26 @@ fn the_others(case: Add<'_>) {
         w.step();
         w.channel().io = IoThread::No;
     });
-    case(Rule::ProbePrimaryWithoutSession, "frozen_early", "", "the IO thread stays stopped", stopped.clone());
-    case(Rule::ProbePrimaryWithoutSession, "frozen_early", "Reach", "the next check follows the stop at once", {
-        twice(2000).with(|w| {
-            w.now = w.now + ms(1);
-            w.step();
-            w.channel().io = IoThread::No;
-        })
-    });
+    case(
+        Rule::ProbePrimaryWithoutSession,
+        "frozen_early",
+        "",
+        "the IO thread stays stopped",
+        stopped.clone(),
+    );
+    case(
+        Rule::ProbePrimaryWithoutSession,
+        "frozen_early",
+        "Reach",
+        "the next check follows the stop at once",
+        {
+            twice(2000).with(|w| {
+                w.now = w.now + ms(1);
+                w.step();
+                w.channel().io = IoThread::No;
+            })
+        },
+    );
     let over = |w: &mut World| {
         w.now = NOW + ms(4000);
         w.view.server.actions = Default::default();
@@ -501,8 +653,20 @@ fn the_others(case: Add<'_>) {
         "stopped during a session: waits for a new session",
         io_stopped.clone().with(blind),
     );
-    case(Rule::AwaitZookeeper, "no_zookeeper", "", "it does not begin then", unrenewed(ms(10_000)).with(blind));
-    case(Rule::AwaitZookeeper, "no_zookeeper", "", "nor before it is old", unrenewed(ms(5699)).with(blind));
+    case(
+        Rule::AwaitZookeeper,
+        "no_zookeeper",
+        "",
+        "it does not begin then",
+        unrenewed(ms(10_000)).with(blind),
+    );
+    case(
+        Rule::AwaitZookeeper,
+        "no_zookeeper",
+        "",
+        "nor before it is old",
+        unrenewed(ms(5699)).with(blind),
+    );
     let not_yet = |w: &mut World| w.view.config.instance = "another".into();
     case(
         Rule::AwaitZookeeper,
@@ -517,7 +681,13 @@ fn the_others(case: Add<'_>) {
             (writable.failover, writable.at) = (true, NOW);
         });
     });
-    case(Rule::SteadyReplica, "following", "", "no IO thread stops before a candidate may lead", cooling);
+    case(
+        Rule::SteadyReplica,
+        "following",
+        "",
+        "no IO thread stops before a candidate may lead",
+        cooling,
+    );
 
     // The old lease has expired, but the failsafe window has not.
     let waiting = promoted_after(|w| {
@@ -532,9 +702,18 @@ fn the_others(case: Add<'_>) {
         "waits for the failsafe window, and requests the proof that ends the wait",
         waiting.clone(),
     );
-    let proven =
-        |begun| waiting.clone().with(move |w| w.view.server.actions.fenced_remote = Some((uuid("db3"), begun)));
-    case(Rule::EnableWrites, "opening", "", "proven read-only, begun after its lease was over", proven(NOW));
+    let proven = |begun| {
+        waiting
+            .clone()
+            .with(move |w| w.view.server.actions.fenced_remote = Some((uuid("db3"), begun)))
+    };
+    case(
+        Rule::EnableWrites,
+        "opening",
+        "",
+        "proven read-only, begun after its lease was over",
+        proven(NOW),
+    );
     case(
         Rule::AwaitOldLease,
         "waiting_old_lease",
@@ -542,8 +721,16 @@ fn the_others(case: Add<'_>) {
         "started earlier: writes may have been enabled again",
         proven(NOW - ms(2)),
     );
-    let foreign = waiting.clone().with(|w| w.view.server.actions.fenced_remote = Some((uuid("db2"), NOW)));
-    case(Rule::AwaitOldLease, "waiting_old_lease", "FenceRemote", "another server than the last writer's", foreign);
+    let foreign = waiting
+        .clone()
+        .with(|w| w.view.server.actions.fenced_remote = Some((uuid("db2"), NOW)));
+    case(
+        Rule::AwaitOldLease,
+        "waiting_old_lease",
+        "FenceRemote",
+        "another server than the last writer's",
+        foreign,
+    );
 }
 
 fn lease_of(ops: &[Op]) -> &Lease {
@@ -567,7 +754,11 @@ fn reclaiming_master_checks_and_rewrites_the_topology() {
     let decision = back().with(|w| w.topology().primary = None).step();
     let ops = &write(&decision).ops;
     let topology = topology_of(ops);
-    assert_eq!((topology.epoch, topology.primary.as_deref()), (7, Some("db1")), "the epoch must not change");
+    assert_eq!(
+        (topology.epoch, topology.primary.as_deref()),
+        (7, Some("db1")),
+        "the epoch must not change"
+    );
     assert_eq!(topology.durability.sync, ["db2", "db3"], "the sync set must not change");
     assert!(lease_of(ops).writes_enabled && lease_of(ops).sequence == 4);
     assert!(ops.iter().any(|op| matches!(op, Op::Create(Path::Master, _))));
@@ -591,14 +782,26 @@ fn winner_waits_the_failsafe_window_after_its_quorum_stopped() {
     assert_eq!(waits(|w| since(w, 6000, 3000)), ms(1000), "the latest stop counts");
     assert_eq!(waits(|w| since(w, 6000, 4000)), Duration::ZERO);
     assert_eq!(waits(|w| w.lease().released = true), Duration::ZERO, "released");
-    assert_eq!(waits(|w| w.lease().failsafe_window_ms = 0), Duration::ZERO, "no failsafe");
+    assert_eq!(
+        waits(|w| w.lease().failsafe_window_ms = 0),
+        Duration::ZERO,
+        "no failsafe"
+    );
     let last_writer = waits(|w| *w = w.clone().lock(3, "db1", 9));
-    assert_eq!(last_writer, Duration::ZERO, "the last writer has voted, so it is read-only");
+    assert_eq!(
+        last_writer,
+        Duration::ZERO,
+        "the last writer has voted, so it is read-only"
+    );
     let outside = waits(|w| {
         w.topology().durability.sync = vec!["db2".into()];
         w.vote(1).io_thread_stopped_ms = 6000;
     });
-    assert_eq!(outside, Duration::ZERO, "a server outside the sync set has acknowledged nothing");
+    assert_eq!(
+        outside,
+        Duration::ZERO,
+        "a server outside the sync set has acknowledged nothing"
+    );
 }
 
 #[test]
@@ -607,10 +810,18 @@ fn forced_promotion_without_quorum_waits_the_window_after_notice() {
         w.view.snapshot.locks.remove(&2);
         w.view.snapshot.agents.remove("db3");
         w.vote(1).io_thread_stopped_ms = 6000;
-        let forced_request = SwitchoverRequest { after_loss: true, force: true, ..request(Progress::Requested) };
+        let forced_request = SwitchoverRequest {
+            after_loss: true,
+            force: true,
+            ..request(Progress::Requested)
+        };
         w.view.snapshot.switchover = Node::Present(seen(forced_request, 0, Duration::ZERO));
     });
-    assert_eq!(forced, P + ms(2 * 1200), "a forced promotion also waits for the others to notice");
+    assert_eq!(
+        forced,
+        P + ms(2 * 1200),
+        "a forced promotion also waits for the others to notice"
+    );
 }
 
 #[test]
@@ -674,14 +885,21 @@ fn stop_time_counts_only_after_every_possible_io_thread_start() {
     use IoThread::{No, Yes};
     let stop = |at| Some((MysqlKind::StopIo, at));
     let at = |at| Some(NOW + ms(at));
-    assert_eq!(io_stopped_since(&[(0, Yes, None), (10, No, None)]), None, "the IO thread was not stopped by the agent");
+    assert_eq!(
+        io_stopped_since(&[(0, Yes, None), (10, No, None)]),
+        None,
+        "the IO thread was not stopped by the agent"
+    );
     assert_eq!(io_stopped_since(&[(0, Yes, None), (10, No, stop(5))]), at(5));
     assert_eq!(
         io_stopped_since(&[(0, Yes, None), (10, No, stop(5)), (90, No, stop(80))]),
         at(5),
         "the first stop counts"
     );
-    assert_eq!(io_stopped_since(&[(0, Yes, None), (10, No, stop(5)), (20, Yes, stop(5)), (30, No, stop(5))]), None);
+    assert_eq!(
+        io_stopped_since(&[(0, Yes, None), (10, No, stop(5)), (20, Yes, stop(5)), (30, No, stop(5))]),
+        None
+    );
     assert_eq!(
         io_stopped_since(&[(0, Yes, None), (10, Yes, stop(10)), (20, No, stop(30))]),
         at(30),
@@ -697,11 +915,18 @@ fn stop_time_resets_before_an_action_that_may_start_the_io_thread() {
     });
     assert_eq!(stopped_since(&world), Some(NOW - T));
     let decision = world.step();
-    assert!(matches!(names(&decision).as_slice(), [only] if only == "Replicate"), "{decision:?}");
+    assert!(
+        matches!(names(&decision).as_slice(), [only] if only == "Replicate"),
+        "{decision:?}"
+    );
     assert_eq!(stopped_since(&world), None);
     for (stop, expected) in [(NOW, None), (NOW + ms(1), Some(NOW + ms(1)))] {
         world.succeeded(MysqlKind::StopIo, stop);
-        assert_eq!(stopped_since(&world), expected, "only a stop after that decision counts");
+        assert_eq!(
+            stopped_since(&world),
+            expected,
+            "only a stop after that decision counts"
+        );
     }
 }
 
@@ -750,8 +975,16 @@ fn probing_the_primary_is_reported_only_when_its_renewal_is_overdue() {
         (0, Rule::SteadyReplica, true),
     ] {
         let decision = at_age(age).step();
-        assert_eq!((decision.rule, reported.update(&decision)), (rule, is_reported), "{age} ms");
-        assert_eq!(names(&decision) == ["Reach"], rule == Rule::ProbePrimary, "{decision:?}");
+        assert_eq!(
+            (decision.rule, reported.update(&decision)),
+            (rule, is_reported),
+            "{age} ms"
+        );
+        assert_eq!(
+            names(&decision) == ["Reach"],
+            rule == Rule::ProbePrimary,
+            "{decision:?}"
+        );
         assert_eq!(decision.outcome.detail.contains("lease"), age > 2200, "{decision:?}");
     }
 }
@@ -770,5 +1003,8 @@ fn a_greeting_is_required_once_a_connected_agent_misses_a_renewal() {
     };
     assert!(requires_greeting(7000));
     assert!(requires_greeting(2201), "it has reconnected since the last renewal");
-    assert!(!requires_greeting(2200), "the primary's agent may still be reconnecting");
+    assert!(
+        !requires_greeting(2200),
+        "the primary's agent may still be reconnecting"
+    );
 }

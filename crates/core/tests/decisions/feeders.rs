@@ -33,7 +33,11 @@ fn fed() -> World {
     }
     leader().with(|w| {
         w.view.server.remote = RemoteView::of_cluster(&source.view.snapshot, NOW).unwrap();
-        w.view.snapshot.agents.values_mut().for_each(|agent| agent.first_seen = NOW);
+        w.view
+            .snapshot
+            .agents
+            .values_mut()
+            .for_each(|agent| agent.first_seen = NOW);
         connect(w, "db8");
         settle(w);
         assert_eq!(obstacle(w), "");
@@ -50,7 +54,9 @@ fn source(world: &mut World) -> &mut ClusterSnapshot {
 }
 
 fn source_topology(world: &mut World) -> &mut Topology {
-    let Node::Present(node) = &mut source(world).topology else { panic!("no topology") };
+    let Node::Present(node) = &mut source(world).topology else {
+        panic!("no topology")
+    };
     &mut node.record
 }
 
@@ -65,10 +71,16 @@ fn report(agent: &mut AgentRecord, kind: IneligibleKind) {
 /// Records a comparison of `names`, which differ in `table` unless that is empty.
 fn verify(topology: &mut Topology, names: &[&str], table: &str, is_complete: bool) {
     let differences = || {
-        Some((table.to_owned(), Deviation { kind: Kind::ChangedRows, id: 1 }))
-            .into_iter()
-            .filter(|_| !table.is_empty())
-            .collect()
+        Some((
+            table.to_owned(),
+            Deviation {
+                kind: Kind::ChangedRows,
+                id: 1,
+            },
+        ))
+        .into_iter()
+        .filter(|_| !table.is_empty())
+        .collect()
     };
     let result = || Compared {
         differences: differences(),
@@ -76,16 +88,25 @@ fn verify(topology: &mut Topology, names: &[&str], table: &str, is_complete: boo
         covers: Box::new(|_| true),
         is_complete,
     };
-    *topology = verification::recorded(topology, &names.iter().map(|it| (*it, result())).collect(), &Wall::default());
+    *topology = verification::recorded(
+        topology,
+        &names.iter().map(|it| (*it, result())).collect(),
+        &Wall::default(),
+    );
 }
 
 /// Commits the leader's changes of `topology` until there are none.
 fn settle(world: &mut World) {
     for _ in 0..10 {
-        let ops = world.step().outcome.actions.into_iter().flat_map(|action| match action {
-            Action::Write(write) => write.ops,
-            _ => Vec::new(),
-        });
+        let ops = world
+            .step()
+            .outcome
+            .actions
+            .into_iter()
+            .flat_map(|action| match action {
+                Action::Write(write) => write.ops,
+                _ => Vec::new(),
+            });
         let mut topologies = ops.filter_map(|op| match op {
             Op::Set(_, Record::Topology(next), _) => Some(*next),
             _ => None,
@@ -104,10 +125,15 @@ fn obstacle(world: &mut World) -> String {
 
 /// Returns the server to which the leader changes its source.
 fn next_feeder(world: &mut World) -> Option<String> {
-    world.step().outcome.actions.into_iter().find_map(|action| match action {
-        Action::Mysql(MysqlAction::FollowSource { address, via, .. }) => via.or(Some(address)),
-        _ => None,
-    })
+    world
+        .step()
+        .outcome
+        .actions
+        .into_iter()
+        .find_map(|action| match action {
+            Action::Mysql(MysqlAction::FollowSource { address, via, .. }) => via.or(Some(address)),
+            _ => None,
+        })
 }
 
 fn replace_db8(world: &mut World) {
@@ -120,7 +146,10 @@ type Change = fn(&mut World);
 /// What disqualifies db8, and whether it casts doubt on what db8 has passed on.
 const DISQUALIFICATIONS: [(Change, bool); 8] = [
     // All members have this filter, so it does not keep db8 from a promotion.
-    (|w| db8(w).server.as_mut().unwrap().filters = vec!["REPLICATE_IGNORE_DB=app".into()], true),
+    (
+        |w| db8(w).server.as_mut().unwrap().filters = vec!["REPLICATE_IGNORE_DB=app".into()],
+        true,
+    ),
     (|w| report(db8(w), IneligibleKind::Filters), true),
     (|w| report(db8(w), IneligibleKind::BinaryLog), true),
     (|w| verify(source_topology(w), &["db8"], "app.t", true), true),
@@ -129,7 +158,13 @@ const DISQUALIFICATIONS: [(Change, bool); 8] = [
             let server = db8(w).server.as_mut().unwrap();
             server.errant = format!("{}:1", uuid("db8")).parse().unwrap();
             let (unacknowledged, why) = Default::default();
-            server.divergence = Some(DivergenceRecord { unacknowledged, why, copy: None, whole: true, error: None });
+            server.divergence = Some(DivergenceRecord {
+                unacknowledged,
+                why,
+                copy: None,
+                whole: true,
+                error: None,
+            });
         },
         true,
     ),
@@ -153,7 +188,16 @@ fn a_member_that_cannot_be_promoted_does_not_feed() {
 fn a_member_that_cannot_be_promoted_is_not_the_seeds_donor() {
     let chosen = |mut world: World| {
         *world.topology() = following(world.topology(), link(1, true), Data::Replace, "db1", Wall::default());
-        donor(&Context { view: &world.view, now: NOW }, None, None).unwrap().name
+        donor(
+            &Context {
+                view: &world.view,
+                now: NOW,
+            },
+            None,
+            None,
+        )
+        .unwrap()
+        .name
     };
     assert_eq!(chosen(fed()), address("db8"));
     for (disqualify, _) in DISQUALIFICATIONS {
@@ -164,7 +208,10 @@ fn a_member_that_cannot_be_promoted_is_not_the_seeds_donor() {
 #[test]
 fn a_feeders_defect_outlasts_its_repair_until_verify_has_passed() {
     for (case, (disqualify, taints)) in DISQUALIFICATIONS.into_iter().enumerate() {
-        let mut world = fed().with(|w| verify(w.topology(), &["db1"], "", true)).with(disqualify).with(settle);
+        let mut world = fed()
+            .with(|w| verify(w.topology(), &["db1"], "", true))
+            .with(disqualify)
+            .with(settle);
         connect(&mut world, "db9");
         settle(&mut world);
         replace_db8(&mut world);
@@ -211,7 +258,9 @@ fn a_new_report_of_an_old_reading_does_not_clear_a_former_feeder() {
 fn a_report_from_before_the_leader_knows_its_source_does_not_clear_a_former_feeder() {
     let is_changing_its_source: Change = |w| w.view.server.actions.running = Some(MysqlKind::FollowSource);
     let has_just_started: Change = |w| {
-        let Node::Present(master) = &mut w.view.snapshot.master else { panic!("no master") };
+        let Node::Present(master) = &mut w.view.snapshot.master else {
+            panic!("no master")
+        };
         master.first_seen = NOW;
     };
 
@@ -262,7 +311,14 @@ fn kept_data_is_not_ready_until_all_of_the_leaders_was_verified() {
     follow(&mut world, link(1, true), Data::Continue);
     assert_eq!(obstacle(&mut world), "");
 
-    let other = Link::new("other".into(), Remote::Server { address: address("db7") }, 1, true);
+    let other = Link::new(
+        "other".into(),
+        Remote::Server {
+            address: address("db7"),
+        },
+        1,
+        true,
+    );
     follow(&mut world, other, Data::Continue);
     assert!(obstacle(&mut world).contains("mysql-ha-agent verify"));
 }
@@ -271,7 +327,18 @@ fn kept_data_is_not_ready_until_all_of_the_leaders_was_verified() {
 fn a_source_that_does_not_log_all_writes_cannot_hand_over() {
     let filters = vec!["binlog_ignore_db=stats".to_owned()];
     let mut world = fed();
-    world.view.server.remote.agent.as_mut().unwrap().record.server.as_mut().unwrap().log_filters = filters.clone();
+    world
+        .view
+        .server
+        .remote
+        .agent
+        .as_mut()
+        .unwrap()
+        .record
+        .server
+        .as_mut()
+        .unwrap()
+        .log_filters = filters.clone();
     assert!(obstacle(&mut world).contains("binlog_ignore_db=stats"));
     world.facts().log_filters = filters;
     assert_eq!(obstacle(&mut world), "");

@@ -57,7 +57,13 @@ fn readings(case: Add<'_>) {
             })
         },
     );
-    case(Rule::Vote, "racing", "Vote", "the same, read again", voter_of_before_the_fence());
+    case(
+        Rule::Vote,
+        "racing",
+        "Vote",
+        "the same, read again",
+        voter_of_before_the_fence(),
+    );
     let closed = |fenced_at| {
         disabling_writes().with(|w| {
             w.facts().super_read_only = true;
@@ -71,15 +77,30 @@ fn readings(case: Add<'_>) {
         "read-only by a fence, the final set read before",
         closed(NOW + MOMENT),
     );
-    case(Rule::HandOver, "switchover", "Release", "the same, read since", closed(NOW));
-    case(Rule::PrimaryUnresponsive, "mysql_silent", "Release", "silent and fenced, not read since", {
-        primary().with(|w| {
-            w.view.server.health = Health::Failed { since: NOW - Duration::from_secs(1), why: "no answer".into() };
-            read_at(w, Duration::from_secs(5));
-            w.facts().super_read_only = true;
-            w.view.server.fence_returned(Reason::MysqlSilent, NOW);
-        })
-    });
+    case(
+        Rule::HandOver,
+        "switchover",
+        "Release",
+        "the same, read since",
+        closed(NOW),
+    );
+    case(
+        Rule::PrimaryUnresponsive,
+        "mysql_silent",
+        "Release",
+        "silent and fenced, not read since",
+        {
+            primary().with(|w| {
+                w.view.server.health = Health::Failed {
+                    since: NOW - Duration::from_secs(1),
+                    why: "no answer".into(),
+                };
+                read_at(w, Duration::from_secs(5));
+                w.facts().super_read_only = true;
+                w.view.server.fence_returned(Reason::MysqlSilent, NOW);
+            })
+        },
+    );
     case(
         Rule::PrimaryUnresponsive,
         "mysql_silent",
@@ -87,7 +108,10 @@ fn readings(case: Add<'_>) {
         "silent, and the guard has begun to fence it: that proves nothing",
         {
             primary().with(|w| {
-                w.view.server.health = Health::Failed { since: NOW - Duration::from_secs(1), why: "no answer".into() };
+                w.view.server.health = Health::Failed {
+                    since: NOW - Duration::from_secs(1),
+                    why: "no answer".into(),
+                };
                 w.facts().super_read_only = true;
                 w.view.server.fence.begin(None, w.now);
             })
@@ -140,7 +164,10 @@ fn not_manually(case: Add<'_>) {
             })
         },
     );
-    let enable_writes = || MysqlAction::EnableWrites { not_after: NOW + T, acknowledgements: 1 };
+    let enable_writes = || MysqlAction::EnableWrites {
+        not_after: NOW + T,
+        acknowledgements: 1,
+    };
     case(
         Rule::PrimaryReadOnly,
         "read_only_by_hand",
@@ -170,15 +197,27 @@ fn not_manually(case: Add<'_>) {
         "the statement that enables writes came too late and set read-only, however long ago",
         primary().with(|w| {
             let at = NOW - Duration::from_secs(6);
-            let error = ActionError { why: "too late".into(), touched: true, may_still_act: false };
-            let read = ReadBack { sent: at, facts: None, fence_report: None };
-            w.start(enable_writes(), at).finish(&mut w.view.server, Err(error), read, at);
+            let error = ActionError {
+                why: "too late".into(),
+                touched: true,
+                may_still_act: false,
+            };
+            let read = ReadBack {
+                sent: at,
+                facts: None,
+                fence_report: None,
+            };
+            w.start(enable_writes(), at)
+                .finish(&mut w.view.server, Err(error), read, at);
             w.facts().super_read_only = true;
         }),
     );
     let degraded = |w: &mut World| {
         w.topology().durability.degraded = true;
-        w.view.server.health = Health::Failed { since: NOW - Duration::from_secs(1), why: "no answer".into() };
+        w.view.server.health = Health::Failed {
+            since: NOW - Duration::from_secs(1),
+            why: "no answer".into(),
+        };
     };
     case(
         Rule::PrimaryUnresponsive,
@@ -202,7 +241,9 @@ fn not_settled(case: Add<'_>) {
         primary().with(|w| {
             w.view.server.facts = None;
             w.view.server.process = Process::Alive;
-            w.view.server.health = Health::Unreachable { why: "access denied".into() };
+            w.view.server.health = Health::Unreachable {
+                why: "access denied".into(),
+            };
         })
     };
     case(
@@ -212,7 +253,13 @@ fn not_settled(case: Add<'_>) {
         "the password in its file is wrong: no reason for a change of roles",
         refused().with(|w| w.view.snapshot.master = Node::Present(seen(master("db1", 7), 99, T))),
     );
-    case(Rule::SteadyPrimary, "unhealthy", "", "the same, with the lease taken over", refused());
+    case(
+        Rule::SteadyPrimary,
+        "unhealthy",
+        "",
+        "the same, with the lease taken over",
+        refused(),
+    );
     let begun = |owner: &str| {
         primary().with(|w| {
             w.topology().epoch = 8;
@@ -226,7 +273,13 @@ fn not_settled(case: Add<'_>) {
         "has begun the epoch itself; ZooKeeper's answer is on its way",
         begun("db1"),
     );
-    case(Rule::WritableWithoutLease, "lease_lost", "Fence", "another has begun it", begun("db2"));
+    case(
+        Rule::WritableWithoutLease,
+        "lease_lost",
+        "Fence",
+        "another has begun it",
+        begun("db2"),
+    );
 }
 
 /// The previous agent died while fencing. Blocked commits may keep `super_read_only` waiting forever.
@@ -248,9 +301,13 @@ fn back_as_a_replica(case: Add<'_>) {
     case(Rule::ChangeSource, "repointing", "Replicate", "the same, fenced", {
         was_writable().with(|w| w.restore_fence(Reason::LeaseLost))
     });
-    case(Rule::ChangeSource, "repointing", "Replicate", "the same, mysqld was restarted", {
-        was_writable().with(|w| w.facts().incarnation = "db2/2".into())
-    });
+    case(
+        Rule::ChangeSource,
+        "repointing",
+        "Replicate",
+        "the same, mysqld was restarted",
+        { was_writable().with(|w| w.facts().incarnation = "db2/2".into()) },
+    );
 }
 
 /// A switchover was requested while the primary became read-only for another reason.
@@ -272,13 +329,19 @@ fn left_over(case: Add<'_>) {
             })
         },
     );
-    case(Rule::ValidateSwitchover, "switchover_refused", "Progress", "named again long after it was asked for", {
-        asked().with(|w| {
-            let age = Duration::from_millis(request(Progress::Requested).timeout_ms);
-            w.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, age));
-            w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW + MOMENT;
-        })
-    });
+    case(
+        Rule::ValidateSwitchover,
+        "switchover_refused",
+        "Progress",
+        "named again long after it was asked for",
+        {
+            asked().with(|w| {
+                let age = Duration::from_millis(request(Progress::Requested).timeout_ms);
+                w.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, age));
+                w.view.snapshot.agents.get_mut("db2").unwrap().first_seen = NOW + MOMENT;
+            })
+        },
+    );
 }
 
 /// In `async` mode, the lag limit applies to the combined transactions of all candidates.
@@ -290,13 +353,27 @@ fn too_far_behind(case: Add<'_>) {
             w.facts().heartbeat_age = Some(Duration::from_secs(600));
         })
     };
-    case(Rule::Fetch, "fetching", "Fetch", "async, behind, and another candidate has more", {
-        behind(vacant().lock(1, "db2", 9).lock(2, "db3", 11).only_candidate())
-    });
-    case(Rule::ApplyRelayLog, "catching_up", "WaitApplied", "async, behind by unapplied transactions", {
-        behind(voted()).with(|w| w.facts().executed = gtids(7))
-    });
-    case(Rule::AwaitQuorum, "too_far_behind", "", "async, behind, and no other server has more", behind(voted()));
+    case(
+        Rule::Fetch,
+        "fetching",
+        "Fetch",
+        "async, behind, and another candidate has more",
+        { behind(vacant().lock(1, "db2", 9).lock(2, "db3", 11).only_candidate()) },
+    );
+    case(
+        Rule::ApplyRelayLog,
+        "catching_up",
+        "WaitApplied",
+        "async, behind by unapplied transactions",
+        { behind(voted()).with(|w| w.facts().executed = gtids(7)) },
+    );
+    case(
+        Rule::AwaitQuorum,
+        "too_far_behind",
+        "",
+        "async, behind, and no other server has more",
+        behind(voted()),
+    );
     case(
         Rule::Claim,
         "mysql_down",
@@ -304,33 +381,53 @@ fn too_far_behind(case: Add<'_>) {
         "async, has all that was published: its heartbeat is old by the clocks alone",
         behind(voted()).with(|w| w.lease().watermark = gtids(9)),
     );
-    case(Rule::AwaitQuorum, "too_far_behind", "", "async, behind, and the lease node was deleted", {
-        behind(voted()).with(|w| w.view.snapshot.lease = Node::Absent)
-    });
-    case(Rule::Claim, "mysql_down", "Claim", "async, behind, and the last writer has voted: nothing is missing", {
-        behind(vacant().lock(1, "db2", 9).lock(2, "db1", 9).lock(3, "db3", 9))
-    });
+    case(
+        Rule::AwaitQuorum,
+        "too_far_behind",
+        "",
+        "async, behind, and the lease node was deleted",
+        { behind(voted()).with(|w| w.view.snapshot.lease = Node::Absent) },
+    );
+    case(
+        Rule::Claim,
+        "mysql_down",
+        "Claim",
+        "async, behind, and the last writer has voted: nothing is missing",
+        { behind(vacant().lock(1, "db2", 9).lock(2, "db1", 9).lock(3, "db3", 9)) },
+    );
 }
 
 /// Asserts that `rule` matches, and returns whether it releases the lease.
 fn releases(world: &World, rule: Rule) -> bool {
     let decision = world.clone().step();
     assert_eq!(decision.rule, rule);
-    write(&decision).ops.iter().any(|op| matches!(op, Op::Set(Path::Lease, ..)))
+    write(&decision)
+        .ops
+        .iter()
+        .any(|op| matches!(op, Op::Set(Path::Lease, ..)))
 }
 
 /// A hung disk keeps a killed mysqld from exiting. The lease is still released, unless mysqld would restart writable.
 #[test]
 fn killed_server_releases_its_role_before_it_exits() {
     let mut killed = primary().with(|w| {
-        let failed = Health::Failed { since: NOW - Duration::from_secs(1), why: "a write hangs in the server".into() };
+        let failed = Health::Failed {
+            since: NOW - Duration::from_secs(1),
+            why: "a write hangs in the server".into(),
+        };
         w.view.server.health = failed;
-        w.view.server.termination = Some(Termination { terminator: Terminator::Fence, incarnation: "db1/1".into() });
+        w.view.server.termination = Some(Termination {
+            terminator: Terminator::Fence,
+            incarnation: "db1/1".into(),
+        });
         w.view.server.fence_returned(Reason::MysqlSilent, NOW);
     });
     assert!(releases(&killed, Rule::PrimaryUnresponsive));
     killed.facts().persisted_read_only = false;
-    assert!(!releases(&killed, Rule::PrimaryUnresponsive), "the server would be writable after its next start");
+    assert!(
+        !releases(&killed, Rule::PrimaryUnresponsive),
+        "the server would be writable after its next start"
+    );
 }
 
 /// An in-flight statement may enable writes after the fence, so the others must wait for the lease to expire.
@@ -341,12 +438,18 @@ fn lease_is_not_released_while_writes_are_being_enabled() {
     let causes: [(Rule, Change); 3] = [
         (Rule::PrimaryManuallyFenced, |w| w.view.server.manually_fenced = true),
         (Rule::PrimaryUnresponsive, |w| {
-            w.view.server.health = Health::Failed { since: NOW - Duration::from_secs(1), why: "no answer".into() };
+            w.view.server.health = Health::Failed {
+                since: NOW - Duration::from_secs(1),
+                why: "no answer".into(),
+            };
         }),
         (Rule::PrimaryReadOnly, |w| {
             w.topology().primary = None;
             w.topology().reason = Reason::ManualReadOnly;
-            let another = SwitchoverRequest { after_loss: true, ..request(Progress::Requested) };
+            let another = SwitchoverRequest {
+                after_loss: true,
+                ..request(Progress::Requested)
+            };
             w.view.snapshot.switchover = Node::Present(seen(another, 0, Duration::ZERO));
         }),
     ];
@@ -356,10 +459,19 @@ fn lease_is_not_released_while_writes_are_being_enabled() {
             w.restore_fence(Reason::Fenced);
         });
         assert!(releases(&world, rule), "{rule:?}");
-        let open = MysqlAction::EnableWrites { not_after: NOW + Duration::from_secs(8), acknowledgements: 1 };
+        let open = MysqlAction::EnableWrites {
+            not_after: NOW + Duration::from_secs(8),
+            acknowledgements: 1,
+        };
         let running = world.start(open, NOW);
-        assert!(!releases(&world, rule), "{rule:?}: the pending action may still enable writes");
+        assert!(
+            !releases(&world, rule),
+            "{rule:?}: the pending action may still enable writes"
+        );
         world.succeed(running, NOW);
-        assert!(releases(&world, rule), "{rule:?}: the action has finished and the server is read-only");
+        assert!(
+            releases(&world, rule),
+            "{rule:?}: the action has finished and the server is read-only"
+        );
     }
 }

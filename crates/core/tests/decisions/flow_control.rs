@@ -30,7 +30,16 @@ impl Cluster {
     fn new(bound: u32, (writers, cycle, applier): (f64, f64, u64)) -> Self {
         let world = primary().with(|w| w.view.config.max_catch_up = Some(SECOND * bound));
         let (meter, delay) = (ApplyRate::default(), Duration::ZERO);
-        Self { world, writers, cycle, applier, written: 9, applied: 9, meter, delay }
+        Self {
+            world,
+            writers,
+            cycle,
+            applier,
+            written: 9,
+            applied: 9,
+            meter,
+            delay,
+        }
     }
 
     /// The writers could commit twice as much as the replicas apply.
@@ -89,8 +98,14 @@ fn the_catch_up_settles_at_half_the_bound_and_the_writers_at_the_apply_rate() {
         let (bound, onset) = (f64::from(bound), cluster.run(180));
         // A sudden overload runs unchecked until it has been reported.
         let peak = onset.iter().map(|(catch_up, _)| *catch_up).fold(0.0, f64::max);
-        assert!(peak <= bound.max(load.0 * 1000.0 / load.1 / load.2 as f64 * 3.0), "{bound} {load:?}: {peak}");
-        assert!(onset[30..].iter().all(|(catch_up, _)| *catch_up <= bound), "{bound} {load:?}: {onset:?}");
+        assert!(
+            peak <= bound.max(load.0 * 1000.0 / load.1 / load.2 as f64 * 3.0),
+            "{bound} {load:?}: {peak}"
+        );
+        assert!(
+            onset[30..].iter().all(|(catch_up, _)| *catch_up <= bound),
+            "{bound} {load:?}: {onset:?}"
+        );
         for (catch_up, delay) in cluster.run(60) {
             let rate = load.0 * 1000.0 / (load.1 + delay.as_secs_f64() * 1000.0);
             assert!((catch_up / bound - 0.5).abs() < 0.05, "{bound} {load:?}: {catch_up}");
@@ -108,7 +123,16 @@ fn a_burst_that_fits_the_bound_is_not_slowed() {
 #[test]
 fn the_delay_ends_when_the_load_falls_or_the_applier_speeds_up() {
     let throttled = Cluster::throttled();
-    for mut cluster in [Cluster { writers: 8.0, ..throttled.clone() }, Cluster { applier: 5000, ..throttled }] {
+    for mut cluster in [
+        Cluster {
+            writers: 8.0,
+            ..throttled.clone()
+        },
+        Cluster {
+            applier: 5000,
+            ..throttled
+        },
+    ] {
         assert!(cluster.run(20)[10..].iter().all(|(_, delay)| delay.is_zero()));
     }
 }
@@ -118,7 +142,14 @@ fn writers_keep_half_of_the_apply_rate_behind_any_backlog() {
     let mut cluster = Cluster::throttled();
     cluster.written += 1_000_000;
     // 32 writers commit 500 transactions per second if each takes 64 ms.
-    assert_eq!(cluster.run(30)[29].1.as_secs_f64().mul_add(1000.0, cluster.cycle).round(), 64.0);
+    assert_eq!(
+        cluster.run(30)[29]
+            .1
+            .as_secs_f64()
+            .mul_add(1000.0, cluster.cycle)
+            .round(),
+        64.0
+    );
 }
 
 #[test]
@@ -142,18 +173,37 @@ fn only_a_working_candidate_is_waited_for() {
     type Change = fn(&mut World, &str);
     let cluster = Cluster::throttled();
     let changes: [(&str, Change); 8] = [
-        ("stopped applier", |w, name| w.agent(name).source.as_mut().unwrap().sql_running = false),
+        ("stopped applier", |w, name| {
+            w.agent(name).source.as_mut().unwrap().sql_running = false
+        }),
         ("blocked applier", |w, name| w.agent(name).apply_rate = Some(0)),
-        ("stopped receiver", |w, name| w.agent(name).source.as_mut().unwrap().io_running = false),
+        ("stopped receiver", |w, name| {
+            w.agent(name).source.as_mut().unwrap().io_running = false
+        }),
         ("stalled receiver", |w, name| w.agent(name).receives_nothing = true),
         ("failed", |w, name| w.agent(name).healthy = false),
-        ("non-sync", |w, name| w.view.snapshot.agents.get_mut(name).unwrap().record.non_sync = true),
-        ("priority 0", |w, name| w.view.snapshot.agents.get_mut(name).unwrap().record.priority = 0),
-        ("silent agent", |w, name| w.view.snapshot.agents.get_mut(name).unwrap().first_seen = w.now - SECOND * 4),
+        ("non-sync", |w, name| {
+            w.view.snapshot.agents.get_mut(name).unwrap().record.non_sync = true
+        }),
+        ("priority 0", |w, name| {
+            w.view.snapshot.agents.get_mut(name).unwrap().record.priority = 0
+        }),
+        ("silent agent", |w, name| {
+            w.view.snapshot.agents.get_mut(name).unwrap().first_seen = w.now - SECOND * 4
+        }),
     ];
     for (what, change) in changes {
-        assert_eq!(cluster.delay_after(|w| change(w, "db2")), cluster.delay, "{what}: db3 remains");
-        assert!(cluster.delay_after(|w| REPLICAS.into_iter().for_each(|name| change(w, name))).is_zero(), "{what}");
+        assert_eq!(
+            cluster.delay_after(|w| change(w, "db2")),
+            cluster.delay,
+            "{what}: db3 remains"
+        );
+        assert!(
+            cluster
+                .delay_after(|w| REPLICAS.into_iter().for_each(|name| change(w, name)))
+                .is_zero(),
+            "{what}"
+        );
     }
 }
 
@@ -167,9 +217,13 @@ fn the_delay_ends_at_once_with_the_role_or_at_any_sign_of_trouble() {
         ("no lease", |w| w.view.lease = None),
         ("read-only", |w| w.facts().super_read_only = true),
         ("no ZooKeeper", |w| w.view.snapshot.complete = false),
-        ("a slow heartbeat", |w| w.view.server.health = Health::Slow { why: String::new() }),
+        ("a slow heartbeat", |w| {
+            w.view.server.health = Health::Slow { why: String::new() }
+        }),
         ("a failed probe", |w| w.view.server.probe_retrying = true),
-        ("a missing acknowledgement", |w| w.view.server.unacknowledged = Some(w.now)),
+        ("a missing acknowledgement", |w| {
+            w.view.server.unacknowledged = Some(w.now)
+        }),
         ("a restarted agent", World::restart_agent),
     ];
     for (what, change) in changes {

@@ -42,20 +42,48 @@ fn retiring() -> World {
 
 pub(crate) fn scenarios(case: Add<'_>) {
     let unstable = || renewed_after(&[T / 2, T], 10);
-    case(Rule::SteadyPrimary, "primary", "", "the lease is unstable, but commits succeed", unstable());
-    case(Rule::PrimaryUnstable, "unstable_lease", "Fence", "unstable, and contained", unstable().with(contained));
-    case(Rule::PrimaryUnstable, "unstable_lease", "Release", "unstable, and read-only", {
-        unstable().with(|w| w.view.server.fence_returned(Reason::UnstableLease, w.now))
-    });
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "the lease is unstable, but commits succeed",
+        unstable(),
+    );
+    case(
+        Rule::PrimaryUnstable,
+        "unstable_lease",
+        "Fence",
+        "unstable, and contained",
+        unstable().with(contained),
+    );
+    case(
+        Rule::PrimaryUnstable,
+        "unstable_lease",
+        "Release",
+        "unstable, and read-only",
+        { unstable().with(|w| w.view.server.fence_returned(Reason::UnstableLease, w.now)) },
+    );
 
     for (name, world) in [
         ("the lease was lost once", renewed_after(&[T], 10)),
         ("renewals were only late", renewed_after(&[T / 2, T / 2], 10)),
         ("all agents lost ZooKeeper twice", renewed_after(&[T, T], 1)),
-        ("unstable, in a pair", unstable().with(|w| w.topology().durability.forget("db3"))),
-        ("unstable, without a quorum", unstable().with(|w| w.agent("db3").io_stall = Some(IoStall::Disk))),
+        (
+            "unstable, in a pair",
+            unstable().with(|w| w.topology().durability.forget("db3")),
+        ),
+        (
+            "unstable, without a quorum",
+            unstable().with(|w| w.agent("db3").io_stall = Some(IoStall::Disk)),
+        ),
     ] {
-        case(Rule::PrimaryReadOnly, "opening", "EnableWrites", name, world.with(contained));
+        case(
+            Rule::PrimaryReadOnly,
+            "opening",
+            "EnableWrites",
+            name,
+            world.with(contained),
+        );
     }
 }
 
@@ -70,15 +98,30 @@ fn an_asynchronous_primary_keeps_its_role_despite_an_unstable_lease() {
 fn an_unstable_primary_keeps_its_role_if_the_successor_would_refuse_its_replica() {
     let mut world = renewed_after(&[T / 2, T], 10).with(contained);
     let results = [("db2".to_owned(), Rehearsal::Refused("denied".into()))].into();
-    world.agent("db3").rehearsals = Some(Rehearsals { results, ..Rehearsals::default() });
+    world.agent("db3").rehearsals = Some(Rehearsals {
+        results,
+        ..Rehearsals::default()
+    });
     assert_eq!(world.step().rule, Rule::PrimaryReadOnly);
 }
 
 #[test]
 fn a_stalled_replica_is_not_counted_on() {
-    for (stall, readiness) in [(IoStall::Disk, Readiness::NoQuorum), (IoStall::Source, Readiness::Unproven)] {
+    for (stall, readiness) in [
+        (IoStall::Disk, Readiness::NoQuorum),
+        (IoStall::Source, Readiness::Unproven),
+    ] {
         let mut world = primary().with(|w| w.agent("db3").io_stall = Some(stall));
-        assert_eq!(failover(&Context { view: &world.view, now: NOW }, false), readiness);
+        assert_eq!(
+            failover(
+                &Context {
+                    view: &world.view,
+                    now: NOW
+                },
+                false
+            ),
+            readiness
+        );
 
         world.step();
         world.wait(T + SECOND);
@@ -121,7 +164,10 @@ fn losing_the_role_for_a_moment_does_not_reset_the_count_towards_degrading() {
         world.step();
         world.wait(policy.period);
         // Another agent has cleared `primary`, so this one publishes itself again.
-        assert_eq!(world.step_at(world.now, |w| w.topology().primary = None).rule, Rule::Publish);
+        assert_eq!(
+            world.step_at(world.now, |w| w.topology().primary = None).rule,
+            Rule::Publish
+        );
         assert_eq!(world.step().rule, Rule::RecordHistory);
     }
     assert_eq!(world.step().rule, Rule::Degrade);

@@ -37,7 +37,12 @@ fn written(decision: &Decision) -> Topology {
 }
 
 fn detached(topology: &Topology) -> Vec<&str> {
-    topology.members.keys().map(String::as_str).filter(|name| topology.is_detached(name)).collect()
+    topology
+        .members
+        .keys()
+        .map(String::as_str)
+        .filter(|name| topology.is_detached(name))
+        .collect()
 }
 
 #[test]
@@ -46,7 +51,10 @@ fn a_reset_primary_keeps_its_role_and_forgets_the_old_watermark() {
     let decision = world.step();
     let next = written(&decision);
     assert_eq!((detached(&next), next.durability.degraded), (vec!["db2", "db3"], true));
-    assert_eq!(decision.watermark_limit, None, "the replicas may still be needed until the write succeeds");
+    assert_eq!(
+        decision.watermark_limit, None,
+        "the replicas may still be needed until the write succeeds"
+    );
     *world.topology() = next;
     let decision = world.step();
     assert_ne!(decision.rule, Rule::Detach);
@@ -59,7 +67,11 @@ fn a_primary_that_may_not_degrade_detaches_itself_unless_it_has_committed() {
     let was_reset = never.clone().with(reset);
     let next = written(&was_reset.clone().with(|w| w.facts().executed = GtidSet::new()).step());
     assert_eq!((detached(&next), next.durability.degraded), (vec!["db1"], false));
-    assert_eq!(detached(&written(&was_reset.clone().step())), ["db2", "db3"], "it has committed since");
+    assert_eq!(
+        detached(&written(&was_reset.clone().step())),
+        ["db2", "db3"],
+        "it has committed since"
+    );
 
     let mut world = never.with(|w| w.view.server.unlogged_in = Some(w.facts().incarnation.clone()));
     let next = written(&world.step());
@@ -70,8 +82,14 @@ fn a_primary_that_may_not_degrade_detaches_itself_unless_it_has_committed() {
 
 #[test]
 fn a_reset_is_noticed_after_an_agent_restart() {
-    let mut world = primary().with(|w| w.lease().watermark = gtids(9)).with(|w| w.facts().executed = gtids(1));
-    assert_ne!(world.step().rule, Rule::Detach, "the first reading may be older than the lease");
+    let mut world = primary()
+        .with(|w| w.lease().watermark = gtids(9))
+        .with(|w| w.facts().executed = gtids(1));
+    assert_ne!(
+        world.step().rule,
+        Rule::Detach,
+        "the first reading may be older than the lease"
+    );
     read(&mut world, 2);
     assert_eq!(world.step().rule, Rule::Detach);
 }
@@ -105,10 +123,20 @@ fn detaches(readings: &[(GtidSet, u64)]) -> bool {
 #[test]
 fn a_replica_gains_the_gtids_of_the_primary_only_by_receiving_them() {
     assert!(detaches(&[(gtids(10), 20), (gtids(19), 20)]));
-    assert!(!detaches(&[(gtids(10), 20), (gtids(20), 30), (gtids(30), 30)]), "the retrieved set is read first");
+    assert!(
+        !detaches(&[(gtids(10), 20), (gtids(20), 30), (gtids(30), 30)]),
+        "the retrieved set is read first"
+    );
     let refetched = gtids(30).subtract(&gtids(20));
-    assert!(!detaches(&[(gtids(10), 20), (refetched.clone(), 30), (refetched, 30)]), "the relay logs were discarded");
-    assert!(!detaches(&[(GtidSet::new(), 9), (GtidSet::new(), 20), (GtidSet::new(), 20)]));
+    assert!(
+        !detaches(&[(gtids(10), 20), (refetched.clone(), 30), (refetched, 30)]),
+        "the relay logs were discarded"
+    );
+    assert!(!detaches(&[
+        (GtidSet::new(), 9),
+        (GtidSet::new(), 20),
+        (GtidSet::new(), 20)
+    ]));
 }
 
 #[test]
@@ -138,16 +166,33 @@ fn a_replica_with_a_gap_does_not_vote() {
         (w.facts().executed, w.lease().watermark) = (gtids(7).subtract(&gtids(5)).union(&gtids(4)), gtids(9));
     };
     assert_eq!(voted().with(with_gap).step().rule, Rule::Abstain);
-    assert_ne!(voted().with(with_gap).with(|w| w.facts().commits_in_order = false).step().rule, Rule::Abstain);
+    assert_ne!(
+        voted()
+            .with(with_gap)
+            .with(|w| w.facts().commits_in_order = false)
+            .step()
+            .rule,
+        Rule::Abstain
+    );
 }
 
 fn rehearse(world: &mut World, replica: &str, source: &str, result: Option<Rehearsal>) {
     let results = result.map(|result| (source.to_owned(), result)).into_iter().collect();
-    world.agent(replica).rehearsals = Some(Rehearsals { results, ..Rehearsals::default() });
+    world.agent(replica).rehearsals = Some(Rehearsals {
+        results,
+        ..Rehearsals::default()
+    });
 }
 
 fn reason(world: &World) -> &'static str {
-    forecast(&Context { view: &world.view, now: world.now }, None).reason
+    forecast(
+        &Context {
+            view: &world.view,
+            now: world.now,
+        },
+        None,
+    )
+    .reason
 }
 
 #[test]
@@ -161,18 +206,28 @@ fn readiness_needs_a_passed_rehearsal_toward_every_candidate() {
         let mut world = replica().with(|w| rehearse(w, "db3", "db2", result));
         assert_eq!(reason(&world), expected);
         let defers = world.step().ineligible.iter().any(|problem| problem.is_last_resort());
-        assert_eq!(defers, expected == "login_refused", "missing evidence must not change an election");
+        assert_eq!(
+            defers,
+            expected == "login_refused",
+            "missing evidence must not change an election"
+        );
     }
 }
 
 #[test]
 fn readiness_needs_recent_readings() {
-    assert_eq!(reason(&replica().with(|w| rehearse(w, "db1", "db3", Some(Rehearsal::Silent)))), "unproven");
+    assert_eq!(
+        reason(&replica().with(|w| rehearse(w, "db1", "db3", Some(Rehearsal::Silent)))),
+        "unproven"
+    );
     let mut world = replica().with(|w| w.now = w.now + T);
     let problems = world.step().ineligible;
     assert_eq!(problems[0].kind, IneligibleKind::Unobserved);
     for name in ["db1", "db3"] {
-        assert_eq!(reason(&replica().with(|w| w.agent(name).ineligible.clone_from(&problems))), "unproven");
+        assert_eq!(
+            reason(&replica().with(|w| w.agent(name).ineligible.clone_from(&problems))),
+            "unproven"
+        );
     }
 }
 
@@ -182,7 +237,11 @@ fn readiness_needs_acknowledged_writes_to_arrive() {
     assert_eq!(reason(&world), "ready", "the reports may be older than the lease");
     for name in ["db2", "db3"] {
         world.agent(name).lag_ms = Some(6_000);
-        assert_eq!(reason(&world), "ready", "the primary may just have finished a long commit");
+        assert_eq!(
+            reason(&world),
+            "ready",
+            "the primary may just have finished a long commit"
+        );
         world.agent(name).receives_nothing = true;
     }
     assert_eq!(reason(&world), "unproven");
@@ -227,14 +286,27 @@ fn gain(world: &mut World, is_purged: bool) {
 #[test]
 fn a_dump_in_the_primary_detaches_the_replicas_that_lack_it() {
     let running = || primary().with(|w| drop(w.step()));
-    assert_eq!(detached(&written(&running().with(|w| gain(w, true)).step())), ["db2", "db3"]);
-    let mut restarted = primary().with(|w| w.lease().watermark = gtids(9)).with(|w| gain(w, true));
+    assert_eq!(
+        detached(&written(&running().with(|w| gain(w, true)).step())),
+        ["db2", "db3"]
+    );
+    let mut restarted = primary()
+        .with(|w| w.lease().watermark = gtids(9))
+        .with(|w| gain(w, true));
     assert_eq!(detached(&written(&restarted.step())), ["db2", "db3"]);
 
     let mut logged = running().with(|w| gain(w, false));
     assert_ne!(logged.step().rule, Rule::Detach);
-    assert_ne!(logged.with(|w| gain(w, true)).step().rule, Rule::Detach, "its logs have expired");
-    let mut everywhere = running().with(|w| ["db2", "db3"].into_iter().for_each(|it| w.agent(it).executed = foreign()));
+    assert_ne!(
+        logged.with(|w| gain(w, true)).step().rule,
+        Rule::Detach,
+        "its logs have expired"
+    );
+    let mut everywhere = running().with(|w| {
+        ["db2", "db3"]
+            .into_iter()
+            .for_each(|it| w.agent(it).executed = foreign())
+    });
     gain(&mut everywhere, true);
     assert_ne!(everywhere.step().rule, Rule::Detach);
 }

@@ -24,7 +24,11 @@ fn with_hook(world: &mut World) {
 
 /// Records that the hook ran for `occasion`, and its result if it has finished.
 fn hook_ran(occasion: &str, answer: Option<Answer>) -> impl FnOnce(&mut World) {
-    let asked = HookRun { occasion: occasion.into(), at: NOW, answer: answer.map(|answer| (answer, NOW)) };
+    let asked = HookRun {
+        occasion: occasion.into(),
+        at: NOW,
+        answer: answer.map(|answer| (answer, NOW)),
+    };
     |world| {
         with_hook(world);
         world.view.server.actions.pre_promote = Some(asked);
@@ -37,14 +41,35 @@ fn veto() -> Option<Answer> {
 
 /// Sets the hook result that the switchover target has published.
 fn target_reports(operation: &str, refused: Option<&str>) -> impl FnOnce(&mut World) {
-    let record = PrePromoteRecord { operation: operation.into(), refused: refused.map(str::to_owned) };
+    let record = PrePromoteRecord {
+        operation: operation.into(),
+        refused: refused.map(str::to_owned),
+    };
     |world| world.view.snapshot.agents.get_mut("db2").unwrap().record.pre_promote = Some(record)
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
-    case(Rule::AwaitHook, "racing", "RunHook", "leads with everything: asks its hook", voted().with(with_hook));
-    case(Rule::AwaitHook, "racing", "", "the hook has not answered", voted().with(hook_ran("epoch 8", None)));
-    case(Rule::Claim, "mysql_down", "Claim", "the hook agrees", voted().with(hook_ran("epoch 8", Some(Ok(())))));
+    case(
+        Rule::AwaitHook,
+        "racing",
+        "RunHook",
+        "leads with everything: asks its hook",
+        voted().with(with_hook),
+    );
+    case(
+        Rule::AwaitHook,
+        "racing",
+        "",
+        "the hook has not answered",
+        voted().with(hook_ran("epoch 8", None)),
+    );
+    case(
+        Rule::Claim,
+        "mysql_down",
+        "Claim",
+        "the hook agrees",
+        voted().with(hook_ran("epoch 8", Some(Ok(())))),
+    );
     case(
         Rule::AwaitHook,
         "racing",
@@ -59,18 +84,40 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "the hook refuses: another goes on",
         voted().with(hook_ran("epoch 8", veto())),
     );
-    case(Rule::AwaitHook, "hook_failed", "", "the hook refuses, and no other candidate may lead", {
-        voted().with(hook_ran("epoch 8", veto())).with(|w| w.vote(2).priority = 0)
-    });
-    case(Rule::ApplyRelayLog, "catching_up", "WaitApplied RunHook", "the hook runs while the relay log is applied", {
-        voted().with(with_hook).with(|w| w.facts().executed = fixtures::world::gtids(5))
-    });
-    case(Rule::Claim, "mysql_down", "Claim", "the last writer reclaims its role: no hook runs", {
-        voted().with(with_hook).with(|w| {
-            w.topology().last_writer = Some("db2".into());
-            w.lease().name = "db2".into();
-        })
-    });
+    case(
+        Rule::AwaitHook,
+        "hook_failed",
+        "",
+        "the hook refuses, and no other candidate may lead",
+        {
+            voted()
+                .with(hook_ran("epoch 8", veto()))
+                .with(|w| w.vote(2).priority = 0)
+        },
+    );
+    case(
+        Rule::ApplyRelayLog,
+        "catching_up",
+        "WaitApplied RunHook",
+        "the hook runs while the relay log is applied",
+        {
+            voted()
+                .with(with_hook)
+                .with(|w| w.facts().executed = fixtures::world::gtids(5))
+        },
+    );
+    case(
+        Rule::Claim,
+        "mysql_down",
+        "Claim",
+        "the last writer reclaims its role: no hook runs",
+        {
+            voted().with(with_hook).with(|w| {
+                w.topology().last_writer = Some("db2".into());
+                w.lease().name = "db2".into();
+            })
+        },
+    );
     case(
         Rule::SteadyReplica,
         "following",
@@ -99,9 +146,13 @@ pub(crate) fn scenarios(case: Add<'_>) {
     let released = |w: &mut World| {
         w.view.snapshot.switchover = Node::Present(seen(request(Progress::Released), 0, Duration::ZERO));
     };
-    case(Rule::AcceptHandover, "racing", "RunHook", "handed over by a primary that knows of no hooks: asked now", {
-        handed_over("db2").with(with_hook).with(released)
-    });
+    case(
+        Rule::AcceptHandover,
+        "racing",
+        "RunHook",
+        "handed over by a primary that knows of no hooks: asked now",
+        { handed_over("db2").with(with_hook).with(released) },
+    );
     case(
         Rule::AcceptHandover,
         "hook_failed",
@@ -109,18 +160,32 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "handed over, and it refuses: the old primary takes the role back",
         handed_over("db2").with(hook_ran("op", veto())).with(released),
     );
-    case(Rule::AcceptHandover, "mysql_down", "Claim", "handed over, and it had agreed before", {
-        handed_over("db2").with(hook_ran("op", Some(Ok(())))).with(released)
-    });
-    case(Rule::AwaitHook, "racing", "RunHook", "handed over, and its time is over: it races, and asks for that", {
-        let late = handed_over("db2").with(hook_ran("op", Some(Ok(())))).with(released);
-        late.lock(1, "db2", 9).lock(2, "db3", 9).with(|w| w.topology().handover.as_mut().unwrap().hold_ms = 1_000)
-    });
+    case(
+        Rule::AcceptHandover,
+        "mysql_down",
+        "Claim",
+        "handed over, and it had agreed before",
+        { handed_over("db2").with(hook_ran("op", Some(Ok(())))).with(released) },
+    );
+    case(
+        Rule::AwaitHook,
+        "racing",
+        "RunHook",
+        "handed over, and its time is over: it races, and asks for that",
+        {
+            let late = handed_over("db2").with(hook_ran("op", Some(Ok(())))).with(released);
+            late.lock(1, "db2", 9)
+                .lock(2, "db3", 9)
+                .with(|w| w.topology().handover.as_mut().unwrap().hold_ms = 1_000)
+        },
+    );
 }
 
 #[test]
 fn vetoed_hook_is_retried_after_a_delay() {
-    let mut world = voted().with(hook_ran("epoch 8", veto())).with(|w| w.vote(2).priority = 0);
+    let mut world = voted()
+        .with(hook_ran("epoch 8", veto()))
+        .with(|w| w.vote(2).priority = 0);
     assert_eq!(names(&world.step()), Vec::<String>::new());
     world.now = NOW + retry::ELECTION_TURN.delay;
     assert_eq!(names(&world.step()), ["RunHook"]);
@@ -130,26 +195,43 @@ fn vetoed_hook_is_retried_after_a_delay() {
 fn returning_candidate_runs_immediately_while_others_veto() {
     let queue = |mut world: World, first: i64, order: &[&str]| {
         world.view.snapshot.locks.clear();
-        (first..).zip(order).fold(world, |world, (sequence, name)| world.lock(sequence, name, 9))
+        (first..)
+            .zip(order)
+            .fold(world, |world, (sequence, name)| world.lock(sequence, name, 9))
     };
     let mut world = voted().with(hook_ran("epoch 8", veto()));
     assert_eq!(names(&world.step()), ["Withdraw"]);
     world = queue(world, 2, &["db3", "db2"]);
     assert_eq!(world.step().rule, Rule::AwaitLeader, "db3 leads");
     world = queue(world, 3, &["db2", "db3"]);
-    assert_eq!(names(&world.step()), Vec::<String>::new(), "db3 also refuses, so db2 waits for its next hook run");
+    assert_eq!(
+        names(&world.step()),
+        Vec::<String>::new(),
+        "db3 also refuses, so db2 waits for its next hook run"
+    );
     world = queue(world, 3, &["db2", "db3", "db1"]);
     assert_eq!(names(&world.step()), ["Withdraw"]);
     world = queue(world, 6, &["db2", "db3", "db1"]);
-    assert_eq!(names(&world.step()), Vec::<String>::new(), "db1 also refuses, so no candidate yields to it again");
+    assert_eq!(
+        names(&world.step()),
+        Vec::<String>::new(),
+        "db1 also refuses, so no candidate yields to it again"
+    );
 }
 
 #[test]
 fn switchover_hook_result_is_published() {
     let mut world = replica().with(hook_ran("op", veto()));
-    assert_eq!(world.step().pre_promote_result, Some(PrePromoteRecord::default()), "no switchover is requested");
+    assert_eq!(
+        world.step().pre_promote_result,
+        Some(PrePromoteRecord::default()),
+        "no switchover is requested"
+    );
     world.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, Duration::ZERO));
-    let refused = PrePromoteRecord { operation: "op".into(), refused: Some("exit status: 1".into()) };
+    let refused = PrePromoteRecord {
+        operation: "op".into(),
+        refused: Some("exit status: 1".into()),
+    };
     assert_eq!(world.step().pre_promote_result, Some(refused));
     world.view.config.pre_promote = false;
     assert_eq!(world.step().pre_promote_result, None);
@@ -158,7 +240,10 @@ fn switchover_hook_result_is_published() {
 /// Returns the hook call for one step, and asserts that it is not repeated.
 fn hook_call(tracker: &mut HookTracker, world: &mut World) -> Option<Call> {
     let decision = world.step();
-    let ctx = Context { view: &world.view, now: world.now };
+    let ctx = Context {
+        view: &world.view,
+        now: world.now,
+    };
     let call = tracker.observe(&ctx, &decision);
     assert_eq!(tracker.observe(&ctx, &decision), None, "the hook was called twice");
     call
@@ -176,14 +261,20 @@ fn primary_runs_post_promote_and_post_demote() {
     let mut tracker = HookTracker::default();
     let mut world = primary();
     let began = summary(hook_call(&mut tracker, &mut world));
-    assert_eq!(began, Some((Event::PostPromote, 7, Reason::Primary, String::new(), "db1".into())));
+    assert_eq!(
+        began,
+        Some((Event::PostPromote, 7, Reason::Primary, String::new(), "db1".into()))
+    );
     // An agent restart does not rerun the hook.
     assert_eq!(hook_call(&mut HookTracker::new(tracker.term()), &mut world), None);
     // A fence undid the hook's work. The hook reruns once the server is writable again in the same epoch.
     world.view.server.fence_returned(Reason::LeaseLost, NOW);
     world.view.server.fence.lift(NOW);
     (world.facts().read_only, world.facts().super_read_only) = (false, false);
-    assert_eq!(hook_call(&mut tracker, &mut world).map(|call| call.event), Some(Event::PostPromote));
+    assert_eq!(
+        hook_call(&mut tracker, &mut world).map(|call| call.event),
+        Some(Event::PostPromote)
+    );
     // Read-only under a valid lease is no demotion. It may be manual, or a switchover that can still roll back.
     world.facts().super_read_only = true;
     assert_eq!(hook_call(&mut tracker, &mut world), None);
@@ -195,7 +286,10 @@ fn primary_runs_post_promote_and_post_demote() {
     world.topology().handover = handed_over("db2").topology().handover.clone();
     let mut claimed = world.clone();
     let ended = summary(hook_call(&mut tracker, &mut world));
-    assert_eq!(ended, Some((Event::PostDemote, 7, Reason::Switchover, "db1".into(), "db2".into())));
+    assert_eq!(
+        ended,
+        Some((Event::PostDemote, 7, Reason::Switchover, "db1".into(), "db2".into()))
+    );
     // The hook may run only after db2's claim.
     claimed.view.snapshot.switchover = fixtures::world::asked().view.snapshot.switchover;
     (claimed.topology().epoch, claimed.topology().handover) = (8, None);
@@ -220,7 +314,10 @@ fn post_demote_runs_when_mysqld_exits() {
     world.topology().primary = None;
     world.topology().reason = Reason::MysqlDown;
     let ended = summary(hook_call(&mut tracker, &mut world));
-    assert_eq!(ended, Some((Event::PostDemote, 7, Reason::MysqlDown, "db1".into(), String::new())));
+    assert_eq!(
+        ended,
+        Some((Event::PostDemote, 7, Reason::MysqlDown, "db1".into(), String::new()))
+    );
     // Without ZooKeeper, the agent only knows that it lost the lease.
     alone.view.snapshot.session = Session::Lost { since: NOW };
     let ended = hook_call(&mut HookTracker::new(Some(7)), &mut alone).map(|call| (call.event, call.reason));
@@ -241,8 +338,13 @@ fn post_promote_gets_the_old_primary() {
     world = primary();
     world.topology().reason = Reason::AgentLost;
     let call = hook_call(&mut tracker, &mut world).unwrap();
-    assert_eq!(call.old.clone().map(|old| (old.name, old.address)), Some(("db3".into(), address("db3"))));
-    let environment = call.environment("orders", "db1").map(|(name, value)| format!("{name}={value}"));
+    assert_eq!(
+        call.old.clone().map(|old| (old.name, old.address)),
+        Some(("db3".into(), address("db3")))
+    );
+    let environment = call
+        .environment("orders", "db1")
+        .map(|(name, value)| format!("{name}={value}"));
     assert_eq!(
         environment,
         [
@@ -266,7 +368,11 @@ fn failover_failed_runs_on_one_agent() {
         vacant().with(|w| {
             w.view.config.name = me.into();
             let id = w.view.snapshot.agents[me].owner;
-            w.view.snapshot.session = Session::Connected { since: Moment(0), granted: T, id };
+            w.view.snapshot.session = Session::Connected {
+                since: Moment(0),
+                granted: T,
+                id,
+            };
             w.view.snapshot.agents.remove("db1");
             w.topology().members.get_mut("db1").unwrap().state = MemberState::Na;
         })
@@ -287,7 +393,11 @@ fn failover_failed_runs_on_one_agent() {
     let leader = &mut world.view.snapshot.agents.get_mut("db3").unwrap().record;
     (leader.reason, leader.rule) = (Reason::Electing, "AwaitHook".into());
     assert_eq!(after(&mut world, &mut tracker, Duration::ZERO), None);
-    assert_eq!(after(&mut world, &mut tracker, T), None, "pre_promote still runs on db3");
+    assert_eq!(
+        after(&mut world, &mut tracker, T),
+        None,
+        "pre_promote still runs on db3"
+    );
     let (mut tracker, mut world) = (HookTracker::default(), lost("db2"));
     world.view.snapshot.agents.get_mut("db3").unwrap().record.reason = Reason::CatchingUp;
     assert_eq!(after(&mut world, &mut tracker, Duration::ZERO), None);

@@ -16,7 +16,10 @@ fn start_fetch(mut world: World) -> World {
     assert_eq!(names(&world.step()), ["Fetch"]);
     world.channel().source = address("db3");
     world.channel().io = IoThread::Yes;
-    world.facts().semi_sync.replica = Some(SemiSyncReplica { enabled: false, active: false });
+    world.facts().semi_sync.replica = Some(SemiSyncReplica {
+        enabled: false,
+        active: false,
+    });
     world
 }
 
@@ -34,13 +37,29 @@ fn leader_yields_until_the_withdrawal_takes_effect() {
 
 #[test]
 fn priority_breaks_a_tie_whichever_vote_came_first() {
-    let preferred = |received| vacant().lock(1, "db2", 9).lock(2, "db3", received).with(|w| w.vote(2).priority = 101);
+    let preferred = |received| {
+        vacant()
+            .lock(1, "db2", 9)
+            .lock(2, "db3", received)
+            .with(|w| w.vote(2).priority = 101)
+    };
     let decision = preferred(9).step();
     assert_eq!(names(&decision), ["Withdraw"]);
-    assert!(decision.outcome.detail.contains("db3 has a higher failover.priority"), "{decision:?}");
+    assert!(
+        decision.outcome.detail.contains("db3 has a higher failover.priority"),
+        "{decision:?}"
+    );
     assert_eq!(names(&preferred(8).step()), ["Claim"], "it has less");
-    assert_eq!(names(&preferred(9).with(|w| w.vote(2).yielded = true).step()), ["Claim"], "it has had its turn");
-    assert_eq!(names(&preferred(9).after_both_yielded().step()), ["Claim"], "it declined");
+    assert_eq!(
+        names(&preferred(9).with(|w| w.vote(2).yielded = true).step()),
+        ["Claim"],
+        "it has had its turn"
+    );
+    assert_eq!(
+        names(&preferred(9).after_both_yielded().step()),
+        ["Claim"],
+        "it declined"
+    );
 }
 
 #[test]
@@ -69,7 +88,9 @@ fn fetch_stops_when_it_is_unneeded_or_unsafe() {
     stops("the source's vote is gone", |w| drop(w.view.snapshot.locks.remove(&2)));
     stops("another voter leads", |w| *w = w.clone().lock(0, "db1", 9));
     stops("wrong source", |w| w.channel().source = address("db1"));
-    stops("semi-sync is on", |w| w.facts().semi_sync.replica.as_mut().unwrap().enabled = true);
+    stops("semi-sync is on", |w| {
+        w.facts().semi_sync.replica.as_mut().unwrap().enabled = true
+    });
     stops("the agent restarted", World::restart_agent);
     stops("the source was promoted", |w| {
         w.view.snapshot.master = Node::Present(seen(master("db3", 7), 3, Duration::ZERO));
@@ -90,7 +111,10 @@ fn catch_up_timeout_starts_after_the_fetch() {
 
 #[test]
 fn leader_with_the_only_copy_keeps_applying() {
-    let mut world = vacant().lock(1, "db2", 11).lock(2, "db3", 9).with(|w| w.channel().retrieved = gtids(11));
+    let mut world = vacant()
+        .lock(1, "db2", 11)
+        .lock(2, "db3", 9)
+        .with(|w| w.channel().retrieved = gtids(11));
     world.view.config.catch_up_timeout = Duration::from_secs(1);
     world.step();
     advance(&mut world, 2);

@@ -48,7 +48,11 @@ fn every_scenario_decides_as_written() {
     for scenario in scenarios::all() {
         let mut world = scenario.world.clone();
         let decision = world.step();
-        let found = (decision.rule, decision.outcome.reason.code(), world::names(&decision).join(" "));
+        let found = (
+            decision.rule,
+            decision.outcome.reason.code(),
+            world::names(&decision).join(" "),
+        );
         if found != (scenario.rule, scenario.reason, scenario.actions.to_owned()) {
             wrong.push(format!(
                 "{}\n  expected {:?} {} [{}]\n  decided  {:?} {} [{}]: {}",

@@ -23,7 +23,14 @@ fn request(world: &mut World, name: &str, entry: Maintenance) {
 }
 
 fn planned(world: &mut World, name: &str) {
-    request(world, name, Maintenance { reason: "new disk".into(), ..Maintenance::default() });
+    request(
+        world,
+        name,
+        Maintenance {
+            reason: "new disk".into(),
+            ..Maintenance::default()
+        },
+    );
 }
 
 /// Puts a member in maintenance, and completes its removal from the sync set.
@@ -35,7 +42,10 @@ fn out(world: &mut World, name: &str) {
 }
 
 fn until(time: &str) -> Maintenance {
-    Maintenance { until: Some(Wall(format!("2026-11-30T{time}:00.000Z"))), ..Maintenance::default() }
+    Maintenance {
+        until: Some(Wall(format!("2026-11-30T{time}:00.000Z"))),
+        ..Maintenance::default()
+    }
 }
 
 /// db2 has left the sync set for the shutdown of this mysqld incarnation.
@@ -43,7 +53,14 @@ fn shutting_down(expiry: &str) -> World {
     replica().with(|w| {
         out(w, "db2");
         let stopping = Some(w.facts().incarnation.clone());
-        request(w, "db2", Maintenance { stopping, ..until(expiry) });
+        request(
+            w,
+            "db2",
+            Maintenance {
+                stopping,
+                ..until(expiry)
+            },
+        );
     })
 }
 
@@ -61,8 +78,20 @@ pub(crate) fn scenarios(case: Add<'_>) {
         w.facts().channel = None;
         w.facts().semi_sync.replica.as_mut().unwrap().enabled = true;
     });
-    case(Rule::DisableAcks, "following", "Acknowledge", "a former primary has no source yet", without_source);
-    case(Rule::InMaintenance, "maintenance", "", "stopped threads stay stopped", held().with(stop_threads));
+    case(
+        Rule::DisableAcks,
+        "following",
+        "Acknowledge",
+        "a former primary has no source yet",
+        without_source,
+    );
+    case(
+        Rule::InMaintenance,
+        "maintenance",
+        "",
+        "stopped threads stay stopped",
+        held().with(stop_threads),
+    );
     case(
         Rule::InMaintenance,
         "maintenance",
@@ -85,7 +114,13 @@ pub(crate) fn scenarios(case: Add<'_>) {
         held().with(use_old_source),
     );
     let leaving = replica().with(|w| planned(w, "db2")).with(stop_threads);
-    case(Rule::ChangeSource, "repointing", "Replicate", "a member of the sync set is still repaired", leaving);
+    case(
+        Rule::ChangeSource,
+        "repointing",
+        "Replicate",
+        "a member of the sync set is still repaired",
+        leaving,
+    );
     case(
         Rule::Abstain,
         "never_promoted",
@@ -93,23 +128,48 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "a member in maintenance does not vote",
         vacant().with(|w| out(w, "db2")),
     );
-    case(Rule::Vote, "racing", "Vote", "but does until it has left the sync set", vacant().with(|w| planned(w, "db2")));
+    case(
+        Rule::Vote,
+        "racing",
+        "Vote",
+        "but does until it has left the sync set",
+        vacant().with(|w| planned(w, "db2")),
+    );
 
     let mut ends = |name, world| case(Rule::EndMaintenance, "maintenance", "Maintenance", name, world);
-    ends("maintenance has expired", primary().with(|w| out(w, "db3")).with(|w| request(w, "db3", until("09:59"))));
+    ends(
+        "maintenance has expired",
+        primary()
+            .with(|w| out(w, "db3"))
+            .with(|w| request(w, "db3", until("09:59"))),
+    );
     ends("the member was removed", primary().with(|w| planned(w, "db9")));
-    ends("mysqld is back", shutting_down("10:01").with(|w| w.facts().incarnation = "db2/restarted".into()));
+    ends(
+        "mysqld is back",
+        shutting_down("10:01").with(|w| w.facts().incarnation = "db2/restarted".into()),
+    );
     ends("the shutdown did not happen", shutting_down("09:59"));
-    case(Rule::SteadyReplica, "following", "", "the shutdown is still to come", shutting_down("10:01"));
+    case(
+        Rule::SteadyReplica,
+        "following",
+        "",
+        "the shutdown is still to come",
+        shutting_down("10:01"),
+    );
 }
 
 #[test]
 fn stopped_applier_starts_as_soon_as_maintenance_ends() {
-    let mut world = replica().with(|w| out(w, "db2")).with(|w| w.channel().sql_running = false);
+    let mut world = replica()
+        .with(|w| out(w, "db2"))
+        .with(|w| w.channel().sql_running = false);
     assert!(world.step().non_sync);
     world.view.snapshot.maintenance = Node::Absent;
     let decision = world.step();
-    assert!(!decision.non_sync && decision.outcome.detail.contains("restarting replication"), "{decision:?}");
+    assert!(
+        !decision.non_sync && decision.outcome.detail.contains("restarting replication"),
+        "{decision:?}"
+    );
 }
 
 /// See `docs/internals/hazards.md#29-unsafe-maintenance`.
@@ -120,14 +180,26 @@ fn restarted_agent_does_not_rejoin_the_sync_set_or_get_reads() {
     world.topology().members.get_mut("db3").unwrap().state = MemberState::Read;
     let next = next_topology(&mut world);
     assert_eq!(next.durability.sync, ["db2"]);
-    assert_eq!((next.members["db3"].state, next.members["db3"].non_sync), (MemberState::Na, true));
+    assert_eq!(
+        (next.members["db3"].state, next.members["db3"].non_sync),
+        (MemberState::Na, true)
+    );
     assert!(next.members["db3"].draining, "running statements may finish");
 }
 
 #[test]
 fn maintenance_is_refused_if_the_others_could_not_commit_or_fail_over() {
     let refusal = |world: World, name, needs_failover| {
-        check(&world.view.snapshot, name, if needs_failover { Needs::Failover } else { Needs::Durability }).err()
+        check(
+            &world.view.snapshot,
+            name,
+            if needs_failover {
+                Needs::Failover
+            } else {
+                Needs::Durability
+            },
+        )
+        .err()
     };
     let refuses = |world, name, needs_failover, why: &str| {
         let found = refusal(world, name, needs_failover).unwrap_or_default();
@@ -135,18 +207,45 @@ fn maintenance_is_refused_if_the_others_could_not_commit_or_fail_over() {
     };
     for name in ["db1", "db2"] {
         assert_eq!(refusal(primary(), name, true), None);
-        refuses(primary().with(|w| planned(w, "db3")), name, false, "commits would block");
-        refuses(primary().with(|w| w.agent("db3").healthy = false), name, false, "commits would block");
-        refuses(primary().with(|w| w.topology().durability.sync_replicas = 2), name, false, "1 of 2 required");
-        refuses(primary().with(|w| w.topology().durability.degraded = true), name, false, "degraded");
-        refuses(primary().with(|w| record(w, "db3").never_degrades = true), name, true, "allow_times is 0");
+        refuses(
+            primary().with(|w| planned(w, "db3")),
+            name,
+            false,
+            "commits would block",
+        );
+        refuses(
+            primary().with(|w| w.agent("db3").healthy = false),
+            name,
+            false,
+            "commits would block",
+        );
+        refuses(
+            primary().with(|w| w.topology().durability.sync_replicas = 2),
+            name,
+            false,
+            "1 of 2 required",
+        );
+        refuses(
+            primary().with(|w| w.topology().durability.degraded = true),
+            name,
+            false,
+            "degraded",
+        );
+        refuses(
+            primary().with(|w| record(w, "db3").never_degrades = true),
+            name,
+            true,
+            "allow_times is 0",
+        );
         let no_candidate = || primary().with(|w| record(w, "db3").priority = 0);
         refuses(no_candidate(), name, true, "no replica would be eligible");
         assert_eq!(refusal(no_candidate(), name, false), None);
     }
     refuses(primary(), "bd2", false, "not a member");
     refuses(vacant(), "db2", false, "no primary");
-    let alone = primary().with(|w| out(w, "db3")).with(|w| w.topology().durability.mode = DurabilityMode::Async);
+    let alone = primary()
+        .with(|w| out(w, "db3"))
+        .with(|w| w.topology().durability.mode = DurabilityMode::Async);
     assert_eq!(refusal(alone, "db2", false), None);
 }
 
@@ -169,19 +268,37 @@ fn commands_wait_for_each_step() {
     assert!(missing(back(), gtids(1_000)).contains("catching up"));
     assert!(missing(back().with(|w| w.topology().durability.forget("db3")), GtidSet::new()).contains("sync set"));
     let rebooted = back().with(|w| {
-        w.topology().durability.incarnations.insert("db3".into(), "boot 1".into());
+        w.topology()
+            .durability
+            .incarnations
+            .insert("db3".into(), "boot 1".into());
         w.agent("db3").incarnation = "boot 2".into();
     });
-    assert!(missing(rebooted, GtidSet::new()).contains("sync set"), "its vote does not count yet");
+    assert!(
+        missing(rebooted, GtidSet::new()).contains("sync set"),
+        "its vote does not count yet"
+    );
 }
 
 #[test]
 fn only_planned_maintenance_silences_a_member() {
-    let mut world = primary().with(|w| out(w, "db3")).with(|w| drop(w.view.snapshot.agents.remove("db3")));
+    let mut world = primary()
+        .with(|w| out(w, "db3"))
+        .with(|w| drop(w.view.snapshot.agents.remove("db3")));
     let status = status_of(&world);
-    assert!(status.healthy && status.warnings.iter().any(|warning| warning.contains("new disk")), "{status:?}");
+    assert!(
+        status.healthy && status.warnings.iter().any(|warning| warning.contains("new disk")),
+        "{status:?}"
+    );
     assert!(status.not_promoted["db3"].contains("maintenance off db3"));
-    request(&mut world, "db3", Maintenance { stopping: Some(String::new()), ..Maintenance::default() });
+    request(
+        &mut world,
+        "db3",
+        Maintenance {
+            stopping: Some(String::new()),
+            ..Maintenance::default()
+        },
+    );
     assert!(!status_of(&world).healthy);
 }
 
@@ -189,9 +306,19 @@ fn only_planned_maintenance_silences_a_member() {
 fn replica_under_a_backup_is_not_listed_as_the_next_primary() {
     let world = primary().with(|w| {
         w.agent("db3").source.as_mut().unwrap().sql_running = false;
-        w.agent("db3").ineligible = vec![Ineligibility { kind: IneligibleKind::NoProgress, why: "a backup".into() }];
+        w.agent("db3").ineligible = vec![Ineligibility {
+            kind: IneligibleKind::NoProgress,
+            why: "a backup".into(),
+        }];
     });
     assert!(status_of(&world).not_promoted["db3"].contains("a backup"));
-    let text = forecast(&Context { view: &world.view, now: world.now }, None).text;
+    let text = forecast(
+        &Context {
+            view: &world.view,
+            now: world.now,
+        },
+        None,
+    )
+    .text;
     assert!(text.starts_with("db2 would be promoted"), "{text}");
 }

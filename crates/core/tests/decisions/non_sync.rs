@@ -39,7 +39,10 @@ pub(super) fn leave(world: &mut World, name: &str) {
     world.topology().durability.forget(name);
     world.topology().members.get_mut(name).unwrap().non_sync = true;
     if world.view.config.name == name {
-        world.facts().semi_sync.replica = Some(SemiSyncReplica { enabled: false, active: false });
+        world.facts().semi_sync.replica = Some(SemiSyncReplica {
+            enabled: false,
+            active: false,
+        });
     }
 }
 
@@ -82,7 +85,12 @@ fn purged(world: &mut World) {
 }
 
 fn promote(world: &mut World, to: &str, force: bool) {
-    let request = SwitchoverRequest { after_loss: true, force, to: to.into(), ..request(Progress::Requested) };
+    let request = SwitchoverRequest {
+        after_loss: true,
+        force,
+        to: to.into(),
+        ..request(Progress::Requested)
+    };
     world.view.snapshot.switchover = Node::Present(seen(request, 0, Duration::ZERO));
 }
 
@@ -96,14 +104,29 @@ fn wait(world: &mut World, seconds: u64) {
 
 /// Returns the address that the next step changes the source to, if any.
 fn next_source(world: &mut World) -> Option<String> {
-    world.step().outcome.actions.into_iter().find_map(|action| match action {
-        Action::Mysql(MysqlAction::Replicate { address, via: None, acknowledge: false, .. }) => Some(address),
-        Action::Mysql(MysqlAction::Replicate { address: primary, via: Some(via), acknowledge: false, .. }) => {
-            assert_eq!(primary, address("db1"), "GTIDs are compared with the primary's");
-            Some(via)
-        }
-        _ => None,
-    })
+    world
+        .step()
+        .outcome
+        .actions
+        .into_iter()
+        .find_map(|action| match action {
+            Action::Mysql(MysqlAction::Replicate {
+                address,
+                via: None,
+                acknowledge: false,
+                ..
+            }) => Some(address),
+            Action::Mysql(MysqlAction::Replicate {
+                address: primary,
+                via: Some(via),
+                acknowledge: false,
+                ..
+            }) => {
+                assert_eq!(primary, address("db1"), "GTIDs are compared with the primary's");
+                Some(via)
+            }
+            _ => None,
+        })
 }
 
 pub(super) fn next_topology(world: &mut World) -> Topology {
@@ -116,23 +139,52 @@ pub(super) fn next_topology(world: &mut World) -> Topology {
 }
 
 pub(super) fn status_of(world: &World) -> Status {
-    status("orders", &world.view.snapshot, &Ages { now: Wall::default(), between: |_, _| None, fresh_within: T })
+    status(
+        "orders",
+        &world.view.snapshot,
+        &Ages {
+            now: Wall::default(),
+            between: |_, _| None,
+            fresh_within: T,
+        },
+    )
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
     let outside = || vacant().with(|w| leave(w, "db2"));
-    case(Rule::Abstain, "never_promoted", "", "a non-sync replica does not vote", outside());
-    case(Rule::Abstain, "never_promoted", "", "nor for a sync target", outside().with(|w| promote(w, "db3", false)));
+    case(
+        Rule::Abstain,
+        "never_promoted",
+        "",
+        "a non-sync replica does not vote",
+        outside(),
+    );
+    case(
+        Rule::Abstain,
+        "never_promoted",
+        "",
+        "nor for a sync target",
+        outside().with(|w| promote(w, "db3", false)),
+    );
     let mut votes = |name, world| case(Rule::Vote, "racing", "Vote", name, world);
     votes("a non-sync target votes", outside().with(|w| promote(w, "db2", false)));
-    votes("a forced promotion uses every copy", outside().with(|w| promote(w, "db3", true)));
+    votes(
+        "a forced promotion uses every copy",
+        outside().with(|w| promote(w, "db3", true)),
+    );
     votes("it is still in the sync set", vacant().with(|w| configure(w, "db2")));
     votes(
         "it claimed this epoch",
         outside().with(|w| (w.lease().name, w.lease().writes_enabled) = ("db2".into(), false)),
     );
     let only_voter = vacant().with(|w| leave(w, "db3")).lock(1, "db2", 9);
-    case(Rule::Claim, "mysql_down", "Claim", "the leader does not wait for a non-sync replica", only_voter);
+    case(
+        Rule::Claim,
+        "mysql_down",
+        "Claim",
+        "the leader does not wait for a non-sync replica",
+        only_voter,
+    );
 
     case(Rule::SteadyReplica, "following", "", "a cascade is steady", cascade());
     case(
@@ -149,7 +201,13 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "the source is the primary",
         direct().with(|w| w.view.config.replica_source = Some("db1".into())),
     );
-    case(Rule::RefuseSource, "following", "", "the sources form a cycle", direct().with(cycle));
+    case(
+        Rule::RefuseSource,
+        "following",
+        "",
+        "the sources form a cycle",
+        direct().with(cycle),
+    );
     case(
         Rule::RefuseSource,
         "following",
@@ -157,7 +215,13 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "the source was removed",
         direct().with(|w| drop(w.topology().members.remove("db3"))),
     );
-    case(Rule::BypassSource, "following", "", "the source is down", direct().with(source_is_down));
+    case(
+        Rule::BypassSource,
+        "following",
+        "",
+        "the source is down",
+        direct().with(source_is_down),
+    );
     case(
         Rule::BypassSource,
         "following",
@@ -166,25 +230,54 @@ pub(crate) fn scenarios(case: Add<'_>) {
         direct().with(|w| w.agent("db3").lag_ms = Some(20_000)),
     );
     let errant = cascade().with(|w| w.facts().executed = format!("{}:1", uuid("db3")).parse().unwrap());
-    case(Rule::CompareGtids, "following", "Compare", "the source has passed on an errant transaction", errant);
+    case(
+        Rule::CompareGtids,
+        "following",
+        "Compare",
+        "the source has passed on an errant transaction",
+        errant,
+    );
     let enabled = cascade().with(|w| {
         w.topology().durability.mode = DurabilityMode::Async;
-        w.facts().semi_sync.replica = Some(SemiSyncReplica { enabled: true, active: false });
+        w.facts().semi_sync.replica = Some(SemiSyncReplica {
+            enabled: true,
+            active: false,
+        });
     });
-    case(Rule::DisableAcks, "following", "Acknowledge", "semi-sync is disabled in async too", enabled);
+    case(
+        Rule::DisableAcks,
+        "following",
+        "Acknowledge",
+        "semi-sync is disabled in async too",
+        enabled,
+    );
 }
 
 /// See `docs/internals/hazards.md#27-unsound-cascade`.
 #[test]
 fn cascade_leaves_an_unsound_source_at_once() {
-    let has = |kind| move |w: &mut World| w.agent("db3").ineligible = vec![Ineligibility { kind, why: String::new() }];
+    let has = |kind| {
+        move |w: &mut World| {
+            w.agent("db3").ineligible = vec![Ineligibility {
+                kind,
+                why: String::new(),
+            }]
+        }
+    };
     let faults: [&dyn Fn(&mut World); 8] = [
         &source_is_down,
         &cycle,
         &has(IneligibleKind::Filters),
         &has(IneligibleKind::BinaryLog),
         &has(IneligibleKind::SourceDelay),
-        &|w| drop(w.topology().durability.evicted.insert("db2".into(), ["db3".into()].into())),
+        &|w| {
+            drop(
+                w.topology()
+                    .durability
+                    .evicted
+                    .insert("db2".into(), ["db3".into()].into()),
+            )
+        },
         &|w| w.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, Duration::ZERO)),
         // The primary may still have the logs, so this must not start a clone.
         &|w| {
@@ -194,7 +287,11 @@ fn cascade_leaves_an_unsound_source_at_once() {
     ];
     assert_eq!(next_source(&mut direct()), Some(address("db3")));
     for (index, fault) in faults.iter().enumerate() {
-        assert_eq!(next_source(&mut cascade().with(fault)), Some(address("db1")), "fault {index}");
+        assert_eq!(
+            next_source(&mut cascade().with(fault)),
+            Some(address("db1")),
+            "fault {index}"
+        );
     }
 }
 
@@ -229,13 +326,20 @@ fn cascade_stays_on_the_primary_if_the_change_of_source_fails() {
         for seconds in [1, 29] {
             wait(&mut world, seconds);
             let outcome = world.step().outcome;
-            assert_eq!(outcome.detail, "replicating from db1; not using replica.source db3: no route to db3");
+            assert_eq!(
+                outcome.detail,
+                "replicating from db1; not using replica.source db3: no route to db3"
+            );
             assert_eq!(outcome.actions, []);
         }
         wait(&mut world, 1);
     }
     record(&mut world, "db2").reason = Reason::Repointing;
-    assert_eq!(status_of(&world).warnings.len(), 1, "the warning lasts through each attempt");
+    assert_eq!(
+        status_of(&world).warnings.len(),
+        1,
+        "the warning lasts through each attempt"
+    );
 }
 
 /// Publishes that `name` cannot connect to its current source.
@@ -257,10 +361,16 @@ fn unreachable_source_does_not_refuse_a_switchover() {
         publish_cascade(w, name, source);
         cannot_connect(w, name);
     };
-    assert_eq!(asked().with(|w| cut_off(w, "db3", "db2")).step().outcome, asked().step().outcome);
+    assert_eq!(
+        asked().with(|w| cut_off(w, "db3", "db2")).step().outcome,
+        asked().step().outcome
+    );
     // The request makes the target change its source to the primary.
     assert_eq!(switchover_reason(|w| cut_off(w, "db2", "db3")), Reason::Switchover);
-    assert_eq!(switchover_reason(|w| cut_off(w, "db2", "db1")), Reason::SwitchoverRefused);
+    assert_eq!(
+        switchover_reason(|w| cut_off(w, "db2", "db1")),
+        Reason::SwitchoverRefused
+    );
     let applier_failed = |w: &mut World| {
         cut_off(w, "db2", "db3");
         w.agent("db2").source.as_mut().unwrap().sql_running = false;
@@ -293,7 +403,10 @@ fn primary_admits_a_cascade_as_readable_and_never_to_the_sync_set() {
         publish_cascade(&mut world, "db3", source);
         world.topology().members.remove("db3");
         let topology = next_topology(&mut world);
-        assert_eq!((topology.members["db3"].state, topology.members["db3"].non_sync), (MemberState::Read, true));
+        assert_eq!(
+            (topology.members["db3"].state, topology.members["db3"].non_sync),
+            (MemberState::Read, true)
+        );
         assert_eq!(topology.durability.sync, ["db2"]);
     }
 }
@@ -303,12 +416,18 @@ fn adoption_includes_a_non_sync_replica_in_the_sync_set_only_if_it_may_acknowled
     let adopted =
         |change: fn(&mut World)| next_topology(&mut unadopted("db1").with(|w| configure(w, "db3")).with(change));
     assert_eq!(adopted(|_| {}).durability.sync, ["db2", "db3"]);
-    assert_eq!(adopted(|w| w.agent("db3").acknowledges = false).durability.sync, ["db2"]);
+    assert_eq!(
+        adopted(|w| w.agent("db3").acknowledges = false).durability.sync,
+        ["db2"]
+    );
     let chained = adopted(|w| {
         publish_cascade(w, "db3", "db2");
         w.facts().replicas.pop();
     });
-    assert_eq!((chained.members["db3"].state, chained.durability.sync), (MemberState::Read, vec!["db2".to_owned()]));
+    assert_eq!(
+        (chained.members["db3"].state, chained.durability.sync),
+        (MemberState::Read, vec!["db2".to_owned()])
+    );
 }
 
 #[test]
@@ -324,13 +443,19 @@ fn absent_non_sync_replica_stays_out_of_later_sync_sets() {
     assert_eq!(next_topology(&mut from_async).durability.sync, ["db2"]);
 
     let mut once_evicted = vacant().with(absent).lock(1, "db2", 9);
-    once_evicted.topology().durability.evicted.insert("db3".into(), ["db1".into()].into());
+    once_evicted
+        .topology()
+        .durability
+        .evicted
+        .insert("db3".into(), ["db1".into()].into());
     assert_eq!(next_topology(&mut once_evicted).durability.sync, ["db2"]);
 }
 
 #[test]
 fn new_primary_with_only_non_sync_replicas_degrades_at_once() {
-    let mut world = promoted().published().with(|w| ["db2", "db3"].into_iter().for_each(|name| leave(w, name)));
+    let mut world = promoted()
+        .published()
+        .with(|w| ["db2", "db3"].into_iter().for_each(|name| leave(w, name)));
     assert!(next_topology(&mut world).durability.degraded);
 }
 
@@ -339,28 +464,50 @@ fn forecasts_leave_out_non_sync_replicas() {
     let mut world = primary().with(|w| leave(w, "db2"));
     // Nor does its older series disqualify the candidate.
     world.agent("db2").version = "8.4.0".into();
-    let ctx = Context { view: &world.view, now: NOW };
+    let ctx = Context {
+        view: &world.view,
+        now: NOW,
+    };
     assert!(forecast(&ctx, None).text.starts_with("db3 would be promoted"));
     let voters = |target, force| ExpectedVotes::for_promotion(&ctx, target, force).locks().len();
-    assert_eq!([voters(None, false), voters(Some("db2"), false), voters(None, true)], [2, 3, 3]);
+    assert_eq!(
+        [voters(None, false), voters(Some("db2"), false), voters(None, true)],
+        [2, 3, 3]
+    );
 
     let mut world = vacant().with(|w| leave(w, "db2"));
     let topology = world.topology().clone();
-    assert_eq!(best_candidate(&Context { view: &world.view, now: NOW }, &topology, false), Some("db3"));
+    assert_eq!(
+        best_candidate(
+            &Context {
+                view: &world.view,
+                now: NOW
+            },
+            &topology,
+            false
+        ),
+        Some("db3")
+    );
 }
 
 #[test]
 fn status_shows_the_source_a_fallback_and_a_cycle() {
     let status = status_of(&cascade());
     assert!(status.healthy && status.warnings.is_empty(), "{status:?}");
-    assert_eq!((status.members[1].non_sync, status.members[1].source.as_deref()), (true, Some("db3")));
+    assert_eq!(
+        (status.members[1].non_sync, status.members[1].source.as_deref()),
+        (true, Some("db3"))
+    );
     assert!(status.not_promoted["db2"].contains("promote db2"));
 
     let fallback = status_of(&direct());
     assert!(fallback.healthy && fallback.warnings.len() == 1, "{fallback:?}");
 
     let cyclic = status_of(&direct().with(cycle));
-    assert!(cyclic.problems[0].contains("cycle (db2 -> db3 -> db2)") && cyclic.warnings.is_empty(), "{cyclic:?}");
+    assert!(
+        cyclic.problems[0].contains("cycle (db2 -> db3 -> db2)") && cyclic.warnings.is_empty(),
+        "{cyclic:?}"
+    );
 }
 
 #[test]
@@ -377,7 +524,10 @@ fn a_forced_promotion_waits_for_the_vote_of_a_non_sync_replica() {
     world.now = NOW + Duration::from_secs(1);
     promote(&mut world, "db2", true);
     let decision = world.step();
-    assert!(decision.outcome.detail.contains("waiting briefly for the vote of db3"), "{decision:?}");
+    assert!(
+        decision.outcome.detail.contains("waiting briefly for the vote of db3"),
+        "{decision:?}"
+    );
 }
 
 #[test]

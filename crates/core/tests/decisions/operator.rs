@@ -35,7 +35,12 @@ fn age_lease(world: &mut World, age: Duration) {
 }
 
 fn pause(for_ms: Option<u64>) -> Pause {
-    Pause { operation: "pause".into(), at: Wall("2026-11-30T10:00:00.000Z".into()), for_ms, reason: "disk swap".into() }
+    Pause {
+        operation: "pause".into(),
+        at: Wall("2026-11-30T10:00:00.000Z".into()),
+        for_ms,
+        reason: "disk swap".into(),
+    }
 }
 
 /// `control/pause` exists and is recorded in the lease.
@@ -53,13 +58,21 @@ fn request_promotion(world: &mut World, to: &str, force: bool) {
 }
 
 fn failover_seen(world: &mut World, age: Duration) {
-    let writable = WritableEpoch { epoch: 7, primary: "db1".into(), at: NOW - age, failover: true };
+    let writable = WritableEpoch {
+        epoch: 7,
+        primary: "db1".into(),
+        at: NOW - age,
+        failover: true,
+    };
     world.restart_with(|files| files.writable_epoch = Some(writable));
 }
 
 fn mysqld_exited(world: &mut World) {
     world.view.server.process = Process::Exited { at: NOW };
-    world.view.server.health = Health::Failed { since: NOW, why: "exited".into() };
+    world.view.server.health = Health::Failed {
+        since: NOW,
+        why: "exited".into(),
+    };
 }
 
 /// db1 is manually fenced and proven read-only.
@@ -91,18 +104,38 @@ fn manual(case: Add<'_>) {
             w.channel().io = mysql_ha_core::model::facts::IoThread::Yes;
         }),
     );
-    case(Rule::Vote, "racing", "Vote", "manual, another leads: its vote is given all the same", {
-        vacant().with(manual).lock(2, "db3", 9)
-    });
-    case(Rule::AwaitLeader, "another_leads", "", "manual: the vote given does not lead", {
-        vacant().with(manual).lock(1, "db2", 9).lock(2, "db3", 9).with(|w| w.vote(1).priority = 0)
-    });
-    case(Rule::Vote, "racing", "Withdraw", "promotion requested since: votes again, to lead", {
-        voted().with(manual).with(|w| {
-            w.vote(1).priority = 0;
-            request_promotion(w, "db2", false);
-        })
-    });
+    case(
+        Rule::Vote,
+        "racing",
+        "Vote",
+        "manual, another leads: its vote is given all the same",
+        { vacant().with(manual).lock(2, "db3", 9) },
+    );
+    case(
+        Rule::AwaitLeader,
+        "another_leads",
+        "",
+        "manual: the vote given does not lead",
+        {
+            vacant()
+                .with(manual)
+                .lock(1, "db2", 9)
+                .lock(2, "db3", 9)
+                .with(|w| w.vote(1).priority = 0)
+        },
+    );
+    case(
+        Rule::Vote,
+        "racing",
+        "Withdraw",
+        "promotion requested since: votes again, to lead",
+        {
+            voted().with(manual).with(|w| {
+                w.vote(1).priority = 0;
+                request_promotion(w, "db2", false);
+            })
+        },
+    );
     case(
         Rule::Claim,
         "promoted_by_hand",
@@ -110,9 +143,18 @@ fn manual(case: Add<'_>) {
         "promotion requested, with a quorum",
         voted().with(manual).with(|w| request_promotion(w, "db2", false)),
     );
-    case(Rule::AwaitQuorum, "no_quorum", "", "promotion requested, without a quorum", {
-        vacant().with(manual).with(|w| request_promotion(w, "db2", false)).lock(1, "db2", 9)
-    });
+    case(
+        Rule::AwaitQuorum,
+        "no_quorum",
+        "",
+        "promotion requested, without a quorum",
+        {
+            vacant()
+                .with(manual)
+                .with(|w| request_promotion(w, "db2", false))
+                .lock(1, "db2", 9)
+        },
+    );
     case(
         Rule::Vote,
         "racing",
@@ -120,14 +162,20 @@ fn manual(case: Add<'_>) {
         "another is named: gives its lead up",
         voted().with(|w| request_promotion(w, "db3", false)),
     );
-    case(Rule::AwaitPermission, "not_automatic", "", "promotion requested too long ago", {
-        lost().with(manual).with(|w| {
-            request_promotion(w, "db2", false);
-            if let Node::Present(request) = &mut w.view.snapshot.switchover {
-                request.first_seen = NOW - Duration::from_secs(30);
-            }
-        })
-    });
+    case(
+        Rule::AwaitPermission,
+        "not_automatic",
+        "",
+        "promotion requested too long ago",
+        {
+            lost().with(manual).with(|w| {
+                request_promotion(w, "db2", false);
+                if let Node::Present(request) = &mut w.view.snapshot.switchover {
+                    request.first_seen = NOW - Duration::from_secs(30);
+                }
+            })
+        },
+    );
     case(
         Rule::StopIoThread,
         "agent_lost",
@@ -148,36 +196,66 @@ fn manual(case: Add<'_>) {
         "manual, mysqld exited: keeps the role, and clears the primary",
         primary().with(manual).with(mysqld_exited),
     );
-    case(Rule::PrimaryUnresponsive, "not_automatic", "", "manual, mysqld silent: neither fenced nor given up", {
-        primary().with(manual).with(|w| w.view.server.health = Health::Failed { since: NOW, why: "silent".into() })
-    });
+    case(
+        Rule::PrimaryUnresponsive,
+        "not_automatic",
+        "",
+        "manual, mysqld silent: neither fenced nor given up",
+        {
+            primary().with(manual).with(|w| {
+                w.view.server.health = Health::Failed {
+                    since: NOW,
+                    why: "silent".into(),
+                }
+            })
+        },
+    );
     case(
         Rule::PrimaryExited,
         "mysql_down",
         "Release",
         "manual, mysqld exited, promotion of another server requested",
-        primary().with(manual).with(mysqld_exited).with(|w| request_promotion(w, "db2", false)),
+        primary()
+            .with(manual)
+            .with(mysqld_exited)
+            .with(|w| request_promotion(w, "db2", false)),
     );
-    case(Rule::SteadyPrimary, "primary", "", "observe: reports what a primary would do, and does nothing", {
-        primary().with(|w| w.view.config.mode = Mode::Observe)
-    });
-    case(Rule::SteadyReplica, "following", "", "observe, nothing adopted: all is well for as long as it is", {
-        unadopted("db2").with(|w| {
-            w.view.config.mode = Mode::Observe;
-            // The agent's own record is missing in the first cycle.
-            let own = w.view.snapshot.agents.remove("db2");
-            w.step();
-            w.view.snapshot.agents.extend(own.map(|own| ("db2".into(), own)));
-        })
-    });
-    case(Rule::StopIoThread, "racing", "", "observe, not adopted: would start an election if the primary failed", {
-        unadopted("db2").with(|w| {
-            w.view.config.mode = Mode::Observe;
-            w.step();
-            w.agent("db1").healthy = false;
-            w.agent("db1").writable = false;
-        })
-    });
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "observe: reports what a primary would do, and does nothing",
+        { primary().with(|w| w.view.config.mode = Mode::Observe) },
+    );
+    case(
+        Rule::SteadyReplica,
+        "following",
+        "",
+        "observe, nothing adopted: all is well for as long as it is",
+        {
+            unadopted("db2").with(|w| {
+                w.view.config.mode = Mode::Observe;
+                // The agent's own record is missing in the first cycle.
+                let own = w.view.snapshot.agents.remove("db2");
+                w.step();
+                w.view.snapshot.agents.extend(own.map(|own| ("db2".into(), own)));
+            })
+        },
+    );
+    case(
+        Rule::StopIoThread,
+        "racing",
+        "",
+        "observe, not adopted: would start an election if the primary failed",
+        {
+            unadopted("db2").with(|w| {
+                w.view.config.mode = Mode::Observe;
+                w.step();
+                w.agent("db1").healthy = false;
+                w.agent("db1").writable = false;
+            })
+        },
+    );
 }
 
 fn cooldown(case: Add<'_>) {
@@ -196,12 +274,18 @@ fn cooldown(case: Add<'_>) {
         "a failover was seen a cooldown ago",
         lost().with(|w| failover_seen(w, secs(60))),
     );
-    case(Rule::Vote, "racing", "Vote", "the observed promotion was not a failover", {
-        lost().with(|w| {
-            failover_seen(w, secs(10));
-            w.restart_with(|files| files.writable_epoch.as_mut().unwrap().failover = false);
-        })
-    });
+    case(
+        Rule::Vote,
+        "racing",
+        "Vote",
+        "the observed promotion was not a failover",
+        {
+            lost().with(|w| {
+                failover_seen(w, secs(10));
+                w.restart_with(|files| files.writable_epoch.as_mut().unwrap().failover = false);
+            })
+        },
+    );
     case(
         Rule::AwaitPermission,
         "not_automatic",
@@ -215,30 +299,54 @@ fn cooldown(case: Add<'_>) {
             request_promotion(w, "db2", false);
         })
     });
-    case(Rule::Vote, "racing", "Vote", "a manually fenced primary is replaced at once", {
-        vacant().with(|w| {
-            failover_seen(w, secs(10));
-            w.topology().reason = Reason::ManualFence;
-        })
-    });
-    case(Rule::Vote, "racing", "Vote", "a winner that could not enable writes stepped down at once", {
-        vacant().with(|w| {
-            failover_seen(w, secs(10));
-            w.topology().reason = Reason::CannotEnableWrites;
-        })
-    });
-    case(Rule::Vote, "racing", "Vote", "a winner lost before it was published is replaced at once", {
-        vacant().with(|w| {
-            w.restart_with(|files| files.writable_epoch.as_mut().unwrap().epoch = 6);
-            w.lease().name = "db3".into();
-        })
-    });
-    case(Rule::AwaitPermission, "not_automatic", "Withdraw", "an old vote is withdrawn if no candidate leads", {
-        voted().with(|w| {
-            failover_seen(w, secs(10));
-            w.view.snapshot.locks.remove(&2);
-        })
-    });
+    case(
+        Rule::Vote,
+        "racing",
+        "Vote",
+        "a manually fenced primary is replaced at once",
+        {
+            vacant().with(|w| {
+                failover_seen(w, secs(10));
+                w.topology().reason = Reason::ManualFence;
+            })
+        },
+    );
+    case(
+        Rule::Vote,
+        "racing",
+        "Vote",
+        "a winner that could not enable writes stepped down at once",
+        {
+            vacant().with(|w| {
+                failover_seen(w, secs(10));
+                w.topology().reason = Reason::CannotEnableWrites;
+            })
+        },
+    );
+    case(
+        Rule::Vote,
+        "racing",
+        "Vote",
+        "a winner lost before it was published is replaced at once",
+        {
+            vacant().with(|w| {
+                w.restart_with(|files| files.writable_epoch.as_mut().unwrap().epoch = 6);
+                w.lease().name = "db3".into();
+            })
+        },
+    );
+    case(
+        Rule::AwaitPermission,
+        "not_automatic",
+        "Withdraw",
+        "an old vote is withdrawn if no candidate leads",
+        {
+            voted().with(|w| {
+                failover_seen(w, secs(10));
+                w.view.snapshot.locks.remove(&2);
+            })
+        },
+    );
 }
 
 fn pauses(case: Add<'_>) {
@@ -248,16 +356,32 @@ fn pauses(case: Add<'_>) {
             age_lease(w, T * 10);
         })
     };
-    case(Rule::Paused, "paused", "", "paused, the primary's session expired: it stays named", paused_and_gone());
-    case(Rule::Paused, "paused", "", "resumed, and the primary has not renewed since", {
-        paused_and_gone().with(|w| w.view.snapshot.pause = Node::Absent)
-    });
-    case(Rule::ClearPrimary, "agent_lost", "Members", "the pause was never acknowledged: as ever", {
-        paused_and_gone().with(|w| {
-            w.lease().paused = None;
-            w.lease().ttl_ms = 10_000;
-        })
-    });
+    case(
+        Rule::Paused,
+        "paused",
+        "",
+        "paused, the primary's session expired: it stays named",
+        paused_and_gone(),
+    );
+    case(
+        Rule::Paused,
+        "paused",
+        "",
+        "resumed, and the primary has not renewed since",
+        { paused_and_gone().with(|w| w.view.snapshot.pause = Node::Absent) },
+    );
+    case(
+        Rule::ClearPrimary,
+        "agent_lost",
+        "Members",
+        "the pause was never acknowledged: as ever",
+        {
+            paused_and_gone().with(|w| {
+                w.lease().paused = None;
+                w.lease().ttl_ms = 10_000;
+            })
+        },
+    );
     case(
         Rule::ClearPrimary,
         "agent_lost",
@@ -284,17 +408,29 @@ fn pauses(case: Add<'_>) {
         "paused, mysqld of the primary is being restarted",
         primary().with(in_pause).with(mysqld_exited),
     );
-    case(Rule::AwaitZookeeper, "no_zookeeper", "", "paused without ZooKeeper: writes go on", {
-        primary().with(in_pause).with(|w| {
-            w.step();
-            w.view.snapshot.session = Session::Lost { since: NOW };
-        })
-    });
-    case(Rule::ExpirePause, "primary", "Progress", "the pause's own time is over", {
-        primary().with(in_pause).with(|w| {
-            w.view.snapshot.pause = Node::Present(seen(pause(Some(5_000)), 0, Duration::from_secs(5)));
-        })
-    });
+    case(
+        Rule::AwaitZookeeper,
+        "no_zookeeper",
+        "",
+        "paused without ZooKeeper: writes go on",
+        {
+            primary().with(in_pause).with(|w| {
+                w.step();
+                w.view.snapshot.session = Session::Lost { since: NOW };
+            })
+        },
+    );
+    case(
+        Rule::ExpirePause,
+        "primary",
+        "Progress",
+        "the pause's own time is over",
+        {
+            primary().with(in_pause).with(|w| {
+                w.view.snapshot.pause = Node::Present(seen(pause(Some(5_000)), 0, Duration::from_secs(5)));
+            })
+        },
+    );
     case(
         Rule::ExpirePause,
         "primary",
@@ -331,22 +467,34 @@ fn pauses(case: Add<'_>) {
             })
         },
     );
-    case(Rule::Claim, "promoted_by_hand", "Claim", "proven read-only and proven again later", {
-        voted().with(|w| {
-            past_pause(w);
-            request_promotion(w, "db2", false);
-            w.step();
-            w.now = NOW + ENABLE_WRITES_WITHIN;
-            w.succeeded(MysqlKind::FenceRemote, w.now);
-        })
-    });
-    case(Rule::FencePausedPrimary, "paused", "", "the old primary is unreachable: not promoted", {
-        voted().with(|w| {
-            past_pause(w);
-            request_promotion(w, "db2", false);
-            w.failed(MysqlKind::FenceRemote, "no route", NOW, false);
-        })
-    });
+    case(
+        Rule::Claim,
+        "promoted_by_hand",
+        "Claim",
+        "proven read-only and proven again later",
+        {
+            voted().with(|w| {
+                past_pause(w);
+                request_promotion(w, "db2", false);
+                w.step();
+                w.now = NOW + ENABLE_WRITES_WITHIN;
+                w.succeeded(MysqlKind::FenceRemote, w.now);
+            })
+        },
+    );
+    case(
+        Rule::FencePausedPrimary,
+        "paused",
+        "",
+        "the old primary is unreachable: not promoted",
+        {
+            voted().with(|w| {
+                past_pause(w);
+                request_promotion(w, "db2", false);
+                w.failed(MysqlKind::FenceRemote, "no route", NOW, false);
+            })
+        },
+    );
     let without_member = |force| {
         voted().with(|w| {
             past_pause(w);
@@ -377,10 +525,20 @@ fn past_pause(world: &mut World) {
 }
 
 fn fences(case: Add<'_>) {
-    case(Rule::PrimaryManuallyFenced, "fenced_by_hand", "Fence", "the marker of 'fence' was seen", {
-        primary().with(|w| w.view.server.manually_fenced = true)
-    });
-    case(Rule::PrimaryManuallyFenced, "fenced_by_hand", "Release", "proven read-only: the lease is given up", fenced());
+    case(
+        Rule::PrimaryManuallyFenced,
+        "fenced_by_hand",
+        "Fence",
+        "the marker of 'fence' was seen",
+        { primary().with(|w| w.view.server.manually_fenced = true) },
+    );
+    case(
+        Rule::PrimaryManuallyFenced,
+        "fenced_by_hand",
+        "Release",
+        "proven read-only: the lease is given up",
+        fenced(),
+    );
     case(
         Rule::PrimaryManuallyFenced,
         "fenced_by_hand",
@@ -401,7 +559,9 @@ fn fences(case: Add<'_>) {
         lost().with(|w| w.view.server.manually_fenced = true),
     );
     case(Rule::Vote, "racing", "Vote", "a fenced replica votes for another", {
-        vacant().with(|w| w.view.server.manually_fenced = true).lock(2, "db3", 9)
+        vacant()
+            .with(|w| w.view.server.manually_fenced = true)
+            .lock(2, "db3", 9)
     });
     case(
         Rule::SteadyReplica,
@@ -410,12 +570,18 @@ fn fences(case: Add<'_>) {
         "a fenced replica replicates",
         replica().with(|w| w.view.server.manually_fenced = true),
     );
-    case(Rule::AwaitPermission, "paused", "", "fenced during a pause: no failover before the pause ends", {
-        vacant().with(|w| {
-            in_pause(w);
-            w.lease().released = true;
-        })
-    });
+    case(
+        Rule::AwaitPermission,
+        "paused",
+        "",
+        "fenced during a pause: no failover before the pause ends",
+        {
+            vacant().with(|w| {
+                in_pause(w);
+                w.lease().released = true;
+            })
+        },
+    );
     case(Rule::Vote, "racing", "Vote", "the time of that pause is over", {
         vacant().with(|w| {
             in_pause(w);
@@ -443,9 +609,13 @@ fn manually_read_only(case: Add<'_>) {
         "manually set read-only: the last writer does not reclaim its role",
         voted().with(last_writer).with(closed),
     );
-    case(Rule::Vote, "racing", "Vote", "the same, and another leads: its vote is given all the same", {
-        vacant().with(last_writer).with(closed).lock(2, "db3", 9)
-    });
+    case(
+        Rule::Vote,
+        "racing",
+        "Vote",
+        "the same, and another leads: its vote is given all the same",
+        { vacant().with(last_writer).with(closed).lock(2, "db3", 9) },
+    );
     let lapsed = || {
         primary().with(closed).with(|w| {
             w.topology().primary = None;
@@ -459,12 +629,18 @@ fn manually_read_only(case: Add<'_>) {
         "the request expired before the lease was released: stays read-only",
         lapsed(),
     );
-    case(Rule::PrimaryReadOnly, "read_only_by_hand", "", "the same, and the fence has not returned yet", {
-        lapsed().with(|w| {
-            w.view.server.fence.lift(NOW);
-            w.view.server.fence.begin(Some(Reason::ManualReadOnly), NOW);
-        })
-    });
+    case(
+        Rule::PrimaryReadOnly,
+        "read_only_by_hand",
+        "",
+        "the same, and the fence has not returned yet",
+        {
+            lapsed().with(|w| {
+                w.view.server.fence.lift(NOW);
+                w.view.server.fence.begin(Some(Reason::ManualReadOnly), NOW);
+            })
+        },
+    );
 }
 
 fn forced(case: Add<'_>) {
@@ -474,12 +650,18 @@ fn forced(case: Add<'_>) {
             w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
         })
     });
-    case(Rule::Claim, "forced", "Claim", "--allow-data-loss past the watermark", {
-        vacant().lock(1, "db2", 9).lock(2, "db3", 9).with(|w| {
-            request_promotion(w, "db2", true);
-            w.lease().watermark = gtids(20);
-        })
-    });
+    case(
+        Rule::Claim,
+        "forced",
+        "Claim",
+        "--allow-data-loss past the watermark",
+        {
+            vacant().lock(1, "db2", 9).lock(2, "db3", 9).with(|w| {
+                request_promotion(w, "db2", true);
+                w.lease().watermark = gtids(20);
+            })
+        },
+    );
 }
 
 /// Until it renews its lease, the primary may not know that the pause has ended and may still be writable.
@@ -495,7 +677,11 @@ fn no_election_while_a_paused_lease_may_be_in_use() {
         })
     };
     assert_eq!(resumed(Lease::FOREVER_MS, Some("pause")).step().rule, Rule::Paused);
-    assert_eq!(resumed(60_000, Some("pause")).step().rule, Rule::ClearPrimary, "the paused lease has expired");
+    assert_eq!(
+        resumed(60_000, Some("pause")).step().rule,
+        Rule::ClearPrimary,
+        "the paused lease has expired"
+    );
     assert_eq!(
         resumed(10_000, None).step().rule,
         Rule::ClearPrimary,
@@ -510,7 +696,10 @@ fn a_manual_vote_is_cast_with_priority_0_and_counts() {
     let Some(Op::Create(Path::NewLock, Record::Vote(vote))) = write(&decision).ops.last() else {
         panic!("{decision:?}")
     };
-    assert_eq!((vote.priority, vote.io_thread_stopped, &vote.received), (0, true, &gtids(9)));
+    assert_eq!(
+        (vote.priority, vote.io_thread_stopped, &vote.received),
+        (0, true, &gtids(9))
+    );
 }
 
 #[test]
@@ -577,7 +766,10 @@ fn acknowledged_pause_survives_a_disconnect() {
         w.view.snapshot.pause = Node::Present(seen(pause(Some(60_000)), 0, Duration::from_secs(1)));
     });
     let term = world.step().pause.expect("acknowledged");
-    assert_eq!((term.operation.as_str(), term.until), ("pause", NOW + Duration::from_secs(59)));
+    assert_eq!(
+        (term.operation.as_str(), term.until),
+        ("pause", NOW + Duration::from_secs(59))
+    );
     world.view.snapshot.session = Session::Lost { since: NOW };
     assert_eq!(world.step().pause, Some(term));
     let mut resumed = primary().with(in_pause).with(|w| w.view.snapshot.pause = Node::Absent);
@@ -611,7 +803,11 @@ fn no_fetch_while_a_claim_is_pending() {
 #[test]
 fn cooldown_reports_its_remaining_time_and_expires() {
     let mut world = lost().with(|w| failover_seen(w, Duration::from_secs(10)));
-    assert!(world.step().outcome.detail.contains("in 50 s"), "{}", world.step().outcome.detail);
+    assert!(
+        world.step().outcome.detail.contains("in 50 s"),
+        "{}",
+        world.step().outcome.detail
+    );
     world.now = NOW + Duration::from_secs(50);
     assert_eq!(names(&world.step()), ["StopIo"], "the IO thread is stopped next");
 }
@@ -626,12 +822,21 @@ fn only_failovers_to_another_server_count() {
     ] {
         let mut world = replica().with(|w| {
             w.topology().reason = reason;
-            let writable = WritableEpoch { epoch: 6, primary: primary_before.into(), at: NOW - T, failover: false };
+            let writable = WritableEpoch {
+                epoch: 6,
+                primary: primary_before.into(),
+                at: NOW - T,
+                failover: false,
+            };
             w.restart_with(|files| files.writable_epoch = Some(writable));
         });
         world.step();
         let observed = world.controller.persisted().writable_epoch.unwrap();
-        assert_eq!((observed.epoch, observed.at, observed.failover), (7, NOW, counts), "{reason}");
+        assert_eq!(
+            (observed.epoch, observed.at, observed.failover),
+            (7, NOW, counts),
+            "{reason}"
+        );
     }
 }
 
@@ -662,21 +867,38 @@ fn status_counts_the_cooldown_from_the_failover() {
             drain: None,
             asked_by: None,
         };
-        estimate_cooldown(&Context { view: &world.view, now: world.now }, &ages, Some(&newest)).is_some()
+        estimate_cooldown(
+            &Context {
+                view: &world.view,
+                now: world.now,
+            },
+            &ages,
+            Some(&newest),
+        )
+        .is_some()
     };
     assert!(!cools(7, "failover", "db2"));
     assert!(cools(7, "restart", "db2"), "a recent failover starts the cooldown");
     assert!(!cools(7, "restart", "db1"), "reclaiming the role starts no cooldown");
-    assert!(cools(6, "failover", "db2"), "the current epoch has no history record yet");
+    assert!(
+        cools(6, "failover", "db2"),
+        "the current epoch has no history record yet"
+    );
 }
 
 #[test]
 fn status_reports_a_primary_that_stopped_renewing() {
     let first = |world: World, lives_within| {
         let lives_within = Duration::from_secs(lives_within);
-        let ages =
-            Ages { now: Wall::default(), between: |_, _| Some(Duration::from_secs(9)), fresh_within: lives_within };
-        status("orders", &world.view.snapshot, &ages).warnings.into_iter().next()
+        let ages = Ages {
+            now: Wall::default(),
+            between: |_, _| Some(Duration::from_secs(9)),
+            fresh_within: lives_within,
+        };
+        status("orders", &world.view.snapshot, &ages)
+            .warnings
+            .into_iter()
+            .next()
     };
     let detail = first(primary(), 4).unwrap_or_default();
     assert!(
@@ -691,10 +913,16 @@ fn status_reports_a_primary_that_stopped_renewing() {
 
 #[test]
 fn status_reports_an_unreadable_agent_record() {
-    let ages = Ages { now: Wall::default(), between: |_, _| None, fresh_within: T };
+    let ages = Ages {
+        now: Wall::default(),
+        between: |_, _| None,
+        fresh_within: T,
+    };
     let mut snapshot = primary().view.snapshot;
     snapshot.agents.clear();
-    snapshot.unreadable_agents = ["db1", "db2", "db3", "db4"].map(|name| (name.into(), "not JSON".into())).into();
+    snapshot.unreadable_agents = ["db1", "db2", "db3", "db4"]
+        .map(|name| (name.into(), "not JSON".into()))
+        .into();
     let status = status("orders", &snapshot, &ages);
     assert_eq!(status.problems.len(), 4, "{status:?}");
     for text in status.problems.iter().chain(status.not_promoted.values()) {

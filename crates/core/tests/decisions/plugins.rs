@@ -37,9 +37,16 @@ fn plugins_are_loaded_in_lossless_mode() {
         Some(false),
         "a writable server needs no change to super_read_only"
     );
-    assert_eq!(loads(&without().with(|w| w.view.server.manually_fenced = true).step()), None);
+    assert_eq!(
+        loads(&without().with(|w| w.view.server.manually_fenced = true).step()),
+        None
+    );
     let mut world = without().with(|w| w.topology().durability.mode = DurabilityMode::Async);
-    assert_eq!(loads(&world.clone().step()), Some(true), "the local configuration requires the plugin");
+    assert_eq!(
+        loads(&world.clone().step()),
+        Some(true),
+        "the local configuration requires the plugin"
+    );
     world.view.config.durability = DurabilityMode::Async;
     assert_eq!(loads(&world.step()), None);
 }
@@ -50,7 +57,11 @@ fn failing_change_of_account_does_not_keep_the_plugins_from_loading() {
     assert_eq!(names(&world.step()), ["Replicate"]);
     world.failed(MysqlKind::Replicate, "access denied", world.now, false);
     let decision = world.step();
-    assert!(decision.outcome.detail.contains("access denied"), "{}", decision.outcome.detail);
+    assert!(
+        decision.outcome.detail.contains("access denied"),
+        "{}",
+        decision.outcome.detail
+    );
     assert_eq!(loads(&decision), Some(true));
 }
 
@@ -86,15 +97,25 @@ fn probe_during_a_plugin_load_does_not_fence() {
     world.facts().super_read_only = false;
     assert_eq!(world.step().rule, Rule::SteadyReplica);
     fails(&mut world, true);
-    assert_eq!(names(&world.step()), ["Fence"], "the action has finished, but super_read_only is still off");
+    assert_eq!(
+        names(&world.step()),
+        ["Fence"],
+        "the action has finished, but super_read_only is still off"
+    );
 }
 
 /// The replica would otherwise restart its IO thread endlessly.
 #[test]
 fn replicas_do_not_acknowledge_to_a_primary_without_plugins() {
     let mut world = replica();
-    world.facts().semi_sync.replica = Some(SemiSyncReplica { enabled: true, active: false });
+    world.facts().semi_sync.replica = Some(SemiSyncReplica {
+        enabled: true,
+        active: false,
+    });
     assert_eq!(names(&world.clone().step()), ["Acknowledge"]);
-    world.agent("db1").ineligible = vec![Ineligibility { kind: IneligibleKind::SemiSync, why: String::new() }];
+    world.agent("db1").ineligible = vec![Ineligibility {
+        kind: IneligibleKind::SemiSync,
+        why: String::new(),
+    }];
     assert_eq!(names(&world.step()), Vec::<String>::new());
 }

@@ -22,7 +22,11 @@ use mysql_ha_core::recovery::successor::{
 const INCARNATION: FileId = FileId { inode: 7, born: 7 };
 /// The newest binary log file.
 const LOG: FileId = FileId { inode: 8, born: 6 };
-const WROTE: WriteConditions = WriteConditions { epoch: 6, lossless: true, waited: true };
+const WROTE: WriteConditions = WriteConditions {
+    epoch: 6,
+    lossless: true,
+    waited: true,
+};
 
 fn default_last_seen() -> LastSeen {
     LastSeen {
@@ -59,7 +63,10 @@ fn local_conditions_rule_out_a_rewind() {
     let recorded = default_last_seen();
     assert_eq!(check_local_state(&stopped_server(&recorded)), Ok(WROTE));
     assert_eq!(
-        check_local_state(&StoppedServer { copied: true, ..stopped_server(&recorded) }),
+        check_local_state(&StoppedServer {
+            copied: true,
+            ..stopped_server(&recorded)
+        }),
         Ok(WROTE),
         "no data has been dropped for the clone yet"
     );
@@ -67,23 +74,51 @@ fn local_conditions_rule_out_a_rewind() {
     let none = |_: &mut LastSeen| {};
     let same = |_: &mut StoppedServer<'_>| {};
     let cases: [Change; 14] = [
-        (RewindRule::OtherServer, NoRewindKind::Refused, |last_seen| last_seen.cluster = "others".into(), same),
-        (RewindRule::OtherServer, NoRewindKind::Refused, none, |server| server.server_uuid = Some("another")),
-        (RewindRule::OtherServer, NoRewindKind::Refused, none, |server| server.server_uuid = None),
+        (
+            RewindRule::OtherServer,
+            NoRewindKind::Refused,
+            |last_seen| last_seen.cluster = "others".into(),
+            same,
+        ),
+        (RewindRule::OtherServer, NoRewindKind::Refused, none, |server| {
+            server.server_uuid = Some("another")
+        }),
+        (RewindRule::OtherServer, NoRewindKind::Refused, none, |server| {
+            server.server_uuid = None
+        }),
         (RewindRule::FreshClone, NoRewindKind::Nothing, none, |server| {
             (server.server_uuid, server.copied) = (None, true)
         }),
-        (RewindRule::CleanShutdown, NoRewindKind::Nothing, none, |server| server.in_use = false),
-        (RewindRule::KilledInShutdown, NoRewindKind::Refused, |last_seen| last_seen.ending = true, same),
-        (RewindRule::NotWritable, NoRewindKind::Nothing, |last_seen| last_seen.wrote = None, same),
-        (RewindRule::Restarted, NoRewindKind::Refused, none, |server| server.incarnation = None),
+        (RewindRule::CleanShutdown, NoRewindKind::Nothing, none, |server| {
+            server.in_use = false
+        }),
+        (
+            RewindRule::KilledInShutdown,
+            NoRewindKind::Refused,
+            |last_seen| last_seen.ending = true,
+            same,
+        ),
+        (
+            RewindRule::NotWritable,
+            NoRewindKind::Nothing,
+            |last_seen| last_seen.wrote = None,
+            same,
+        ),
+        (RewindRule::Restarted, NoRewindKind::Refused, none, |server| {
+            server.incarnation = None
+        }),
         (RewindRule::Restarted, NoRewindKind::Refused, none, |server| {
             server.incarnation = Some(FileId { born: 8, ..INCARNATION })
         }),
         (
             RewindRule::NotLossless,
             NoRewindKind::Refused,
-            |last_seen| last_seen.wrote = Some(WriteConditions { lossless: false, ..WROTE }),
+            |last_seen| {
+                last_seen.wrote = Some(WriteConditions {
+                    lossless: false,
+                    ..WROTE
+                })
+            },
             same,
         ),
         (
@@ -92,7 +127,12 @@ fn local_conditions_rule_out_a_rewind() {
             |last_seen| last_seen.wrote = Some(WriteConditions { waited: false, ..WROTE }),
             same,
         ),
-        (RewindRule::UnsyncedCommits, NoRewindKind::Refused, |last_seen| last_seen.synced = false, same),
+        (
+            RewindRule::UnsyncedCommits,
+            NoRewindKind::Refused,
+            |last_seen| last_seen.synced = false,
+            same,
+        ),
         (
             RewindRule::UnmanagedReplicas,
             NoRewindKind::Refused,
@@ -122,16 +162,27 @@ fn local_conditions_rule_out_a_rewind() {
 fn only_the_binlog_of_the_last_start_counts_as_tried() {
     let recorded = default_last_seen();
     let rule = |path: &str, then, now| {
-        let on = StartedOn { path: path.into(), id: then };
-        check_local_state(&StoppedServer { id: now, started_on: Some(&on), ..stopped_server(&recorded) })
-            .map_err(|leave| leave.rule)
+        let on = StartedOn {
+            path: path.into(),
+            id: then,
+        };
+        check_local_state(&StoppedServer {
+            id: now,
+            started_on: Some(&on),
+            ..stopped_server(&recorded)
+        })
+        .map_err(|leave| leave.rule)
     };
     let another = Some(FileId { born: 5, ..LOG });
     assert_eq!(rule("binlog.000006", Some(LOG), Some(LOG)), Ok(WROTE));
     assert_eq!(rule("binlog.000007", another, Some(LOG)), Ok(WROTE));
     // If a file id is unknown, only the names are compared.
     for (then, now) in [(Some(LOG), Some(LOG)), (None, Some(LOG)), (another, None)] {
-        assert_eq!(rule("binlog.000007", then, now), Err(RewindRule::InterruptedRecovery), "{then:?} {now:?}");
+        assert_eq!(
+            rule("binlog.000007", then, now),
+            Err(RewindRule::InterruptedRecovery),
+            "{then:?} {now:?}"
+        );
     }
 }
 
@@ -147,7 +198,12 @@ fn takeover_progress_of(
     wrote: WriteConditions,
     may_move: bool,
 ) -> TakeoverProgress {
-    let ours = DownServer { name, seen: last_seen, wrote, published_after: NOW };
+    let ours = DownServer {
+        name,
+        seen: last_seen,
+        wrote,
+        published_after: NOW,
+    };
     takeover_progress(&world.view.snapshot, ours, MayMove(may_move))
 }
 
@@ -169,11 +225,21 @@ fn later_primary_need_not_be_replicating() {
     let settled = |led| {
         let world = taken_over().with(|world| {
             let other = world.agent("db3");
-            (other.source, other.healthy, other.last_seen_epoch, other.last_primary_epoch) =
-                (None, false, None, Some(led));
+            (
+                other.source,
+                other.healthy,
+                other.last_seen_epoch,
+                other.last_primary_epoch,
+            ) = (None, false, None, Some(led));
         });
         matches!(
-            takeover_progress_of(&world, "db2", &default_last_seen(), WriteConditions { epoch: 4, ..WROTE }, true),
+            takeover_progress_of(
+                &world,
+                "db2",
+                &default_last_seen(),
+                WriteConditions { epoch: 4, ..WROTE },
+                true
+            ),
             TakeoverProgress::Settled(_)
         )
     };
@@ -211,7 +277,9 @@ fn waits_only_while_roles_are_unsettled() {
     let unsettled: [(RewindRule, Change); 8] = [
         // Nobody has been promoted, or not yet.
         (RewindRule::NoSuccessor, |world| world.topology().epoch = 6),
-        (RewindRule::NoSuccessor, |world| (world.topology().epoch, world.topology().primary) = (6, None)),
+        (RewindRule::NoSuccessor, |world| {
+            (world.topology().epoch, world.topology().primary) = (6, None)
+        }),
         // db1 has claimed the epoch and is enabling writes.
         (RewindRule::PromotionInProgress, |world| world.topology().primary = None),
         (RewindRule::PromotionInProgress, |world| {
@@ -221,7 +289,9 @@ fn waits_only_while_roles_are_unsettled() {
         (RewindRule::SuccessorLost, |world| {
             (world.topology().primary, world.view.snapshot.master) = (None, Node::Absent)
         }),
-        (RewindRule::SuccessorLost, |world| world.view.snapshot.master = Node::Absent),
+        (RewindRule::SuccessorLost, |world| {
+            world.view.snapshot.master = Node::Absent
+        }),
         // db1 has failed, and only db2 is eligible.
         (RewindRule::NoWritableSuccessor, |world| {
             world.view.snapshot.master = Node::Absent;
@@ -238,17 +308,26 @@ fn waits_only_while_roles_are_unsettled() {
     for (rule, change) in unsettled {
         let world = taken_over().with(change);
         let found = progress_of_db2(&world, true);
-        assert!(matches!(&found, TakeoverProgress::Unsettled(leave) if leave.rule == rule), "{rule:?}: {found:?}");
+        assert!(
+            matches!(&found, TakeoverProgress::Unsettled(leave) if leave.rule == rule),
+            "{rule:?}: {found:?}"
+        );
     }
     let never: [(RewindRule, Change); 7] = [
-        (RewindRule::NotInTopology, |world| world.view.snapshot.topology = Node::Absent),
+        (RewindRule::NotInTopology, |world| {
+            world.view.snapshot.topology = Node::Absent
+        }),
         (RewindRule::NotInTopology, |world| {
             world.topology().members.get_mut("db2").unwrap().server_uuid = "another".into()
         }),
-        (RewindRule::NotInTopology, |world| drop(world.topology().members.remove("db2"))),
+        (RewindRule::NotInTopology, |world| {
+            drop(world.topology().members.remove("db2"))
+        }),
         (RewindRule::LossyPromotion, |world| world.topology().forced = Some(7)),
         (RewindRule::LossyPromotion, |world| world.topology().kept_since = None),
-        (RewindRule::LossyPromotion, |world| world.topology().kept_since = Some(7)),
+        (RewindRule::LossyPromotion, |world| {
+            world.topology().kept_since = Some(7)
+        }),
         // A pause prevents role changes.
         (RewindRule::NoSuccessor, |world| {
             world.topology().epoch = 6;
@@ -290,7 +369,12 @@ fn no_rewind_while_a_server_may_have_more() {
         |world| world.view.snapshot.agents.get_mut("db3").unwrap().record.server = None,
         // db3 is down and has not been primary since, so its published received set may be stale.
         |world| (world.agent("db3").source, world.agent("db3").last_seen_epoch) = (None, None),
-        |world| (world.agent("db3").last_seen_epoch, world.agent("db3").last_primary_epoch) = (None, Some(5)),
+        |world| {
+            (
+                world.agent("db3").last_seen_epoch,
+                world.agent("db3").last_primary_epoch,
+            ) = (None, Some(5))
+        },
         // Data that was in transit when db2 died may still arrive.
         |world| world.agent("db3").source.as_mut().unwrap().server_uuid = Some(uuid("db2")),
         |world| {
@@ -322,7 +406,10 @@ fn no_rewind_while_a_server_may_have_more() {
 /// backlog or db1's configuration. Without one, db1's vote may be needed.
 #[test]
 fn waits_for_a_leader_with_a_quorum() {
-    let last_seen = LastSeen { server_uuid: uuid("db1"), ..default_last_seen() };
+    let last_seen = LastSeen {
+        server_uuid: uuid("db1"),
+        ..default_last_seen()
+    };
     let since = |epoch, world: World, may_move| match takeover_progress_of(
         &world,
         "db1",
@@ -344,10 +431,16 @@ fn waits_for_a_leader_with_a_quorum() {
     let later = |world: World| since(6, world.with(|world| world.topology().kept_since = Some(3)), true);
     assert_eq!(
         (later(voted()), later(alone())),
-        ((RewindRule::PromotionInProgress, true), (RewindRule::NoWritableSuccessor, true))
+        (
+            (RewindRule::PromotionInProgress, true),
+            (RewindRule::NoWritableSuccessor, true)
+        )
     );
     // db1's own stale vote does not count.
-    assert_eq!(progress_of(vacant().lock(1, "db1", 9), true), (RewindRule::NoSuccessor, true));
+    assert_eq!(
+        progress_of(vacant().lock(1, "db1", 9), true),
+        (RewindRule::NoSuccessor, true)
+    );
 }
 
 fn gtid(name: &str, number: u64) -> GtidSet {
@@ -357,7 +450,12 @@ fn gtid(name: &str, number: u64) -> GtidSet {
 /// The end of db2's binary log, with transactions 5 and 6 in flight.
 fn tail(endings: [Ending; 2]) -> Tail {
     let [first, second] = endings;
-    let one = |number, at, ending| Transaction { at, gtid: gtid("db2", number), missing: true, ending };
+    let one = |number, at, ending| Transaction {
+        at,
+        gtid: gtid("db2", number),
+        missing: true,
+        ending,
+    };
     Tail {
         previous: gtid("db2", 1),
         head: 158,
@@ -394,20 +492,51 @@ fn binlog_contents_rule_out_a_rewind() {
         (RewindRule::EarlierFile, |tail| tail.previous = gtid("db2", 5), none),
         (RewindRule::EarlierFile, |tail| tail.previous = gtid("db3", 1), none),
         (RewindRule::NothingMissing, |tail| tail.transactions.clear(), none),
-        (RewindRule::NotASuffix, |tail| tail.transactions[1].missing = false, none),
-        (RewindRule::AlreadyApplied, |tail| tail.transactions[1].gtid = gtid("db3", 1), none),
-        (RewindRule::NotTransactional, |tail| tail.transactions[0].ending = Ending::Other("a statement".into()), none),
-        (RewindRule::NotTransactional, |tail| tail.transactions[1].ending = Ending::Other("compressed".into()), none),
+        (
+            RewindRule::NotASuffix,
+            |tail| tail.transactions[1].missing = false,
+            none,
+        ),
+        (
+            RewindRule::AlreadyApplied,
+            |tail| tail.transactions[1].gtid = gtid("db3", 1),
+            none,
+        ),
+        (
+            RewindRule::NotTransactional,
+            |tail| tail.transactions[0].ending = Ending::Other("a statement".into()),
+            none,
+        ),
+        (
+            RewindRule::NotTransactional,
+            |tail| tail.transactions[1].ending = Ending::Other("compressed".into()),
+            none,
+        ),
         // MySQL 8.0.29 would keep the prepared XA transaction.
-        (RewindRule::XaPrepare, |tail| tail.transactions[1].ending = Ending::XaPrepare, none),
-        (RewindRule::ReceivedElsewhere, same, |world| world.agent("db3").retrieved = gtid("db2", 6)),
-        (RewindRule::ReceivedElsewhere, same, |world| world.agent("db3").executed = gtid("db2", 5)),
+        (
+            RewindRule::XaPrepare,
+            |tail| tail.transactions[1].ending = Ending::XaPrepare,
+            none,
+        ),
+        (RewindRule::ReceivedElsewhere, same, |world| {
+            world.agent("db3").retrieved = gtid("db2", 6)
+        }),
+        (RewindRule::ReceivedElsewhere, same, |world| {
+            world.agent("db3").executed = gtid("db2", 5)
+        }),
     ];
     for (rule, change, elsewhere) in cases {
         let mut tail = tail([Ending::Xid, Ending::Definition]);
         change(&mut tail);
         let world = taken_over().with(elsewhere);
-        let leave = cut(&tail, &default_last_seen(), &executed(), &world.view.snapshot, (8, 0, 29)).unwrap_err();
+        let leave = cut(
+            &tail,
+            &default_last_seen(),
+            &executed(),
+            &world.view.snapshot,
+            (8, 0, 29),
+        )
+        .unwrap_err();
         assert_eq!(
             (leave.rule, leave.kind == NoRewindKind::Nothing),
             (rule, rule == RewindRule::NothingMissing),
@@ -421,7 +550,11 @@ fn binlog_contents_rule_out_a_rewind() {
 #[test]
 fn waits_until_the_new_primary_responds() {
     let second = Duration::from_secs(1);
-    let timeout = TakeoverTimeouts { catch_up: second * 60, begin: second * 15, cooldown: second * 50 };
+    let timeout = TakeoverTimeouts {
+        catch_up: second * 60,
+        begin: second * 15,
+        cooldown: second * 50,
+    };
     let (catch_up, begin) = (Some(timeout.catch_up), Some(timeout.begin));
     for (rule, fenced, died) in [
         (RewindRule::NoZookeeper, Some(HOLD), catch_up),
@@ -440,9 +573,26 @@ fn waits_until_the_new_primary_responds() {
     ] {
         let leave = refused(rule);
         for (recorded, bound) in [(ExitCause::Fenced, fenced), (ExitCause::by(&leave), died)] {
-            let after = |ago| remaining_delay(&leave, Down { ago, recorded_cause: recorded }, timeout);
-            assert_eq!(after(second), bound.map(|bound| bound - second), "{rule:?} {recorded:?}");
-            assert_eq!(after(bound.unwrap_or(second)), None, "{rule:?} {recorded:?}: the wait must be over");
+            let after = |ago| {
+                remaining_delay(
+                    &leave,
+                    Down {
+                        ago,
+                        recorded_cause: recorded,
+                    },
+                    timeout,
+                )
+            };
+            assert_eq!(
+                after(second),
+                bound.map(|bound| bound - second),
+                "{rule:?} {recorded:?}"
+            );
+            assert_eq!(
+                after(bound.unwrap_or(second)),
+                None,
+                "{rule:?} {recorded:?}: the wait must be over"
+            );
         }
     }
 }
@@ -451,29 +601,52 @@ fn waits_until_the_new_primary_responds() {
 #[test]
 fn server_about_to_be_replaced_is_not_started() {
     let rule = |ready| {
-        let forecast =
-            Forecast { ready, reason: "", text: "db2 would take over".into(), would_be_lost: None, estimated_ms: None };
+        let forecast = Forecast {
+            ready,
+            reason: "",
+            text: "db2 would take over".into(),
+            would_be_lost: None,
+            estimated_ms: None,
+        };
         expect_failover(NoRewind::nothing(RewindRule::NoSuccessor, "why"), &forecast).rule
     };
-    assert_eq!([rule(true), rule(false)], [RewindRule::FailoverExpected, RewindRule::NoSuccessor]);
+    assert_eq!(
+        [rule(true), rule(false)],
+        [RewindRule::FailoverExpected, RewindRule::NoSuccessor]
+    );
 }
 
 /// ZooKeeper returns 55 s after a power failure. The successor must still get its full time to catch up.
 #[test]
 fn waiting_for_zookeeper_does_not_use_up_the_time_for_a_takeover() {
-    let recorded = |leave: &NoRewind| Down { ago: Duration::from_secs(55), recorded_cause: ExitCause::by(leave) };
-    assert!(exit_time_applies(&refused(RewindRule::NoZookeeper), recorded(&refused(RewindRule::NoZookeeper))));
+    let recorded = |leave: &NoRewind| Down {
+        ago: Duration::from_secs(55),
+        recorded_cause: ExitCause::by(leave),
+    };
+    assert!(exit_time_applies(
+        &refused(RewindRule::NoZookeeper),
+        recorded(&refused(RewindRule::NoZookeeper))
+    ));
     assert!(
-        !exit_time_applies(&refused(RewindRule::PromotionInProgress), recorded(&refused(RewindRule::NoZookeeper))),
+        !exit_time_applies(
+            &refused(RewindRule::PromotionInProgress),
+            recorded(&refused(RewindRule::NoZookeeper))
+        ),
         "the timer must restart once"
     );
     assert!(
-        exit_time_applies(&refused(RewindRule::NoZookeeper), recorded(&refused(RewindRule::PromotionInProgress))),
+        exit_time_applies(
+            &refused(RewindRule::NoZookeeper),
+            recorded(&refused(RewindRule::PromotionInProgress))
+        ),
         "the timer must not restart when ZooKeeper is unreachable again"
     );
     assert!(exit_time_applies(
         &refused(RewindRule::PromotionInProgress),
-        Down { recorded_cause: ExitCause::Fenced, ..recorded(&refused(RewindRule::NoZookeeper)) }
+        Down {
+            recorded_cause: ExitCause::Fenced,
+            ..recorded(&refused(RewindRule::NoZookeeper))
+        }
     ));
 }
 
@@ -491,7 +664,10 @@ fn files_are_located_from_server_variables() {
         ("/innodb/a/ibdata1", "/innodb/../tmp/ibtmp1")
     );
     let absolute = of(Some(""), "/x/ibdata1:1G", "/y/ibtmp1:1G").unwrap();
-    assert_eq!((absolute.system.as_str(), absolute.temporary.as_str()), ("/x/ibdata1", "/y/ibtmp1"));
+    assert_eq!(
+        (absolute.system.as_str(), absolute.temporary.as_str()),
+        ("/x/ibdata1", "/y/ibtmp1")
+    );
     assert_eq!(of(None, "/dev/sdb1:10Gnewraw", "ibtmp1:12M"), None);
     assert_eq!(ServerFiles::of("", "", "", None, "ibdata1", "ibtmp1"), None);
 }

@@ -59,7 +59,11 @@ fn no_ops_are_published_before_they_are_reconciled() {
     world.agent("db2").no_ops = gtid("db2");
     assert!(names(&world.clone().with(|w| w.topology().draining = true).step()).is_empty());
     assert_eq!(names(&world.step()), ["ReconcileNoOps"]);
-    assert_eq!(names(&world.step()), ["ReconcileNoOps"], "a busy executor may have dropped it");
+    assert_eq!(
+        names(&world.step()),
+        ["ReconcileNoOps"],
+        "a busy executor may have dropped it"
+    );
     world.succeeded(MysqlKind::ReconcileNoOps, world.now);
     assert!(names(&world.step()).is_empty(), "attempts are spaced out");
 }
@@ -103,7 +107,10 @@ fn a_restart_invalidates_proofs() {
 
 #[test]
 fn an_empty_transaction_that_may_replace_a_real_one_is_not_proven() {
-    let scan = Scan { empty: gtid("db2").union(&gtid("db3")).union(&gtid("db9")), ..Scan::default() };
+    let scan = Scan {
+        empty: gtid("db2").union(&gtid("db3")).union(&gtid("db9")),
+        ..Scan::default()
+    };
     let proven = |world: World| scan.proven(&world.view.server, &world.view.snapshot);
     assert_eq!(proven(replica()), gtid("db2").union(&gtid("db9")));
     assert_eq!(proven(replica().with(|w| apply_with(w, SHARED))), gtid("db2"));
@@ -135,9 +142,15 @@ fn filters_are_recorded_once_every_member_has_them() {
     assert!(write(&world.step()).ops.iter().any(records));
     world.topology().filters = vec![SHARED.into()];
     world.agent("db3").filters.clear();
-    assert!(names(&world.step()).is_empty(), "one deviating replica changes nothing for the others");
+    assert!(
+        names(&world.step()).is_empty(),
+        "one deviating replica changes nothing for the others"
+    );
     world.facts().global_filters.clear();
-    assert!(names(&world.step()).is_empty(), "an unfiltered primary changes nothing either");
+    assert!(
+        names(&world.step()).is_empty(),
+        "an unfiltered primary changes nothing either"
+    );
 }
 
 #[test]
@@ -145,18 +158,42 @@ fn an_unlogged_heartbeat_does_not_extend_the_failsafe() {
     let mut world = primary().with(|w| w.local_lease().failsafe_window = T);
     world.view.config.failsafe = true;
     world.view.server.heartbeat = Some(beat_at(NOW));
-    assert!(context::failsafe_deadline(&Context { view: &world.view, now: NOW }).is_some());
+    assert!(
+        context::failsafe_deadline(&Context {
+            view: &world.view,
+            now: NOW
+        })
+        .is_some()
+    );
     world.facts().heartbeat_not_logged = Some(Default::default());
-    assert!(context::failsafe_deadline(&Context { view: &world.view, now: NOW }).is_none());
+    assert!(
+        context::failsafe_deadline(&Context {
+            view: &world.view,
+            now: NOW
+        })
+        .is_none()
+    );
 }
 
 #[test]
 fn failover_is_not_ready_when_every_candidate_refuses_logins() {
     let mut world = primary();
     for (name, reason) in [("db2", "ready"), ("db3", "login_refused")] {
-        world.agent(name).ineligible =
-            vec![Ineligibility { kind: IneligibleKind::LoginRefused, why: "expired".into() }];
-        assert_eq!(forecast(&Context { view: &world.view, now: NOW }, None).reason, reason);
+        world.agent(name).ineligible = vec![Ineligibility {
+            kind: IneligibleKind::LoginRefused,
+            why: "expired".into(),
+        }];
+        assert_eq!(
+            forecast(
+                &Context {
+                    view: &world.view,
+                    now: NOW
+                },
+                None
+            )
+            .reason,
+            reason
+        );
     }
 }
 
@@ -166,7 +203,14 @@ fn failover_is_ready_when_only_the_primary_runs_an_older_series() {
     let mut world = primary();
     for (name, expected) in [("db2", "db3 would be"), ("db3", "db2 or db3 would be")] {
         world.agent(name).version = "10.0.1".into();
-        let text = forecast(&Context { view: &world.view, now: NOW }, None).text;
+        let text = forecast(
+            &Context {
+                view: &world.view,
+                now: NOW,
+            },
+            None,
+        )
+        .text;
         assert!(text.starts_with(expected), "{text}");
     }
 }
@@ -174,8 +218,21 @@ fn failover_is_ready_when_only_the_primary_runs_an_older_series() {
 /// db1 and db2 are upgraded. db3 already replicates from the newer series, so it holds db2 back no more.
 #[test]
 fn an_older_series_than_the_primary_is_a_last_resort() {
-    let upgrade = |w: &mut World| ["db1", "db2"].into_iter().for_each(|name| w.agent(name).version = "10.0.1".into());
-    let text = |world: &World| forecast(&Context { view: &world.view, now: NOW }, None).text;
+    let upgrade = |w: &mut World| {
+        ["db1", "db2"]
+            .into_iter()
+            .for_each(|name| w.agent(name).version = "10.0.1".into())
+    };
+    let text = |world: &World| {
+        forecast(
+            &Context {
+                view: &world.view,
+                now: NOW,
+            },
+            None,
+        )
+        .text
+    };
     let mut world = primary().with(upgrade);
     assert!(text(&world).starts_with("db2 would be"), "{}", text(&world));
     world.agent("db2").version = "9.7.0".into();
@@ -205,14 +262,34 @@ fn transactions_on_a_voter_that_cannot_lead_are_not_lost() {
     world.agent("db1").executed = gtids(12);
     world.agent("db3").retrieved = gtids(12);
     world.view.snapshot.agents.get_mut("db3").unwrap().record.priority = 0;
-    assert_eq!(forecast(&Context { view: &world.view, now: NOW }, None).would_be_lost, Some(0));
+    assert_eq!(
+        forecast(
+            &Context {
+                view: &world.view,
+                now: NOW
+            },
+            None
+        )
+        .would_be_lost,
+        Some(0)
+    );
 }
 
 #[test]
 fn failover_is_not_ready_when_the_primary_is_in_manual_mode() {
     let mut world = primary();
     world.view.snapshot.agents.get_mut("db1").unwrap().record.mode = Mode::Manual;
-    assert_eq!(forecast(&Context { view: &world.view, now: NOW }, None).reason, "not_automatic");
+    assert_eq!(
+        forecast(
+            &Context {
+                view: &world.view,
+                now: NOW
+            },
+            None
+        )
+        .reason,
+        "not_automatic"
+    );
 }
 
 #[test]
@@ -230,7 +307,15 @@ fn a_member_is_expected_to_vote_exactly_if_it_votes() {
     let changes: [(&str, Change, bool); 6] = [
         ("healthy", |_| {}, true),
         ("delayed", |w| w.channel().delay = T, true),
-        ("unreachable", |w| w.view.server.health = Health::Unreachable { why: "access denied".into() }, false),
+        (
+            "unreachable",
+            |w| {
+                w.view.server.health = Health::Unreachable {
+                    why: "access denied".into(),
+                }
+            },
+            false,
+        ),
         ("errant", |w| w.view.server.errant = gtid("db2"), false),
         ("filtered", |w| w.channel().filters = vec![SHARED.into()], false),
         ("new server_uuid", |w| w.facts().server_uuid = uuid("db9"), false),
@@ -238,13 +323,33 @@ fn a_member_is_expected_to_vote_exactly_if_it_votes() {
     for (name, change, votes) in changes {
         let mut world = vacant().with(change);
         let decision = world.step();
-        assert_eq!(names(&decision) == ["Vote"], votes, "{name}: {}", decision.outcome.detail);
+        assert_eq!(
+            names(&decision) == ["Vote"],
+            votes,
+            "{name}: {}",
+            decision.outcome.detail
+        );
 
-        let record =
-            agent_record(&world.view.config, &world.view.server, Some(&decision), world.view.wall.clone(), NOW);
+        let record = agent_record(
+            &world.view.config,
+            &world.view.server,
+            Some(&decision),
+            world.view.wall.clone(),
+            NOW,
+        );
         world.view.snapshot.agents.get_mut("db2").unwrap().record = record;
-        let expected = ExpectedVotes::without(&Context { view: &world.view, now: NOW }, None);
-        assert_eq!(expected.locks().iter().any(|(_, lock)| lock.record.name == "db2"), votes, "{name}");
+        let expected = ExpectedVotes::without(
+            &Context {
+                view: &world.view,
+                now: NOW,
+            },
+            None,
+        );
+        assert_eq!(
+            expected.locks().iter().any(|(_, lock)| lock.record.name == "db2"),
+            votes,
+            "{name}"
+        );
     }
 }
 
@@ -252,21 +357,53 @@ fn a_member_is_expected_to_vote_exactly_if_it_votes() {
 fn promote_picks_the_member_that_would_vote_first() {
     let mut world = vacant();
     let topology = world.topology().clone();
-    assert_eq!(best_candidate(&Context { view: &world.view, now: NOW }, &topology, false), Some("db2"));
+    assert_eq!(
+        best_candidate(
+            &Context {
+                view: &world.view,
+                now: NOW
+            },
+            &topology,
+            false
+        ),
+        Some("db2")
+    );
     assert_eq!(names(&world.clone().step()), ["Vote"]);
 
     world.agent("db3").retrieved = gtids(10);
-    assert_eq!(best_candidate(&Context { view: &world.view, now: NOW }, &topology, false), Some("db3"));
+    assert_eq!(
+        best_candidate(
+            &Context {
+                view: &world.view,
+                now: NOW
+            },
+            &topology,
+            false
+        ),
+        Some("db3")
+    );
     assert!(names(&world.step()).is_empty());
 }
 
 #[test]
 fn forecast_names_the_candidates_whose_hook_can_veto() {
     let mut world = primary();
-    for (name, ending) in [("db1", "would be lost"), ("db3", "hooks.pre_promote can veto the promotion of db3")] {
+    for (name, ending) in [
+        ("db1", "would be lost"),
+        ("db3", "hooks.pre_promote can veto the promotion of db3"),
+    ] {
         world.view.snapshot.agents.get_mut(name).unwrap().record.pre_promote = Some(Default::default());
-        let forecast = forecast(&Context { view: &world.view, now: NOW }, None);
-        assert!(forecast.verdict() == "failover ready" && forecast.text.ends_with(ending), "{forecast:?}");
+        let forecast = forecast(
+            &Context {
+                view: &world.view,
+                now: NOW,
+            },
+            None,
+        );
+        assert!(
+            forecast.verdict() == "failover ready" && forecast.text.ends_with(ending),
+            "{forecast:?}"
+        );
     }
 }
 
@@ -279,7 +416,11 @@ fn only_a_blocked_election_hints_at_data_loss() {
     };
     let mut world = voted().with(|w| w.view.snapshot.locks.retain(|_, lock| lock.record.name == "db2"));
     assert!(!hints(&mut world), "db3 is about to vote");
-    assert!(hints(&mut world.clone().with(|w| w.view.snapshot.agents.retain(|name, _| name == "db2"))));
+    assert!(hints(
+        &mut world
+            .clone()
+            .with(|w| w.view.snapshot.agents.retain(|name, _| name == "db2"))
+    ));
     world.wait(Duration::from_secs(6));
     assert!(hints(&mut world), "the vote is overdue");
 }

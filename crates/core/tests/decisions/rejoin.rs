@@ -47,7 +47,10 @@ fn rejoin_fails_with_a_reason_if_the_primary_refuses_the_login() {
         Action::Rejoined(ended) => Some(ended),
         _ => None,
     });
-    assert!(ended.is_some_and(|ended| !ended.done && ended.detail.contains(locked)), "{decision:?}");
+    assert!(
+        ended.is_some_and(|ended| !ended.done && ended.detail.contains(locked)),
+        "{decision:?}"
+    );
 }
 
 /// Checks the problems that `status` reports for db2.
@@ -58,7 +61,11 @@ fn a_member_that_receives_nothing_is_a_problem() {
     let problems = |change: &dyn Fn(&mut mysql_ha_core::model::records::ServerRecord)| {
         let mut world = primary();
         change(world.agent("db2"));
-        let ages = Ages { now: Default::default(), between: |_, _| None, fresh_within: SECOND };
+        let ages = Ages {
+            now: Default::default(),
+            between: |_, _| None,
+            fresh_within: SECOND,
+        };
         status("orders", &world.view.snapshot, &ages).problems
     };
     assert_eq!(problems(&|_| {}), Vec::<String>::new());
@@ -67,17 +74,25 @@ fn a_member_that_receives_nothing_is_a_problem() {
         let source = server.source.as_mut().unwrap();
         (source.io_running, source.error) = (false, error.map(str::to_owned));
     };
-    assert_eq!(problems(&|server| stopped(server, 500, None)), Vec::<String>::new(), "replication is starting");
+    assert_eq!(
+        problems(&|server| stopped(server, 500, None)),
+        Vec::<String>::new(),
+        "replication is starting"
+    );
     let with_backlog = problems(&|server| {
         stopped(server, 8_000, None);
         server.retrieved = gtids(1_000_000);
     });
     assert_eq!(with_backlog, Vec::<String>::new(), "the lag comes from the applier");
-    for (lag, error, part) in
-        [(500, Some("Account is locked"), "Account is locked"), (6_000, None, "IO thread is not running")]
-    {
+    for (lag, error, part) in [
+        (500, Some("Account is locked"), "Account is locked"),
+        (6_000, None, "IO thread is not running"),
+    ] {
         let reported = problems(&|server| stopped(server, lag, error));
-        assert!(reported.len() == 1 && reported[0].starts_with("db2: ") && reported[0].contains(part), "{reported:?}");
+        assert!(
+            reported.len() == 1 && reported[0].starts_with("db2: ") && reported[0].contains(part),
+            "{reported:?}"
+        );
     }
 }
 
@@ -136,7 +151,11 @@ fn progress_in(state: CloneState) -> CloneProgress {
             running: state == CloneState::InProgress,
             dropped: true,
             emptied: true,
-            error: if state == CloneState::Failed { "error 3862: donor".into() } else { String::new() },
+            error: if state == CloneState::Failed {
+                "error 3862: donor".into()
+            } else {
+                String::new()
+            },
             stage: "file copy".into(),
             bytes: 50,
             of: 100,
@@ -176,17 +195,33 @@ fn returned() -> World {
 /// Gives db2 errant transactions with its own UUID.
 fn diverge(world: &mut World, heartbeats: bool) {
     let extra: GtidSet = format!("{}:5-7", uuid("db2")).parse().unwrap();
-    let verdict = Verdict { unacknowledged: GtidSet::new(), why: String::new() };
+    let verdict = Verdict {
+        unacknowledged: GtidSet::new(),
+        why: String::new(),
+    };
     world.view.server.errant = extra.clone();
     if heartbeats {
         world.agent("db2").given = extra.clone();
     }
-    world.view.server.examined = Some(Examined { extra, verdict, copy: None, whole: false, error: None, heartbeats });
+    world.view.server.examined = Some(Examined {
+        extra,
+        verdict,
+        copy: None,
+        whole: false,
+        error: None,
+        heartbeats,
+    });
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
     let asked = |clone| replica().with(|world| world.view.server.rejoin = Some(request(clone)));
-    case(Rule::StartClone, "rebuilding", "StopIo", "to be rebuilt: stops receiving first", asked(true));
+    case(
+        Rule::StartClone,
+        "rebuilding",
+        "StopIo",
+        "to be rebuilt: stops receiving first",
+        asked(true),
+    );
     case(
         Rule::StartClone,
         "rebuilding",
@@ -201,7 +236,13 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "counted on still",
         ready().with(|world| world.topology().durability.sync.push("db2".into())),
     );
-    case(Rule::StartClone, "rebuilding", "Clone Incident", "not in the sync set", ready());
+    case(
+        Rule::StartClone,
+        "rebuilding",
+        "Clone Incident",
+        "not in the sync set",
+        ready(),
+    );
     case(
         Rule::StartClone,
         "rebuilding",
@@ -219,12 +260,42 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "asked for in an epoch that is over",
         ready().with(|world| world.view.server.rejoin.as_mut().unwrap().epoch = Some(6)),
     );
-    case(Rule::MonitorClone, "rebuilding", "", "copies", cloning(CloneState::InProgress));
-    case(Rule::MonitorClone, "rebuilding", "Members", "complete", cloning(CloneState::Completed));
+    case(
+        Rule::MonitorClone,
+        "rebuilding",
+        "",
+        "copies",
+        cloning(CloneState::InProgress),
+    );
+    case(
+        Rule::MonitorClone,
+        "rebuilding",
+        "Members",
+        "complete",
+        cloning(CloneState::Completed),
+    );
     let recorded = cloning(CloneState::Completed).with(|w| *w.topology() = super::details::next_topology(&w.step()));
-    case(Rule::MonitorClone, "rebuilding", "FinishClone", "complete and recorded", recorded);
-    case(Rule::MonitorClone, "rebuilding", "", "broken a moment ago", cloning(CloneState::Failed));
-    case(Rule::MonitorClone, "rebuilding", "Clone", "broken, and rested", retry_due(cloning(CloneState::Failed)));
+    case(
+        Rule::MonitorClone,
+        "rebuilding",
+        "FinishClone",
+        "complete and recorded",
+        recorded,
+    );
+    case(
+        Rule::MonitorClone,
+        "rebuilding",
+        "",
+        "broken a moment ago",
+        cloning(CloneState::Failed),
+    );
+    case(
+        Rule::MonitorClone,
+        "rebuilding",
+        "Clone",
+        "broken, and rested",
+        retry_due(cloning(CloneState::Failed)),
+    );
     case(
         Rule::MonitorClone,
         "rebuilding",
@@ -309,24 +380,41 @@ pub(crate) fn scenarios(case: Add<'_>) {
 #[test]
 fn donor_order_is_replica_then_primary_then_failed_donor() {
     assert_eq!(from(&ready().step()), Some(("db3".into(), 1, false)));
-    let gone = ready().with(|world| drop(world.view.snapshot.agents.remove("db3"))).step();
+    let gone = ready()
+        .with(|world| drop(world.view.snapshot.agents.remove("db3")))
+        .step();
     assert_eq!(from(&gone), Some(("db1".into(), 1, false)));
     let again = retry_due(cloning(CloneState::Failed)).step();
-    assert_eq!(from(&again), Some(("db1".into(), 2, true)), "the failed donor db3 must not be reused");
+    assert_eq!(
+        from(&again),
+        Some(("db1".into(), 2, true)),
+        "the failed donor db3 must not be reused"
+    );
     let alone = retry_due(cloning(CloneState::Failed).with(|world| world.agent("db1").writable = false)).step();
     assert_eq!(from(&alone), Some(("db3".into(), 2, true)));
     for (name, change) in [
-        ("lags", (|world| world.agent("db3").lag_ms = Some(60_000)) as fn(&mut World)),
+        (
+            "lags",
+            (|world| world.agent("db3").lag_ms = Some(60_000)) as fn(&mut World),
+        ),
         ("lag unknown", |world| world.agent("db3").lag_ms = None),
         ("holds more", |world| world.agent("db3").errant = gtids(1)),
         ("another series", |world| world.agent("db3").version = "8.4.3".into()),
-        ("another source", |world| world.agent("db3").source.as_mut().unwrap().server_uuid = Some(uuid("db2"))),
-        ("applier stopped", |world| world.agent("db3").source.as_mut().unwrap().sql_running = false),
+        ("another source", |world| {
+            world.agent("db3").source.as_mut().unwrap().server_uuid = Some(uuid("db2"))
+        }),
+        ("applier stopped", |world| {
+            world.agent("db3").source.as_mut().unwrap().sql_running = false
+        }),
         ("an IPv6 address", |world| {
             world.view.snapshot.agents.get_mut("db3").unwrap().record.address = "[fe80::3]:3306".into();
         }),
     ] {
-        assert_eq!(from(&ready().with(change).step()), Some(("db1".into(), 1, false)), "{name}");
+        assert_eq!(
+            from(&ready().with(change).step()),
+            Some(("db1".into(), 1, false)),
+            "{name}"
+        );
     }
 }
 
@@ -342,14 +430,26 @@ fn named_donor_is_the_only_donor() {
 #[test]
 fn clone_does_not_start_while_it_is_unsafe() {
     for (name, change) in [
-        ("no primary", (|world| world.view.snapshot.master = Node::Absent) as fn(&mut World)),
+        (
+            "no primary",
+            (|world| world.view.snapshot.master = Node::Absent) as fn(&mut World),
+        ),
         ("no server is writable", |world| world.topology().primary = None),
         ("a switchover", |world| {
-            world.topology().handover =
-                Some(Handover { operation: "s".into(), to: "db3".into(), final_set: gtids(9), hold_ms: 1000 });
+            world.topology().handover = Some(Handover {
+                operation: "s".into(),
+                to: "db3".into(),
+                final_set: gtids(9),
+                hold_ms: 1000,
+            });
         }),
         ("writable", |world| world.facts().super_read_only = false),
-        ("does not answer", |world| world.view.server.health = Health::Failed { since: NOW, why: "x".into() }),
+        ("does not answer", |world| {
+            world.view.server.health = Health::Failed {
+                since: NOW,
+                why: "x".into(),
+            }
+        }),
         ("in the sync set, and no other replica acknowledges", |world| {
             world.topology().durability.sync = vec!["db2".into(), "db3".into()];
             world.agent("db3").acknowledging = false;
@@ -357,8 +457,19 @@ fn clone_does_not_start_while_it_is_unsafe() {
         ("votes", |world| *world = world.clone().lock(1, "db2", 9)),
     ] {
         let decision = ready().with(change).step();
-        let rejoining = [Rule::MonitorClone, Rule::StartClone, Rule::Rejoin, Rule::AwaitRejoin, Rule::StartAfterClone];
-        assert!(!rejoining.contains(&decision.rule), "{name}: {:?} {}", decision.rule, decision.outcome.detail);
+        let rejoining = [
+            Rule::MonitorClone,
+            Rule::StartClone,
+            Rule::Rejoin,
+            Rule::AwaitRejoin,
+            Rule::StartAfterClone,
+        ];
+        assert!(
+            !rejoining.contains(&decision.rule),
+            "{name}: {:?} {}",
+            decision.rule,
+            decision.outcome.detail
+        );
         assert_eq!(from(&decision), None, "{name}");
     }
     let mut holder = primary().with(|world| world.view.server.rejoin = Some(request(true)));
@@ -371,7 +482,11 @@ fn clone_target_stops_acknowledging_unless_it_is_needed() {
     assert!(replica().step().may_acknowledge);
     assert!(!asked.clone().step().may_acknowledge);
     let missed = asked.with(|world| world.agent("db3").acknowledging = false).step();
-    assert!(missed.may_acknowledge, "no other replica acknowledges: {}", missed.outcome.detail);
+    assert!(
+        missed.may_acknowledge,
+        "no other replica acknowledges: {}",
+        missed.outcome.detail
+    );
     assert!(!cloning(CloneState::InProgress).step().may_acknowledge);
 }
 
@@ -379,12 +494,16 @@ fn clone_target_stops_acknowledging_unless_it_is_needed() {
 #[test]
 fn recorded_member_outside_the_sync_set_may_be_cloned() {
     let recorded = |change: fn(&mut World)| {
-        let mut world = ready().with(|world| world.topology().durability.sync.push("db2".into())).with(change);
+        let mut world = ready()
+            .with(|world| world.topology().durability.sync.push("db2".into()))
+            .with(change);
         from(&world.step()).is_some()
     };
     assert!(!recorded(|_| {}));
     assert!(recorded(|world| world.topology().durability.degraded = true));
-    assert!(recorded(|world| world.topology().durability.mode = DurabilityMode::Async));
+    assert!(recorded(
+        |world| world.topology().durability.mode = DurabilityMode::Async
+    ));
     assert!(!recorded(|world| {
         let durability = &mut world.topology().durability;
         durability.sync.retain(|name| name != "db2");
@@ -402,11 +521,16 @@ fn server_being_cloned_does_not_vote() {
     };
     assert_eq!(vacant().step().rule, Rule::Vote);
     let decision = begun(vacant()).step();
-    assert!(decision.rule == Rule::MonitorClone && decision.outcome.actions.is_empty(), "{decision:?}");
+    assert!(
+        decision.rule == Rule::MonitorClone && decision.outcome.actions.is_empty(),
+        "{decision:?}"
+    );
     let withdrawn = begun(vacant().lock(1, "db2", 9)).step();
     assert_eq!(fixtures::world::names(&withdrawn), ["Withdraw"]);
     // It still votes if the requested clone has not started.
-    let asked = vacant().with(|world| world.view.server.rejoin = Some(request(true))).step();
+    let asked = vacant()
+        .with(|world| world.view.server.rejoin = Some(request(true)))
+        .step();
     assert_eq!(asked.rule, Rule::Vote);
 }
 
@@ -445,18 +569,40 @@ fn policy_clones_only_diverged_servers() {
         world.channel().io_error = "Got fatal error 1236: the source has purged required binary logs".into();
     });
     assert!(from(&purged.clone().step()).is_some());
-    assert_eq!(replica().with(|world| world.view.config.rejoin = Policy::Clone).step().rule, Rule::SteadyReplica);
+    assert_eq!(
+        replica()
+            .with(|world| world.view.config.rejoin = Policy::Clone)
+            .step()
+            .rule,
+        Rule::SteadyReplica
+    );
 }
 
 /// db2's errant transactions. The first `unacknowledged` were never acknowledged to a client.
 fn examined(whole: bool, unacknowledged: u64) -> Examined {
-    let unacknowledged = if unacknowledged == 0 { GtidSet::new() } else { gtids(unacknowledged) };
-    let verdict = Verdict { unacknowledged, why: "by hand".into() };
-    Examined { extra: gtids(2), verdict, copy: Some("/state/diverged/1".into()), whole, error: None, heartbeats: false }
+    let unacknowledged = if unacknowledged == 0 {
+        GtidSet::new()
+    } else {
+        gtids(unacknowledged)
+    };
+    let verdict = Verdict {
+        unacknowledged,
+        why: "by hand".into(),
+    };
+    Examined {
+        extra: gtids(2),
+        verdict,
+        copy: Some("/state/diverged/1".into()),
+        whole,
+        error: None,
+        heartbeats: false,
+    }
 }
 
 fn publish_divergence(world: &mut World) {
-    let record = agent_record(&world.view.config, &world.view.server, None, Default::default(), NOW).server.unwrap();
+    let record = agent_record(&world.view.config, &world.view.server, None, Default::default(), NOW)
+        .server
+        .unwrap();
     world.agent("db2").errant = record.errant;
     world.agent("db2").divergence = record.divergence;
 }
@@ -483,7 +629,10 @@ fn only_the_override_discards_unsaved_transactions() {
         if world.view.server.examined.is_none() {
             world.step_at(NOW - SECOND * 11, |_| {});
         }
-        assert!(names(&world.step()).contains(&"Incident".to_owned()), "the divergence must be reported");
+        assert!(
+            names(&world.step()).contains(&"Incident".to_owned()),
+            "the divergence must be reported"
+        );
         let decision = world.step();
         (passes_the_gate(&decision), decision.outcome.detail)
     };
@@ -498,12 +647,24 @@ fn only_the_override_discards_unsaved_transactions() {
         assert_eq!(begun, expected, "{known:?}: {detail}");
         assert!(begun || detail.contains("rejoin.policy cannot rebuild"), "{detail}");
         assert_eq!(rebuilds(known.clone(), true, |_| {}).0, expected);
-        assert!(rebuilds(known, true, |w| w.view.server.rejoin.as_mut().unwrap().allow_data_loss = true).0);
+        assert!(
+            rebuilds(known, true, |w| w
+                .view
+                .server
+                .rejoin
+                .as_mut()
+                .unwrap()
+                .allow_data_loss = true)
+            .0
+        );
     }
     let since =
         |world: &mut World| world.facts().executed = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap();
     let (begun, detail) = rebuilds(Some(examined(true, 0)), false, since);
-    assert!(!begun && detail.contains("not been checked"), "new errant transactions must be checked first: {detail}");
+    assert!(
+        !begun && detail.contains("not been checked"),
+        "new errant transactions must be checked first: {detail}"
+    );
 }
 
 /// Every kind of clone failure is retried. An earlier clone's status is never mistaken for this one's.
@@ -517,21 +678,45 @@ fn failed_clone_is_retried_a_limited_number_of_times() {
     let next = Some(("db1".to_owned(), 2, true));
     assert_eq!(step(cloning(CloneState::Failed)), next);
     let killed = |world: &mut World| world.view.server.cloning.as_mut().unwrap().incarnation = "db2/2".into();
-    assert_eq!(step(cloning(CloneState::InProgress).with(killed)), next, "mysqld was killed during the clone");
+    assert_eq!(
+        step(cloning(CloneState::InProgress).with(killed)),
+        next,
+        "mysqld was killed during the clone"
+    );
     let ended = |world: &mut World| world.view.server.cloning.as_mut().unwrap().status.running = false;
     assert_eq!(step(cloning(CloneState::InProgress).with(ended)), next);
     let earlier_clone =
         |world: &mut World| world.view.server.cloning.as_mut().unwrap().status.began = Some("before".into());
     let before = step(cloning(CloneState::Completed).with(earlier_clone));
-    assert_eq!(before, Some(("db1".to_owned(), 2, false)), "the status of an earlier clone must be ignored");
+    assert_eq!(
+        before,
+        Some(("db1".to_owned(), 2, false)),
+        "the status of an earlier clone must be ignored"
+    );
     // CLONE drops tables first and GTIDs last. The remains must not be mistaken for a restored backup.
-    let half = |world: &mut World| world.view.server.clone_record = Some(CloneRecord { dropped: true, ..copy(2) });
-    assert_eq!(step(cloning(CloneState::Failed).with(half)), Some(("db1".to_owned(), 3, true)));
+    let half = |world: &mut World| {
+        world.view.server.clone_record = Some(CloneRecord {
+            dropped: true,
+            ..copy(2)
+        })
+    };
+    assert_eq!(
+        step(cloning(CloneState::Failed).with(half)),
+        Some(("db1".to_owned(), 3, true))
+    );
     let last = cloning(CloneState::Failed).with(|world| world.view.server.clone_record = Some(copy(ATTEMPTS)));
     assert_eq!(step(last.clone()), None);
-    let requested_again = last
-        .with(|world| world.view.server.rejoin = Some(RejoinRequest { operation: "later".into(), ..request(true) }));
-    assert_eq!(step(requested_again), Some(("db1".to_owned(), 1, true)), "a new manual request resets the attempts");
+    let requested_again = last.with(|world| {
+        world.view.server.rejoin = Some(RejoinRequest {
+            operation: "later".into(),
+            ..request(true)
+        })
+    });
+    assert_eq!(
+        step(requested_again),
+        Some(("db1".to_owned(), 1, true)),
+        "a new manual request resets the attempts"
+    );
     // Occasional retries continue after the limit, because the cause may be gone.
     let after = |copy: CloneRecord, seconds: u32| {
         let mut world = cloning(CloneState::Failed);
@@ -543,13 +728,23 @@ fn failed_clone_is_retried_a_limited_number_of_times() {
     assert_eq!(after(copy(ATTEMPTS), 599), None);
     assert_eq!(after(copy(ATTEMPTS), 600), Some(("db1".to_owned(), ATTEMPTS + 1, true)));
     assert_eq!(after(copy(ATTEMPTS + 1), 599), None);
-    assert_eq!(after(CloneRecord::unknown(), 600), None, "an unreadable clone record may hide valid data");
+    assert_eq!(
+        after(CloneRecord::unknown(), 600),
+        None,
+        "an unreadable clone record may hide valid data"
+    );
 }
 
 /// Returns the progress that the `rejoin` subcommand sees.
 fn progress(world: &mut World) -> RejoinProgress {
     let decision = world.step();
-    let record = agent_record(&world.view.config, &world.view.server, Some(&decision), Wall::default(), world.now);
+    let record = agent_record(
+        &world.view.config,
+        &world.view.server,
+        Some(&decision),
+        Wall::default(),
+        world.now,
+    );
     record.rejoin.expect("a clone was started").progress
 }
 
@@ -560,17 +755,28 @@ fn abandoned_clone_is_no_longer_in_progress() {
     let killed = |world: &mut World| world.view.server.cloning.as_mut().unwrap().incarnation = "db2/2".into();
     for state in [CloneState::Failed, CloneState::InProgress] {
         let mut world = cloning(state).with(last).with(killed);
-        assert_eq!(progress(&mut world), RejoinProgress::Copying, "mysqld may be exiting after a complete clone");
+        assert_eq!(
+            progress(&mut world),
+            RejoinProgress::Copying,
+            "mysqld may be exiting after a complete clone"
+        );
         assert_eq!(progress(&mut retry_due(world)), RejoinProgress::Failed, "{state:?}");
     }
-    assert_eq!(progress(&mut retry_due(cloning(CloneState::Failed))), RejoinProgress::Copying, "the clone is retried");
+    assert_eq!(
+        progress(&mut retry_due(cloning(CloneState::Failed))),
+        RejoinProgress::Copying,
+        "the clone is retried"
+    );
 }
 
 /// db2's clone failed after dropping the data, and an operator has restored a backup.
 fn restored() -> World {
     cloning(CloneState::None).with(|world| {
         // The old UUID was dropped with the data.
-        world.view.server.clone_record = Some(CloneRecord { server_uuid: Some(uuid("db9")), ..copy(1) });
+        world.view.server.clone_record = Some(CloneRecord {
+            server_uuid: Some(uuid("db9")),
+            ..copy(1)
+        });
         let clone_progress = world.view.server.cloning.as_mut().unwrap();
         (clone_progress.incarnation, clone_progress.status) = ("db2/2".into(), CloneStatus::default());
         world.facts().incarnation = "db2/2".into();
@@ -581,21 +787,46 @@ fn restored() -> World {
 fn restored_backup_is_not_discarded_automatically() {
     let mut left = retry_due(restored());
     let decision = left.step();
-    assert_eq!((from(&decision), decision.outcome.reason), (None, Reason::WaitingForRejoin));
-    assert!(decision.outcome.detail.contains("--data-complete"), "{}", decision.outcome.detail);
-    assert_eq!(progress(&mut left), RejoinProgress::Failed, "the subcommand would otherwise be refused");
+    assert_eq!(
+        (from(&decision), decision.outcome.reason),
+        (None, Reason::WaitingForRejoin)
+    );
+    assert!(
+        decision.outcome.detail.contains("--data-complete"),
+        "{}",
+        decision.outcome.detail
+    );
+    assert_eq!(
+        progress(&mut left),
+        RejoinProgress::Failed,
+        "the subcommand would otherwise be refused"
+    );
     let asked = |request: RejoinRequest| left.clone().with(|world| world.view.server.rejoin = Some(request));
-    let again = asked(RejoinRequest { operation: "later".into(), ..request(true) }).step();
+    let again = asked(RejoinRequest {
+        operation: "later".into(),
+        ..request(true)
+    })
+    .step();
     assert_eq!(from(&again), Some(("db1".into(), 1, false)));
-    let mut whole = asked(RejoinRequest { operation: "whole".into(), data_complete: true, ..request(false) });
+    let mut whole = asked(RejoinRequest {
+        operation: "whole".into(),
+        data_complete: true,
+        ..request(false)
+    });
     let ends = |decision: &Decision| {
         let mut actions = decision.outcome.actions.iter();
         actions.any(|action| matches!(action, Action::Rejoined(ended) if ended.operation == "op" && !ended.done))
     };
-    assert!(ends(&whole.step()), "the clone record is removed and the request remains");
+    assert!(
+        ends(&whole.step()),
+        "the clone record is removed and the request remains"
+    );
     whole.facts().executed = GtidSet::new();
     let empty = whole.step();
-    assert!(!ends(&empty) && from(&empty).is_some(), "the cloned data is incomplete: {empty:?}");
+    assert!(
+        !ends(&empty) && from(&empty).is_some(),
+        "the cloned data is incomplete: {empty:?}"
+    );
 }
 
 /// The agent recorded that CLONE started, but the server's clone status was lost with its data.
@@ -604,12 +835,22 @@ fn clone_unknown_to_a_restarted_mysqld_is_not_awaited() {
     let mut world = ready();
     assert!(from(&world.step()).is_some());
     world.succeeded(MysqlKind::Clone, NOW);
-    world.view.server.clone_record = Some(CloneRecord { before: None, ..copy(1) });
+    world.view.server.clone_record = Some(CloneRecord {
+        before: None,
+        ..copy(1)
+    });
     let silent = |incarnation: &str| {
-        Some(CloneProgress { incarnation: incarnation.into(), status: CloneStatus::default(), grew: NOW })
+        Some(CloneProgress {
+            incarnation: incarnation.into(),
+            status: CloneStatus::default(),
+            grew: NOW,
+        })
     };
     world.view.server.cloning = silent("db2/1");
-    assert!(!world.step().outcome.detail.contains("failed (attempt"), "the clone status predates this attempt");
+    assert!(
+        !world.step().outcome.detail.contains("failed (attempt"),
+        "the clone status predates this attempt"
+    );
     world.view.server.cloning = silent("db2/2");
     assert!(world.step().outcome.detail.contains("failed (attempt"));
 }
@@ -623,7 +864,10 @@ fn starting_clone_is_not_interrupted() {
     world.now = NOW + SECOND * 10;
     world.facts().super_read_only = false;
     let decision = world.step();
-    assert!(decision.rule == Rule::MonitorClone && decision.outcome.actions.is_empty(), "{decision:?}");
+    assert!(
+        decision.rule == Rule::MonitorClone && decision.outcome.actions.is_empty(),
+        "{decision:?}"
+    );
     let joining = world.clone().with(|world| {
         world.view.config.managed = false;
         world.topology().members.remove("db2");
@@ -636,13 +880,21 @@ fn starting_clone_is_not_interrupted() {
     // The action failed and left the data intact.
     let why = "access denied".to_owned();
     world.failed(MysqlKind::Clone, why, world.now, true);
-    assert_eq!(world.step().rule, Rule::WritableWithoutLease, "the server is writable after the clone returned");
+    assert_eq!(
+        world.step().rule,
+        Rule::WritableWithoutLease,
+        "the server is writable after the clone returned"
+    );
     world.facts().super_read_only = true;
     let mut earlier = progress_in(CloneState::None);
     earlier.status.began = Some("before".into());
     world.view.server.cloning = Some(earlier);
     let decision = world.step();
-    assert!(decision.outcome.detail.contains("access denied"), "{}", decision.outcome.detail);
+    assert!(
+        decision.outcome.detail.contains("access denied"),
+        "{}",
+        decision.outcome.detail
+    );
 }
 
 /// The agent restarted while CLONE was dropping tables, which needs `super_read_only` off.
@@ -671,7 +923,11 @@ fn clone_reports_its_stage() {
         world.view.server.cloning.as_mut().unwrap().status.stage = stage.into();
         world.step().outcome.detail
     };
-    assert!(says("file copy").contains("db3 (file copy, 0 MB"), "{}", says("file copy"));
+    assert!(
+        says("file copy").contains("db3 (file copy, 0 MB"),
+        "{}",
+        says("file copy")
+    );
     assert!(says("").contains("db3 (0 MB"), "{}", says(""));
 }
 
@@ -679,7 +935,10 @@ fn clone_reports_its_stage() {
 fn clone_waits_for_mysqld_to_restart() {
     let ended = cloning(CloneState::InProgress).with(|world| {
         world.view.server.process = Process::Exited { at: NOW };
-        world.view.server.health = Health::Failed { since: NOW, why: "mysqld has exited".into() };
+        world.view.server.health = Health::Failed {
+            since: NOW,
+            why: "mysqld has exited".into(),
+        };
     });
     let decision = ended.clone().step();
     assert!(
@@ -719,7 +978,11 @@ fn manual_policy_holds_only_returning_servers() {
         }),
         Rule::ChangeSource
     );
-    assert_eq!(moved(|world| world.facts().channel = None), Rule::AwaitRejoin, "an old primary");
+    assert_eq!(
+        moved(|world| world.facts().channel = None),
+        Rule::AwaitRejoin,
+        "an old primary"
+    );
 }
 
 /// Only errant heartbeats are committed on the primary. In all other cases the server stays diverged.
@@ -753,7 +1016,11 @@ fn errant_heartbeats_are_reconciled_when_safe() {
         world.view.server.errant = set.clone();
         world.view.server.examined.as_mut().unwrap().extra = set;
     };
-    assert_eq!(rule(&|world| of(world, format!("{}:1-101", uuid("db2")))), Rule::Diverged, "too many heartbeats");
+    assert_eq!(
+        rule(&|world| of(world, format!("{}:1-101", uuid("db2")))),
+        Rule::Diverged,
+        "too many heartbeats"
+    );
     assert_eq!(
         rule(&|world| of(world, format!("{}:20", uuid("db1")))),
         Rule::Diverged,
@@ -793,5 +1060,9 @@ fn failed_heartbeat_reconciliation_is_retried() {
     // Retry soon: with two servers, the primary's commits are waiting for this one.
     world.now = NOW + SECOND;
     world.view.server.facts.as_mut().unwrap().1 = world.now;
-    assert_eq!(names(&world.step()), ["ReconcileHeartbeats"], "one incident for each set");
+    assert_eq!(
+        names(&world.step()),
+        ["ReconcileHeartbeats"],
+        "one incident for each set"
+    );
 }

@@ -30,7 +30,13 @@ fn applier_error(world: &mut World, code: u32) {
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
-    case(Rule::RepairReplication, "replication_broken", "", "stopped manually a moment ago", ran().with(manual));
+    case(
+        Rule::RepairReplication,
+        "replication_broken",
+        "",
+        "stopped manually a moment ago",
+        ran().with(manual),
+    );
     case(
         Rule::RepairReplication,
         "replication_broken",
@@ -85,13 +91,21 @@ pub(crate) fn scenarios(case: Add<'_>) {
         w.succeeded(MysqlKind::StopIo, NOW + Duration::from_secs(1));
         later(w, Duration::from_secs(2));
     };
-    case(Rule::ChangeSource, "repointing", "Replicate", "its IO thread was stopped by us", ran().with(io_stopped));
+    case(
+        Rule::ChangeSource,
+        "repointing",
+        "Replicate",
+        "its IO thread was stopped by us",
+        ran().with(io_stopped),
+    );
     case(
         Rule::ChangeSource,
         "repointing",
         "Replicate",
         "the same, and its applier has got over an error",
-        ran().with(io_stopped).with(|w| w.channel().sql_error = "an error".into()),
+        ran()
+            .with(io_stopped)
+            .with(|w| w.channel().sql_error = "an error".into()),
     );
     // An operator made the primary read-only and promotes another server.
     let promoted = |w: &mut World| {
@@ -114,7 +128,9 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "read_only_by_hand",
         "Release",
         "the same, and proven",
-        primary().with(promoted).with(|w| w.restore_fence(Reason::ManualReadOnly)),
+        primary()
+            .with(promoted)
+            .with(|w| w.restore_fence(Reason::ManualReadOnly)),
     );
 }
 
@@ -129,7 +145,10 @@ fn applier_stays_stopped_under_a_backup_unless_commits_need_the_replica() {
     };
     assert!(!restarts(|_| {}));
     assert!(!restarts(manual));
-    assert!(!restarts(|w| drop(w.view.snapshot.agents.remove("db3"))), "it still acknowledges");
+    assert!(
+        !restarts(|w| drop(w.view.snapshot.agents.remove("db3"))),
+        "it still acknowledges"
+    );
     assert!(restarts(|w| {
         manual(w);
         w.view.snapshot.agents.remove("db3");
@@ -187,7 +206,10 @@ fn attempts_back_off_are_recorded_and_give_up() {
     world.step();
     let (tries, incident_detail) = an_hour(&mut world);
     assert_eq!(tries[..5], [2, 6, 14, 30, 62]);
-    assert!(tries[5] == 126 && tries[6] - tries[5] == 600, "retries must back off: {tries:?}");
+    assert!(
+        tries[5] == 126 && tries[6] - tries[5] == 600,
+        "retries must back off: {tries:?}"
+    );
     assert_eq!(incident_detail.len(), 1 + TRIES as usize, "{incident_detail:?}");
     assert!(
         incident_detail[0].contains("an error")
@@ -196,7 +218,10 @@ fn attempts_back_off_are_recorded_and_give_up() {
         "{incident_detail:?}"
     );
     let detail = world.step().outcome.detail;
-    assert!(detail.contains("repairs failed") && detail.contains("START REPLICA"), "{detail}");
+    assert!(
+        detail.contains("repairs failed") && detail.contains("START REPLICA"),
+        "{detail}"
+    );
     // A healthy minute resets the backoff.
     world.channel().sql_running = true;
     world.channel().sql_error.clear();
@@ -224,7 +249,10 @@ fn cleanly_stopped_thread_gets_a_grace_period() {
     };
     assert_eq!(first(half_way), Duration::from_secs(2));
     assert_eq!(first(|w| w.channel().io = IoThread::No), Duration::from_secs(2));
-    assert_eq!(first(|w| w.channel().source = "db9:3306".into()), Duration::from_secs(2));
+    assert_eq!(
+        first(|w| w.channel().source = "db9:3306".into()),
+        Duration::from_secs(2)
+    );
     // A brief earlier stop, as during a source change, must not shorten the wait.
     let once_before = |w: &mut World| {
         w.channel().sql_running = false;

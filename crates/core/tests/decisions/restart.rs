@@ -22,8 +22,14 @@ fn down(world: World, terminator: Terminator) -> World {
         w.view.config.service_unit = Some("mysql.service".into());
         let server = &mut w.view.server;
         server.process = Process::Exited { at: NOW };
-        server.health = Health::Failed { since: NOW, why: "mysqld has exited".into() };
-        server.termination = Some(Termination { terminator, incarnation: "db2/1".into() });
+        server.health = Health::Failed {
+            since: NOW,
+            why: "mysqld has exited".into(),
+        };
+        server.termination = Some(Termination {
+            terminator,
+            incarnation: "db2/1".into(),
+        });
         set_unit(w, Unit::Failed);
     })
 }
@@ -65,7 +71,13 @@ fn with_restart_grace(mut world: World, timeout: Duration) -> World {
 
 pub(crate) fn scenarios(case: Add<'_>) {
     let fenced = || down(replica(), Terminator::Fence);
-    case(Rule::StartAsReplica, "unhealthy", "", "ended by a fence: the service manager has its turn", fenced());
+    case(
+        Rule::StartAsReplica,
+        "unhealthy",
+        "",
+        "ended by a fence: the service manager has its turn",
+        fenced(),
+    );
     case(
         Rule::StartAsReplica,
         "unhealthy",
@@ -88,7 +100,13 @@ pub(crate) fn scenarios(case: Add<'_>) {
         with_restart_grace(down(vacant(), Terminator::Fence), DELAY_WITHOUT_PRIMARY),
     );
     let copied = || down(replica().with(cloning), Terminator::Clone).with(|w| set_unit(w, Unit::Inactive));
-    case(Rule::StartAfterClone, "rebuilding", "", "clone complete: waits for the service manager", copied());
+    case(
+        Rule::StartAfterClone,
+        "rebuilding",
+        "",
+        "clone complete: waits for the service manager",
+        copied(),
+    );
     case(
         Rule::StartAfterClone,
         "rebuilding",
@@ -135,7 +153,10 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "unhealthy",
         "",
         "another mysqld is there",
-        with_restart_grace(fenced().with(|w| w.view.server.process = Process::Started), START_MYSQLD.delay),
+        with_restart_grace(
+            fenced().with(|w| w.view.server.process = Process::Started),
+            START_MYSQLD.delay,
+        ),
     );
 }
 
@@ -145,8 +166,10 @@ fn a_primary_that_keeps_its_role_is_started() {
     let manual = |terminator: Option<Terminator>| {
         let mut world = down(primary(), Terminator::Fence).with(|w| {
             w.view.config.mode = Mode::Manual;
-            w.view.server.termination =
-                terminator.map(|terminator| Termination { terminator, incarnation: "db1/1".into() });
+            w.view.server.termination = terminator.map(|terminator| Termination {
+                terminator,
+                incarnation: "db1/1".into(),
+            });
         });
         assert_eq!(
             fixtures::world::names(&world.step()),
@@ -157,11 +180,17 @@ fn a_primary_that_keeps_its_role_is_started() {
         let mut world = with_restart_grace(world, START_MYSQLD.delay);
         world.local_lease().until = world.now + Duration::from_secs(3);
         let decision = world.step();
-        assert_eq!((decision.rule, decision.outcome.role), (Rule::PrimaryExited, Role::Primary));
+        assert_eq!(
+            (decision.rule, decision.outcome.role),
+            (Rule::PrimaryExited, Role::Primary)
+        );
         (starts(&decision), decision.outcome.detail)
     };
     let (started, detail) = manual(Some(Terminator::Fence));
-    assert!(started && detail.contains("manual") && detail.contains("starting mysql.service"), "{detail}");
+    assert!(
+        started && detail.contains("manual") && detail.contains("starting mysql.service"),
+        "{detail}"
+    );
     assert!(!manual(None).0, "mysqld was stopped manually or crashed");
 }
 
@@ -169,10 +198,24 @@ fn a_primary_that_keeps_its_role_is_started() {
 fn clone_hint_says_whether_the_agent_may_start_mysqld() {
     let exited = || down(replica().with(cloning), Terminator::Clone).with(|w| w.view.server.termination = None);
     let detail = exited().step().outcome.detail;
-    assert!(detail.ends_with("start mysqld on db2 only if it stays down"), "{detail}");
-    let detail = exited().with(|w| drop(w.topology().members.remove("db2"))).step().outcome.detail;
-    assert!(detail.ends_with("start mysqld on db2 only if it stays down"), "{detail}");
-    let detail = exited().with(|w| w.view.config.service_unit = None).step().outcome.detail;
+    assert!(
+        detail.ends_with("start mysqld on db2 only if it stays down"),
+        "{detail}"
+    );
+    let detail = exited()
+        .with(|w| drop(w.topology().members.remove("db2")))
+        .step()
+        .outcome
+        .detail;
+    assert!(
+        detail.ends_with("start mysqld on db2 only if it stays down"),
+        "{detail}"
+    );
+    let detail = exited()
+        .with(|w| w.view.config.service_unit = None)
+        .step()
+        .outcome
+        .detail;
     assert!(detail.ends_with("the agent will not start it"), "{detail}");
 }
 
@@ -182,15 +225,21 @@ fn each_role_reports_who_starts_mysqld() {
     let detail_of = |world: World, unit: Option<&str>, terminator: Option<Terminator>| {
         let mut world = down(world, Terminator::Fence).with(|w| {
             w.view.config.service_unit = unit.map(str::to_owned);
-            w.view.server.termination =
-                terminator.map(|terminator| Termination { terminator, incarnation: "db2/1".into() });
+            w.view.server.termination = terminator.map(|terminator| Termination {
+                terminator,
+                incarnation: "db2/1".into(),
+            });
         });
         world.step().outcome.detail
     };
     let systemd = "run 'systemctl start mysql.service' unless systemd restarts it";
     let you = "start mysqld unless its service manager does";
     for (unit, terminator, text) in [
-        (Some("mysql.service"), None, format!("mysqld is not running; hint: {systemd}")),
+        (
+            Some("mysql.service"),
+            None,
+            format!("mysqld is not running; hint: {systemd}"),
+        ),
         (None, None, format!("mysqld is not running; hint: {you}")),
         (
             None,
@@ -203,7 +252,10 @@ fn each_role_reports_who_starts_mysqld() {
         let detail = detail_of(primary().with(|w| w.view.config.mode = Mode::Manual), unit, terminator);
         let (problem, hint) = text.split_once("; hint: ").unwrap();
         let (problems, hints) = detail.split_once("; hint: ").unwrap();
-        assert!(problems.starts_with(problem) && problems.contains("failover.mode is manual"), "{detail}");
+        assert!(
+            problems.starts_with(problem) && problems.contains("failover.mode is manual"),
+            "{detail}"
+        );
         assert!(hints.starts_with(hint), "{detail}");
     }
 }
@@ -238,17 +290,31 @@ fn attempts_back_off_are_recorded_and_give_up() {
         incidents.extend(incident_detail(&decision));
     }
     assert_eq!(tries[..5], [5, 15, 35, 75, 155]);
-    assert!(tries[5] == 315 && tries[6] - tries[5] == 600, "retries must back off: {tries:?}");
+    assert!(
+        tries[5] == 315 && tries[6] - tries[5] == 600,
+        "retries must back off: {tries:?}"
+    );
     assert_eq!(incidents.len(), 1 + TRIES as usize, "{incidents:?}");
-    assert!(incidents[0].contains("attempt 1 of 5") && incidents[1].contains("it failed"), "{incidents:?}");
+    assert!(
+        incidents[0].contains("attempt 1 of 5") && incidents[1].contains("it failed"),
+        "{incidents:?}"
+    );
     let detail = world.step().outcome.detail;
-    assert!(detail.contains("repeated starts") && detail.contains("journalctl -u mysql.service"), "{detail}");
+    assert!(
+        detail.contains("repeated starts") && detail.contains("journalctl -u mysql.service"),
+        "{detail}"
+    );
     // The backoff resets only after mysqld has run for a minute.
     world.view.server.process = Process::Alive;
     world.view.server.health = Health::Healthy;
     world.step();
-    let has_given_up =
-        |world: &World| down(world.clone(), Terminator::Fence).step().outcome.detail.contains("repeated starts");
+    let has_given_up = |world: &World| {
+        down(world.clone(), Terminator::Fence)
+            .step()
+            .outcome
+            .detail
+            .contains("repeated starts")
+    };
     assert!(has_given_up(&world));
     later(&mut world, Duration::from_secs(61));
     world.step();
@@ -303,7 +369,10 @@ fn pending_start_is_awaited_and_rechecked() {
             decision.outcome.detail
         );
     }
-    world.view.server.start = Start::Answered { at: world.now + Duration::from_secs(1), answer: Ok(()) };
+    world.view.server.start = Start::Answered {
+        at: world.now + Duration::from_secs(1),
+        answer: Ok(()),
+    };
     assert!(!starts(&world.step()), "the observation predates the start");
     later(&mut world, Duration::from_secs(2));
     assert!(starts(&world.step()), "mysqld has failed again");

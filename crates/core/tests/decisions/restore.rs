@@ -15,7 +15,13 @@ use super::non_sync::leave;
 use super::scenarios::Add;
 
 fn record(world: &mut World, name: &str, phase: RestorePhase, age: Duration) {
-    let entry = Maintenance { restore: Some(Restore { phase, ..Restore::default() }), ..Maintenance::default() };
+    let entry = Maintenance {
+        restore: Some(Restore {
+            phase,
+            ..Restore::default()
+        }),
+        ..Maintenance::default()
+    };
     world.view.snapshot.maintenance = Node::Present(seen([(name.to_owned(), entry)].into(), 0, age));
 }
 
@@ -31,13 +37,27 @@ fn stop_writes(world: &mut World, age: Duration) {
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
-    case(Rule::Restoring, "restoring", "", "administrators may write during the load", replica().with(load));
-    case(Rule::Restoring, "restoring", "", "a restore without a record does not vote", {
-        vacant().with(|w| w.view.server.has_restore_file = true)
-    });
-    case(Rule::WritableWithoutLease, "writable_without_lease", "Fence", "clients may not write during the load", {
-        replica().with(load).with(|w| w.facts().read_only = false)
-    });
+    case(
+        Rule::Restoring,
+        "restoring",
+        "",
+        "administrators may write during the load",
+        replica().with(load),
+    );
+    case(
+        Rule::Restoring,
+        "restoring",
+        "",
+        "a restore without a record does not vote",
+        { vacant().with(|w| w.view.server.has_restore_file = true) },
+    );
+    case(
+        Rule::WritableWithoutLease,
+        "writable_without_lease",
+        "Fence",
+        "clients may not write during the load",
+        { replica().with(load).with(|w| w.facts().read_only = false) },
+    );
 
     let asked = || primary().with(|w| stop_writes(w, Duration::ZERO));
     case(
@@ -47,13 +67,19 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "a restore stops the writes without force",
         asked(),
     );
-    case(Rule::StopWritesForRestore, "restoring", "Release", "and then gets the lease released", {
-        asked().with(|w| {
-            w.facts().read_only = true;
-            w.facts().super_read_only = true;
-            w.restore_fence(Reason::Switchover);
-        })
-    });
+    case(
+        Rule::StopWritesForRestore,
+        "restoring",
+        "Release",
+        "and then gets the lease released",
+        {
+            asked().with(|w| {
+                w.facts().read_only = true;
+                w.facts().super_read_only = true;
+                w.restore_fence(Reason::Switchover);
+            })
+        },
+    );
     case(
         Rule::AwaitRestore,
         "restoring",
@@ -65,7 +91,10 @@ pub(crate) fn scenarios(case: Add<'_>) {
 
 #[test]
 fn an_abandoned_request_stops_the_writes_once_and_briefly() {
-    assert_eq!(vacant().with(|w| stop_writes(w, WRITE_STOP_LIMIT)).step().rule, vacant().step().rule);
+    assert_eq!(
+        vacant().with(|w| stop_writes(w, WRITE_STOP_LIMIT)).step().rule,
+        vacant().step().rule
+    );
 
     let mut next = primary();
     let epoch = next.topology().epoch - 1;
@@ -78,7 +107,12 @@ fn a_member_of_the_sync_set_is_never_erased() {
     let is_allowed =
         |world: World| restore::record(&world.view.snapshot, "db2", &uuid("db2"), Restore::default()).is_ok();
     assert!(!is_allowed(replica()));
-    assert!(!is_allowed(replica().with(|w| record(w, "db2", RestorePhase::Loading, Duration::ZERO))));
+    assert!(!is_allowed(replica().with(|w| record(
+        w,
+        "db2",
+        RestorePhase::Loading,
+        Duration::ZERO
+    ))));
     assert!(is_allowed(replica().with(load)));
 }
 
@@ -98,7 +132,12 @@ fn after_a_restore_no_other_member_counts() {
     let mut world = vacant();
     let epoch = world.topology().epoch;
     let stopped = restore::writes_stopped(&world.view.snapshot, epoch).unwrap();
-    let executed = world.view.snapshot.agents["db2"].record.server.as_ref().unwrap().received();
+    let executed = world.view.snapshot.agents["db2"]
+        .record
+        .server
+        .as_ref()
+        .unwrap()
+        .received();
     let server = restore::check_promotable(&world.view.config, &world.view.snapshot, &executed).unwrap();
 
     let ops = restore::replace_data(
@@ -109,7 +148,12 @@ fn after_a_restore_no_other_member_counts() {
         [uuid("db1")].into(),
         Default::default(),
     );
-    let [Op::Set(Path::Lease, Record::Lease(lease), _), _, Op::Set(_, Record::Topology(next), _)] = &ops[..] else {
+    let [
+        Op::Set(Path::Lease, Record::Lease(lease), _),
+        _,
+        Op::Set(_, Record::Topology(next), _),
+    ] = &ops[..]
+    else {
         panic!("{ops:?}")
     };
     assert!(lease.watermark.is_empty());

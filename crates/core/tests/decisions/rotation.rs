@@ -5,14 +5,21 @@ use mysql_ha_core::model::action::MysqlAction;
 use mysql_ha_core::model::records::{Rotation, Stage};
 
 fn at(stage: Stage) -> Option<Rotation> {
-    Some(Rotation { id: "1".to_owned(), stage })
+    Some(Rotation {
+        id: "1".to_owned(),
+        stage,
+    })
 }
 
 #[test]
 fn a_replica_reconnects_only_while_it_switches() {
     for stage in [Stage::Prepared, Stage::Switching, Stage::Reconnected, Stage::Finished] {
         let decision = replica().with(|world| world.view.server.rotation = at(stage)).step();
-        assert_eq!(names(&decision).contains(&"Replicate".to_owned()), stage == Stage::Switching, "{stage:?}");
+        assert_eq!(
+            names(&decision).contains(&"Replicate".to_owned()),
+            stage == Stage::Switching,
+            "{stage:?}"
+        );
     }
 }
 

@@ -14,21 +14,30 @@ use mysql_ha_core::model::snapshot::Node;
 
 /// Returns the change of source that the next step asks for.
 fn change(world: &mut World) -> Option<MysqlAction> {
-    world.step().outcome.actions.into_iter().find_map(|action| match action {
-        Action::Mysql(action @ MysqlAction::Replicate { .. }) => Some(action),
-        _ => None,
-    })
+    world
+        .step()
+        .outcome
+        .actions
+        .into_iter()
+        .find_map(|action| match action {
+            Action::Mysql(action @ MysqlAction::Replicate { .. }) => Some(action),
+            _ => None,
+        })
 }
 
 #[test]
 fn only_a_voter_relies_on_the_floor_instead_of_asking_the_winner() {
-    let voter = vacant().lock(1, "db2", 9).with(|w| w.vote(1).topology_version = VERSION - 1);
+    let voter = vacant()
+        .lock(1, "db2", 9)
+        .with(|w| w.vote(1).topology_version = VERSION - 1);
     for (mut world, expected) in [(voter, gtids(9)), (vacant(), GtidSet::new())] {
         world.view.snapshot.master = Node::Present(seen(master("db3", 8), 3, T / 100));
         let lease = world.lease();
         (lease.name, lease.epoch, lease.released) = ("db3".into(), 8, false);
         (world.topology().epoch, world.topology().durability.floor) = (8, gtids(9));
-        let Some(MysqlAction::Replicate { known, .. }) = change(&mut world) else { panic!("no change of source") };
+        let Some(MysqlAction::Replicate { known, .. }) = change(&mut world) else {
+            panic!("no change of source")
+        };
         assert_eq!(known, expected);
     }
 }
@@ -79,7 +88,9 @@ fn no_replica_attaches_early_if_commits_need_it_or_time_is_short() {
 
 #[test]
 fn no_replica_attaches_early_if_a_hook_drains_the_clients() {
-    checked(switching()).with(|w| w.view.config.demotion_hooks = true).assert_step(&["RunHook"]);
+    checked(switching())
+        .with(|w| w.view.config.demotion_hooks = true)
+        .assert_step(&["RunHook"]);
 }
 
 #[test]
@@ -93,7 +104,11 @@ fn silent_target_holds_the_switchover_and_loses_its_replicas_for_good() {
 
 #[test]
 fn primary_recalls_early_replicas_if_its_commits_block_or_the_attempt_fails() {
-    let blocked = attaching().with(|w| w.view.server.health = Health::Blocked { by: "no acknowledgement".into() });
+    let blocked = attaching().with(|w| {
+        w.view.server.health = Health::Blocked {
+            by: "no acknowledgement".into(),
+        }
+    });
     let failed = attaching().with(|w| {
         w.wait(Duration::from_secs(1));
         led_away(w);
@@ -107,7 +122,11 @@ fn primary_recalls_early_replicas_if_its_commits_block_or_the_attempt_fails() {
 
 #[test]
 fn replica_attaches_early_only_while_the_request_holds_and_the_target_is_up() {
-    let asked = SwitchoverRequest { to: "db3".into(), attach: vec!["db2".into()], ..request(Progress::Requested) };
+    let asked = SwitchoverRequest {
+        to: "db3".into(),
+        attach: vec!["db2".into()],
+        ..request(Progress::Requested)
+    };
     let seeing = |request: SwitchoverRequest| {
         replica().with(|w| w.view.snapshot.switchover = Node::Present(seen(request, 0, Duration::ZERO)))
     };
@@ -118,20 +137,43 @@ fn replica_attaches_early_only_while_the_request_holds_and_the_target_is_up() {
     let attached = |w: &mut World| w.channel().source = address("db3");
     assert_eq!(change(&mut seeing(asked.clone()).with(attached)), None);
     for world in [
-        seeing(SwitchoverRequest { progress: Progress::Refused, ..asked.clone() }),
-        seeing(SwitchoverRequest { epoch: 6, ..asked.clone() }),
-        seeing(SwitchoverRequest { attach: Vec::new(), ..asked.clone() }),
+        seeing(SwitchoverRequest {
+            progress: Progress::Refused,
+            ..asked.clone()
+        }),
+        seeing(SwitchoverRequest {
+            epoch: 6,
+            ..asked.clone()
+        }),
+        seeing(SwitchoverRequest {
+            attach: Vec::new(),
+            ..asked.clone()
+        }),
         seeing(asked.clone()).with(|w| w.wait(Duration::from_secs(1))),
         seeing(asked.clone()).with(|w| w.agent("db3").healthy = false),
     ] {
         let action = change(&mut world.with(attached));
-        assert!(matches!(action, Some(MysqlAction::Replicate { via: None, acknowledge: true, .. })), "{action:?}");
+        assert!(
+            matches!(
+                action,
+                Some(MysqlAction::Replicate {
+                    via: None,
+                    acknowledge: true,
+                    ..
+                })
+            ),
+            "{action:?}"
+        );
     }
 }
 
 #[test]
 fn early_replica_stays_through_the_default_drain_while_the_target_answers() {
-    let asked = SwitchoverRequest { to: "db3".into(), attach: vec!["db2".into()], ..request(Progress::Requested) };
+    let asked = SwitchoverRequest {
+        to: "db3".into(),
+        attach: vec!["db2".into()],
+        ..request(Progress::Requested)
+    };
     let returns = |asked_ms, silent_ms| {
         let mut world = replica().with(|w| {
             w.view.snapshot.switchover = Node::Present(seen(asked.clone(), 0, Duration::from_millis(asked_ms)));
@@ -148,7 +190,11 @@ fn early_replica_stays_through_the_default_drain_while_the_target_answers() {
 
 #[test]
 fn replica_that_is_recalled_while_it_moves_returns_at_once() {
-    let asked = SwitchoverRequest { to: "db3".into(), attach: vec!["db2".into()], ..request(Progress::Requested) };
+    let asked = SwitchoverRequest {
+        to: "db3".into(),
+        attach: vec!["db2".into()],
+        ..request(Progress::Requested)
+    };
     let mut world = replica().with(|w| w.view.snapshot.switchover = Node::Present(seen(asked, 0, Duration::ZERO)));
     world.assert_step(&["Replicate"]);
     (world.view.server.actions.running, world.view.snapshot.switchover) = (Some(MysqlKind::Replicate), Node::Absent);

@@ -28,7 +28,10 @@ pub(crate) struct Scenario {
 }
 
 fn failed() -> Health {
-    Health::Failed { since: NOW - Duration::from_secs(1), why: "no answer".into() }
+    Health::Failed {
+        since: NOW - Duration::from_secs(1),
+        why: "no answer".into(),
+    }
 }
 
 fn exited(world: &mut World) {
@@ -39,13 +42,25 @@ fn exited(world: &mut World) {
 /// All scenarios, in the order of the table.
 pub(crate) fn all() -> Vec<Scenario> {
     // Without optimization, every world that a function builds has its own place on the stack.
-    std::thread::Builder::new().stack_size(16 << 20).spawn(build).unwrap().join().unwrap()
+    std::thread::Builder::new()
+        .stack_size(16 << 20)
+        .spawn(build)
+        .unwrap()
+        .join()
+        .unwrap()
 }
 
 fn build() -> Vec<Scenario> {
     let mut all = Vec::new();
-    let mut case =
-        |rule, reason, actions, name, world: World| all.push(Scenario { name, rule, reason, actions, world });
+    let mut case = |rule, reason, actions, name, world: World| {
+        all.push(Scenario {
+            name,
+            rule,
+            reason,
+            actions,
+            world,
+        })
+    };
     case(
         Rule::PrimaryLostData,
         "mysql_down",
@@ -56,10 +71,24 @@ fn build() -> Vec<Scenario> {
             (w.facts().executed, w.facts().incarnation, w.facts().super_read_only) = (gtids(5), "db1/2".into(), true);
         }),
     );
-    case(Rule::Detach, "diverged", "Members", "a replica's history is reset", replica().with(super::history::reset));
+    case(
+        Rule::Detach,
+        "diverged",
+        "Members",
+        "a replica's history is reset",
+        replica().with(super::history::reset),
+    );
     for name in ["db1", "db2"] {
-        let world = replica().with(|w| super::history::detach(w, name)).with(|w| w.channel().io = IoThread::No);
-        case(Rule::Detached, "replication_broken", "", "no repair across a reset", world);
+        let world = replica()
+            .with(|w| super::history::detach(w, name))
+            .with(|w| w.channel().io = IoThread::No);
+        case(
+            Rule::Detached,
+            "replication_broken",
+            "",
+            "no repair across a reset",
+            world,
+        );
     }
     before_roles(&mut case);
     adoption(&mut case);
@@ -147,9 +176,13 @@ fn before_roles(case: Add<'_>) {
         "its adoption stands in ZooKeeper, and the answer to it is still to come",
         adopted(NOW),
     );
-    case(Rule::WritableWithoutLease, "writable_without_lease", "Fence", "the same, and no answer comes", {
-        adopted(NOW - Duration::from_secs(60))
-    });
+    case(
+        Rule::WritableWithoutLease,
+        "writable_without_lease",
+        "Fence",
+        "the same, and no answer comes",
+        { adopted(NOW - Duration::from_secs(60)) },
+    );
     case(
         Rule::WritableWithoutLease,
         "lease_lost",
@@ -202,11 +235,19 @@ fn before_roles(case: Add<'_>) {
         "",
         "topology is no JSON",
         primary().with(|w| {
-            w.view.snapshot.topology = Node::Unreadable { why: "no JSON".into(), version: 4 };
+            w.view.snapshot.topology = Node::Unreadable {
+                why: "no JSON".into(),
+                version: 4,
+            };
         }),
     );
     let garbage = || "no JSON".to_owned();
-    let unknown_lease = |w: &mut World| w.view.snapshot.lease = Node::Unreadable { why: garbage(), version: 4 };
+    let unknown_lease = |w: &mut World| {
+        w.view.snapshot.lease = Node::Unreadable {
+            why: garbage(),
+            version: 4,
+        }
+    };
     case(
         Rule::UnreadableRecord,
         "unreadable_record",
@@ -214,17 +255,40 @@ fn before_roles(case: Add<'_>) {
         "an unknown lease has not expired",
         vacant().with(unknown_lease),
     );
-    case(Rule::SteadyReplica, "following", "", "its holder is about to rewrite it", replica().with(unknown_lease));
-    case(Rule::UnreadableRecord, "unreadable_record", "", "an unknown master is not absent", {
-        replica().with(|w| w.view.snapshot.master = Node::Unreadable { why: garbage(), version: 1 })
-    });
-    case(Rule::UnreadableRecord, "unreadable_record", "RecreateMaster", "our master was overwritten", {
-        primary().with(|w| {
-            if let Node::Present(master) = &mut w.view.snapshot.master {
-                master.version = 1;
-            }
-        })
-    });
+    case(
+        Rule::SteadyReplica,
+        "following",
+        "",
+        "its holder is about to rewrite it",
+        replica().with(unknown_lease),
+    );
+    case(
+        Rule::UnreadableRecord,
+        "unreadable_record",
+        "",
+        "an unknown master is not absent",
+        {
+            replica().with(|w| {
+                w.view.snapshot.master = Node::Unreadable {
+                    why: garbage(),
+                    version: 1,
+                }
+            })
+        },
+    );
+    case(
+        Rule::UnreadableRecord,
+        "unreadable_record",
+        "RecreateMaster",
+        "our master was overwritten",
+        {
+            primary().with(|w| {
+                if let Node::Present(master) = &mut w.view.snapshot.master {
+                    master.version = 1;
+                }
+            })
+        },
+    );
     let stray = |w: &mut World| w.view.snapshot.master = Node::Present(seen(master("db2", 7), 2, Duration::ZERO));
     case(
         Rule::StrayMaster,
@@ -257,9 +321,13 @@ fn before_roles(case: Add<'_>) {
         "its release is unanswered: the next renewal shows the outcome",
         unanswered(),
     );
-    case(Rule::StrayMaster, "stray_master", "DropStrayMaster", "the same, and no renewal has shown it", {
-        unanswered().with(|w| w.now = NOW + Duration::from_secs(4))
-    });
+    case(
+        Rule::StrayMaster,
+        "stray_master",
+        "DropStrayMaster",
+        "the same, and no renewal has shown it",
+        { unanswered().with(|w| w.now = NOW + Duration::from_secs(4)) },
+    );
 }
 
 fn adoption(case: Add<'_>) {
@@ -298,7 +366,13 @@ fn adoption(case: Add<'_>) {
             w.agent("db3").writable = true;
         }),
     );
-    case(Rule::Adopt, "adopted", "Adopt", "the writable server that the others replicate from", unadopted("db1"));
+    case(
+        Rule::Adopt,
+        "adopted",
+        "Adopt",
+        "the writable server that the others replicate from",
+        unadopted("db1"),
+    );
     case(
         Rule::Adopt,
         "nothing_follows",
@@ -325,10 +399,20 @@ fn adoption(case: Add<'_>) {
         "a connected replica's agent is not there yet",
         unadopted("db1").with(|w| {
             w.view.snapshot.agents.remove("db3");
-            w.view.snapshot.session = Session::Connected { since: NOW, granted: T, id: 1 };
+            w.view.snapshot.session = Session::Connected {
+                since: NOW,
+                granted: T,
+                id: 1,
+            };
         }),
     );
-    case(Rule::AwaitAdoption, "waiting_for_adoption", "", "a replica waits for the primary's agent", unadopted("db2"));
+    case(
+        Rule::AwaitAdoption,
+        "waiting_for_adoption",
+        "",
+        "a replica waits for the primary's agent",
+        unadopted("db2"),
+    );
     case(
         Rule::AwaitAdoption,
         "no_writable_server",
@@ -350,13 +434,31 @@ fn holder(case: Add<'_>) {
             w.view.snapshot.master = Node::Present(seen(master("db1", 7), 99, T));
         }),
     );
-    case(Rule::PrimaryExited, "mysql_down", "Release", "mysqld of the primary has exited", primary().with(exited));
-    case(Rule::PrimaryExited, "mysql_silent", "Release", "unresponsive, and killed by the fence", {
-        primary().with(exited).with(|w| w.view.server.fence.begin(Some(Reason::MysqlSilent), NOW))
-    });
-    case(Rule::PrimaryExited, "fenced_by_hand", "Release", "killed by a manual fence", {
-        primary().with(exited).with(|w| w.view.server.manually_fenced = true)
-    });
+    case(
+        Rule::PrimaryExited,
+        "mysql_down",
+        "Release",
+        "mysqld of the primary has exited",
+        primary().with(exited),
+    );
+    case(
+        Rule::PrimaryExited,
+        "mysql_silent",
+        "Release",
+        "unresponsive, and killed by the fence",
+        {
+            primary()
+                .with(exited)
+                .with(|w| w.view.server.fence.begin(Some(Reason::MysqlSilent), NOW))
+        },
+    );
+    case(
+        Rule::PrimaryExited,
+        "fenced_by_hand",
+        "Release",
+        "killed by a manual fence",
+        { primary().with(exited).with(|w| w.view.server.manually_fenced = true) },
+    );
     case(
         Rule::PrimaryUnresponsive,
         "mysql_silent",
@@ -399,15 +501,25 @@ fn holder(case: Add<'_>) {
             w.agent("db3").healthy = false;
         }),
     );
-    case(Rule::SteadyPrimary, "unhealthy", "Members", "never logged in, and a replica is down: no reads from it", {
-        primary().with(|w| {
-            (w.view.server.facts, w.view.server.health) = (None, Health::Unreachable { why: "denied".into() });
-            w.agent("db3").healthy = false;
-        })
-    });
-    case(Rule::AwaitOldLease, "waiting_old_lease", "FenceRemote", "claimed, the old lease may be in use", {
-        promoted_over_lease(Duration::from_secs(5))
-    });
+    case(
+        Rule::SteadyPrimary,
+        "unhealthy",
+        "Members",
+        "never logged in, and a replica is down: no reads from it",
+        {
+            primary().with(|w| {
+                (w.view.server.facts, w.view.server.health) = (None, Health::Unreachable { why: "denied".into() });
+                w.agent("db3").healthy = false;
+            })
+        },
+    );
+    case(
+        Rule::AwaitOldLease,
+        "waiting_old_lease",
+        "FenceRemote",
+        "claimed, the old lease may be in use",
+        { promoted_over_lease(Duration::from_secs(5)) },
+    );
     case(
         Rule::AwaitOldLease,
         "waiting_old_lease",
@@ -440,7 +552,13 @@ fn holder(case: Add<'_>) {
         world
     };
     let dropped = "asked for, and no answer yet: a busy lane may have dropped it";
-    case(Rule::AwaitOldLease, "waiting_old_lease", "FenceRemote", dropped, fencing());
+    case(
+        Rule::AwaitOldLease,
+        "waiting_old_lease",
+        "FenceRemote",
+        dropped,
+        fencing(),
+    );
     case(
         Rule::EnableWrites,
         "opening",
@@ -459,7 +577,13 @@ fn holder(case: Add<'_>) {
         w.topology().primary = None;
         w.topology().reason = Reason::ManualReadOnly;
     };
-    case(Rule::Republish, "opening", "Publish", "the operator cleared read-only", primary().with(manual));
+    case(
+        Rule::Republish,
+        "opening",
+        "Publish",
+        "the operator cleared read-only",
+        primary().with(manual),
+    );
     let half = |w: &mut World| w.facts().read_only = true;
     case(
         Rule::PrimaryReadOnly,
@@ -491,7 +615,9 @@ fn holder(case: Add<'_>) {
     };
     let after_outage = |offline_mode: bool| {
         primary().with(|w| {
-            w.step_at(NOW - Duration::from_secs(1), |past| past.view = super::failsafe::outage().view);
+            w.step_at(NOW - Duration::from_secs(1), |past| {
+                past.view = super::failsafe::outage().view
+            });
             w.step_at(NOW - Duration::from_secs(1), |_| {});
             (w.facts().super_read_only, w.facts().offline_mode) = (true, offline_mode);
         })
@@ -553,7 +679,13 @@ fn holder(case: Add<'_>) {
             w.facts().incarnation = "db1/2".into();
         }),
     );
-    case(Rule::EnableWrites, "opening", "", "opened is not recorded yet", promoted());
+    case(
+        Rule::EnableWrites,
+        "opening",
+        "",
+        "opened is not recorded yet",
+        promoted(),
+    );
     case(
         Rule::EnableWrites,
         "opening",
@@ -566,11 +698,21 @@ fn holder(case: Add<'_>) {
         world.step();
         world.now = NOW + Duration::from_secs(seconds);
         world.local_lease().until = world.now + Duration::from_secs(3);
-        let (kind, why, at) = (MysqlKind::EnableWrites, "no plugin", world.now - Duration::from_millis(100));
+        let (kind, why, at) = (
+            MysqlKind::EnableWrites,
+            "no plugin",
+            world.now - Duration::from_millis(100),
+        );
         world.failed(kind, why, at, true);
         world
     };
-    case(Rule::EnableWrites, "opening", "EnableWrites", "failed for a moment", fails(4));
+    case(
+        Rule::EnableWrites,
+        "opening",
+        "EnableWrites",
+        "failed for a moment",
+        fails(4),
+    );
     case(
         Rule::EnableWrites,
         "opening",
@@ -578,10 +720,26 @@ fn holder(case: Add<'_>) {
         "it has failed just now",
         fails(4).with(|w| w.now = w.now - Duration::from_millis(1)),
     );
-    case(Rule::EnableWrites, "cannot_open", "Release", "failed for long, and another server could lead", fails(5));
-    case(Rule::EnableWrites, "opening", "EnableWrites", "the same, and no other server could lead", {
-        fails(5).with(|w| ["db2", "db3"].into_iter().for_each(|name| w.agent(name).healthy = false))
-    });
+    case(
+        Rule::EnableWrites,
+        "cannot_open",
+        "Release",
+        "failed for long, and another server could lead",
+        fails(5),
+    );
+    case(
+        Rule::EnableWrites,
+        "opening",
+        "EnableWrites",
+        "the same, and no other server could lead",
+        {
+            fails(5).with(|w| {
+                ["db2", "db3"]
+                    .into_iter()
+                    .for_each(|name| w.agent(name).healthy = false)
+            })
+        },
+    );
     case(
         Rule::Publish,
         "opening",
@@ -592,28 +750,57 @@ fn holder(case: Add<'_>) {
             w.facts().super_read_only = false;
         }),
     );
-    case(Rule::RecordHistory, "primary", "History", "named, history not written", {
-        let mut w = promoted();
-        w.step();
-        w.topology().primary = Some("db1".into());
-        w.local_lease().writes_enabled = true;
-        w.facts().super_read_only = false;
-        w
-    });
-    case(Rule::WithdrawWinningVote, "primary", "Withdraw", "its election lock remains", primary().lock(1, "db1", 9));
-    case(Rule::SteadyPrimary, "old_primary_unfenced", "FenceRemote", "the old primary is not confirmed read-only", {
-        old_primary_unfenced().with(|w| {
-            w.view.snapshot.agents.remove("db3");
-            w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
-        })
-    });
-    case(Rule::SteadyPrimary, "old_primary_unfenced", "", "the same, tried a moment ago", {
-        old_primary_unfenced().with(|w| {
-            w.view.snapshot.agents.remove("db3");
-            w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
-            w.failed(MysqlKind::FenceRemote, "no answer", NOW - Duration::from_millis(500), true);
-        })
-    });
+    case(
+        Rule::RecordHistory,
+        "primary",
+        "History",
+        "named, history not written",
+        {
+            let mut w = promoted();
+            w.step();
+            w.topology().primary = Some("db1".into());
+            w.local_lease().writes_enabled = true;
+            w.facts().super_read_only = false;
+            w
+        },
+    );
+    case(
+        Rule::WithdrawWinningVote,
+        "primary",
+        "Withdraw",
+        "its election lock remains",
+        primary().lock(1, "db1", 9),
+    );
+    case(
+        Rule::SteadyPrimary,
+        "old_primary_unfenced",
+        "FenceRemote",
+        "the old primary is not confirmed read-only",
+        {
+            old_primary_unfenced().with(|w| {
+                w.view.snapshot.agents.remove("db3");
+                w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
+            })
+        },
+    );
+    case(
+        Rule::SteadyPrimary,
+        "old_primary_unfenced",
+        "",
+        "the same, tried a moment ago",
+        {
+            old_primary_unfenced().with(|w| {
+                w.view.snapshot.agents.remove("db3");
+                w.topology().members.get_mut("db3").unwrap().state = MemberState::Na;
+                w.failed(
+                    MysqlKind::FenceRemote,
+                    "no answer",
+                    NOW - Duration::from_millis(500),
+                    true,
+                );
+            })
+        },
+    );
     case(
         Rule::SteadyPrimary,
         "primary",
@@ -681,7 +868,9 @@ fn holder(case: Add<'_>) {
         "",
         "a commit waits for its acknowledgement",
         primary().with(|w| {
-            w.view.server.health = Health::Blocked { by: "no acknowledgement".into() };
+            w.view.server.health = Health::Blocked {
+                by: "no acknowledgement".into(),
+            };
         }),
     );
     case(
@@ -690,7 +879,9 @@ fn holder(case: Add<'_>) {
         "",
         "a refused password",
         primary().with(|w| {
-            w.view.server.health = Health::Unreachable { why: "access denied".into() };
+            w.view.server.health = Health::Unreachable {
+                why: "access denied".into(),
+            };
         }),
     );
 }
@@ -724,12 +915,24 @@ fn switchover(case: Add<'_>) {
     );
     let written =
         |w: &mut World| w.agent("db2").executed = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap();
-    case(Rule::ValidateSwitchover, "switchover", "", "to a server whose errant transaction is not classified yet", {
-        switching().with(written)
-    });
-    case(Rule::ValidateSwitchover, "switchover_refused", "Progress", "to a server with manual writes", {
-        asked().with(written).with(|w| w.agent("db2").errant = format!("{}:1", uuid("db2")).parse().unwrap())
-    });
+    case(
+        Rule::ValidateSwitchover,
+        "switchover",
+        "",
+        "to a server whose errant transaction is not classified yet",
+        { switching().with(written) },
+    );
+    case(
+        Rule::ValidateSwitchover,
+        "switchover_refused",
+        "Progress",
+        "to a server with manual writes",
+        {
+            asked()
+                .with(written)
+                .with(|w| w.agent("db2").errant = format!("{}:1", uuid("db2")).parse().unwrap())
+        },
+    );
     // A returning server reports `Repointing`, and then `Replicating` while its IO thread connects.
     let returning = |reason| {
         move |w: &mut World| {
@@ -740,13 +943,29 @@ fn switchover(case: Add<'_>) {
     };
     for reason in [Reason::Repointing, Reason::Replicating] {
         let world = asked().with(returning(reason));
-        case(Rule::ValidateSwitchover, "switchover", "Members", "the upkeep continues while it waits", world.clone());
+        case(
+            Rule::ValidateSwitchover,
+            "switchover",
+            "Members",
+            "the upkeep continues while it waits",
+            world.clone(),
+        );
         let recorded = world.with(|w| *w.topology() = super::non_sync::next_topology(w));
-        case(Rule::ValidateSwitchover, "switchover", "", "to a server that is just being pointed at us", recorded);
+        case(
+            Rule::ValidateSwitchover,
+            "switchover",
+            "",
+            "to a server that is just being pointed at us",
+            recorded,
+        );
     }
-    case(Rule::ValidateSwitchover, "switchover_refused", "Progress", "which it was not before its time was over", {
-        switching_until(NOW).with(returning(Reason::Repointing))
-    });
+    case(
+        Rule::ValidateSwitchover,
+        "switchover_refused",
+        "Progress",
+        "which it was not before its time was over",
+        { switching_until(NOW).with(returning(Reason::Repointing)) },
+    );
     for reason in [Reason::ReplicationBroken, Reason::WaitingForRejoin] {
         case(
             Rule::ValidateSwitchover,
@@ -770,8 +989,20 @@ fn switchover(case: Add<'_>) {
         "behind at the deadline",
         switching_until(NOW).with(|w| w.agent("db2").lag_ms = None),
     );
-    case(Rule::ValidateSwitchover, "switchover", "", "the target's record predates the request", asked());
-    case(Rule::DrainClients, "switchover", "CheckBlockers", "the target has caught up", switching());
+    case(
+        Rule::ValidateSwitchover,
+        "switchover",
+        "",
+        "the target's record predates the request",
+        asked(),
+    );
+    case(
+        Rule::DrainClients,
+        "switchover",
+        "CheckBlockers",
+        "the target has caught up",
+        switching(),
+    );
     let after_check = |result: Result<(), &str>| {
         switching().with(|w| {
             w.assert_step(&["CheckBlockers"]);
@@ -782,20 +1013,54 @@ fn switchover(case: Add<'_>) {
             }
         })
     };
-    case(Rule::DrainClients, "switchover", "Members", "no blocking session: clients are drained", after_check(Ok(())));
-    case(Rule::DisableWrites, "switchover", "", "a blocking session: clients stay", after_check(Err("LOCK TABLES")));
-    case(Rule::DrainClients, "switchover", "Drain", "clients finish their transactions", {
-        switching().with(|w| w.topology().draining = true)
-    });
-    case(Rule::DisableWrites, "switchover", "DisableWrites", "they have finished", switching().with(led_away));
+    case(
+        Rule::DrainClients,
+        "switchover",
+        "Members",
+        "no blocking session: clients are drained",
+        after_check(Ok(())),
+    );
+    case(
+        Rule::DisableWrites,
+        "switchover",
+        "",
+        "a blocking session: clients stay",
+        after_check(Err("LOCK TABLES")),
+    );
+    case(
+        Rule::DrainClients,
+        "switchover",
+        "Drain",
+        "clients finish their transactions",
+        { switching().with(|w| w.topology().draining = true) },
+    );
+    case(
+        Rule::DisableWrites,
+        "switchover",
+        "DisableWrites",
+        "they have finished",
+        switching().with(led_away),
+    );
     let failed = |touched| {
         disabling_writes().with(|w| {
             let why = "a long statement";
             w.failed(MysqlKind::DisableWrites, why, NOW, touched);
         })
     };
-    case(Rule::DisableWrites, "switchover", "", "read-only did not come: writes go on for a while", failed(true));
-    case(Rule::DisableWrites, "switchover", "", "a blocking session: waits briefly before retrying", failed(false));
+    case(
+        Rule::DisableWrites,
+        "switchover",
+        "",
+        "read-only did not come: writes go on for a while",
+        failed(true),
+    );
+    case(
+        Rule::DisableWrites,
+        "switchover",
+        "",
+        "a blocking session: waits briefly before retrying",
+        failed(false),
+    );
     case(
         Rule::DisableWrites,
         "switchover",
@@ -803,11 +1068,17 @@ fn switchover(case: Add<'_>) {
         "clients that were led away may come back",
         failed(true).with(led_away),
     );
-    case(Rule::SteadyPrimary, "primary", "Members", "drained for a switchover that was refused", {
-        primary().with(|w| {
-            w.topology().draining = true;
-        })
-    });
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "Members",
+        "drained for a switchover that was refused",
+        {
+            primary().with(|w| {
+                w.topology().draining = true;
+            })
+        },
+    );
     // After an attempt that has blocked writes, the next is due in 4 s.
     let failed_before = |world: World, ago_ms: u64, touched: bool| {
         let at = NOW - Duration::from_millis(ago_ms);
@@ -816,19 +1087,43 @@ fn switchover(case: Add<'_>) {
         world.step_at(at, |_| {});
         world
     };
-    case(Rule::DisableWrites, "switchover", "", "not yet again", failed_before(switching(), 3999, true));
-    case(Rule::DrainClients, "switchover", "CheckBlockers", "tried again", failed_before(switching(), 4000, true));
+    case(
+        Rule::DisableWrites,
+        "switchover",
+        "",
+        "not yet again",
+        failed_before(switching(), 3999, true),
+    );
+    case(
+        Rule::DrainClients,
+        "switchover",
+        "CheckBlockers",
+        "tried again",
+        failed_before(switching(), 4000, true),
+    );
     for (touched, reason, name) in [
         (true, "switchover_undone", "tried until its time was over: undone"),
         (false, "switchover_refused", "blocked until the timeout: refused"),
     ] {
-        case(Rule::ValidateSwitchover, reason, "Progress", name, failed_before(switching_until(NOW), 4000, touched));
+        case(
+            Rule::ValidateSwitchover,
+            reason,
+            "Progress",
+            name,
+            failed_before(switching_until(NOW), 4000, touched),
+        );
     }
-    case(Rule::ValidateSwitchover, "switchover_undone", "Progress", "the target fails after a try", {
-        failed_before(switching(), 4000, true).with(|w| w.agent("db2").healthy = false)
-    });
+    case(
+        Rule::ValidateSwitchover,
+        "switchover_undone",
+        "Progress",
+        "the target fails after a try",
+        { failed_before(switching(), 4000, true).with(|w| w.agent("db2").healthy = false) },
+    );
     let blocked = |w: &mut World| {
-        w.view.server.health = Health::Blocked { by: "a read lock".into() };
+        w.view.server.health = Health::Blocked {
+            by: "a read lock".into(),
+        };
         w.agent("db2").lag_ms = Some(60_000);
     };
     case(
@@ -843,17 +1138,33 @@ fn switchover(case: Add<'_>) {
         "switchover",
         "CommitMarker",
         "for want of an acknowledgement: it sees to that itself",
-        switching().with(blocked).with(|w| w.view.server.unacknowledged = Some(NOW)),
+        switching()
+            .with(blocked)
+            .with(|w| w.view.server.unacknowledged = Some(NOW)),
     );
-    case(Rule::ValidateSwitchover, "switchover_refused", "Progress", "they did not until its time was over", {
-        switching_until(NOW).with(blocked)
-    });
+    case(
+        Rule::ValidateSwitchover,
+        "switchover_refused",
+        "Progress",
+        "they did not until its time was over",
+        { switching_until(NOW).with(blocked) },
+    );
     let closed = |w: &mut World| {
         w.facts().super_read_only = true;
         w.view.server.fence.complete_for_switchover();
     };
-    let overdue = || switching_until(NOW).disabling_writes_since(NOW - Duration::from_secs(1)).with(closed);
-    case(Rule::HandOver, "switchover", "Release", "read-only", disabling_writes().with(closed));
+    let overdue = || {
+        switching_until(NOW)
+            .disabling_writes_since(NOW - Duration::from_secs(1))
+            .with(closed)
+    };
+    case(
+        Rule::HandOver,
+        "switchover",
+        "Release",
+        "read-only",
+        disabling_writes().with(closed),
+    );
     case(
         Rule::DisableWrites,
         "switchover",
@@ -861,10 +1172,20 @@ fn switchover(case: Add<'_>) {
         "reads read-only while the statement still waits for commits in flight",
         disabling_writes().with(|w| w.facts().super_read_only = true),
     );
-    case(Rule::HandOver, "switchover_undone", "Progress", "read-only past the deadline", overdue());
-    case(Rule::ValidateSwitchover, "switchover_undone", "Progress", "the same where that answer did not get out", {
-        overdue().with(|w| drop(w.step()))
-    });
+    case(
+        Rule::HandOver,
+        "switchover_undone",
+        "Progress",
+        "read-only past the deadline",
+        overdue(),
+    );
+    case(
+        Rule::ValidateSwitchover,
+        "switchover_undone",
+        "Progress",
+        "the same where that answer did not get out",
+        { overdue().with(|w| drop(w.step())) },
+    );
 }
 
 fn election(case: Add<'_>) {
@@ -874,7 +1195,11 @@ fn election(case: Add<'_>) {
         "",
         "ZooKeeper has just come back",
         vacant().with(|w| {
-            w.view.snapshot.session = Session::Connected { since: NOW, granted: T, id: 2 };
+            w.view.snapshot.session = Session::Connected {
+                since: NOW,
+                granted: T,
+                id: 2,
+            };
             w.lease().released = false;
         }),
     );
@@ -890,10 +1215,16 @@ fn election(case: Add<'_>) {
             w.channel().retrieved = gtids(9);
             w.step();
             w.view.server.facts.as_mut().unwrap().1 = NOW;
-            w.view.snapshot.session = Session::Connected { since: NOW, granted: T, id: 2 };
+            w.view.snapshot.session = Session::Connected {
+                since: NOW,
+                granted: T,
+                id: 2,
+            };
             w.view.snapshot.master = Node::Present(seen(master("db1", 7), 1, T));
             w.topology().primary = Some("db1".into());
-            let Node::Present(lease) = &mut w.view.snapshot.lease else { panic!("no lease") };
+            let Node::Present(lease) = &mut w.view.snapshot.lease else {
+                panic!("no lease")
+            };
             lease.record.released = false;
             lease.first_seen = NOW - Duration::from_secs(12);
         })
@@ -922,7 +1253,13 @@ fn election(case: Add<'_>) {
             w.lease().released = false;
         }),
     );
-    case(Rule::AwaitHandover, "held_back", "", "a switchover to another server", handed_over("db3"));
+    case(
+        Rule::AwaitHandover,
+        "held_back",
+        "",
+        "a switchover to another server",
+        handed_over("db3"),
+    );
     let third = || {
         handed_over("db3").with(|w| {
             w.channel().io = IoThread::Yes;
@@ -944,7 +1281,13 @@ fn election(case: Add<'_>) {
             w.facts().executed = gtids(10);
         }),
     );
-    case(Rule::AwaitHandover, "held_back", "", "we have voted", third().lock(1, "db2", 9));
+    case(
+        Rule::AwaitHandover,
+        "held_back",
+        "",
+        "we have voted",
+        third().lock(1, "db2", 9),
+    );
     let giver = || {
         vacant().with(|w| {
             w.topology().handover = handed_over("db3").topology().handover.clone();
@@ -953,11 +1296,17 @@ fn election(case: Add<'_>) {
             w.facts().channel = None;
         })
     };
-    case(Rule::AwaitHandover, "held_back", "", "switchover from this server: another server can acknowledge", {
-        giver().with(|w| {
-            w.topology().members.get_mut("db1").unwrap().state = MemberState::Read;
-        })
-    });
+    case(
+        Rule::AwaitHandover,
+        "held_back",
+        "",
+        "switchover from this server: another server can acknowledge",
+        {
+            giver().with(|w| {
+                w.topology().members.get_mut("db1").unwrap().state = MemberState::Read;
+            })
+        },
+    );
     case(
         Rule::AwaitHandover,
         "held_back",
@@ -979,10 +1328,16 @@ fn election(case: Add<'_>) {
         "the target's IO thread is running, and enabling writes will stop it",
         handed_over("db2").with(|w| w.channel().io = IoThread::Yes),
     );
-    case(Rule::AcceptHandover, "diverged", "", "the target, with manual writes", {
-        handed_over("db2")
-            .with(|w| w.facts().executed = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap())
-    });
+    case(
+        Rule::AcceptHandover,
+        "diverged",
+        "",
+        "the target, with manual writes",
+        {
+            handed_over("db2")
+                .with(|w| w.facts().executed = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap())
+        },
+    );
     case(
         Rule::AcceptHandover,
         "catching_up",
@@ -998,11 +1353,19 @@ fn election(case: Add<'_>) {
         "Claim",
         "switchover from this server, past its deadline",
         handed_over("db3").with(|w| {
-            w.controller = switching_until(NOW).disabling_writes_since(NOW - Duration::from_secs(1)).controller;
+            w.controller = switching_until(NOW)
+                .disabling_writes_since(NOW - Duration::from_secs(1))
+                .controller;
             w.view.snapshot.switchover = Node::Present(seen(request(Progress::Released), 0, T));
         }),
     );
-    case(Rule::Abstain, "unhealthy", "Withdraw", "a vote whose server has died", voted().with(exited));
+    case(
+        Rule::Abstain,
+        "unhealthy",
+        "Withdraw",
+        "a vote whose server has died",
+        voted().with(exited),
+    );
     let foreign = |w: &mut World| {
         w.topology().durability.floor = gtids(5);
         w.facts().executed = format!("{}:1-9,{}:1-2", uuid("db1"), uuid("db3")).parse().unwrap();
@@ -1015,25 +1378,53 @@ fn election(case: Add<'_>) {
         vacant().with(foreign),
     );
     case(Rule::Vote, "racing", "Vote", "the same, known to the last primary", {
-        vacant().with(foreign).with(|w| w.lease().watermark = format!("{}:1-2", uuid("db3")).parse().unwrap())
-    });
-    case(Rule::Vote, "racing", "Vote", "the same, and a server that has just returned gave it to the last primary", {
-        vacant().with(foreign).with(|w| w.agent("db3").given = format!("{}:1-2", uuid("db3")).parse().unwrap())
-    });
-    let given = |w: &mut World| {
-        let executed = w.facts().executed.clone();
-        ["db2", "db3"].into_iter().for_each(|name| w.agent(name).executed = executed.clone());
-    };
-    case(Rule::Vote, "racing", "Vote", "the same, and another replica of the last primary has them too", {
-        vacant().with(foreign).with(given)
-    });
-    case(Rule::Abstain, "diverged", "", "the same, and that one has it from elsewhere", {
         vacant()
             .with(foreign)
-            .with(given)
-            .with(|w| w.agent("db3").source.as_mut().unwrap().server_uuid = Some(uuid("db4")))
+            .with(|w| w.lease().watermark = format!("{}:1-2", uuid("db3")).parse().unwrap())
     });
-    case(Rule::Abstain, "diverged", "", "errant transactions", vacant().with(|w| w.view.server.errant = gtids(3)));
+    case(
+        Rule::Vote,
+        "racing",
+        "Vote",
+        "the same, and a server that has just returned gave it to the last primary",
+        {
+            vacant()
+                .with(foreign)
+                .with(|w| w.agent("db3").given = format!("{}:1-2", uuid("db3")).parse().unwrap())
+        },
+    );
+    let given = |w: &mut World| {
+        let executed = w.facts().executed.clone();
+        ["db2", "db3"]
+            .into_iter()
+            .for_each(|name| w.agent(name).executed = executed.clone());
+    };
+    case(
+        Rule::Vote,
+        "racing",
+        "Vote",
+        "the same, and another replica of the last primary has them too",
+        { vacant().with(foreign).with(given) },
+    );
+    case(
+        Rule::Abstain,
+        "diverged",
+        "",
+        "the same, and that one has it from elsewhere",
+        {
+            vacant()
+                .with(foreign)
+                .with(given)
+                .with(|w| w.agent("db3").source.as_mut().unwrap().server_uuid = Some(uuid("db4")))
+        },
+    );
+    case(
+        Rule::Abstain,
+        "diverged",
+        "",
+        "errant transactions",
+        vacant().with(|w| w.view.server.errant = gtids(3)),
+    );
     let distinguished = |errant: &str| {
         let errant = errant.parse().unwrap();
         vacant().with(|w| {
@@ -1043,15 +1434,27 @@ fn election(case: Add<'_>) {
         })
     };
     let (writer, other) = (uuid("db1"), uuid("db3"));
-    case(Rule::Vote, "racing", "Vote", "the last writer's GTIDs, after a claim that never enabled writes", {
-        distinguished(&format!("{writer}:7-9"))
-    });
-    case(Rule::Abstain, "diverged", "", "the same, and something that the last writer did not number", {
-        distinguished(&format!("{writer}:7-9,{other}:4"))
-    });
-    case(Rule::Abstain, "diverged", "", "the same, after a claim that enabled writes", {
-        distinguished(&format!("{writer}:7-9")).with(|w| w.lease().writes_enabled = true)
-    });
+    case(
+        Rule::Vote,
+        "racing",
+        "Vote",
+        "the last writer's GTIDs, after a claim that never enabled writes",
+        { distinguished(&format!("{writer}:7-9")) },
+    );
+    case(
+        Rule::Abstain,
+        "diverged",
+        "",
+        "the same, and something that the last writer did not number",
+        { distinguished(&format!("{writer}:7-9,{other}:4")) },
+    );
+    case(
+        Rule::Abstain,
+        "diverged",
+        "",
+        "the same, after a claim that enabled writes",
+        { distinguished(&format!("{writer}:7-9")).with(|w| w.lease().writes_enabled = true) },
+    );
     case(
         Rule::StopIoThread,
         "mysql_down",
@@ -1147,7 +1550,13 @@ fn election(case: Add<'_>) {
             w.view.config.priority = 0;
         }),
     );
-    case(Rule::AwaitQuorum, "no_quorum", "", "alone of two", vacant().lock(1, "db2", 9));
+    case(
+        Rule::AwaitQuorum,
+        "no_quorum",
+        "",
+        "alone of two",
+        vacant().lock(1, "db2", 9),
+    );
     case(
         Rule::Claim,
         "mysql_down",
@@ -1187,11 +1596,16 @@ fn election(case: Add<'_>) {
         "fetching",
         "Fetch",
         "async and of unknown age, and the last writer is back with everything behind it in the queue",
-        vacant().lock(1, "db2", 9).lock(2, "db3", 9).lock(3, "db1", 12).only_candidate().with(|w| {
-            w.topology().durability.mode = mysql_ha_core::model::records::DurabilityMode::Async;
-            w.lease().watermark = gtids(12);
-            w.facts().heartbeat_age = None;
-        }),
+        vacant()
+            .lock(1, "db2", 9)
+            .lock(2, "db3", 9)
+            .lock(3, "db1", 12)
+            .only_candidate()
+            .with(|w| {
+                w.topology().durability.mode = mysql_ha_core::model::records::DurabilityMode::Async;
+                w.lease().watermark = gtids(12);
+                w.facts().heartbeat_age = None;
+            }),
     );
     case(
         Rule::Yield,
@@ -1210,7 +1624,13 @@ fn election(case: Add<'_>) {
         *w = w.clone().lock(2, "db3", 2000);
         w.agent("db3").executed = gtids(1900);
     };
-    case(Rule::Yield, "catching_up", "Withdraw", "far behind another candidate", voted().with(far_behind));
+    case(
+        Rule::Yield,
+        "catching_up",
+        "Withdraw",
+        "far behind another candidate",
+        voted().with(far_behind),
+    );
     case(
         Rule::ApplyRelayLog,
         "catching_up",
@@ -1226,7 +1646,13 @@ fn election(case: Add<'_>) {
     );
     // It yields once because db3 has received more, and once because db3 will finish sooner.
     let yielded = || voted().with(far_behind).after_both_yielded().after_both_yielded();
-    case(Rule::Fetch, "fetching", "Fetch", "the same, and it has given way already", yielded());
+    case(
+        Rule::Fetch,
+        "fetching",
+        "Fetch",
+        "the same, and it has given way already",
+        yielded(),
+    );
     case(
         Rule::Yield,
         "catching_up",
@@ -1252,20 +1678,32 @@ fn election(case: Add<'_>) {
         "its applier stopped with a possibly transient error",
         voted().with(passing),
     );
-    case(Rule::Yield, "applier_broken", "Withdraw", "the same, and it fails again after a while", {
-        voted().with(passing).with(|w| {
-            w.step();
-            w.succeeded(MysqlKind::StartApplier, NOW);
-            w.succeeded(MysqlKind::WaitApplied, NOW);
-        })
-    });
-    case(Rule::Yield, "applier_broken", "Withdraw", "the same, and a restart did not help", {
-        voted().with(passing).with(|w| {
-            w.step();
-            let why = "lock wait timeout".to_owned();
-            w.failed(MysqlKind::StartApplier, why, NOW, true);
-        })
-    });
+    case(
+        Rule::Yield,
+        "applier_broken",
+        "Withdraw",
+        "the same, and it fails again after a while",
+        {
+            voted().with(passing).with(|w| {
+                w.step();
+                w.succeeded(MysqlKind::StartApplier, NOW);
+                w.succeeded(MysqlKind::WaitApplied, NOW);
+            })
+        },
+    );
+    case(
+        Rule::Yield,
+        "applier_broken",
+        "Withdraw",
+        "the same, and a restart did not help",
+        {
+            voted().with(passing).with(|w| {
+                w.step();
+                let why = "lock wait timeout".to_owned();
+                w.failed(MysqlKind::StartApplier, why, NOW, true);
+            })
+        },
+    );
     let unfetched = |world: World| {
         world.with(|w| {
             w.step();
@@ -1285,7 +1723,12 @@ fn election(case: Add<'_>) {
         "fetching",
         "Fetch",
         "the same, and the complete candidate must not be promoted",
-        unfetched(vacant().lock(1, "db2", 9).lock(2, "db3", 11).with(|w| w.vote(2).priority = 0)),
+        unfetched(
+            vacant()
+                .lock(1, "db2", 9)
+                .lock(2, "db3", 11)
+                .with(|w| w.vote(2).priority = 0),
+        ),
     );
     case(
         Rule::ApplyRelayLog,
@@ -1309,7 +1752,9 @@ fn election(case: Add<'_>) {
         "racing",
         "",
         "enough votes, but another live member may have more",
-        vacant().lock(1, "db2", 9).with(|w| w.topology().durability.sync = vec!["db2".into()]),
+        vacant()
+            .lock(1, "db2", 9)
+            .with(|w| w.topology().durability.sync = vec!["db2".into()]),
     );
     case(
         Rule::Fetch,
@@ -1318,7 +1763,13 @@ fn election(case: Add<'_>) {
         "an ineligible voter has received more",
         vacant().lock(1, "db2", 9).lock(2, "db3", 11).only_candidate(),
     );
-    case(Rule::Fetch, "fetching", "", "only our own vote has what this server lacks", voted().lock(1, "db2", 11));
+    case(
+        Rule::Fetch,
+        "fetching",
+        "",
+        "only our own vote has what this server lacks",
+        voted().lock(1, "db2", 11),
+    );
     case(Rule::Claim, "mysql_down", "Claim", "everything is here", voted());
     case(
         Rule::Claim,
@@ -1343,10 +1794,20 @@ fn election(case: Add<'_>) {
 }
 
 fn replicas(case: Add<'_>) {
-    case(Rule::LeaveElection, "repointing", "Withdraw", "the election is decided", replica().lock(1, "db2", 9));
+    case(
+        Rule::LeaveElection,
+        "repointing",
+        "Withdraw",
+        "the election is decided",
+        replica().lock(1, "db2", 9),
+    );
     let voted_earlier = || {
         replica().lock(1, "db2", 9).with(|w| {
-            w.view.snapshot.locks.values_mut().for_each(|lock| lock.record.topology_version -= 1);
+            w.view
+                .snapshot
+                .locks
+                .values_mut()
+                .for_each(|lock| lock.record.topology_version -= 1);
         })
     };
     let stopped = |w: &mut World| w.channel().io = IoThread::No;
@@ -1391,25 +1852,51 @@ fn replicas(case: Add<'_>) {
     );
     let manual =
         || replica().with(|w| w.facts().executed = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap());
-    case(Rule::CompareGtids, "following", "Compare", "a manual write between two probes", manual());
-    case(Rule::CompareGtids, "following", "Compare", "the same, and its applier is broken", {
-        manual().with(|w| {
-            w.channel().sql_running = false;
-            w.channel().sql_error = "duplicate key".into();
-        })
-    });
-    case(Rule::SteadyReplica, "following", "", "the same, and the primary has it", {
-        manual().with(|w| w.lease().watermark = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap())
-    });
-    case(Rule::SteadyReplica, "following", "", "the same, and compared a moment ago", {
-        manual().with(|w| {
-            w.step();
-            w.succeeded(MysqlKind::Compare, NOW);
-        })
-    });
-    case(Rule::SteadyReplica, "following", "", "has received a transaction that the primary is still committing", {
-        replica().with(|w| w.facts().executed = gtids(12))
-    });
+    case(
+        Rule::CompareGtids,
+        "following",
+        "Compare",
+        "a manual write between two probes",
+        manual(),
+    );
+    case(
+        Rule::CompareGtids,
+        "following",
+        "Compare",
+        "the same, and its applier is broken",
+        {
+            manual().with(|w| {
+                w.channel().sql_running = false;
+                w.channel().sql_error = "duplicate key".into();
+            })
+        },
+    );
+    case(
+        Rule::SteadyReplica,
+        "following",
+        "",
+        "the same, and the primary has it",
+        { manual().with(|w| w.lease().watermark = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap()) },
+    );
+    case(
+        Rule::SteadyReplica,
+        "following",
+        "",
+        "the same, and compared a moment ago",
+        {
+            manual().with(|w| {
+                w.step();
+                w.succeeded(MysqlKind::Compare, NOW);
+            })
+        },
+    );
+    case(
+        Rule::SteadyReplica,
+        "following",
+        "",
+        "has received a transaction that the primary is still committing",
+        { replica().with(|w| w.facts().executed = gtids(12)) },
+    );
     case(
         Rule::ChangeSource,
         "repointing",
@@ -1460,7 +1947,13 @@ fn replicas(case: Add<'_>) {
         "the primary purged the missing transactions: rechecks periodically",
         purged(),
     );
-    case(Rule::ReplicationBroken, "replication_broken", "", "just rechecked", purged().with(|w| drop(w.step())));
+    case(
+        Rule::ReplicationBroken,
+        "replication_broken",
+        "",
+        "just rechecked",
+        purged().with(|w| drop(w.step())),
+    );
     case(
         Rule::ReplicationBroken,
         "replication_broken",
@@ -1511,7 +2004,9 @@ fn replicas(case: Add<'_>) {
         given(false).with(|w| {
             w.view.snapshot.agents.remove("db3");
             w.agent("db2").acknowledges = false;
-            let Node::Present(topology) = &mut w.view.snapshot.topology else { unreachable!() };
+            let Node::Present(topology) = &mut w.view.snapshot.topology else {
+                unreachable!()
+            };
             topology.first_seen = NOW - age;
         })
     };
@@ -1522,13 +2017,25 @@ fn replicas(case: Add<'_>) {
         "alone with the new primary, and not recorded yet as one that acknowledges",
         cleared(Duration::from_millis(199)),
     );
-    case(Rule::ChangeSource, "repointing", "Replicate", "that takes too long", cleared(Duration::from_millis(200)));
+    case(
+        Rule::ChangeSource,
+        "repointing",
+        "Replicate",
+        "that takes too long",
+        cleared(Duration::from_millis(200)),
+    );
     let named = || {
         replica().with(|w| {
             w.view.snapshot.switchover = Node::Present(seen(request(Progress::Requested), 0, Duration::from_secs(1)));
         })
     };
-    case(Rule::SteadyReplica, "following", "FlushBinaryLog", "a switchover to this server is requested", named());
+    case(
+        Rule::SteadyReplica,
+        "following",
+        "FlushBinaryLog",
+        "a switchover to this server is requested",
+        named(),
+    );
     case(
         Rule::SteadyReplica,
         "following",
@@ -1580,7 +2087,10 @@ fn deleted_lease_starts_no_election_while_master_exists() {
 #[test]
 fn claim_over_a_deleted_lease_waits_a_full_ttl() {
     let mut world = promoted_after(|w| w.view.snapshot.lease = Node::Absent);
-    assert_eq!(world.step_at(NOW + T - Duration::from_millis(1), |_| {}).rule, Rule::AwaitOldLease);
+    assert_eq!(
+        world.step_at(NOW + T - Duration::from_millis(1), |_| {}).rule,
+        Rule::AwaitOldLease
+    );
     let decision = voted().with(|w| w.view.snapshot.lease = Node::Absent).step();
     let enables_writes = write(&decision).ops.iter().find_map(|op| match op {
         Op::Create(Path::Lease, Record::Lease(lease)) => Some(lease.writes_enabled),
@@ -1593,7 +2103,9 @@ fn claim_over_a_deleted_lease_waits_a_full_ttl() {
 fn refused_login_is_reported_before_adoption() {
     let mut world = unadopted("db2");
     world.view.server.facts = None;
-    world.view.server.health = Health::Unreachable { why: "access denied".into() };
+    world.view.server.health = Health::Unreachable {
+        why: "access denied".into(),
+    };
     let decision = world.step();
     assert!(
         decision.rule == Rule::AwaitFirstProbe && decision.outcome.detail.contains("access denied"),

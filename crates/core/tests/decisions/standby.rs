@@ -19,12 +19,26 @@ use mysql_ha_core::report::agent_record::agent_record;
 use mysql_ha_core::standby::sides;
 
 pub(crate) fn link(generation: u32, standby: bool) -> Link {
-    Link::new("link".into(), Remote::Cluster { name: "other".into(), zookeeper: Vec::new() }, generation, standby)
+    Link::new(
+        "link".into(),
+        Remote::Cluster {
+            name: "other".into(),
+            zookeeper: Vec::new(),
+        },
+        generation,
+        standby,
+    )
 }
 
 fn sees(world: &mut World, other: Link) {
     let (address, server_uuid, writable) = (address("db9"), uuid("db9"), !other.standby);
-    let head = Some(RemoteServer { address, server_uuid, writable, executed: gtids(9), ..RemoteServer::default() });
+    let head = Some(RemoteServer {
+        address,
+        server_uuid,
+        writable,
+        executed: gtids(9),
+        ..RemoteServer::default()
+    });
     world.view.server.remote = RemoteView {
         addresses: [fixtures::world::address("db9")].into(),
         read_at: Some(NOW),
@@ -40,22 +54,39 @@ pub(crate) fn leader() -> World {
     primary().with(|w| {
         *w.topology() = sides::as_standby(w.topology(), link(1, true), Reason::Standby, Wall::default());
         sees(w, link(1, false));
-        w.topology().link.iter_mut().for_each(|link| link.servers = [address("db9")].into());
-        w.topology().link.iter_mut().for_each(|link| link.feeders = [uuid("db1"), uuid("db9")].into());
+        w.topology()
+            .link
+            .iter_mut()
+            .for_each(|link| link.servers = [address("db9")].into());
+        w.topology()
+            .link
+            .iter_mut()
+            .for_each(|link| link.feeders = [uuid("db1"), uuid("db9")].into());
         w.restart_with(|state| state.writable_incarnation = None);
         (w.facts().read_only, w.facts().super_read_only, w.facts().channel) = (true, true, Some(channel));
         (w.channel().source, w.channel().source_uuid) = (address("db9"), uuid("db9"));
-        w.facts().semi_sync.source.iter_mut().for_each(|source| source.on = false);
+        w.facts()
+            .semi_sync
+            .source
+            .iter_mut()
+            .for_each(|source| source.on = false);
     })
 }
 
 pub(crate) fn scenarios(case: &mut impl FnMut(Rule, &'static str, &'static str, &'static str, World)) {
-    let source =
-        |world: World, other| world.with(|w| w.topology().link = Some(link(1, false))).with(|w| sees(w, other));
+    let source = |world: World, other| {
+        world
+            .with(|w| w.topology().link = Some(link(1, false)))
+            .with(|w| sees(w, other))
+    };
     case(Rule::LeadStandby, "standby", "", "a leader replicates", leader());
-    case(Rule::FollowSource, "standby", "FollowSource", "the source has a new primary", {
-        leader().with(|w| w.channel().source = address("db8"))
-    });
+    case(
+        Rule::FollowSource,
+        "standby",
+        "FollowSource",
+        "the source has a new primary",
+        { leader().with(|w| w.channel().source = address("db8")) },
+    );
     let offer = |last| sides::offering(&link(1, false), gtids(last));
     case(
         Rule::Activate,
@@ -64,8 +95,20 @@ pub(crate) fn scenarios(case: &mut impl FnMut(Rule, &'static str, &'static str, 
         "the leader has the final set",
         leader().with(|w| sees(w, offer(9))),
     );
-    case(Rule::Activate, "site_switchover", "WaitApplied", "it lacks a part", leader().with(|w| sees(w, offer(10))));
-    case(Rule::RecordLink, "superseded", "Members", "the standby was promoted", source(replica(), link(2, false)));
+    case(
+        Rule::Activate,
+        "site_switchover",
+        "WaitApplied",
+        "it lacks a part",
+        leader().with(|w| sees(w, offer(10))),
+    );
+    case(
+        Rule::RecordLink,
+        "superseded",
+        "Members",
+        "the standby was promoted",
+        source(replica(), link(2, false)),
+    );
     case(
         Rule::WritableWithoutLease,
         "superseded",
@@ -73,10 +116,16 @@ pub(crate) fn scenarios(case: &mut impl FnMut(Rule, &'static str, &'static str, 
         "the primary learns of it",
         source(primary(), link(2, false)),
     );
-    case(Rule::EnableWrites, "awaiting_standby", "", "after an outage, the standby is silent", {
-        let world = source(promoted(), link(1, true));
-        world.with(|w| w.view.server.remote.read_at = Some(NOW - Duration::from_secs(60)))
-    });
+    case(
+        Rule::EnableWrites,
+        "awaiting_standby",
+        "",
+        "after an outage, the standby is silent",
+        {
+            let world = source(promoted(), link(1, true));
+            world.with(|w| w.view.server.remote.read_at = Some(NOW - Duration::from_secs(60)))
+        },
+    );
     case(Rule::Seed, "rebuilding", "StopIo", "the data is to be replaced", {
         replica().with(|w| {
             w.topology().link = Some(link(1, true)).map(|mut link| {
@@ -114,7 +163,11 @@ fn a_site_must_ask_a_minute_after_its_last_known_write() {
     let session = outage.view.snapshot.clone();
     outage.view.snapshot.complete = false;
     grace_after(&mut outage, 1, |_| {});
-    assert_eq!(grace_after(&mut outage, 19, |w| w.view.snapshot = session), Some(38), "ZooKeeper was down");
+    assert_eq!(
+        grace_after(&mut outage, 19, |w| w.view.snapshot = session),
+        Some(38),
+        "ZooKeeper was down"
+    );
 
     assert_eq!(grace_after(&mut world, 60, |_| {}), Some(0));
     for what in ["a late reading", "a late renewal"] {
@@ -122,15 +175,29 @@ fn a_site_must_ask_a_minute_after_its_last_known_write() {
     }
     world.lease().epoch += 1;
     assert_eq!(grace_after(&mut world, 1, heartbeat), Some(0), "a claim");
-    assert_eq!(grace_after(&mut world, 0, |w| w.topology().link.as_mut().unwrap().overridden = true), None);
+    assert_eq!(
+        grace_after(&mut world, 0, |w| w.topology().link.as_mut().unwrap().overridden = true),
+        None
+    );
 }
 
 #[test]
 fn readiness_has_the_candidates_grace() {
     let forecast = |grace| {
         let mut world = primary();
-        world.view.snapshot.agents.values_mut().for_each(|agent| agent.record.standby_grace_s = grace);
-        readiness::failover(&Context { view: &world.view, now: NOW }, false)
+        world
+            .view
+            .snapshot
+            .agents
+            .values_mut()
+            .for_each(|agent| agent.record.standby_grace_s = grace);
+        readiness::failover(
+            &Context {
+                view: &world.view,
+                now: NOW,
+            },
+            false,
+        )
     };
     assert_eq!(
         [None, Some(58), Some(0)].map(forecast),
@@ -139,12 +206,19 @@ fn readiness_has_the_candidates_grace() {
 }
 
 fn promotion() -> SwitchoverRequest {
-    SwitchoverRequest { site: true, force: true, timeout_ms: 90_000, ..request(Progress::Requested) }
+    SwitchoverRequest {
+        site: true,
+        force: true,
+        timeout_ms: 90_000,
+        ..request(Progress::Requested)
+    }
 }
 
 #[test]
 fn no_writes_are_enabled_while_the_standby_is_being_promoted() {
-    let mut world = promoted().with(|w| w.topology().link = Some(link(1, false))).with(|w| sees(w, link(1, true)));
+    let mut world = promoted()
+        .with(|w| w.topology().link = Some(link(1, false)))
+        .with(|w| sees(w, link(1, true)));
     world.local_lease().writes_enabled = true;
     assert_eq!(names(&world.clone().step()), ["EnableWrites"]);
     world.view.server.remote.request = Some(promotion());
@@ -156,7 +230,10 @@ fn no_writes_are_enabled_while_the_standby_is_being_promoted() {
     world.view.server.remote.request = None;
     world.wait(Duration::from_secs(1));
     world.view.server.remote.read_at = Some(world.now);
-    assert!(names(&world.step()).contains(&"EnableWrites".to_owned()), "the request was withdrawn");
+    assert!(
+        names(&world.step()).contains(&"EnableWrites".to_owned()),
+        "the request was withdrawn"
+    );
 }
 
 #[test]
@@ -173,7 +250,10 @@ fn a_forced_promotion_is_refused_by_a_later_report_of_a_writable_source() {
 fn pre_promote_can_veto_every_takeover() {
     let offered = leader().with(|w| {
         sees(w, sides::offering(&link(1, false), gtids(9)));
-        w.view.server.remote.request = Some(SwitchoverRequest { site: true, ..request(Progress::Done) });
+        w.view.server.remote.request = Some(SwitchoverRequest {
+            site: true,
+            ..request(Progress::Done)
+        });
     });
     let forced = leader().with(|w| {
         w.view.snapshot.switchover = Node::Present(seen(promotion(), 0, Duration::from_secs(70)));
@@ -183,13 +263,20 @@ fn pre_promote_can_veto_every_takeover() {
         world.view.config.pre_promote = true;
         world.assert_step(&["RunHook"]);
         let answers = |answer| {
-            let run = HookRun { occasion: promotion().operation, at: NOW, answer: Some((answer, NOW)) };
+            let run = HookRun {
+                occasion: promotion().operation,
+                at: NOW,
+                answer: Some((answer, NOW)),
+            };
             world.clone().with(|w| w.view.server.actions.pre_promote = Some(run))
         };
         answers(Ok(())).assert_step(&[approved]);
         let decision = answers(Err("exit status: 1".into())).step();
         assert_eq!(names(&decision), vetoed);
-        assert!(decision.outcome.detail.contains("refused the promotion"), "{decision:?}");
+        assert!(
+            decision.outcome.detail.contains("refused the promotion"),
+            "{decision:?}"
+        );
     }
 }
 
@@ -207,16 +294,36 @@ fn a_standby_has_its_own_durability_until_it_takes_over() {
 fn an_offer_that_is_not_taken_is_a_problem() {
     let mut world = leader().with(|w| sees(w, sides::offering(&link(1, false), gtids(10))));
     let decision = world.step();
-    let record = agent_record(&world.view.config, &world.view.server, Some(&decision), Wall::default(), NOW);
-    assert!(record.needs_operator && record.detail.contains("no cluster is active"), "{record:?}");
+    let record = agent_record(
+        &world.view.config,
+        &world.view.server,
+        Some(&decision),
+        Wall::default(),
+        NOW,
+    );
+    assert!(
+        record.needs_operator && record.detail.contains("no cluster is active"),
+        "{record:?}"
+    );
 }
 
 #[test]
 fn writes_on_a_replaced_server_are_reported() {
     let problem = |executed: GtidSet, writable| {
         let mut world = primary();
-        world.topology().link = Some(Link::new("link".into(), Remote::Server { address: address("db9") }, 2, false));
-        world.view.server.remote.head = Some(RemoteServer { executed, writable, ..RemoteServer::default() });
+        world.topology().link = Some(Link::new(
+            "link".into(),
+            Remote::Server {
+                address: address("db9"),
+            },
+            2,
+            false,
+        ));
+        world.view.server.remote.head = Some(RemoteServer {
+            executed,
+            writable,
+            ..RemoteServer::default()
+        });
         world.step().link.and_then(|report| report.problem).unwrap_or_default()
     };
     assert_eq!(problem(gtids(10), false), "", "it replicates from us");
@@ -236,7 +343,10 @@ impl State {
     fn successors(&self, side: usize) -> Vec<Self> {
         let (own, seen) = (&self.own[side], &self.seen[side]);
         let with = |link: Link, forces: bool| {
-            let mut next = Self { was_forced: self.was_forced || forces, ..self.clone() };
+            let mut next = Self {
+                was_forced: self.was_forced || forces,
+                ..self.clone()
+            };
             next.own[side] = link;
             next
         };
@@ -260,7 +370,9 @@ impl State {
         for side in [0, 1].repeat(4) {
             let (own, other) = (&self.own[side], &self.own[1 - side]);
             let accepted = own.offer(other).map(|_| sides::activated(own, Some(other)));
-            self.own[side] = sides::after_reading(own, other).or(accepted).unwrap_or_else(|| own.clone());
+            self.own[side] = sides::after_reading(own, other)
+                .or(accepted)
+                .unwrap_or_else(|| own.clone());
         }
         self.own
     }
@@ -268,8 +380,11 @@ impl State {
 
 #[test]
 fn only_a_forced_promotion_gives_two_active_sides_and_contact_ends_that() {
-    let start =
-        State { own: [link(1, false), link(1, true)], seen: [link(1, true), link(1, false)], was_forced: false };
+    let start = State {
+        own: [link(1, false), link(1, true)],
+        seen: [link(1, true), link(1, false)],
+        was_forced: false,
+    };
     let (mut queue, mut known) = (VecDeque::from([start]), BTreeSet::new());
     let active = |links: &[Link; 2]| links.iter().filter(|link| !link.standby).count();
     while let Some(state) = queue.pop_front() {
@@ -278,7 +393,10 @@ fn only_a_forced_promotion_gives_two_active_sides_and_contact_ends_that() {
         }
         assert!(state.was_forced || active(&state.own) <= 1, "{state:#?}");
         let settled = active(&state.clone().settled());
-        assert!(settled == 1 || (state.was_forced && settled == 0), "{settled} sides stay active after {state:#?}");
+        assert!(
+            settled == 1 || (state.was_forced && settled == 0),
+            "{settled} sides stay active after {state:#?}"
+        );
         queue.extend([0, 1].into_iter().flat_map(|side| state.successors(side)));
     }
     assert!(known.len() > 1000, "only {} states", known.len());

@@ -59,7 +59,13 @@ fn deposed() -> World {
 }
 
 pub(crate) fn scenarios(case: Add<'_>) {
-    case(Rule::CheckOverduePrimary, "following", "Reach", "the renewal is overdue", overdue());
+    case(
+        Rule::CheckOverduePrimary,
+        "following",
+        "Reach",
+        "the renewal is overdue",
+        overdue(),
+    );
     case(
         Rule::CheckOverduePrimary,
         "following",
@@ -67,21 +73,42 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "one failed check proves nothing",
         overdue().with(|w| check(w, false)),
     );
-    case(Rule::DeposePrimary, "fast_takeover", "Depose", "a quorum suspects the primary", agreed());
-    case(Rule::DeposePrimary, "fast_takeover", "Depose", "its host resets the replicas' connections", {
-        agreed().with(|w| {
-            for (name, other) in [("db2", "db3"), ("db3", "db2")] {
-                let results = [(other.to_owned(), Rehearsal::Passed)].into();
-                w.agent(name).rehearsals = Some(Rehearsals { results, ..Rehearsals::default() });
-                let source = w.agent(name).source.as_mut().unwrap();
-                (source.io_running, source.error) = (false, Some("Can't connect to MySQL server".into()));
-            }
-        })
-    });
+    case(
+        Rule::DeposePrimary,
+        "fast_takeover",
+        "Depose",
+        "a quorum suspects the primary",
+        agreed(),
+    );
+    case(
+        Rule::DeposePrimary,
+        "fast_takeover",
+        "Depose",
+        "its host resets the replicas' connections",
+        {
+            agreed().with(|w| {
+                for (name, other) in [("db2", "db3"), ("db3", "db2")] {
+                    let results = [(other.to_owned(), Rehearsal::Passed)].into();
+                    w.agent(name).rehearsals = Some(Rehearsals {
+                        results,
+                        ..Rehearsals::default()
+                    });
+                    let source = w.agent(name).source.as_mut().unwrap();
+                    (source.io_running, source.error) = (false, Some("Can't connect to MySQL server".into()));
+                }
+            })
+        },
+    );
     let mut steady = |name, world| case(Rule::SteadyReplica, "following", "", name, world);
     steady("not overdue yet", overdue().with(|w| w.lease().overdue_ms = 1001));
-    steady("the primary has not opted in", overdue().with(|w| w.lease().overdue_ms = 0));
-    steady("this agent has not opted in", overdue().with(|w| w.view.config.fast_takeover = false));
+    steady(
+        "the primary has not opted in",
+        overdue().with(|w| w.lease().overdue_ms = 0),
+    );
+    steady(
+        "this agent has not opted in",
+        overdue().with(|w| w.view.config.fast_takeover = false),
+    );
     steady("the primary is reachable", overdue().with(|w| check(w, true)));
     steady("only this member suspects it", suspected());
     steady(
@@ -90,7 +117,12 @@ pub(crate) fn scenarios(case: Add<'_>) {
     );
     steady("db3 would refuse the login of db2", {
         let results = [("db3".to_owned(), Rehearsal::Refused("denied".into()))].into();
-        agreed().with(|w| w.agent("db2").rehearsals = Some(Rehearsals { results, ..Rehearsals::default() }))
+        agreed().with(|w| {
+            w.agent("db2").rehearsals = Some(Rehearsals {
+                results,
+                ..Rehearsals::default()
+            })
+        })
     });
     steady("it still sends", agreed().with(|w| w.channel().read_position += 1));
     steady("degraded", agreed().with(|w| w.topology().durability.degraded = true));
@@ -107,25 +139,50 @@ pub(crate) fn scenarios(case: Add<'_>) {
         (world.view.snapshot, world.view.config) = (agreed().view.snapshot, agreed().view.config);
         world
     });
-    steady("the vote of db3 would not count", agreed().with(|w| w.agent("db3").incarnation = "new".into()));
+    steady(
+        "the vote of db3 would not count",
+        agreed().with(|w| w.agent("db3").incarnation = "new".into()),
+    );
     steady("an unmanaged replica can acknowledge alone", {
-        let report = Report { replicas: [("id".into(), "repl@host".into())].into(), protected: false };
+        let report = Report {
+            replicas: [("id".into(), "repl@host".into())].into(),
+            protected: false,
+        };
         agreed().with(|w| w.agent("db1").unmanaged_semi_sync = Some(report))
     });
-    case(Rule::StopIoThread, "racing", "StopIo", "deposed: neither a grace period nor a remote fence", {
-        deposed().with(|w| {
-            w.view.snapshot.session = Session::Connected { since: NOW, granted: T, id: 2 };
-            w.channel().io = IoThread::Yes;
-        })
-    });
+    case(
+        Rule::StopIoThread,
+        "racing",
+        "StopIo",
+        "deposed: neither a grace period nor a remote fence",
+        {
+            deposed().with(|w| {
+                w.view.snapshot.session = Session::Connected {
+                    since: NOW,
+                    granted: T,
+                    id: 2,
+                };
+                w.channel().io = IoThread::Yes;
+            })
+        },
+    );
 }
 
 #[test]
 fn pre_vote_ends_with_a_renewal_or_without_a_new_check() {
     let mut world = suspected();
     assert_eq!(world.step().suspects, Some(VERSION));
-    assert_eq!(world.clone().with(|w| w.now = w.now + Duration::from_secs(1)).step().suspects, None);
-    let Node::Present(lease) = &mut world.view.snapshot.lease else { unreachable!() };
+    assert_eq!(
+        world
+            .clone()
+            .with(|w| w.now = w.now + Duration::from_secs(1))
+            .step()
+            .suspects,
+        None
+    );
+    let Node::Present(lease) = &mut world.view.snapshot.lease else {
+        unreachable!()
+    };
     lease.version += 1;
     assert_eq!(world.step().suspects, None);
 }
@@ -137,7 +194,11 @@ fn deposition_checks_the_lease_and_the_topology() {
     let ops = &write(&decision).ops;
     assert!(matches!(
         ops[..3],
-        [Op::Check(Path::Lease, VERSION), Op::Set(Path::Topology, _, VERSION), Op::Delete(Path::Master, _)]
+        [
+            Op::Check(Path::Lease, VERSION),
+            Op::Set(Path::Topology, _, VERSION),
+            Op::Delete(Path::Master, _)
+        ]
     ));
 }
 
@@ -167,7 +228,11 @@ fn winner_skips_the_wait_only_if_the_votes_revoke_the_lease() {
     }
     let forced = deposed().with(|w| {
         w.view.snapshot.locks.remove(&2);
-        let request = SwitchoverRequest { after_loss: true, force: true, ..request(Progress::Requested) };
+        let request = SwitchoverRequest {
+            after_loss: true,
+            force: true,
+            ..request(Progress::Requested)
+        };
         w.view.snapshot.switchover = Node::Present(seen(request, 0, Duration::from_secs(3)));
     });
     assert_eq!(claim(forced), (Reason::Forced, false));
@@ -177,7 +242,10 @@ fn winner_skips_the_wait_only_if_the_votes_revoke_the_lease() {
 fn old_primary_is_fenced_after_writes_are_enabled() {
     let mut world = promoted_over_lease(Duration::ZERO).with(|w| w.topology().reason = Reason::FastTakeover);
     assert_eq!(world.step().rule, Rule::EnableWrites);
-    let decision = world.published().with(|w| drop(w.view.snapshot.agents.remove("db3"))).step();
+    let decision = world
+        .published()
+        .with(|w| drop(w.view.snapshot.agents.remove("db3")))
+        .step();
     assert_eq!(names(&decision), ["FenceRemote"]);
     assert!(decision.outcome.detail.contains("the old primary db3"), "{decision:?}");
 }
@@ -190,8 +258,15 @@ fn status_warns_while_only_some_members_have_the_setting() {
             .agents
             .iter_mut()
             .for_each(|(name, agent)| agent.record.fast_takeover = hosts.contains(&name.as_str()));
-        let ages = Ages { now: Wall::default(), between: |_, _| None, fresh_within: Duration::MAX };
-        status("orders", &snapshot, &ages).warnings.into_iter().find(|warning| warning.contains("fast_takeover"))
+        let ages = Ages {
+            now: Wall::default(),
+            between: |_, _| None,
+            fresh_within: Duration::MAX,
+        };
+        status("orders", &snapshot, &ages)
+            .warnings
+            .into_iter()
+            .find(|warning| warning.contains("fast_takeover"))
     };
     assert_eq!((warning(&[]), warning(&["db1", "db2", "db3"])), (None, None));
     assert!(warning(&["db1", "db2"]).is_some_and(|warning| warning.contains("off on db3,")));
@@ -200,6 +275,13 @@ fn status_warns_while_only_some_members_have_the_setting() {
 #[test]
 fn a_deposed_primary_is_no_candidate() {
     let world = primary().with(|w| w.agent("db3").writable = true);
-    let text = forecast(&Context { view: &world.view, now: world.now }, None).text;
+    let text = forecast(
+        &Context {
+            view: &world.view,
+            now: world.now,
+        },
+        None,
+    )
+    .text;
     assert!(text.contains("would be promoted") && !text.contains("db3"), "{text}");
 }

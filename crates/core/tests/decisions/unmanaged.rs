@@ -15,7 +15,12 @@ use super::scenarios::Add;
 const SECOND: Duration = Duration::from_secs(1);
 
 fn connect(world: &mut World, name: &str, semi_sync: bool) {
-    world.facts().dump_threads.push(DumpThread { connection: 1, replica: uuid(name), client: name.into(), semi_sync });
+    world.facts().dump_threads.push(DumpThread {
+        connection: 1,
+        replica: uuid(name),
+        client: name.into(),
+        semi_sync,
+    });
 }
 
 fn probe_after(world: &mut World, delay: Duration) {
@@ -58,12 +63,30 @@ fn blocked(world: World, received: u64) -> World {
 pub(crate) fn scenarios(case: Add<'_>) {
     let mut raises = |name, world| case(Rule::RaiseAckCount, "primary", "AwaitAcknowledgements", name, world);
     raises("an unmanaged replica", primary().with(|w| connect(w, "db4", true)));
-    raises("an unmanaged replica under the failsafe", outage().with(|w| connect(w, "db4", true)));
+    raises(
+        "an unmanaged replica under the failsafe",
+        outage().with(|w| connect(w, "db4", true)),
+    );
     let member = primary().with(|w| connect(w, "db3", true));
-    raises("a member outside the sync set", member.clone().with(|w| w.topology().durability.forget("db3")));
+    raises(
+        "a member outside the sync set",
+        member.clone().with(|w| w.topology().durability.forget("db3")),
+    );
     case(Rule::SteadyPrimary, "primary", "", "a member of the sync set", member);
-    case(Rule::SteadyPrimary, "primary", "", "an asynchronous replica", primary().with(|w| connect(w, "db4", false)));
-    case(Rule::SteadyPrimary, "primary", "", "the count stays raised for a reconnect", departed());
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "an asynchronous replica",
+        primary().with(|w| connect(w, "db4", false)),
+    );
+    case(
+        Rule::SteadyPrimary,
+        "primary",
+        "",
+        "the count stays raised for a reconnect",
+        departed(),
+    );
     case(
         Rule::DisconnectUnmanaged,
         "blocked",
@@ -92,7 +115,10 @@ fn a_fixed_or_expired_replica_is_forgotten_only_after_a_heartbeat() {
     let expired = departed().with(|w| probe_after(w, RETENTION + SECOND));
     for (world, expected) in [(fixed, 2), (expired, 1)] {
         assert_eq!(ack_count(world.clone()), 3);
-        assert_eq!(ack_count(world.with(|w| w.view.server.record_heartbeat(beat_at(NOW + SECOND)))), expected);
+        assert_eq!(
+            ack_count(world.with(|w| w.view.server.record_heartbeat(beat_at(NOW + SECOND)))),
+            expected
+        );
     }
 }
 
@@ -102,7 +128,11 @@ fn an_unmanaged_acknowledgement_neither_extends_nor_ends_the_failsafe() {
     let before = world.step().acknowledged_until.unwrap();
     for (count, expected) in [(1, before), (2, before + SECOND)] {
         let ack_senders = ["db2", "db4"].map(uuid).into();
-        world.view.server.record_heartbeat(Heartbeat { acknowledged_by: Some(count), ack_senders, ..beat_at(NOW) });
+        world.view.server.record_heartbeat(Heartbeat {
+            acknowledged_by: Some(count),
+            ack_senders,
+            ..beat_at(NOW)
+        });
         assert_eq!(world.step().acknowledged_until, Some(expected));
     }
 }
@@ -113,7 +143,13 @@ fn a_promotion_starts_with_the_raised_count() {
     world.local_lease().writes_enabled = true;
     let actions = world.step().outcome.actions;
     assert!(
-        matches!(actions[..], [Action::Mysql(MysqlAction::EnableWrites { acknowledgements: 2, .. })]),
+        matches!(
+            actions[..],
+            [Action::Mysql(MysqlAction::EnableWrites {
+                acknowledgements: 2,
+                ..
+            })]
+        ),
         "{actions:?}"
     );
 }

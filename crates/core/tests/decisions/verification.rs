@@ -21,7 +21,13 @@ fn compare(topology: &mut Topology, scope: &'static str, results: &[(&'static st
         let differences = variant
             .iter()
             .map(|variant| {
-                ("app.t".to_owned(), Deviation { kind: Kind::ChangedRows, id: variant.as_bytes()[0].into() })
+                (
+                    "app.t".to_owned(),
+                    Deviation {
+                        kind: Kind::ChangedRows,
+                        id: variant.as_bytes()[0].into(),
+                    },
+                )
             })
             .collect();
         (
@@ -34,13 +40,21 @@ fn compare(topology: &mut Topology, scope: &'static str, results: &[(&'static st
             },
         )
     };
-    let primary = Topology { primary: topology.primary.clone().or(topology.last_writer.clone()), ..topology.clone() };
+    let primary = Topology {
+        primary: topology.primary.clone().or(topology.last_writer.clone()),
+        ..topology.clone()
+    };
     let results: BTreeMap<_, _> = results.iter().map(result).collect();
     topology.verification = recorded(&primary, &results, &Wall("now".into())).verification;
 }
 
 fn differing(topology: &Topology) -> Vec<&str> {
-    topology.members.keys().map(String::as_str).filter(|name| differs(topology, name)).collect()
+    topology
+        .members
+        .keys()
+        .map(String::as_str)
+        .filter(|name| differs(topology, name))
+        .collect()
 }
 
 #[test]
@@ -64,7 +78,12 @@ fn a_comparison_of_one_replica_does_not_shift_the_blame() {
     compare(topology, "", &[("db2", Some("a")), ("db3", Some("a"))]);
     compare(topology, "", &[("db2", Some("b"))]);
     assert_eq!(differing(topology), ["db1"]);
-    topology.verification.get_mut("db3").unwrap().variants.insert("app.other".into(), "c".into());
+    topology
+        .verification
+        .get_mut("db3")
+        .unwrap()
+        .variants
+        .insert("app.other".into(), "c".into());
     assert_eq!(differing(topology), ["db1", "db3"]);
     compare(topology, "", &[("db2", Some("d")), ("db3", Some("e"))]);
     assert_eq!(differing(topology), ["db2", "db3"]);
@@ -74,9 +93,24 @@ fn a_comparison_of_one_replica_does_not_shift_the_blame() {
 fn an_operator_gets_the_equal_replica_in_manual_mode() {
     let mut world = vacant();
     compare(world.topology(), "", &[("db2", Some("a")), ("db3", None)]);
-    world.view.snapshot.agents.values_mut().for_each(|agent| agent.record.mode = Mode::Manual);
+    world
+        .view
+        .snapshot
+        .agents
+        .values_mut()
+        .for_each(|agent| agent.record.mode = Mode::Manual);
     let topology = world.topology().clone();
-    assert_eq!(best_candidate(&Context { view: &world.view, now: world.now }, &topology, false), Some("db3"));
+    assert_eq!(
+        best_candidate(
+            &Context {
+                view: &world.view,
+                now: world.now
+            },
+            &topology,
+            false
+        ),
+        Some("db3")
+    );
 }
 
 #[test]
@@ -89,7 +123,10 @@ fn findings_follow_a_role_change() {
     compare(topology, "app", &[("db3", None)]);
     assert_eq!(differing(topology), ["db1"]);
     compare(topology, "", &[("db1", None)]);
-    assert!(topology.verification.values().all(|record| record.variants.is_empty()), "{topology:?}");
+    assert!(
+        topology.verification.values().all(|record| record.variants.is_empty()),
+        "{topology:?}"
+    );
 }
 
 #[test]
@@ -100,7 +137,10 @@ fn only_what_was_compared_is_cleared_or_counts_as_verified() {
     compare(topology, "other", &[("db2", None)]);
     compare(topology, "", &[("db3", None)]);
     assert_eq!(differing(topology), ["db2"]);
-    assert_eq!(["db2", "db3"].map(|name| of(topology, name).unwrap().at.is_some()), [false, true]);
+    assert_eq!(
+        ["db2", "db3"].map(|name| of(topology, name).unwrap().at.is_some()),
+        [false, true]
+    );
     topology.members.get_mut("db3").unwrap().server_uuid = "another".into();
     assert_eq!(of(topology, "db3"), None);
 }
@@ -110,7 +150,10 @@ fn a_replica_that_differs_loses_its_reads_only_to_another_replica() {
     let mut world = primary();
     compare(world.topology(), "", &[("db2", Some("a")), ("db3", None)]);
     let next = next_topology(&world.step());
-    assert_eq!((next.members["db2"].state, &next.durability), (MemberState::Na, &world.topology().durability.clone()));
+    assert_eq!(
+        (next.members["db2"].state, &next.durability),
+        (MemberState::Na, &world.topology().durability.clone())
+    );
     *world.topology() = next;
     world.agent("db3").healthy = false;
     world.wait(Duration::from_secs(1));
@@ -131,7 +174,10 @@ fn a_replica_that_differs_leads_only_as_a_last_resort() {
         priority(|w| w.agent("db3").ineligible = vec![Ineligibility::new(IneligibleKind::DiskNearlyFull, "")]),
         0
     );
-    assert_eq!(priority(|w| w.agent("db3").ineligible = vec![Ineligibility::new(IneligibleKind::NoProgress, "")]), 100);
+    assert_eq!(
+        priority(|w| w.agent("db3").ineligible = vec![Ineligibility::new(IneligibleKind::NoProgress, "")]),
+        100
+    );
     assert_eq!(priority(|w| w.agent("db3").healthy = false), 100);
     assert_eq!(priority(|w| compare(w.topology(), "", &[("db3", Some("b"))])), 100);
 }
@@ -141,11 +187,23 @@ fn the_forecast_does_not_vouch_for_a_successor_that_differs() {
     let text = |db3| {
         let mut world = primary();
         compare(world.topology(), "", &[("db2", Some("a")), ("db3", db3)]);
-        let forecast = forecast(&Context { view: &world.view, now: world.now }, None);
-        assert_eq!((forecast.ready, forecast.would_be_lost), (true, db3.is_none().then_some(0)));
+        let forecast = forecast(
+            &Context {
+                view: &world.view,
+                now: world.now,
+            },
+            None,
+        );
+        assert_eq!(
+            (forecast.ready, forecast.would_be_lost),
+            (true, db3.is_none().then_some(0))
+        );
         forecast.text
     };
-    assert_eq!(text(None), "db3 would be promoted automatically; no acknowledged writes would be lost");
+    assert_eq!(
+        text(None),
+        "db3 would be promoted automatically; no acknowledged writes would be lost"
+    );
     assert!(text(Some("b")).ends_with("that would lose db1's version of app.t, which differs on db2"));
 }
 
@@ -153,37 +211,75 @@ fn the_forecast_does_not_vouch_for_a_successor_that_differs() {
 fn found(topology: &mut Topology, differences: &[(&str, &str, Kind)]) {
     let result = |name: &'static str| {
         let own = differences.iter().filter(|(member, ..)| *member == name);
-        let differences =
-            own.map(|(_, object, kind)| ((*object).to_owned(), Deviation { kind: *kind, id: *kind as u64 }));
+        let differences = own.map(|(_, object, kind)| {
+            (
+                (*object).to_owned(),
+                Deviation {
+                    kind: *kind,
+                    id: *kind as u64,
+                },
+            )
+        });
         let covers = Box::new(|_: &str| true);
-        (name, Compared { differences: differences.collect(), accepted: Default::default(), covers, is_complete: true })
+        (
+            name,
+            Compared {
+                differences: differences.collect(),
+                accepted: Default::default(),
+                covers,
+                is_complete: true,
+            },
+        )
     };
     *topology = recorded(topology, &["db2", "db3"].map(result).into(), &Wall("2030".into()));
 }
 
 fn forecast_text(world: &World) -> String {
-    forecast(&Context { view: &world.view, now: world.now }, None).text
+    forecast(
+        &Context {
+            view: &world.view,
+            now: world.now,
+        },
+        None,
+    )
+    .text
 }
 
 /// Returns whether the records let a clone of the primary erase `name`.
 fn may_erase(world: &mut World, name: &str) -> bool {
     let topology = world.topology().clone();
     let donor = Donor::of(&world.view.snapshot.agents[topology.primary.as_ref().unwrap()].record);
-    gate::check(&gate::plan(&world.view.snapshot, &topology, name, &donor), Inspection::default()).is_ok()
+    gate::check(
+        &gate::plan(&world.view.snapshot, &topology, name, &donor),
+        Inspection::default(),
+    )
+    .is_ok()
 }
 
 #[test]
 fn rows_outrank_any_number_of_definitions() {
     let accounts: Vec<String> = (0..50).map(|number| format!("a{number}@% (account)")).collect();
     for (worse, better) in [("db2", "db3"), ("db3", "db2")] {
-        let mut differences = vec![(worse, "shop.t", Kind::MissingRows), (better, "shop.u", Kind::ExtraRows)];
-        differences.extend(accounts.iter().flat_map(|it| [worse, better].map(|name| (name, &**it, Kind::Definition))));
+        let mut differences = vec![
+            (worse, "shop.t", Kind::MissingRows),
+            (better, "shop.u", Kind::ExtraRows),
+        ];
+        differences.extend(
+            accounts
+                .iter()
+                .flat_map(|it| [worse, better].map(|name| (name, &**it, Kind::Definition))),
+        );
         let mut world = primary();
         found(world.topology(), &differences);
 
         assert!(forecast_text(&world).starts_with(&format!("{better} would be promoted")));
         assert_eq!(next_topology(&world.step()).members[worse].state, MemberState::Na);
-        assert!(finding(world.topology(), worse).unwrap().problem.contains("in shop.t, "));
+        assert!(
+            finding(world.topology(), worse)
+                .unwrap()
+                .problem
+                .contains("in shop.t, ")
+        );
     }
 }
 
@@ -195,14 +291,22 @@ fn the_primary_is_not_outvoted_by_clones_or_by_missing_rows() {
 
     let mut world = both(Kind::ChangedRows);
     assert_eq!(differing(world.topology()), ["db1"]);
-    let origin = CloneOrigin { origin: uuid("db2"), began: Wall::default() };
+    let origin = CloneOrigin {
+        origin: uuid("db2"),
+        began: Wall::default(),
+    };
     world.topology().verification.get_mut("db3").unwrap().clone = Some(origin);
     assert_eq!(differing(world.topology()), ["db2", "db3"]);
 }
 
 #[test]
 fn the_last_copy_of_a_row_is_not_erased() {
-    let one = |kind| may_erase(&mut primary().with(|w| found(w.topology(), &[("db2", "app.t", kind)])), "db2");
+    let one = |kind| {
+        may_erase(
+            &mut primary().with(|w| found(w.topology(), &[("db2", "app.t", kind)])),
+            "db2",
+        )
+    };
     assert_eq!(
         [Kind::Definition, Kind::MissingRows, Kind::ExtraRows, Kind::ChangedRows].map(one),
         [true, true, false, false]
@@ -229,7 +333,12 @@ fn a_sign_of_an_unlogged_write_lasts_until_a_later_comparison() {
 
     *world.topology() = next.clone();
     assert!(forecast_text(&world).contains("unverified"));
-    let mut failed_over = primary().with(|w| *w.topology() = Topology { primary: Some("db2".into()), ..next });
+    let mut failed_over = primary().with(|w| {
+        *w.topology() = Topology {
+            primary: Some("db2".into()),
+            ..next
+        }
+    });
     assert!(!may_erase(&mut failed_over, "db1"));
 
     found(world.topology(), &[]);

@@ -141,7 +141,10 @@ impl Agent {
             fast_takeover: plan.fast_takeover.contains(&id),
             non_sync: plan.keys(id) != ReplicaKeys::Sync,
             replica_source: plan.keys(id).source().map(|source| format!("db{}", source + 1)),
-            degrade: Policy { period: ms(400), times: Some(5) },
+            degrade: Policy {
+                period: ms(400),
+                times: Some(5),
+            },
             rejoin: Default::default(),
             service_unit: plan.service_unit.then(|| "mysql.service".into()),
             pre_promote: plan.hook.is_some(),
@@ -213,7 +216,11 @@ impl Agent {
 
     pub(crate) fn session_state(&self) -> Session {
         match self.session {
-            Some(id) if self.connected => Session::Connected { since: self.since, granted: GRANTED, id },
+            Some(id) if self.connected => Session::Connected {
+                since: self.since,
+                granted: GRANTED,
+                id,
+            },
             _ => Session::Lost { since: self.since },
         }
     }
@@ -246,7 +253,10 @@ impl World {
         let until = writable_until(agent.lease.as_ref(), failsafe);
         if until != agent.mirrored {
             agent.mirrored = until;
-            self.hosts[i].lease_file = Some(Lease { until, instance: agent.config.instance.clone() });
+            self.hosts[i].lease_file = Some(Lease {
+                until,
+                instance: agent.config.instance.clone(),
+            });
         }
     }
 
@@ -258,7 +268,10 @@ impl World {
         }
         agent.dirty = false;
         agent.server.manually_fenced = self.hosts[i].manually_fenced;
-        let busy = Busy { mysql: agent.action_in_progress.is_some(), zookeeper: agent.executor.is_some() };
+        let busy = Busy {
+            mysql: agent.action_in_progress.is_some(),
+            zookeeper: agent.executor.is_some(),
+        };
         // Move these out and back. Cloning them took a third of the simulation's time.
         let view = View {
             config: agent.config.clone(),
@@ -307,7 +320,13 @@ impl World {
         let ready = started + self.delay(10, 60);
         let agent = &mut self.agents[i];
         let execution = Execution::start(&mut agent.server, id, action, now);
-        agent.action_in_progress = Some(RunningAction { execution, after, ready, started, half_way: false });
+        agent.action_in_progress = Some(RunningAction {
+            execution,
+            after,
+            ready,
+            started,
+            half_way: false,
+        });
     }
 
     fn watch_server(&mut self, i: usize) {
@@ -346,7 +365,9 @@ impl World {
                 ack_senders: Default::default(),
                 acknowledged_by: Some(server.acknowledgements).filter(|count| *count > 0),
             };
-            agent.heartbeat = server.commit(self.t, false).map(|(tx, _)| PendingHeartbeat { tx, before });
+            agent.heartbeat = server
+                .commit(self.t, false)
+                .map(|(tx, _)| PendingHeartbeat { tx, before });
         }
         if agent.heartbeat.is_some() || !server.answers() {
             agent.probe = Some(self.t + PROBE_LIMIT);
@@ -360,33 +381,54 @@ impl World {
     fn continue_probe(&mut self, i: usize, limit: u64) {
         let now = self.now(i);
         let (agent, server) = (&mut self.agents[i], &self.servers[i]);
-        let returned = agent.heartbeat.take_if(|beat| server.answers() && server.executed.all.contains(&beat.tx));
+        let returned = agent
+            .heartbeat
+            .take_if(|beat| server.answers() && server.executed.all.contains(&beat.tx));
         if returned.is_none() && self.t < limit {
             return;
         }
         if server.answers() {
-            agent.progress.record_executed(u64::try_from(server.executed.all.len()).unwrap());
-            agent.progress.record_logs(LogBytes { binlog: server.binlog_bytes, redo: 0 }, now);
+            agent
+                .progress
+                .record_executed(u64::try_from(server.executed.all.len()).unwrap());
+            agent.progress.record_logs(
+                LogBytes {
+                    binlog: server.binlog_bytes,
+                    redo: 0,
+                },
+                now,
+            );
         }
         agent.server.unacknowledged = None;
         let outcome = match (returned, agent.heartbeat.as_ref().filter(|_| server.answers())) {
             (Some(PendingHeartbeat { before, .. }), _) => {
                 agent.watermark = before.executed.clone();
                 let counts = before.acknowledged_by.filter(|count| *count == server.acknowledgements);
-                agent.server.heartbeat = Some(Heartbeat { acknowledged_by: counts, ..before });
+                agent.server.heartbeat = Some(Heartbeat {
+                    acknowledged_by: counts,
+                    ..before
+                });
                 agent.progress.reset();
                 Outcome::Success
             }
             (None, Some(beat)) if server.awaiting_acknowledgement().next().is_some() => {
                 agent.server.unacknowledged = Some(beat.before.sent);
                 agent.progress.reset();
-                Outcome::Blocked { by: "no acknowledgement".into() }
+                Outcome::Blocked {
+                    by: "no acknowledgement".into(),
+                }
             }
             (None, Some(_)) => {
                 let why = "the heartbeat write is waiting".into();
-                if agent.progress.take(now) { Outcome::Slow { why } } else { Outcome::Stalled { why } }
+                if agent.progress.take(now) {
+                    Outcome::Slow { why }
+                } else {
+                    Outcome::Stalled { why }
+                }
             }
-            (None, None) => Outcome::Failure { why: "no answer".into() },
+            (None, None) => Outcome::Failure {
+                why: "no answer".into(),
+            },
         };
         self.probed(i, outcome);
     }
@@ -395,7 +437,12 @@ impl World {
         self.read_facts(i);
         self.observed(i, outcome);
         let pause = match self.agents[i].detector.next() {
-            Next::Interval if self.agents[i].decision.as_ref().is_some_and(|it| it.target_probed_at.is_some()) => {
+            Next::Interval
+                if self.agents[i]
+                    .decision
+                    .as_ref()
+                    .is_some_and(|it| it.target_probed_at.is_some()) =>
+            {
                 TARGET_PROBE_INTERVAL.as_millis() as u64
             }
             Next::Interval => PROBE,
@@ -417,15 +464,26 @@ impl World {
     }
 
     pub(crate) fn read_facts(&mut self, i: usize) {
-        if let ReadBack { sent, facts: Some(facts), fence_report } = self.read_back(i) {
-            self.agents[i].server.take_reading(facts, sent, fence_report.as_ref(), sent);
+        if let ReadBack {
+            sent,
+            facts: Some(facts),
+            fence_report,
+        } = self.read_back(i)
+        {
+            self.agents[i]
+                .server
+                .take_reading(facts, sent, fence_report.as_ref(), sent);
         }
     }
 
     pub(crate) fn read_back(&mut self, i: usize) -> ReadBack {
         let sent = self.now(i);
         if !self.servers[i].answers() {
-            return ReadBack { sent, facts: None, fence_report: None };
+            return ReadBack {
+                sent,
+                facts: None,
+                fence_report: None,
+            };
         }
         let facts = self.servers[i].facts(self.hosts[i].boot, self.t);
         self.agents[i].dirty = true;
@@ -439,7 +497,11 @@ impl World {
             .fence_report
             .clone()
             .filter(|_| facts.super_read_only && !server.fence.is_complete());
-        ReadBack { sent, facts: Some(facts), fence_report }
+        ReadBack {
+            sent,
+            facts: Some(facts),
+            fence_report,
+        }
     }
 
     /// Returns the record that the agent publishes about its server.

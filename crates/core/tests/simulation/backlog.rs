@@ -33,7 +33,9 @@ fn crash_with_backlog(w: &mut World) {
 /// Returns the leader, once it has unflushed commits, and the other replica.
 fn interrupt_catch_up(w: &mut World) -> (usize, usize) {
     crash_with_backlog(w);
-    w.run_until("the leader has unflushed commits", |w| w.servers.iter().any(|server| server.unflushed));
+    w.run_until("the leader has unflushed commits", |w| {
+        w.servers.iter().any(|server| server.unflushed)
+    });
     if w.servers[1].unflushed { (1, 2) } else { (2, 1) }
 }
 
@@ -58,7 +60,9 @@ fn a_restarted_agent_that_loses_the_election_restores_flushing() {
         let (leader, other) = interrupt_catch_up(w);
         w.crash_agent(leader);
         w.restart_mysqld(DB1);
-        w.run_until("another server is promoted", |w| w.epoch() > 1 && [Some(DB1), Some(other)].contains(&w.primary()));
+        w.run_until("another server is promoted", |w| {
+            w.epoch() > 1 && [Some(DB1), Some(other)].contains(&w.primary())
+        });
         assert!(w.servers[leader].relaxed);
     });
 }
@@ -77,12 +81,17 @@ fn a_restarted_mysqld_is_flushed_and_still_trusted() {
 /// `async` has no quorum that would reject the rebooted server. See `docs/internals/hazards.md#24-unflushed-catch-up`.
 #[test]
 fn a_leader_that_loses_power_is_not_promoted_until_it_is_cloned() {
-    let plan = || Plan { service_unit: true, ..Plan::three_hosts(DurabilityMode::Async) };
+    let plan = || Plan {
+        service_unit: true,
+        ..Plan::three_hosts(DurabilityMode::Async)
+    };
     run(plan, |w| {
         let (leader, other) = interrupt_catch_up(w);
         w.agents[other].config.priority = 0;
         w.host_dies(leader, w.t + 100);
-        w.run_until("it has rebooted", |w| w.servers[leader].answers() && w.agents[leader].works());
+        w.run_until("it has rebooted", |w| {
+            w.servers[leader].answers() && w.agents[leader].works()
+        });
         w.assert_for(10_000, "no replica is promoted", |w| !has_failed_over(w));
         w.agents[other].config.priority = 100;
         w.recover();
@@ -96,7 +105,9 @@ fn a_leader_that_loses_power_is_not_promoted_until_it_is_cloned() {
 #[test]
 fn flushing_is_not_relaxed_without_the_state_file() {
     run(lossless, |w| {
-        REPLICAS.into_iter().for_each(|i| w.hosts[i].disk.fault = Some((DiskFault::StateDir, w.t + 20_000)));
+        REPLICAS
+            .into_iter()
+            .for_each(|i| w.hosts[i].disk.fault = Some((DiskFault::StateDir, w.t + 20_000)));
         crash_with_backlog(w);
         w.run_until("a replica is promoted", |w| {
             assert!(w.servers.iter().all(|server| !server.relaxed));

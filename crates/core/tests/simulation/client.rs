@@ -48,7 +48,9 @@ pub(crate) struct Call {
 impl Call {
     /// Returns the reply if it has arrived at time `t`.
     fn received(&self, t: u64, is_cut_off: bool) -> Option<&Reply> {
-        self.reply.as_ref().filter(|_| t >= self.reply_at && !is_cut_off && !self.lost)
+        self.reply
+            .as_ref()
+            .filter(|_| t >= self.reply_at && !is_cut_off && !self.lost)
     }
 
     fn timeout(&self) -> Reply {
@@ -118,7 +120,9 @@ impl World {
             agent.snapshot.complete = false;
             return;
         }
-        agent.snapshot = self.zk.view(std::mem::take(&mut agent.snapshot), agent.session_state(), now);
+        agent.snapshot = self
+            .zk
+            .view(std::mem::take(&mut agent.snapshot), agent.session_state(), now);
         agent.seen_revision = self.zk.revision;
         agent.refresh_at = None;
         agent.dirty = true;
@@ -139,15 +143,31 @@ impl World {
         let slow = self.faults && self.rng.percent(2);
         let lost = self.faults && self.rng.percent(2);
         // Renewals get no latency. Whether a write has to wait for one is a matter of chance.
-        let is_renewal = matches!((caller, &self.agents[i].running), (Caller::Lease, Some(Running::Renew(_))));
+        let is_renewal = matches!(
+            (caller, &self.agents[i].running),
+            (Caller::Lease, Some(Running::Renew(_)))
+        );
         let network = if is_renewal { 0 } else { self.latency(WRITE) };
         let apply_at = t + network + self.delay(1, if slow { OP_TIMEOUT * 3 } else { 20 });
         let reply_at = apply_at + self.delay(1, 20);
         // ZooKeeper executes a session's calls in order.
-        let apply_at = self.agents[i].calls.iter().map(|call| call.apply_at).fold(apply_at, u64::max);
+        let apply_at = self.agents[i]
+            .calls
+            .iter()
+            .map(|call| call.apply_at)
+            .fold(apply_at, u64::max);
         let reply_at = reply_at.max(apply_at + 1);
         let (caller, deadline) = (Some(caller), t + OP_TIMEOUT);
-        self.agents[i].calls.push(Call { caller, session, request, apply_at, reply_at, deadline, lost, reply: None });
+        self.agents[i].calls.push(Call {
+            caller,
+            session,
+            request,
+            apply_at,
+            reply_at,
+            deadline,
+            lost,
+            reply: None,
+        });
     }
 
     /// Delivers due calls to ZooKeeper, including those sent just before a partition or an agent stall.
@@ -181,7 +201,9 @@ impl World {
             }
             self.agents[i].dirty = true;
         }
-        self.agents[i].calls.retain(|call| call.caller.is_some() || call.reply.is_none());
+        self.agents[i]
+            .calls
+            .retain(|call| call.caller.is_some() || call.reply.is_none());
     }
 
     /// Returns whether a transaction that ZooKeeper has yet to execute contains a matching operation.

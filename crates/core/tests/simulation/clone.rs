@@ -34,8 +34,14 @@ impl World {
     /// Runs `rejoin`, or `rejoin --clone`.
     pub(crate) fn request_rejoin(&mut self, i: usize, clone: bool) {
         let (operation, epoch) = (format!("rejoin{}", self.t), Some(self.epoch()));
-        self.hosts[i].rejoin =
-            Some(RejoinRequest { operation, clone, allow_data_loss: false, data_complete: false, from: None, epoch });
+        self.hosts[i].rejoin = Some(RejoinRequest {
+            operation,
+            clone,
+            allow_data_loss: false,
+            data_complete: false,
+            from: None,
+            epoch,
+        });
     }
 
     /// Reads the request and, during a clone, the server's status.
@@ -50,16 +56,36 @@ impl World {
         server.rejoin.clone_from(&host.rejoin);
         // A clone waits until the errant transactions are saved.
         if server.rejoin.is_some() && !server.errant.is_empty() {
-            let verdict = Verdict { unacknowledged: GtidSet::new(), why: "not simulated".into() };
+            let verdict = Verdict {
+                unacknowledged: GtidSet::new(),
+                why: "not simulated".into(),
+            };
             let extra = server.errant.clone();
-            server.examined =
-                Some(Examined { extra, verdict, copy: None, whole: true, error: None, heartbeats: false });
+            server.examined = Some(Examined {
+                extra,
+                verdict,
+                copy: None,
+                whole: true,
+                error: None,
+                heartbeats: false,
+            });
         }
         if server.clone_record.is_some() && mysqld.answers() {
-            let status = mysqld.clone_job.as_ref().map(|job| job.status.clone()).unwrap_or_default();
-            let unchanged = server.cloning.as_ref().filter(|before| before.status.bytes == status.bytes);
+            let status = mysqld
+                .clone_job
+                .as_ref()
+                .map(|job| job.status.clone())
+                .unwrap_or_default();
+            let unchanged = server
+                .cloning
+                .as_ref()
+                .filter(|before| before.status.bytes == status.bytes);
             let grew = unchanged.map_or(now, |before| before.grew);
-            server.cloning = Some(CloneProgress { incarnation: mysqld.incarnation_id(host.boot), status, grew });
+            server.cloning = Some(CloneProgress {
+                incarnation: mysqld.incarnation_id(host.boot),
+                status,
+                grew,
+            });
         }
     }
 
@@ -88,7 +114,10 @@ impl World {
             from: params.from.clone(),
             attempt: params.attempt,
             incarnation: self.servers[i].incarnation_id(self.hosts[i].boot),
-            before: self.servers[i].clone_job.as_ref().and_then(|job| job.status.began.clone()),
+            before: self.servers[i]
+                .clone_job
+                .as_ref()
+                .and_then(|job| job.status.began.clone()),
             dropped: params.dropped,
             server_uuid: Some(uuid(self.servers[i].id)),
         };
@@ -145,7 +174,9 @@ impl World {
     /// Runs every clone for one tick. A clone needs no agent, and waits for a donor that is unreachable.
     pub(crate) fn transfer_clones(&mut self) {
         for i in 0..self.plan.hosts {
-            let Some(job) = self.servers[i].clone_job.as_ref().filter(|job| job.status.running) else { continue };
+            let Some(job) = self.servers[i].clone_job.as_ref().filter(|job| job.status.running) else {
+                continue;
+            };
             let donor = job.donor;
             if !self.reaches(i, donor) {
                 continue;

@@ -40,7 +40,10 @@ pub(crate) struct Disk {
 impl Disk {
     pub(crate) fn lose_power(&mut self) {
         self.lost_demotion |= self.read().controller.demotion != self.state_dir.controller.demotion;
-        let pending = self.journal.take().is_some_and(|journal| journal.controller.writable_incarnation.is_some());
+        let pending = self
+            .journal
+            .take()
+            .is_some_and(|journal| journal.controller.writable_incarnation.is_some());
         self.lost_incarnation |= pending && self.state_dir.controller.writable_incarnation.is_none();
     }
 
@@ -72,7 +75,9 @@ impl World {
     /// Returns whether the last writer takes its restart for an operator's `read_only`, because a reboot lost the file
     /// that tells them apart. That needs an operator (`docs/internals/state-files.md`).
     pub(crate) fn is_read_only_after_lost_state(&self) -> bool {
-        let topology = self.topology().filter(|topology| topology.reason == Reason::ManualReadOnly);
+        let topology = self
+            .topology()
+            .filter(|topology| topology.reason == Reason::ManualReadOnly);
         let last_writer = topology.and_then(|topology| topology.last_writer.as_deref());
         last_writer.is_some_and(|name| self.hosts[host_of(name)].disk.lost_incarnation)
     }
@@ -84,7 +89,11 @@ impl World {
         }
         *next = Some(self.t + rng.between(1_000, 8_000));
         let i = below(rng, self.plan.hosts);
-        let fault = if rng.percent(50) { DiskFault::StateDir } else { DiskFault::StateAndRunDir };
+        let fault = if rng.percent(50) {
+            DiskFault::StateDir
+        } else {
+            DiskFault::StateAndRunDir
+        };
         self.hosts[i].disk.fault = Some((fault, self.t + rng.between(500, 10_000)));
         self.log(i, format!("--- disk fault: {fault:?}"));
     }

@@ -44,7 +44,12 @@ impl Zookeeper {
 
     pub(crate) fn expire(&mut self, now: u64) {
         let late = now / TICK * TICK;
-        let over: Vec<i64> = self.sessions.iter().filter(|(_, heard)| **heard + T <= late).map(|(id, _)| *id).collect();
+        let over: Vec<i64> = self
+            .sessions
+            .iter()
+            .filter(|(_, heard)| **heard + T <= late)
+            .map(|(id, _)| *id)
+            .collect();
         for id in over {
             self.sessions.remove(&id);
             self.nodes.retain(|_, node| node.owner != id);
@@ -55,19 +60,28 @@ impl Zookeeper {
     /// Applies `ops` atomically. Version -1 matches any version.
     pub(crate) fn transact(&mut self, session: i64, ops: &[Op]) -> Outcome {
         if !self.sessions.contains_key(&session) {
-            return Outcome::Unknown { why: "session expired".into() };
+            return Outcome::Unknown {
+                why: "session expired".into(),
+            };
         }
         let mut nodes = self.nodes.clone();
         for (index, op) in ops.iter().enumerate() {
             if let Err(why) = self.apply(&mut nodes, session, op) {
-                return Outcome::Rejected { op: index, path: op.path().clone(), why };
+                return Outcome::Rejected {
+                    op: index,
+                    path: op.path().clone(),
+                    why,
+                };
             }
         }
         self.nodes = nodes;
         self.zxid += 1;
         self.revision += 1;
         // Simulated agents reread all nodes, so they need no list of changes.
-        Outcome::Done { created: Vec::new(), versions: Vec::new() }
+        Outcome::Done {
+            created: Vec::new(),
+            versions: Vec::new(),
+        }
     }
 
     fn apply(&mut self, nodes: &mut BTreeMap<Path, Rc<ZNode>>, session: i64, op: &Op) -> Result<(), Refusal> {
@@ -77,9 +91,17 @@ impl Zookeeper {
                 let old = at(nodes, path, *version)?;
                 if let (Record::Lease(before), Record::Lease(after)) = (&old.record, record) {
                     let kept = before.epoch != after.epoch || after.watermark.contains(&before.watermark);
-                    assert!(kept, "the watermark went back from {} to {}", before.watermark, after.watermark);
+                    assert!(
+                        kept,
+                        "the watermark went back from {} to {}",
+                        before.watermark, after.watermark
+                    );
                 }
-                let new = ZNode { record: record.clone(), version: old.version + 1, ..(*old).clone() };
+                let new = ZNode {
+                    record: record.clone(),
+                    version: old.version + 1,
+                    ..(*old).clone()
+                };
                 nodes.insert(path.clone(), Rc::new(new));
             }
             Op::Delete(path, version) => {
@@ -100,8 +122,15 @@ impl Zookeeper {
                 }
                 let ephemeral = matches!(path, Path::Master | Path::Agent(_) | Path::Lock(_));
                 let owner = if ephemeral { session } else { 0 };
-                nodes
-                    .insert(path, Rc::new(ZNode { record: record.clone(), version: 0, owner, created: self.zxid + 1 }));
+                nodes.insert(
+                    path,
+                    Rc::new(ZNode {
+                        record: record.clone(),
+                        version: 0,
+                        owner,
+                        created: self.zxid + 1,
+                    }),
+                );
             }
         }
         Ok(())
@@ -112,15 +141,24 @@ impl Zookeeper {
             return Err("session expired".into());
         }
         Ok(self.nodes.get(&Path::Lease).map(|node| {
-            let Record::Lease(lease) = &node.record else { panic!("the lease node holds another record") };
-            LeaseNode { record: Ok(lease.clone()), version: node.version }
+            let Record::Lease(lease) = &node.record else {
+                panic!("the lease node holds another record")
+            };
+            LeaseNode {
+                record: Ok(lease.clone()),
+                version: node.version,
+            }
         }))
     }
 
     /// Returns an agent's snapshot at `now`. Nodes unchanged since `before` keep their `first_seen` time.
     pub(crate) fn view(&self, mut before: ClusterSnapshot, session: Session, now: Moment) -> ClusterSnapshot {
         let back = !before.complete;
-        let mut view = ClusterSnapshot { session, complete: true, ..ClusterSnapshot::default() };
+        let mut view = ClusterSnapshot {
+            session,
+            complete: true,
+            ..ClusterSnapshot::default()
+        };
         for (path, node) in &self.nodes {
             match (path, &node.record) {
                 (Path::Topology, Record::Topology(r)) => view.topology = here(node, r, take(&mut before.topology), now),
@@ -145,7 +183,8 @@ impl Zookeeper {
                     view.agents.insert(name.clone(), seen);
                 }
                 (Path::Lock(sequence), Record::Vote(r)) => {
-                    view.locks.insert(*sequence, seen(node, r, before.locks.remove(sequence), now));
+                    view.locks
+                        .insert(*sequence, seen(node, r, before.locks.remove(sequence), now));
                 }
                 _ => {}
             }
@@ -156,17 +195,23 @@ impl Zookeeper {
 
 fn at(nodes: &BTreeMap<Path, Rc<ZNode>>, path: &Path, version: i32) -> Result<Rc<ZNode>, Refusal> {
     let node = nodes.get(path).ok_or(Refusal::NoNode)?;
-    if version != -1 && node.version != version { Err(Refusal::BadVersion) } else { Ok(node.clone()) }
+    if version != -1 && node.version != version {
+        Err(Refusal::BadVersion)
+    } else {
+        Ok(node.clone())
+    }
 }
 
 fn seen<R: Clone>(node: &ZNode, record: &R, before: Option<Versioned<R>>, now: Moment) -> Versioned<R> {
-    before.filter(|seen| (seen.version, seen.created) == (node.version, node.created)).unwrap_or_else(|| Versioned {
-        record: record.clone(),
-        version: node.version,
-        owner: node.owner,
-        created: node.created,
-        first_seen: now,
-    })
+    before
+        .filter(|seen| (seen.version, seen.created) == (node.version, node.created))
+        .unwrap_or_else(|| Versioned {
+            record: record.clone(),
+            version: node.version,
+            owner: node.owner,
+            created: node.created,
+            first_seen: now,
+        })
 }
 
 fn here<R: Clone>(node: &ZNode, record: &R, before: Option<Versioned<R>>, now: Moment) -> Node<R> {

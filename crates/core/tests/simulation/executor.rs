@@ -32,11 +32,16 @@ impl From<Result<(), String>> for Done {
 impl World {
     /// Runs one tick of the MySQL executor.
     pub(crate) fn act(&mut self, i: usize) {
-        let Some(action_in_progress) = &self.agents[i].action_in_progress else { return };
+        let Some(action_in_progress) = &self.agents[i].action_in_progress else {
+            return;
+        };
         if self.t < action_in_progress.ready {
             return;
         }
-        let (action, started) = (action_in_progress.execution.action().clone(), action_in_progress.started);
+        let (action, started) = (
+            action_in_progress.execution.action().clone(),
+            action_in_progress.started,
+        );
         let opened = |files: &StateFiles| files.controller.writable_incarnation.clone();
         let unpersisted = match action_in_progress.after {
             Some(Prerequisite::WritableIncarnation) => {
@@ -56,14 +61,20 @@ impl World {
         let executed = || self.servers[i].executed.gtids();
         let result = match (done, &action) {
             (Done::NotYet, _) => return,
-            (Done::Failed(why), _) => Err(ActionError { touched: true, may_still_act: why == UNANSWERED, why }),
+            (Done::Failed(why), _) => Err(ActionError {
+                touched: true,
+                may_still_act: why == UNANSWERED,
+                why,
+            }),
             (Done::Diverged(extra), _) => Ok(ActionResult::Diverged { extra }),
             (Done::Yes, MysqlAction::DisableWrites { .. }) => Ok(ActionResult::WritesDisabled { executed: executed() }),
             (Done::Yes, MysqlAction::Drain { .. }) if self.t < self.servers[i].transaction_until => {
                 Ok(ActionResult::Draining)
             }
             (Done::Yes, MysqlAction::WaitApplied { set, .. }) if !executed().contains(set) => {
-                Ok(ActionResult::NotYet { missing: set.subtract(&executed()) })
+                Ok(ActionResult::NotYet {
+                    missing: set.subtract(&executed()),
+                })
             }
             (Done::Yes, _) => Ok(ActionResult::Done),
         };
@@ -96,7 +107,11 @@ impl World {
             }
             MysqlAction::WaitApplied { set, limit } => {
                 let applied = self.servers[i].executed.gtids().contains(set);
-                if applied || over(*limit) { Done::Yes } else { Done::NotYet }
+                if applied || over(*limit) {
+                    Done::Yes
+                } else {
+                    Done::NotYet
+                }
             }
             MysqlAction::RelaxFlushing { .. } => {
                 self.servers[i].relaxed = true;
@@ -127,7 +142,11 @@ impl World {
                     self.stop_io(i);
                     return Done::Failed("the source has purged it".into());
                 }
-                if !self.servers[i].channel.as_ref().is_some_and(|channel| channel.source == source && channel.io) {
+                if !self.servers[i]
+                    .channel
+                    .as_ref()
+                    .is_some_and(|channel| channel.source == source && channel.io)
+                {
                     // Fall back to the agent account if the replication account is locked.
                     let own = self.servers[i].user.clone();
                     let locked = self.servers[source].locked.contains_key(&own);
@@ -137,14 +156,28 @@ impl World {
                 }
                 Done::NotYet
             }
-            MysqlAction::Replicate { address, server_uuid, via, known, acknowledge } => {
+            MysqlAction::Replicate {
+                address,
+                server_uuid,
+                via,
+                known,
+                acknowledge,
+            } => {
                 let (primary, source) = (self.host_at(address), self.host_at(via.as_ref().unwrap_or(address)));
                 // A standby's leader is about to get what the source has.
                 let has_known = self.server(primary).executed.gtids().contains(known) || self.is_standby();
-                assert!(has_known || self.primary() != Some(primary), "the primary lacks the floor {known}");
+                assert!(
+                    has_known || self.primary() != Some(primary),
+                    "the primary lacks the floor {known}"
+                );
                 self.follow(i, [primary, source], server_uuid, known, *acknowledge)
             }
-            MysqlAction::FollowSource { address, server_uuid, via, known } => {
+            MysqlAction::FollowSource {
+                address,
+                server_uuid,
+                via,
+                known,
+            } => {
                 let hosts = [address, via.as_ref().unwrap_or(address)].map(|at| self.host_at(at));
                 self.follow(i, hosts, server_uuid, known, false)
             }
@@ -157,11 +190,18 @@ impl World {
                     return Done::Failed("cannot connect".into());
                 }
                 let extra = self.errant_gtids(i, primary, server_uuid, &GtidSet::new());
-                if extra.is_empty() { Done::Yes } else { Done::Diverged(extra) }
+                if extra.is_empty() {
+                    Done::Yes
+                } else {
+                    Done::Diverged(extra)
+                }
             }
-            MysqlAction::ReplicateFromTarget { address, server_uuid, final_set, acknowledge } => {
-                self.follow(i, [self.host_at(address); 2], server_uuid, final_set, *acknowledge)
-            }
+            MysqlAction::ReplicateFromTarget {
+                address,
+                server_uuid,
+                final_set,
+                acknowledge,
+            } => self.follow(i, [self.host_at(address); 2], server_uuid, final_set, *acknowledge),
             MysqlAction::Acknowledge { on } => {
                 let server = &mut self.servers[i];
                 server.replica_enabled = *on;
@@ -200,7 +240,10 @@ impl World {
                 server.channel = None;
                 Done::Yes
             }
-            MysqlAction::EnableWrites { not_after, acknowledgements } => {
+            MysqlAction::EnableWrites {
+                not_after,
+                acknowledgements,
+            } => {
                 let server = &mut self.servers[i];
                 if server.channel.is_some() && !server.executed.gtids().contains(&server.received()) {
                     return Done::Failed("not everything received is applied".into());
@@ -254,7 +297,12 @@ impl World {
                     (false, false) => Done::NotYet,
                 }
             }
-            MysqlAction::FenceRemote { address, server_uuid, limit, acknowledged } => {
+            MysqlAction::FenceRemote {
+                address,
+                server_uuid,
+                limit,
+                acknowledged,
+            } => {
                 let late = over(*limit);
                 let old = self.host_at(address);
                 assert_eq!(uuid(self.servers[old].id), *server_uuid);
@@ -323,7 +371,11 @@ impl World {
         let mut none = true;
         for server in &mut self.servers {
             let theirs = |channel: &&mut Replication| channel.source == i && users.contains(&channel.user);
-            let channel = server.channel.as_mut().filter(theirs).filter(|channel| channel.readmit.is_some());
+            let channel = server
+                .channel
+                .as_mut()
+                .filter(theirs)
+                .filter(|channel| channel.readmit.is_some());
             if let Some(channel) = channel {
                 (channel.connected, channel.readmit, none) = (false, None, false);
             }
@@ -340,7 +392,11 @@ impl World {
     /// Returns the server's errant GTIDs relative to `primary`, as `mysql::actions::replicate` does.
     fn errant_gtids(&self, i: usize, primary: usize, server_uuid: &str, known: &GtidSet) -> GtidSet {
         let mut own = self.servers[i].received().subtract(known);
-        if self.servers[i].channel.as_ref().is_some_and(|channel| channel.source == primary) {
+        if self.servers[i]
+            .channel
+            .as_ref()
+            .is_some_and(|channel| channel.source == primary)
+        {
             own = own.subtract(&format!("{server_uuid}:1-9999999").parse().unwrap());
         }
         // Through another replica, a server can receive a commit that still waits for its acknowledgement.
@@ -391,8 +447,17 @@ impl World {
         if !extra.is_empty() {
             return Done::Diverged(extra);
         }
-        let is_new = self.servers[i].channel.as_ref().is_none_or(|channel| channel.source != source);
-        let kind = self.agents[i].action_in_progress.as_ref().unwrap().execution.action().kind();
+        let is_new = self.servers[i]
+            .channel
+            .as_ref()
+            .is_none_or(|channel| channel.source != source);
+        let kind = self.agents[i]
+            .action_in_progress
+            .as_ref()
+            .unwrap()
+            .execution
+            .action()
+            .kind();
         let checks_source = (is_new && source != primary) || kind == MysqlKind::ReplicateFromTarget;
         if checks_source && !(self.reaches(i, source) && self.server(source).answers()) {
             return Done::Failed("cannot reach the source".into());

@@ -63,7 +63,9 @@ impl World {
             host.disk.fault = None;
         }
         self.apart = self.apart.map(|(a, b, _)| (a, b, soon));
-        self.servers.iter_mut().for_each(|server| (server.slow, server.stalled) = (false, false));
+        self.servers
+            .iter_mut()
+            .for_each(|server| (server.slow, server.stalled) = (false, false));
         self.resume();
         self.end_maintenance();
     }
@@ -168,7 +170,11 @@ impl World {
     fn absence(&mut self) {
         let any = below(&mut self.more, self.plan.hosts);
         let replica = self.more.percent(90);
-        let i = if replica && self.primary() == Some(any) { (any + 1) % self.plan.hosts } else { any };
+        let i = if replica && self.primary() == Some(any) {
+            (any + 1) % self.plan.hosts
+        } else {
+            any
+        };
         if !self.hosts[i].up || !self.agents[i].alive {
             return;
         }
@@ -299,7 +305,11 @@ impl World {
         if agent.files.fence_begun && agent.files.fenced.is_none() {
             agent.server.fence.begin(None, now);
         }
-        let until = host.lease_file.as_ref().and_then(|lease| lease.until).filter(|until| *until > now);
+        let until = host
+            .lease_file
+            .as_ref()
+            .and_then(|lease| lease.until)
+            .filter(|until| *until > now);
         let inherited = until.map(|until| LocalLease {
             epoch: 0,
             until,

@@ -40,7 +40,13 @@ impl World {
         let takes = self.more.between(10, 100);
         let server = &mut self.servers[i];
         server.disabling_writes = server.is_held || (server.answers() && !server.super_read_only);
-        Escalation { started: self.t, within, takes, offline: false, if_blocked }
+        Escalation {
+            started: self.t,
+            within,
+            takes,
+            offline: false,
+            if_blocked,
+        }
     }
 
     /// Advances an escalation.
@@ -86,7 +92,11 @@ impl World {
         let escalation = self.begin_escalation(i, BUDGET, if_blocked);
         let now = self.now(i);
         self.agents[i].server.fence.begin(Some(reason), now);
-        self.agents[i].fencing = Some(Fencing { reason, escalation, until });
+        self.agents[i].fencing = Some(Fencing {
+            reason,
+            escalation,
+            until,
+        });
     }
 
     /// One tick of the fencing task.
@@ -126,7 +136,11 @@ impl World {
         let Some(until) = held else { return };
         let agent = &self.agents[i];
         let rested = agent.last_fence.is_none_or(|last| t - last > 500);
-        let writable = agent.server.facts.as_ref().is_some_and(|(facts, _)| !facts.super_read_only);
+        let writable = agent
+            .server
+            .facts
+            .as_ref()
+            .is_some_and(|(facts, _)| !facts.super_read_only);
         if now + agent.config.fencing_budget >= until && rested && writable {
             self.start_fence(i, Reason::LeaseLost, IfBlocked::Contain);
         }

@@ -22,7 +22,12 @@ impl Files {
         let mut rng = Rng::new(seed ^ 0xF11E);
         let edits = rng.percent(40) && plan.more_faults;
         let next = edits.then(|| rng.between(4_000, 12_000));
-        Self { rng, next, durability_settings: vec![(plan.durability, plan.k); plan.hosts], strike: None }
+        Self {
+            rng,
+            next,
+            durability_settings: vec![(plan.durability, plan.k); plan.hosts],
+            strike: None,
+        }
     }
 }
 
@@ -49,7 +54,11 @@ impl World {
         }
         let rng = &mut self.files.rng;
         self.files.next = Some(self.t + rng.between(500, 6_000));
-        let mode = if rng.percent(75) { DurabilityMode::Lossless } else { DurabilityMode::Async };
+        let mode = if rng.percent(75) {
+            DurabilityMode::Lossless
+        } else {
+            DurabilityMode::Async
+        };
         let k = if rng.percent(50) { 2 } else { 1 };
         let all = rng.percent(70);
         let reloaded: Vec<bool> = (0..self.plan.hosts).map(|_| rng.percent(60)).collect();
@@ -65,7 +74,10 @@ impl World {
         }
         self.log(
             0,
-            format!("--- the files say {mode} with {k}: {:?}, read by {reloaded:?}", self.files.durability_settings),
+            format!(
+                "--- the files say {mode} with {k}: {:?}, read by {reloaded:?}",
+                self.files.durability_settings
+            ),
         );
     }
 

@@ -105,13 +105,27 @@ impl World {
     /// Returns the forecast as `status` computes it: from ZooKeeper alone.
     fn forecast(&self) -> Forecast {
         let now = Moment(0);
-        let session = Session::Connected { since: now, granted: GRANTED, id: 0 };
+        let session = Session::Connected {
+            since: now,
+            granted: GRANTED,
+            id: 0,
+        };
         let snapshot = self.zk.view(ClusterSnapshot::default(), session, now);
         let own = self.agents[0].config.clone();
-        let view = View { config: own, snapshot, server: Server::default(), lease: None, wall: Wall::default() };
+        let view = View {
+            config: own,
+            snapshot,
+            server: Server::default(),
+            lease: None,
+            wall: Wall::default(),
+        };
         let ctx = Context { view: &view, now };
         // There is no wall clock. Any age gives the same result, because the cooldown is zero or outlasts the run.
-        let ages = Ages { now: Wall::default(), between: |_, _| Some(Duration::ZERO), fresh_within: GRANTED };
+        let ages = Ages {
+            now: Wall::default(),
+            between: |_, _| Some(Duration::ZERO),
+            fresh_within: GRANTED,
+        };
         readiness::forecast(&ctx, readiness::estimate_cooldown(&ctx, &ages, None))
     }
 
@@ -136,7 +150,11 @@ impl World {
         self.settle();
         let forecast = self.forecast();
         let successor = self.fail_primary(failure);
-        assert_eq!(successor.is_some(), forecast.ready, "{forecast:?}, promoted host {successor:?}");
+        assert_eq!(
+            successor.is_some(),
+            forecast.ready,
+            "{forecast:?}, promoted host {successor:?}"
+        );
         if let Some(successor) = successor {
             let (names, _) = forecast.text.split_once(" would be promoted").unwrap();
             assert!(
@@ -149,7 +167,11 @@ impl World {
 }
 
 fn random_plan(rng: &mut Rng) -> Plan {
-    let durability = if rng.percent(60) { DurabilityMode::Lossless } else { DurabilityMode::Async };
+    let durability = if rng.percent(60) {
+        DurabilityMode::Lossless
+    } else {
+        DurabilityMode::Async
+    };
     let hosts = if rng.percent(35) { 5 } else { 3 };
     Plan {
         hosts,
@@ -158,8 +180,16 @@ fn random_plan(rng: &mut Rng) -> Plan {
         cooldown: if rng.percent(40) { COOLDOWN } else { Duration::ZERO },
         modes: vec![Mode::Automatic; hosts],
         guards: rng.percent(50),
-        zones: if hosts == 5 && rng.percent(50) { ZONES.to_vec() } else { Vec::new() },
-        accounts: if rng.percent(30) { Accounts::Own } else { Accounts::Shared },
+        zones: if hosts == 5 && rng.percent(50) {
+            ZONES.to_vec()
+        } else {
+            Vec::new()
+        },
+        accounts: if rng.percent(30) {
+            Accounts::Own
+        } else {
+            Accounts::Shared
+        },
         ..Plan::three_hosts(durability)
     }
 }
@@ -180,14 +210,20 @@ fn random_run(w: &mut World, rng: &mut Rng) -> &'static str {
     if rng.percent(5) {
         w.pause(None);
     }
-    w.check_forecast(if rng.percent(50) { Failure::Mysqld } else { Failure::Host })
+    w.check_forecast(if rng.percent(50) {
+        Failure::Mysqld
+    } else {
+        Failure::Host
+    })
 }
 
 /// Runs `script`, and prints the trace if it fails.
 fn traced<R>(seed: u64, plan: Plan, script: impl FnOnce(&mut World) -> R) -> Option<R> {
     let mut world = World::scripted(seed, plan);
     let result = catch_unwind(AssertUnwindSafe(|| script(&mut world)));
-    result.inspect_err(|_| eprintln!("{}\n{:>6} failed with SIM_SEED={seed}", world.recent_trace(), world.t)).ok()
+    result
+        .inspect_err(|_| eprintln!("{}\n{:>6} failed with SIM_SEED={seed}", world.recent_trace(), world.t))
+        .ok()
 }
 
 #[test]
@@ -205,13 +241,19 @@ fn failover_happens_exactly_when_it_is_forecast() {
     }
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
     let varied = reasons.contains("ready") && reasons.len() > 3;
-    assert!(varied || seeds.end - seeds.start < SEEDS, "the seeds cover only {reasons:?}");
+    assert!(
+        varied || seeds.end - seeds.start < SEEDS,
+        "the seeds cover only {reasons:?}"
+    );
 }
 
 /// The lagging candidate fetches from the other replica before its lag is judged.
 #[test]
 fn lagging_candidate_is_ready_if_another_voter_is_recent() {
-    let plan = Plan { max_lag: Duration::from_secs(2), ..Plan::three_hosts(DurabilityMode::Async) };
+    let plan = Plan {
+        max_lag: Duration::from_secs(2),
+        ..Plan::three_hosts(DurabilityMode::Async)
+    };
     let reason = traced(0, plan, |w| {
         w.start_cluster();
         w.impair(1, Impairment::CutOffFromPrimary);
@@ -223,7 +265,10 @@ fn lagging_candidate_is_ready_if_another_voter_is_recent() {
 
 #[test]
 fn lagging_candidate_is_not_ready_without_a_recent_voter() {
-    let plan = Plan { max_lag: Duration::from_secs(2), ..Plan::three_hosts(DurabilityMode::Async) };
+    let plan = Plan {
+        max_lag: Duration::from_secs(2),
+        ..Plan::three_hosts(DurabilityMode::Async)
+    };
     let reason = traced(0, plan, |w| {
         w.start_cluster();
         w.impair(1, Impairment::CutOffFromPrimary);
@@ -238,11 +283,18 @@ fn non_sync_replica_is_neither_a_candidate_nor_a_required_voter() {
     for durability in [DurabilityMode::Lossless, DurabilityMode::Async] {
         let forecast = |down: usize| {
             let replicas = vec![ReplicaKeys::Sync, ReplicaKeys::Sync, ReplicaKeys::NonSync];
-            traced(0, Plan { replicas, ..Plan::three_hosts(durability) }, |w| {
-                w.start_cluster();
-                w.impair(down, Impairment::HostDown);
-                w.check_forecast(Failure::Mysqld)
-            })
+            traced(
+                0,
+                Plan {
+                    replicas,
+                    ..Plan::three_hosts(durability)
+                },
+                |w| {
+                    w.start_cluster();
+                    w.impair(down, Impairment::HostDown);
+                    w.check_forecast(Failure::Mysqld)
+                },
+            )
         };
         assert_eq!(forecast(2), Some("ready"));
         assert!(matches!(forecast(1), Some("no_candidate" | "degraded")));

@@ -37,7 +37,10 @@ pub(crate) struct Guard {
 impl Guard {
     /// `guard_report` is the fence report left by the previous guard.
     pub(crate) fn new(alive: bool, guard_report: GuardReport, now: u64) -> Self {
-        let state = GuardState { report: guard_report, ..GuardState::default() };
+        let state = GuardState {
+            report: guard_report,
+            ..GuardState::default()
+        };
         Self {
             alive,
             frozen: false,
@@ -89,7 +92,9 @@ impl World {
             }
             Action::Wait(start) => {
                 self.keep_open(i);
-                let rest = start.map_or(LOOK, |start| u64::try_from(start.until(now).as_millis()).unwrap().min(LOOK));
+                let rest = start.map_or(LOOK, |start| {
+                    u64::try_from(start.until(now).as_millis()).unwrap().min(LOOK)
+                });
                 self.guards[i].next = self.t + rest.max(10);
             }
             Action::Query => unreachable!("it was asked"),
@@ -115,7 +120,11 @@ impl World {
                 self.guards[i].next = self.t + LOOK;
             }
             EscalationResult::Done => {
-                let ended = if self.guards[i].nothing_to_do { FenceResult::NothingToDo } else { FenceResult::Fenced };
+                let ended = if self.guards[i].nothing_to_do {
+                    FenceResult::NothingToDo
+                } else {
+                    FenceResult::Fenced
+                };
                 self.fence_ended(i, ended, lease);
                 self.guards[i].next = self.t + AGAIN;
             }
@@ -137,8 +146,11 @@ impl World {
     /// Returns the guard's decision, or `None` while a query is pending.
     fn verdict(&mut self, i: usize) -> Option<Verdict> {
         let now = self.now(i);
-        let marker =
-            if self.hosts[i].disk.state_dir.managed { Marker::Of(uuid(self.plan.first + i)) } else { Marker::Absent };
+        let marker = if self.hosts[i].disk.state_dir.managed {
+            Marker::Of(uuid(self.plan.first + i))
+        } else {
+            Marker::Absent
+        };
         let mut inputs = GuardInputs {
             lease: self.hosts[i].lease_file.clone(),
             marker: Marker::Unknown,
@@ -174,8 +186,13 @@ impl World {
             (false, _) => Answer::Down,
             (true, true) => Answer::Unresponsive("no answer".into()),
             // As in the real fence, a server whose read-only statement is blocked counts as writable.
-            _ if server.super_read_only => Answer::ReadOnly { uuid: uuid(self.plan.first + i) },
-            _ => Answer::Writable { uuid: uuid(self.plan.first + i), admins_only: false },
+            _ if server.super_read_only => Answer::ReadOnly {
+                uuid: uuid(self.plan.first + i),
+            },
+            _ => Answer::Writable {
+                uuid: uuid(self.plan.first + i),
+                admins_only: false,
+            },
         }
     }
 
@@ -199,5 +216,9 @@ impl World {
 }
 
 fn reason(lease: Option<&LeaseId>) -> Reason {
-    if lease.is_some() { Reason::LeaseLost } else { Reason::WritableWithoutLease }
+    if lease.is_some() {
+        Reason::LeaseLost
+    } else {
+        Reason::WritableWithoutLease
+    }
 }

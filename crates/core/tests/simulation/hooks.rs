@@ -18,14 +18,20 @@ pub(crate) struct Hook {
 impl World {
     /// Queues the hook.
     pub(crate) fn ask_hook(&mut self, i: usize, hook: AwaitedHook) {
-        let run = HookRun { occasion: hook.occasion(), at: self.now(i), answer: None };
+        let run = HookRun {
+            occasion: hook.occasion(),
+            at: self.now(i),
+            answer: None,
+        };
         *self.agents[i].server.actions.hook_run(&hook) = Some(run.clone());
         self.agents[i].hooks.push_back((hook, run));
     }
 
     /// Runs one tick of the hook runner.
     pub(crate) fn poll_hook(&mut self, i: usize) {
-        let Some((hook, _)) = self.agents[i].hooks.front().cloned() else { return };
+        let Some((hook, _)) = self.agents[i].hooks.front().cloned() else {
+            return;
+        };
         let Hook { takes, vetoes } = self.hosts[i].hook.expect("only a configured hook is run");
         match (self.agents[i].hook_exits, &hook) {
             (Some(at), _) if self.t < at => {}
@@ -45,7 +51,11 @@ impl World {
                 if let AwaitedHook::PreDemote(demotion) = &hook {
                     self.hosts[i].proxy_drained = Some(demotion.epoch);
                 }
-                let takes = if matches!(hook, AwaitedHook::PrePromote(_)) { takes } else { takes / 4 };
+                let takes = if matches!(hook, AwaitedHook::PrePromote(_)) {
+                    takes
+                } else {
+                    takes / 4
+                };
                 self.agents[i].hook_exits = Some(self.t + takes);
                 self.log(i, format!("hook starts: {hook:?}"));
             }
@@ -58,7 +68,13 @@ impl World {
         let now = self.now(i);
         let agent = &mut self.agents[i];
         let (hook, finished) = agent.hooks.pop_front().unwrap();
-        if let Some(run) = agent.server.actions.hook_run(&hook).as_mut().filter(|run| **run == finished) {
+        if let Some(run) = agent
+            .server
+            .actions
+            .hook_run(&hook)
+            .as_mut()
+            .filter(|run| **run == finished)
+        {
             run.answer = Some((answer, now));
         }
         (agent.hook_exits, agent.dirty) = (None, true);
@@ -68,13 +84,19 @@ impl World {
     /// drained proxy, or its next process, still has to run `switchover_aborted`.
     pub(crate) fn assert_no_proxy_is_forgotten(&mut self) {
         let published = self.topology().filter(|topology| topology.primary.is_some());
-        let switched = published.filter(|topology| topology.reason == Reason::Switchover).map(|it| it.epoch);
+        let switched = published
+            .filter(|topology| topology.reason == Reason::Switchover)
+            .map(|it| it.epoch);
         for (i, host) in self.hosts.iter_mut().enumerate() {
             let Some(epoch) = host.proxy_drained else { continue };
             if switched > Some(epoch) || host.disk.lost_demotion {
                 host.proxy_drained = None;
             } else {
-                assert!(host.disk.read().controller.demotion.is_some(), "the proxy of db{} stays drained", i + 1);
+                assert!(
+                    host.disk.read().controller.demotion.is_some(),
+                    "the proxy of db{} stays drained",
+                    i + 1
+                );
             }
         }
     }

@@ -56,7 +56,11 @@ struct DeposedPrimary {
 impl History {
     pub(crate) fn acknowledged(&mut self, by: usize, tx: Tx) {
         if let Some(kept) = self.revoked.get(&by) {
-            assert!(kept.contains(&to_gtids(&[tx].into())), "db{} acknowledged {tx:?} after a fast takeover", by + 1);
+            assert!(
+                kept.contains(&to_gtids(&[tx].into())),
+                "db{} acknowledged {tx:?} after a fast takeover",
+                by + 1
+            );
         }
         // `async` does not protect writes that an old primary accepts after a promotion.
         let kept = self.recorded_mode.get(&by) != Some(&DurabilityMode::Async);
@@ -71,17 +75,28 @@ impl World {
         self.epochs();
         self.count_evicted();
         self.end_exemption();
-        if let Some((p, mode)) = self.primary().zip(self.topology().map(|topology| topology.durability.mode)) {
+        if let Some((p, mode)) = self
+            .primary()
+            .zip(self.topology().map(|topology| topology.durability.mode))
+        {
             self.seen.recorded_mode.insert(p, mode);
         }
-        let exempt = self.seen.deposed.filter(|deposed| deposed.paused).map(|deposed| deposed.host);
+        let exempt = self
+            .seen
+            .deposed
+            .filter(|deposed| deposed.paused)
+            .map(|deposed| deposed.host);
         let writable: Vec<usize> = (0..self.plan.hosts)
             .filter(|i| self.servers[*i].accepts() && self.is_watched(*i) && exempt != Some(*i))
             .collect();
         let writers = writable.iter().filter(|i| !self.seen.revoked.contains_key(i));
         assert!(writers.count() < 2, "two servers take writes at once: {writable:?}");
         for server in self.servers.iter().filter(|server| server.accepts()) {
-            assert!(!server.relaxed && !server.unflushed, "db{} is writable with relaxed flushing", server.id + 1);
+            assert!(
+                !server.relaxed && !server.unflushed,
+                "db{} is writable with relaxed flushing",
+                server.id + 1
+            );
             assert!(!server.lacks_rows, "db{} is writable and lacks rows", server.id + 1);
         }
         self.assert_pause_is_respected();
@@ -136,11 +151,18 @@ impl World {
 
     /// Asserts that a replica that acknowledges the primary's commits is in the recorded sync set.
     pub(crate) fn assert_in_sync_set(&self, by: usize, source: usize) {
-        let Some(topology) = self.topology().filter(|_| self.primary() == Some(source)) else { return };
+        let Some(topology) = self.topology().filter(|_| self.primary() == Some(source)) else {
+            return;
+        };
         let durability = &topology.durability;
         let counts = durability.mode != DurabilityMode::Lossless || durability.degraded;
         let member = durability.sync.contains(&format!("db{}", by + 1));
-        assert!(counts || member, "db{} acknowledges and is not in S: {:?}", by + 1, durability.sync);
+        assert!(
+            counts || member,
+            "db{} acknowledges and is not in S: {:?}",
+            by + 1,
+            durability.sync
+        );
     }
 
     /// Asserts that a clone drops the data of neither the primary nor a replica that the sync set relies on.
@@ -149,11 +171,17 @@ impl World {
         let durability = &self.topology().unwrap().durability;
         let is_strict = durability.mode == DurabilityMode::Lossless && !durability.degraded;
         let is_member = durability.sync.iter().any(|name| host_of(name) == i);
-        assert!(!(is_strict && is_member), "a clone drops the data of db{}, which is in the sync set", i + 1);
+        assert!(
+            !(is_strict && is_member),
+            "a clone drops the data of db{}, which is in the sync set",
+            i + 1
+        );
     }
 
     fn count_evicted(&mut self) {
-        let Some(durability) = self.topology().map(|topology| &topology.durability) else { return };
+        let Some(durability) = self.topology().map(|topology| &topology.durability) else {
+            return;
+        };
         let left = |name: &&String| !durability.sync.contains(name) && durability.evicted.contains_key(*name);
         let (left, sync) = (self.seen.sync.iter().filter(left).count(), durability.sync.clone());
         self.evicted += u64::try_from(left).unwrap();
@@ -164,7 +192,11 @@ impl World {
     fn epochs(&mut self) {
         let Some(topology) = self.topology() else { return };
         let (epoch, forced, floor) = (topology.epoch, topology.forced, topology.durability.floor.clone());
-        assert!(epoch >= self.seen.began, "the epoch went back from {} to {epoch}", self.seen.began);
+        assert!(
+            epoch >= self.seen.began,
+            "the epoch went back from {} to {epoch}",
+            self.seen.began
+        );
         let taking_over = topology.primary.is_none() && topology.reason == Reason::FastTakeover;
         let (lease, master) = (self.lease().cloned(), self.master());
         let is_standby = self.is_standby();
@@ -172,8 +204,9 @@ impl World {
         if epoch > seen.began {
             seen.began = epoch;
             let opted_in = |host: &usize| self.plan.fast_takeover.contains(host);
-            let skipped_wait =
-                lease.as_ref().is_some_and(|lease| lease.writes_enabled && opted_in(&host_of(&lease.name)));
+            let skipped_wait = lease
+                .as_ref()
+                .is_some_and(|lease| lease.writes_enabled && opted_in(&host_of(&lease.name)));
             let old = seen.lease.as_ref().map(|before| host_of(&before.name)).filter(opted_in);
             if let Some(old) = old.filter(|_| seen.taking_over && skipped_wait) {
                 seen.revoked.insert(old, floor.clone());
@@ -185,8 +218,10 @@ impl World {
             if forced == Some(epoch) {
                 seen.loss_allowed = true;
                 let before = seen.lease.as_ref().filter(|lease| !lease.released);
-                seen.deposed =
-                    before.map(|lease| DeposedPrimary { host: host_of(&lease.name), paused: lease.paused.is_some() });
+                seen.deposed = before.map(|lease| DeposedPrimary {
+                    host: host_of(&lease.name),
+                    paused: lease.paused.is_some(),
+                });
             }
         }
         seen.revoked.retain(|host, _| Some(*host) != master);
@@ -195,9 +230,14 @@ impl World {
 
     /// Ends the exemption of a forcibly replaced primary once it is a replica or the primary again.
     fn end_exemption(&mut self) {
-        let Some(DeposedPrimary { host: i, .. }) = self.seen.deposed else { return };
+        let Some(DeposedPrimary { host: i, .. }) = self.seen.deposed else {
+            return;
+        };
         let primary = self.primary();
-        let replicates = self.servers[i].channel.as_ref().is_some_and(|channel| Some(channel.source) == primary);
+        let replicates = self.servers[i]
+            .channel
+            .as_ref()
+            .is_some_and(|channel| Some(channel.source) == primary);
         if primary == Some(i) || (replicates && self.servers[i].super_read_only) {
             self.seen.deposed = None;
         }
@@ -206,22 +246,47 @@ impl World {
     fn assert_nothing_lost(&mut self, i: usize) {
         let server = &self.servers[i];
         // Use the recorded mode, not the configured one.
-        if self.topology().is_some_and(|topology| topology.durability.mode == DurabilityMode::Async) {
-            let kept: Transactions = self.seen.acknowledged.intersection(&server.executed.all).copied().collect();
+        if self
+            .topology()
+            .is_some_and(|topology| topology.durability.mode == DurabilityMode::Async)
+        {
+            let kept: Transactions = self
+                .seen
+                .acknowledged
+                .intersection(&server.executed.all)
+                .copied()
+                .collect();
             self.seen.acknowledged = kept;
             return;
         }
-        let lost: Vec<_> = self.seen.acknowledged.iter().filter(|tx| !server.executed.all.contains(tx)).collect();
-        assert!(lost.is_empty(), "acknowledged and not on the new primary db{}: {lost:?}", i + 1);
+        let lost: Vec<_> = self
+            .seen
+            .acknowledged
+            .iter()
+            .filter(|tx| !server.executed.all.contains(tx))
+            .collect();
+        assert!(
+            lost.is_empty(),
+            "acknowledged and not on the new primary db{}: {lost:?}",
+            i + 1
+        );
     }
 
     /// The history of a promotion lists every transaction known to be lost (`docs/internals/protocol.md#guarantees`).
     fn assert_losses_are_listed(&self) {
         for node in self.zk.nodes.values() {
-            let Record::History(history) = &node.record else { continue };
-            let Some(expected) = self.seen.expected.get(&history.epoch) else { continue };
+            let Record::History(history) = &node.record else {
+                continue;
+            };
+            let Some(expected) = self.seen.expected.get(&history.epoch) else {
+                continue;
+            };
             let unlisted = expected.subtract(&history.executed).subtract(&history.lost);
-            assert!(unlisted.is_empty(), "epoch {}: {unlisted} was lost and is not listed", history.epoch);
+            assert!(
+                unlisted.is_empty(),
+                "epoch {}: {unlisted} was lost and is not listed",
+                history.epoch
+            );
         }
     }
 
@@ -232,7 +297,12 @@ impl World {
         let over = lease.ttl_ms < Lease::FOREVER_MS; // the pause may have expired
         let epoch = lease.epoch;
         let Some(topology) = self.topology() else { return };
-        let manual = [Reason::Switchover, Reason::SwitchoverUndone, Reason::ManualPromotion, Reason::Forced];
+        let manual = [
+            Reason::Switchover,
+            Reason::SwitchoverUndone,
+            Reason::ManualPromotion,
+            Reason::Forced,
+        ];
         let asked = manual.contains(&topology.reason) || topology.reason == Reason::SiteSwitchover;
         let began = topology.epoch;
         if let Some(paused) = self.seen.paused {
@@ -244,7 +314,9 @@ impl World {
     /// Returns whether there is one primary, and every server without errant transactions replicates from it, or
     /// from its `replica.source`.
     pub(crate) fn healed(&mut self) -> bool {
-        let Some(p) = self.primary().filter(|p| self.servers[*p].accepts()) else { return false };
+        let Some(p) = self.primary().filter(|p| self.servers[*p].accepts()) else {
+            return false;
+        };
         let replicates = |i: usize| {
             let server = &self.servers[i];
             let named = !self.agents[i].server.errant.is_empty();

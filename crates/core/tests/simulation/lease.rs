@@ -25,7 +25,10 @@ pub(crate) struct QueuedRenewal {
 impl World {
     fn connection(&self, i: usize) -> Option<Connection> {
         let agent = &self.agents[i];
-        agent.session.filter(|_| agent.connected).map(|session| Connection { session, granted: GRANTED })
+        agent.session.filter(|_| agent.connected).map(|session| Connection {
+            session,
+            granted: GRANTED,
+        })
     }
 
     /// Like `connection`, but also `None` during a partition that the client has not noticed yet.
@@ -46,17 +49,33 @@ impl World {
             let record = self.observation(i);
             let agent = &mut self.agents[i];
             let (decision, watermark) = (agent.decision.clone(), agent.watermark.clone());
-            agent.queued_renewal = Some(QueuedRenewal { decision, watermark, record });
+            agent.queued_renewal = Some(QueuedRenewal {
+                decision,
+                watermark,
+                record,
+            });
         }
         if self.agents[i].running.is_some() {
             return;
         }
-        let Some(QueuedRenewal { decision, watermark, record }) = self.agents[i].queued_renewal.take() else { return };
+        let Some(QueuedRenewal {
+            decision,
+            watermark,
+            record,
+        }) = self.agents[i].queued_renewal.take()
+        else {
+            return;
+        };
         if !self.agents[i].keeper.may_hold() {
             return self.renewed(i, &Renewal::NotHeld);
         }
         let Some(connection) = self.working_connection(i) else {
-            return self.renewed(i, &Renewal::NotDone { why: "not connected".into() });
+            return self.renewed(
+                i,
+                &Renewal::NotDone {
+                    why: "not connected".into(),
+                },
+            );
         };
         let update = self.agent_update(i, connection.session, record);
         let wanted = decision.as_ref().map_or_else(Wanted::default, Decision::wanted);
@@ -111,14 +130,21 @@ impl World {
             return;
         }
         let agent = &self.agents[i];
-        let Some(write) = agent.executor.as_ref().filter(|_| !agent.executor_sent) else { return };
+        let Some(write) = agent.executor.as_ref().filter(|_| !agent.executor_sent) else {
+            return;
+        };
         let needs_mutex = writes_lease(&write.ops);
         if needs_mutex && agent.running.is_some() {
             return;
         }
         let ops = write.ops.clone();
         let Some(connection) = self.connection(i) else {
-            return self.wrote(i, &Outcome::NotDone { why: "not connected".into() });
+            return self.wrote(
+                i,
+                &Outcome::NotDone {
+                    why: "not connected".into(),
+                },
+            );
         };
         self.agents[i].executor_sent = true;
         if needs_mutex {
@@ -132,7 +158,11 @@ impl World {
     /// Ends the controller's write, as `ZookeeperExecutor` does.
     pub(crate) fn wrote(&mut self, i: usize, outcome: &Outcome) {
         let purpose = self.agents[i].executor.as_ref().map(|write| write.purpose);
-        let result = if matches!(outcome, Outcome::Done { .. }) { "done".to_owned() } else { format!("{outcome:?}") };
+        let result = if matches!(outcome, Outcome::Done { .. }) {
+            "done".to_owned()
+        } else {
+            format!("{outcome:?}")
+        };
         self.log(i, format!("zookeeper {purpose:?}: {result}"));
         match outcome {
             Outcome::NotDone { .. } => {
@@ -152,7 +182,11 @@ impl World {
 
     /// Passes a reply in `session` to the running operation.
     pub(crate) fn continue_lease_operation(&mut self, i: usize, session: i64, reply: Reply) {
-        match self.agents[i].running.take().expect("an operation waits for this reply") {
+        match self.agents[i]
+            .running
+            .take()
+            .expect("an operation waits for this reply")
+        {
             Running::Renew(renew) => {
                 let step = self.apply_reply(i, *renew, reply);
                 self.drive_renewal(i, session, step);

@@ -88,7 +88,12 @@ impl Run {
                 };
                 Ok((happened, trace))
             }
-            Err(cause) => Err(format!("{trace}\n{:>6} SIM_SEED={}: {}", world.t, self.seed, message(&*cause))),
+            Err(cause) => Err(format!(
+                "{trace}\n{:>6} SIM_SEED={}: {}",
+                world.t,
+                self.seed,
+                message(&*cause)
+            )),
         }
     }
 }
@@ -96,7 +101,8 @@ impl Run {
 /// Returns the message of a panic.
 fn message(cause: &(dyn std::any::Any + Send)) -> String {
     let text = cause.downcast_ref::<String>().cloned();
-    text.or_else(|| cause.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default()
+    text.or_else(|| cause.downcast_ref::<&str>().map(|text| (*text).to_owned()))
+        .unwrap_or_default()
 }
 
 fn number(variable: &str) -> Option<u64> {
@@ -114,7 +120,11 @@ fn run_all(scenario: FaultScenario, default_count: u64) {
     }
     let first = number("SIM_FIRST").unwrap_or(0);
     let count = number("SIM_SEEDS").unwrap_or(default_count);
-    all_hold(&(first..first + count).map(|seed| Run { seed, scenario }).collect::<Vec<_>>());
+    all_hold(
+        &(first..first + count)
+            .map(|seed| Run { seed, scenario })
+            .collect::<Vec<_>>(),
+    );
 }
 
 fn all_hold(all: &[Run]) {
@@ -124,7 +134,9 @@ fn all_hold(all: &[Run]) {
         let work = || {
             let mut failures = Vec::new();
             loop {
-                let Some(run) = all.get(next.fetch_add(1, Ordering::Relaxed)) else { return failures };
+                let Some(run) = all.get(next.fetch_add(1, Ordering::Relaxed)) else {
+                    return failures;
+                };
                 match run.run() {
                     Ok((count, _)) => drop(happened.fetch_add(count, Ordering::Relaxed)),
                     Err(trace) => {
@@ -135,15 +147,26 @@ fn all_hold(all: &[Run]) {
             }
         };
         let threads = [scope.spawn(work), scope.spawn(work)];
-        threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect::<Vec<_>>()
+        threads
+            .into_iter()
+            .flat_map(|thread| thread.join().unwrap())
+            .collect::<Vec<_>>()
     });
     let mut failed: Vec<Run> = failures.iter().map(|(run, _)| *run).collect();
     failed.sort_unstable();
     let first = failures.iter().min_by_key(|(run, _)| *run);
-    assert!(failed.is_empty(), "{}\n{} of {seeds} seeds failed: {failed:?}", first.unwrap().1, failed.len());
+    assert!(
+        failed.is_empty(),
+        "{}\n{} of {seeds} seeds failed: {failed:?}",
+        first.unwrap().1,
+        failed.len()
+    );
     // Reject a vacuous simulation. Only half of the zone runs contribute to the count.
     let happened = happened.load(Ordering::Relaxed);
-    assert!(happened > seeds / 4, "{happened} promotions or outages in {seeds} seeds: the faults do nothing");
+    assert!(
+        happened > seeds / 4,
+        "{happened} promotions or outages in {seeds} seeds: the faults do nothing"
+    );
 }
 
 #[test]

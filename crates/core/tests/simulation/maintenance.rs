@@ -47,15 +47,24 @@ impl World {
     }
 
     fn announce_shutdown(&mut self, i: usize) {
-        let incarnation = self.agents[i].server.facts.as_ref().map(|(facts, _)| facts.incarnation.clone());
+        let incarnation = self.agents[i]
+            .server
+            .facts
+            .as_ref()
+            .map(|(facts, _)| facts.incarnation.clone());
         self.set_maintenance(
             i,
-            Some(Maintenance { stopping: Some(incarnation.unwrap_or_default()), ..Maintenance::default() }),
+            Some(Maintenance {
+                stopping: Some(incarnation.unwrap_or_default()),
+                ..Maintenance::default()
+            }),
         );
     }
 
     fn is_out(&self, i: usize) -> bool {
-        let is_marked = self.topology().is_some_and(|topology| topology.members[&format!("db{}", i + 1)].non_sync);
+        let is_marked = self
+            .topology()
+            .is_some_and(|topology| topology.members[&format!("db{}", i + 1)].non_sync);
         is_marked && !self.in_sync_set(i) && !self.is_readable(i)
     }
 }
@@ -86,7 +95,9 @@ fn maintenance_survives_restarts_and_repairs_nothing() {
         w.assert_for(2 * T, "db3 stays out", |w| w.is_out(2));
         w.crash_mysqld(2);
         w.restart_mysqld(2);
-        w.assert_for(2 * T, "db3 stays out and stopped", |w| w.is_out(2) && w.source(2).is_none());
+        w.assert_for(2 * T, "db3 stays out and stopped", |w| {
+            w.is_out(2) && w.source(2).is_none()
+        });
         w.set_maintenance(2, None);
         w.run_until("db3 is back", |w| w.in_sync_set(2) && w.is_readable(2));
     });
@@ -100,7 +111,9 @@ fn replica_returns_automatically_after_an_orderly_shutdown() {
         w.crash_mysqld(2);
         w.assert_for(T, "db3 stays out", |w| !w.in_sync_set(2));
         w.restart_mysqld(2);
-        w.run_until("db3 is back", |w| w.maintenance().is_empty() && w.in_sync_set(2) && w.is_readable(2));
+        w.run_until("db3 is back", |w| {
+            w.maintenance().is_empty() && w.in_sync_set(2) && w.is_readable(2)
+        });
     });
 }
 

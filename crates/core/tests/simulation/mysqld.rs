@@ -52,7 +52,12 @@ pub(crate) fn to_gtids(all: &BTreeSet<Tx>) -> GtidSet {
     let write = |text: &mut String, (host, from, to): (usize, u32, u32)| {
         text.push_str(&format!("{}:{from}-{to},", uuid(host)));
     };
-    for &Tx { origin: host, number: n, .. } in all {
+    for &Tx {
+        origin: host,
+        number: n,
+        ..
+    } in all
+    {
         run = match run {
             Some((h, from, to)) if h == host && n == to + 1 => Some((h, from, n)),
             other => {
@@ -259,7 +264,12 @@ impl Mysqld {
             return None;
         }
         self.next += 1;
-        let tx = Tx { origin: self.id, number: self.next, time: now, bytes };
+        let tx = Tx {
+            origin: self.id,
+            number: self.next,
+            time: now,
+            bytes,
+        };
         let mut at = None;
         if bytes <= SMALL && self.speeds.disk > 0 && self.commit_delay.is_zero() && !self.is_flushing() {
             at = Some(self.log.len());
@@ -270,14 +280,24 @@ impl Mysqld {
                 return Some((tx, true));
             }
         }
-        self.waiting.push(Waiting { tx, at, client, by: BTreeSet::new() });
+        self.waiting.push(Waiting {
+            tx,
+            at,
+            client,
+            by: BTreeSet::new(),
+        });
         Some((tx, false))
     }
 
     /// Commits an empty transaction with the GTID of `tx`, unless the server has that.
     pub(crate) fn commit_empty(&mut self, tx: Tx) {
         if !self.log.contains(&tx) && !self.waiting.iter().any(|waiting| waiting.tx == tx) {
-            self.waiting.push(Waiting { tx, at: None, client: false, by: BTreeSet::new() });
+            self.waiting.push(Waiting {
+                tx,
+                at: None,
+                client: false,
+                by: BTreeSet::new(),
+            });
         }
     }
 
@@ -288,7 +308,10 @@ impl Mysqld {
 
     /// Returns the commits that are in the binary log but not executed yet.
     pub(crate) fn awaiting_acknowledgement(&self) -> impl Iterator<Item = Tx> {
-        self.waiting.iter().filter(|waiting| waiting.at.is_some()).map(|waiting| waiting.tx)
+        self.waiting
+            .iter()
+            .filter(|waiting| waiting.at.is_some())
+            .map(|waiting| waiting.tx)
     }
 
     /// Writes and syncs the binary log for one tick. Returns the client commits that complete.
@@ -321,7 +344,11 @@ impl Mysqld {
 
     /// Acknowledges all commits up to and including `position`. Returns the client commits that complete.
     pub(crate) fn acknowledged(&mut self, by: usize, position: usize) -> Vec<Tx> {
-        for waiting in self.waiting.iter_mut().filter(|waiting| waiting.at.is_some_and(|at| at <= position)) {
+        for waiting in self
+            .waiting
+            .iter_mut()
+            .filter(|waiting| waiting.at.is_some_and(|at| at <= position))
+        {
             waiting.by.insert(by);
         }
         self.answer()
@@ -344,7 +371,10 @@ impl Mysqld {
             self.cancel_read_only();
             self.super_read_only = true;
         }
-        done.into_iter().filter(|done| done.client).map(|done| done.tx).collect()
+        done.into_iter()
+            .filter(|done| done.client)
+            .map(|done| done.tx)
+            .collect()
     }
 
     pub(crate) fn has_received(&self, tx: Tx) -> bool {
@@ -401,7 +431,11 @@ impl Mysqld {
         self.relaxed = false;
         self.commit_delay = Duration::ZERO;
         // Crash recovery rolls back what is not in the binary log, and its GTIDs are used again.
-        if let Some(first) = self.waiting.iter().find(|waiting| waiting.at.is_none() && waiting.tx.origin == self.id) {
+        if let Some(first) = self
+            .waiting
+            .iter()
+            .find(|waiting| waiting.at.is_none() && waiting.tx.origin == self.id)
+        {
             self.next = first.tx.number - 1;
         }
         self.waiting.clear();
@@ -421,10 +455,18 @@ impl Mysqld {
 
     /// Takes over a donor's executed transactions and its channel, for the next start.
     pub(crate) fn copy_data(&mut self, donor: &Self) {
-        self.log = donor.log.iter().filter(|tx| donor.executed.all.contains(tx)).copied().collect();
+        self.log = donor
+            .log
+            .iter()
+            .filter(|tx| donor.executed.all.contains(tx))
+            .copied()
+            .collect();
         self.lacks_rows = donor.lacks_rows;
         if let Some(channel) = &donor.channel {
-            self.point_at(shift(channel.source, (self.id / SITE + donor.id / SITE) * SITE), &channel.user);
+            self.point_at(
+                shift(channel.source, (self.id / SITE + donor.id / SITE) * SITE),
+                &channel.user,
+            );
         }
     }
 
@@ -437,8 +479,17 @@ impl Mysqld {
     /// survive, because the binary log is synced.
     pub(crate) fn lose_unsynced(&mut self, kept: usize) {
         let lost = self.relay.split_off(kept.min(self.relay.len()));
-        let retrieved = self.retrieved.all.iter().filter(|tx| !lost.contains(tx)).copied().collect();
-        self.retrieved = Set { all: retrieved, ..Set::default() };
+        let retrieved = self
+            .retrieved
+            .all
+            .iter()
+            .filter(|tx| !lost.contains(tx))
+            .copied()
+            .collect();
+        self.retrieved = Set {
+            all: retrieved,
+            ..Set::default()
+        };
         if let Some(channel) = &mut self.channel {
             channel.position = 0; // missing transactions are fetched again
         }
@@ -521,7 +572,11 @@ impl Mysqld {
                 read_position: self.received_bytes,
                 io_state: Default::default(),
                 retries_slowly: false,
-                row_operations: if self.relay.is_empty() { 0 } else { self.applied_bytes / ROW_BYTES },
+                row_operations: if self.relay.is_empty() {
+                    0
+                } else {
+                    self.applied_bytes / ROW_BYTES
+                },
                 auto_position: true,
                 delay: Duration::ZERO,
                 until: self.until,
@@ -544,7 +599,9 @@ impl Mysqld {
             synced_commits: !self.relaxed,
             commits_in_order: true,
             files: None,
-            heartbeat_age: self.newest.map(|newest| Duration::from_millis(now.saturating_sub(newest))),
+            heartbeat_age: self
+                .newest
+                .map(|newest| Duration::from_millis(now.saturating_sub(newest))),
             heartbeat_table: true,
             dump_threads: Vec::new(),
             semi_sync: SemiSync {
@@ -555,7 +612,10 @@ impl Mysqld {
                 }),
                 replica: Some(SemiSyncReplica {
                     enabled: self.replica_enabled,
-                    active: self.channel.as_ref().is_some_and(|channel| channel.connected && channel.acknowledges),
+                    active: self
+                        .channel
+                        .as_ref()
+                        .is_some_and(|channel| channel.connected && channel.acknowledges),
                 }),
             },
         }

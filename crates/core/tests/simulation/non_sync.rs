@@ -22,23 +22,49 @@ impl ReplicaKeys {
     /// The sources of several hosts may form a cycle.
     fn random(rng: &mut Rng, host: usize, hosts: usize) -> Self {
         let source = below(rng, hosts);
-        if source == host || rng.percent(30) { Self::NonSync } else { Self::Cascade(source) }
+        if source == host || rng.percent(30) {
+            Self::NonSync
+        } else {
+            Self::Cascade(source)
+        }
     }
 
     pub(crate) fn source(self) -> Option<usize> {
-        if let Self::Cascade(source) = self { Some(source) } else { None }
+        if let Self::Cascade(source) = self {
+            Some(source)
+        } else {
+            None
+        }
     }
 }
 
 impl Plan {
     /// Like `mixed` or `absences`, with one non-sync replica among three hosts, or two among five.
     pub(crate) fn non_sync(rng: &mut Rng) -> Self {
-        let plan = if rng.percent(30) { Self::absences(rng) } else { Self::mixed(rng) };
+        let plan = if rng.percent(30) {
+            Self::absences(rng)
+        } else {
+            Self::mixed(rng)
+        };
         let hosts = if rng.percent(75) { 5 } else { 3 };
-        let modes = (0..hosts).map(|host| plan.modes.get(host).copied().unwrap_or(Mode::Automatic)).collect();
-        let keys = |host| if host > hosts / 2 { ReplicaKeys::random(rng, host, hosts) } else { ReplicaKeys::Sync };
+        let modes = (0..hosts)
+            .map(|host| plan.modes.get(host).copied().unwrap_or(Mode::Automatic))
+            .collect();
+        let keys = |host| {
+            if host > hosts / 2 {
+                ReplicaKeys::random(rng, host, hosts)
+            } else {
+                ReplicaKeys::Sync
+            }
+        };
         let replicas = (0..hosts).map(keys).collect();
-        Self { hosts, modes, replicas, k: plan.k.min(if hosts == 5 { 2 } else { 1 }), ..plan }
+        Self {
+            hosts,
+            modes,
+            replicas,
+            k: plan.k.min(if hosts == 5 { 2 } else { 1 }),
+            ..plan
+        }
     }
 
     pub(crate) fn keys(&self, host: usize) -> ReplicaKeys {
@@ -67,8 +93,11 @@ impl World {
         }
         let hosts = self.plan.hosts;
         let i = 2 + below(&mut self.more, hosts - 2);
-        let keys =
-            if self.more.percent(40) { ReplicaKeys::Sync } else { ReplicaKeys::random(&mut self.more, i, hosts) };
+        let keys = if self.more.percent(40) {
+            ReplicaKeys::Sync
+        } else {
+            ReplicaKeys::random(&mut self.more, i, hosts)
+        };
         self.reload_replica_keys(i, keys);
     }
 
@@ -83,12 +112,16 @@ impl World {
     /// Returns the source that host `i` must end up with, once there are no faults.
     pub(crate) fn expected_source(&self, i: usize, primary: usize) -> usize {
         let source_of = |host: &usize| self.plan.keys(*host).source();
-        let in_cycle = std::iter::successors(source_of(&i), source_of).take(self.plan.hosts).any(|host| host == i);
+        let in_cycle = std::iter::successors(source_of(&i), source_of)
+            .take(self.plan.hosts)
+            .any(|host| host == i);
         // A former primary unlocks an evicted account only when it is the primary again
         // (`docs/guides/non-sync-replicas.md`).
         let name = |host: usize| format!("db{}", host + 1);
-        let is_locked =
-            |source| self.topology().is_some_and(|topology| topology.durability.is_locked_at(&name(i), &name(source)));
+        let is_locked = |source| {
+            self.topology()
+                .is_some_and(|topology| topology.durability.is_locked_at(&name(i), &name(source)))
+        };
         let is_usable =
             |source: &usize| !in_cycle && !self.in_sync_set(i) && !self.is_diverged(*source) && !is_locked(*source);
         source_of(&i).filter(is_usable).unwrap_or(primary)
@@ -97,7 +130,10 @@ impl World {
     /// Asserts that a member that `topology` marks as non-sync is outside the sync set and cannot acknowledge.
     pub(crate) fn assert_non_sync_members_are_outside(&self) {
         let members = self.topology().into_iter().flat_map(|topology| &topology.members);
-        for i in members.filter(|(_, member)| member.non_sync).map(|(name, _)| host_of(name)) {
+        for i in members
+            .filter(|(_, member)| member.non_sync)
+            .map(|(name, _)| host_of(name))
+        {
             assert!(!self.in_sync_set(i), "db{} is non-sync and in the sync set", i + 1);
             let channel = self.servers[i].channel.as_ref().filter(|_| self.servers[i].up);
             let acknowledges = channel.is_some_and(|channel| channel.io && channel.acknowledges);
@@ -106,11 +142,13 @@ impl World {
     }
 
     pub(crate) fn in_sync_set(&self, i: usize) -> bool {
-        self.topology().is_some_and(|topology| topology.durability.sync.iter().any(|name| host_of(name) == i))
+        self.topology()
+            .is_some_and(|topology| topology.durability.sync.iter().any(|name| host_of(name) == i))
     }
 
     pub(crate) fn is_readable(&self, i: usize) -> bool {
-        self.topology().is_some_and(|topology| topology.members[&format!("db{}", i + 1)].state == MemberState::Read)
+        self.topology()
+            .is_some_and(|topology| topology.members[&format!("db{}", i + 1)].state == MemberState::Read)
     }
 
     /// Runs until a server other than `old` is writable, and returns it.
@@ -123,7 +161,12 @@ impl World {
 
 fn lossless(replicas: &[ReplicaKeys]) -> Plan {
     let (hosts, replicas) = (replicas.len(), replicas.to_vec());
-    Plan { hosts, modes: vec![Mode::Automatic; hosts], replicas, ..Plan::three_hosts(DurabilityMode::Lossless) }
+    Plan {
+        hosts,
+        modes: vec![Mode::Automatic; hosts],
+        replicas,
+        ..Plan::three_hosts(DurabilityMode::Lossless)
+    }
 }
 
 /// db4 is non-sync, and db5 cascades from it.
@@ -134,7 +177,10 @@ fn remote_site() -> Plan {
 #[test]
 fn absent_replicas_block_neither_a_fast_takeover_nor_degrading() {
     run(
-        || Plan { fast_takeover: vec![0, 1, 2], ..lossless(&[Sync, Sync, NonSync]) },
+        || Plan {
+            fast_takeover: vec![0, 1, 2],
+            ..lossless(&[Sync, Sync, NonSync])
+        },
         |w| {
             w.cut_power(2);
             w.run_for(2 * T);
@@ -228,7 +274,9 @@ fn replicas_that_are_ahead_of_the_winner_are_reported() {
         w.crash_mysqld(0);
         (w.hosts[1].network_cut, w.hosts[2].network_cut) = (false, false);
         assert!(w.run_until_replaced(0) < 3);
-        w.run_until("both are reported", |w| (3..5).all(|i| w.is_diverged(i) && !w.is_readable(i)));
+        w.run_until("both are reported", |w| {
+            (3..5).all(|i| w.is_diverged(i) && !w.is_readable(i))
+        });
     });
 }
 
@@ -254,7 +302,10 @@ fn member_votes_until_it_has_left_the_sync_set() {
 fn member_leaves_and_rejoins_the_sync_set() {
     run(
         // The only remote member is the whole sync set, so the local one must replace it first.
-        || Plan { zones: vec!["a", "a", "b"], ..lossless(&[Sync; 3]) },
+        || Plan {
+            zones: vec!["a", "a", "b"],
+            ..lossless(&[Sync; 3])
+        },
         |w| {
             w.run_until("db2 leaves for its zone", |w| !w.in_sync_set(1));
             w.reload_replica_keys(2, Cascade(1));

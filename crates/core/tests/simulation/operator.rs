@@ -51,12 +51,19 @@ impl World {
 
     pub(super) fn pause(&mut self, for_ms: Option<u64>) {
         let operation = format!("pause{}", self.operation());
-        let pause = Pause { operation, at: Wall::default(), for_ms, reason: String::new() };
+        let pause = Pause {
+            operation,
+            at: Wall::default(),
+            for_ms,
+            reason: String::new(),
+        };
         self.write(Path::Pause, Record::Pause(pause));
     }
 
     pub(super) fn resume(&mut self) {
-        let Some(version) = self.zk.nodes.get(&Path::Pause).map(|node| node.version) else { return };
+        let Some(version) = self.zk.nodes.get(&Path::Pause).map(|node| node.version) else {
+            return;
+        };
         let session = self.zk.open_session(self.t);
         self.zk.transact(session, &[Op::Delete(Path::Pause, version)]);
     }
@@ -79,8 +86,11 @@ impl World {
         if force {
             self.log(to, "--- with --allow-data-loss".into());
         }
-        let request =
-            SwitchoverRequest { after_loss: true, force, ..self.request(epoch, last.unwrap_or_default(), to) };
+        let request = SwitchoverRequest {
+            after_loss: true,
+            force,
+            ..self.request(epoch, last.unwrap_or_default(), to)
+        };
         self.write(Path::Switchover, Record::Switchover(request));
     }
 
@@ -89,12 +99,17 @@ impl World {
     }
 
     pub(super) fn ask_for_a_switchover_within(&mut self, to: usize, timeout_ms: u64) {
-        let Some(topology) = self.topology().filter(|_| !self.outages.lasts()) else { return };
+        let Some(topology) = self.topology().filter(|_| !self.outages.lasts()) else {
+            return;
+        };
         let Some(from) = topology.primary.clone() else { return };
         let epoch = topology.epoch;
         // Some switchovers find an open transaction, and some of those outlast the drain.
         self.servers[host_of(&from)].transaction_until = self.t + u64::from(self.operations % 3) * 600;
-        let request = SwitchoverRequest { timeout_ms, ..self.request(epoch, from, to) };
+        let request = SwitchoverRequest {
+            timeout_ms,
+            ..self.request(epoch, from, to)
+        };
         self.write(Path::Switchover, Record::Switchover(request));
     }
 

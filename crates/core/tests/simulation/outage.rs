@@ -51,7 +51,17 @@ impl Outages {
         let account_refused = rng.percent(30);
         let moments = Rng::new(seed ^ 0x40_3E27);
         let back = vec![0; hosts];
-        Self { rng, account_refused, next, until: None, is_stalled: false, moment: None, moments, back, count: 0 }
+        Self {
+            rng,
+            account_refused,
+            next,
+            until: None,
+            is_stalled: false,
+            moment: None,
+            moments,
+            back,
+            count: 0,
+        }
     }
 
     /// Makes the ensemble unreachable.
@@ -77,7 +87,10 @@ impl World {
         if outages.until.is_some_and(|until| t >= until.min(last)) {
             outages.until = None;
             outages.next = t + outages.rng.between(4_000, 12_000);
-            outages.back.iter_mut().for_each(|back| *back = t + outages.rng.between(0, FOUND_AGAIN));
+            outages
+                .back
+                .iter_mut()
+                .for_each(|back| *back = t + outages.rng.between(0, FOUND_AGAIN));
             if outages.is_stalled {
                 self.zk.sessions.values_mut().for_each(|heard| *heard = t);
             }
@@ -92,7 +105,11 @@ impl World {
             let begins = t + outages.moments.between(0, length);
             let ends = begins + outages.moments.between(50, 700).min(MOMENT);
             outages.moment = outages.moments.percent(50).then_some((begins, ends));
-            let how = if outages.is_stalled { "stands still" } else { "cannot be reached" };
+            let how = if outages.is_stalled {
+                "stands still"
+            } else {
+                "cannot be reached"
+            };
             self.log(0, format!("--- the whole ensemble {how} for {length} ms"));
         }
     }
@@ -100,7 +117,9 @@ impl World {
     /// Starts and ends the brief partitions of `FaultScenario::Calm`.
     pub(crate) fn moments(&mut self) {
         let t = self.t;
-        let Some((begins, ends)) = self.outages.moment else { return };
+        let Some((begins, ends)) = self.outages.moment else {
+            return;
+        };
         if t >= ends {
             self.outages.moment = None;
             self.hosts[0].network_cut = false;
@@ -118,7 +137,10 @@ impl World {
 
     /// Asserts that ZooKeeper outages cause no failed or blocked write and no role change.
     pub(crate) fn assert_undisturbed(&self) {
-        let Some(topology) = self.topology().filter(|_| self.plan.durability == DurabilityMode::Lossless) else {
+        let Some(topology) = self
+            .topology()
+            .filter(|_| self.plan.durability == DurabilityMode::Lossless)
+        else {
             return;
         };
         // Until commits wait for acknowledgements there is no failsafe.
@@ -129,6 +151,9 @@ impl World {
         let primary = &self.servers[0];
         assert!(primary.accepts(), "the primary takes no writes");
         let oldest = primary.waiting.iter().map(|waiting| self.t - waiting.tx.time).max();
-        assert!(oldest.is_none_or(|age| age < PROMPT + MOMENT), "a commit waits for {oldest:?} ms");
+        assert!(
+            oldest.is_none_or(|age| age < PROMPT + MOMENT),
+            "a commit waits for {oldest:?} ms"
+        );
     }
 }

@@ -67,7 +67,11 @@ pub(crate) enum Accounts {
 impl Plan {
     /// Three hosts with only the basic faults, usually in `lossless` mode.
     pub(crate) fn plain(rng: &mut Rng) -> Self {
-        Self::three_hosts(if rng.percent(85) { DurabilityMode::Lossless } else { DurabilityMode::Async })
+        Self::three_hosts(if rng.percent(85) {
+            DurabilityMode::Lossless
+        } else {
+            DurabilityMode::Async
+        })
     }
 
     /// Three hosts with automatic failover, an ack count of 1, and no guards.
@@ -99,10 +103,21 @@ impl Plan {
 
     /// `lossless` mode, with outages long enough to cause evictions.
     pub(crate) fn absences(rng: &mut Rng) -> Self {
-        let accounts = if rng.percent(90) { Accounts::Own } else { Accounts::Shared };
+        let accounts = if rng.percent(90) {
+            Accounts::Own
+        } else {
+            Accounts::Shared
+        };
         let more_faults = rng.percent(40);
         let mixed = Self::mixed(rng);
-        Self { durability: DurabilityMode::Lossless, accounts, absences: true, force: false, more_faults, ..mixed }
+        Self {
+            durability: DurabilityMode::Lossless,
+            accounts,
+            absences: true,
+            force: false,
+            more_faults,
+            ..mixed
+        }
     }
 
     /// `mysql.replication.user` of a host.
@@ -118,12 +133,24 @@ impl Plan {
         let [guards, more_faults, quiet] = [70, 50, 50].map(|percent| rng.percent(percent));
         let (hosts, zones) = (ZONES.len(), ZONES.to_vec());
         let modes = vec![Mode::Automatic; hosts];
-        Self { hosts, modes, guards, more_faults, zones, quiet, ..Self::plain(rng) }
+        Self {
+            hosts,
+            modes,
+            guards,
+            more_faults,
+            zones,
+            quiet,
+            ..Self::plain(rng)
+        }
     }
 
     /// A random combination of settings.
     pub(crate) fn mixed(rng: &mut Rng) -> Self {
-        let durability = if rng.percent(80) { DurabilityMode::Lossless } else { DurabilityMode::Async };
+        let durability = if rng.percent(80) {
+            DurabilityMode::Lossless
+        } else {
+            DurabilityMode::Async
+        };
         let hosts = if rng.percent(25) { 5 } else { 3 };
         let k = 1 + u32::from(rng.percent(if hosts == 5 { 50 } else { 15 }));
         let max_lag = Duration::from_secs(if rng.percent(50) { 30 } else { 1 });
@@ -153,7 +180,10 @@ impl Plan {
             absences,
             large_transactions: rng.percent(35),
             speeds: Speeds::random(rng),
-            hook: rng.percent(15).then(|| Hook { takes: rng.between(10, 1_500), vetoes: false }),
+            hook: rng.percent(15).then(|| Hook {
+                takes: rng.between(10, 1_500),
+                vetoes: false,
+            }),
             service_unit: false,
             fast_takeover: vec![],
             priorities: vec![],
@@ -163,7 +193,11 @@ impl Plan {
 
     /// Like `mixed`, but always `lossless` and without forced promotions.
     pub(crate) fn lossless(rng: &mut Rng) -> Self {
-        Self { durability: DurabilityMode::Lossless, force: false, ..Self::mixed(rng) }
+        Self {
+            durability: DurabilityMode::Lossless,
+            force: false,
+            ..Self::mixed(rng)
+        }
     }
 
     /// Enables fast takeover in 40% of the seeds, sometimes on all hosts but one. Uses a separate generator, so that a
@@ -186,7 +220,11 @@ impl Plan {
 
     /// How many acknowledgements a commit waits for.
     pub(crate) fn acknowledgements(&self) -> u32 {
-        if self.durability == DurabilityMode::Lossless { self.k } else { 0 }
+        if self.durability == DurabilityMode::Lossless {
+            self.k
+        } else {
+            0
+        }
     }
 
     /// Returns whether any host is in `manual` mode.

@@ -29,7 +29,9 @@ impl World {
     /// Randomly cuts power, or stalls appliers so that relay logs hold unapplied transactions.
     pub(crate) fn power_fails(&mut self) {
         let (t, hosts) = (self.t, self.plan.hosts);
-        let Some(power) = self.power.as_mut().filter(|power| t >= power.next) else { return };
+        let Some(power) = self.power.as_mut().filter(|power| t >= power.next) else {
+            return;
+        };
         self.faults = true;
         power.next = t + power.rng.between(500, 4_000);
         let i = below(&mut power.rng, hosts);

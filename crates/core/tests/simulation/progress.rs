@@ -65,7 +65,10 @@ impl World {
     fn duties(&self) -> Option<Vec<Duty>> {
         let (topology, p) = (self.topology()?, self.master()?);
         let agent = &self.agents[p];
-        let is_leased = agent.lease.as_ref().is_some_and(|lease| lease.writes_enabled && self.now(p) < lease.until);
+        let is_leased = agent
+            .lease
+            .as_ref()
+            .is_some_and(|lease| lease.writes_enabled && self.now(p) < lease.until);
         if !(agent.works() && agent.connected && is_leased) || host_of(topology.last_writer.as_ref()?) != p {
             return None;
         }
@@ -74,7 +77,10 @@ impl World {
             let is_reported = self.agents[*i].works() && self.agents[*i].connected;
             *i != p && !self.servers[*i].up && (is_reported || self.agent_node_version(*i).is_none())
         };
-        let readable = topology.members.iter().filter(|(_, member)| member.state == MemberState::Read);
+        let readable = topology
+            .members
+            .iter()
+            .filter(|(_, member)| member.state == MemberState::Read);
         let down = readable.map(|(name, _)| host_of(name)).filter(is_known_down);
         let mut duties: Vec<Duty> = down.map(Duty::WithdrawReads).collect();
 
@@ -84,10 +90,19 @@ impl World {
             duties.extend((server.acknowledgements < durability.ack_count()).then_some(Duty::EnforceSemiSync(p)));
             if self.enough_acknowledge(topology, p) {
                 let counted = durability.sync.iter().filter(|name| durability.counts_on(name));
-                duties.extend(counted.map(|name| host_of(name)).filter(is_known_down).map(Duty::Retire));
+                duties.extend(
+                    counted
+                        .map(|name| host_of(name))
+                        .filter(is_known_down)
+                        .map(Duty::Retire),
+                );
             }
         }
-        duties.extend((0..self.plan.hosts).filter(|i| *i != p).flat_map(|i| self.replica_duties(topology, p, i)));
+        duties.extend(
+            (0..self.plan.hosts)
+                .filter(|i| *i != p)
+                .flat_map(|i| self.replica_duties(topology, p, i)),
+        );
         Some(duties)
     }
 
@@ -95,11 +110,19 @@ impl World {
     fn replica_duties(&self, topology: &Topology, primary: usize, i: usize) -> Vec<Duty> {
         let (agent, server, name) = (&self.agents[i], &self.servers[i], &self.agents[i].config.name);
         let owns = |owner: i64| agent.session == Some(owner);
-        let is_registered = self.zk.nodes.get(&self.own_node(i)).is_some_and(|node| owns(node.owner));
+        let is_registered = self
+            .zk
+            .nodes
+            .get(&self.own_node(i))
+            .is_some_and(|node| owns(node.owner));
         if !(agent.works() && agent.connected && is_registered) {
             return vec![];
         }
-        let has_vote = self.zk.nodes.iter().any(|(path, node)| matches!(path, Path::Lock(_)) && owns(node.owner));
+        let has_vote = self
+            .zk
+            .nodes
+            .iter()
+            .any(|(path, node)| matches!(path, Path::Lock(_)) && owns(node.owner));
         let mut duties = Vec::from_iter(has_vote.then_some(Duty::WithdrawVote(i)));
         if !server.answers() {
             return duties;
@@ -126,10 +149,16 @@ impl World {
     fn enough_acknowledge(&self, topology: &Topology, primary: usize) -> bool {
         let durability = &topology.durability;
         let acknowledges = |i: &usize| {
-            let channel = self.servers[*i].channel.as_ref().filter(|channel| channel.source == primary);
+            let channel = self.servers[*i]
+                .channel
+                .as_ref()
+                .filter(|channel| channel.source == primary);
             let is_reported = self.agents[*i].works() && self.agents[*i].connected && !self.is_diverged(*i);
             // A member in maintenance is leaving too.
-            let stays = self.agents[*i].decision.as_ref().is_some_and(|decision| !decision.non_sync);
+            let stays = self.agents[*i]
+                .decision
+                .as_ref()
+                .is_some_and(|decision| !decision.non_sync);
             is_reported
                 && stays
                 && channel.is_some_and(|channel| channel.connected && channel.acknowledges && channel.sql)
@@ -140,7 +169,10 @@ impl World {
 
     /// Requests a switchover to db2 that may wait for a minute.
     fn ask_for_a_patient_switchover(&mut self) {
-        let request = SwitchoverRequest { timeout_ms: 60_000, ..self.request(self.epoch(), "db1".into(), 1) };
+        let request = SwitchoverRequest {
+            timeout_ms: 60_000,
+            ..self.request(self.epoch(), "db1".into(), 1)
+        };
         self.write(Path::Switchover, Record::Switchover(request));
     }
 }
@@ -198,7 +230,11 @@ fn upkeep_continues_in_every_wait() {
                 world.run_for(1_500);
                 inject(world);
                 world.assert_for(12_000, "db1 keeps its role", |world| world.master() == Some(0));
-                assert!(world.switchover_progress().is_none_or(|progress| progress == Progress::Requested));
+                assert!(
+                    world
+                        .switchover_progress()
+                        .is_none_or(|progress| progress == Progress::Requested)
+                );
                 assert!(world.overdue.is_empty(), "{:?}", world.overdue);
 
                 let server = &mut world.servers[0];
@@ -225,7 +261,10 @@ const VOTER_WAITS: [ReplicaWait; 4] = [
             server.super_read_only = true;
         }),
     ),
-    (Rule::RepairReplication, ("an operator's UNTIL", |world| world.servers[2].until = true)),
+    (
+        Rule::RepairReplication,
+        ("an operator's UNTIL", |world| world.servers[2].until = true),
+    ),
     (
         Rule::RepairReplication,
         ("a backup", |world| {
@@ -237,7 +276,12 @@ const VOTER_WAITS: [ReplicaWait; 4] = [
 
 const OTHER_WAITS: [ReplicaWait; 5] = [
     (Rule::ReplicaUnavailable, ("its mysqld", |world| world.crash_mysqld(2))),
-    (Rule::InMaintenance, ("the end of maintenance", |world| world.set_maintenance(2, Some(Maintenance::default())))),
+    (
+        Rule::InMaintenance,
+        ("the end of maintenance", |world| {
+            world.set_maintenance(2, Some(Maintenance::default()))
+        }),
+    ),
     (
         Rule::RepairReplication,
         ("the end of a pause, with a stopped applier", |world| {
@@ -276,9 +320,14 @@ const REPLICA_FAULTS: [Change; 4] = [
             io_thread_stopped_ms: 0,
             yielded: false,
         };
-        world.zk.transact(world.agents[2].session.unwrap(), &[Op::Create(Path::NewLock, Record::Vote(vote))]);
+        world.zk.transact(
+            world.agents[2].session.unwrap(),
+            &[Op::Create(Path::NewLock, Record::Vote(vote))],
+        );
     }),
-    ("read-only is no longer persisted", |world| world.servers[2].persisted_read_only = false),
+    ("read-only is no longer persisted", |world| {
+        world.servers[2].persisted_read_only = false
+    }),
     ("semi-sync is turned on outside the sync set", |world| {
         world.reload_replica_keys(2, ReplicaKeys::NonSync);
         world.run_until("db3 has left the sync set", |world| !world.in_sync_set(2));
@@ -299,12 +348,17 @@ impl World {
 /// Runs `script` while db3 is in `wait`.
 fn while_replica_waits((rule, (wait, enter)): ReplicaWait, script: impl Fn(&mut World)) {
     script::run(
-        || Plan { replicas: vec![ReplicaKeys::Sync; 3], ..Plan::three_hosts(DurabilityMode::Lossless) },
+        || Plan {
+            replicas: vec![ReplicaKeys::Sync; 3],
+            ..Plan::three_hosts(DurabilityMode::Lossless)
+        },
         |world| {
             world.log(2, format!("--- waiting for {wait}"));
             enter(world);
             world.run_for(1_500);
-            world.run_until("db3 waits", |world| world.agents[2].decision.as_ref().is_some_and(|it| it.rule == rule));
+            world.run_until("db3 waits", |world| {
+                world.agents[2].decision.as_ref().is_some_and(|it| it.rule == rule)
+            });
             script(world);
 
             (world.servers[2].until, world.servers[2].backup) = (false, false);

@@ -23,7 +23,11 @@ pub(crate) const ATTACH: u64 = 16;
 impl World {
     /// Returns a random delay in milliseconds. While round trips are counted, returns the shortest.
     pub(crate) fn delay(&mut self, least: u64, most: u64) -> u64 {
-        if self.round_trip.is_some() { least } else { self.rng.between(least, most) }
+        if self.round_trip.is_some() {
+            least
+        } else {
+            self.rng.between(least, most)
+        }
     }
 
     /// Converts round trips to milliseconds.
@@ -33,10 +37,16 @@ impl World {
 
     /// Returns whether db1 has a published successor whose next commit would be acknowledged without delay.
     fn successor_can_commit(&self) -> bool {
-        let Some(primary) = self.primary().filter(|primary| *primary != 0) else { return false };
-        let attached = self.servers.iter().filter_map(|server| server.channel.as_ref()).filter(|channel| {
-            channel.source == primary && channel.io && channel.acknowledges && self.t >= channel.first_arrival
-        });
+        let Some(primary) = self.primary().filter(|primary| *primary != 0) else {
+            return false;
+        };
+        let attached = self
+            .servers
+            .iter()
+            .filter_map(|server| server.channel.as_ref())
+            .filter(|channel| {
+                channel.source == primary && channel.io && channel.acknowledges && self.t >= channel.first_arrival
+            });
         attached.count() >= usize::try_from(self.plan.k).unwrap()
     }
 }
@@ -46,7 +56,12 @@ fn downtime(hosts: usize, k: u32, round_trip: u64, cause: fn(&mut World)) -> u64
     let shortest = Cell::new(u64::MAX);
     let modes = || vec![Mode::Automatic; hosts];
     run(
-        || Plan { hosts, k, modes: modes(), ..Plan::three_hosts(DurabilityMode::Lossless) },
+        || Plan {
+            hosts,
+            k,
+            modes: modes(),
+            ..Plan::three_hosts(DurabilityMode::Lossless)
+        },
         |w| {
             w.round_trip = Some(round_trip);
             cause(w);
@@ -83,7 +98,10 @@ fn switchover() {
 /// The primary needs two of its three replicas, so the target's two attach only after the release.
 #[test]
 fn switchover_without_spare_replicas() {
-    assert_eq!(round_trips(4, 2, |w| w.ask_for_a_switchover(1)), WRITE + GREETING + ATTACH);
+    assert_eq!(
+        round_trips(4, 2, |w| w.ask_for_a_switchover(1)),
+        WRITE + GREETING + ATTACH
+    );
 }
 
 /// Runs `script` once db3 replicates from db2, the target of a switchover, while db1 is still writable.
@@ -144,7 +162,12 @@ fn early_replica_returns_and_stays_readable_after_a_refusal() {
         w.run_for(100);
         w.agents[1].config.priority = 0;
         w.agents[1].schedule.request();
-        w.assert_for(2_000, "db3 is readable and in the sync set", |w| w.is_readable(2) && w.in_sync_set(2));
-        assert_eq!((w.switchover_progress(), w.source(2)), (Some(Progress::Refused), Some(0)));
+        w.assert_for(2_000, "db3 is readable and in the sync set", |w| {
+            w.is_readable(2) && w.in_sync_set(2)
+        });
+        assert_eq!(
+            (w.switchover_progress(), w.source(2)),
+            (Some(Progress::Refused), Some(0))
+        );
     });
 }

@@ -53,7 +53,9 @@ fn renewal_right_after_a_claim_keeps_writes_enabled() {
         w.agents[winner].schedule.request();
         w.run_until("the claim is applied", |w| w.epoch() == 2);
         let claimed = w.lease().unwrap().sequence;
-        w.assert_for(500, "the lease records that writes are enabled", |w| w.lease().unwrap().writes_enabled);
+        w.assert_for(500, "the lease records that writes are enabled", |w| {
+            w.lease().unwrap().writes_enabled
+        });
         assert!(w.lease().unwrap().sequence > claimed);
     });
 }
@@ -69,7 +71,9 @@ fn dropped_source_change_is_repeated_at_once() {
         w.occupy_executor(replica, 60_000);
         w.run_until("the executor drops the source change", |w| {
             let actions = &w.agents[replica].decision.as_ref().unwrap().outcome.actions;
-            actions.iter().any(|action| matches!(action, Action::Mysql(MysqlAction::Replicate { .. })))
+            actions
+                .iter()
+                .any(|action| matches!(action, Action::Mysql(MysqlAction::Replicate { .. })))
         });
         assert_eq!(w.source(replica), None);
         w.occupy_executor(replica, 0);
@@ -79,7 +83,11 @@ fn dropped_source_change_is_repeated_at_once() {
 }
 
 fn two_hosts() -> Plan {
-    Plan { hosts: 2, modes: vec![Mode::Automatic; 2], ..lossless() }
+    Plan {
+        hosts: 2,
+        modes: vec![Mode::Automatic; 2],
+        ..lossless()
+    }
 }
 
 /// Waiting for missed acknowledgements would take 2 s here.
@@ -91,7 +99,10 @@ fn new_primary_does_not_wait_for_a_replica_that_is_down() {
             w.run_until("db2 is the primary", |w| w.primary() == Some(DB2));
             w.run_for(400);
             assert!(is_degraded(w));
-            assert!(matches!(w.servers[DB2].commit(w.t, true), Some((_, true))), "the commit returns at once");
+            assert!(
+                matches!(w.servers[DB2].commit(w.t, true), Some((_, true))),
+                "the commit returns at once"
+            );
         });
     }
 }
@@ -142,13 +153,17 @@ fn writes_are_not_enabled_until_that_is_persisted() {
 #[test]
 fn failover_and_agent_restart_work_with_a_full_state_dir() {
     run(lossless, |w| {
-        w.hosts.iter_mut().for_each(|host| host.disk.fault = Some((DiskFault::StateDir, u64::MAX)));
+        w.hosts
+            .iter_mut()
+            .for_each(|host| host.disk.fault = Some((DiskFault::StateDir, u64::MAX)));
         w.crash_mysqld(DB1);
         w.run_until("a replica is the primary", |w| w.epoch() == 2 && w.primary().is_some());
         let primary = w.primary().unwrap();
         w.crash_agent(primary);
         w.restart_agent(primary);
-        w.assert_for(5_000, "it stays the primary", |w| w.epoch() == 2 && !w.servers[primary].super_read_only);
+        w.assert_for(5_000, "it stays the primary", |w| {
+            w.epoch() == 2 && !w.servers[primary].super_read_only
+        });
     });
 }
 
@@ -161,7 +176,12 @@ fn errant_transactions_in_the_relay_log_are_detected() {
         w.cut_power(DB1);
         w.cut_zookeeper(DB3);
         w.run_until("db2 is the primary", |w| w.primary() == Some(DB2));
-        assert!(w.servers[DB2].executed.gtids().contains(&w.servers[DB3].executed.gtids()));
+        assert!(
+            w.servers[DB2]
+                .executed
+                .gtids()
+                .contains(&w.servers[DB3].executed.gtids())
+        );
         w.reconnect(DB3);
         w.run_until("db3 reports errant transactions", |w| w.is_diverged(DB3));
         w.assert_for(1_000, "db3 does not replicate from db2", |w| w.source(DB3) != Some(DB2));
@@ -178,7 +198,9 @@ fn late_removal_of_a_stray_master_spares_the_next_holder() {
         w.run_until("db1 has lost the lease", |w| w.agents[DB1].lease.is_none());
         w.hosts[DB1].calls_delayed = true;
         w.run_until("db1 removes its master node", removal_is_in_transit);
-        w.run_until("another server is the primary", |w| w.epoch() == 2 && w.primary().is_some());
+        w.run_until("another server is the primary", |w| {
+            w.epoch() == 2 && w.primary().is_some()
+        });
         assert!(removal_is_in_transit(w));
         let holder = w.master();
         w.hosts[DB1].calls_delayed = false;
@@ -191,7 +213,9 @@ fn late_removal_of_a_stray_master_spares_the_next_holder() {
 fn diverged_server_leaves_offline_mode() {
     run(asynchronous, |w| {
         w.isolate(DB1);
-        w.run_until("another server is the primary", |w| w.epoch() == 2 && w.primary().is_some());
+        w.run_until("another server is the primary", |w| {
+            w.epoch() == 2 && w.primary().is_some()
+        });
         assert!(w.servers[DB1].offline);
         w.reconnect(DB1);
         w.run_until("db1 reports errant transactions", |w| w.is_diverged(DB1));
@@ -228,7 +252,9 @@ fn restart_of_agent_and_mysqld_is_not_a_manual_read_only() {
         w.tick();
         w.run_until("the new agent holds the lease", |w| w.agents[DB1].lease.is_some());
         assert!(w.servers[DB1].super_read_only);
-        w.assert_for(1_000, "the read-only is not manual", |w| w.topology().unwrap().reason != Reason::ManualReadOnly);
+        w.assert_for(1_000, "the read-only is not manual", |w| {
+            w.topology().unwrap().reason != Reason::ManualReadOnly
+        });
         assert!(w.servers[DB1].accepts());
         assert_eq!(w.epoch(), 1);
     });
@@ -239,12 +265,16 @@ fn read_only_just_after_a_promotion_is_undone_only_if_it_is_a_fence() {
     for is_fence in [false, true] {
         run(lossless, |w| {
             w.crash_mysqld(DB1);
-            w.run_until("another server is the primary", |w| w.epoch() == 2 && w.primary().is_some());
+            w.run_until("another server is the primary", |w| {
+                w.epoch() == 2 && w.primary().is_some()
+            });
             let primary = w.primary().unwrap();
             w.run_until("no commit waits", |w| w.servers[primary].waiting.is_empty());
             (w.servers[primary].super_read_only, w.servers[primary].offline) = (true, is_fence);
             if !is_fence {
-                w.assert_for(6_000, "the server stays read-only", |w| w.servers[primary].super_read_only);
+                w.assert_for(6_000, "the server stays read-only", |w| {
+                    w.servers[primary].super_read_only
+                });
                 assert_eq!(w.topology().unwrap().reason, Reason::ManualReadOnly);
                 w.servers[primary].super_read_only = false;
             }
@@ -263,17 +293,23 @@ fn commits_that_wait_on_a_remotely_fenced_server_are_ended() {
         w.servers[DB1].commit(w.t, true).expect("db1 is writable");
         w.run_until("the replicas have stopped their IO threads", replicas_have_stopped);
         w.reconnect(DB1);
-        w.run_until("another server is the primary", |w| w.epoch() == 2 && w.primary().is_some());
+        w.run_until("another server is the primary", |w| {
+            w.epoch() == 2 && w.primary().is_some()
+        });
         let old = &w.servers[DB1];
         assert!(old.offline && !old.super_read_only && !old.waiting.is_empty());
         w.restart_agent(DB1);
-        w.run_until("db1 is read-only", |w| w.servers[DB1].super_read_only && w.servers[DB1].waiting.is_empty());
+        w.run_until("db1 is read-only", |w| {
+            w.servers[DB1].super_read_only && w.servers[DB1].waiting.is_empty()
+        });
     });
 }
 
 fn hand_over_to_db2(w: &mut World) {
     w.ask_for_a_switchover(DB2);
-    w.run_until("db1 has released the lease to db2", |w| w.switchover_progress() == Some(Progress::Released));
+    w.run_until("db1 has released the lease to db2", |w| {
+        w.switchover_progress() == Some(Progress::Released)
+    });
     assert_eq!((w.epoch(), w.master()), (1, None));
 }
 
@@ -310,10 +346,14 @@ fn agent_suspended_during_its_claim_publishes_in_its_next_session() {
         w.suspend_agent(winner);
         w.run_until("the claim is applied", |w| w.master() == Some(winner));
         w.restart_mysqld(DB1);
-        w.run_until("another server is the primary", |w| w.epoch() == 3 && w.primary().is_some());
+        w.run_until("another server is the primary", |w| {
+            w.epoch() == 3 && w.primary().is_some()
+        });
         w.run_until("the session has expired", |w| w.agent_node_version(winner).is_none());
         w.resume_agent(winner);
-        w.run_until("the agent keeps publishing", |w| w.agent_node_version(winner) >= Some(5));
+        w.run_until("the agent keeps publishing", |w| {
+            w.agent_node_version(winner) >= Some(5)
+        });
         assert_eq!(w.agents[winner].lease, None);
     });
 }
@@ -328,10 +368,14 @@ fn replicas_resume_when_zookeeper_returns_during_a_brief_partition() {
         w.run_until("the replicas have stopped their IO threads", replicas_have_stopped);
         w.reconnect(DB2);
         w.reconnect(DB3);
-        w.run_until("the replicas have reconnected", |w| [DB2, DB3].iter().all(|i| w.agents[*i].snapshot.is_usable()));
+        w.run_until("the replicas have reconnected", |w| {
+            [DB2, DB3].iter().all(|i| w.agents[*i].snapshot.is_usable())
+        });
         assert!(replicas_have_stopped(w));
         w.hosts[DB1].network_cut = false;
-        w.run_until("the replicas have resumed", |w| w.source(DB2) == Some(DB1) && w.source(DB3) == Some(DB1));
+        w.run_until("the replicas have resumed", |w| {
+            w.source(DB2) == Some(DB1) && w.source(DB3) == Some(DB1)
+        });
         assert!(!w.agents[DB1].connected);
         w.recover();
         assert_eq!(w.epoch(), 1);
@@ -374,7 +418,9 @@ fn transactions_in_the_floor_do_not_exclude_their_claimant() {
         claim_after_an_abandoned_forced_promotion(w);
         w.crash_agent(DB2);
         w.occupy_executor(DB3, 60_000);
-        w.run_until("the lease records that writes are enabled", |w| w.lease().unwrap().writes_enabled);
+        w.run_until("the lease records that writes are enabled", |w| {
+            w.lease().unwrap().writes_enabled
+        });
         w.cut_zookeeper(DB3);
         w.run_until("db3's session has expired", |w| w.master().is_none());
         assert!(w.is_diverged(DB3) && w.servers[DB3].super_read_only);
@@ -386,7 +432,10 @@ fn transactions_in_the_floor_do_not_exclude_their_claimant() {
 }
 
 fn commit_megabytes(w: &mut World, megabytes: u64) -> Tx {
-    w.servers[DB1].commit_bytes(w.t, true, megabytes * MB).expect("db1 is writable").0
+    w.servers[DB1]
+        .commit_bytes(w.t, true, megabytes * MB)
+        .expect("db1 is writable")
+        .0
 }
 
 fn db1_keeps_its_role(w: &World) -> bool {
@@ -414,7 +463,9 @@ fn large_commit_causes_no_fence_or_role_change() {
             db1_keeps_its_role(w) && matches!(w.agents[DB1].server.health, Health::Slow { .. })
         });
         assert!(w.servers[DB1].executed.all.len() <= executed + 1, "later commits wait");
-        w.assert_for(3_000, "db1 is a lossless primary", |w| db1_keeps_its_role(w) && !is_degraded(w));
+        w.assert_for(3_000, "db1 is a lossless primary", |w| {
+            db1_keeps_its_role(w) && !is_degraded(w)
+        });
         assert!(w.servers[DB1].executed.all.contains(&tx));
     });
 }
@@ -425,7 +476,9 @@ fn hung_disk_causes_a_failover_after_the_stall_timeout() {
     run(lossless, |w| {
         w.servers[DB1].speeds.disk = 0;
         w.assert_for(29_000, "db1 is the primary", db1_keeps_its_role);
-        w.run_until("another server is the primary", |w| w.epoch() == 2 && w.primary().is_some());
+        w.run_until("another server is the primary", |w| {
+            w.epoch() == 2 && w.primary().is_some()
+        });
         w.servers[DB1].speeds = w.plan.speeds;
     });
 }
@@ -449,7 +502,9 @@ fn replicas_that_work_on_a_large_transaction_stay_eligible() {
     run(lossless, |w| {
         (w.servers[DB2].speeds.applier, w.servers[DB3].speeds.link) = (1, 1);
         let tx = commit_megabytes(w, 40);
-        w.assert_for(35_000, "both replicas are eligible", |w| !is_ineligible(w, DB2) && !is_ineligible(w, DB3));
+        w.assert_for(35_000, "both replicas are eligible", |w| {
+            !is_ineligible(w, DB2) && !is_ineligible(w, DB3)
+        });
         assert!(w.servers[DB2].relay.contains(&tx) && !w.servers[DB3].has_received(tx));
     });
 }
@@ -465,8 +520,12 @@ fn failover_with_a_relay_log_backlog_loses_nothing() {
         assert!(w.servers[DB1].executed.all.contains(&tx));
         assert!([DB2, DB3].iter().all(|i| w.servers[*i].relay.len() > 5));
         w.crash_mysqld(DB1);
-        w.assert_for(8_000, "no server is writable", |w| !w.servers.iter().any(|server| server.accepts()));
-        w.run_until("another server is the primary", |w| w.epoch() > 1 && w.primary().is_some());
+        w.assert_for(8_000, "no server is writable", |w| {
+            !w.servers.iter().any(|server| server.accepts())
+        });
+        w.run_until("another server is the primary", |w| {
+            w.epoch() > 1 && w.primary().is_some()
+        });
         assert!(w.servers[w.primary().unwrap()].executed.gtids().contains(&acknowledged));
     });
 }
@@ -480,17 +539,25 @@ fn failover_keeps_a_large_transaction_that_one_replica_received() {
         w.run_until("the commit has returned", |w| w.servers[DB1].executed.all.contains(&tx));
         w.crash_mysqld(DB1);
         assert!(!w.servers[DB2].has_received(tx) && w.servers[DB3].relay.contains(&tx));
-        w.run_until("another server is the primary", |w| w.epoch() > 1 && w.primary().is_some());
+        w.run_until("another server is the primary", |w| {
+            w.epoch() > 1 && w.primary().is_some()
+        });
         assert!(w.servers[w.primary().unwrap()].executed.all.contains(&tx));
     });
 }
 
 fn with_hook(takes: u64) -> Plan {
-    Plan { hook: Some(Hook { takes, vetoes: false }), ..lossless() }
+    Plan {
+        hook: Some(Hook { takes, vetoes: false }),
+        ..lossless()
+    }
 }
 
 fn with_service_unit() -> Plan {
-    Plan { service_unit: true, ..lossless() }
+    Plan {
+        service_unit: true,
+        ..lossless()
+    }
 }
 
 fn run_until_hook_starts(w: &mut World) -> usize {
@@ -544,7 +611,9 @@ fn pre_promote_veto_refuses_a_switchover_without_downtime() {
 fn start_draining(w: &mut World) {
     w.ask_for_a_switchover(DB2);
     w.servers[DB1].transaction_until = u64::MAX;
-    w.run_until("the switchover is announced", |w| w.topology().is_some_and(|topology| topology.draining));
+    w.run_until("the switchover is announced", |w| {
+        w.topology().is_some_and(|topology| topology.draining)
+    });
 }
 
 #[test]
@@ -567,7 +636,9 @@ fn agent_restart_during_a_drain_resumes_the_proxy() {
             w.restart_agent(DB1);
             w.run_until("switchover_aborted has run", |w| w.hosts[DB1].proxy_drained.is_none());
             assert!(db1_keeps_its_role(w));
-            w.run_until("clients are released", |w| w.topology().is_some_and(|topology| !topology.draining));
+            w.run_until("clients are released", |w| {
+                w.topology().is_some_and(|topology| !topology.draining)
+            });
         },
     );
 }
@@ -580,7 +651,9 @@ fn primary_that_is_isolated_during_a_drain_is_fenced_and_resumes_the_proxy() {
             start_draining(w);
             w.isolate(DB1);
             w.run_until("switchover_aborted has run", |w| w.hosts[DB1].proxy_drained.is_none());
-            w.run_until("another server is the primary", |w| w.epoch() == 2 && w.primary().is_some());
+            w.run_until("another server is the primary", |w| {
+                w.epoch() == 2 && w.primary().is_some()
+            });
         },
     );
 }
@@ -594,7 +667,10 @@ fn pre_demote_veto_refuses_a_switchover_without_downtime() {
             w.ask_for_a_switchover(DB2);
             w.run_until("pre_demote runs", |w| w.hosts[DB1].proxy_drained.is_some());
             w.assert_for(1_000, "db1 is the primary", db1_keeps_its_role);
-            assert_eq!((w.switchover_progress(), w.hosts[DB1].proxy_drained), (Some(Progress::Refused), None));
+            assert_eq!(
+                (w.switchover_progress(), w.hosts[DB1].proxy_drained),
+                (Some(Progress::Refused), None)
+            );
         },
     );
 }
@@ -604,7 +680,9 @@ fn pre_demote_veto_refuses_a_switchover_without_downtime() {
 fn fail_over_from_a_killed_primary(w: &mut World) -> Tx {
     w.isolate(DB1);
     let (tx, _) = w.servers[DB1].commit(w.t, true).expect("db1 is writable");
-    w.run_until("another server is the primary", |w| w.epoch() == 2 && w.primary().is_some());
+    w.run_until("another server is the primary", |w| {
+        w.epoch() == 2 && w.primary().is_some()
+    });
     w.reconnect(DB1);
     w.run_until("the fence has killed mysqld", |w| !w.servers[DB1].up);
     tx
@@ -647,7 +725,9 @@ fn diverged_server_is_rebuilt_by_a_clone() {
         let (errant, donor) = start_to_rebuild_db1(w);
         assert_eq!(donor, other_replica(w.primary().unwrap()));
         finish_rebuilding_db1(w, errant);
-        w.run_until("db1 is in the sync set", |w| w.topology().unwrap().durability.counts_on("db1"));
+        w.run_until("db1 is in the sync set", |w| {
+            w.topology().unwrap().durability.counts_on("db1")
+        });
     });
 }
 
@@ -670,8 +750,12 @@ fn clone_from_a_lost_donor_is_cancelled_and_repeated() {
     run(lossless, |w| {
         let (errant, donor) = start_to_rebuild_db1(w);
         w.cut_power(donor);
-        w.run_until("the clone is cancelled", |w| !w.servers[DB1].clone_job.as_ref().unwrap().status.running);
-        w.assert_for(4_000, "the empty server does not replicate", |w| w.source(DB1).is_none());
+        w.run_until("the clone is cancelled", |w| {
+            !w.servers[DB1].clone_job.as_ref().unwrap().status.running
+        });
+        w.assert_for(4_000, "the empty server does not replicate", |w| {
+            w.source(DB1).is_none()
+        });
         finish_rebuilding_db1(w, errant);
         assert_eq!(w.servers[DB1].clone_job.as_ref().map(|job| job.donor), w.primary());
     });
@@ -690,7 +774,9 @@ fn contained_primary_resumes_after_a_general_outage() {
         w.run_until("db1 is contained", is_contained);
         w.assert_for(8_000, "db1 is contained", |w| w.servers[DB1].up && is_contained(w));
         [DB1, DB2, DB3].into_iter().for_each(|i| w.reconnect(i));
-        w.run_until("db1 commits again", |w| w.servers[DB1].accepts() && w.servers[DB1].waiting.is_empty());
+        w.run_until("db1 commits again", |w| {
+            w.servers[DB1].accepts() && w.servers[DB1].waiting.is_empty()
+        });
         assert_eq!((w.epoch(), w.servers[DB1].incarnation), (epoch, process));
     });
 }
@@ -699,7 +785,9 @@ fn contained_primary_resumes_after_a_general_outage() {
 fn contained_primary_is_killed_when_it_learns_of_its_successor() {
     run(lossless, |w| {
         w.isolate(DB1);
-        w.run_until("another server is the primary", |w| w.primary().is_some_and(|i| i != DB1));
+        w.run_until("another server is the primary", |w| {
+            w.primary().is_some_and(|i| i != DB1)
+        });
         w.assert_for(3_000, "db1 is contained", |w| w.servers[DB1].up && is_contained(w));
         w.reconnect(DB1);
         w.run_until("db1 is killed", |w| !w.servers[DB1].up);

@@ -36,7 +36,9 @@ pub(crate) fn run(plan: impl Fn() -> Plan, script: impl Fn(&mut World)) {
 
 impl World {
     pub(crate) fn is_adopted(&self) -> bool {
-        let sync = (1..self.plan.hosts).filter(|i| self.plan.keys(*i) == ReplicaKeys::Sync).count();
+        let sync = (1..self.plan.hosts)
+            .filter(|i| self.plan.keys(*i) == ReplicaKeys::Sync)
+            .count();
         let members = if self.plan.acknowledgements() > 0 { sync } else { 0 };
         self.primary() == Some(0)
             && self.topology().is_some_and(|topology| {
@@ -90,7 +92,10 @@ impl World {
     pub(crate) fn run_until_claim_is_sent(&mut self) -> usize {
         let claimant = |world: &World| {
             let claims = |write: &Write| write.purpose == Purpose::Claim;
-            world.agents.iter().position(|agent| agent.executor_sent && agent.executor.as_ref().is_some_and(claims))
+            world
+                .agents
+                .iter()
+                .position(|agent| agent.executor_sent && agent.executor.as_ref().is_some_and(claims))
         };
         self.run_until("a claim is sent", |world| claimant(world).is_some());
         claimant(self).unwrap()
@@ -191,7 +196,11 @@ impl World {
 
     /// Returns the host that a running IO thread replicates from.
     pub(crate) fn source(&self, i: usize) -> Option<usize> {
-        self.servers[i].channel.as_ref().filter(|channel| channel.io).map(|channel| channel.source)
+        self.servers[i]
+            .channel
+            .as_ref()
+            .filter(|channel| channel.io)
+            .map(|channel| channel.source)
     }
 
     /// Returns whether the agent has found errant transactions on its server.

@@ -65,7 +65,11 @@ impl World {
         if t >= watch.next_sync {
             (watch.synced, watch.next_sync) = (Some(now), t + 1_000);
         }
-        let session = Session::Connected { since: Moment(0), granted: GRANTED, id: 0 };
+        let session = Session::Connected {
+            since: Moment(0),
+            granted: GRANTED,
+            id: 0,
+        };
         watch.snapshot = other.zk.view(std::mem::take(&mut watch.snapshot), session, now);
         agent.server.remote = RemoteView::of_cluster(&watch.snapshot, watch.synced.unwrap()).unwrap();
         agent.dirty = true;
@@ -78,27 +82,48 @@ impl World {
         }
         let source = &mut self.other.as_mut().unwrap().servers[source - SITE];
         let log = self.servers[i].log.iter();
-        log.filter(|tx| set.contains(&to_gtids(&[**tx].into()))).for_each(|tx| source.commit_empty(*tx));
+        log.filter(|tx| set.contains(&to_gtids(&[**tx].into())))
+            .for_each(|tx| source.commit_empty(*tx));
         Ok(())
     }
 
     fn ask_to_move(&mut self, force: bool) {
-        let Some(from) = self.topology().filter(|_| !self.outages.lasts()).and_then(|it| it.primary.clone()) else {
+        let Some(from) = self
+            .topology()
+            .filter(|_| !self.outages.lasts())
+            .and_then(|it| it.primary.clone())
+        else {
             return;
         };
-        let is_busy = matches!(self.switchover_progress(), Some(Progress::Requested | Progress::Released));
+        let is_busy = matches!(
+            self.switchover_progress(),
+            Some(Progress::Requested | Progress::Released)
+        );
         if !is_busy {
-            let request = SwitchoverRequest { site: true, force, ..self.request(self.epoch(), from, 0) };
+            let request = SwitchoverRequest {
+                site: true,
+                force,
+                ..self.request(self.epoch(), from, 0)
+            };
             let timeout_ms = if force { PROMOTE_TIMEOUT } else { request.timeout_ms };
-            let request = SwitchoverRequest { to: "the standby".into(), timeout_ms, ..request };
+            let request = SwitchoverRequest {
+                to: "the standby".into(),
+                timeout_ms,
+                ..request
+            };
             self.write(Path::Switchover, Record::Switchover(request));
-            self.log(0, format!("--- standby {}", if force { "promote" } else { "switchover" }));
+            self.log(
+                0,
+                format!("--- standby {}", if force { "promote" } else { "switchover" }),
+            );
         }
     }
 
     /// Runs `verify` on a standby that asks for it. No simulated fault changes rows behind replication's back.
     fn verify(&mut self) {
-        let Some(topology) = self.topology().filter(|_| !self.outages.lasts()) else { return };
+        let Some(topology) = self.topology().filter(|_| !self.outages.lasts()) else {
+            return;
+        };
         let is_verified = |name: &String| verification::of(topology, name).is_some_and(|it| it.at.is_some());
         let why = topology.standby().and_then(|link| link.unverified.clone());
         let Some(why) = why.filter(|_| topology.primary.as_ref().is_some_and(|name| !is_verified(name))) else {
@@ -143,17 +168,24 @@ impl World {
 
     /// Returns what the agents of this site know and have yet to act on.
     fn pending_reaction(&self) -> Option<&'static str> {
-        (0..self.plan.hosts).filter(|i| self.agents[*i].works() && self.servers[*i].answers()).find_map(|i| {
-            let agent = &self.agents[i];
-            let own = agent.snapshot.last_topology()?.link.as_ref()?;
-            let is_replaced =
-                own.standby || agent.server.remote.link.as_ref().is_some_and(|it| own.is_superseded_by(it));
-            let awaits = agent.decision.as_ref()?.outcome.reason == Reason::AwaitingStandby;
-            let is_misleading = awaits && self.primary() == Some(i) && agent.connected;
-            (is_replaced && self.servers[i].accepts())
-                .then_some("a replaced primary is writable")
-                .or(is_misleading.then_some("topology names a primary that awaits the standby"))
-        })
+        (0..self.plan.hosts)
+            .filter(|i| self.agents[*i].works() && self.servers[*i].answers())
+            .find_map(|i| {
+                let agent = &self.agents[i];
+                let own = agent.snapshot.last_topology()?.link.as_ref()?;
+                let is_replaced = own.standby
+                    || agent
+                        .server
+                        .remote
+                        .link
+                        .as_ref()
+                        .is_some_and(|it| own.is_superseded_by(it));
+                let awaits = agent.decision.as_ref()?.outcome.reason == Reason::AwaitingStandby;
+                let is_misleading = awaits && self.primary() == Some(i) && agent.connected;
+                (is_replaced && self.servers[i].accepts())
+                    .then_some("a replaced primary is writable")
+                    .or(is_misleading.then_some("topology names a primary that awaits the standby"))
+            })
     }
 }
 
@@ -201,7 +233,13 @@ impl Sites {
         let mut rng = Rng::new(seed ^ 0x517E5);
         let sites = [0, SITE].map(|first| {
             let [guards, more_faults, quiet] = [70, 50, 35].map(|percent| rng.percent(percent));
-            let plan = Plan { first, guards, more_faults, quiet, ..Plan::three_hosts(DurabilityMode::Lossless) };
+            let plan = Plan {
+                first,
+                guards,
+                more_faults,
+                quiet,
+                ..Plan::three_hosts(DurabilityMode::Lossless)
+            };
             World::scripted(2 * seed + u64::from(first > 0), plan)
         });
         Self {
@@ -223,11 +261,18 @@ impl Sites {
     }
 
     fn trace(&self) -> String {
-        let all = self.sites.iter().flat_map(|site| [Some(site), site.other.as_deref()]).flatten();
+        let all = self
+            .sites
+            .iter()
+            .flat_map(|site| [Some(site), site.other.as_deref()])
+            .flatten();
         let name = |site: &World| if site.plan.first == 0 { "east" } else { "west" };
         let mut lines: Vec<String> = all
             .flat_map(|site| {
-                site.trace.iter().skip(1).map(|line| format!("{} {}{}", &line[..6], name(site), &line[6..]))
+                site.trace
+                    .iter()
+                    .skip(1)
+                    .map(|line| format!("{} {}{}", &line[..6], name(site), &line[6..]))
             })
             .collect();
         lines.sort_by(|one, other| one[..6].cmp(&other[..6]));
@@ -235,8 +280,10 @@ impl Sites {
     }
 
     fn servers(&self) -> String {
-        let all =
-            self.sites.iter().flat_map(|site| (0..site.plan.hosts).map(move |i| (site.source(i), &site.servers[i])));
+        let all = self
+            .sites
+            .iter()
+            .flat_map(|site| (0..site.plan.hosts).map(move |i| (site.source(i), &site.servers[i])));
         all.map(|(source, server)| format!("\n{} from {source:?}: {}", server.id + 1, server.executed.gtids()))
             .collect()
     }
@@ -253,7 +300,11 @@ impl Sites {
 
     fn run(&mut self) {
         self.adopt();
-        let data = if self.rng.percent(70) { Data::Keep } else { Data::Replace };
+        let data = if self.rng.percent(70) {
+            Data::Keep
+        } else {
+            Data::Replace
+        };
         self.follow(1, data);
         let mut healed_since = None;
         while healed_since.is_none_or(|since| self.t() < since + 1_000) {
@@ -287,13 +338,21 @@ impl Sites {
     fn follow(&mut self, standby: usize, data: Data) {
         let generation = self.sites[1 - standby].side().map_or(1, |link| link.generation);
         for (index, site) in self.sites.iter_mut().enumerate() {
-            let remote = Remote::Cluster { name: "other".into(), zookeeper: vec![] };
-            let (mut link, topology) =
-                (Link::new("link".into(), remote, generation, index == standby), site.topology());
+            let remote = Remote::Cluster {
+                name: "other".into(),
+                zookeeper: vec![],
+            };
+            let (mut link, topology) = (
+                Link::new("link".into(), remote, generation, index == standby),
+                site.topology(),
+            );
             link.grace_ms = GRACE;
             let next = match index == standby {
                 true => following(topology.unwrap(), link, data, "db1", Wall::default()),
-                false => Topology { link: Some(link), ..topology.unwrap().clone() },
+                false => Topology {
+                    link: Some(link),
+                    ..topology.unwrap().clone()
+                },
             };
             site.write(Path::Topology, Record::Topology(next.into()));
         }
@@ -330,7 +389,10 @@ impl Sites {
                 site.stop_mysqlds(until);
             }
             site.faults = true;
-            self.promotion = self.rng.percent(70).then(|| (1 - active, t + self.rng.between(0, 2_000)));
+            self.promotion = self
+                .rng
+                .percent(70)
+                .then(|| (1 - active, t + self.rng.between(0, 2_000)));
             (self.next_event, self.cut_until) = (until, t + self.rng.between(0, 16_000));
         } else if is_disaster || self.rng.percent(25) {
             self.cut_until = t + self.rng.between(200, 9_000);
@@ -359,7 +421,9 @@ impl Sites {
         let has_diverged = |site: &World| site.primary().is_some_and(|leader| site.is_diverged(leader));
         let Some(active) = self.active() else {
             let offers = |site: &usize| self.sites[*site].side().unwrap().final_set.is_some();
-            let source = (0..2).max_by_key(|site| self.sites[*site].side().unwrap().rank()).unwrap();
+            let source = (0..2)
+                .max_by_key(|site| self.sites[*site].side().unwrap().rank())
+                .unwrap();
             // Otherwise the standby must take over automatically.
             if !offers(&source) || has_diverged(&self.sites[1 - source]) {
                 self.force(source);
@@ -367,7 +431,11 @@ impl Sites {
             return;
         };
         // A takeover ends the clones of `standby follow` that have not begun.
-        for site in self.sites.iter_mut().filter(|site| site.side().unwrap().discarded.is_empty()) {
+        for site in self
+            .sites
+            .iter_mut()
+            .filter(|site| site.side().unwrap().discarded.is_empty())
+        {
             if let Some(i) =
                 (0..site.plan.hosts).find(|i| site.topology().unwrap().is_detached(&format!("db{}", i + 1)))
             {
@@ -375,7 +443,11 @@ impl Sites {
             }
         }
         let standby = &self.sites[1 - active];
-        let has_failed = standby.agents[0].server.rejoined.as_ref().is_some_and(|result| !result.done);
+        let has_failed = standby.agents[0]
+            .server
+            .rejoined
+            .as_ref()
+            .is_some_and(|result| !result.done);
         let needs_clone = has_diverged(standby) || (standby.side().unwrap().seed.is_some() && has_failed);
         if needs_clone && self.sites[active].has_writer() {
             self.follow(1 - active, Data::Replace);
@@ -390,7 +462,11 @@ impl Sites {
             let pending = site.pending_reaction();
             let since = &mut self.pending_since[index];
             *since = pending.and(since.or(Some(t)));
-            assert!(since.is_none_or(|since| t - since < REACTION), "at {t}: {}", pending.unwrap());
+            assert!(
+                since.is_none_or(|since| t - since < REACTION),
+                "at {t}: {}",
+                pending.unwrap()
+            );
             if std::mem::replace(&mut self.was_standby[index], site.is_standby()) && !site.is_standby() {
                 self.takeovers += 1;
                 self.loss_allowed = site.topology().unwrap().reason == Reason::Forced;
@@ -400,7 +476,10 @@ impl Sites {
         let writers = self.sites.iter().filter(|site| site.has_writer()).count();
         // The first site learns from its own ZooKeeper that it is a standby.
         let is_linked = self.takeovers > 0;
-        assert!(writers < 2 || !is_linked || self.forced_beside_source.is_some(), "at {t}: both sites take writes");
+        assert!(
+            writers < 2 || !is_linked || self.forced_beside_source.is_some(),
+            "at {t}: both sites take writes"
+        );
         let Some(active) = self.active() else { return };
         // The active site's own invariants now cover them.
         let mut earlier = std::mem::take(&mut self.sites[1 - active].seen.acknowledged);
@@ -415,7 +494,9 @@ impl Sites {
 
     /// Returns whether the active site has recovered, and the standby keeps up with it.
     fn is_healed(&mut self) -> bool {
-        let Some(active) = self.active().filter(|active| self.sites[*active].healed()) else { return false };
+        let Some(active) = self.active().filter(|active| self.sites[*active].healed()) else {
+            return false;
+        };
         let (source, standby) = (&self.sites[active], &self.sites[1 - active]);
         let (Some(leader), primary) = (standby.primary(), &source.servers[source.primary().unwrap()]) else {
             return false;
@@ -493,7 +574,9 @@ fn a_failover_needs_no_standby() {
         it.cut_until = u64::MAX;
         it.run_for(GRACE + 1_000);
         it.sites[0].crash_mysqld(0);
-        it.until("east has failed over", |it| it.sites[0].primary().is_some_and(|primary| primary != 0));
+        it.until("east has failed over", |it| {
+            it.sites[0].primary().is_some_and(|primary| primary != 0)
+        });
         assert!(it.t() < FAULTS_END);
     });
 }
@@ -516,7 +599,9 @@ fn the_source_takes_its_writes_back_from_a_standby_that_does_not_apply() {
         it.sites[1].servers[0].stalled = true;
         let t = it.t();
         it.sites[0].servers[0].commit(t, false).unwrap();
-        it.until("it is rolled back", |it| it.sites[0].switchover_progress() == Some(Progress::Undone));
+        it.until("it is rolled back", |it| {
+            it.sites[0].switchover_progress() == Some(Progress::Undone)
+        });
         assert!(it.until("east is writable", |it| it.sites[0].has_writer()) < 1_000);
         it.sites[1].servers[0].stalled = false;
         it.run_for(3_000);
@@ -548,7 +633,12 @@ const FAULTS: [(&str, Fault); 7] = [
 #[test]
 fn every_fault_at_every_step_of_a_site_switchover_leaves_one_active_site() {
     let decisions = |it: &Sites| it.sites.iter().map(|site| site.trace.len()).sum::<usize>();
-    let is_reversed = |it: &Sites| it.sites[0].servers[0].channel.as_ref().is_some_and(|channel| channel.connected);
+    let is_reversed = |it: &Sites| {
+        it.sites[0].servers[0]
+            .channel
+            .as_ref()
+            .is_some_and(|channel| channel.connected)
+    };
     let trial = |step: usize, (name, fault): (&str, Fault), site: usize, host: usize| {
         Sites::script_with(0, |it| {
             it.loss_allowed = false;
@@ -579,8 +669,16 @@ fn every_fault_at_every_step_of_a_site_switchover_leaves_one_active_site() {
             true
         })
     };
-    let cases = || FAULTS.into_iter().flat_map(|fault| [(0, 0), (0, 1), (1, 0), (1, 1)].map(|host| (fault, host)));
-    let stride = if std::env::var("EXHAUSTIVE").is_ok_and(|size| size == "full") { 1 } else { 5 };
+    let cases = || {
+        FAULTS
+            .into_iter()
+            .flat_map(|fault| [(0, 0), (0, 1), (1, 0), (1, 1)].map(|host| (fault, host)))
+    };
+    let stride = if std::env::var("EXHAUSTIVE").is_ok_and(|size| size == "full") {
+        1
+    } else {
+        5
+    };
     let sample = |step: usize| cases().skip(step % stride).step_by(stride);
     let runs = |step: &usize| sample(*step).all(|(fault, (site, host))| trial(*step, fault, site, host));
     let steps = (0..).take_while(runs).count();

@@ -16,7 +16,13 @@ const WITHIN_LEASE: u64 = 1_500;
 
 fn hosts(hosts: usize, k: u32) -> Plan {
     let (modes, fast_takeover) = (vec![Mode::Automatic; hosts], (0..hosts).collect());
-    Plan { hosts, k, modes, fast_takeover, ..Plan::three_hosts(DurabilityMode::Lossless) }
+    Plan {
+        hosts,
+        k,
+        modes,
+        fast_takeover,
+        ..Plan::three_hosts(DurabilityMode::Lossless)
+    }
 }
 
 fn three() -> Plan {
@@ -68,7 +74,9 @@ fn voter_that_restarts_does_not_acknowledge_to_the_old_primary() {
         w.crash_mysqld(voter);
         w.restart_agent(voter);
         w.restart_mysqld(voter);
-        w.assert_for(WITHIN_LEASE, "the voter does not replicate from db1", |w| w.source(voter) != Some(DB1));
+        w.assert_for(WITHIN_LEASE, "the voter does not replicate from db1", |w| {
+            w.source(voter) != Some(DB1)
+        });
     });
 }
 
@@ -149,7 +157,10 @@ fn one_bad_link_is_not_enough_if_one_vote_is_a_quorum() {
 fn primary_and_quorum_must_have_opted_in() {
     for opted_in in [[DB2, DB3], [DB1, DB2]] {
         run(
-            || Plan { fast_takeover: opted_in.into(), ..three() },
+            || Plan {
+                fast_takeover: opted_in.into(),
+                ..three()
+            },
             |w| {
                 w.isolate(DB1);
                 assert_not_deposed(w);

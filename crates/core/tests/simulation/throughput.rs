@@ -20,10 +20,18 @@ pub(crate) struct Speeds {
 }
 
 impl Speeds {
-    pub(crate) const FAST: Self = Self { disk: 200, link: 100, applier: 50 };
+    pub(crate) const FAST: Self = Self {
+        disk: 200,
+        link: 100,
+        applier: 50,
+    };
 
     pub(crate) fn random(rng: &mut Rng) -> Self {
-        Self { disk: rng.between(20, 200), link: rng.between(10, 100), applier: rng.between(8, 50) }
+        Self {
+            disk: rng.between(20, 200),
+            link: rng.between(10, 100),
+            applier: rng.between(8, 50),
+        }
     }
 }
 

@@ -14,7 +14,10 @@ impl World {
         self.kill_mysqld(i);
         if self.plan.service_unit {
             let incarnation = self.servers[i].incarnation_id(self.hosts[i].boot);
-            self.hosts[i].termination = Some(Termination { terminator: by, incarnation });
+            self.hosts[i].termination = Some(Termination {
+                terminator: by,
+                incarnation,
+            });
             self.hosts[i].back.mysqld = None;
         }
     }
@@ -31,8 +34,16 @@ impl World {
 
     /// Runs `systemctl start`, if the unit's state still allows it.
     pub(crate) fn start_unit(&mut self, i: usize) {
-        assert!(self.plan.service_unit, "db{} starts a unit that is not configured", i + 1);
-        if self.hosts[i].termination.as_ref().is_some_and(|end| self.unit_state(i).may_start(end.terminator)) {
+        assert!(
+            self.plan.service_unit,
+            "db{} starts a unit that is not configured",
+            i + 1
+        );
+        if self.hosts[i]
+            .termination
+            .as_ref()
+            .is_some_and(|end| self.unit_state(i).may_start(end.terminator))
+        {
             self.log(i, "systemctl start".into());
             self.hosts[i].back.mysqld = Some(self.t + START_TIME);
             self.agents[i].server.start = Start::UnderWay;
@@ -41,7 +52,9 @@ impl World {
 
     /// Reports a mysqld that a fence or a clone has terminated, and its unit's state, until another one runs.
     pub(crate) fn watch_unit(&mut self, i: usize) {
-        let Some(end) = self.hosts[i].termination.clone() else { return };
+        let Some(end) = self.hosts[i].termination.clone() else {
+            return;
+        };
         let incarnation = self.servers[i].incarnation_id(self.hosts[i].boot);
         if incarnation != end.incarnation {
             self.hosts[i].termination = None;
@@ -49,7 +62,10 @@ impl World {
         }
         self.agents[i].server.termination = Some(end);
         if self.t.is_multiple_of(POLL_INTERVAL) {
-            self.agents[i].server.unit = Some(UnitObservation { unit: self.unit_state(i), at: self.now(i) });
+            self.agents[i].server.unit = Some(UnitObservation {
+                unit: self.unit_state(i),
+                at: self.now(i),
+            });
             self.agents[i].dirty = true;
         }
     }

@@ -166,7 +166,9 @@ impl World {
                 .map(|id| Mysqld::new(plan.first + id, plan.acknowledgements(), plan.account(id), plan.speeds))
                 .collect(),
             agents: ids.clone().map(|id| Agent::new(id, 1, 1, &plan, 0)).collect(),
-            guards: ids.map(|_| Guard::new(plan.guards, GuardReport::default(), 0)).collect(),
+            guards: ids
+                .map(|_| Guard::new(plan.guards, GuardReport::default(), 0))
+                .collect(),
             hosts,
             faults: false,
             next_fault: rng.between(5_000, 8_000),
@@ -212,7 +214,11 @@ impl World {
 
     /// Returns the site of a host, and the host's index there.
     pub(crate) fn locate(&self, host: usize) -> (&Self, usize) {
-        if host < SITE { (self, host) } else { (self.other.as_ref().unwrap(), host - SITE) }
+        if host < SITE {
+            (self, host)
+        } else {
+            (self.other.as_ref().unwrap(), host - SITE)
+        }
     }
 
     pub(crate) fn server(&self, host: usize) -> &Mysqld {
@@ -248,8 +254,17 @@ impl World {
         }
         for i in 0..self.plan.hosts {
             let server = &self.servers[i];
-            let channel = server.channel.as_ref().map(|c| (c.source + 1, c.io, c.sql, c.connected));
-            let flags = (server.up, server.frozen, server.super_read_only, server.offline, server.waiting.len());
+            let channel = server
+                .channel
+                .as_ref()
+                .map(|c| (c.source + 1, c.io, c.sql, c.connected));
+            let flags = (
+                server.up,
+                server.frozen,
+                server.super_read_only,
+                server.offline,
+                server.waiting.len(),
+            );
             let text = format!(
                 "at the end: up, frozen, read-only, offline, waiting {flags:?}, executed {}, relay {}, channel {channel:?}, errant {}",
                 server.executed.gtids(),
@@ -330,7 +345,9 @@ impl World {
             if applies {
                 self.servers[i].apply();
             }
-            let Some(channel) = &self.servers[i].channel else { continue };
+            let Some(channel) = &self.servers[i].channel else {
+                continue;
+            };
             let (source, io) = (channel.source, channel.io);
             let open = io && self.servers[i].answers() && self.server(source).answers() && self.reaches(i, source);
             if !open || !self.is_readmitted(i, source) {

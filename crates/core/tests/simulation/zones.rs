@@ -31,7 +31,12 @@ impl ZoneFailures {
     pub(crate) fn new(seed: u64, zones: bool) -> Self {
         let mut rng = Rng::new(seed ^ 0x2008);
         let next = if zones { rng.between(7_000, 14_000) } else { u64::MAX };
-        Self { rng, next, due: None, kept: 0 }
+        Self {
+            rng,
+            next,
+            due: None,
+            kept: 0,
+        }
     }
 }
 
@@ -65,18 +70,26 @@ impl World {
             }
         }
         let how = if dies { "dies" } else { "is cut off" };
-        self.log(0, format!("--- zone {zone} {how} for {} ms, guaranteed: {guaranteed}", until - t));
+        self.log(
+            0,
+            format!("--- zone {zone} {how} for {} ms, guaranteed: {guaranteed}", until - t),
+        );
     }
 
     fn another_zone_takes_over(&mut self) {
-        let Some((epoch, zone, by)) = self.zones.due else { return };
+        let Some((epoch, zone, by)) = self.zones.due else {
+            return;
+        };
         let primary = self.primary().filter(|primary| ZONES[*primary] != zone);
         if primary.is_some_and(|primary| self.servers[primary].accepts()) {
             self.zones.due = None;
             self.zones.kept += 1;
             return;
         }
-        assert!(self.t < by, "zone {zone} was lost in epoch {epoch}, and no other zone has taken over");
+        assert!(
+            self.t < by,
+            "zone {zone} was lost in epoch {epoch}, and no other zone has taken over"
+        );
     }
 }
 

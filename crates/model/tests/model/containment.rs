@@ -106,7 +106,14 @@ impl Scope {
 
     fn client(&self, world: &mut World, step: Step) -> Option<()> {
         match (step, &*world) {
-            (Step::Write(i), World { barrier: false, read_only: false, .. }) if world.clients[i] == Client::Idle => {
+            (
+                Step::Write(i),
+                World {
+                    barrier: false,
+                    read_only: false,
+                    ..
+                },
+            ) if world.clients[i] == Client::Idle => {
                 world.clients[i] = Client::Open;
                 Some(())
             }
@@ -115,7 +122,9 @@ impl Scope {
                 Some(())
             }
             (Step::Complete(i), _) => {
-                let Client::Committing { connected } = world.clients[i] else { return None };
+                let Client::Committing { connected } = world.clients[i] else {
+                    return None;
+                };
                 if self.needs_ack {
                     (!world.io_stopped && (self.replica_is_admin || !world.offline)).then_some(())?;
                     world.received[i] = true;
@@ -147,15 +156,31 @@ impl Model for Scope {
 
     fn actions(&self, _: &World, steps: &mut Vec<Step>) {
         use Step::*;
-        steps.extend([0, 1].into_iter().flat_map(|i| [Write(i), Commit(i), Complete(i), Disconnect(i)]));
-        steps.extend([LeaseEnds, PlaceBarrier, LoseBarrier, BecomeReadOnly, GoOffline, Prove, Resume, Kill]);
+        steps.extend(
+            [0, 1]
+                .into_iter()
+                .flat_map(|i| [Write(i), Commit(i), Complete(i), Disconnect(i)]),
+        );
+        steps.extend([
+            LeaseEnds,
+            PlaceBarrier,
+            LoseBarrier,
+            BecomeReadOnly,
+            GoOffline,
+            Prove,
+            Resume,
+            Kill,
+        ]);
         steps.extend([Vote, Replicate, Promote]);
     }
 
     fn next_state(&self, before: &World, step: Step) -> Option<World> {
         let mut world = before.clone();
         let is_fencing = matches!(world.fence, Fence::UnderWay | Fence::Holds);
-        let is_blocked = world.clients.iter().any(|client| matches!(client, Client::Committing { .. }));
+        let is_blocked = world
+            .clients
+            .iter()
+            .any(|client| matches!(client, Client::Committing { .. }));
         let has_writer = world.clients.contains(&Client::Open)
             || (!self.needs_ack && world.clients.contains(&Client::Committing { connected: true }));
         let is_contained = (world.barrier || !self.has(Rule::Barrier)) && (!has_writer || !self.has(Rule::NoWriters));
@@ -196,14 +221,27 @@ impl Model for Scope {
                 let is_kept = |has: [bool; 2]| (0..2).all(|i| has[i] || !world.acknowledged[i]);
                 !scope.needs_ack || world.promoted.is_none_or(is_kept)
             }),
-            Property::always(NO_HARM, |_, world: &World| world.fence != Fence::Killed || world.promoted.is_some()),
-            Property::sometimes(RESUMES, |_, world: &World| world.resumed && world.acknowledged != [false; 2]),
+            Property::always(NO_HARM, |_, world: &World| {
+                world.fence != Fence::Killed || world.promoted.is_some()
+            }),
+            Property::sometimes(RESUMES, |_, world: &World| {
+                world.resumed && world.acknowledged != [false; 2]
+            }),
         ]
     }
 }
 
-const LOSSLESS: Scope = Scope { needs_ack: true, replica_is_admin: false, loses_barrier: true, without: None };
-const ASYNC: Scope = Scope { needs_ack: false, loses_barrier: false, ..LOSSLESS };
+const LOSSLESS: Scope = Scope {
+    needs_ack: true,
+    replica_is_admin: false,
+    loses_barrier: true,
+    without: None,
+};
+const ASYNC: Scope = Scope {
+    needs_ack: false,
+    loses_barrier: false,
+    ..LOSSLESS
+};
 
 fn assert_violates(scope: Scope, property: &'static str) {
     let path = scope.checker().spawn_bfs().join().assert_any_discovery(property);
@@ -212,7 +250,14 @@ fn assert_violates(scope: Scope, property: &'static str) {
 
 #[test]
 fn guarantees_hold() {
-    for scope in [LOSSLESS, Scope { replica_is_admin: true, ..LOSSLESS }, ASYNC] {
+    for scope in [
+        LOSSLESS,
+        Scope {
+            replica_is_admin: true,
+            ..LOSSLESS
+        },
+        ASYNC,
+    ] {
         scope.checker().spawn_bfs().join().assert_properties();
     }
 }
@@ -226,12 +271,24 @@ fn each_rule_is_needed() {
         (LOSSLESS, Rule::InvalidatesVotes, NOTHING_LOST),
         (LOSSLESS, Rule::Contain, NO_HARM),
     ] {
-        assert_violates(Scope { without: Some(rule), ..scope }, property);
+        assert_violates(
+            Scope {
+                without: Some(rule),
+                ..scope
+            },
+            property,
+        );
     }
 }
 
 /// The limit of `docs/internals/hazards.md#36-lost-barrier`.
 #[test]
 fn an_administrator_can_pass_a_lost_barrier_if_no_acknowledgement_is_needed() {
-    assert_violates(Scope { loses_barrier: true, ..ASYNC }, ONE_WRITER);
+    assert_violates(
+        Scope {
+            loses_barrier: true,
+            ..ASYNC
+        },
+        ONE_WRITER,
+    );
 }

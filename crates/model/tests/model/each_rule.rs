@@ -6,11 +6,22 @@ use crate::search::needs;
 use crate::whole::NO_FAULTS;
 
 fn switchovers() -> Scope {
-    Scope { switchovers: true, kinds: NO_FAULTS, ..Scope::small() }
+    Scope {
+        switchovers: true,
+        kinds: NO_FAULTS,
+        ..Scope::small()
+    }
 }
 
 fn sync_changes() -> Scope {
-    Scope { sync_changes: true, kinds: Faults { expiry: true, ..NO_FAULTS }, ..Scope::small() }
+    Scope {
+        sync_changes: true,
+        kinds: Faults {
+            expiry: true,
+            ..NO_FAULTS
+        },
+        ..Scope::small()
+    }
 }
 
 /// The lease ends, and nobody makes the server read-only.
@@ -24,7 +35,14 @@ fn self_fence() {
 #[test]
 #[ignore = "slow"]
 fn lease_counted_from_sending() {
-    needs(Rule::LeaseFromSending, ONE_WRITER, Scope { delay: Delay::Answer, ..Scope::small() });
+    needs(
+        Rule::LeaseFromSending,
+        ONE_WRITER,
+        Scope {
+            delay: Delay::Answer,
+            ..Scope::small()
+        },
+    );
 }
 
 /// The holder and the others count the same TTL on clocks that run at different rates.
@@ -50,14 +68,29 @@ fn quorum_of_votes() {
 #[test]
 #[ignore = "slow"]
 fn received_not_executed() {
-    needs(Rule::Received, NOTHING_LOST, Scope { relay: true, ..Scope::small() });
+    needs(
+        Rule::Received,
+        NOTHING_LOST,
+        Scope {
+            relay: true,
+            ..Scope::small()
+        },
+    );
 }
 
 /// Two members claim from the same `topology`.
 #[test]
 #[ignore = "slow"]
 fn one_claim_for_one_version() {
-    needs(Rule::OneClaim, ONE_WRITER, Scope { faults: 0, delay: Delay::Only(Slow::Claims), ..Scope::small() });
+    needs(
+        Rule::OneClaim,
+        ONE_WRITER,
+        Scope {
+            faults: 0,
+            delay: Delay::Only(Slow::Claims),
+            ..Scope::small()
+        },
+    );
 }
 
 /// See `docs/internals/hazards.md#1-stale-renewal`.
@@ -71,7 +104,15 @@ fn renewal_must_check_the_lease_version() {
 #[test]
 #[ignore = "slow"]
 fn release_requires_having_enabled_writes() {
-    needs(Rule::ReleaseOnlyIfEnabled, ONE_WRITER, Scope { epochs: 3, faults: 2, ..Scope::small() });
+    needs(
+        Rule::ReleaseOnlyIfEnabled,
+        ONE_WRITER,
+        Scope {
+            epochs: 3,
+            faults: 2,
+            ..Scope::small()
+        },
+    );
 }
 
 /// During a fence, `super_read_only` already reads ON while commits are still completing.
@@ -86,7 +127,15 @@ fn release_only_when_read_only_has_come() {
 #[test]
 #[ignore = "slow"]
 fn votes_must_match_the_topology_version() {
-    needs(Rule::VoteVersion, NOTHING_LOST, Scope { epochs: 3, faults: 0, ..Scope::small() });
+    needs(
+        Rule::VoteVersion,
+        NOTHING_LOST,
+        Scope {
+            epochs: 3,
+            faults: 0,
+            ..Scope::small()
+        },
+    );
 }
 
 /// See `docs/internals/hazards.md#3-stale-votes`.
@@ -103,7 +152,15 @@ fn io_thread_must_stay_stopped_while_a_vote_exists() {
 #[test]
 #[ignore = "slow"]
 fn delayed_vote_must_check_the_lease() {
-    needs(Rule::VoteChecksLease, NOTHING_LOST, Scope { faults: 0, delay: Delay::Only(Slow::Votes), ..Scope::small() });
+    needs(
+        Rule::VoteChecksLease,
+        NOTHING_LOST,
+        Scope {
+            faults: 0,
+            delay: Delay::Only(Slow::Votes),
+            ..Scope::small()
+        },
+    );
 }
 
 /// See `docs/internals/hazards.md#4-ack-after-vote`.
@@ -117,18 +174,40 @@ fn vote_requires_a_stopped_io_thread() {
 #[test]
 #[ignore = "slow"]
 fn replication_must_not_resume_after_a_restart() {
-    needs(Rule::StopSurvivesRestart, NOTHING_LOST, Scope { faults: 2, ..Scope::small() });
+    needs(
+        Rule::StopSurvivesRestart,
+        NOTHING_LOST,
+        Scope {
+            faults: 2,
+            ..Scope::small()
+        },
+    );
 }
 
 /// See `docs/internals/hazards.md#7-relay-log-loss`.
 #[test]
 #[ignore = "slow"]
 fn relay_log_must_survive_a_crash() {
-    needs(Rule::RelaySurvives, NOTHING_LOST, Scope { faults: 2, relay: true, ..Scope::small() });
+    needs(
+        Rule::RelaySurvives,
+        NOTHING_LOST,
+        Scope {
+            faults: 2,
+            relay: true,
+            ..Scope::small()
+        },
+    );
 }
 
 fn power() -> Scope {
-    Scope { relay: true, kinds: Faults { power: true, ..NO_FAULTS }, ..Scope::small() }
+    Scope {
+        relay: true,
+        kinds: Faults {
+            power: true,
+            ..NO_FAULTS
+        },
+        ..Scope::small()
+    }
 }
 
 /// A member votes with only the transactions that survived a power failure. See
@@ -151,14 +230,29 @@ fn new_incarnation_must_catch_up_before_it_counts() {
 #[test]
 #[ignore = "slow"]
 fn last_writer_must_have_recorded_writes_enabled() {
-    needs(Rule::LeaseNamesLastWriter, NOTHING_LOST, Scope { epochs: 3, faults: 0, ..Scope::small() });
+    needs(
+        Rule::LeaseNamesLastWriter,
+        NOTHING_LOST,
+        Scope {
+            epochs: 3,
+            faults: 0,
+            ..Scope::small()
+        },
+    );
 }
 
 /// See `docs/internals/hazards.md#14-late-write-enable`.
 #[test]
 #[ignore = "slow"]
 fn enabling_writes_must_include_the_lease_deadline() {
-    needs(Rule::EnableCarriesDeadline, ONE_WRITER, Scope { faults: 2, ..Scope::small() });
+    needs(
+        Rule::EnableCarriesDeadline,
+        ONE_WRITER,
+        Scope {
+            faults: 2,
+            ..Scope::small()
+        },
+    );
 }
 
 /// See `docs/internals/hazards.md#19-abandoned-switchover`.
@@ -173,8 +267,20 @@ fn switchover_rollback_must_reclaim_master_first() {
 #[test]
 #[ignore = "slow"]
 fn master_from_a_delayed_claim_must_be_removed() {
-    let kinds = Faults { lost_answer: true, ..NO_FAULTS };
-    needs(Rule::DropStray, HEALS, Scope { delay: Delay::Only(Slow::Claims), kinds, heals: true, ..Scope::small() });
+    let kinds = Faults {
+        lost_answer: true,
+        ..NO_FAULTS
+    };
+    needs(
+        Rule::DropStray,
+        HEALS,
+        Scope {
+            delay: Delay::Only(Slow::Claims),
+            kinds,
+            heals: true,
+            ..Scope::small()
+        },
+    );
 }
 
 #[test]
@@ -211,7 +317,14 @@ fn member_must_publish_intent_before_acknowledging() {
 #[test]
 #[ignore = "slow"]
 fn new_sync_set_keeps_members_that_may_already_acknowledge() {
-    needs(Rule::NewSetKeepsMembers, NOTHING_LOST, Scope { epochs: 3, ..sync_changes() });
+    needs(
+        Rule::NewSetKeepsMembers,
+        NOTHING_LOST,
+        Scope {
+            epochs: 3,
+            ..sync_changes()
+        },
+    );
 }
 
 /// The replica no longer acknowledges to the primary, but it may have the only copy of an earlier write.
@@ -219,5 +332,12 @@ fn new_sync_set_keeps_members_that_may_already_acknowledge() {
 #[test]
 #[ignore = "slow"]
 fn early_attach_must_not_shrink_the_sync_set() {
-    needs(Rule::EarlyReplicaStaysInSet, NOTHING_LOST, Scope { early_attach: true, ..switchovers() });
+    needs(
+        Rule::EarlyReplicaStaysInSet,
+        NOTHING_LOST,
+        Scope {
+            early_attach: true,
+            ..switchovers()
+        },
+    );
 }

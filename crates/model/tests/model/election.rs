@@ -66,8 +66,15 @@ pub(crate) fn vote(scope: &Scope, world: &World, server: Server) -> Option<World
     if !io_stopped || !may || !nobody || world.tree.locks[server as usize].is_some() || diverged(scope, world, server) {
         return None;
     }
-    let received = if scope.keeps(Rule::Received) { host.received() } else { host.executed };
-    let vote = Kind::Vote { received, io_stopped_for: host.io_stopped_for.unwrap_or(0) };
+    let received = if scope.keeps(Rule::Received) {
+        host.received()
+    } else {
+        host.executed
+    };
+    let vote = Kind::Vote {
+        received,
+        io_stopped_for: host.io_stopped_for.unwrap_or(0),
+    };
     let mut next = world.clone();
     send(scope, &mut next, server, vote);
     Some(next)
@@ -102,7 +109,9 @@ pub(crate) fn prepare(scope: &Scope, world: &World, server: Server) -> Option<Wo
         return None;
     }
     let answers = |other: &Server| counted & bit(*other) != 0 && world.host(*other).up && !world.host(*other).frozen;
-    let there = servers().filter(answers).fold(0, |all, other| all | world.host(other).received());
+    let there = servers()
+        .filter(answers)
+        .fold(0, |all, other| all | world.host(other).received());
     let all = received(scope, world) | host.received();
     if all & !there != 0 || host.executed & all == all {
         return None;
@@ -127,7 +136,11 @@ fn quorum(scope: &Scope, world: &World, counted: Servers) -> bool {
     let lives = counting(scope, world).filter(|(_, lock)| lock.known || all);
     let in_incarnation = lives.fold(0, |set, (server, _)| set | bit(server));
     let have = (tree.sync & counted & in_incarnation).count_ones() as u8;
-    let needed = if scope.keeps(Rule::Quorum) { (size + 1).saturating_sub(scope.k).max(1) } else { 1 };
+    let needed = if scope.keeps(Rule::Quorum) {
+        (size + 1).saturating_sub(scope.k).max(1)
+    } else {
+        1
+    };
     size > 0 && have >= needed
 }
 
@@ -145,13 +158,26 @@ pub(crate) fn claim(scope: &Scope, world: &World, server: Server) -> Option<Worl
         return None;
     }
     // `Case::lease_over_at`. A new attempt never shortens the wait.
-    let old_lease = if tree.lease.released { 0 } else { scope.lease - tree.lease.age };
+    let old_lease = if tree.lease.released {
+        0
+    } else {
+        scope.lease - tree.lease.age
+    };
     let old_lease = if scope.keeps(Rule::WaitOldLease) { old_lease } else { 0 };
     let wait = old_lease.max(proof::wait(scope, world, counted)).max(host.wait);
     let mut next = world.clone();
     next.host_mut(server).wait = wait;
     next.host_mut(server).wait_lease = old_lease.max(host.wait_lease);
-    send(scope, &mut next, server, Kind::Claim { counted, epoch: tree.epoch + 1, writes_enabled: wait == 0 });
+    send(
+        scope,
+        &mut next,
+        server,
+        Kind::Claim {
+            counted,
+            epoch: tree.epoch + 1,
+            writes_enabled: wait == 0,
+        },
+    );
     Some(next)
 }
 
@@ -199,7 +225,9 @@ pub(crate) fn attach_early(scope: &Scope, world: &World, server: Server) -> Opti
 
 fn change_source(scope: &Scope, world: &World, server: Server, source: Server) -> Option<World> {
     let (host, tree) = (world.host(server), &world.tree);
-    let primary = tree.master.filter(|primary| *primary != server && tree.lease.name == *primary)?;
+    let primary = tree
+        .master
+        .filter(|primary| *primary != server && tree.lease.name == *primary)?;
     let unlocked =
         tree.locks[server as usize].as_ref().is_none_or(|lock| !lock.current) || !scope.keeps(Rule::ResumeWithoutLock);
     let may = host.up && host.mode == Mode::ReadOnly && host.held.is_none() && unlocked;

@@ -16,7 +16,15 @@ pub(crate) fn send(scope: &Scope, next: &mut World, server: Server, kind: Kind) 
         (Delay::Answer, _) => (true, false),
         (Delay::None | Delay::Only(_), _) => (true, true),
     };
-    let fresh = Request { kind, topology: true, lease: true, locks: true, agents: true, age: 0, landed: None };
+    let fresh = Request {
+        kind,
+        topology: true,
+        lease: true,
+        locks: true,
+        agents: true,
+        age: 0,
+        landed: None,
+    };
     next.host_mut(server).request = Some(fresh);
     if lands_at_once {
         land_now(scope, next, server);
@@ -28,18 +36,27 @@ pub(crate) fn send(scope: &Scope, next: &mut World, server: Server, kind: Kind) 
 
 /// Delivers the pending transaction to ZooKeeper.
 pub(crate) fn land(scope: &Scope, world: &World, server: Server) -> Option<World> {
-    world.host(server).request.as_ref().filter(|request| request.landed.is_none())?;
+    world
+        .host(server)
+        .request
+        .as_ref()
+        .filter(|request| request.landed.is_none())?;
     let mut next = world.clone();
     land_now(scope, &mut next, server);
     Some(next)
 }
 
 fn land_now(scope: &Scope, next: &mut World, server: Server) {
-    let Some(request) = next.host_mut(server).request.take() else { return };
+    let Some(request) = next.host_mut(server).request.take() else {
+        return;
+    };
     let done = commit(scope, next, server, &request);
     // Agents read the vote nodes and ignore the reply to a vote.
     if !matches!(request.kind, Kind::Vote { .. }) {
-        next.host_mut(server).request = Some(Request { landed: Some(done), ..request });
+        next.host_mut(server).request = Some(Request {
+            landed: Some(done),
+            ..request
+        });
     }
 }
 
@@ -56,8 +73,13 @@ pub(crate) fn land_late(scope: &Scope, world: &World, server: Server) -> Option<
 fn commit(scope: &Scope, world: &mut World, server: Server, request: &Request) -> bool {
     match &request.kind {
         Kind::Renew { writes_enabled } => renew(scope, world, server, request, *writes_enabled),
-        Kind::Vote { received, io_stopped_for } => vote(scope, world, server, request, *received, *io_stopped_for),
-        Kind::Claim { epoch, writes_enabled, .. } => claim(scope, world, server, request, *epoch, *writes_enabled),
+        Kind::Vote {
+            received,
+            io_stopped_for,
+        } => vote(scope, world, server, request, *received, *io_stopped_for),
+        Kind::Claim {
+            epoch, writes_enabled, ..
+        } => claim(scope, world, server, request, *epoch, *writes_enabled),
         Kind::ReclaimMaster { .. } => reclaim_master(scope, world, server, request),
         Kind::Remove { member, floor } => remove(scope, world, request, *member, *floor),
     }
@@ -75,7 +97,16 @@ fn renew(scope: &Scope, world: &mut World, server: Server, request: &Request, wr
     }
     let epoch = world.tree.lease.epoch;
     let writes_enabled = writes_enabled || (world.tree.lease.name == server && world.tree.lease.writes_enabled);
-    write_lease(world, Lease { name: server, epoch, writes_enabled, released: false, age: 0 });
+    write_lease(
+        world,
+        Lease {
+            name: server,
+            epoch,
+            writes_enabled,
+            released: false,
+            age: 0,
+        },
+    );
     true
 }
 
@@ -90,7 +121,12 @@ fn vote(scope: &Scope, world: &mut World, server: Server, request: &Request, rec
         return false;
     }
     let known = world.tree.known & bit(server) != 0;
-    world.tree.locks[server as usize] = Some(Lock { received, current: request.topology, known, io_stopped_for });
+    world.tree.locks[server as usize] = Some(Lock {
+        received,
+        current: request.topology,
+        known,
+        io_stopped_for,
+    });
     world.lock_changed(server);
     true
 }
@@ -112,7 +148,16 @@ fn claim(scope: &Scope, world: &mut World, server: Server, request: &Request, ep
     tree.known |= bit(server);
     tree.master = Some(server);
     world.topology_changed();
-    write_lease(world, Lease { name: server, epoch, writes_enabled, released: false, age: 0 });
+    write_lease(
+        world,
+        Lease {
+            name: server,
+            epoch,
+            writes_enabled,
+            released: false,
+            age: 0,
+        },
+    );
     true
 }
 
@@ -126,7 +171,16 @@ fn reclaim_master(scope: &Scope, world: &mut World, server: Server, request: &Re
     world.tree.primary = Some(server);
     world.topology_changed();
     let epoch = world.tree.epoch;
-    write_lease(world, Lease { name: server, epoch, writes_enabled: true, released: false, age: 0 });
+    write_lease(
+        world,
+        Lease {
+            name: server,
+            epoch,
+            writes_enabled: true,
+            released: false,
+            age: 0,
+        },
+    );
     true
 }
 
@@ -153,8 +207,14 @@ pub(crate) fn answer(scope: &Scope, world: &World, server: Server) -> Option<Wor
 
 fn answer_now(scope: &Scope, next: &mut World, server: Server) {
     let host = next.host_mut(server);
-    let Some(request) = host.request.take_if(|request| request.landed.is_some()) else { return };
-    let from = if scope.keeps(Rule::LeaseFromSending) { request.age } else { 0 };
+    let Some(request) = host.request.take_if(|request| request.landed.is_some()) else {
+        return;
+    };
+    let from = if scope.keeps(Rule::LeaseFromSending) {
+        request.age
+    } else {
+        0
+    };
     let left = time::lease_length(scope).saturating_sub(from);
     match (request.kind, request.landed == Some(true)) {
         (Kind::Renew { writes_enabled }, true) => {
@@ -165,10 +225,25 @@ fn answer_now(scope: &Scope, next: &mut World, server: Server) {
         }
         // `Renewal::Lost`. With the failsafe, the agent checks `topology` before it gives up the lease.
         (Kind::Renew { .. }, false) if !scope.failsafe => lose(host),
-        (Kind::Claim { epoch, writes_enabled, .. }, true) => {
-            host.held = Some(LocalLease { epoch, writes_enabled, left })
+        (
+            Kind::Claim {
+                epoch, writes_enabled, ..
+            },
+            true,
+        ) => {
+            host.held = Some(LocalLease {
+                epoch,
+                writes_enabled,
+                left,
+            })
         }
-        (Kind::ReclaimMaster { epoch }, true) => host.held = Some(LocalLease { epoch, writes_enabled: true, left }),
+        (Kind::ReclaimMaster { epoch }, true) => {
+            host.held = Some(LocalLease {
+                epoch,
+                writes_enabled: true,
+                left,
+            })
+        }
         _ => {}
     }
 }

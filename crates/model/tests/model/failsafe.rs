@@ -97,12 +97,22 @@ use crate::world::{Mode, Server, World};
 
 /// Has no client writes, because only the single-writer guarantee is under test.
 fn failsafe() -> Scope {
-    Scope { failsafe: true, writes: 0, kinds: Faults { expiry: true, ..NO_FAULTS }, ..Scope::small() }
+    Scope {
+        failsafe: true,
+        writes: 0,
+        kinds: Faults {
+            expiry: true,
+            ..NO_FAULTS
+        },
+        ..Scope::small()
+    }
 }
 
 /// Takes one step. Panics if the step is not enabled.
 fn then(scope: &Scope, world: &World, server: Server, what: What) -> World {
-    scope.after(world, Step::Of(server, what)).unwrap_or_else(|| panic!("{what:?} is not possible in {world:?}"))
+    scope
+        .after(world, Step::Of(server, what))
+        .unwrap_or_else(|| panic!("{what:?} is not possible in {world:?}"))
 }
 
 fn tick(scope: &Scope, world: &World) -> World {
@@ -114,10 +124,19 @@ fn tick(scope: &Scope, world: &World) -> World {
 #[test]
 #[ignore = "slow"]
 fn zookeeper_outage_does_not_stop_writes() {
-    let scope = Scope { symmetry: false, writes: 1, faults: 1, ..failsafe() };
+    let scope = Scope {
+        symmetry: false,
+        writes: 1,
+        faults: 1,
+        ..failsafe()
+    };
     let mut world = World::new(scope.lease, scope.faults);
     for _ in 0..60 {
-        for (server, what) in [(0, What::HeartbeatSent), (1, What::HeartbeatReceived), (0, What::HeartbeatDone)] {
+        for (server, what) in [
+            (0, What::HeartbeatSent),
+            (1, What::HeartbeatReceived),
+            (0, What::HeartbeatDone),
+        ] {
             world = then(&scope, &world, server, what);
         }
         world = tick(&scope, &world);
@@ -129,7 +148,10 @@ fn zookeeper_outage_does_not_stop_writes() {
     world = then(&scope, &world, 0, What::Expire);
     assert_eq!(world.tree.master, None);
     world = then(&scope, &world, 0, What::ReclaimMaster);
-    assert_eq!((world.tree.master, world.tree.epoch, world.host(0).mode), (Some(0), 1, Mode::Writable));
+    assert_eq!(
+        (world.tree.master, world.tree.epoch, world.host(0).mode),
+        (Some(0), 1, Mode::Writable)
+    );
     assert!(holds_role(&world, 0));
 }
 
@@ -137,9 +159,16 @@ fn zookeeper_outage_does_not_stop_writes() {
 #[test]
 #[ignore = "slow"]
 fn without_ensemble_and_replicas_it_is_read_only_within_the_ttl() {
-    let scope = Scope { symmetry: false, ..failsafe() };
+    let scope = Scope {
+        symmetry: false,
+        ..failsafe()
+    };
     let mut world = World::new(scope.lease, scope.faults);
-    for (server, what) in [(0, What::HeartbeatSent), (1, What::HeartbeatReceived), (0, What::HeartbeatDone)] {
+    for (server, what) in [
+        (0, What::HeartbeatSent),
+        (1, What::HeartbeatReceived),
+        (0, What::HeartbeatDone),
+    ] {
         world = then(&scope, &world, server, what);
     }
     for _ in 0..scope.lease {
@@ -151,78 +180,135 @@ fn without_ensemble_and_replicas_it_is_read_only_within_the_ttl() {
 #[test]
 #[ignore = "slow"]
 fn one_writer_and_healing() {
-    holds(&Scope { heals: true, ..failsafe() });
+    holds(&Scope {
+        heals: true,
+        ..failsafe()
+    });
 }
 
 #[test]
 #[ignore = "slow"]
 fn one_writer_and_healing_with_early_freezing() {
-    holds(&Scope { stop_io_early: true, heals: true, ..failsafe() });
+    holds(&Scope {
+        stop_io_early: true,
+        heals: true,
+        ..failsafe()
+    });
 }
 
 /// See `docs/internals/hazards.md#31-early-attach`.
 #[test]
 #[ignore = "slow"]
 fn one_writer_with_early_attach() {
-    holds(&Scope { early_attach: true, ..failsafe() });
+    holds(&Scope {
+        early_attach: true,
+        ..failsafe()
+    });
 }
 
 /// A voter that attaches to the old primary during the winner's wait would extend that server's failsafe window.
 #[test]
 #[ignore = "slow"]
 fn no_early_attach_during_the_winners_wait() {
-    needs(Rule::AttachAfterPromotion, ONE_WRITER, Scope { early_attach: true, faults: 0, ..failsafe() });
+    needs(
+        Rule::AttachAfterPromotion,
+        ONE_WRITER,
+        Scope {
+            early_attach: true,
+            faults: 0,
+            ..failsafe()
+        },
+    );
 }
 
 /// T = 3, P = 2: members stop their IO threads early, at T − P = 1.
 #[test]
 #[ignore = "slow"]
 fn early_freezing_within_a_longer_lease() {
-    let longer = Scope { lease: 3, stop_io_early: true, faults: 0, ..failsafe() };
+    let longer = Scope {
+        lease: 3,
+        stop_io_early: true,
+        faults: 0,
+        ..failsafe()
+    };
     holds(&bounds(longer.clone(), Scope { faults: 1, ..longer }));
 }
 
 #[test]
 #[ignore = "slow"]
 fn nothing_acknowledged_is_lost() {
-    let writes = Scope { writes: 1, faults: 0, stop_io_early: true, ..failsafe() };
+    let writes = Scope {
+        writes: 1,
+        faults: 0,
+        stop_io_early: true,
+        ..failsafe()
+    };
     holds(&bounds(writes.clone(), Scope { faults: 1, ..writes }));
 }
 
 #[test]
 #[ignore = "slow"]
 fn servers_that_crash_and_restart() {
-    holds(&Scope { stop_io_early: true, kinds: Faults { crash: true, ..NO_FAULTS }, ..failsafe() });
+    holds(&Scope {
+        stop_io_early: true,
+        kinds: Faults {
+            crash: true,
+            ..NO_FAULTS
+        },
+        ..failsafe()
+    });
 }
 
 #[test]
 #[ignore = "slow"]
 fn paused_hosts() {
-    holds(&Scope { stop_io_early: true, kinds: Faults { pause: true, ..NO_FAULTS }, ..failsafe() });
+    holds(&Scope {
+        stop_io_early: true,
+        kinds: Faults {
+            pause: true,
+            ..NO_FAULTS
+        },
+        ..failsafe()
+    });
 }
 
 #[test]
 #[ignore = "slow"]
 fn two_acknowledgements() {
-    holds(&Scope { k: 2, stop_io_early: true, ..failsafe() });
+    holds(&Scope {
+        k: 2,
+        stop_io_early: true,
+        ..failsafe()
+    });
 }
 
 #[test]
 #[ignore = "slow"]
 fn votes_that_land_late() {
-    holds(&Scope { faults: 0, delay: Delay::Only(Slow::Votes), ..failsafe() });
+    holds(&Scope {
+        faults: 0,
+        delay: Delay::Only(Slow::Votes),
+        ..failsafe()
+    });
 }
 
 #[test]
 #[ignore = "slow"]
 fn master_reclaimed_late() {
-    holds(&Scope { delay: Delay::Only(Slow::MasterRecreations), ..failsafe() });
+    holds(&Scope {
+        delay: Delay::Only(Slow::MasterRecreations),
+        ..failsafe()
+    });
 }
 
 #[test]
 #[ignore = "slow"]
 fn members_leave_and_join_the_sync_set() {
-    holds(&Scope { sync_changes: true, faults: 0, ..failsafe() });
+    holds(&Scope {
+        sync_changes: true,
+        faults: 0,
+        ..failsafe()
+    });
 }
 
 #[test]
@@ -246,43 +332,96 @@ fn a_heartbeat_counts_from_its_sending() {
 #[test]
 #[ignore = "slow"]
 fn reclaiming_master_checks_the_topology_version() {
-    needs(Rule::RecreateMasterVersion, ONE_WRITER, Scope { delay: Delay::Only(Slow::MasterRecreations), ..failsafe() });
+    needs(
+        Rule::RecreateMasterVersion,
+        ONE_WRITER,
+        Scope {
+            delay: Delay::Only(Slow::MasterRecreations),
+            ..failsafe()
+        },
+    );
 }
 
 /// A member outside the quorum acknowledges the heartbeats.
 #[test]
 #[ignore = "slow"]
 fn quorum_intersects_all_acknowledgers() {
-    needs(Rule::Quorum, ONE_WRITER, Scope { faults: 0, ..failsafe() });
+    needs(
+        Rule::Quorum,
+        ONE_WRITER,
+        Scope {
+            faults: 0,
+            ..failsafe()
+        },
+    );
 }
 
 #[test]
 #[ignore = "slow"]
 fn votes_of_frozen_members_only() {
-    needs(Rule::StopIoBeforeVote, ONE_WRITER, Scope { faults: 0, ..failsafe() });
+    needs(
+        Rule::StopIoBeforeVote,
+        ONE_WRITER,
+        Scope {
+            faults: 0,
+            ..failsafe()
+        },
+    );
 }
 
 #[test]
 #[ignore = "slow"]
 fn frozen_also_after_a_restart() {
-    needs(Rule::StopSurvivesRestart, ONE_WRITER, Scope { kinds: Faults { crash: true, ..NO_FAULTS }, ..failsafe() });
+    needs(
+        Rule::StopSurvivesRestart,
+        ONE_WRITER,
+        Scope {
+            kinds: Faults {
+                crash: true,
+                ..NO_FAULTS
+            },
+            ..failsafe()
+        },
+    );
 }
 
 #[test]
 #[ignore = "slow"]
 fn unfrozen_only_without_a_vote() {
-    needs(Rule::ResumeWithoutLock, ONE_WRITER, Scope { faults: 0, ..failsafe() });
+    needs(
+        Rule::ResumeWithoutLock,
+        ONE_WRITER,
+        Scope {
+            faults: 0,
+            ..failsafe()
+        },
+    );
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_vote_from_before_the_primary_was_back() {
-    needs(Rule::VoteChecksLease, ONE_WRITER, Scope { faults: 0, delay: Delay::Only(Slow::Votes), ..failsafe() });
+    needs(
+        Rule::VoteChecksLease,
+        ONE_WRITER,
+        Scope {
+            faults: 0,
+            delay: Delay::Only(Slow::Votes),
+            ..failsafe()
+        },
+    );
 }
 
 /// A member outside the recorded sync set acknowledges the heartbeats.
 #[test]
 #[ignore = "slow"]
 fn only_the_recorded_sync_set_acknowledges() {
-    needs(Rule::RecordBeforeEnabling, ONE_WRITER, Scope { sync_changes: true, ..failsafe() });
+    needs(
+        Rule::RecordBeforeEnabling,
+        ONE_WRITER,
+        Scope {
+            sync_changes: true,
+            ..failsafe()
+        },
+    );
 }

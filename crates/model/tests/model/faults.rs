@@ -69,8 +69,12 @@ pub(crate) fn expire(scope: &Scope, world: &World, server: Server) -> Option<Wor
         || host.late.is_some()
         || host.request.as_ref().is_some_and(|request| request.landed.is_none());
     // Expiring a suspended host's session does not count as another fault.
-    let mut next =
-        if host.frozen { Some(world.clone()) } else { one_more(world, scope.kinds.expiry) }.filter(|_| has)?;
+    let mut next = if host.frozen {
+        Some(world.clone())
+    } else {
+        one_more(world, scope.kinds.expiry)
+    }
+    .filter(|_| has)?;
     if next.tree.master == Some(server) {
         next.tree.master = None;
     }

@@ -28,7 +28,10 @@ pub(crate) fn all(scope: &Scope) -> Vec<Property<Scope>> {
     ];
     if scope.without.is_none() {
         all.push(Property::always(HAS_FLOOR, |_, world: &World| {
-            world.tree.master.is_none_or(|master| world.tree.floor & !world.host(master).executed == 0)
+            world
+                .tree
+                .master
+                .is_none_or(|master| world.tree.floor & !world.host(master).executed == 0)
         }));
     }
     if scope.heals {
@@ -38,21 +41,31 @@ pub(crate) fn all(scope: &Scope) -> Vec<Property<Scope>> {
         all.retain(|invariant| invariant.name == only);
     }
     if scope.without.is_none() && scope.writes > 0 {
-        all.push(Property::sometimes("an acknowledged write survives a failover", |_, world: &World| {
-            (0..world.sent)
-                .any(|write| acknowledged(world, write) && world.numbered[write as usize] != world.last_writable)
-        }));
-        all.push(Property::sometimes("a new primary has a write acknowledged", |_, world: &World| {
-            let by_last = |write: u8| world.numbered[write as usize] == world.last_writable;
-            world.tree.epoch > 1 && (0..world.sent).any(|write| acknowledged(world, write) && by_last(write))
-        }));
+        all.push(Property::sometimes(
+            "an acknowledged write survives a failover",
+            |_, world: &World| {
+                (0..world.sent)
+                    .any(|write| acknowledged(world, write) && world.numbered[write as usize] != world.last_writable)
+            },
+        ));
+        all.push(Property::sometimes(
+            "a new primary has a write acknowledged",
+            |_, world: &World| {
+                let by_last = |write: u8| world.numbered[write as usize] == world.last_writable;
+                world.tree.epoch > 1 && (0..world.sent).any(|write| acknowledged(world, write) && by_last(write))
+            },
+        ));
     }
     if scope.without.is_none() && scope.failsafe {
-        all.push(Property::sometimes("writable on acknowledgements alone", |_, world: &World| {
-            let alone =
-                |host: &Host| host.mode == Mode::Writable && host.held.as_ref().is_some_and(|lease| lease.left == 0);
-            world.hosts.iter().any(alone)
-        }));
+        all.push(Property::sometimes(
+            "writable on acknowledgements alone",
+            |_, world: &World| {
+                let alone = |host: &Host| {
+                    host.mode == Mode::Writable && host.held.as_ref().is_some_and(|lease| lease.left == 0)
+                };
+                world.hosts.iter().any(alone)
+            },
+        ));
     }
     all
 }
@@ -63,7 +76,12 @@ fn acknowledged(world: &World, write: u8) -> bool {
 
 /// Two servers are never writable at once, except briefly after a suspended host resumes.
 fn one_writer(world: &World) -> bool {
-    world.hosts.iter().filter(|host| host.accepts_writes() && !host.frozen && !host.thawing).count() <= 1
+    world
+        .hosts
+        .iter()
+        .filter(|host| host.accepts_writes() && !host.frozen && !host.thawing)
+        .count()
+        <= 1
 }
 
 /// Every acknowledged write is on the server that last enabled writes.
@@ -84,7 +102,10 @@ thread_local! {
 fn heals(scope: &Scope, world: &World) -> bool {
     let calm = calm(scope);
     let mut path = Vec::new();
-    let mut at = World { faults: 0, ..world.clone() };
+    let mut at = World {
+        faults: 0,
+        ..world.clone()
+    };
     for _ in 0..STEPS {
         let mut hasher = DefaultHasher::new();
         at.hash(&mut hasher);
@@ -95,7 +116,9 @@ fn heals(scope: &Scope, world: &World) -> bool {
             return true;
         }
         path.push(print);
-        let Some((_, next)) = fault_free_step(&calm, &at) else { return false };
+        let Some((_, next)) = fault_free_step(&calm, &at) else {
+            return false;
+        };
         at = next;
     }
     false
@@ -105,14 +128,19 @@ fn heals(scope: &Scope, world: &World) -> bool {
 pub(crate) fn fault_free_step(calm: &Scope, world: &World) -> Option<(Step, World)> {
     let steps = ALL.iter().filter(|what| !what.is_optional());
     let steps = steps.flat_map(|what| servers().map(move |server| Step::Of(server, *what)));
-    steps.chain([Step::Tick]).find_map(|step| Some((step, calm.after(world, step)?)))
+    steps
+        .chain([Step::Tick])
+        .find_map(|step| Some((step, calm.after(world, step)?)))
 }
 
 /// Returns the fault-free run from a state, up to `STEPS` steps.
 pub(crate) fn fault_free_run(scope: &Scope, world: &World) -> Vec<(World, Option<Step>)> {
     let calm = calm(scope);
     let mut way = Vec::new();
-    let mut at = World { faults: 0, ..world.clone() };
+    let mut at = World {
+        faults: 0,
+        ..world.clone()
+    };
     while let Some((step, next)) = fault_free_step(&calm, &at).filter(|_| way.len() < STEPS && !is_whole(&at)) {
         way.push((at, Some(step)));
         at = next;
@@ -122,17 +150,29 @@ pub(crate) fn fault_free_run(scope: &Scope, world: &World) -> Vec<(World, Option
 }
 
 fn calm(scope: &Scope) -> Scope {
-    Scope { epochs: u8::MAX, kinds: Faults::default(), ..scope.clone() }
+    Scope {
+        epochs: u8::MAX,
+        kinds: Faults::default(),
+        ..scope.clone()
+    }
 }
 
 fn is_whole(world: &World) -> bool {
     let tree = &world.tree;
-    let Some(primary) = tree.primary.filter(|primary| holds(world, *primary)) else { return false };
+    let Some(primary) = tree.primary.filter(|primary| holds(world, *primary)) else {
+        return false;
+    };
     let writes = world.host(primary).up && world.host(primary).mode == Mode::Writable;
     let executed = world.host(primary).executed;
     writes
-        && servers().filter(|server| *server != primary).map(|server| world.host(server)).all(|host| {
-            let replicates = host.io && host.source == Some(primary);
-            host.up && !host.frozen && host.mode == Mode::ReadOnly && (replicates || host.received() & !executed != 0)
-        })
+        && servers()
+            .filter(|server| *server != primary)
+            .map(|server| world.host(server))
+            .all(|host| {
+                let replicates = host.io && host.source == Some(primary);
+                host.up
+                    && !host.frozen
+                    && host.mode == Mode::ReadOnly
+                    && (replicates || host.received() & !executed != 0)
+            })
 }

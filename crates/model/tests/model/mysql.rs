@@ -47,7 +47,9 @@ pub(crate) fn receive(scope: &Scope, world: &World, server: Server) -> Option<Wo
 pub(crate) fn acknowledged(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let host = world.host(server);
     let enough = |write: u8| {
-        let by = servers().filter(|sender| host.acks[*sender as usize] & bit(write) != 0).count();
+        let by = servers()
+            .filter(|sender| host.acks[*sender as usize] & bit(write) != 0)
+            .count();
         let unmanaged = host.unmanaged.unwrap_or_default();
         by + usize::from(unmanaged.acks & bit(write) != 0) >= usize::from(unmanaged.ack_count(scope))
     };

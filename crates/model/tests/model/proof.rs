@@ -24,7 +24,9 @@ pub(crate) fn heartbeat_received(world: &World, server: Server) -> Option<World>
     let host = world.host(server);
     let source = host.source.filter(|_| host.up && host.io && host.semi)?;
     let from = world.host(source);
-    let (age, by) = from.heartbeat.filter(|(_, by)| by & bit(server) == 0 && from.up && !from.frozen)?;
+    let (age, by) = from
+        .heartbeat
+        .filter(|(_, by)| by & bit(server) == 0 && from.up && !from.frozen)?;
     let mut next = world.clone();
     next.host_mut(source).heartbeat = Some((age, by | bit(server)));
     Some(next)
@@ -33,7 +35,12 @@ pub(crate) fn heartbeat_received(world: &World, server: Server) -> Option<World>
 /// The heartbeat returns. It proves that the replicas that acknowledged it were replicating when it was sent.
 pub(crate) fn heartbeat_done(scope: &Scope, world: &World, server: Server) -> Option<World> {
     let (age, by) = world.host(server).heartbeat?;
-    if !world.host(server).unmanaged.unwrap_or_default().heartbeat_counts(scope, by.count_ones()) {
+    if !world
+        .host(server)
+        .unmanaged
+        .unwrap_or_default()
+        .heartbeat_counts(scope, by.count_ones())
+    {
         return None;
     }
     let from = if scope.keeps(Rule::WindowFromSending) { age } else { 0 };
@@ -53,8 +60,9 @@ pub(crate) fn wait(scope: &Scope, world: &World, counted: Servers) -> u8 {
         return 0;
     }
     let votes = servers().filter(|server| counted & bit(*server) != 0 && in_sync(world, *server));
-    let io_stopped_for =
-        votes.filter_map(|server| tree.locks[server as usize].as_ref()).map(|lock| lock.io_stopped_for);
+    let io_stopped_for = votes
+        .filter_map(|server| tree.locks[server as usize].as_ref())
+        .map(|lock| lock.io_stopped_for);
     scope.failsafe_window - io_stopped_for.min().unwrap_or(0).min(scope.failsafe_window)
 }
 

@@ -17,7 +17,11 @@ pub(crate) fn holds(world: &World, server: Server) -> bool {
 pub(crate) fn last_writer(scope: &Scope, tree: &Tree) -> Server {
     let writes_enabled =
         tree.lease.writes_enabled && tree.lease.epoch == tree.epoch && scope.keeps(Rule::LeaseNamesLastWriter);
-    if writes_enabled { tree.lease.name } else { tree.last_writer }
+    if writes_enabled {
+        tree.lease.name
+    } else {
+        tree.last_writer
+    }
 }
 
 /// Models `RenewalTask::run`. A waiting winner also renews, and sets `writes_enabled` once its wait is over (rule
@@ -39,7 +43,10 @@ pub(crate) fn renew(scope: &Scope, world: &World, server: Server) -> Option<Worl
 /// expired, and ours is valid. Uses only local state, because any read of ZooKeeper may be stale.
 fn may_enable_writes(world: &World, server: Server) -> bool {
     let host = world.host(server);
-    let ours = host.held.as_ref().is_some_and(|lease| lease.writes_enabled && lease.left > 0);
+    let ours = host
+        .held
+        .as_ref()
+        .is_some_and(|lease| lease.writes_enabled && lease.left > 0);
     host.up && host.mode == Mode::ReadOnly && host.wait == 0 && ours
 }
 

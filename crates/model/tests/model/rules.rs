@@ -182,7 +182,11 @@ impl Scope {
             writes: 1,
             epochs: 2,
             faults: 1,
-            kinds: Faults { crash: true, expiry: true, ..Faults::default() },
+            kinds: Faults {
+                crash: true,
+                expiry: true,
+                ..Faults::default()
+            },
             delay: Delay::None,
             symmetry: true,
             relay: false,

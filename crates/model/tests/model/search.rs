@@ -42,7 +42,13 @@ pub(crate) fn search(scope: &Scope) -> Found {
         Some(_) => HasDiscoveries::AnyFailures,
         None => HasDiscoveries::AllFailures,
     };
-    let checker = scope.clone().checker().finish_when(stop).target_state_count(limit()).spawn_bfs().join();
+    let checker = scope
+        .clone()
+        .checker()
+        .finish_when(stop)
+        .target_state_count(limit())
+        .spawn_bfs()
+        .join();
     let mut broken = Vec::new();
     let mut unreached = Vec::new();
     for property in scope.properties() {
@@ -69,7 +75,12 @@ pub(crate) fn search(scope: &Scope) -> Found {
         checker.max_depth(),
         began.elapsed().as_secs_f64()
     );
-    Found { states, complete, broken, unreached }
+    Found {
+        states,
+        complete,
+        broken,
+        unreached,
+    }
 }
 
 /// Asserts that the search is exhaustive and that every guarantee holds.
@@ -79,9 +90,21 @@ pub(crate) fn holds(scope: &Scope) {
         println!("BROKEN: {invariant}\n{way}");
     }
     let broken: Vec<_> = found.broken.iter().map(|(invariant, _)| *invariant).collect();
-    assert!(broken.is_empty(), "invariant violated after {} states: {broken:?} (see the steps above)", found.states);
-    assert!(found.complete, "gave up after {} states: the limit for this test", found.states);
-    assert!(found.unreached.is_empty(), "the search is too small: never reached {:?}", found.unreached);
+    assert!(
+        broken.is_empty(),
+        "invariant violated after {} states: {broken:?} (see the steps above)",
+        found.states
+    );
+    assert!(
+        found.complete,
+        "gave up after {} states: the limit for this test",
+        found.states
+    );
+    assert!(
+        found.unreached.is_empty(),
+        "the search is too small: never reached {:?}",
+        found.unreached
+    );
 }
 
 /// Asserts that disabling the rule violates the given guarantee.
@@ -124,7 +147,10 @@ fn differences(before: &World, after: &World) -> Vec<String> {
         }
     }
     if before.acknowledged != after.acknowledged {
-        lines.push(format!("       acknowledged to clients: {}", writes(after.acknowledged)));
+        lines.push(format!(
+            "       acknowledged to clients: {}",
+            writes(after.acknowledged)
+        ));
     }
     lines
 }
@@ -134,8 +160,15 @@ fn name(server: Option<Server>) -> String {
 }
 
 fn set(bits: u8, what: &str) -> String {
-    let all: Vec<String> = (0..8).filter(|at| bits & bit(*at) != 0).map(|at| format!("{what}{}", at + 1)).collect();
-    if all.is_empty() { "none".to_owned() } else { all.join("+") }
+    let all: Vec<String> = (0..8)
+        .filter(|at| bits & bit(*at) != 0)
+        .map(|at| format!("{what}{}", at + 1))
+        .collect();
+    if all.is_empty() {
+        "none".to_owned()
+    } else {
+        all.join("+")
+    }
 }
 
 fn writes(bits: u8) -> String {
@@ -183,7 +216,14 @@ fn host(server: Server, host: &Host) -> String {
     };
     add_if(host.relay != 0, format!("relay log {}", writes(host.relay)));
     add_if(host.waiting != 0, format!("{} waiting", writes(host.waiting)));
-    add_if(host.io, format!("receives from {}{}", name(host.source), if host.semi { " and acknowledges" } else { "" }));
+    add_if(
+        host.io,
+        format!(
+            "receives from {}{}",
+            name(host.source),
+            if host.semi { " and acknowledges" } else { "" }
+        ),
+    );
     add_if(host.frozen, "SUSPENDED".to_owned());
     if let Some(lease) = &host.held {
         add_if(
@@ -192,12 +232,19 @@ fn host(server: Server, host: &Host) -> String {
                 "lease of epoch {} for {} ticks{}",
                 lease.epoch,
                 lease.left,
-                if lease.writes_enabled { "" } else { ", writes not enabled" }
+                if lease.writes_enabled {
+                    ""
+                } else {
+                    ", writes not enabled"
+                }
             ),
         );
     }
     add_if(host.wait > 0, format!("waits {} ticks", host.wait));
-    add_if(host.failsafe_left > 0, format!("acknowledgements prove {} ticks", host.failsafe_left));
+    add_if(
+        host.failsafe_left > 0,
+        format!("acknowledgements prove {} ticks", host.failsafe_left),
+    );
     for request in host.request.iter().chain(&host.late) {
         add_if(true, format!("{:?} on its way for {} ticks", request.kind, request.age));
     }

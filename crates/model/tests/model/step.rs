@@ -235,7 +235,11 @@ impl Model for Scope {
 
     fn next_state(&self, world: &World, step: Step) -> Option<World> {
         let next = self.after(world, step)?;
-        Some(if self.symmetry { symmetry::representative(&next) } else { next })
+        Some(if self.symmetry {
+            symmetry::representative(&next)
+        } else {
+            next
+        })
     }
 
     fn properties(&self) -> Vec<Property<Self>> {

@@ -73,7 +73,9 @@ impl Model for Without {
         let mut world = before.clone();
         match (step, world.thread) {
             (Step::Connect, IoThread::Disconnected | IoThread::Receiving) => {
-                world.thread = IoThread::LoggingIn { semi_sync: !world.disabled };
+                world.thread = IoThread::LoggingIn {
+                    semi_sync: !world.disabled,
+                };
             }
             (Step::RequestDump, IoThread::LoggingIn { semi_sync }) => {
                 world.thread = IoThread::Receiving;
@@ -103,7 +105,9 @@ impl Model for Without {
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
             Property::always(NOTHING_LOST, |_, world: &World| !(world.removed && world.has_only_copy)),
-            Property::sometimes(LEAVES, |_, world: &World| world.removed && world.thread == IoThread::WaitingForDisk),
+            Property::sometimes(LEAVES, |_, world: &World| {
+                world.removed && world.thread == IoThread::WaitingForDisk
+            }),
         ]
     }
 }
@@ -116,6 +120,10 @@ fn guarantees_hold() {
 #[test]
 fn each_rule_is_needed() {
     for rule in [Rule::SeenWaiting, Rule::HeartbeatWithoutIt] {
-        Without(Some(rule)).checker().spawn_bfs().join().assert_any_discovery(NOTHING_LOST);
+        Without(Some(rule))
+            .checker()
+            .spawn_bfs()
+            .join()
+            .assert_any_discovery(NOTHING_LOST);
     }
 }

@@ -11,7 +11,9 @@ const ALL: [Names; 6] = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], 
 pub(crate) fn representative(world: &World) -> World {
     let mut order: [Server; SERVERS] = [0, 1, 2];
     order.sort_by_key(|server| rank(world, *server));
-    let names = ALL.iter().find(|names| servers().all(|place| names[order[place as usize] as usize] == place));
+    let names = ALL
+        .iter()
+        .find(|names| servers().all(|place| names[order[place as usize] as usize] == place));
     match names {
         Some(names) if *names != ALL[0] => rename(world, names),
         _ => world.clone(),
@@ -26,8 +28,13 @@ fn rank(world: &World, server: Server) -> Rank {
     let is = |other: Option<Server>| u8::from(other == Some(server));
     let in_set = |set: Servers| u8::from(set & (1 << server) != 0);
     let flags = |all: [u8; 8]| all.iter().fold(0, |sum, flag| sum * 2 + flag);
-    let lease = host.held.as_ref().map_or(0, |lease| 1 + lease.left * 2 + u8::from(lease.writes_enabled));
-    let lock = tree.locks[server as usize].as_ref().map_or(0, |lock| 1 + lock.received * 2 + u8::from(lock.current));
+    let lease = host
+        .held
+        .as_ref()
+        .map_or(0, |lease| 1 + lease.left * 2 + u8::from(lease.writes_enabled));
+    let lock = tree.locks[server as usize]
+        .as_ref()
+        .map_or(0, |lock| 1 + lock.received * 2 + u8::from(lock.current));
     let roles = [
         is(Some(world.last_writable)),
         is(tree.master),
@@ -48,7 +55,9 @@ fn rank(world: &World, server: Server) -> Rank {
         u8::from(host.io_stopped_for.is_some()),
         u8::from(host.request.is_some()),
     ];
-    let numbered = world.numbered[..world.sent as usize].iter().fold(0, |sum, by| sum * 2 + is(Some(*by)));
+    let numbered = world.numbered[..world.sent as usize]
+        .iter()
+        .fold(0, |sum, by| sum * 2 + is(Some(*by)));
     (
         flags(roles),
         flags(state),
@@ -62,7 +71,11 @@ fn rank(world: &World, server: Server) -> Rank {
 
 fn rename(world: &World, names: &Names) -> World {
     let new = |server: Server| names[server as usize];
-    let set = |set: Servers| servers().filter(|at| set & (1 << at) != 0).fold(0, |all, at| all | 1 << new(at));
+    let set = |set: Servers| {
+        servers()
+            .filter(|at| set & (1 << at) != 0)
+            .fold(0, |all, at| all | 1 << new(at))
+    };
     let mut next = world.clone();
     let tree = &mut next.tree;
     tree.primary = tree.primary.map(new);
@@ -86,13 +99,25 @@ fn rename(world: &World, names: &Names) -> World {
 fn rename_host(host: &Host, new: &impl Fn(Server) -> Server, set: &impl Fn(Servers) -> Servers) -> Host {
     let request = |request: &Request| {
         let kind = match request.kind.clone() {
-            Kind::Claim { counted, epoch, writes_enabled } => {
-                Kind::Claim { counted: set(counted), epoch, writes_enabled }
-            }
-            Kind::Remove { member, floor } => Kind::Remove { member: new(member), floor },
+            Kind::Claim {
+                counted,
+                epoch,
+                writes_enabled,
+            } => Kind::Claim {
+                counted: set(counted),
+                epoch,
+                writes_enabled,
+            },
+            Kind::Remove { member, floor } => Kind::Remove {
+                member: new(member),
+                floor,
+            },
             kind => kind,
         };
-        Request { kind, ..request.clone() }
+        Request {
+            kind,
+            ..request.clone()
+        }
     };
     let mut acks = [0; SERVERS];
     for server in servers() {

@@ -83,7 +83,11 @@ struct Sent<T> {
 
 impl<T> Sent<T> {
     fn now(what: T) -> Option<Self> {
-        Some(Self { what, topology_current: true, lease_current: true })
+        Some(Self {
+            what,
+            topology_current: true,
+            lease_current: true,
+        })
     }
 }
 
@@ -163,13 +167,25 @@ impl Takeover {
     fn may_depose(&self, world: &World) -> bool {
         let settings = world.settings;
         let witnesses = if self.keeps(Rule::TwoWitnesses) { 2 } else { 1 };
-        let needed = if self.keeps(Rule::PreVote) { settings.quorum().max(witnesses) } else { 1 };
+        let needed = if self.keeps(Rule::PreVote) {
+            settings.quorum().max(witnesses)
+        } else {
+            1
+        };
         world.master == Master::Old && (world.suspects & settings.sync).count_ones() >= needed
     }
 
     fn may_claim(&self, world: &World) -> bool {
-        let counted = if self.keeps(Rule::VotersInSyncSet) { world.votes & world.settings.sync } else { world.votes };
-        let needed = if self.keeps(Rule::Quorum) { world.settings.quorum() } else { 1 };
+        let counted = if self.keeps(Rule::VotersInSyncSet) {
+            world.votes & world.settings.sync
+        } else {
+            world.votes
+        };
+        let needed = if self.keeps(Rule::Quorum) {
+            world.settings.quorum()
+        } else {
+            1
+        };
         world.master == Master::Deposed && counted.count_ones() >= needed
     }
 }
@@ -193,7 +209,10 @@ impl World {
         let larger = (sync != 0b111).then_some(Settings { k, sync: 0b111 });
         // A member leaves only once it has stopped, and the others have what it acknowledged.
         let may_leave = sync == 0b111 && (self.receiving | self.acks) & 0b100 == 0;
-        lower.chain(larger).chain(may_leave.then_some(Settings { k, sync: 0b011 })).collect()
+        lower
+            .chain(larger)
+            .chain(may_leave.then_some(Settings { k, sync: 0b011 }))
+            .collect()
     }
 }
 
@@ -219,7 +238,9 @@ impl Model for Takeover {
             receiving: settings.sync,
             bad_links: 0,
         };
-        settings.flat_map(|settings| [world(settings, true), world(settings, false)]).collect()
+        settings
+            .flat_map(|settings| [world(settings, true), world(settings, false)])
+            .collect()
     }
 
     fn actions(&self, world: &World, steps: &mut Vec<Step>) {
@@ -227,7 +248,13 @@ impl Model for Takeover {
         steps.extend(world.changes().into_iter().map(Step::SendChange));
         steps.extend([Step::ChangeLands, Step::RecreateMaster, Step::CommitReturns]);
         steps.extend([Step::SendDeposition, Step::SendClaim, Step::RequestLands]);
-        for step in [Step::Acknowledge, Step::PreVote, Step::StopAndVote, Step::Resume, Step::RestartMysqld] {
+        for step in [
+            Step::Acknowledge,
+            Step::PreVote,
+            Step::StopAndVote,
+            Step::Resume,
+            Step::RestartMysqld,
+        ] {
             steps.extend((0..REPLICAS).map(step));
         }
     }
@@ -285,7 +312,9 @@ impl Model for Takeover {
                 next.request = Sent::now(Request::Depose(world.settings))
             }
             Step::SendClaim if may_send && self.may_claim(world) => {
-                next.request = Sent::now(Request::Claim { has_commit: world.acks & world.votes != 0 });
+                next.request = Sent::now(Request::Claim {
+                    has_commit: world.acks & world.votes != 0,
+                });
             }
             Step::RequestLands => {
                 let sent = next.request.take()?;
@@ -328,9 +357,18 @@ impl Model for Takeover {
 /// Asserts that the guarantee is violated without the rule, and prints the shortest counterexample.
 fn needs(rule: Rule, guarantee: &'static str) {
     let found = HasDiscoveries::AnyOf([guarantee].into());
-    let checker = Takeover { without: Some(rule) }.checker().finish_when(found).spawn_bfs().join();
-    let path = checker.discovery(guarantee).unwrap_or_else(|| panic!("no violation without {rule:?}"));
-    println!("without {rule:?}, this is false: {guarantee}\n{:?}", path.into_actions());
+    let checker = Takeover { without: Some(rule) }
+        .checker()
+        .finish_when(found)
+        .spawn_bfs()
+        .join();
+    let path = checker
+        .discovery(guarantee)
+        .unwrap_or_else(|| panic!("no violation without {rule:?}"));
+    println!(
+        "without {rule:?}, this is false: {guarantee}\n{:?}",
+        path.into_actions()
+    );
 }
 
 #[test]
@@ -346,7 +384,14 @@ fn one_server_acknowledges_commits() {
 #[ignore = "slow"]
 fn votes_must_revoke_the_lease() {
     use Rule::{ChangeChecksTopology, ChecksTopology, NeedsAcks, Quorum, RecordFirst, VotersInSyncSet};
-    for rule in [NeedsAcks, Quorum, VotersInSyncSet, RecordFirst, ChangeChecksTopology, ChecksTopology] {
+    for rule in [
+        NeedsAcks,
+        Quorum,
+        VotersInSyncSet,
+        RecordFirst,
+        ChangeChecksTopology,
+        ChecksTopology,
+    ] {
         needs(rule, ONE_ACKNOWLEDGES);
     }
     needs(Rule::OptIn, OPT_IN);

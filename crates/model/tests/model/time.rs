@@ -29,7 +29,9 @@ fn tick_host(scope: &Scope, host: &mut Host) {
     host.wait_lease = host.wait_lease.saturating_sub(1);
     host.failsafe_left = host.failsafe_left.saturating_sub(1);
     host.io_stopped_for = host.io_stopped_for.map(|age| (age + 1).min(scope.failsafe_window));
-    host.heartbeat = host.heartbeat.map(|(age, by)| ((age + 1).min(scope.failsafe_window), by));
+    host.heartbeat = host
+        .heartbeat
+        .map(|(age, by)| ((age + 1).min(scope.failsafe_window), by));
     for request in host.request.iter_mut().chain(host.late.iter_mut()) {
         request.age = (request.age + 1).min(scope.lease);
     }
@@ -46,5 +48,9 @@ pub(crate) fn may_write(host: &Host) -> bool {
 
 /// Returns the holder's lease length in ticks. On the slowest clock, a nominal T − drift lasts T.
 pub(crate) fn lease_length(scope: &Scope) -> u8 {
-    if scope.keeps(Rule::Drift) { scope.lease } else { scope.lease + 1 }
+    if scope.keeps(Rule::Drift) {
+        scope.lease
+    } else {
+        scope.lease + 1
+    }
 }

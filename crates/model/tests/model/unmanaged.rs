@@ -69,11 +69,19 @@ pub(crate) fn step(scope: &Scope, world: &World, server: Server, event: Event) -
 
 /// A partition needs no fault: it is the absence of steps.
 fn commits() -> Scope {
-    Scope { unmanaged: true, faults: 0, ..Scope::small() }
+    Scope {
+        unmanaged: true,
+        faults: 0,
+        ..Scope::small()
+    }
 }
 
 fn failsafe() -> Scope {
-    Scope { failsafe: true, writes: 0, ..commits() }
+    Scope {
+        failsafe: true,
+        writes: 0,
+        ..commits()
+    }
 }
 
 #[test]

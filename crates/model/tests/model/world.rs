@@ -190,7 +190,11 @@ pub(crate) enum Kind {
     /// Rule `Vote`.
     Vote { received: Writes, io_stopped_for: u8 },
     /// Rules `AcceptHandover`, `ReclaimHandover` and `Claim`.
-    Claim { counted: Servers, epoch: u8, writes_enabled: bool },
+    Claim {
+        counted: Servers,
+        epoch: u8,
+        writes_enabled: bool,
+    },
     /// Failsafe: the primary of the current epoch reclaims `master`.
     ReclaimMaster { epoch: u8 },
     /// A member leaves the sync set.
@@ -229,7 +233,11 @@ impl World {
             source: None,
             io: false,
             semi: false,
-            held: Some(LocalLease { epoch: 1, writes_enabled: true, left: lease }),
+            held: Some(LocalLease {
+                epoch: 1,
+                writes_enabled: true,
+                left: lease,
+            }),
             ..replica.clone()
         };
         World {
@@ -240,7 +248,13 @@ impl World {
                 sync: others(0),
                 floor: 0,
                 master: Some(0),
-                lease: Lease { name: 0, epoch: 1, writes_enabled: true, released: false, age: 0 },
+                lease: Lease {
+                    name: 0,
+                    epoch: 1,
+                    writes_enabled: true,
+                    released: false,
+                    age: 0,
+                },
                 locks: [None, None, None],
                 known: 0b111,
                 intent: others(0),
@@ -264,7 +278,9 @@ impl World {
 
     /// Returns all pending and timed-out requests.
     pub(crate) fn requests_mut(&mut self) -> impl Iterator<Item = &mut Request> {
-        self.hosts.iter_mut().flat_map(|host| host.request.iter_mut().chain(host.late.iter_mut()))
+        self.hosts
+            .iter_mut()
+            .flat_map(|host| host.request.iter_mut().chain(host.late.iter_mut()))
     }
 
     /// Marks all votes and transactions based on the previous `topology` as stale.

@@ -30,8 +30,9 @@ const CHECKED: [(Kind, &str); 4] = [
 ];
 /// Errors that the parser does not raise for a `SELECT` or `SET`, so the server has counted the statement: about names,
 /// privileges, grouping, locks, values, read-only and interruptions.
-const RUNTIME_ERRORS: [u16; 19] =
-    [1052, 1054, 1146, 1142, 1143, 1227, 1055, 1140, 1205, 1213, 3572, 1231, 1242, 1298, 1690, 3141, 1290, 1317, 3024];
+const RUNTIME_ERRORS: [u16; 19] = [
+    1052, 1054, 1146, 1142, 1143, 1227, 1055, 1140, 1205, 1213, 3572, 1231, 1242, 1298, 1690, 3141, 1290, 1317, 3024,
+];
 const TABLE_EXISTS: u16 = 1050;
 
 /// The statements that the router has seen on the current server connection, by counter.
@@ -52,7 +53,13 @@ impl Seen {
         };
         let counted = &kinds[..kinds.len().min(completed + usize::from(is_counted))];
         for kind in counted {
-            self.add(CHECKED.iter().find(|(it, _)| it == kind).map_or("other", |(_, name)| name), 1);
+            self.add(
+                CHECKED
+                    .iter()
+                    .find(|(it, _)| it == kind)
+                    .map_or("other", |(_, name)| name),
+                1,
+            );
         }
         self.add("stmt_execute", u64::from(is_prepared && !counted.is_empty()));
         self.add("Questions", counted.len().max(1) as u64);
@@ -61,7 +68,9 @@ impl Seen {
     /// Accepts what `init_connect` has run, as far as that can only have set variables.
     pub(super) fn add_initial(&mut self, counters: &Rows) {
         let counters = parse(counters);
-        CHECKED[..2].iter().for_each(|(_, name)| self.add(name, counters.get(*name).copied().unwrap_or(0)));
+        CHECKED[..2]
+            .iter()
+            .for_each(|(_, name)| self.add(name, counters.get(*name).copied().unwrap_or(0)));
     }
 
     /// Checks the result of [`QUERY`]. Returns whether only the client's own statements can have set user variables.
@@ -69,18 +78,29 @@ impl Seen {
         let mut counters = parse(counters);
         let is_command = |name: &str| name.starts_with("stmt_") || ["admin_commands", "Questions"].contains(&name);
         let mut other = 0;
-        for (name, count) in
-            counters.iter().filter(|(name, _)| !is_command(name) && CHECKED.iter().all(|it| it.1 != *name))
+        for (name, count) in counters
+            .iter()
+            .filter(|(name, _)| !is_command(name) && CHECKED.iter().all(|it| it.1 != *name))
         {
             if !HARMLESS.split(' ').any(|harmless| name.starts_with(harmless)) {
-                let reason =
-                    if name == "flush" || name == "lock_instance" { Reason::Lock } else { Reason::Unsupported };
-                return Err(reason.because(format!("it has run a statement that can leave state behind (Com_{name})")));
+                let reason = if name == "flush" || name == "lock_instance" {
+                    Reason::Lock
+                } else {
+                    Reason::Unsupported
+                };
+                return Err(reason.because(format!(
+                    "it has run a statement that can leave state behind (Com_{name})"
+                )));
             }
             other += count;
         }
         counters.insert("other".to_owned(), other);
-        let unseen = |name: &str| counters.get(name).unwrap_or(&0).checked_sub(*self.0.get(name).unwrap_or(&0));
+        let unseen = |name: &str| {
+            counters
+                .get(name)
+                .unwrap_or(&0)
+                .checked_sub(*self.0.get(name).unwrap_or(&0))
+        };
         if unseen("create_table") > Some(0) {
             return Err(Reason::TemporaryTable.into());
         }
@@ -101,5 +121,11 @@ impl Seen {
 
 fn parse(counters: &Rows) -> BTreeMap<String, u64> {
     let names = counters.texts(0).map(|name| name.trim_start_matches("Com_").to_owned());
-    names.zip(counters.texts(1).map(|count| count.parse().unwrap_or(u64::from(u32::MAX)))).collect()
+    names
+        .zip(
+            counters
+                .texts(1)
+                .map(|count| count.parse().unwrap_or(u64::from(u32::MAX))),
+        )
+        .collect()
 }

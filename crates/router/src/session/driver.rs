@@ -63,9 +63,15 @@ struct Session<'a> {
 /// Serves `client`.
 pub(crate) async fn serve(route: &Route<'_>, client: Socket, server: Connected, mut origin: Origin) {
     // The futures that are rarely needed are boxed, which keeps an idle session small.
-    let Some(mut session) = Box::pin(Session::start(route, client, server, &origin)).await else { return };
+    let Some(mut session) = Box::pin(Session::start(route, client, server, &origin)).await else {
+        return;
+    };
     let end = loop {
-        let _counted = route.port.metrics.open.with(origin.server().name(), |open| open.count());
+        let _counted = route
+            .port
+            .metrics
+            .open
+            .with(origin.server().name(), |open| open.count());
         let result = tokio::select! {
             biased;
             () = origin.failed() => Err(io::Error::other("the server has failed").into()),
@@ -76,13 +82,17 @@ pub(crate) async fn serve(route: &Route<'_>, client: Socket, server: Connected, 
             Err(end) => break end,
         }
     };
-    Box::pin(timeout(FAREWELL_TIMEOUT, session.close(end))).await.unwrap_or_default();
+    Box::pin(timeout(FAREWELL_TIMEOUT, session.close(end)))
+        .await
+        .unwrap_or_default();
 }
 
 impl<'a> Session<'a> {
     async fn start(route: &'a Route<'a>, client: Socket, server: Connected, origin: &Origin) -> Option<Self> {
         let (security, registry) = (&route.sessions.security, &route.sessions.registry);
-        let is_local = client.addresses().is_none_or(|(peer, own)| peer.ip().is_loopback() || peer.ip() == own.ip());
+        let is_local = client
+            .addresses()
+            .is_none_or(|(peer, own)| peer.ip().is_loopback() || peer.ip() == own.ip());
         let mut client = Stream::new(client);
         let mut server = match in_time(Server::greeted(server)).await.ok()? {
             Ok(server) => server,
@@ -93,7 +103,11 @@ impl<'a> Session<'a> {
         let (request, password) = match in_time(login::accept(&mut client, &greeting, security)).await {
             Ok(accepted) => accepted,
             Err(error) => {
-                let placeholder = Login { route, request: Request::placeholder(), tls: false };
+                let placeholder = Login {
+                    route,
+                    request: Request::placeholder(),
+                    tls: false,
+                };
                 let error = ErrorPacket::new(1043, "08S01", &format!("Bad handshake: {error}"));
                 let both = async { tokio::join!(client.send(&error.0), placeholder.on(&mut server, &[])) };
                 return timeout(FAREWELL_TIMEOUT, both).await.ok().and(None);
@@ -102,7 +116,10 @@ impl<'a> Session<'a> {
         // mysqld must see clear text from another host as such, so that it can enforce REQUIRE SSL.
         let tls = client.is_encrypted() || (is_local && security.verifies_servers());
         let mut login = Login { route, request, tls };
-        login.request.router.extend(route.port.writes.then_some(&*route.sessions.name));
+        login
+            .request
+            .router
+            .extend(route.port.writes.then_some(&*route.sessions.name));
         let verdict = tokio::select! {
             verdict = in_time(login.on(&mut server, &password)) => verdict,
             () = origin.failed() => return None,
@@ -114,17 +131,42 @@ impl<'a> Session<'a> {
         });
         let tracker = conclude_login(&mut client, verdict, &mut login.request).await.ok()?;
         let account = registry.account(&login.request.user, password);
-        let mut link = Link { login, account, registration, server, tracker };
+        let mut link = Link {
+            login,
+            account,
+            registration,
+            server,
+            tracker,
+        };
         if in_time(link.track(true)).await.ok()? && route.port.writes {
             let _ = timeout(LOGIN_PATIENCE, origin.leaves(Phase::Serving)).await;
         }
         let (nonce, busy_poll) = (greeting.nonce, BusyPoll::default());
-        Some(Self { route, client, nonce, link, held: None, turn: None, busy: None, commands: 0, busy_poll })
+        Some(Self {
+            route,
+            client,
+            nonce,
+            link,
+            held: None,
+            turn: None,
+            busy: None,
+            commands: 0,
+            busy_poll,
+        })
     }
 
     /// Serves the session on one server. Returns its next origin.
     async fn serve_on(&mut self, origin: &Origin) -> Result<Origin, End> {
-        let Route { sessions, port: &Port { writes, options: Options { drain, .. }, .. }, .. } = *self.route;
+        let Route {
+            sessions,
+            port:
+                &Port {
+                    writes,
+                    options: Options { drain, .. },
+                    ..
+                },
+            ..
+        } = *self.route;
         // `since` is when the session was last active, or else when its server was demoted.
         let (mut phase, mut since) = (Phase::Serving, Instant::now());
         let mut changed = pin!(origin.leaves(phase));
@@ -154,7 +196,10 @@ impl<'a> Session<'a> {
             if let Some(reason) = unfinished.filter(|_| is_due && has_ended && writes) {
                 return Err(reason.into());
             }
-            let (can_move, why) = (is_due && unfinished.is_none(), unfinished.unwrap_or(Reason::RunningStatement));
+            let (can_move, why) = (
+                is_due && unfinished.is_none(),
+                unfinished.unwrap_or(Reason::RunningStatement),
+            );
             if self.held.is_none() {
                 self.busy.take_if(|_| unfinished.is_none());
                 // During a drain, the first idle sessions are held too, so that one of them acknowledges it.
@@ -214,7 +259,10 @@ impl<'a> Session<'a> {
             client.receive(link.tracker.max_allowed_packet + MAX_PAYLOAD).await
         });
         let payload = payload.await;
-        if payload.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::FileTooLarge) {
+        if payload
+            .as_ref()
+            .is_err_and(|error| error.kind() == io::ErrorKind::FileTooLarge)
+        {
             let error = ErrorPacket::new(1153, "08S01", "Got a packet bigger than 'max_allowed_packet' bytes");
             in_time(client.send(&error.0)).await?;
         }
@@ -226,7 +274,13 @@ impl<'a> Session<'a> {
     /// Holds the session until the port leads somewhere. It acknowledges a drain once no session is in a transaction.
     async fn hold(&mut self, origin: &Origin) -> Result<Origin, End> {
         (self.busy, self.turn) = (None, None);
-        let Self { route: Route { sessions, port, .. }, client, link, held, .. } = self;
+        let Self {
+            route: Route { sessions, port, .. },
+            client,
+            link,
+            held,
+            ..
+        } = self;
         // An idle session does not wait until its client sends something.
         let waiting = async {
             let _counted = (held.is_some() || client.header().await.is_ok()).then(|| port.metrics.waiting.count());
@@ -240,7 +294,9 @@ impl<'a> Session<'a> {
             };
             // The primary's agent waits for this lock (`docs/internals/protocol.md#draining`).
             if is_drained {
-                in_time(link.queries([&format!("DO GET_LOCK('{}', 0)", sessions.name)])).await.map(drop)?;
+                in_time(link.queries([&format!("DO GET_LOCK('{}', 0)", sessions.name)]))
+                    .await
+                    .map(drop)?;
             }
             let state = in_time(async { Ok(link.capture().await) }).await?;
             link.follow(state, false).await
@@ -249,7 +305,9 @@ impl<'a> Session<'a> {
             result = waiting => result,
             result = moving => result,
         };
-        let Err(End::Disconnected(error)) = result else { return result };
+        let Err(End::Disconnected(error)) = result else {
+            return result;
+        };
         Err(Reason::Failed.because(format!("its connection to the old or the new server failed: {error}")))
     }
 
@@ -262,8 +320,14 @@ impl<'a> Session<'a> {
         if !is_known && command.effects.reads == 0 && link.tracker.can_hold(command) {
             Box::pin(link.complete_context()).await?;
         }
-        if let Some(id) = command.statement.filter(|_| !matches!(kind, Some(com::CLOSE | com::RESET)))
-            && link.tracker.statements.get(&id).is_some_and(|statement| statement.server_id.is_none())
+        if let Some(id) = command
+            .statement
+            .filter(|_| !matches!(kind, Some(com::CLOSE | com::RESET)))
+            && link
+                .tracker
+                .statements
+                .get(&id)
+                .is_some_and(|statement| statement.server_id.is_none())
             && let Some(error) = Box::pin(link.prepare_again(id)).await?
         {
             // The statement would have failed in the same way, for example because its table was dropped.
@@ -279,7 +343,9 @@ impl<'a> Session<'a> {
         if kind > Some(com::RESET_CONNECTION) {
             return Ok(Box::pin(self.answer(&ErrorPacket::new(1047, "08S01", "Unknown command"))).await?);
         }
-        let Some(mut command) = self.held.take() else { return Ok(()) };
+        let Some(mut command) = self.held.take() else {
+            return Ok(());
+        };
         if kind == Some(com::CHANGE_USER) {
             return Ok(Box::pin(in_time(self.change_user(&command.payload))).await?);
         }
@@ -299,7 +365,8 @@ impl<'a> Session<'a> {
         let is_large = command.payload.len() > LARGE_COMMAND && kind != Some(com::PREPARE);
         let can_repeat = !is_large && link.tracker.can_repeat(&command);
         let is_stream = matches!(kind, Some(com::BINLOG_DUMP | com::BINLOG_DUMP_GTID));
-        self.busy.take_if(|_| is_stream || (can_repeat && link.tracker.needs_no_drain(&command)));
+        self.busy
+            .take_if(|_| is_stream || (can_repeat && link.tracker.needs_no_drain(&command)));
         if is_stream {
             self.client.socket.reset_on_close(true);
         }
@@ -308,7 +375,11 @@ impl<'a> Session<'a> {
         server.sequence = 0;
         // If this fails, the server may still have sent the reason.
         let _ = server.send(&command.payload).await;
-        self.route.port.metrics.bytes_to_servers.fetch_add(command.payload.len() as u64, Ordering::Relaxed);
+        self.route
+            .port
+            .metrics
+            .bytes_to_servers
+            .fetch_add(command.payload.len() as u64, Ordering::Relaxed);
         if is_large {
             command.payload = command.payload[..2].to_vec();
         }
@@ -317,7 +388,14 @@ impl<'a> Session<'a> {
         if !response.is_paused() {
             self.busy_poll.wait(&self.client.socket, &server.socket);
         }
-        let refusal = forward(&mut response, server, &mut self.client, &mut link.tracker.reports, self.route).await?;
+        let refusal = forward(
+            &mut response,
+            server,
+            &mut self.client,
+            &mut link.tracker.reports,
+            self.route,
+        )
+        .await?;
         if is_stream {
             self.client.socket.reset_on_close(false);
         }
@@ -326,7 +404,10 @@ impl<'a> Session<'a> {
             (Some(mut server), _) => return Ok(server.quit().await?),
             (None, [com::QUIT, ..]) => return Err(io::Error::other("the client has quit").into()),
             (None, [com::SET_OPTION, off, ..]) if succeeded => {
-                link.login.request.capabilities.set(Capabilities::CLIENT_MULTI_STATEMENTS, *off == 0);
+                link.login
+                    .request
+                    .capabilities
+                    .set(Capabilities::CLIENT_MULTI_STATEMENTS, *off == 0);
             }
             _ => {}
         }
@@ -370,16 +451,24 @@ impl<'a> Session<'a> {
     /// Replaces the session by a new one on the same server. As in mysqld, a failure closes the connection.
     async fn change_user(&mut self, command: &[u8]) -> io::Result<()> {
         let (link, sessions) = (&mut self.link, self.route.sessions);
-        link.login.request =
-            link.login.request.change_user(command).ok_or_else(|| wire::malformed("COM_CHANGE_USER"))?;
+        link.login.request = link
+            .login
+            .request
+            .change_user(command)
+            .ok_or_else(|| wire::malformed("COM_CHANGE_USER"))?;
         let password = login::ask_for_password(&mut self.client, &self.nonce, None, &sessions.security).await?;
         link.server.quit().await?;
         while link.server.stream.fill().await.is_ok() {}
-        let verdict = link.login.at(&link.server.address, &password).await?.map(|(server, ok)| {
-            link.server = server;
-            ok
-        });
-        link.registration.relocate((link.server.address.clone(), link.server.greeting.connection_id));
+        let verdict = link
+            .login
+            .at(&link.server.address, &password)
+            .await?
+            .map(|(server, ok)| {
+                link.server = server;
+                ok
+            });
+        link.registration
+            .relocate((link.server.address.clone(), link.server.greeting.connection_id));
         link.tracker = conclude_login(&mut self.client, verdict, &mut link.login.request).await?;
         link.account = sessions.registry.account(&link.login.request.user, password);
         link.track(true).await.map(drop)
@@ -388,9 +477,17 @@ impl<'a> Session<'a> {
     async fn close(mut self, end: End) {
         let End::Unmovable(reason, why) = end else {
             debug!(%end, "a session has ended");
-            return self.client.write(&self.link.server.stream.input).await.unwrap_or_default();
+            return self
+                .client
+                .write(&self.link.server.stream.input)
+                .await
+                .unwrap_or_default();
         };
-        self.route.port.metrics.sessions_closed.with(reason.into(), |count| *count += 1);
+        self.route
+            .port
+            .metrics
+            .sessions_closed
+            .with(reason.into(), |count| *count += 1);
         let user = String::from_utf8_lossy(&self.link.login.request.user).into_owned();
         warn!(
             event = "session_closed",
@@ -414,7 +511,9 @@ async fn conclude_login(client: &mut Stream, mut verdict: login::Answer, request
     client.send(payload).await?;
     // A move selects the schema that is current by then.
     request.schema = Vec::new();
-    verdict.map(|_| tracker).map_err(|_| io::ErrorKind::PermissionDenied.into())
+    verdict
+        .map(|_| tracker)
+        .map_err(|_| io::ErrorKind::PermissionDenied.into())
 }
 
 /// Does `work` for as long as `server` stays silent. An idle server speaks only to say why it disconnects.
@@ -452,10 +551,20 @@ async fn forward(
             // it gets a reset instead. That defers `wait_timeout`, so the router applies `net_write_timeout` itself.
             let limit = Duration::from_secs(reports.write_timeout.unwrap_or(60));
             let mut write = pin!(timeout(limit, client.write(&part)));
-            while timeout(PROBE_INTERVAL, &mut write).await.ok().transpose()?.transpose()?.is_none() {
+            while timeout(PROBE_INTERVAL, &mut write)
+                .await
+                .ok()
+                .transpose()?
+                .transpose()?
+                .is_none()
+            {
                 server.write(&PROBE).await?;
             }
-            route.port.metrics.bytes_to_clients.fetch_add(length as u64, Ordering::Relaxed);
+            route
+                .port
+                .metrics
+                .bytes_to_clients
+                .fetch_add(length as u64, Ordering::Relaxed);
         }
         if response.is_paused() && response.expect == Expect::Nothing {
             return Ok(None);

@@ -53,7 +53,10 @@ impl Reason {
 
 impl From<Reason> for End {
     fn from(reason: Reason) -> Self {
-        Self::Unmovable(reason, reason.get_documentation().unwrap_or_default().trim().replace('\n', " "))
+        Self::Unmovable(
+            reason,
+            reason.get_documentation().unwrap_or_default().trim().replace('\n', " "),
+        )
     }
 }
 

@@ -7,8 +7,9 @@ use super::wire::{self, BufMutExt, Capabilities, EOF, ParseBuf};
 pub(super) const CACHING_SHA2: &[u8] = b"caching_sha2_password";
 
 /// Features that the router does not offer, because they change the framing or the login.
-const WITHHELD: Capabilities =
-    FRAMING.union(Capabilities::MULTI_FACTOR_AUTHENTICATION).union(Capabilities::CLIENT_PROGRESS_OBSOLETE);
+const WITHHELD: Capabilities = FRAMING
+    .union(Capabilities::MULTI_FACTOR_AUTHENTICATION)
+    .union(Capabilities::CLIENT_PROGRESS_OBSOLETE);
 /// Features that a client uses from its first command on, even if they were not offered.
 const FRAMING: Capabilities = Capabilities::CLIENT_COMPRESS
     .union(Capabilities::CLIENT_ZSTD_COMPRESSION_ALGORITHM)
@@ -41,20 +42,48 @@ impl Greeting {
         let capabilities =
             Capabilities::from_bits_truncate(u32::from(low) | u32::from(buf.checked_eat_u16_le()?) << 16);
         let nonce = [nonce, &buf.checked_eat(11 + 12)?[11..]].concat();
-        Some(Self { version, connection_id, nonce, capabilities, defaults })
+        Some(Self {
+            version,
+            connection_id,
+            nonce,
+            capabilities,
+            defaults,
+        })
     }
 
     /// Returns the greeting that the router sends instead. It offers TLS only if the server does, so that a client that
     /// requires TLS gets no session that is in clear text behind the router.
     pub(super) fn for_client(&self, connection_id: u32) -> Self {
-        Self { connection_id, capabilities: self.capabilities - WITHHELD, ..self.clone() }
+        Self {
+            connection_id,
+            capabilities: self.capabilities - WITHHELD,
+            ..self.clone()
+        }
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let (flags, id) = (self.capabilities.bits().to_le_bytes(), self.connection_id.to_le_bytes());
-        let start: [&[u8]; 9] =
-            [&[10], &self.version, &[0], &id, &self.nonce[..8], &[0], &flags[..2], &self.defaults, &flags[2..]];
-        [&start.concat()[..], &[21], &[0; 10], &self.nonce[8..], &[0], CACHING_SHA2, &[0]].concat()
+        let start: [&[u8]; 9] = [
+            &[10],
+            &self.version,
+            &[0],
+            &id,
+            &self.nonce[..8],
+            &[0],
+            &flags[..2],
+            &self.defaults,
+            &flags[2..],
+        ];
+        [
+            &start.concat()[..],
+            &[21],
+            &[0; 10],
+            &self.nonce[8..],
+            &[0],
+            CACHING_SHA2,
+            &[0],
+        ]
+        .concat()
     }
 }
 
@@ -102,10 +131,26 @@ impl Request {
             true => buf.checked_eat_lenenc_str()?,
             false => buf.checked_eat_u8_str()?,
         };
-        let schema = if has(Capabilities::CLIENT_CONNECT_WITH_DB) { wire::c_string(&mut buf)? } else { &[] }.to_vec();
+        let schema = if has(Capabilities::CLIENT_CONNECT_WITH_DB) {
+            wire::c_string(&mut buf)?
+        } else {
+            &[]
+        }
+        .to_vec();
         let scramble = (wire::c_string(&mut buf) == Some(CACHING_SHA2)).then_some(scramble);
         let attributes = buf.checked_eat_lenenc_str().unwrap_or_default().to_vec();
-        Some((Self { capabilities, user, schema, max_packet, collation, attributes, router: String::new() }, scramble))
+        Some((
+            Self {
+                capabilities,
+                user,
+                schema,
+                max_packet,
+                collation,
+                attributes,
+                router: String::new(),
+            },
+            scramble,
+        ))
     }
 
     /// Returns the request after a `COM_CHANGE_USER`.
@@ -114,21 +159,40 @@ impl Request {
         let user = wire::c_string(&mut buf)?.to_vec();
         buf.checked_eat_u8_str()?;
         let schema = wire::c_string(&mut buf)?.to_vec();
-        let collation = buf.checked_eat_u16_le().and_then(|id| u8::try_from(id).ok()).filter(|id| *id != 0);
+        let collation = buf
+            .checked_eat_u16_le()
+            .and_then(|id| u8::try_from(id).ok())
+            .filter(|id| *id != 0);
         let attributes = wire::c_string(&mut buf).and_then(|_| buf.checked_eat_lenenc_str());
         let attributes = attributes.unwrap_or(&self.attributes).to_vec();
-        Some(Self { user, schema, collation: collation.unwrap_or(self.collation), attributes, ..self.clone() })
+        Some(Self {
+            user,
+            schema,
+            collation: collation.unwrap_or(self.collation),
+            attributes,
+            ..self.clone()
+        })
     }
 
     /// A request that mysqld denies. Unlike an abandoned handshake, it does not count towards `max_connect_errors`.
     pub(super) fn placeholder() -> Self {
         let (user, schema, attributes) = (SESSION_ATTRIBUTE.into(), Vec::new(), Vec::new());
-        Self { capabilities: LOGIN, user, schema, max_packet: 1024, collation: 255, attributes, router: String::new() }
+        Self {
+            capabilities: LOGIN,
+            user,
+            schema,
+            max_packet: 1024,
+            collation: 255,
+            attributes,
+            router: String::new(),
+        }
     }
 
     /// Whether a server with this greeting has the features that the client relies on.
     pub(super) fn is_supported_by(&self, greeting: &Greeting) -> bool {
-        greeting.capabilities.contains(self.capabilities - Capabilities::CLIENT_SSL)
+        greeting
+            .capabilities
+            .contains(self.capabilities - Capabilities::CLIENT_SSL)
     }
 
     /// Encodes the part that is also the request for TLS.
@@ -136,7 +200,13 @@ impl Request {
         let mut capabilities = self.capabilities | LOGIN | Capabilities::CLIENT_SESSION_TRACK;
         capabilities.set(Capabilities::CLIENT_SSL, tls);
         capabilities.set(Capabilities::CLIENT_CONNECT_WITH_DB, !self.schema.is_empty());
-        [&capabilities.bits().to_le_bytes()[..], &self.max_packet.to_le_bytes(), &[self.collation], &[0; 23]].concat()
+        [
+            &capabilities.bits().to_le_bytes()[..],
+            &self.max_packet.to_le_bytes(),
+            &[self.collation],
+            &[0; 23],
+        ]
+        .concat()
     }
 
     pub(super) fn encode(&self, tls: bool, scramble: &[u8]) -> Vec<u8> {

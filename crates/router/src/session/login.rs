@@ -39,7 +39,10 @@ pub(super) async fn accept(client: &mut Stream, greeting: &Greeting, security: &
     }
     handshake::check_features(handshake::asked(&payload) - greeting.capabilities).map_err(io::Error::other)?;
     let (request, scramble) = Request::parse(&payload, greeting.capabilities).ok_or_else(|| malformed("handshake"))?;
-    Ok((request, ask_for_password(client, &greeting.nonce, scramble, security).await?))
+    Ok((
+        request,
+        ask_for_password(client, &greeting.nonce, scramble, security).await?,
+    ))
 }
 
 /// `scramble` is the client's answer to `nonce`, if it has given one for `caching_sha2_password`.
@@ -64,7 +67,9 @@ pub(super) async fn ask_for_password(
     let is_secure = client.is_encrypted() || client.socket.addresses().is_none();
     let wants_key = *reply == [SEND_PUBLIC_KEY];
     if wants_key {
-        client.send(&[&[MORE_DATA], security.public_key.as_bytes()].concat()).await?;
+        client
+            .send(&[&[MORE_DATA], security.public_key.as_bytes()].concat())
+            .await?;
         reply = client.receive_secret().await?;
     }
     if wants_key || !is_secure {
@@ -77,15 +82,23 @@ pub(super) async fn ask_for_password(
 
 /// Answers the server's greeting.
 pub(super) async fn log_in(to: &mut Server, request: &Request, password: &[u8], tls: Option<&Security>) -> Verdict {
-    let Server { stream: server, address, greeting } = to;
+    let Server {
+        stream: server,
+        address,
+        greeting,
+    } = to;
     if !request.is_supported_by(greeting) {
-        return Err(io::Error::other("the server lacks a protocol feature that the client uses"));
+        return Err(io::Error::other(
+            "the server lacks a protocol feature that the client uses",
+        ));
     }
     // Without a CA, TLS is as optional as it is for MySQL's clients by default.
     let offers_tls = greeting.capabilities.contains(Capabilities::CLIENT_SSL);
     let is_verified = tls.is_some_and(Security::verifies_servers);
     if is_verified && !offers_tls {
-        return Err(io::Error::other("the server has TLS disabled; hint: enable it, or remove mysql.tls.ca_file"));
+        return Err(io::Error::other(
+            "the server has TLS disabled; hint: enable it, or remove mysql.tls.ca_file",
+        ));
     }
     if let Some(security) = tls.filter(|_| offers_tls) {
         server.send(&request.encode_start(true)).await?;

@@ -47,7 +47,14 @@ impl Sessions {
         let security = Security::new(options).map_err(|error| error.to_string())?;
         let (registry, idle_moves) = (Registry::default(), [IDLE_MOVES; 2].map(Semaphore::new));
         let name = format!("{ROUTER_PREFIX}{:016x}", RandomState::new().hash_one(0));
-        Ok(Self { security, registry, idle_moves, name, busy: watch::Sender::new(()), move_every: options.move_every })
+        Ok(Self {
+            security,
+            registry,
+            idle_moves,
+            name,
+            busy: watch::Sender::new(()),
+            move_every: options.move_every,
+        })
     }
 }
 
@@ -88,7 +95,9 @@ impl Registry {
     pub(super) fn register(&self, location: Location) -> Registration<'_> {
         let mut locations = locked(&self.locations);
         let mut ids = std::iter::repeat_with(|| IDS.start + RandomState::new().hash_one(0) as u32 % IDS.len() as u32);
-        let id = ids.find(|id| !locations.contains_key(id)).expect("invariant: the sequence is endless");
+        let id = ids
+            .find(|id| !locations.contains_key(id))
+            .expect("invariant: the sequence is endless");
         locations.insert(id, location);
         Registration { registry: self, id }
     }
@@ -109,7 +118,12 @@ impl Registry {
             return known;
         }
         let (last_login, large_commands) = (Default::default(), Arc::new(Semaphore::new(LARGE_COMMANDS)));
-        let account = Arc::new(Account { user: user.to_vec(), password, last_login, large_commands });
+        let account = Arc::new(Account {
+            user: user.to_vec(),
+            password,
+            last_login,
+            large_commands,
+        });
         accounts.push(Arc::downgrade(&account));
         account
     }

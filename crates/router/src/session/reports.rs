@@ -24,7 +24,12 @@ pub(super) fn track(settings: &[(&str, &str)]) -> String {
     format!(
         "SET {}",
         settings
-            .chain(PARSING.iter().chain(&["net_write_timeout"]).map(|name| format!("{name} = @@{name}")))
+            .chain(
+                PARSING
+                    .iter()
+                    .chain(&["net_write_timeout"])
+                    .map(|name| format!("{name} = @@{name}"))
+            )
             .collect::<Vec<_>>()
             .join(", ")
     )
@@ -106,6 +111,9 @@ impl Reports {
         }
         // After a change of the list, the server reports by the client's new one.
         self.is_expected
-            || self.wanted_variables.split(',').any(|wanted| wanted == "*" || wanted.trim().eq_ignore_ascii_case(name))
+            || self
+                .wanted_variables
+                .split(',')
+                .any(|wanted| wanted == "*" || wanted.trim().eq_ignore_ascii_case(name))
     }
 }

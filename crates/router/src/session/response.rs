@@ -55,8 +55,19 @@ impl Response {
             Some(com::PREPARE) => Expect::Prepared,
             _ => Expect::Result,
         };
-        let (outcome, deprecate_eof) = (Outcome::default(), capabilities.contains(Capabilities::CLIENT_DEPRECATE_EOF));
-        Self { expect, outcome, statement_id: 0, sequence_shift: 0, deprecate_eof, remaining: 0, continued: false }
+        let (outcome, deprecate_eof) = (
+            Outcome::default(),
+            capabilities.contains(Capabilities::CLIENT_DEPRECATE_EOF),
+        );
+        Self {
+            expect,
+            outcome,
+            statement_id: 0,
+            sequence_shift: 0,
+            deprecate_eof,
+            remaining: 0,
+            continued: false,
+        }
     }
 
     /// Whether the server has sent all that it will send for now.
@@ -77,10 +88,16 @@ impl Response {
             let start = at + HEADER;
             // A row is streamed. It begins with the byte of an EOF packet only if it has 16 MB or more.
             let is_row = self.expect == Expect::Rows
-                && bytes.get(start).is_some_and(|first| length > 0 && (*first < EOF || length == MAX_PAYLOAD));
+                && bytes
+                    .get(start)
+                    .is_some_and(|first| length > 0 && (*first < EOF || length == MAX_PAYLOAD));
             if !self.continued && !is_row {
-                let Some(mut payload) = bytes.get(start..start + length).map(Vec::from) else { return Ok(at) };
-                self.expect = self.next(&mut payload, reports).ok_or_else(|| wire::malformed("response"))?;
+                let Some(mut payload) = bytes.get(start..start + length).map(Vec::from) else {
+                    return Ok(at);
+                };
+                self.expect = self
+                    .next(&mut payload, reports)
+                    .ok_or_else(|| wire::malformed("response"))?;
                 let old = start..start + std::mem::replace(&mut length, payload.len());
                 bytes.splice(old, payload);
             }
@@ -111,7 +128,11 @@ impl Response {
             (Expect::ColumnsEnd, EOF) => {
                 let status = StatusFlags::from_bits_truncate(buf.checked_eat_u16_le().and(buf.checked_eat_u16_le())?);
                 let has_cursor = status.contains(StatusFlags::SERVER_STATUS_CURSOR_EXISTS);
-                if has_cursor { self.end_result(payload, None)? } else { Expect::Rows }
+                if has_cursor {
+                    self.end_result(payload, None)?
+                } else {
+                    Expect::Rows
+                }
             }
             (Expect::Prepared, OK) => {
                 let id = buf.checked_eat_u32_le()?;
@@ -136,22 +157,51 @@ impl Response {
         let flags_at = payload.len() - buf.len();
         // A stored program's handler ends a result with a short packet (observed on 9.7).
         let (first, second) = (buf.checked_eat_u16_le()?, buf.checked_eat_u16_le().unwrap_or(0));
-        let (bits, warnings) = if reports.is_some() { (first, second) } else { (second, first) };
-        let (status, changed) = (StatusFlags::from_bits_truncate(bits), StatusFlags::SERVER_SESSION_STATE_CHANGED);
+        let (bits, warnings) = if reports.is_some() {
+            (first, second)
+        } else {
+            (second, first)
+        };
+        let (status, changed) = (
+            StatusFlags::from_bits_truncate(bits),
+            StatusFlags::SERVER_SESSION_STATE_CHANGED,
+        );
         if let Some(reports) = reports.filter(|_| status.contains(changed)) {
-            let (message, passed) = (buf.checked_eat_lenenc_str()?, reports.take(buf.checked_eat_lenenc_str()?)?);
-            let bits = if passed.is_empty() { bits & !changed.bits() } else { bits };
+            let (message, passed) = (
+                buf.checked_eat_lenenc_str()?,
+                reports.take(buf.checked_eat_lenenc_str()?)?,
+            );
+            let bits = if passed.is_empty() {
+                bits & !changed.bits()
+            } else {
+                bits
+            };
             let mut rest = [bits.to_le_bytes(), warnings.to_le_bytes()].concat();
-            let count = if passed.is_empty() { usize::from(!message.is_empty()) } else { 2 };
-            [message, &passed].into_iter().take(count).for_each(|field| rest.put_lenenc_str(field));
+            let count = if passed.is_empty() {
+                usize::from(!message.is_empty())
+            } else {
+                2
+            };
+            [message, &passed]
+                .into_iter()
+                .take(count)
+                .for_each(|field| rest.put_lenenc_str(field));
             payload.splice(flags_at.., rest);
         }
         (self.outcome.status, self.outcome.warnings) = (Some(status), warnings);
         self.outcome.completed += 1;
-        Some(if status.contains(StatusFlags::SERVER_MORE_RESULTS_EXISTS) { Expect::Result } else { Expect::Nothing })
+        Some(if status.contains(StatusFlags::SERVER_MORE_RESULTS_EXISTS) {
+            Expect::Result
+        } else {
+            Expect::Nothing
+        })
     }
 }
 
 fn last(packets: u32) -> Expect {
-    if packets == 0 { Expect::Nothing } else { Expect::Last(packets) }
+    if packets == 0 {
+        Expect::Nothing
+    } else {
+        Expect::Last(packets)
+    }
 }

@@ -60,7 +60,12 @@ impl Security {
             tracing::warn!(event = "servers_unverified", "{risk}; hint: set mysql.tls.ca_file");
         }
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let identity = options.identity.as_ref().map(read_identity).transpose().map_err(unusable)?;
+        let identity = options
+            .identity
+            .as_ref()
+            .map(read_identity)
+            .transpose()
+            .map_err(unusable)?;
         let for_clients = for_clients(identity.as_ref()).map_err(unusable)?;
         // The agent's client certificate is left out. It would satisfy REQUIRE X509 for every client.
         let ca = options.ca_file.clone().map(|file| Files::new("mysql.tls", file, None));
@@ -76,7 +81,10 @@ impl Security {
             identity: options.identity.clone(),
             for_clients: Mutex::new((identity, for_clients)),
             rsa: rsa::OaepPrivateDecryptingKey::new(key)?,
-            public_key: pem::encode_config(&public_key, pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF)),
+            public_key: pem::encode_config(
+                &public_key,
+                pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF),
+            ),
             ca,
             for_servers: Mutex::new((None, Arc::new(unverified))),
         })
@@ -91,7 +99,11 @@ impl Security {
         let mut identity = None;
         if let Some(paths) = self.identity.clone() {
             let read = tokio::task::spawn_blocking(move || read_identity(&paths).ok());
-            identity = tokio::time::timeout(READ_TIMEOUT, read).await.ok().and_then(Result::ok).flatten();
+            identity = tokio::time::timeout(READ_TIMEOUT, read)
+                .await
+                .ok()
+                .and_then(Result::ok)
+                .flatten();
         }
         let mut cached = crate::metrics::locked(&self.for_clients);
         if identity.is_some() && identity != cached.0 {
@@ -101,12 +113,17 @@ impl Security {
             }
             cached.0 = identity;
         }
-        UnbufferedServerConnection::new(Arc::clone(&cached.1)).map(Side::Server).map_err(io::Error::other)
+        UnbufferedServerConnection::new(Arc::clone(&cached.1))
+            .map(Side::Server)
+            .map_err(io::Error::other)
     }
 
     /// `address` is `host:port`. The CA file is read again, so that a rotation needs no restart.
     pub(super) async fn connect(&self, address: &str) -> io::Result<Side> {
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+        let host = address
+            .rsplit_once(':')
+            .map_or(address, |(host, _)| host)
+            .trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let material = match &self.ca {
             Some(files) => Some(files.current().await.map_err(io::Error::other)?),
@@ -114,16 +131,25 @@ impl Security {
         };
         let mut cached = crate::metrics::locked(&self.for_servers);
         if let Some(material) = material.filter(|material| cached.0.as_ref() != Some(material)) {
-            let config = material.client().map_err(|error| io::Error::other(format!("{error:?}")))?;
+            let config = material
+                .client()
+                .map_err(|error| io::Error::other(format!("{error:?}")))?;
             *cached = (Some(material), Arc::new(config));
         }
-        UnbufferedClientConnection::new(Arc::clone(&cached.1), name).map(Side::Client).map_err(io::Error::other)
+        UnbufferedClientConnection::new(Arc::clone(&cached.1), name)
+            .map(Side::Client)
+            .map_err(io::Error::other)
     }
 
     /// Decrypts the NUL-terminated password that a client has encrypted with [`Self::public_key`].
     pub(super) fn decrypt(&self, encrypted: &[u8], nonce: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
         let mut plain = Zeroizing::new(vec![0; self.rsa.min_output_size()]);
-        Some(xor(self.rsa.decrypt(&OAEP_SHA1_MGF1SHA1, encrypted, &mut plain, None).ok()?, nonce))
+        Some(xor(
+            self.rsa
+                .decrypt(&OAEP_SHA1_MGF1SHA1, encrypted, &mut plain, None)
+                .ok()?,
+            nonce,
+        ))
     }
 }
 
@@ -132,11 +158,19 @@ pub(super) fn encrypt(password: &[u8], nonce: &[u8], key: &[u8]) -> Option<Vec<u
     let key = rsa::PublicEncryptingKey::from_der(&SubjectPublicKeyInfoDer::from_pem_slice(key).ok()?).ok()?;
     let key = rsa::OaepPublicEncryptingKey::new(key).ok()?;
     let mut encrypted = vec![0; key.ciphertext_size()];
-    key.encrypt(&OAEP_SHA1_MGF1SHA1, &xor(password, nonce), &mut encrypted, None).ok().map(|bytes| bytes.to_vec())
+    key.encrypt(&OAEP_SHA1_MGF1SHA1, &xor(password, nonce), &mut encrypted, None)
+        .ok()
+        .map(|bytes| bytes.to_vec())
 }
 
 fn xor(bytes: &[u8], nonce: &[u8]) -> Zeroizing<Vec<u8>> {
-    Zeroizing::new(bytes.iter().zip(nonce.iter().cycle()).map(|(byte, mask)| byte ^ mask).collect())
+    Zeroizing::new(
+        bytes
+            .iter()
+            .zip(nonce.iter().cycle())
+            .map(|(byte, mask)| byte ^ mask)
+            .collect(),
+    )
 }
 
 fn unusable(error: Error) -> String {
@@ -156,7 +190,10 @@ fn for_clients(identity: Option<&Identity>) -> Result<Arc<ServerConfig>, Error> 
         ),
         None => {
             let signed = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
-            (vec![signed.cert.der().clone()], PrivateKeyDer::Pkcs8(signed.signing_key.serialize_der().into()))
+            (
+                vec![signed.cert.der().clone()],
+                PrivateKeyDer::Pkcs8(signed.signing_key.serialize_der().into()),
+            )
         }
     };
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -186,7 +223,12 @@ impl ServerCertVerifier for AnyCertificate {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
+        verify_tls12_signature(
+            message,
+            certificate,
+            signature,
+            &self.0.signature_verification_algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -195,7 +237,12 @@ impl ServerCertVerifier for AnyCertificate {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
+        verify_tls13_signature(
+            message,
+            certificate,
+            signature,
+            &self.0.signature_verification_algorithms,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

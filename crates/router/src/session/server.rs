@@ -29,7 +29,11 @@ impl Server {
             return Ok(Err(ErrorPacket(payload)));
         }
         let greeting = Greeting::parse(&payload).ok_or_else(|| malformed("greeting"))?;
-        Ok(Ok(Self { stream, address, greeting }))
+        Ok(Ok(Self {
+            stream,
+            address,
+            greeting,
+        }))
     }
 
     /// Sends `commands` together and returns their replies, which must be small.
@@ -39,7 +43,14 @@ impl Server {
         capabilities: Capabilities,
         reports: &mut Reports,
     ) -> io::Result<Vec<Reply>> {
-        self.stream.write(&commands.iter().flat_map(|command| wire::frame(0, command).0).collect::<Vec<_>>()).await?;
+        self.stream
+            .write(
+                &commands
+                    .iter()
+                    .flat_map(|command| wire::frame(0, command).0)
+                    .collect::<Vec<_>>(),
+            )
+            .await?;
         let mut replies = Vec::new();
         for command in commands {
             // The rest of a reply must not pass for the answer to a client's command.
@@ -54,16 +65,23 @@ impl Server {
         while response.expect != Expect::Nothing {
             let (mut payload, was) = (self.stream.receive(budget).await?, response.expect);
             budget -= payload.len();
-            response.expect = response.next(&mut payload, reports).ok_or_else(|| malformed("response"))?;
+            response.expect = response
+                .next(&mut payload, reports)
+                .ok_or_else(|| malformed("response"))?;
             match (was, response.expect) {
                 _ if response.outcome.error.is_some() => return Ok(Err(ErrorPacket(payload))),
                 (_, Expect::Upload) => return Err(malformed("response")),
-                (Expect::Columns(_), _) => result.columns.push(column(&payload).ok_or_else(|| malformed("column"))?),
+                (Expect::Columns(_), _) => result
+                    .columns
+                    .push(column(&payload).ok_or_else(|| malformed("column"))?),
                 (Expect::Rows, Expect::Rows) => result.rows.push(row(&payload).ok_or_else(|| malformed("row"))?),
                 _ => {}
             }
         }
-        Ok(Ok(Rows { outcome: response.outcome, ..result }))
+        Ok(Ok(Rows {
+            outcome: response.outcome,
+            ..result
+        }))
     }
 
     /// Ends the session without the server counting an aborted connection.

@@ -60,13 +60,19 @@ enum Mark {
 
 /// These apply to one statement, after [`Effects::strip`].
 const PATTERNS: [(&str, Mark); 19] = [
-    (r"^\s*(insert|replace|update|delete|with\b.*\)\s*(update|delete))\b", Mark::Is(Kind::Write)),
+    (
+        r"^\s*(insert|replace|update|delete|with\b.*\)\s*(update|delete))\b",
+        Mark::Is(Kind::Write),
+    ),
     (
         r"^\s*((explain|desc|describe)\s([\s?]|analyze|format\s*=\s*\w+|into)*)?((select|table|values)\b|\()",
         Mark::Is(Kind::Select),
     ),
     (r"^\s*(with|show\s+count)\b", Mark::Is(Kind::Select)),
-    (r"^\s*(set\s+(role|password|default|resource)|rollback\s.*\bto)\b", Mark::Is(Kind::Other)),
+    (
+        r"^\s*(set\s+(role|password|default|resource)|rollback\s.*\bto)\b",
+        Mark::Is(Kind::Other),
+    ),
     (r"^\s*set\b", Mark::Is(Kind::Set)),
     (r"^\s*create\s+table\b", Mark::Is(Kind::CreateTable)),
     (r"^\s*savepoint\b", Mark::Is(Kind::Savepoint)),
@@ -76,11 +82,17 @@ const PATTERNS: [(&str, Mark); 19] = [
     (r"^\s*\S", Mark::Is(Kind::Other)),
     (r"^\s*get\b|[^.\w]row_count\s*\(\s*\)", Mark::Reads(ROW_COUNT)),
     (r"[^.\w]found_rows\s*\(\s*\)", Mark::Reads(FOUND_ROWS)),
-    (r"^\s*(get|show\s+(warnings|errors|count))\b|@@[\w\s.]{0,12}(warning|error)_count\b", Mark::Reads(WARNINGS)),
+    (
+        r"^\s*(get|show\s+(warnings|errors|count))\b|@@[\w\s.]{0,12}(warning|error)_count\b",
+        Mark::Reads(WARNINGS),
+    ),
     (r"\bget_lock\s*\(", Mark::TakesUserLock),
     (r"^\s*kill(\s+(query|connection))?\s+\d+\s*$", Mark::Kills),
     (r"^\s*set\b.*\b(sql_mode|names|char\w*)\b", Mark::ChangesMode),
-    (r"^\s*set\b.*\bsession_track_system_variables\s*:?=", Mark::ChangesTracking),
+    (
+        r"^\s*set\b.*\bsession_track_system_variables\s*:?=",
+        Mark::ChangesTracking,
+    ),
     // The end of no comment, a dollar-quoted string, or a statement in a string.
     (r#"\*/|[^\w$]\$|^\s*prepare\b"#, Mark::Opaque),
 ];
@@ -113,8 +125,10 @@ pub(super) struct Effects {
 impl Effects {
     pub(super) fn of(text: &[u8], context: &Context) -> Self {
         let (mode, charset) = (context.get("sql_mode"), context.get("character_set_client"));
-        let mut effects =
-            Self { is_opaque: AMBIGUOUS_CHARSETS.contains(&charset) && !text.is_ascii(), ..Self::default() };
+        let mut effects = Self {
+            is_opaque: AMBIGUOUS_CHARSETS.contains(&charset) && !text.is_ascii(),
+            ..Self::default()
+        };
         let stripped = effects.strip(Lexer::with_mode(text, mode), charset);
         // `earlier` has the diagnostics that still describe an earlier command.
         let (mut earlier, mut changes_mode) = (DIAGNOSTICS, false);
@@ -194,7 +208,10 @@ impl Effects {
             name => (name, true),
         };
         let fits = name.len() <= MAX_NAME_BYTES && self.user_variables.len() <= MAX_NAMES;
-        match str::from_utf8(name).ok().filter(|name| name.is_ascii() || charset.starts_with("utf8")) {
+        match str::from_utf8(name)
+            .ok()
+            .filter(|name| name.is_ascii() || charset.starts_with("utf8"))
+        {
             Some(name) if is_plain && fits => drop(self.user_variables.insert(name.to_owned())),
             _ => self.is_opaque = true,
         }
@@ -202,10 +219,15 @@ impl Effects {
 }
 
 fn kill(statement: &str) -> Option<(bool, u32)> {
-    Some((statement.contains("query"), statement.split_whitespace().last()?.parse().ok()?))
+    Some((
+        statement.contains("query"),
+        statement.split_whitespace().last()?.parse().ok()?,
+    ))
 }
 
 fn assigned(statement: &[u8]) -> Vec<String> {
     let names = ASSIGNMENT.captures_iter(statement).take(MAX_NAMES + 1);
-    names.map(|found| String::from_utf8_lossy(&found[1]).to_ascii_lowercase()).collect()
+    names
+        .map(|found| String::from_utf8_lossy(&found[1]).to_ascii_lowercase())
+        .collect()
 }

@@ -46,7 +46,11 @@ impl SessionState {
     pub(super) fn new(reports: &Reports, user: &BTreeSet<String>, differences: &Rows) -> Result<Self, End> {
         let (mut state, mut system) = (Self::default(), reports.variables.clone());
         system.extend(
-            PARSING.into_iter().chain(ALWAYS.split(' ')).chain(TRACKING.map(|(name, _)| name)).map(str::to_owned),
+            PARSING
+                .into_iter()
+                .chain(ALWAYS.split(' '))
+                .chain(TRACKING.map(|(name, _)| name))
+                .map(str::to_owned),
         );
         for (name, has_default) in differences.texts(0).zip(differences.texts(1)) {
             match (system.contains(&name), has_default == "1") {
@@ -63,7 +67,10 @@ impl SessionState {
             return Err(Reason::UserVariables.because(why));
         }
         let user = user.iter().map(|name| format!("@`{}`", name.replace('`', "``")));
-        let size: String = user.clone().map(|name| format!(" + IFNULL(LENGTH({name}), 0)")).collect();
+        let size: String = user
+            .clone()
+            .map(|name| format!(" + IFNULL(LENGTH({name}), 0)"))
+            .collect();
         state.condition = format!("0{size} <= {MAX_USER_BYTES}");
         state.required.extend(FIXED.map(str::to_owned).into_iter().chain(user));
         // In this order `collation_connection` follows its character set, and `sql_big_selects` `max_join_size`.
@@ -81,14 +88,24 @@ impl SessionState {
             return Err(Reason::UserVariables.because("its user variables hold more than 1 MB"));
         }
         let count = self.required.len() + self.defaults.len();
-        self.values = literals(result).filter(|values| values.len() == count).ok_or(Reason::Failed)?;
+        self.values = literals(result)
+            .filter(|values| values.len() == count)
+            .ok_or(Reason::Failed)?;
         // The variable has a collation, which only a result's columns show.
-        let results = self.required.iter().zip(&mut self.values).find(|(name, _)| *name == "@@character_set_results");
+        let results = self
+            .required
+            .iter()
+            .zip(&mut self.values)
+            .find(|(name, _)| *name == "@@character_set_results");
         if let Some((_, results)) = results.filter(|(_, value)| value.bytes.is_some()) {
             results.steps = vec![result.columns[0].0.to_string()];
         }
         let is_on = |(name, value): &(&str, &str)| [*value, "1"].contains(&&*self.value(name));
-        if TRACKING.iter().all(is_on) { Ok(()) } else { Err(Reason::Unsupported.into()) }
+        if TRACKING.iter().all(is_on) {
+            Ok(())
+        } else {
+            Err(Reason::Unsupported.into())
+        }
     }
 
     fn value(&self, variable: &str) -> String {
@@ -108,11 +125,19 @@ impl SessionState {
         let [schema, roles, last_insert_id] = [0, 1, 2].map(|at| &self.values[at]);
         // Names are in UTF-8. Roles come first, because the other commands may need their privileges. Only a change
         // of `autocommit` updates its status flag.
-        let mut commands =
-            vec![query("SET NAMES utf8mb4, autocommit = 1"), query(&format!("SET ROLE {}", roles.text()))];
+        let mut commands = vec![
+            query("SET NAMES utf8mb4, autocommit = 1"),
+            query(&format!("SET ROLE {}", roles.text())),
+        ];
         commands.extend(schema.bytes.as_deref().map(use_schema));
         commands.push(query(&format!("DO LAST_INSERT_ID({})", last_insert_id.steps.concat())));
-        for (name, value) in self.required.iter().chain(&self.defaults).zip(&self.values).skip(FIXED.len()) {
+        for (name, value) in self
+            .required
+            .iter()
+            .chain(&self.defaults)
+            .zip(&self.values)
+            .skip(FIXED.len())
+        {
             // Without a scope, a transaction's characteristics would apply only to the next one.
             // A number takes the connection's collation. The system variables come later, and restore that.
             let user = format!("collation_connection = '{}', {name}", value.collation);

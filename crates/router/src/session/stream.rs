@@ -29,7 +29,12 @@ pub(super) struct Stream {
 
 impl Stream {
     pub(super) fn new(socket: Socket) -> Self {
-        Self { socket, tls: None, input: Vec::new(), sequence: 0 }
+        Self {
+            socket,
+            tls: None,
+            input: Vec::new(),
+            sequence: 0,
+        }
     }
 
     pub(super) fn is_encrypted(&self) -> bool {
@@ -52,7 +57,9 @@ impl Stream {
 
     /// Waits for bytes from the socket, which may add none to `input`. Fails at EOF. Can be cancelled.
     pub(super) async fn fill(&mut self) -> io::Result<()> {
-        let Some(tls) = &mut self.tls else { return self.socket.read_into(&mut self.input).await };
+        let Some(tls) = &mut self.tls else {
+            return self.socket.read_into(&mut self.input).await;
+        };
         self.socket.read_into(&mut tls.incoming).await?;
         tls.process(&mut self.input, &[])
     }
@@ -63,7 +70,9 @@ impl Stream {
     }
 
     pub(super) async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let Some(tls) = &mut self.tls else { return self.socket.write_all(bytes).await };
+        let Some(tls) = &mut self.tls else {
+            return self.socket.write_all(bytes).await;
+        };
         for chunk in bytes.chunks(CHUNK) {
             tls.process(&mut self.input, chunk)?;
             self.socket.write_all(&take(&mut tls.outgoing)).await?;

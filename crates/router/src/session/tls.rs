@@ -29,13 +29,23 @@ pub(super) struct Tls {
 
 impl Tls {
     pub(super) fn new(side: Side) -> Self {
-        Self { side, incoming: Vec::new(), outgoing: Vec::new(), is_established: false }
+        Self {
+            side,
+            incoming: Vec::new(),
+            outgoing: Vec::new(),
+            is_established: false,
+        }
     }
 
     /// Decrypts `incoming` into `received`, and encrypts `message` into `outgoing`. A message needs an established
     /// connection.
     pub(super) fn process(&mut self, received: &mut Vec<u8>, message: &[u8]) -> io::Result<()> {
-        let Self { side, incoming, outgoing, is_established } = self;
+        let Self {
+            side,
+            incoming,
+            outgoing,
+            is_established,
+        } = self;
         loop {
             let (discard, blocked) = match side {
                 Side::Client(side) => step(side.process_tls_records(incoming), received, message, outgoing),

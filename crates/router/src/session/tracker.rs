@@ -127,18 +127,33 @@ impl Tracker {
     /// Reads a command. A malformed one has no effects, and is left for the server to reject.
     pub(super) fn read(&self, payload: Vec<u8>, capabilities: Capabilities) -> Command {
         let lex = |text| Arc::new(Effects::of(text, &self.reports.context));
-        let id = payload.get(1..).and_then(<[u8]>::first_chunk).map(|id| u32::from_le_bytes(*id));
+        let id = payload
+            .get(1..)
+            .and_then(<[u8]>::first_chunk)
+            .map(|id| u32::from_le_bytes(*id));
         let (effects, statement) = match payload.first().copied() {
             Some(com::QUERY) => (wire::query_text(capabilities, &payload).map(lex), None),
             Some(com::PREPARE) => (Some(lex(&payload[1..])), None),
-            Some(com::EXECUTE) => (id.and_then(|id| self.statements.get(&id)).map(|it| Arc::clone(&it.effects)), id),
+            Some(com::EXECUTE) => (
+                id.and_then(|id| self.statements.get(&id))
+                    .map(|it| Arc::clone(&it.effects)),
+                id,
+            ),
             Some(com::SEND_LONG_DATA | com::CLOSE | com::RESET | com::FETCH) => (None, id),
-            Some(com::PROCESS_KILL) => {
-                (Some(Arc::new(Effects { kills: id.map(|id| (false, id)), ..Effects::default() })), None)
-            }
+            Some(com::PROCESS_KILL) => (
+                Some(Arc::new(Effects {
+                    kills: id.map(|id| (false, id)),
+                    ..Effects::default()
+                })),
+                None,
+            ),
             _ => (None, None),
         };
-        Command { effects: effects.unwrap_or_default(), statement, payload }
+        Command {
+            effects: effects.unwrap_or_default(),
+            statement,
+            payload,
+        }
     }
 
     /// Rewrites `command` for the current server, and returns the state machine for its response.
@@ -146,7 +161,10 @@ impl Tracker {
         if let Some(id) = command.statement {
             let statement = self.statements.get_mut(&id);
             // No statement has the id 0. The client's own id could name another statement on this server.
-            let server_id = statement.as_ref().and_then(|statement| statement.server_id).unwrap_or(0);
+            let server_id = statement
+                .as_ref()
+                .and_then(|statement| statement.server_id)
+                .unwrap_or(0);
             command.payload[1..5].copy_from_slice(&server_id.to_le_bytes());
             match (statement, command.kind()) {
                 (Some(statement), Some(com::EXECUTE)) => {
@@ -190,7 +208,11 @@ impl Tracker {
             }
             self.prepared_reads |= if effects.is_opaque { effects.reads } else { 0 };
             self.took_user_lock |= effects.takes_user_lock;
-            let has_selected = effects.kinds.iter().take(outcome.completed).any(|kind| *kind == Kind::Select);
+            let has_selected = effects
+                .kinds
+                .iter()
+                .take(outcome.completed)
+                .any(|kind| *kind == Kind::Select);
             self.lost &= if has_selected { 0 } else { FOUND_ROWS };
         }
         if self.reports.is_expected {
@@ -198,7 +220,9 @@ impl Tracker {
             self.reports.are_incomplete |=
                 effects.kinds != [Kind::Set] || effects.untracked.iter().any(|name| name == TRANSACTIONS);
             let room = (MAX_NAMES + 1).saturating_sub(self.reports.variables.len());
-            self.reports.variables.extend(effects.untracked.iter().filter(|_| succeeded).take(room).cloned());
+            self.reports
+                .variables
+                .extend(effects.untracked.iter().filter(|_| succeeded).take(room).cloned());
         }
         // A diagnostic statement keeps the warnings that it shows.
         let keeps_warnings = effects.reads & WARNINGS != 0 || !(command.runs() || kind == Some(com::PREPARE));
@@ -207,16 +231,41 @@ impl Tracker {
         match (kind, command.statement, outcome.prepared) {
             (Some(com::CLOSE), Some(id), _) => drop(self.statements.remove(&id)),
             (Some(com::RESET_CONNECTION), ..) if succeeded => {
-                let Reports { context, are_wanted, .. } = take(&mut self.reports);
-                let reports = Reports { context, are_wanted, ..Reports::default() };
-                *self = Self { reports, last_id: self.last_id, ..Self::default() };
+                let Reports {
+                    context, are_wanted, ..
+                } = take(&mut self.reports);
+                let reports = Reports {
+                    context,
+                    are_wanted,
+                    ..Reports::default()
+                };
+                *self = Self {
+                    reports,
+                    last_id: self.last_id,
+                    ..Self::default()
+                };
             }
             (.., Some((id, parameters))) => {
-                let kept: usize = self.statements.values().map(|it| size_of::<Statement>() + it.command.len()).sum();
+                let kept: usize = self
+                    .statements
+                    .values()
+                    .map(|it| size_of::<Statement>() + it.command.len())
+                    .sum();
                 self.reports.are_incomplete |= kept + command.payload.len() > MAX_STATEMENT_BYTES;
-                let command = if self.reports.are_incomplete { Vec::new() } else { take(&mut command.payload) };
+                let command = if self.reports.are_incomplete {
+                    Vec::new()
+                } else {
+                    take(&mut command.payload)
+                };
                 let (effects, context, server_id) = (Arc::clone(effects), Arc::clone(&self.reports.context), Some(id));
-                let statement = Statement { command, context, server_id, effects, parameters, ..Statement::default() };
+                let statement = Statement {
+                    command,
+                    context,
+                    server_id,
+                    effects,
+                    parameters,
+                    ..Statement::default()
+                };
                 self.last_id = self.last_id.wrapping_add(1);
                 self.statements.insert(self.last_id, statement);
             }
@@ -226,7 +275,8 @@ impl Tracker {
 
     pub(super) fn note_names(&mut self, effects: &Effects) {
         let is_full = self.user_variables.len() > MAX_NAMES;
-        self.user_variables.extend(effects.user_variables.iter().filter(|_| !is_full).cloned());
+        self.user_variables
+            .extend(effects.user_variables.iter().filter(|_| !is_full).cloned());
         self.has_unread_names |= effects.is_opaque;
     }
 
@@ -234,10 +284,19 @@ impl Tracker {
     pub(super) fn interrupt(&mut self, command: &Command, outcome: Outcome) {
         self.count(command, outcome);
         let keeps_found_rows = !command.runs() || command.effects.kinds == [Kind::Set];
-        self.lost |= if command.kind() == Some(com::PREPARE) { 0 } else { ROW_COUNT };
+        self.lost |= if command.kind() == Some(com::PREPARE) {
+            0
+        } else {
+            ROW_COUNT
+        };
         self.lost |= if keeps_found_rows { 0 } else { FOUND_ROWS };
         if command.kind() != Some(com::PING) {
-            self.lost = self.lost & !WARNINGS | if self.has_warnings || outcome.warnings > 0 { WARNINGS } else { 0 };
+            self.lost = self.lost & !WARNINGS
+                | if self.has_warnings || outcome.warnings > 0 {
+                    WARNINGS
+                } else {
+                    0
+                };
         }
     }
 
@@ -255,7 +314,10 @@ impl Tracker {
             _ => return,
         };
         self.seen.ran(kinds, outcome, command.kind() == Some(com::EXECUTE));
-        let last = kinds.iter().take(outcome.completed).rfind(|kind| matches!(kind, Kind::Savepoint | Kind::End));
+        let last = kinds
+            .iter()
+            .take(outcome.completed)
+            .rfind(|kind| matches!(kind, Kind::Savepoint | Kind::End));
         self.has_savepoint =
             !self.reports.is_autocommit && last.map_or(self.has_savepoint, |kind| *kind == Kind::Savepoint);
     }
@@ -263,7 +325,9 @@ impl Tracker {
     /// Forgets what belonged to the previous server connection.
     pub(super) fn moved(&mut self) {
         self.seen = Seen::default();
-        self.statements.values_mut().for_each(|statement| statement.server_id = None);
+        self.statements
+            .values_mut()
+            .for_each(|statement| statement.server_id = None);
     }
 }
 

@@ -35,14 +35,19 @@ impl Rows {
     /// Returns the text in the given column of each row, with NULL as the empty string.
     pub(super) fn texts(&self, column: usize) -> impl Iterator<Item = String> {
         let text = move |row: &Row| row.get(column).cloned().flatten().unwrap_or_default();
-        self.rows.iter().map(move |row| String::from_utf8_lossy(&text(row)).into_owned())
+        self.rows
+            .iter()
+            .map(move |row| String::from_utf8_lossy(&text(row)).into_owned())
     }
 }
 
 /// Builds a query whose result [`literals`] can read, whatever the session's settings.
 pub(super) fn select<'a>(expressions: impl IntoIterator<Item = &'a String>, condition: &str) -> String {
     let columns = |it| format!("{it} AS v, CAST({it} AS BINARY) AS b, CAST(COLLATION(CONCAT({it})) AS BINARY) AS c, ");
-    format!("SELECT {}0 FROM DUAL WHERE {condition} LIMIT 1", expressions.into_iter().map(columns).collect::<String>())
+    format!(
+        "SELECT {}0 FROM DUAL WHERE {condition} LIMIT 1",
+        expressions.into_iter().map(columns).collect::<String>()
+    )
 }
 
 /// A value as its bytes, and as SQL of the same type and collation.
@@ -65,7 +70,9 @@ pub(super) fn literals(result: &Rows) -> Option<Vec<Literal>> {
         let (&(id, kind, flags), bytes) = (&column[0], values[1].clone());
         let word = |value: &Value| {
             let bytes = value.as_deref().unwrap_or(b"NULL");
-            let is_plain = bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_.+-".contains(byte));
+            let is_plain = bytes
+                .iter()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"_.+-".contains(byte));
             is_plain.then(|| String::from_utf8_lossy(bytes).into_owned())
         };
         let (number, collation) = (word(&bytes), word(&values[2])?);
@@ -79,13 +86,28 @@ pub(super) fn literals(result: &Rows) -> Option<Vec<Literal>> {
             4 | 5 => Some(format!("CAST({} AS DOUBLE)", number?)),
             0 | 246 if number.as_ref()?.contains('.') => number,
             0 | 246 => Some(format!("CAST({} AS DECIMAL(65))", number?)),
-            253 if bytes.is_none() && id == 63 => return Some(Literal { bytes, collation, steps: Vec::new() }),
+            253 if bytes.is_none() && id == 63 => {
+                return Some(Literal {
+                    bytes,
+                    collation,
+                    steps: Vec::new(),
+                });
+            }
             _ => number.filter(|_| bytes.is_none()),
         };
         let first = Some(string).filter(|_| bytes.is_none() || typed.is_none());
-        Some(Literal { bytes, collation, steps: first.into_iter().chain(typed).collect() })
+        Some(Literal {
+            bytes,
+            collation,
+            steps: first.into_iter().chain(typed).collect(),
+        })
     };
-    result.columns.chunks_exact(3).zip(result.rows.first()?.chunks_exact(3)).map(literal).collect()
+    result
+        .columns
+        .chunks_exact(3)
+        .zip(result.rows.first()?.chunks_exact(3))
+        .map(literal)
+        .collect()
 }
 
 pub(super) fn use_schema(schema: &[u8]) -> Vec<u8> {

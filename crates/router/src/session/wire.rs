@@ -54,7 +54,10 @@ pub(super) fn encode_header(length: usize, sequence: u8) -> [u8; HEADER] {
 /// Returns `payload` as one or more packets, and the next sequence id. The last packet is never full.
 pub(crate) fn frame(mut sequence: u8, payload: &[u8]) -> (Vec<u8>, u8) {
     let mut packets = Vec::with_capacity(payload.len() + HEADER * (1 + payload.len() / MAX_PAYLOAD));
-    for part in payload.chunks(MAX_PAYLOAD).chain(payload.len().is_multiple_of(MAX_PAYLOAD).then_some(&[][..])) {
+    for part in payload
+        .chunks(MAX_PAYLOAD)
+        .chain(payload.len().is_multiple_of(MAX_PAYLOAD).then_some(&[][..]))
+    {
         packets.extend(encode_header(part.len(), sequence));
         packets.extend(part);
         sequence = sequence.wrapping_add(1);
@@ -70,7 +73,11 @@ pub(super) fn c_string<'a>(buf: &mut ParseBuf<'a>) -> Option<&'a [u8]> {
 
 /// Builds a `COM_QUERY` without attributes.
 pub(super) fn query(capabilities: Capabilities, sql: &str) -> Vec<u8> {
-    let no_attributes: &[u8] = if capabilities.contains(Capabilities::CLIENT_QUERY_ATTRIBUTES) { &[0, 1] } else { &[] };
+    let no_attributes: &[u8] = if capabilities.contains(Capabilities::CLIENT_QUERY_ATTRIBUTES) {
+        &[0, 1]
+    } else {
+        &[]
+    };
     [&[com::QUERY], no_attributes, sql.as_bytes()].concat()
 }
 
@@ -86,7 +93,11 @@ pub(super) fn query_text(capabilities: Capabilities, command: &[u8]) -> Option<&
         let nulls = buf.checked_eat(count.div_ceil(8))?;
         buf.checked_eat_u8()?;
         let types = parameter_types(&mut buf, count, true)?;
-        for (_, kind) in types.into_iter().enumerate().filter(|(i, _)| nulls[i / 8] & (1 << (i % 8)) == 0) {
+        for (_, kind) in types
+            .into_iter()
+            .enumerate()
+            .filter(|(i, _)| nulls[i / 8] & (1 << (i % 8)) == 0)
+        {
             // NULL, TINY, SHORT, LONG and FLOAT, DOUBLE and LONGLONG. All others begin with their length.
             match kind {
                 6 => buf.checked_eat(0),
@@ -131,11 +142,23 @@ pub(super) struct ErrorPacket(pub(super) Vec<u8>);
 
 impl ErrorPacket {
     pub(super) fn new(code: u16, state: &str, message: &str) -> Self {
-        Self([&[ERR][..], &code.to_le_bytes(), b"#", state.as_bytes(), message.as_bytes()].concat())
+        Self(
+            [
+                &[ERR][..],
+                &code.to_le_bytes(),
+                b"#",
+                state.as_bytes(),
+                message.as_bytes(),
+            ]
+            .concat(),
+        )
     }
 
     pub(super) fn code(&self) -> u16 {
-        self.0.get(1..).and_then(<[u8]>::first_chunk).map_or(0, |code| u16::from_le_bytes(*code))
+        self.0
+            .get(1..)
+            .and_then(<[u8]>::first_chunk)
+            .map_or(0, |code| u16::from_le_bytes(*code))
     }
 }
 

@@ -61,7 +61,10 @@ impl GtidSet {
             if !is_uuid(&uuid) || from == 0 || to < from || to == u64::MAX {
                 return None;
             }
-            let origin = Origin { uuid: uuid.to_ascii_lowercase(), tag: String::new() };
+            let origin = Origin {
+                uuid: uuid.to_ascii_lowercase(),
+                tag: String::new(),
+            };
             set.origins.entry(origin).or_default().push((from, to));
         }
         set.origins.values_mut().for_each(normalise);
@@ -78,15 +81,24 @@ impl GtidSet {
     /// Returns whether the set contains the untagged GTID `uuid:number`.
     #[must_use]
     pub fn includes(&self, uuid: &str, number: u64) -> bool {
-        let origin = Origin { uuid: uuid.to_ascii_lowercase(), tag: String::new() };
+        let origin = Origin {
+            uuid: uuid.to_ascii_lowercase(),
+            tag: String::new(),
+        };
         let intervals = self.origins.get(&origin).map_or(&[][..], Vec::as_slice);
-        intervals.get(intervals.partition_point(|(_, to)| *to < number)).is_some_and(|(from, _)| *from <= number)
+        intervals
+            .get(intervals.partition_point(|(_, to)| *to < number))
+            .is_some_and(|(from, _)| *from <= number)
     }
 
     /// Returns the number of transactions, at most `u64::MAX`.
     #[must_use]
     pub fn count(&self) -> u64 {
-        self.origins.values().flatten().map(|(from, to)| to - from + 1).fold(0, u64::saturating_add)
+        self.origins
+            .values()
+            .flatten()
+            .map(|(from, to)| to - from + 1)
+            .fold(0, u64::saturating_add)
     }
 
     /// Iterates over the individual GTIDs, formatted for `gtid_next`.
@@ -97,7 +109,10 @@ impl GtidSet {
         };
         self.origins.iter().flat_map(move |(origin, intervals)| {
             let of = of(origin);
-            intervals.iter().flat_map(|(from, to)| *from..=*to).map(move |number| format!("{of}:{number}"))
+            intervals
+                .iter()
+                .flat_map(|(from, to)| *from..=*to)
+                .map(move |number| format!("{of}:{number}"))
         })
     }
 
@@ -148,15 +163,29 @@ impl GtidSet {
     /// Returns the set without this UUID's GTIDs, tagged or not.
     #[must_use]
     pub fn of_others(&self, uuid: &str) -> Self {
-        let others = self.origins.iter().filter(|(origin, _)| !origin.uuid.eq_ignore_ascii_case(uuid));
-        Self { origins: others.map(|(origin, intervals)| (origin.clone(), intervals.clone())).collect() }
+        let others = self
+            .origins
+            .iter()
+            .filter(|(origin, _)| !origin.uuid.eq_ignore_ascii_case(uuid));
+        Self {
+            origins: others
+                .map(|(origin, intervals)| (origin.clone(), intervals.clone()))
+                .collect(),
+        }
     }
 
     /// Returns this UUID's GTIDs, tagged or not.
     #[must_use]
     pub fn of_server(&self, uuid: &str) -> Self {
-        let own = self.origins.iter().filter(|(origin, _)| origin.uuid.eq_ignore_ascii_case(uuid));
-        Self { origins: own.map(|(origin, intervals)| (origin.clone(), intervals.clone())).collect() }
+        let own = self
+            .origins
+            .iter()
+            .filter(|(origin, _)| origin.uuid.eq_ignore_ascii_case(uuid));
+        Self {
+            origins: own
+                .map(|(origin, intervals)| (origin.clone(), intervals.clone()))
+                .collect(),
+        }
     }
 
     /// Returns every GTID up to the last one of each origin.
@@ -164,7 +193,9 @@ impl GtidSet {
     pub fn without_gaps(&self) -> Self {
         let whole =
             |(origin, intervals): (&Origin, &Vec<Interval>)| Some((origin.clone(), vec![(1, intervals.last()?.1)]));
-        Self { origins: self.origins.iter().filter_map(whole).collect() }
+        Self {
+            origins: self.origins.iter().filter_map(whole).collect(),
+        }
     }
 
     /// Returns the subset that consists of the first `limit` intervals.
@@ -175,7 +206,9 @@ impl GtidSet {
             limit -= taken;
             (taken > 0).then(|| (origin.clone(), intervals[..taken].to_vec()))
         });
-        Self { origins: origins.collect() }
+        Self {
+            origins: origins.collect(),
+        }
     }
 }
 
@@ -222,7 +255,10 @@ impl FromStr for GtidSet {
     type Err = GtidParseError;
 
     fn from_str(text: &str) -> Result<Self, GtidParseError> {
-        let fail = |why| GtidParseError { text: text.chars().take(200).collect(), why };
+        let fail = |why| GtidParseError {
+            text: text.chars().take(200).collect(),
+            why,
+        };
         let mut set = Self::new();
         for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             let mut tokens = part.split(':').map(str::trim);
@@ -230,7 +266,13 @@ impl FromStr for GtidSet {
             if !is_uuid(&uuid) {
                 return Err(fail("each entry must start with a UUID"));
             }
-            let mut current = set.origins.entry(Origin { uuid: uuid.clone(), tag: String::new() }).or_default();
+            let mut current = set
+                .origins
+                .entry(Origin {
+                    uuid: uuid.clone(),
+                    tag: String::new(),
+                })
+                .or_default();
             let mut intervals = 0;
             for token in tokens {
                 if token.starts_with(|c: char| c.is_ascii_digit()) {
@@ -238,7 +280,10 @@ impl FromStr for GtidSet {
                     current.push(interval);
                     intervals += 1;
                 } else if is_tag(token) {
-                    let origin = Origin { uuid: uuid.clone(), tag: token.to_ascii_lowercase() };
+                    let origin = Origin {
+                        uuid: uuid.clone(),
+                        tag: token.to_ascii_lowercase(),
+                    };
                     current = set.origins.entry(origin).or_default();
                 } else {
                     return Err(fail("expected an interval or a tag"));
@@ -346,12 +391,19 @@ fn parse_packed(entries: &str) -> Option<GtidSet> {
         if !is_uuid(uuid) || !valid_tag || numbers.is_empty() {
             return None;
         }
-        let origin = Origin { uuid: uuid.to_ascii_lowercase(), tag: tag.to_ascii_lowercase() };
+        let origin = Origin {
+            uuid: uuid.to_ascii_lowercase(),
+            tag: tag.to_ascii_lowercase(),
+        };
         let intervals = set.origins.entry(origin).or_default();
         let (mut numbers, mut previous) = (numbers.as_bytes(), 0);
         while !numbers.is_empty() {
-            let from = read_number(&mut numbers)?.checked_add(previous).filter(|from| *from > 0)?;
-            let to = read_number(&mut numbers)?.checked_add(from).filter(|to| *to < u64::MAX)?;
+            let from = read_number(&mut numbers)?
+                .checked_add(previous)
+                .filter(|from| *from > 0)?;
+            let to = read_number(&mut numbers)?
+                .checked_add(from)
+                .filter(|to| *to < u64::MAX)?;
             intervals.push((from, to));
             previous = to;
         }
@@ -405,12 +457,23 @@ mod tests {
         assert_eq!(set("A:1-3:4-5:5-9"), set("A:1-9"));
         assert_eq!(set("A:1-3:tag:1-5:7"), set("A:1-3").union(&set("A:tag:1-5:7")));
         assert!(set("").is_empty());
-        assert_eq!(format!("{}:1", A.to_ascii_uppercase()).parse::<GtidSet>().unwrap(), set("A:1"));
+        assert_eq!(
+            format!("{}:1", A.to_ascii_uppercase()).parse::<GtidSet>().unwrap(),
+            set("A:1")
+        );
     }
 
     #[test]
     fn rejects_invalid_sets() {
-        for text in ["A", "A:", "A:0", "A:5-1", "A:x y", "nonsense:1", "A:1-18446744073709551615"] {
+        for text in [
+            "A",
+            "A:",
+            "A:0",
+            "A:5-1",
+            "A:x y",
+            "nonsense:1",
+            "A:1-18446744073709551615",
+        ] {
             assert!(text.replace('A', A).parse::<GtidSet>().is_err(), "{text}");
         }
     }
@@ -420,7 +483,11 @@ mod tests {
         let intervals = [(7, 9), (1, 5), (5, 6)].map(|(from, to)| (A.to_ascii_uppercase(), from, to));
         assert_eq!(GtidSet::of_intervals(intervals), Some(set("A:1-9")));
         for (uuid, from, to) in [("x", 1, 1), (A, 0, 1), (A, 2, 1), (A, 1, u64::MAX)] {
-            assert_eq!(GtidSet::of_intervals([(uuid.to_owned(), from, to)]), None, "{uuid}:{from}-{to}");
+            assert_eq!(
+                GtidSet::of_intervals([(uuid.to_owned(), from, to)]),
+                None,
+                "{uuid}:{from}-{to}"
+            );
         }
     }
 
@@ -434,7 +501,12 @@ mod tests {
         proptest::collection::vec((0..2usize, 0..2usize, 1..40u64, 0..6u64), 0..8).prop_map(|parts| {
             let mut all = GtidSet::new();
             for (uuid, tag, from, length) in parts {
-                all = all.union(&set(&format!("{}{}:{from}-{}", ["A", "B"][uuid], ["", ":t"][tag], from + length)));
+                all = all.union(&set(&format!(
+                    "{}{}:{from}-{}",
+                    ["A", "B"][uuid],
+                    ["", ":t"][tag],
+                    from + length
+                )));
             }
             all
         })

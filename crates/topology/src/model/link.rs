@@ -112,7 +112,15 @@ impl Link {
     /// Returns a side that has nothing in progress.
     #[must_use]
     pub fn new(id: String, remote: Remote, generation: u32, standby: bool) -> Self {
-        Self { id, remote, generation, standby, local: Some(GtidSet::new()), grace_ms: grace_ms(), ..Self::default() }
+        Self {
+            id,
+            remote,
+            generation,
+            standby,
+            local: Some(GtidSet::new()),
+            grace_ms: grace_ms(),
+            ..Self::default()
+        }
     }
 
     /// Returns how long after its last write the active side may enable writes without asking the standby.
@@ -126,7 +134,12 @@ impl Link {
     pub fn with_role(&self, generation: u32, standby: bool) -> Self {
         let unverified = self.unverified.clone().filter(|_| self.standby && standby);
         let fresh = Self::new(self.id.clone(), self.remote.clone(), generation, standby);
-        Self { servers: self.servers.clone(), grace_ms: self.grace_ms, unverified, ..fresh }
+        Self {
+            servers: self.servers.clone(),
+            grace_ms: self.grace_ms,
+            unverified,
+            ..fresh
+        }
     }
 
     /// Returns whether this side is active, and must give way to the `other`.
@@ -138,7 +151,10 @@ impl Link {
     /// Returns the final set with which the `other` side offers the writes to this standby.
     #[must_use]
     pub fn offer<'a>(&self, other: &'a Self) -> Option<&'a GtidSet> {
-        other.final_set.as_ref().filter(|_| self.standby && other.generation > self.generation)
+        other
+            .final_set
+            .as_ref()
+            .filter(|_| self.standby && other.generation > self.generation)
     }
 
     /// Orders the two sides for clients. The higher one is active, or was the last to be.
@@ -164,7 +180,11 @@ impl LinkReport {
     /// Returns the report of a link that does not work.
     #[must_use]
     pub fn broken(problem: String) -> Self {
-        Self { lag_ms: None, obstacle: Some(problem.clone()), problem: Some(problem) }
+        Self {
+            lag_ms: None,
+            obstacle: Some(problem.clone()),
+            problem: Some(problem),
+        }
     }
 }
 
@@ -184,9 +204,15 @@ mod tests {
         });
         let topology: Topology = from_value(old).unwrap();
         let new = to_value(&topology).unwrap();
-        assert_eq!([&new["durability"]["mode"], &new["durability"]["degraded"]], [&json!("standby"), &json!(false)]);
+        assert_eq!(
+            [&new["durability"]["mode"], &new["durability"]["degraded"]],
+            [&json!("standby"), &json!(false)]
+        );
         assert_eq!(from_value::<Topology>(new).unwrap(), topology);
-        assert!(from_value::<DurabilityMode>(json!("standby")).is_err(), "it cannot be configured");
+        assert!(
+            from_value::<DurabilityMode>(json!("standby")).is_err(),
+            "it cannot be configured"
+        );
     }
 
     #[test]

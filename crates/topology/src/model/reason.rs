@@ -236,7 +236,10 @@ mod tests {
     #[test]
     fn a_retired_code_parses_as_an_unknown_failover() {
         let code = "zookeeper_lost";
-        assert_eq!(Reason::deserialize(StrDeserializer::<Error>::new(code)), Ok(Reason::Unknown));
+        assert_eq!(
+            Reason::deserialize(StrDeserializer::<Error>::new(code)),
+            Ok(Reason::Unknown)
+        );
         assert_eq!(Reason::from_code(code), Reason::Unknown);
         assert!(Reason::Unknown.is_failover());
     }

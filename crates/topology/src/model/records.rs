@@ -171,7 +171,10 @@ impl Intervals {
 impl Default for Intervals {
     /// The defaults of 0.2.0, which does not publish them.
     fn default() -> Self {
-        Self { renew_ms: 1000, heartbeat_ms: 1000 }
+        Self {
+            renew_ms: 1000,
+            heartbeat_ms: 1000,
+        }
     }
 }
 
@@ -430,7 +433,11 @@ impl Serialize for Topology {
 impl<'de> Deserialize<'de> for Topology {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut topology = Topology::deserialize(deserializer)?;
-        topology.primary = topology.link.as_mut().and_then(|link| link.leader.take()).or(topology.primary);
+        topology.primary = topology
+            .link
+            .as_mut()
+            .and_then(|link| link.leader.take())
+            .or(topology.primary);
         // 0.3.0 recorded a standby as `lossless` and `degraded`.
         if topology.standby().is_some() {
             topology.durability.stand_by();
@@ -505,15 +512,19 @@ impl Topology {
     /// Returns true if this member's server is in [`Self::detached`].
     #[must_use]
     pub fn is_detached(&self, name: &str) -> bool {
-        self.members.get(name).is_some_and(|member| self.detached.contains(&member.server_uuid))
+        self.members
+            .get(name)
+            .is_some_and(|member| self.detached.contains(&member.server_uuid))
     }
 
     /// Makes this member's history the cluster's.
     pub fn detach_all_but(&mut self, name: &str) {
         // Their data was given up in favour of another history.
         self.discarded.clear();
-        self.detached.extend(self.members.values().map(|member| member.server_uuid.clone()));
-        self.detached.retain(|uuid| self.members.get(name).is_none_or(|member| member.server_uuid != *uuid));
+        self.detached
+            .extend(self.members.values().map(|member| member.server_uuid.clone()));
+        self.detached
+            .retain(|uuid| self.members.get(name).is_none_or(|member| member.server_uuid != *uuid));
     }
 
     /// Returns true if every epoch after `epoch` provably began with all acknowledged writes, and none was forced.
@@ -600,7 +611,10 @@ impl Sent {
     /// Creates a timestamp for the process `instance`.
     #[must_use]
     pub fn new(instance: &str, at: Moment) -> Self {
-        Sent { instance: instance.to_owned(), at_us: at.0 / 1000 }
+        Sent {
+            instance: instance.to_owned(),
+            at_us: at.0 / 1000,
+        }
     }
 }
 
@@ -1430,8 +1444,19 @@ impl Report {
     /// One line for the operator.
     #[must_use]
     pub fn describe(&self) -> String {
-        let replicas: Vec<String> = self.replicas.iter().map(|(id, client)| format!("{id} ({client})")).collect();
-        let effect = if self.protected { "; commits wait for one extra acknowledgement each" } else { "" };
-        format!("unmanaged semi-sync replica outside the sync set: {}{effect}", replicas.join(", "))
+        let replicas: Vec<String> = self
+            .replicas
+            .iter()
+            .map(|(id, client)| format!("{id} ({client})"))
+            .collect();
+        let effect = if self.protected {
+            "; commits wait for one extra acknowledgement each"
+        } else {
+            ""
+        };
+        format!(
+            "unmanaged semi-sync replica outside the sync set: {}{effect}",
+            replicas.join(", ")
+        )
     }
 }

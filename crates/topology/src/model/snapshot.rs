@@ -70,7 +70,9 @@ impl ClusterSnapshot {
         let topology = &self.topology.present()?.record;
         let lease = self.lease.present().map(|lease| &lease.record);
         let writer = lease.filter(|lease| lease.writes_enabled && lease.epoch == topology.epoch);
-        writer.map(|lease| lease.name.as_str()).or(topology.last_writer.as_deref())
+        writer
+            .map(|lease| lease.name.as_str())
+            .or(topology.last_writer.as_deref())
     }
 
     /// Returns a member's maintenance, which may be an orderly shutdown.

@@ -38,14 +38,20 @@ impl Moment {
 impl Add<Duration> for Moment {
     type Output = Moment;
     fn add(self, length: Duration) -> Moment {
-        Moment(self.0.saturating_add(u64::try_from(length.as_nanos()).unwrap_or(u64::MAX)))
+        Moment(
+            self.0
+                .saturating_add(u64::try_from(length.as_nanos()).unwrap_or(u64::MAX)),
+        )
     }
 }
 
 impl Sub<Duration> for Moment {
     type Output = Moment;
     fn sub(self, length: Duration) -> Moment {
-        Moment(self.0.saturating_sub(u64::try_from(length.as_nanos()).unwrap_or(u64::MAX)))
+        Moment(
+            self.0
+                .saturating_sub(u64::try_from(length.as_nanos()).unwrap_or(u64::MAX)),
+        )
     }
 }
 
@@ -66,7 +72,12 @@ mod tests {
 
     #[test]
     fn durations_are_rounded_for_the_log() {
-        for (nanoseconds, text) in [(15_591_527, "15.59"), (238_126, "0.24"), (1_006_630_936, "1006.63"), (0, "0")] {
+        for (nanoseconds, text) in [
+            (15_591_527, "15.59"),
+            (238_126, "0.24"),
+            (1_006_630_936, "1006.63"),
+            (0, "0"),
+        ] {
             assert_eq!(in_ms(Duration::from_nanos(nanoseconds)).to_string(), text);
         }
     }

@@ -30,7 +30,12 @@ pub struct Material {
 
 impl fmt::Debug for Material {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Material({} bytes of ca, own certificate: {})", self.ca.len(), self.identity.is_some())
+        write!(
+            f,
+            "Material({} bytes of ca, own certificate: {})",
+            self.ca.len(),
+            self.identity.is_some()
+        )
     }
 }
 
@@ -42,10 +47,14 @@ impl Material {
     pub fn client(&self) -> Result<ClientConfig, Unusable> {
         let mut roots = RootCertStore::empty();
         for certificate in certificates(&self.ca).map_err(Unusable::Ca)? {
-            roots.add(certificate).map_err(|error| Unusable::Ca(error.to_string()))?;
+            roots
+                .add(certificate)
+                .map_err(|error| Unusable::Ca(error.to_string()))?;
         }
         let builder = trusting(roots);
-        let Some((chain, key)) = &self.identity else { return Ok(builder.with_no_client_auth()) };
+        let Some((chain, key)) = &self.identity else {
+            return Ok(builder.with_no_client_auth());
+        };
         let chain = certificates(chain).map_err(Unusable::Certificate)?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
             .map_err(|error| Unusable::Key(format!("contains no PEM private key ({error})")))?;
@@ -60,7 +69,9 @@ pub(super) fn trusting(roots: RootCertStore) -> ConfigBuilder<ClientConfig, Want
     let default = CryptoProvider::get_default().cloned();
     let provider = default.unwrap_or_else(|| Arc::new(aws_lc_rs::default_provider()));
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    builder.expect("the crypto provider supports TLS 1.2 or 1.3").with_root_certificates(roots)
+    builder
+        .expect("the crypto provider supports TLS 1.2 or 1.3")
+        .with_root_certificates(roots)
 }
 
 /// Which file cannot be used, and why.
@@ -128,7 +139,10 @@ impl Files {
     /// Takes the `ca_file`, `cert_file` and `key_file` of the configuration's `section`. Does not open them.
     #[must_use]
     pub fn new(section: &'static str, ca: PathBuf, identity: Option<(PathBuf, PathBuf)>) -> Self {
-        Self { paths: Arc::new(Paths { section, ca, identity }), last: Arc::default() }
+        Self {
+            paths: Arc::new(Paths { section, ca, identity }),
+            last: Arc::default(),
+        }
     }
 
     /// Returns the name of the configuration section.
@@ -151,8 +165,11 @@ impl Files {
 
     /// Returns each path with its MySQL client option name.
     pub fn named(&self) -> impl Iterator<Item = (&'static str, &Path)> {
-        let identity =
-            self.paths.identity.iter().flat_map(|(chain, key)| [("ssl-cert", &**chain), ("ssl-key", &**key)]);
+        let identity = self
+            .paths
+            .identity
+            .iter()
+            .flat_map(|(chain, key)| [("ssl-cert", &**chain), ("ssl-key", &**key)]);
         std::iter::once(("ssl-ca", &*self.paths.ca)).chain(identity)
     }
 
@@ -170,7 +187,10 @@ impl Files {
             Some((chain, key)) => Some((text("cert_file", chain)?, text("key_file", key)?)),
             None => None,
         };
-        let material = Material { ca: text("ca_file", &paths.ca)?, identity };
+        let material = Material {
+            ca: text("ca_file", &paths.ca)?,
+            identity,
+        };
         match (material.client(), &paths.identity) {
             (Ok(_), _) => Ok(material),
             (Err(Unusable::Certificate(what)), Some((chain, _))) => Err(paths.bad("cert_file", chain, what, PEM)),
@@ -193,7 +213,10 @@ impl Files {
         let read = match timeout(READ_TIMEOUT, task).await {
             Ok(Ok(read)) => read,
             Ok(Err(error)) => Err(unreadable(format!("cannot be read: {error}"))),
-            Err(_) => Err(unreadable(format!("cannot be read within {} ms", READ_TIMEOUT.as_millis()))),
+            Err(_) => Err(unreadable(format!(
+                "cannot be read within {} ms",
+                READ_TIMEOUT.as_millis()
+            ))),
         };
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         match (read, &*last) {
@@ -214,7 +237,12 @@ const KEY: &str = "use the certificate's private key, in PEM format and without 
 
 impl Paths {
     fn bad(&self, key: &str, file: &Path, what: String, hint: &'static str) -> BadFile {
-        BadFile { key: format!("{}.{key}", self.section), file: file.to_owned(), what, hint }
+        BadFile {
+            key: format!("{}.{key}", self.section),
+            file: file.to_owned(),
+            what,
+            hint,
+        }
     }
 }
 
@@ -238,7 +266,11 @@ mod tests {
         let put = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
         let message = || files(dir.path()).read().unwrap_err().to_string();
         let ((cert, key), (ca, other)) = (certificate(), certificate());
-        assert!(message().contains("mysql.tls.cert_file") && message().contains("cannot be read"), "{}", message());
+        assert!(
+            message().contains("mysql.tls.cert_file") && message().contains("cannot be read"),
+            "{}",
+            message()
+        );
         put("cert", &cert);
         assert!(message().contains("mysql.tls.key_file"), "{}", message());
         put("key", &other);
@@ -246,7 +278,11 @@ mod tests {
         put("ca", "no PEM");
         assert!(message().contains("no PEM certificate"), "{}", message());
         put("ca", &ca);
-        assert!(message().contains("key_file") && message().contains("does not match"), "{}", message());
+        assert!(
+            message().contains("key_file") && message().contains("does not match"),
+            "{}",
+            message()
+        );
         put("key", &cert);
         assert!(message().contains("no PEM private key"), "{}", message());
         put("key", &key);

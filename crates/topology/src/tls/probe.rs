@@ -33,23 +33,30 @@ pub async fn find_error(address: &str, files: &Files, limit: Duration) -> Option
     match diagnosis::of_io(&error, name, files) {
         Some(message) => Some(message),
         // A plaintext ZooKeeper port reads the first TLS bytes as a message length and disconnects.
-        None if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => {
-            Some(format!("{address} closed the connection during the TLS handshake; hint: {PLAIN_PORT}"))
-        }
+        None if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => Some(format!(
+            "{address} closed the connection during the TLS handshake; hint: {PLAIN_PORT}"
+        )),
         None => None,
     }
 }
 
 /// Returns whether `address` uses TLS. This can explain why it closed a plaintext connection.
 pub async fn speaks_tls(address: &str, limit: Duration) -> bool {
-    let Ok(server) = ServerName::try_from(host(address).to_owned()) else { return false };
+    let Ok(server) = ServerName::try_from(host(address).to_owned()) else {
+        return false;
+    };
     // With no trusted CA the handshake always fails, but a certificate or an alert proves TLS.
     let client = trusting(RootCertStore::empty()).with_no_client_auth();
     let handshake = async {
         let stream = TcpStream::connect(address).await?;
-        TlsConnector::from(Arc::new(client)).connect(server, stream).await.map(drop)
+        TlsConnector::from(Arc::new(client))
+            .connect(server, stream)
+            .await
+            .map(drop)
     };
-    let Ok(Err(error)) = timeout(limit, handshake).await else { return false };
+    let Ok(Err(error)) = timeout(limit, handshake).await else {
+        return false;
+    };
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     matches!(inner, Some(Error::InvalidCertificate(_) | Error::AlertReceived(_)))
 }
@@ -57,7 +64,9 @@ pub async fn speaks_tls(address: &str, limit: Duration) -> bool {
 /// The host of `host:port`, without brackets.
 fn host(address: &str) -> &str {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host)
+    host.strip_prefix('[')
+        .and_then(|host| host.strip_suffix(']'))
+        .unwrap_or(host)
 }
 
 #[cfg(test)]

@@ -66,14 +66,23 @@ impl Engine {
         let mut builder = Builder::new_multi_thread();
         let runtime = builder.worker_threads(1).thread_name("zookeeper").enable_all().build();
         let mut guard = RuntimeGuard(Some(runtime.map_err(ConnectError::System)?));
-        let Some(runtime) = &guard.0 else { unreachable!("the runtime was just created") };
+        let Some(runtime) = &guard.0 else {
+            unreachable!("the runtime was just created")
+        };
         let server = server.to_owned();
         let connecting = runtime.spawn(async move {
             let connector = connector.with_fail_eagerly();
-            if secure { connector.secure_connect(&server).await } else { connector.connect(&server).await }
+            if secure {
+                connector.secure_connect(&server).await
+            } else {
+                connector.connect(&server).await
+            }
         });
         match timeout(limit, connecting).await {
-            Ok(Ok(Ok(client))) => Ok(Self { runtime: guard.0.take(), client }),
+            Ok(Ok(Ok(client))) => Ok(Self {
+                runtime: guard.0.take(),
+                client,
+            }),
             Ok(Ok(Err(error))) => Err(ConnectError::Client(error)),
             Ok(Err(error)) => Err(ConnectError::System(std::io::Error::other(error))),
             Err(_) => Err(ConnectError::Unresponsive),
@@ -134,7 +143,9 @@ pub(super) async fn accepting(servers: &[String], avoided: &Avoided, limit: Dura
     let mut probes = JoinSet::new();
     for server in servers {
         probes.spawn(async move {
-            let accepted = timeout(limit, TcpStream::connect(server.as_str())).await.is_ok_and(|it| it.is_ok());
+            let accepted = timeout(limit, TcpStream::connect(server.as_str()))
+                .await
+                .is_ok_and(|it| it.is_ok());
             accepted.then_some(server)
         });
     }
@@ -152,7 +163,11 @@ async fn collect_fastest(mut probes: JoinSet<Option<String>>, avoided: &Avoided,
             accepted.push(server);
             // Every majority contains a quorum member, so there is no need to wait for a dead host.
             let enough = accepted.len() * 2 > total || accepted.iter().any(|server| !avoided.contains(server));
-            wait = if enough { GRACE_PERIOD } else { limit / AVOIDED_WAIT_DIVISOR };
+            wait = if enough {
+                GRACE_PERIOD
+            } else {
+                limit / AVOIDED_WAIT_DIVISOR
+            };
         }
     }
     accepted.sort_by_key(|server| avoided.contains(server));
@@ -168,19 +183,29 @@ mod tests {
         let listen = async || tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (one, other, gone) = (listen().await, listen().await, listen().await);
         let name = |it: &tokio::net::TcpListener| it.local_addr().unwrap().to_string();
-        let servers = [name(&gone), name(&one), name(&other), "no.such.name.invalid:2181".to_owned()];
+        let servers = [
+            name(&gone),
+            name(&one),
+            name(&other),
+            "no.such.name.invalid:2181".to_owned(),
+        ];
         drop(gone);
         let mut avoided = Avoided::default();
-        for (penalized, mark) in
-            [(&one, Avoided::mark_unresponsive as fn(&mut Avoided, &str)), (&other, Avoided::mark_inconsistent)]
-        {
+        for (penalized, mark) in [
+            (&one, Avoided::mark_unresponsive as fn(&mut Avoided, &str)),
+            (&other, Avoided::mark_inconsistent),
+        ] {
             avoided = Avoided::default();
             mark(&mut avoided, &name(penalized));
             let found = accepting(&servers, &avoided, Duration::from_secs(5)).await;
             assert_eq!(found.last(), Some(&name(penalized)), "{found:?}");
             assert_eq!(found.len(), 2);
         }
-        assert!(accepting(&servers[..1], &avoided, Duration::from_secs(5)).await.is_empty());
+        assert!(
+            accepting(&servers[..1], &avoided, Duration::from_secs(5))
+                .await
+                .is_empty()
+        );
     }
 
     #[tokio::test]
@@ -196,6 +221,9 @@ mod tests {
             tokio::time::sleep(GRACE_PERIOD * 10).await;
             Some("far".to_owned())
         });
-        assert_eq!(collect_fastest(probes, &avoided, Duration::from_secs(600)).await, ["far", "near"]);
+        assert_eq!(
+            collect_fastest(probes, &avoided, Duration::from_secs(600)).await,
+            ["far", "near"]
+        );
     }
 }

@@ -22,7 +22,10 @@ pub enum Answer {
 pub fn apply_published(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, answer: &Answer, now: Moment) {
     match path {
         Path::Topology => {
-            snapshot.lost_topology = snapshot.last_topology().filter(|_| matches!(answer, Answer::Absent)).cloned();
+            snapshot.lost_topology = snapshot
+                .last_topology()
+                .filter(|_| matches!(answer, Answer::Absent))
+                .cloned();
             update_node(&mut snapshot.topology, answer, now, |bytes| tree.topology(bytes));
         }
         Path::Agent(name) => {
@@ -59,7 +62,10 @@ pub fn update_node<T>(
                 };
                 Node::Present(versioned(previous, record, stat, now))
             }
-            Err(why) => Node::Unreadable { why, version: stat.version },
+            Err(why) => Node::Unreadable {
+                why,
+                version: stat.version,
+            },
         },
     };
 }
@@ -88,5 +94,11 @@ fn versioned<T>(previous: Option<Versioned<T>>, record: T, stat: &Stat, now: Mom
     let first_seen = previous
         .filter(|previous| (previous.created, previous.version) == (stat.czxid, stat.version))
         .map_or(now, |previous| previous.first_seen);
-    Versioned { record, version: stat.version, owner: stat.ephemeral_owner, created: stat.czxid, first_seen }
+    Versioned {
+        record,
+        version: stat.version,
+        owner: stat.ephemeral_owner,
+        created: stat.czxid,
+        first_seen,
+    }
 }

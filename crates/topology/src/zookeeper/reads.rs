@@ -47,11 +47,19 @@ const ROLES: [Path; 4] = [Path::Topology, Path::Master, Path::Lease, Path::Switc
 
 impl<'a> Reads<'a> {
     pub(super) fn new(client: &'a Client, tree: &'a Tree, limit: Duration) -> Self {
-        Reads { client, tree, limit, queue: VecDeque::new() }
+        Reads {
+            client,
+            tree,
+            limit,
+            queue: VecDeque::new(),
+        }
     }
 
     fn enqueue(&mut self, answer: impl Future<Output = Result<Answered, Error>> + Send + 'a) {
-        self.queue.push_back(Pending { answer: Box::pin(answer), deadline: Instant::now() + self.limit });
+        self.queue.push_back(Pending {
+            answer: Box::pin(answer),
+            deadline: Instant::now() + self.limit,
+        });
     }
 
     /// Reads one node, or all [`ROLES`] if it is one of them. The crate sends the request before it is awaited.
@@ -65,7 +73,9 @@ impl<'a> Reads<'a> {
 
     fn roles(&mut self) {
         let mut reader = self.client.new_multi_reader();
-        let added = ROLES.iter().try_for_each(|path| reader.add_get_data(&self.tree.node(path)));
+        let added = ROLES
+            .iter()
+            .try_for_each(|path| reader.add_get_data(&self.tree.node(path)));
         let request = reader.commit();
         self.enqueue(async move {
             added?;
@@ -152,10 +162,15 @@ impl<'a> Reads<'a> {
 
     /// Returns the next response. Waits forever if the queue is empty. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<Answered, String> {
-        let Some(front) = self.queue.front_mut() else { return pending().await };
+        let Some(front) = self.queue.front_mut() else {
+            return pending().await;
+        };
         let answered = match timeout_at(front.deadline, &mut front.answer).await {
             Ok(answered) => answered.map_err(|error| error.to_string()),
-            Err(_) => Err(format!("no response within {} ms (zookeeper.op_timeout)", self.limit.as_millis())),
+            Err(_) => Err(format!(
+                "no response within {} ms (zookeeper.op_timeout)",
+                self.limit.as_millis()
+            )),
         };
         self.queue.pop_front();
         answered

@@ -75,7 +75,10 @@ impl Auth {
 
 impl fmt::Debug for Auth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Auth").field("user", &self.user).field("readers", &self.readers).finish_non_exhaustive()
+        f.debug_struct("Auth")
+            .field("user", &self.user)
+            .field("readers", &self.readers)
+            .finish_non_exhaustive()
     }
 }
 
@@ -133,7 +136,10 @@ impl SessionHandle {
     /// Starts connecting in the background on the current tokio runtime.
     pub fn open(options: Options, clock: Clock) -> SessionHandle {
         let logins = Arc::new(watch::Sender::new(options.logins.clone()));
-        let (sender, state) = watch::channel(State::Down { since: clock(), why: "not connected yet".to_owned() });
+        let (sender, state) = watch::channel(State::Down {
+            since: clock(),
+            why: "not connected yet".to_owned(),
+        });
         let options = Arc::new(options);
         let (report, inconsistent) = watch::channel(None);
         let task = SessionTask {
@@ -146,7 +152,12 @@ impl SessionHandle {
             failing_since: None,
         };
         tokio::spawn(task.run());
-        SessionHandle { state, inconsistent: report.into(), logins, options }
+        SessionHandle {
+            state,
+            inconsistent: report.into(),
+            logins,
+            options,
+        }
     }
 
     /// Moves the session to another server, because the current one repeatedly disagrees with the leader. A restarted
@@ -156,7 +167,9 @@ impl SessionHandle {
         let Ok(live) = self.live() else { return };
         let wanted = Some(live.since);
         if self.options.hosts.len() > 1
-            && self.inconsistent.send_if_modified(|now| std::mem::replace(now, wanted) != wanted)
+            && self
+                .inconsistent
+                .send_if_modified(|now| std::mem::replace(now, wanted) != wanted)
         {
             warn!(
                 event = "zookeeper_doubted",
@@ -210,7 +223,11 @@ impl State {
     /// Converts the state to the snapshot's type.
     pub fn session(&self) -> Session {
         match self {
-            State::Up(live) => Session::Connected { since: live.since, granted: live.granted, id: live.id },
+            State::Up(live) => Session::Connected {
+                since: live.since,
+                granted: live.granted,
+                id: live.id,
+            },
             State::Down { since, .. } => Session::Lost { since: *since },
         }
     }
@@ -228,9 +245,13 @@ impl LiveSession {
     /// Watches `node` recursively. Sends the request immediately, before it is awaited.
     pub(super) fn watch<'a>(&'a self, node: &'a str) -> impl Future<Output = Result<Events, Error>> + Send + 'a {
         let guard = self.watched.upgrade();
-        let watching = guard.is_some().then(|| self.client.watch(node, AddWatchMode::PersistentRecursive));
+        let watching = guard
+            .is_some()
+            .then(|| self.client.watch(node, AddWatchMode::PersistentRecursive));
         async move {
-            let (Some(_watched), Some(watching)) = (guard, watching) else { return Err(Error::ConnectionLoss) };
+            let (Some(_watched), Some(watching)) = (guard, watching) else {
+                return Err(Error::ConnectionLoss);
+            };
             watching.await.map(|watcher| Events { watcher, _watched })
         }
     }
@@ -386,7 +407,11 @@ impl SessionTask {
         if let Some(session) = session {
             connector = connector.with_session(session);
         }
-        Ok(if options.keep_session { connector.with_detached() } else { connector })
+        Ok(if options.keep_session {
+            connector.with_detached()
+        } else {
+            connector
+        })
     }
 
     async fn explain(&self, failure: &ConnectFailure) -> String {
@@ -497,7 +522,10 @@ impl SessionTask {
     /// Runs after the last handle is dropped. Closes the session unless `keep_session` is set.
     async fn close(&self, engine: Engine) {
         let mut states = engine.client.state_watcher();
-        self.state.send_replace(State::Down { since: (self.clock)(), why: "closed".to_owned() });
+        self.state.send_replace(State::Down {
+            since: (self.clock)(),
+            why: "closed".to_owned(),
+        });
         let closing =
             async { while !matches!(states.changed().await, SessionState::Closed | SessionState::Expired) {} };
         // Dropping the client closes the session, unless it is detached.

@@ -17,7 +17,10 @@ pub struct Tree {
 impl Tree {
     /// The tree of `cluster` below `root` (`zookeeper.root`, an absolute path; a trailing slash is ignored).
     pub fn new(root: &str, cluster: &str) -> Self {
-        Tree { base: format!("{}/{cluster}", root.trim_end_matches('/')), cluster: cluster.to_owned() }
+        Tree {
+            base: format!("{}/{cluster}", root.trim_end_matches('/')),
+            cluster: cluster.to_owned(),
+        }
     }
 
     /// The tree of another `cluster` below the same root.
@@ -69,8 +72,12 @@ impl Tree {
 
     /// Returns the nodes that must exist before any record is written, parents first.
     pub fn parents(&self) -> Vec<String> {
-        let mut nodes: Vec<String> =
-            self.base.match_indices('/').skip(1).map(|(end, _)| self.base[..end].to_owned()).collect();
+        let mut nodes: Vec<String> = self
+            .base
+            .match_indices('/')
+            .skip(1)
+            .map(|(end, _)| self.base[..end].to_owned())
+            .collect();
         nodes.push(self.base.clone());
         nodes.extend([AGENTS, ELECTION, INCIDENTS, HISTORY, CONTROL].map(|name| self.directory(name)));
         nodes
@@ -119,7 +126,10 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 /// Shortens text that quotes a node. Agents log and publish the error, and ZooKeeper closes a connection that writes
 /// more than 1 MB.
 fn excerpt(text: &str) -> String {
-    text.chars().filter(|character| !character.is_control()).take(300).collect()
+    text.chars()
+        .filter(|character| !character.is_control())
+        .take(300)
+        .collect()
 }
 
 #[cfg(test)]
@@ -161,8 +171,19 @@ mod tests {
     #[test]
     fn oversized_values_give_a_short_error() {
         let long = "x".repeat(100_000);
-        for (from, to) in [("orders", &long), ("READ_WRITE", &long), (": 7,", &format!(": {},", u64::MAX))] {
-            assert!(tree().topology(TOPOLOGY.replace(from, to).as_bytes()).unwrap_err().len() < 500, "{from}");
+        for (from, to) in [
+            ("orders", &long),
+            ("READ_WRITE", &long),
+            (": 7,", &format!(": {},", u64::MAX)),
+        ] {
+            assert!(
+                tree()
+                    .topology(TOPOLOGY.replace(from, to).as_bytes())
+                    .unwrap_err()
+                    .len()
+                    < 500,
+                "{from}"
+            );
         }
     }
 
@@ -180,19 +201,30 @@ mod tests {
             Path::Pause,
             Path::Maintenance,
         ] {
-            assert_eq!(tree.path(&tree.node(&path)).as_ref(), Some(&path), "{}", tree.node(&path));
+            assert_eq!(
+                tree.path(&tree.node(&path)).as_ref(),
+                Some(&path),
+                "{}",
+                tree.node(&path)
+            );
         }
         assert_eq!(tree.node(&Path::Lock(17)), "/mysql-ha/orders/election/lock-0000000017");
-        for foreign in
-            ["/mysql-ha/orders", "/mysql-ha/orders/agents", "/mysql-ha/orders2/master", "/mysql-ha/orders/x/y"]
-        {
+        for foreign in [
+            "/mysql-ha/orders",
+            "/mysql-ha/orders/agents",
+            "/mysql-ha/orders2/master",
+            "/mysql-ha/orders/x/y",
+        ] {
             assert_eq!(tree.path(foreign), None, "{foreign}");
         }
     }
 
     #[test]
     fn parents_come_before_their_children() {
-        assert_eq!(Tree::new("/a/b/", "c").parents()[..4], ["/a", "/a/b", "/a/b/c", "/a/b/c/agents"]);
+        assert_eq!(
+            Tree::new("/a/b/", "c").parents()[..4],
+            ["/a", "/a/b", "/a/b/c", "/a/b/c/agents"]
+        );
         assert_eq!(Tree::new("/", "c").parents()[..2], ["/c", "/c/agents"]);
     }
 }

@@ -145,7 +145,10 @@ impl Task {
                 State::Down { .. } => self.wait(None).await,
             };
             if let WatchEnd::Failed(why) = end {
-                warn!(event = "reads_anew", why, "cannot read from ZooKeeper; reloading the cluster state");
+                warn!(
+                    event = "reads_anew",
+                    why, "cannot read from ZooKeeper; reloading the cluster state"
+                );
                 self.mark_incomplete();
                 end = self.wait(Some(self.limit / 4)).await;
             }
@@ -224,7 +227,10 @@ impl Task {
 
     fn ignores(&self, node: &str) -> bool {
         self.extent == Extent::Published
-            && self.tree.path(node).is_some_and(|path| !matches!(path, Path::Topology | Path::Agent(_)))
+            && self
+                .tree
+                .path(node)
+                .is_some_and(|path| !matches!(path, Path::Topology | Path::Agent(_)))
     }
 
     fn read_all(&self, reads: &mut Reads<'_>, reply: Option<oneshot::Sender<()>>) {
@@ -254,7 +260,9 @@ impl Task {
                 self.snapshot.locks.retain(|sequence, _| sequences.contains(sequence));
                 // Those that still exist are read again.
                 self.snapshot.damaged.retain(|path, _| !path.starts_with(ELECTION));
-                sequences.into_iter().for_each(|sequence| reads.node(Path::Lock(sequence)));
+                sequences
+                    .into_iter()
+                    .for_each(|sequence| reads.node(Path::Lock(sequence)));
                 reads.end(true, reply);
             }
             Answered::End { complete, reply } => {

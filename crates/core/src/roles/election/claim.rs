@@ -57,13 +57,28 @@ pub(super) fn after_handover(
 /// Claims the first writable epoch as the leader of a standby.
 pub(crate) fn as_standby(ctx: &Context<'_>, takeover: Takeover<'_>) -> Outcome {
     let request = takeover.request;
-    let cause = if request.is_some_and(|it| it.record.force) { Reason::Forced } else { Reason::SiteSwitchover };
-    let claim = claim(ctx, &mut Election::new(ctx, cause), cause, Grounds::Takeover(takeover), request);
-    claim.filter(|_| ctx.leased() && ctx.healthy()).map_or_else(incomplete, Outcome::exclusive)
+    let cause = if request.is_some_and(|it| it.record.force) {
+        Reason::Forced
+    } else {
+        Reason::SiteSwitchover
+    };
+    let claim = claim(
+        ctx,
+        &mut Election::new(ctx, cause),
+        cause,
+        Grounds::Takeover(takeover),
+        request,
+    );
+    claim
+        .filter(|_| ctx.leased() && ctx.healthy())
+        .map_or_else(incomplete, Outcome::exclusive)
 }
 
 fn incomplete() -> Outcome {
-    wait(Reason::Electing, "caught up; waiting for ZooKeeper and the local server before the claim")
+    wait(
+        Reason::Electing,
+        "caught up; waiting for ZooKeeper and the local server before the claim",
+    )
 }
 
 /// Returns true if a fetch may still be running, as when the vote that called for it has disappeared.
@@ -94,13 +109,21 @@ fn claim(
     let topology = ctx.topology()?;
     // A paused lease may never end. Its holder was fenced instead, or an operator has waived that.
     let (counted, received, skips_lease) = match &grounds {
-        Grounds::Election(won) => (won.mandate.votes(), ctx.facts()?.received(), won.pause.overrides_lease()),
+        Grounds::Election(won) => (
+            won.mandate.votes(),
+            ctx.facts()?.received(),
+            won.pause.overrides_lease(),
+        ),
         Grounds::Handover(FinalSetApplied(received)) => (&[][..], received.clone(), false),
         // The lease is our own.
         Grounds::Takeover(_) => (&[][..], GtidSet::new(), true),
     };
     let revoked = takeover::is_revoked(ctx, counted);
-    let cause = if revoked && cause == Reason::AgentLost { Reason::FastTakeover } else { cause };
+    let cause = if revoked && cause == Reason::AgentLost {
+        Reason::FastTakeover
+    } else {
+        cause
+    };
     let mut next = topology::claimed(&topology.record, ctx, cause);
     if let Grounds::Takeover(takeover) = &grounds {
         activation::activate(ctx, &mut next, takeover);
@@ -112,13 +135,27 @@ fn claim(
     }
     let (lease_over, wait_until) = match revoked || skips_lease {
         true => (ctx.now, ctx.now),
-        false => (ctx.lease_over_at(), ctx.lease_over_at().max(failsafe::window_end(ctx, counted))),
+        false => (
+            ctx.lease_over_at(),
+            ctx.lease_over_at().max(failsafe::window_end(ctx, counted)),
+        ),
     };
     let expected = topology::expected(&topology.record, ctx);
-    let released = ctx.lease_node().map_or(!ctx.lease_was_deleted(), |lease| lease.record.released);
-    let wait_until = election.record_claim(Claim { at: ctx.now, wait_until, lease_over, released, received, expected });
-    let mut ops: Vec<Op> =
-        counted.iter().map(|(sequence, lock)| Op::Check(Path::Lock(*sequence), lock.version)).collect();
+    let released = ctx
+        .lease_node()
+        .map_or(!ctx.lease_was_deleted(), |lease| lease.record.released);
+    let wait_until = election.record_claim(Claim {
+        at: ctx.now,
+        wait_until,
+        lease_over,
+        released,
+        received,
+        expected,
+    });
+    let mut ops: Vec<Op> = counted
+        .iter()
+        .map(|(sequence, lock)| Op::Check(Path::Lock(*sequence), lock.version))
+        .collect();
     ops.push(Op::set_topology(next, topology.version));
     if let Some(old) = ctx.view.snapshot.master.present() {
         ops.push(Op::Delete(Path::Master, old.version));
@@ -126,7 +163,10 @@ fn claim(
     ops.push(Op::Create(Path::Master, Record::Master(own_master(ctx, epoch)?)));
     ops.push(write_lease(ctx, claim_lease(ctx, epoch, wait_until)?));
     if let Some(request) = request {
-        let record = SwitchoverRequest { progress: Progress::Released, ..request.record.clone() };
+        let record = SwitchoverRequest {
+            progress: Progress::Released,
+            ..request.record.clone()
+        };
         ops.push(Op::Set(Path::Switchover, Record::Switchover(record), request.version));
     }
     Some(wait(cause, format!("caught up; claiming the primary role for epoch {epoch}")).write(Purpose::Claim, ops))
@@ -143,7 +183,11 @@ pub(super) struct Offer<'a>(&'a Handover);
 /// primary reclaims the role.
 pub(super) fn offered_handover<'a>(ctx: &Context<'a>) -> Option<Offer<'a>> {
     let topology = ctx.topology()?;
-    let handover = topology.record.handover.as_ref().filter(|handover| handover.to == ctx.me())?;
+    let handover = topology
+        .record
+        .handover
+        .as_ref()
+        .filter(|handover| handover.to == ctx.me())?;
     let is_held = ctx.now < pre_promote::held_until(topology, &handover.operation)?;
     (is_held && ctx.healthy() && !ctx.view.server.manually_fenced).then_some(Offer(handover))
 }
@@ -155,9 +199,14 @@ pub(super) fn accept_handover(
     Offer(handover): Offer<'_>,
 ) -> Checked<FinalSetApplied> {
     election.take_lead(ctx.now);
-    let writer = ctx.last_writer().and_then(|name| ctx.topology()?.record.members.get(name));
+    let writer = ctx
+        .last_writer()
+        .and_then(|name| ctx.topology()?.record.members.get(name));
     let (Some(facts), Some(writer)) = (ctx.facts(), writer) else {
-        return Err(wait(Reason::CatchingUp, "switchover: cannot compare this server with the old primary"));
+        return Err(wait(
+            Reason::CatchingUp,
+            "switchover: cannot compare this server with the old primary",
+        ));
     };
     // The old primary still logs maintenance statements. They can be classified once they are applied.
     let beyond = facts.received().subtract(&handover.final_set);
@@ -167,9 +216,14 @@ pub(super) fn accept_handover(
         return Err(wait(Reason::CatchingUp, text).mysql(MysqlAction::StopIo));
     }
     // Anything else outside the final set is errant, and a promotion would spread it to every member.
-    let errant = beyond.subtract(&late.subtract(&facts.executed)).subtract(&no_ops::known(ctx));
+    let errant = beyond
+        .subtract(&late.subtract(&facts.executed))
+        .subtract(&no_ops::known(ctx));
     if !errant.is_empty() {
-        let text = format!("switchover: this server cannot be promoted: {}", describe_errant(&errant));
+        let text = format!(
+            "switchover: this server cannot be promoted: {}",
+            describe_errant(&errant)
+        );
         return Err(wait(Reason::Diverged, text));
     }
     let set = handover.final_set.union(&late);
@@ -181,9 +235,10 @@ pub(super) fn accept_handover(
     match pre_promote::for_switchover(ctx, &handover.operation) {
         PrePromoteState::Approved(_) => Ok(FinalSetApplied(handover.final_set.clone())),
         PrePromoteState::Pending => Err(wait(Reason::Electing, "switchover: waiting for hooks.pre_promote")),
-        PrePromoteState::Refused(why) => {
-            Err(wait(Reason::HookFailed, format!("switchover: hooks.pre_promote refused the promotion: {why}")))
-        }
+        PrePromoteState::Refused(why) => Err(wait(
+            Reason::HookFailed,
+            format!("switchover: hooks.pre_promote refused the promotion: {why}"),
+        )),
     }
 }
 

@@ -66,7 +66,10 @@ pub(crate) fn step_without_vote(
         election.cause = Reason::SwitchoverUndone;
         return Some(claim::after_handover(ctx, election, Reason::SwitchoverUndone, applied).by(Rule::ReclaimHandover));
     }
-    try_rule!(Rule::StartWithoutPrimary, restart::without_primary(ctx, &mut local.restart));
+    try_rule!(
+        Rule::StartWithoutPrimary,
+        restart::without_primary(ctx, &mut local.restart)
+    );
     try_rule!(Rule::Abstain, vacancy::abstain(ctx, local));
     None
 }
@@ -75,53 +78,69 @@ pub(crate) fn step_without_vote(
 /// the local server has not been read.
 pub(crate) fn step(ctx: &Context<'_>, election: &mut Election, local: &LocalState, cause: Reason) -> Option<Ruling> {
     let (votes, topology) = quorum::current_votes(ctx)?;
-    let candidate = Candidate { ctx, local, facts: ctx.facts()?, topology, votes: &votes };
+    let candidate = Candidate {
+        ctx,
+        local,
+        facts: ctx.facts()?,
+        topology,
+        votes: &votes,
+    };
 
-    Some(match check(candidate, election).map_or_else(|held_in| held_in, Phase::Claiming) {
-        // Every member makes sure that it can acknowledge no more commits, and votes with what it has received.
-        Phase::FencingPausedPrimary(fence) => fence_paused_primary(ctx, election, fence).by(Rule::FencePausedPrimary),
-        Phase::FencingOldPrimary { name, member } => {
-            let text = format!("no primary, but {name} may still be writable; fencing it remotely");
-            wait(cause, text).mysql(MysqlAction::fence_remote(member, FENCE_TIMEOUT, true)).by(Rule::FenceBeforeVoting)
-        }
-        Phase::FencingLocalServer => {
-            let text = "no primary; fencing this server before voting, because it may still commit";
-            wait(cause, text).act(Action::Fence(cause)).by(Rule::StopIoThread)
-        }
-        Phase::StoppingIoThread => {
-            let text = "no primary; stopping the IO thread";
-            wait(Reason::Electing, text).mysql(MysqlAction::StopIo).by(Rule::StopIoThread)
-        }
-        Phase::Withdrawing((sequence, lock)) => {
-            let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
-            wait(Reason::Electing, "withdrawing an outdated vote").write(Purpose::Withdraw, ops).by(Rule::Vote)
-        }
-        Phase::Voting(stopped) => vote(candidate, election, stopped).by(Rule::Vote),
-        Phase::AwaitingLeader(leader) => await_leader(candidate, election, leader).by(Rule::AwaitLeader),
+    Some(
+        match check(candidate, election).map_or_else(|held_in| held_in, Phase::Claiming) {
+            // Every member makes sure that it can acknowledge no more commits, and votes with what it has received.
+            Phase::FencingPausedPrimary(fence) => {
+                fence_paused_primary(ctx, election, fence).by(Rule::FencePausedPrimary)
+            }
+            Phase::FencingOldPrimary { name, member } => {
+                let text = format!("no primary, but {name} may still be writable; fencing it remotely");
+                wait(cause, text)
+                    .mysql(MysqlAction::fence_remote(member, FENCE_TIMEOUT, true))
+                    .by(Rule::FenceBeforeVoting)
+            }
+            Phase::FencingLocalServer => {
+                let text = "no primary; fencing this server before voting, because it may still commit";
+                wait(cause, text).act(Action::Fence(cause)).by(Rule::StopIoThread)
+            }
+            Phase::StoppingIoThread => {
+                let text = "no primary; stopping the IO thread";
+                wait(Reason::Electing, text)
+                    .mysql(MysqlAction::StopIo)
+                    .by(Rule::StopIoThread)
+            }
+            Phase::Withdrawing((sequence, lock)) => {
+                let ops = vec![Op::Delete(Path::Lock(sequence), lock.version)];
+                wait(Reason::Electing, "withdrawing an outdated vote")
+                    .write(Purpose::Withdraw, ops)
+                    .by(Rule::Vote)
+            }
+            Phase::Voting(stopped) => vote(candidate, election, stopped).by(Rule::Vote),
+            Phase::AwaitingLeader(leader) => await_leader(candidate, election, leader).by(Rule::AwaitLeader),
 
-        // The first eligible voter leads. It needs votes that contain every acknowledged transaction.
-        Phase::AwaitingQuorum(shortfall) => await_quorum(candidate, election, &shortfall).by(Rule::AwaitQuorum),
-        Phase::AwaitingVoter(name) => {
-            let text = format!("leading the election, waiting briefly for the vote of {name}");
-            wait(Reason::Electing, text).by(Rule::AwaitQuorum)
-        }
-        Phase::BehindWatermark(missing) => {
-            let text =
-                format!("failover is blocked: no candidate has received the acknowledged transactions {missing}");
-            wait(Reason::BehindWatermark, text + BLOCKED).by(Rule::AwaitQuorum)
-        }
-        Phase::TooFarBehind(lag) => report_lag(ctx, lag).by(Rule::AwaitQuorum),
+            // The first eligible voter leads. It needs votes that contain every acknowledged transaction.
+            Phase::AwaitingQuorum(shortfall) => await_quorum(candidate, election, &shortfall).by(Rule::AwaitQuorum),
+            Phase::AwaitingVoter(name) => {
+                let text = format!("leading the election, waiting briefly for the vote of {name}");
+                wait(Reason::Electing, text).by(Rule::AwaitQuorum)
+            }
+            Phase::BehindWatermark(missing) => {
+                let text =
+                    format!("failover is blocked: no candidate has received the acknowledged transactions {missing}");
+                wait(Reason::BehindWatermark, text + BLOCKED).by(Rule::AwaitQuorum)
+            }
+            Phase::TooFarBehind(lag) => report_lag(ctx, lag).by(Rule::AwaitQuorum),
 
-        // It catches up with those votes, unless another candidate can do that better, and claims the next epoch.
-        Phase::SetBack(setback) => handle_setback(candidate, election, setback).by(Rule::Yield),
-        Phase::ApplyingRelayLog => apply_relay_log(candidate).by(Rule::ApplyRelayLog),
-        Phase::Fetching(applied, missing) => fetch(candidate, election, applied, &missing).by(Rule::Fetch),
-        Phase::AwaitingHook => {
-            wait(Reason::Electing, "leading the election, waiting for hooks.pre_promote").by(Rule::AwaitHook)
-        }
-        Phase::Vetoed(why) => handle_veto(candidate, election, why).by(Rule::AwaitHook),
-        Phase::Claiming(won) => claim::as_leader(ctx, election, won).by(Rule::Claim),
-    })
+            // It catches up with those votes, unless another candidate can do that better, and claims the next epoch.
+            Phase::SetBack(setback) => handle_setback(candidate, election, setback).by(Rule::Yield),
+            Phase::ApplyingRelayLog => apply_relay_log(candidate).by(Rule::ApplyRelayLog),
+            Phase::Fetching(applied, missing) => fetch(candidate, election, applied, &missing).by(Rule::Fetch),
+            Phase::AwaitingHook => {
+                wait(Reason::Electing, "leading the election, waiting for hooks.pre_promote").by(Rule::AwaitHook)
+            }
+            Phase::Vetoed(why) => handle_veto(candidate, election, why).by(Rule::AwaitHook),
+            Phase::Claiming(won) => claim::as_leader(ctx, election, won).by(Rule::Claim),
+        },
+    )
 }
 
 /// Makes every check anew. Returns the evidence for a claim, or the phase of the first check that does not pass.
@@ -152,16 +171,22 @@ fn fence_paused_primary(ctx: &Context<'_>, election: &Election, fence: Option<(&
         let text = format!(
             "promotion is blocked: {old} may be writable under a paused lease and cannot be fenced remotely: {why}"
         );
-        with_hint(&text, "bring that host back, or use 'promote --allow-data-loss' if it is certainly powered off")
+        with_hint(
+            &text,
+            "bring that host back, or use 'promote --allow-data-loss' if it is certainly powered off",
+        )
     };
-    let Some((member, asked)) = fence else { return wait(Reason::Paused, blocked("it is not a cluster member")) };
+    let Some((member, asked)) = fence else {
+        return wait(Reason::Paused, blocked("it is not a cluster member"));
+    };
     let attempts = ctx.attempts(MysqlKind::FenceRemote);
     let text = match attempts.since(asked).failure() {
         Some(failure) => blocked(&failure.why),
         None => format!("{old} may be writable under a paused lease; fencing it before the election"),
     };
-    let action =
-        attempts.is_due(retry::REMOTE_FENCE).then(|| MysqlAction::fence_remote(member, PAUSED_FENCE_TIMEOUT, true));
+    let action = attempts
+        .is_due(retry::REMOTE_FENCE)
+        .then(|| MysqlAction::fence_remote(member, PAUSED_FENCE_TIMEOUT, true));
     wait(Reason::Paused, text).maybe_mysql(action)
 }
 
@@ -172,7 +197,10 @@ fn vote(candidate: Candidate<'_>, election: &Election, _: IoStopped) -> Outcome 
     // The delay only orders the votes, so it ends once the higher-ranked members have voted.
     let all_ahead_voted = u32::try_from(votes.len()).is_ok_and(|voted| voted >= rank);
     if !all_ahead_voted && ctx.now < election.noticed + RANK_DELAY * rank {
-        return wait(Reason::Electing, "waiting briefly for a higher-ranked replica to vote first");
+        return wait(
+            Reason::Electing,
+            "waiting briefly for a higher-ranked replica to vote first",
+        );
     }
     wait(Reason::Electing, "voting in the election").write(Purpose::Vote, vote_ops(candidate, election))
 }
@@ -186,16 +214,34 @@ fn rank(ctx: &Context<'_>, facts: &ServerFacts) -> u32 {
         .collect();
     let published = ctx.server_of(ctx.me());
     // Compare published sets. Using a fresher local one would make every agent rank itself first.
-    let received = published.map_or_else(|| facts.received(), ServerRecord::received).subtract(&no_ops);
-    let backlog = published.map(|server| Backlog::of(server, &server.retrieved)).unwrap_or_default();
-    quorum::rank(&Ranking { name: ctx.me(), priority: ctx.view.config.priority, received, backlog }, &others)
+    let received = published
+        .map_or_else(|| facts.received(), ServerRecord::received)
+        .subtract(&no_ops);
+    let backlog = published
+        .map(|server| Backlog::of(server, &server.retrieved))
+        .unwrap_or_default();
+    quorum::rank(
+        &Ranking {
+            name: ctx.me(),
+            priority: ctx.view.config.priority,
+            received,
+            backlog,
+        },
+        &others,
+    )
 }
 
 /// Creates our lock, conditional on the records that the decision was based on. Otherwise a delayed vote could arrive
 /// after the primary has renewed its lease and re-enabled writes. That does not rewrite `topology`, so the vote would
 /// count although this member has resumed acknowledging (`docs/internals/hazards.md#3-stale-votes`).
 fn vote_ops(candidate: Candidate<'_>, election: &Election) -> Vec<Op> {
-    let Candidate { ctx, local, facts, topology, .. } = candidate;
+    let Candidate {
+        ctx,
+        local,
+        facts,
+        topology,
+        ..
+    } = candidate;
     let vote = Vote {
         name: ctx.me().to_owned(),
         received: no_ops::offered(&ctx.view.server, facts, &topology::acknowledged(&topology.record, ctx)),
@@ -217,13 +263,20 @@ fn vote_ops(candidate: Candidate<'_>, election: &Election) -> Vec<Op> {
 /// The applier may be stopped after a restart or by an operator. The leader would then wait forever for transactions
 /// that are only in our relay log. Applying receives nothing new, so the vote stays valid.
 fn await_leader(candidate: Candidate<'_>, election: &Election, leader: Option<&Vote>) -> Outcome {
-    let Candidate { ctx, local, facts, votes, .. } = candidate;
+    let Candidate {
+        ctx,
+        local,
+        facts,
+        votes,
+        ..
+    } = candidate;
     let outcome = match leader {
         Some(leader) => wait(Reason::AnotherLeads, format!("{} leads the election", leader.name)),
         None => match candidates::deprioritized(ctx, &local.eligibility) {
-            Some(why) => {
-                wait(Reason::NotTrusted, format!("no eligible candidate; this server cannot be promoted: {why}"))
-            }
+            Some(why) => wait(
+                Reason::NotTrusted,
+                format!("no eligible candidate; this server cannot be promoted: {why}"),
+            ),
             None => wait(Reason::NeverPromoted, "no eligible candidate (failover.priority 0)"),
         },
     };
@@ -256,17 +309,26 @@ fn await_leader(candidate: Candidate<'_>, election: &Election, leader: Option<&V
 /// of `topology`.
 fn await_quorum(candidate: Candidate<'_>, election: &Election, shortfall: &Shortfall) -> Outcome {
     let Candidate { ctx, topology, .. } = candidate;
-    let mut voters =
-        ctx.others().filter(|agent| candidates::takes_part(ctx, agent) && candidates::can_vote(ctx, agent));
+    let mut voters = ctx
+        .others()
+        .filter(|agent| candidates::takes_part(ctx, agent) && candidates::can_vote(ctx, agent));
     let expects_votes = ctx.now < election.noticed.max(topology.first_seen) + VOTE_OVERDUE
         && voters.any(|agent| !candidate.has_vote_of(&agent.name));
-    let why = if expects_votes { shortfall.problem() } else { format!("{shortfall}{BLOCKED}") };
-    wait(Reason::NoQuorum, format!("leading the election, waiting for votes: {why}"))
+    let why = if expects_votes {
+        shortfall.problem()
+    } else {
+        format!("{shortfall}{BLOCKED}")
+    };
+    wait(
+        Reason::NoQuorum,
+        format!("leading the election, waiting for votes: {why}"),
+    )
 }
 
 fn report_lag(ctx: &Context<'_>, lag: Option<Duration>) -> Outcome {
-    let lag =
-        lag.map_or("is unknown and may exceed".to_owned(), |lag| format!("of {:.0} s exceeds", lag.as_secs_f64()));
+    let lag = lag.map_or("is unknown and may exceed".to_owned(), |lag| {
+        format!("of {:.0} s exceeds", lag.as_secs_f64())
+    });
     let limit = ctx.view.config.max_lag.as_secs_f64();
     let text = format!("this server cannot be promoted: replication lag {lag} failover.max_lag ({limit:.0} s)");
     wait(Reason::TooFarBehind, text)
@@ -278,9 +340,10 @@ fn handle_setback(candidate: Candidate<'_>, election: &mut Election, setback: Se
         Setback::TurnOver(reason, why) => end_turn(candidate, election, reason, &why),
         Setback::ApplierStopped(error) => wait(Reason::CatchingUp, format!("restarting the stopped applier: {error}"))
             .mysql(MysqlAction::StartApplier),
-        Setback::Stuck(error) => {
-            wait(Reason::ApplierBroken, format!("the applier has stopped: {error}; no other candidate can take over"))
-        }
+        Setback::Stuck(error) => wait(
+            Reason::ApplierBroken,
+            format!("the applier has stopped: {error}; no other candidate can take over"),
+        ),
     }
 }
 
@@ -295,7 +358,12 @@ fn end_turn(candidate: Candidate<'_>, election: &mut Election, reason: Reason, w
 /// the transactions that only we have.
 fn requeue(candidate: Candidate<'_>, election: &mut Election, reason: Reason, why: &str) -> Outcome {
     let mut ops = vote_ops(candidate, election);
-    ops.extend(candidate.ctx.own_locks().map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)));
+    ops.extend(
+        candidate
+            .ctx
+            .own_locks()
+            .map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)),
+    );
     election.lead = None;
     wait(reason, format!("yielding to the next candidate: {why}")).write(Purpose::Withdraw, ops)
 }
@@ -306,7 +374,11 @@ fn apply_relay_log(candidate: Candidate<'_>) -> Outcome {
     let backlog = candidate.backlog(&received);
     let left = plural(backlog.transactions, "transaction");
     let relax = flushing::relax(ctx, backlog, votes);
-    let slow = relax.as_ref().err().map(|why| format!(" with strict flushing, because {why}")).unwrap_or_default();
+    let slow = relax
+        .as_ref()
+        .err()
+        .map(|why| format!(" with strict flushing, because {why}"))
+        .unwrap_or_default();
     let text = format!("applying the relay log ({left} left){slow}");
     let outcome = wait(Reason::CatchingUp, text);
     if facts.channel.as_ref().is_some_and(|channel| !channel.delay.is_zero()) {
@@ -317,7 +389,10 @@ fn apply_relay_log(candidate: Candidate<'_>) -> Outcome {
     } else if let Ok(Some(relax)) = relax {
         outcome.mysql(relax)
     } else {
-        outcome.mysql(MysqlAction::WaitApplied { set: received, limit: WAIT_SLICE })
+        outcome.mysql(MysqlAction::WaitApplied {
+            set: received,
+            limit: WAIT_SLICE,
+        })
     }
 }
 
@@ -328,7 +403,11 @@ fn fetch(candidate: Candidate<'_>, election: &mut Election, _: RelayLogApplied, 
     let count = plural(missing.count(), "transaction");
     // Transactions fetched during a pending claim would be outside the floor and later look errant. After `op_timeout`,
     // either the claim's result is known or the snapshot is incomplete.
-    if election.claim.as_ref().is_some_and(|claim| ctx.now < claim.at + ctx.view.config.op_timeout) {
+    if election
+        .claim
+        .as_ref()
+        .is_some_and(|claim| ctx.now < claim.at + ctx.view.config.op_timeout)
+    {
         let text = format!("waiting for the result of a pending claim before fetching {count}");
         return wait(Reason::Fetching, text);
     }
@@ -338,12 +417,19 @@ fn fetch(candidate: Candidate<'_>, election: &mut Election, _: RelayLogApplied, 
     };
     election.fetching = Some(ctx.now);
     let stopped = ctx.server_of(&vote.name).and_then(|server| server.source.as_ref());
-    let text = match stopped.filter(|source| !source.sql_running).and_then(|source| source.error.as_ref()) {
+    let text = match stopped
+        .filter(|source| !source.sql_running)
+        .and_then(|source| source.error.as_ref())
+    {
         // Only applied transactions can be fetched, so an operator must fix that applier.
         Some(error) => format!("waiting for {count} that only {} has: {error}", vote.name),
         None => format!("fetching {count} from {}", vote.name),
     };
-    let fetch = MysqlAction::Fetch { from: address.to_owned(), set: vote.received.clone(), limit: WAIT_SLICE * 4 };
+    let fetch = MysqlAction::Fetch {
+        from: address.to_owned(),
+        set: vote.received.clone(),
+        limit: WAIT_SLICE * 4,
+    };
     wait(Reason::Fetching, text).mysql(fetch)
 }
 
@@ -354,5 +440,8 @@ fn handle_veto(candidate: Candidate<'_>, election: &mut Election, why: &str) -> 
         return end_turn(candidate, election, Reason::HookFailed, &why);
     }
     let seconds = retry::ELECTION_TURN.delay.as_secs();
-    wait(Reason::HookFailed, format!("no other candidate can take over, retrying every {seconds} s: {why}"))
+    wait(
+        Reason::HookFailed,
+        format!("no other candidate can take over, retrying every {seconds} s: {why}"),
+    )
 }

@@ -141,9 +141,17 @@ pub(super) fn pause_checked<'a>(candidate: Candidate<'a>, election: &mut Electio
     if election.proven {
         return Ok(overridden);
     }
-    let Some(member) = election.from.as_ref().and_then(|name| topology.record.members.get(name)) else {
+    let Some(member) = election
+        .from
+        .as_ref()
+        .and_then(|name| topology.record.members.get(name))
+    else {
         // Treat this like a failed fence. The lease may never end, so an operator must be able to override it.
-        return if request.record.force { Ok(overridden) } else { Err(Phase::FencingPausedPrimary(None)) };
+        return if request.record.force {
+            Ok(overridden)
+        } else {
+            Err(Phase::FencingPausedPrimary(None))
+        };
     };
     let asked = *election.proving.get_or_insert(ctx.now);
     election.proven = match ctx.attempts(MysqlKind::FenceRemote).since(asked).result() {
@@ -151,22 +159,34 @@ pub(super) fn pause_checked<'a>(candidate: Candidate<'a>, election: &mut Electio
         Some(Err(_)) => request.record.force,
         None => false,
     };
-    if election.proven { Ok(overridden) } else { Err(Phase::FencingPausedPrimary(Some((member, asked)))) }
+    if election.proven {
+        Ok(overridden)
+    } else {
+        Err(Phase::FencingPausedPrimary(Some((member, asked))))
+    }
 }
 
 /// Returns the phase that fences an old primary which the failsafe may keep writable. That happens while we still
 /// acknowledge, so that in-flight commits can finish. It is tried once per election, and nothing relies on its success.
 pub(super) fn unfenced_primary<'a>(candidate: Candidate<'a>, election: &mut Election) -> Option<Phase<'a>> {
-    let Candidate { ctx, facts, topology, .. } = candidate;
+    let Candidate {
+        ctx, facts, topology, ..
+    } = candidate;
     if takeover::is_deposed(ctx) {
         return None;
     }
-    let lease = ctx.lease_node().filter(|lease| !lease.record.released && lease.record.failsafe_window_ms > 0)?;
+    let lease = ctx
+        .lease_node()
+        .filter(|lease| !lease.record.released && lease.record.failsafe_window_ms > 0)?;
     let receives = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
-    let name = ctx.last_writer().filter(|old| *old != ctx.me() && *old == lease.record.name)?;
+    let name = ctx
+        .last_writer()
+        .filter(|old| *old != ctx.me() && *old == lease.record.name)?;
     let member = topology.record.members.get(name)?;
     let asked = *election.remote_fence.get_or_insert(ctx.now);
-    let has_ended = ctx.attempts(MysqlKind::FenceRemote).has_ended(asked, FENCE_TIMEOUT * 3 / 2);
+    let has_ended = ctx
+        .attempts(MysqlKind::FenceRemote)
+        .has_ended(asked, FENCE_TIMEOUT * 3 / 2);
     (receives && !has_ended).then_some(Phase::FencingOldPrimary { name, member })
 }
 
@@ -195,7 +215,9 @@ pub(super) fn io_stopped<'a>(candidate: Candidate<'a>, election: &Election) -> R
 
 /// Checks that we hold exactly one vote, and that it is valid under the current `topology` version.
 pub(super) fn voted(candidate: Candidate<'_>, stopped: IoStopped) -> Result<Voted, Phase<'_>> {
-    let Candidate { ctx, facts, topology, .. } = candidate;
+    let Candidate {
+        ctx, facts, topology, ..
+    } = candidate;
     let is_valid = |lock: &Versioned<Vote>| {
         let vote = &lock.record;
         // The vote must reflect our current eligibility and incarnation. A new incarnation may have less data
@@ -204,7 +226,9 @@ pub(super) fn voted(candidate: Candidate<'_>, stopped: IoStopped) -> Result<Vote
         let same_incarnation = facts.data_incarnation() == vote.incarnation;
         // A no-op that the vote omits may have entered the watermark since.
         let own = facts.executed.of_server(&facts.server_uuid);
-        let complete = vote.received.contains(&own.intersection(&topology::acknowledged(&topology.record, ctx)));
+        let complete = vote
+            .received
+            .contains(&own.intersection(&topology::acknowledged(&topology.record, ctx)));
         // A previous session's lock will disappear.
         let is_ours = matches!(ctx.view.snapshot.session, Session::Connected { id, .. } if id == lock.owner);
         current && same_incarnation && complete && is_ours
@@ -231,7 +255,13 @@ pub(super) fn mandate<'a>(
     election: &mut Election,
     _: Leads,
 ) -> Result<Mandate<'a>, Phase<'a>> {
-    let Candidate { ctx, facts, topology, votes, .. } = candidate;
+    let Candidate {
+        ctx,
+        facts,
+        topology,
+        votes,
+        ..
+    } = candidate;
     let request = policy::promotion_for_us(ctx);
     if request.is_some_and(|request| request.record.force) {
         await_likely_voters(candidate, election)?;
@@ -259,9 +289,12 @@ fn await_likely_voters<'a>(candidate: Candidate<'a>, election: &Election) -> Res
         request.first_seen + REQUESTED_VOTE_WAIT.min(Duration::from_millis(request.record.timeout_ms) / 2)
     });
     let has_time = ctx.now < election.noticed + VOTE_WAIT || after_request.is_some_and(|until| ctx.now < until);
-    let awaited =
-        ctx.others().find(|agent| !candidate.has_vote_of(&agent.name) && candidates::is_likely_voter(ctx, agent));
-    awaited.filter(|_| has_time).map_or(Ok(()), |agent| Err(Phase::AwaitingVoter(&agent.name)))
+    let awaited = ctx
+        .others()
+        .find(|agent| !candidate.has_vote_of(&agent.name) && candidates::is_likely_voter(ctx, agent));
+    awaited
+        .filter(|_| has_time)
+        .map_or(Ok(()), |agent| Err(Phase::AwaitingVoter(&agent.name)))
 }
 
 /// In `async` mode, blocks automatic promotion if the lag is unknown or exceeds `failover.max_lag`.
@@ -291,7 +324,11 @@ pub(super) fn caught_up(candidate: Candidate<'_>) -> Result<CaughtUp, Phase<'_>>
         return Err(Phase::ApplyingRelayLog);
     }
     let missing = candidate.missing();
-    if missing.is_empty() { Ok(CaughtUp(())) } else { Err(Phase::Fetching(RelayLogApplied(()), missing)) }
+    if missing.is_empty() {
+        Ok(CaughtUp(()))
+    } else {
+        Err(Phase::Fetching(RelayLogApplied(()), missing))
+    }
 }
 
 /// Checks the result of `hooks.pre_promote`.

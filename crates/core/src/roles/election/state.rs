@@ -81,7 +81,10 @@ impl Election {
     }
 
     pub(super) fn take_lead(&mut self, now: Moment) {
-        self.lead.get_or_insert(Lead { since: now, caught_up: None });
+        self.lead.get_or_insert(Lead {
+            since: now,
+            caught_up: None,
+        });
     }
 
     /// Returns the durations of an election that has been won `now`, for the history record.
@@ -103,7 +106,13 @@ impl Election {
             claim.lease_over = claim.lease_over.max(earlier.lease_over);
             claim.released &= earlier.released;
         }
-        self.lead.get_or_insert(Lead { since: self.noticed, caught_up: None }).caught_up.get_or_insert(claim.at);
+        self.lead
+            .get_or_insert(Lead {
+                since: self.noticed,
+                caught_up: None,
+            })
+            .caught_up
+            .get_or_insert(claim.at);
         self.claim.insert(claim).wait_until
     }
 }
@@ -163,7 +172,10 @@ impl<'a> Candidate<'a> {
     /// Returns the votes of the other eligible candidates.
     pub(super) fn rivals(self) -> impl Iterator<Item = &'a Vote> {
         let me = self.ctx.me();
-        self.votes.iter().map(|(_, lock)| &lock.record).filter(move |vote| vote.name != me && vote.priority > 0)
+        self.votes
+            .iter()
+            .map(|(_, lock)| &lock.record)
+            .filter(move |vote| vote.name != me && vote.priority > 0)
     }
 
     /// Returns the GTIDs that the votes have and the local server has not received.
@@ -174,13 +186,19 @@ impl<'a> Candidate<'a> {
     /// Returns the vote and address of the member to fetch [`Self::missing`] from.
     pub(super) fn source(self) -> Option<(&'a Vote, &'a str)> {
         let (_, lock) = quorum::best_source(self.votes, self.ctx.me(), &self.missing())?;
-        Some((&lock.record, self.topology.record.members.get(&lock.record.name)?.address.as_str()))
+        Some((
+            &lock.record,
+            self.topology.record.members.get(&lock.record.name)?.address.as_str(),
+        ))
     }
 
     /// Returns the part of `required` that the local server has not executed.
     pub(super) fn backlog(self, required: &GtidSet) -> Backlog {
         let transactions = required.subtract(&self.facts.executed).count();
-        Backlog { transactions, rate: self.ctx.view.server.apply_rate.per_second() }
+        Backlog {
+            transactions,
+            rate: self.ctx.view.server.apply_rate.per_second(),
+        }
     }
 
     /// Returns the priority for this agent's vote, or 0 if it must not lead now.
@@ -212,7 +230,9 @@ impl<'a> Candidate<'a> {
     /// Returns true if the relay log has unapplied transactions that no other voter has received.
     pub(super) fn has_unique_unapplied(self) -> bool {
         let others = self.votes.iter().filter(|(_, lock)| lock.record.name != self.ctx.me());
-        let available = others.fold(self.facts.executed.clone(), |all, (_, lock)| all.union(&lock.record.received));
+        let available = others.fold(self.facts.executed.clone(), |all, (_, lock)| {
+            all.union(&lock.record.received)
+        });
         !available.contains(&self.facts.received())
     }
 
@@ -246,7 +266,11 @@ pub(super) fn wait(reason: Reason, text: impl Into<String>) -> Outcome {
 pub(crate) fn stop_fetch(ctx: &Context<'_>, election: &Election) -> Option<Outcome> {
     election.fetching?;
     let channel = ctx.facts().filter(|_| ctx.healthy())?.channel.as_ref()?;
-    let outcome = Outcome::wait(Role::Replica, Reason::Repointing, "the election is over; stopping the fetch");
+    let outcome = Outcome::wait(
+        Role::Replica,
+        Reason::Repointing,
+        "the election is over; stopping the fetch",
+    );
     (channel.io != IoThread::No).then(|| outcome.mysql(MysqlAction::StopIo).urgent())
 }
 
@@ -261,5 +285,7 @@ pub(super) fn is_fetching(candidate: Candidate<'_>, election: &Election) -> bool
     election.fetching.is_some()
         && !facts.semi_sync.may_acknowledge()
         && quorum::leader(votes).is_some_and(|(_, lock)| lock.record.name == ctx.me())
-        && channel.zip(candidate.source()).is_some_and(|(channel, (_, address))| channel.source == address)
+        && channel
+            .zip(candidate.source())
+            .is_some_and(|(channel, (_, address))| channel.source == address)
 }

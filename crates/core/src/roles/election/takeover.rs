@@ -52,13 +52,21 @@ pub(crate) struct Checks {
 
 impl Checks {
     fn new(lease: i32, due: Moment) -> Self {
-        Self { lease, due, asked: None, position: None, confirmed: None }
+        Self {
+            lease,
+            due,
+            asked: None,
+            position: None,
+            confirmed: None,
+        }
     }
 
     /// Returns the `lease` version whose holder we suspect. This is the pre-vote.
     pub(crate) fn suspects(&self, ctx: &Context<'_>) -> Option<i32> {
         ctx.connected()?;
-        self.confirmed.filter(|at| ctx.now < *at + PRE_VOTE_TTL).map(|_| self.lease)
+        self.confirmed
+            .filter(|at| ctx.now < *at + PRE_VOTE_TTL)
+            .map(|_| self.lease)
     }
 
     fn record_result(&mut self, ctx: &Context<'_>) {
@@ -68,10 +76,17 @@ impl Checks {
             Some(Ok(at)) => return *self = Self::new(self.lease, at + CHECK_INTERVAL),
             Some(Err(failure)) => failure.at,
         };
-        let position = ctx.channel().filter(|_| ctx.facts_at() >= Some(asked)).map(|channel| channel.read_position);
+        let position = ctx
+            .channel()
+            .filter(|_| ctx.facts_at() >= Some(asked))
+            .map(|channel| channel.read_position);
         let is_first = self.position.is_none() && position.is_some();
         // A rejected connection fails at once, which would leave no time to receive anything between two checks.
-        let due = if is_first { failed.max(asked + CONNECT_TIMEOUT) } else { failed + CHECK_INTERVAL };
+        let due = if is_first {
+            failed.max(asked + CONNECT_TIMEOUT)
+        } else {
+            failed + CHECK_INTERVAL
+        };
         *self = Self {
             position,
             confirmed: (position.is_some() && position == self.position).then_some(failed),
@@ -87,14 +102,19 @@ pub(crate) fn step(ctx: &Context<'_>, checks: &mut Option<Checks>, local: &Local
     let lease = lease?;
     let checks = checks.get_or_insert(Checks::new(lease.version, ctx.now));
     checks.record_result(ctx);
-    try_rule!(Rule::DeposePrimary, checks.suspects(ctx).and_then(|_| depose(ctx, local, lease)));
+    try_rule!(
+        Rule::DeposePrimary,
+        checks.suspects(ctx).and_then(|_| depose(ctx, local, lease))
+    );
     try_rule!(Rule::CheckOverduePrimary, check(ctx, checks, &lease.record.name));
     None
 }
 
 /// Returns how soon the primary's renewal will be overdue. No event marks that moment, so a step must be scheduled.
 pub(crate) fn overdue_in(ctx: &Context<'_>) -> Option<Duration> {
-    revocable_lease(ctx).map(|lease| overdue_at(lease).until(ctx.now)).filter(|left| !left.is_zero())
+    revocable_lease(ctx)
+        .map(|lease| overdue_at(lease).until(ctx.now))
+        .filter(|left| !left.is_zero())
 }
 
 fn overdue_at(lease: &Versioned<Lease>) -> Moment {
@@ -123,8 +143,18 @@ fn check(ctx: &Context<'_>, checks: &mut Checks, primary: &str) -> Option<Outcom
     checks.asked.get_or_insert(ctx.now);
     let text = format!("the lease renewal of {primary} is overdue; checking that it is reachable");
     // A saturated server may be slow to greet, and must not be deposed.
-    let reach = MysqlAction::Reach { address, limit: CONNECT_TIMEOUT, greeting: false, tries: Tries::AnyOfSeveral };
-    Some(Outcome::wait(Role::Replica, Reason::Replicating, text).mysql(reach).urgent().routine())
+    let reach = MysqlAction::Reach {
+        address,
+        limit: CONNECT_TIMEOUT,
+        greeting: false,
+        tries: Tries::AnyOfSeveral,
+    };
+    Some(
+        Outcome::wait(Role::Replica, Reason::Replicating, text)
+            .mysql(reach)
+            .urgent()
+            .routine(),
+    )
 }
 
 /// Deletes `master` and clears `topology.primary`, if an election would then promote a server
@@ -136,8 +166,14 @@ fn depose(ctx: &Context<'_>, local: &LocalState, lease: &Versioned<Lease>) -> Op
     let (topology, master, primary) = (ctx.topology()?, ctx.others_master()?, &lease.record.name);
     let durability = &topology.record.durability;
     let agrees = |name: &&String| {
-        let suspects = *name == ctx.me() || ctx.agent(name).is_some_and(|agent| agent.suspects == Some(lease.version));
-        suspects && ctx.server_of(name).is_some_and(|server| durability.retains_all(name, &server.incarnation))
+        let suspects = *name == ctx.me()
+            || ctx
+                .agent(name)
+                .is_some_and(|agent| agent.suspects == Some(lease.version));
+        suspects
+            && ctx
+                .server_of(name)
+                .is_some_and(|server| durability.retains_all(name, &server.incarnation))
     };
     let agreed: Vec<&str> = durability.sync.iter().filter(agrees).map(String::as_str).collect();
     // One vote can be a quorum. Our own bad link must still not be enough, if there is another replica to ask.
@@ -155,14 +191,24 @@ fn depose(ctx: &Context<'_>, local: &LocalState, lease: &Versioned<Lease>) -> Op
     if !may_lead || !matches!(readiness::failover(ctx, false), Readiness::Ready | Readiness::Unproven) {
         return None;
     }
-    let text = format!("fast takeover: {primary} is unreachable from {}; deposing it", agreed.join(", "));
+    let text = format!(
+        "fast takeover: {primary} is unreachable from {}; deposing it",
+        agreed.join(", ")
+    );
     let ops = vec![
         Op::Check(Path::Lease, lease.version),
-        Op::set_topology(topology::without_primary(&topology.record, ctx, Reason::FastTakeover), topology.version),
+        Op::set_topology(
+            topology::without_primary(&topology.record, ctx, Reason::FastTakeover),
+            topology.version,
+        ),
         Op::Delete(Path::Master, master.version),
         incident(ctx, Reason::FastTakeover, primary, text.clone()),
     ];
-    Some(Outcome::wait(Role::Replica, Reason::FastTakeover, text).write(Purpose::Depose, ops).urgent())
+    Some(
+        Outcome::wait(Role::Replica, Reason::FastTakeover, text)
+            .write(Purpose::Depose, ops)
+            .urgent(),
+    )
 }
 
 /// Returns whether the lease's holder was deposed. It is unreachable, so the election neither waits for it nor tries to

@@ -48,10 +48,16 @@ pub(crate) fn cause(ctx: &Context<'_>, receiver: &Receiver) -> Option<Reason> {
 
 /// Returns whether the primary has had a grace period since ZooKeeper and its own host were both reachable again.
 fn had_time_to_renew(ctx: &Context<'_>, receiver: &Receiver, calls: u32) -> bool {
-    let Some((connected, _)) = ctx.connected() else { return false };
-    let since = receiver.primary_returned.map_or(connected, |returned| returned.max(connected));
+    let Some((connected, _)) = ctx.connected() else {
+        return false;
+    };
+    let since = receiver
+        .primary_returned
+        .map_or(connected, |returned| returned.max(connected));
     // Silence alone may have come from our own network. Without the failsafe, nothing checks the primary's host.
-    let is_checked = ctx.lease_node().is_some_and(|lease| lease.record.failsafe_window_ms > 0);
+    let is_checked = ctx
+        .lease_node()
+        .is_some_and(|lease| lease.record.failsafe_window_ms > 0);
     let is_gone = !is_checked || ctx.attempts(MysqlKind::Reach).since(connected).failure().is_some();
     ctx.now >= since + grace_period(ctx, &receiver.growth, calls)
         || (is_gone && fell_silent_early(ctx, &receiver.growth))
@@ -62,7 +68,9 @@ fn had_time_to_renew(ctx: &Context<'_>, receiver: &Receiver, calls: u32) -> bool
 /// The primary's host or network has then failed, perhaps with the ZooKeeper leader, and a grace period is pointless. A
 /// primary that only lost ZooKeeper would have written until near the lease's end. False if we never saw it write.
 fn fell_silent_early(ctx: &Context<'_>, growth: &Growth) -> bool {
-    let Some((lease, last_received)) = ctx.lease_node().zip(growth.grew()) else { return false };
+    let Some((lease, last_received)) = ctx.lease_node().zip(growth.grew()) else {
+        return false;
+    };
     let half = Duration::from_millis(lease.record.ttl_ms).saturating_sub(ctx.view.config.fencing_budget) / 2;
     ctx.now >= ctx.lease_over_at() && last_received <= lease.first_seen + half
 }
@@ -73,9 +81,13 @@ fn fell_silent_early(ctx: &Context<'_>, growth: &Growth) -> bool {
 /// timeouts, or a full lease TTL while its writes keep arriving.
 fn grace_period(ctx: &Context<'_>, growth: &Growth, calls: u32) -> Duration {
     let primary = ctx.primary_intervals();
-    let failsafe = ctx.lease_node().is_some_and(|lease| lease.record.failsafe_window_ms > 0);
+    let failsafe = ctx
+        .lease_node()
+        .is_some_and(|lease| lease.record.failsafe_window_ms > 0);
     let grace = primary.renew() + ctx.view.config.op_timeout * if failsafe { 2 } else { calls };
-    let is_writing = growth.grew().is_some_and(|at| ctx.now.since(at) <= primary.heartbeat() * 3);
+    let is_writing = growth
+        .grew()
+        .is_some_and(|at| ctx.now.since(at) <= primary.heartbeat() * 3);
     match ctx.connected() {
         Some((_, session_timeout)) if failsafe && is_writing => grace.max(session_timeout),
         _ => grace,
@@ -112,7 +124,10 @@ pub(super) fn clear_primary(ctx: &Context<'_>, cause: Reason) -> Option<Outcome>
         None => check_no_master(ctx, topology.record.epoch),
     };
     ops.extend(ctx.lease_node().map(|lease| Op::Check(Path::Lease, lease.version)));
-    ops.extend([Op::set_topology(next, topology.version), incident(ctx, cause, &lost, detail)]);
+    ops.extend([
+        Op::set_topology(next, topology.version),
+        incident(ctx, cause, &lost, detail),
+    ]);
     let text = format!("lost the primary {lost}; publishing that there is no primary");
     Some(wait(cause, text).write(Purpose::Members, ops))
 }
@@ -121,7 +136,10 @@ pub(super) fn clear_primary(ctx: &Context<'_>, cause: Reason) -> Option<Outcome>
 fn check_no_master(ctx: &Context<'_>, epoch: u64) -> Vec<Op> {
     let server_uuid = ctx.facts().map(|facts| facts.server_uuid.clone()).unwrap_or_default();
     let placeholder = master_of(&ctx.view.config, epoch, server_uuid);
-    vec![Op::Create(Path::Master, Record::Master(placeholder)), Op::Delete(Path::Master, 0)]
+    vec![
+        Op::Create(Path::Master, Record::Master(placeholder)),
+        Op::Delete(Path::Master, 0),
+    ]
 }
 
 /// Prevents an election while a paused lease may be in use, unless an operator requested a promotion.
@@ -130,7 +148,10 @@ pub(crate) fn paused(ctx: &Context<'_>) -> Option<Outcome> {
         return None;
     }
     let role = if ctx.may_write() { Role::Primary } else { Role::Replica };
-    Some(with_vote_withdrawn(ctx, Outcome::wait(role, Reason::Paused, policy::paused(ctx)?)))
+    Some(with_vote_withdrawn(
+        ctx,
+        Outcome::wait(role, Reason::Paused, policy::paused(ctx)?),
+    ))
 }
 
 /// Stays out of the election if the mode, cooldown, a pause or a fence bars us from leading and no other member leads.
@@ -143,7 +164,10 @@ pub(crate) fn await_permission(ctx: &Context<'_>, local: &LocalState) -> Option<
                 return None;
             }
             // Stopping the IO thread would block the old primary's commits, and with them the fence.
-            (Reason::Paused, format!("waiting for {to} to fence the old primary before the election"))
+            (
+                Reason::Paused,
+                format!("waiting for {to} to fence the old primary before the election"),
+            )
         }
         Some(_) => return None,
         None => policy::promotion_blocker(ctx, &local.epochs)?,
@@ -157,15 +181,36 @@ pub(crate) fn await_permission(ctx: &Context<'_>, local: &LocalState) -> Option<
 /// Keeps this server out of the election if it is not a member, is non-sync, unhealthy, diverged or untrusted.
 pub(super) fn abstain(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
     let (reason, text) = if ctx.member().is_none() {
-        (Reason::NotMember, "not voting: this server is not a cluster member".to_owned())
+        (
+            Reason::NotMember,
+            "not voting: this server is not a cluster member".to_owned(),
+        )
     } else if non_sync::is_local(ctx) && !non_sync::vote_is_wanted(ctx, ctx.me()) {
-        (Reason::NeverPromoted, format!("not voting: this server {}", non_sync::cause(&ctx.view.snapshot, ctx.me())))
+        (
+            Reason::NeverPromoted,
+            format!(
+                "not voting: this server {}",
+                non_sync::cause(&ctx.view.snapshot, ctx.me())
+            ),
+        )
     } else if ctx.exited() {
-        (Reason::Unhealthy, format!("not voting: {}", restart::describe_exit(ctx)))
+        (
+            Reason::Unhealthy,
+            format!("not voting: {}", restart::describe_exit(ctx)),
+        )
     } else if !ctx.healthy() {
-        (Reason::Unhealthy, format!("not voting: the local MySQL server is unavailable: {}", why_unhealthy(ctx)))
+        (
+            Reason::Unhealthy,
+            format!(
+                "not voting: the local MySQL server is unavailable: {}",
+                why_unhealthy(ctx)
+            ),
+        )
     } else if let Some(target) = history::forced_target(ctx) {
-        (Reason::NotTrusted, (target != ctx.me()).then(|| format!("not voting: {target} has another GTID history"))?)
+        (
+            Reason::NotTrusted,
+            (target != ctx.me()).then(|| format!("not voting: {target} has another GTID history"))?,
+        )
     } else if let Some(extra) = errant_transactions(ctx) {
         (Reason::Diverged, format!("not voting: {}", describe_errant(&extra)))
     } else if let Some(why) = problems::cannot_vote(ctx, &local.eligibility) {
@@ -204,10 +249,21 @@ fn errant_transactions(ctx: &Context<'_>) -> Option<GtidSet> {
     }
     let known = topology::acknowledged(topology, ctx).union(&no_ops::known(ctx));
     let facts = ctx.facts()?;
-    let extra = ctx.not_from_writer(&facts.received().subtract(&known), &facts.server_uuid, &writer.server_uuid);
-    let servers = ctx.view.snapshot.agents.values().filter_map(|agent| agent.record.server.as_ref());
+    let extra = ctx.not_from_writer(
+        &facts.received().subtract(&known),
+        &facts.server_uuid,
+        &writer.server_uuid,
+    );
+    let servers = ctx
+        .view
+        .snapshot
+        .agents
+        .values()
+        .filter_map(|agent| agent.record.server.as_ref());
     let extra = servers.fold(extra, |extra, server| extra.subtract(&server.given));
-    let replicas = ctx.others().filter(|agent| topology::replicates_from(agent, &writer.server_uuid));
+    let replicas = ctx
+        .others()
+        .filter(|agent| topology::replicates_from(agent, &writer.server_uuid));
     let extra = replicas
         .filter_map(|agent| agent.server.as_ref())
         .fold(extra, |extra, server| extra.subtract(&server.received()));

@@ -32,7 +32,10 @@ pub(super) fn setback<'a>(candidate: Candidate<'a>, election: &mut Election) -> 
     }
     let may_yield = can_yield(candidate, election);
     if may_yield && !state::is_fetching(candidate, election) {
-        let failure = ctx.attempts(MysqlKind::RestoreFlushing).failure().filter(|_| flushing::is_relaxed(ctx));
+        let failure = ctx
+            .attempts(MysqlKind::RestoreFlushing)
+            .failure()
+            .filter(|_| flushing::is_relaxed(ctx));
         if let Some(why) = far_ahead(candidate).or_else(|| failure.map(|failure| failure.why.clone())) {
             return Some(Setback::TurnOver(Reason::CatchingUp, why));
         }
@@ -67,13 +70,18 @@ pub(super) fn setback<'a>(candidate: Candidate<'a>, election: &mut Election) -> 
 /// could not be promoted. One that becomes eligible later may be a delayed replica that lifted its delay for our fetch.
 fn better_voter(candidate: Candidate<'_>, election: &mut Election) -> Option<String> {
     let Candidate { ctx, facts, votes, .. } = candidate;
-    let lock = candidate.own_lock().filter(|_| policy::promotion_for_us(ctx).is_none())?;
+    let lock = candidate
+        .own_lock()
+        .filter(|_| policy::promotion_for_us(ctx).is_none())?;
     let received = facts.received();
     let mut found = None;
     // No-ops are quick to fetch and say nothing about who is ahead.
     let no_ops = no_ops::known(ctx);
     let (required, known) = (received.subtract(&no_ops), received.union(&no_ops));
-    let votes = votes.iter().map(|(_, lock)| &lock.record).filter(|vote| vote.name != ctx.me());
+    let votes = votes
+        .iter()
+        .map(|(_, lock)| &lock.record)
+        .filter(|vote| vote.name != ctx.me());
     for vote in votes.filter(|vote| vote.received.contains(&required)) {
         let advantage = if !known.contains(&vote.received) {
             "received more transactions"
@@ -108,13 +116,20 @@ fn far_ahead(candidate: Candidate<'_>) -> Option<String> {
     let has_everything = |vote: &Vote| vote.received.contains(&required);
     let is_far_ahead = |vote: &Vote| {
         // The published set is slightly stale, so it can only overstate the other's backlog.
-        ctx.server_of(&vote.name).map(|server| Backlog::of(server, &all)).is_some_and(|theirs| {
-            theirs.ends_well_before(ours) && (vote.priority >= ctx.view.config.priority || theirs.is_far_smaller(ours))
-        })
+        ctx.server_of(&vote.name)
+            .map(|server| Backlog::of(server, &all))
+            .is_some_and(|theirs| {
+                theirs.ends_well_before(ours)
+                    && (vote.priority >= ctx.view.config.priority || theirs.is_far_smaller(ours))
+            })
     };
-    let other = candidate.rivals().find(|vote| has_everything(vote) && is_far_ahead(vote))?;
+    let other = candidate
+        .rivals()
+        .find(|vote| has_everything(vote) && is_far_ahead(vote))?;
     let (behind, name) = (ours.transactions, &other.name);
-    Some(format!("this server has {behind} transactions to fetch or apply, and {name} will finish sooner"))
+    Some(format!(
+        "this server has {behind} transactions to fetch or apply, and {name} will finish sooner"
+    ))
 }
 
 /// Yields after a failed fetch. Usually the source's binlogs are gone after a clone or purge, so retrying is futile.

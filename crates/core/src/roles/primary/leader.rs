@@ -43,11 +43,20 @@ pub(super) fn step(
     if let Some(facts) = ctx.facts().filter(|_| ctx.healthy()) {
         plan.mysql(disconnect_clients(ctx, local, link));
         plan.mysql((!facts.persisted_read_only).then_some(MysqlAction::PersistReadOnly));
-        plan.mysql(plugins::load(ctx, &mut local.loading, &local.eligibility.progress, true));
+        plan.mysql(plugins::load(
+            ctx,
+            &mut local.loading,
+            &local.eligibility.progress,
+            true,
+        ));
         plan.mysql(upstream::reconcile(ctx, link));
     }
     // A retry must not hide the problem that it is for.
-    if is_steady && report::problem(ctx, link).is_none() { plan.in_steady_state() } else { plan.beside_procedure() }
+    if is_steady && report::problem(ctx, link).is_none() {
+        plan.in_steady_state()
+    } else {
+        plan.beside_procedure()
+    }
 }
 
 fn procedure(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>, link: &Link) -> Option<Ruling> {
@@ -60,10 +69,16 @@ fn procedure(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>, link: &L
     }
     try_rule!(Rule::Detach, history::detach_self(ctx, &mut local.history));
     let text = "the GTID history was reset or edited; giving up the lead";
-    try_rule!(Rule::Detach, step_down::release(ctx, term, Reason::Diverged, text).filter(|_| ctx.is_detached()));
+    try_rule!(
+        Rule::Detach,
+        step_down::release(ctx, term, Reason::Diverged, text).filter(|_| ctx.is_detached())
+    );
     if !local.switchover.is_disabling_writes() {
         let takeover = activation::check(ctx, term, link);
-        try_rule!(Rule::Activate, takeover.map(|it| it.map_or_else(|wait| wait, |it| claim::as_standby(ctx, it))));
+        try_rule!(
+            Rule::Activate,
+            takeover.map(|it| it.map_or_else(|wait| wait, |it| claim::as_standby(ctx, it)))
+        );
     }
     let mut ruling = switchover::step(ctx, &mut local.switchover)?;
     ruling.outcome.exclusive = local.switchover.is_disabling_writes();
@@ -72,13 +87,23 @@ fn procedure(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>, link: &L
 
 fn status(ctx: &Context<'_>, local: &mut LocalState, link: &Link) -> Outcome {
     let Some(problem) = report::problem(ctx, link) else {
-        return Outcome::wait(Role::Replica, Reason::Standby, format!("leader of the standby of {}", link.remote));
+        return Outcome::wait(
+            Role::Replica,
+            Reason::Standby,
+            format!("leader of the standby of {}", link.remote),
+        );
     };
     if ctx.view.server.errant.is_empty() {
         return Outcome::wait(Role::Replica, Reason::ReplicationBroken, problem);
     }
     let outcome = Outcome::wait(Role::Replica, Reason::Diverged, problem.clone());
-    errant::report_once(ctx, &mut local.diverged, errant::examined(ctx).is_some(), outcome, problem)
+    errant::report_once(
+        ctx,
+        &mut local.diverged,
+        errant::examined(ctx).is_some(),
+        outcome,
+        problem,
+    )
 }
 
 /// Disconnects the clients after a site switchover, once they can find the new primary.

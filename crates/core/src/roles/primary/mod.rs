@@ -33,7 +33,10 @@ pub(crate) struct Primary {
 impl Primary {
     /// Returns the state of a primary that has just been adopted or promoted. No acknowledgement has been missed yet.
     pub(crate) fn new_term(promoted_at: Option<Moment>) -> Self {
-        Self { sync: SyncState::new_term(promoted_at), ..Self::default() }
+        Self {
+            sync: SyncState::new_term(promoted_at),
+            ..Self::default()
+        }
     }
 
     /// Keeps the primary writable and its commits protected, or gives up the role.

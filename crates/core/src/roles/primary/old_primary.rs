@@ -22,7 +22,11 @@ pub(super) fn unfenced<'a>(ctx: &Context<'a>, local: &LocalState) -> Option<(&'a
     let member = ctx.topology()?.record.members.get_key_value(name)?;
     // Its agent could undo a fence from before our promotion ended.
     let promoted_at = ctx.actions().writes_enabled_at.unwrap_or(Moment(0));
-    let is_fenced = ctx.attempts(MysqlKind::FenceRemote).since(promoted_at).succeeded_at().is_some();
+    let is_fenced = ctx
+        .attempts(MysqlKind::FenceRemote)
+        .since(promoted_at)
+        .succeeded_at()
+        .is_some();
     (!confirmed_by_agent && !is_fenced).then_some(member)
 }
 

@@ -67,7 +67,9 @@ impl Promotion {
     pub(crate) fn new(ctx: &Context<'_>, term: Term<'_>, election: Option<&Election>) -> Self {
         let topology = &term.topology.record;
         let claim = election.and_then(|election| election.claim.as_ref());
-        let from = election.and_then(|election| election.from.as_deref()).or(topology.last_writer.as_deref());
+        let from = election
+            .and_then(|election| election.from.as_deref())
+            .or(topology.last_writer.as_deref());
         Self {
             epoch: topology.epoch,
             cause: topology.reason,
@@ -77,7 +79,11 @@ impl Promotion {
             received: claim.map(|claim| claim.received.clone()).unwrap_or_default(),
             expected: claim.map_or(&topology.lost, |claim| &claim.expected).clone(),
             // Restored data has the heartbeat of its target.
-            heartbeat: if topology.reason == Reason::Restored { None } else { newest_heartbeat(ctx) },
+            heartbeat: if topology.reason == Reason::Restored {
+                None
+            } else {
+                newest_heartbeat(ctx)
+            },
             durations: election.map(|election| election.durations(ctx.now)).unwrap_or_default(),
         }
     }
@@ -174,13 +180,21 @@ fn enable_writes(
                 local.eligibility.write_enable_failure = Some((now, failure.why.clone()));
                 return give_up(ctx, topology, &failure.why);
             }
-            format!("cannot enable writes, and no other candidate can take over: {}", failure.why)
+            format!(
+                "cannot enable writes, and no other candidate can take over: {}",
+                failure.why
+            )
         }
         Some(failure) => format!("enabling writes; the last attempt failed: {}", failure.why),
         None => "enabling writes".to_owned(),
     };
-    let outcome =
-        writes::enable(ctx, local, fenced, side, Outcome::wait(Role::Replica, Reason::EnablingWrites, text).urgent());
+    let outcome = writes::enable(
+        ctx,
+        local,
+        fenced,
+        side,
+        Outcome::wait(Role::Replica, Reason::EnablingWrites, text).urgent(),
+    );
     if !outcome.actions.is_empty() {
         // Record it first. Otherwise a restarted agent could vote while this server still has commits in flight.
         local.writable_incarnation = ctx.facts().map(|facts| facts.incarnation.clone());
@@ -193,22 +207,38 @@ fn enable_writes(
 fn give_up(ctx: &Context<'_>, topology: &Versioned<Topology>, why: &str) -> Option<Outcome> {
     let text = format!("cannot enable writes, giving up the primary role: {why}");
     let ops = release_ops(ctx, topology, Reason::CannotEnableWrites, false)?;
-    Some(Outcome::wait(Role::Replica, Reason::CannotEnableWrites, text).write(Purpose::Release, ops).urgent())
+    Some(
+        Outcome::wait(Role::Replica, Reason::CannotEnableWrites, text)
+            .write(Purpose::Release, ops)
+            .urgent(),
+    )
 }
 
 /// Publishes this server as a standby's leader, once its lease is in the state that a primary's has.
 fn lead_standby(ctx: &Context<'_>, local: &mut LocalState, fenced: &OldPrimaryFenced<'_>) -> Outcome {
     let outcome = Outcome::wait(Role::Replica, Reason::Standby, "becoming the leader of the standby").urgent();
     let is_ready = ctx.leased() && ctx.healthy();
-    let outcome = if is_ready { outcome.write(Purpose::Publish, publication(ctx, local, fenced)) } else { outcome };
-    Outcome { enables_writes: true, ..outcome }
+    let outcome = if is_ready {
+        outcome.write(Purpose::Publish, publication(ctx, local, fenced))
+    } else {
+        outcome
+    };
+    Outcome {
+        enables_writes: true,
+        ..outcome
+    }
 }
 
 /// Publishes this server as the primary once it is writable.
 fn publish(ctx: &Context<'_>, local: &mut LocalState, fenced: &OldPrimaryFenced<'_>) -> Outcome {
     local.writable_incarnation = ctx.facts().map(|facts| facts.incarnation.clone());
-    let (text, ops) = ("writes are enabled; publishing the new primary", publication(ctx, local, fenced));
-    Outcome::wait(Role::Primary, Reason::EnablingWrites, text).write(Purpose::Publish, ops).urgent()
+    let (text, ops) = (
+        "writes are enabled; publishing the new primary",
+        publication(ctx, local, fenced),
+    );
+    Outcome::wait(Role::Primary, Reason::EnablingWrites, text)
+        .write(Purpose::Publish, ops)
+        .urgent()
 }
 
 fn publication(ctx: &Context<'_>, local: &mut LocalState, fenced: &OldPrimaryFenced<'_>) -> Vec<Op> {
@@ -217,7 +247,10 @@ fn publication(ctx: &Context<'_>, local: &mut LocalState, fenced: &OldPrimaryFen
     let next = topology::published(&topology.record, ctx);
     let mut ops = vec![Op::set_topology(next, topology.version)];
     ops.extend(finished_request(ctx));
-    ops.extend(ctx.own_locks().map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)));
+    ops.extend(
+        ctx.own_locks()
+            .map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)),
+    );
     ops
 }
 
@@ -227,12 +260,24 @@ fn finished_request(ctx: &Context<'_>) -> Option<Op> {
     if request.record.progress != Progress::Released {
         return None;
     }
-    let progress = if request.record.to == ctx.me() || request.record.site { Progress::Done } else { Progress::Undone };
+    let progress = if request.record.to == ctx.me() || request.record.site {
+        Progress::Done
+    } else {
+        Progress::Undone
+    };
     let detail = match progress {
-        Progress::Undone => format!("{} did not take over in time; {} is now the primary", request.record.to, ctx.me()),
+        Progress::Undone => format!(
+            "{} did not take over in time; {} is now the primary",
+            request.record.to,
+            ctx.me()
+        ),
         _ => String::new(),
     };
-    let record = SwitchoverRequest { progress, detail, ..request.record.clone() };
+    let record = SwitchoverRequest {
+        progress,
+        detail,
+        ..request.record.clone()
+    };
     Some(Op::Set(Path::Switchover, Record::Switchover(record), request.version))
 }
 
@@ -245,7 +290,9 @@ pub(crate) fn record_history(
     if !writes::is_published(ctx, &topology.record) || promotion.epoch != topology.record.epoch {
         return None;
     }
-    let writes_stopped_ms = promotion.heartbeat.map(|heartbeat| in_ms(promotion.phase.since().since(heartbeat)));
+    let writes_stopped_ms = promotion
+        .heartbeat
+        .map(|heartbeat| in_ms(promotion.phase.since().since(heartbeat)));
     let executed = ctx.facts()?.executed.clone();
     let request = executed_request(ctx, promotion.epoch);
     let has_taken_over = promotion.cause == Reason::SiteSwitchover || request.is_some_and(|request| request.site);
@@ -254,9 +301,14 @@ pub(crate) fn record_history(
         epoch: promotion.epoch,
         at: ctx.view.wall.clone(),
         cause: promotion.cause,
-        from: former_source.map(|link| link.remote.to_string()).or(promotion.from.clone()),
+        from: former_source
+            .map(|link| link.remote.to_string())
+            .or(promotion.from.clone()),
         to: ctx.me().to_owned(),
-        phases: Phases { published: in_ms(ctx.now.since(promotion.phase.since())), ..promotion.durations },
+        phases: Phases {
+            published: in_ms(ctx.now.since(promotion.phase.since())),
+            ..promotion.durations
+        },
         received: promotion.received.clone(),
         lost: promotion.expected.subtract(&executed),
         executed,
@@ -264,8 +316,12 @@ pub(crate) fn record_history(
         asked_by: request.map(|request| request.by.clone()),
         drain: request.and_then(|request| request.drain),
     };
-    let text =
-        format!("became {} of epoch {} in {:.0} ms", topology.record.title(), record.epoch, record.phases.total());
+    let text = format!(
+        "became {} of epoch {} in {:.0} ms",
+        topology.record.title(),
+        record.epoch,
+        record.phases.total()
+    );
     let lost = (!record.lost.is_empty() && record.cause != Reason::Restored).then(|| {
         let old = record.from.as_deref().unwrap_or("the old primary");
         let detail = format!(
@@ -277,8 +333,13 @@ pub(crate) fn record_history(
         );
         incident(ctx, Reason::TransactionsLost, old, detail)
     });
-    let ops = vec![Op::Create(Path::History(record.epoch), Record::History(Box::new(record)))];
-    let outcome = Outcome::wait(Role::Primary, Reason::Primary, text).write(Purpose::History, ops).urgent();
+    let ops = vec![Op::Create(
+        Path::History(record.epoch),
+        Record::History(Box::new(record)),
+    )];
+    let outcome = Outcome::wait(Role::Primary, Reason::Primary, text)
+        .write(Purpose::History, ops)
+        .urgent();
     Some(match lost {
         Some(incident_op) => outcome.write(Purpose::Incident, vec![incident_op]),
         None => outcome,

@@ -42,7 +42,10 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
         let text = "the primary was manually set read-only, so no server is writable; \
              hint: SET GLOBAL super_read_only=OFF, read_only=OFF";
         // That hint could make a second writer.
-        let text = local.witness.check(ctx).map_or_else(|wait| wait.detail, |_| text.to_owned());
+        let text = local
+            .witness
+            .check(ctx)
+            .map_or_else(|wait| wait.detail, |_| text.to_owned());
         let outcome = Outcome::wait(Role::Primary, Reason::ManualReadOnly, text);
         if !writes::is_published(ctx, &topology.record) {
             return Some(outcome);
@@ -86,5 +89,9 @@ pub(super) fn republish(ctx: &Context<'_>, topology: &Versioned<Topology>) -> Op
     next.reason = Reason::Primary;
     let ops = vec![Op::set_topology(next, topology.version)];
     let text = "writes are enabled again; publishing this server as primary";
-    Some(Outcome::wait(Role::Primary, Reason::EnablingWrites, text).write(Purpose::Publish, ops).urgent())
+    Some(
+        Outcome::wait(Role::Primary, Reason::EnablingWrites, text)
+            .write(Purpose::Publish, ops)
+            .urgent(),
+    )
 }

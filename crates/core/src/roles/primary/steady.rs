@@ -33,12 +33,19 @@ pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
 /// Describes a primary that has no procedure under way.
 pub(super) fn status(ctx: &Context<'_>, local: &LocalState, topology: &Versioned<Topology>) -> Outcome {
     let (reason, text) = match &ctx.view.server.health {
-        Health::Blocked { by } => {
-            (Reason::Blocked, format!("the primary keeps its role, but a write is blocked: {by}"))
-        }
-        Health::Slow { why } => (Reason::Blocked, format!("the primary is slow and keeps its role: {why}")),
+        Health::Blocked { by } => (
+            Reason::Blocked,
+            format!("the primary keeps its role, but a write is blocked: {by}"),
+        ),
+        Health::Slow { why } => (
+            Reason::Blocked,
+            format!("the primary is slow and keeps its role: {why}"),
+        ),
         Health::Unreachable { why } => (Reason::Unhealthy, format!("the primary keeps its role: {why}")),
-        Health::Unknown => (Reason::Starting, "waiting for the first response from the local MySQL server".to_owned()),
+        Health::Unknown => (
+            Reason::Starting,
+            "waiting for the first response from the local MySQL server".to_owned(),
+        ),
         Health::Healthy | Health::Failed { .. } => {
             (Reason::Primary, format!("primary of epoch {}", topology.record.epoch))
         }
@@ -62,7 +69,9 @@ pub(super) fn maintain_server(
     let events = "scheduled events are still disabled; hint: look for running DDL, and see the agent's log";
     plan.report(ctx.view.server.events_pending.then(|| events.to_owned()));
     // There are no facts if the agent could never log in (see `after_restart`).
-    let Some(facts) = ctx.facts().filter(|_| ctx.accepts_writes()) else { return };
+    let Some(facts) = ctx.facts().filter(|_| ctx.accepts_writes()) else {
+        return;
+    };
     local.writable_incarnation = Some(facts.incarnation.clone());
     // A restore may have been called off after the release.
     local.switchover.demoted_at = None;
@@ -70,10 +79,18 @@ pub(super) fn maintain_server(
         let length = ctx.now.since(since).as_secs_f64();
         let detail = format!("ZooKeeper was unavailable; the failsafe kept the primary writable for {length:.1} s");
         let ops = vec![incident(ctx, Reason::Failsafe, ctx.me(), detail)];
-        plan.act(Action::Write(Write { purpose: Purpose::Incident, ops }));
+        plan.act(Action::Write(Write {
+            purpose: Purpose::Incident,
+            ops,
+        }));
     }
     if ctx.healthy() {
-        plan.mysql(plugins::load(ctx, &mut local.loading, &local.eligibility.progress, false));
+        plan.mysql(plugins::load(
+            ctx,
+            &mut local.loading,
+            &local.eligibility.progress,
+            false,
+        ));
         plan.mysql((!facts.persisted_read_only).then_some(MysqlAction::PersistReadOnly));
         plan.mysql((!facts.heartbeat_table).then_some(MysqlAction::CreateHeartbeatTable));
         plan.mysql(has_leftover_channel(ctx, &topology.record, facts).then_some(MysqlAction::RemoveSource));
@@ -83,22 +100,32 @@ pub(super) fn maintain_server(
 /// Returns true if a stopped channel to another member or the former source can be removed. Any other channel belongs
 /// to the operator.
 fn has_leftover_channel(ctx: &Context<'_>, topology: &Topology, facts: &ServerFacts) -> bool {
-    let Some(channel) = facts.channel.as_ref().filter(|channel| channel.io == IoThread::No) else { return false };
+    let Some(channel) = facts.channel.as_ref().filter(|channel| channel.io == IoThread::No) else {
+        return false;
+    };
 
     // Deleting and syncing files would delay the first acknowledgement, and enabling the events holds the backup lock.
-    let is_settled = !ctx.attempts(MysqlKind::EnableWrites).returned_within(Duration::from_secs(2));
+    let is_settled = !ctx
+        .attempts(MysqlKind::EnableWrites)
+        .returned_within(Duration::from_secs(2));
     if topology.members.values().any(|member| member.address == channel.source) {
         // The executor must stay free for degrading.
         return !facts.replicas.is_empty() || (is_settled && ctx.view.server.unacknowledged.is_none());
     }
-    is_settled && topology.link.as_ref().is_some_and(|link| link.servers.contains(&channel.source))
+    is_settled
+        && topology
+            .link
+            .as_ref()
+            .is_some_and(|link| link.servers.contains(&channel.source))
 }
 
 /// Removes an expired pause. The primary that acknowledged it, or its successor, does this.
 fn expire_pause(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
     let pause = ctx.view.snapshot.pause.present()?;
     // If the lease carries the pause but `local` does not, `policy::acknowledge` has expired it.
-    let in_lease = ctx.lease_node().is_some_and(|lease| lease.record.paused.as_ref() == Some(&pause.record.operation));
+    let in_lease = ctx
+        .lease_node()
+        .is_some_and(|lease| lease.record.paused.as_ref() == Some(&pause.record.operation));
     let expired = pause.record.for_ms.is_some() && (in_lease || policy::is_over(ctx, pause));
     if !expired || local.pause.is_some() {
         return None;
@@ -135,13 +162,21 @@ pub(super) fn maintain_records(
     if let Some(next) = next {
         let mut ops = check_new_members(ctx, before, &next);
         ops.push(Op::set_topology(next, topology.version));
-        plan.act(Action::Write(Write { purpose: Purpose::Members, ops }));
+        plan.act(Action::Write(Write {
+            purpose: Purpose::Members,
+            ops,
+        }));
     }
 }
 
 /// Returns checks that each new member's agent is still registered. A stale snapshot could re-add one that just left.
 fn check_new_members(ctx: &Context<'_>, before: &Topology, next: &Topology) -> Vec<Op> {
     let new = next.members.keys().filter(|name| !before.members.contains_key(*name));
-    let agent = |name: &String| Some(Op::Check(Path::Agent(name.clone()), ctx.view.snapshot.agents.get(name)?.version));
+    let agent = |name: &String| {
+        Some(Op::Check(
+            Path::Agent(name.clone()),
+            ctx.view.snapshot.agents.get(name)?.version,
+        ))
+    };
     new.filter_map(agent).collect()
 }

@@ -49,7 +49,10 @@ fn unstable_lease(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Opti
 
     let why = "this primary keeps losing its lease";
     if !is_fenced(ctx) {
-        return Some(fence(Reason::UnstableLease, &format!("{why}; fencing it for a failover")));
+        return Some(fence(
+            Reason::UnstableLease,
+            &format!("{why}; fencing it for a failover"),
+        ));
     }
     release(ctx, term, Reason::UnstableLease, &format!("{why}; giving up the role"))
 }
@@ -65,14 +68,19 @@ fn has_successor(ctx: &Context<'_>, local: &LocalState, topology: &Topology) -> 
 
     let durability = &topology.durability;
     let replicas = rehearsals::possible_replicas(&ctx.view.snapshot, ctx.me());
-    let working = replicas.iter().filter(|agent| durability.sync.contains(&agent.name)).count();
+    let working = replicas
+        .iter()
+        .filter(|agent| durability.sync.contains(&agent.name))
+        .count();
     let is_enough = working == durability.sync.len() && durability.is_enough(working.saturating_sub(1));
     if !is_enough {
         return false;
     }
 
     // Only a refusal counts. The channels to this server fail anyway while it is contained.
-    let mut obstacles = replicas.iter().filter_map(|agent| rehearsals::obstacle(&ctx.view.snapshot, &agent.name));
+    let mut obstacles = replicas
+        .iter()
+        .filter_map(|agent| rehearsals::obstacle(&ctx.view.snapshot, &agent.name));
     if obstacles.any(|obstacle| obstacle.refused) {
         return false;
     }
@@ -90,19 +98,28 @@ fn lost_data(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Option<Ou
     if missing.is_empty() || !local.has_restarted(ctx) {
         return None;
     }
-    let text = format!("mysqld has restarted without {}; releasing the lease", missing.first_intervals(3));
+    let text = format!(
+        "mysqld has restarted without {}; releasing the lease",
+        missing.first_intervals(3)
+    );
     release(ctx, term, Reason::MysqlDown, &text)
 }
 
 /// Gives up the role of a server that is read-only.
 pub(super) fn release(ctx: &Context<'_>, term: Term<'_>, reason: Reason, text: &str) -> Option<Outcome> {
     let ops = release_ops(ctx, term.topology, reason, ctx.stays_fenced(term.lease))?;
-    Some(Outcome::wait(Role::Replica, reason, text).write(Purpose::Release, ops).exclusive())
+    Some(
+        Outcome::wait(Role::Replica, reason, text)
+            .write(Purpose::Release, ops)
+            .exclusive(),
+    )
 }
 
 /// Fences the primary, which keeps its role for now.
 pub(super) fn fence(reason: Reason, text: &str) -> Outcome {
-    Outcome::wait(Role::Primary, reason, text).act(Action::Fence(reason)).exclusive()
+    Outcome::wait(Role::Primary, reason, text)
+        .act(Action::Fence(reason))
+        .exclusive()
 }
 
 /// Returns whether a fence has completed. The variable already reads ON while the statement waits for commits.
@@ -131,12 +148,21 @@ fn mysqld_exited(ctx: &Context<'_>, local: &mut LocalState, Term { topology, lea
         _ => format!("mysqld was stopped by a fence ({cause}); releasing the lease"),
     };
     let outcome = Outcome::wait(Role::Replica, cause, text);
-    Some(outcome.write(Purpose::Release, release_ops(ctx, topology, cause, lease.writes_enabled)?).exclusive())
+    Some(
+        outcome
+            .write(
+                Purpose::Release,
+                release_ops(ctx, topology, cause, lease.writes_enabled)?,
+            )
+            .exclusive(),
+    )
 }
 
 /// Fences an unresponsive mysqld, with SIGKILL if necessary. Gives up the role once the fence is confirmed.
 fn mysqld_unresponsive(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Option<Outcome> {
-    let Health::Failed { since, why } = &ctx.view.server.health else { return None };
+    let Health::Failed { since, why } = &ctx.view.server.health else {
+        return None;
+    };
     // A server that thaws is writable without asking the standby.
     let may_keep = local.witness.check(ctx).is_ok() || ctx.standby().is_some();
     if let Some(outcome) = keeps_role(ctx, term.topology, why).filter(|_| may_keep) {
@@ -144,10 +170,18 @@ fn mysqld_unresponsive(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) ->
     }
     // The fence must have completed. The variable already reads ON while the statement waits for commits.
     let server = &ctx.view.server;
-    let observed_since_failure = ctx.facts_at().max(server.fence.completed_at()).is_some_and(|at| at > *since);
+    let observed_since_failure = ctx
+        .facts_at()
+        .max(server.fence.completed_at())
+        .is_some_and(|at| at > *since);
     let read_only_since = server.fence.is_complete() && observed_since_failure && !ctx.writable();
     if read_only_since {
-        return release(ctx, term, Reason::MysqlSilent, &format!("releasing the lease of the fenced primary: {why}"));
+        return release(
+            ctx,
+            term,
+            Reason::MysqlSilent,
+            &format!("releasing the lease of the fenced primary: {why}"),
+        );
     }
     if let Some(reason) = reason_not_to_fence(ctx, local, *since).filter(|_| may_keep) {
         let text = join(why, &format!("not fencing: {reason}"));
@@ -177,7 +211,12 @@ fn manually_fenced(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) ->
         return Some(fence(Reason::ManualFence, "manually fenced; disabling writes"));
     }
     local.switchover.active = None;
-    release(ctx, term, Reason::ManualFence, "manually fenced and read-only; releasing the lease")
+    release(
+        ctx,
+        term,
+        Reason::ManualFence,
+        "manually fenced and read-only; releasing the lease",
+    )
 }
 
 /// Releases the lease, so that a restore can replace the cluster's data. Writes are disabled as in a switchover. A fence
@@ -186,19 +225,29 @@ fn for_restore(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Opt
     let name = restore::stops_writes(ctx)?;
     if !is_fenced(ctx) {
         let attempts = ctx.attempts(MysqlKind::DisableWrites);
-        let why = attempts.failure().map(|failure| format!(": {}", failure.why)).unwrap_or_default();
+        let why = attempts
+            .failure()
+            .map(|failure| format!(": {}", failure.why))
+            .unwrap_or_default();
         let text = format!("disabling writes for the restore on {name}{why}");
 
         let outcome = Outcome::wait(Role::Primary, Reason::Restoring, text).urgent();
         if !attempts.is_due(retry::every(DISABLE_WRITES_TIMEOUT * 2)) {
             return Some(outcome);
         }
-        return Some(outcome.mysql(MysqlAction::DisableWrites { limit: DISABLE_WRITES_TIMEOUT }));
+        return Some(outcome.mysql(MysqlAction::DisableWrites {
+            limit: DISABLE_WRITES_TIMEOUT,
+        }));
     }
 
     local.switchover.active = None;
     local.switchover.demoted_at = ctx.view.config.kill_connections.then_some(ctx.now);
-    release(ctx, term, Reason::Restoring, &format!("releasing the lease for the restore on {name}"))
+    release(
+        ctx,
+        term,
+        Reason::Restoring,
+        &format!("releasing the lease for the restore on {name}"),
+    )
 }
 
 /// The primary has failed but keeps its role. If mysqld has exited, `topology` stops naming it

@@ -57,7 +57,10 @@ pub(super) fn enable(
     _: ActiveSide,
     outcome: Outcome,
 ) -> Outcome {
-    let outcome = Outcome { enables_writes: true, ..outcome };
+    let outcome = Outcome {
+        enables_writes: true,
+        ..outcome
+    };
     match ctx.lease() {
         Some(lease) if lease.writes_enabled && !flushing::is_relaxed(ctx) => {
             outcome.mysql(enable_action(ctx, local, lease, &fenced.term().topology.record))
@@ -68,13 +71,23 @@ pub(super) fn enable(
 
 fn enable_action(ctx: &Context<'_>, local: &LocalState, lease: &LocalLease, topology: &Topology) -> MysqlAction {
     let durability = &topology.durability;
-    let acknowledgements =
-        if durability.is_enforced() { local.unmanaged.ack_count(durability.sync_replicas) } else { 0 };
+    let acknowledgements = if durability.is_enforced() {
+        local.unmanaged.ack_count(durability.sync_replicas)
+    } else {
+        0
+    };
     // A paused lease is long. Limit the deadline so that an old decision cannot take effect
     // (`docs/internals/hazards.md#14-late-write-enable`).
     let end = lease.until - ctx.view.config.fencing_budget;
-    let not_after = if policy::paused_lease(ctx) { end.min(ctx.now + ENABLE_WRITES_WITHIN) } else { end };
-    MysqlAction::EnableWrites { not_after, acknowledgements }
+    let not_after = if policy::paused_lease(ctx) {
+        end.min(ctx.now + ENABLE_WRITES_WITHIN)
+    } else {
+        end
+    };
+    MysqlAction::EnableWrites {
+        not_after,
+        acknowledgements,
+    }
 }
 
 /// The lease that our claim replaced.
@@ -134,13 +147,19 @@ impl OldLease {
         if !fenced_remotely && !term.lease.writes_enabled && ctx.now < self.wait_until {
             let seconds = self.wait_until.until(ctx.now).as_secs_f64();
             let (risk, text) = if ctx.now < self.lease_over {
-                (Risk::Lease, format!("{seconds:.1} s for the old primary's lease to expire"))
+                (
+                    Risk::Lease,
+                    format!("{seconds:.1} s for the old primary's lease to expire"),
+                )
             } else {
                 let until = "until the old primary is fenced or its failsafe window ends";
                 (Risk::Failsafe, format!("up to {seconds:.1} s {until}"))
             };
             let outcome = waiting(format!("promotion: waiting {text}"));
-            return Err(self.fence(ctx, local, term, risk).into_iter().fold(outcome, Outcome::mysql));
+            return Err(self
+                .fence(ctx, local, term, risk)
+                .into_iter()
+                .fold(outcome, Outcome::mysql));
         }
         if self.revoked {
             // A revoked primary is unreachable and cannot commit. It is fenced after writes are enabled.
@@ -164,7 +183,10 @@ impl OldLease {
     /// [`crate::fencing::failsafe`]).
     fn is_fenced_after_expiry(&self, ctx: &Context<'_>, term: Term<'_>) -> bool {
         let topology = &term.topology.record;
-        let last_writer = topology.last_writer.as_ref().and_then(|name| topology.members.get(name));
+        let last_writer = topology
+            .last_writer
+            .as_ref()
+            .and_then(|name| topology.members.get(name));
         let proven = ctx.actions().fenced_remote.as_ref();
         proven.zip(last_writer).is_some_and(|((uuid, started), last)| {
             uuid.eq_ignore_ascii_case(&last.server_uuid) && *started >= self.lease_over

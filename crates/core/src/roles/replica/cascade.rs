@@ -52,7 +52,12 @@ pub(super) enum Bypass {
 impl<'a> Upstream<'a> {
     /// Returns the primary as the source.
     pub(super) fn direct(primary: &'a Master) -> Self {
-        Self { primary, name: &primary.name, address: &primary.address, bypass: None }
+        Self {
+            primary,
+            name: &primary.name,
+            address: &primary.address,
+            bypass: None,
+        }
     }
 
     pub(super) fn is_direct(&self) -> bool {
@@ -77,22 +82,34 @@ pub(super) fn choose<'a>(ctx: &Context<'a>, state: &mut Cascade, primary: &'a Ma
         return target;
     }
     let returning_since = state.returning_since.take();
-    let direct = |bypass| Upstream { bypass, ..Upstream::direct(primary) };
+    let direct = |bypass| Upstream {
+        bypass,
+        ..Upstream::direct(primary)
+    };
     let Some((name, topology)) = ctx.view.config.replica_source.as_deref().zip(ctx.topology()) else {
         return direct(None);
     };
     if let Some(why) = non_sync::invalid_source(&ctx.view.snapshot, ctx.me(), name) {
         return direct(Some(Bypass::Refused(why.into())));
     }
-    let Some(member) = topology.record.members.get(name).filter(|_| name != primary.name) else { return direct(None) };
+    let Some(member) = topology.record.members.get(name).filter(|_| name != primary.name) else {
+        return direct(None);
+    };
     let channel = ctx.channel().filter(|channel| channel.source == member.address);
     let obstacle = obstacle(ctx, &topology.record, name).or_else(|| match channel {
         Some(channel) => state.why_leave(ctx, name, channel),
         None => state.why_not_return(ctx, name, returning_since),
     });
     match obstacle {
-        Some(why) => direct(Some(Bypass::Fallback(format!("not using replica.source {name}: {why}")))),
-        None => Upstream { primary, name, address: &member.address, bypass: None },
+        Some(why) => direct(Some(Bypass::Fallback(format!(
+            "not using replica.source {name}: {why}"
+        )))),
+        None => Upstream {
+            primary,
+            name,
+            address: &member.address,
+            bypass: None,
+        },
     }
 }
 
@@ -105,9 +122,15 @@ fn switchover_target<'a>(ctx: &Context<'a>, primary: &'a Master) -> Option<Upstr
     let is_under_way = silence < MAX_TARGET_SILENCE && age < EARLY_ATTACH_LIMIT;
     let request = Some(&node.record).filter(|request| request.progress == Progress::Requested && is_under_way)?;
     let is_asked = request.epoch == primary.epoch && request.attach.iter().any(|name| name == ctx.me());
-    let target =
-        ctx.agent(&request.to).filter(|agent| is_asked && topology::replicates_from(agent, &primary.server_uuid))?;
-    Some(Upstream { primary, name: &target.name, address: &target.address, bypass: None })
+    let target = ctx
+        .agent(&request.to)
+        .filter(|agent| is_asked && topology::replicates_from(agent, &primary.server_uuid))?;
+    Some(Upstream {
+        primary,
+        name: &target.name,
+        address: &target.address,
+        bypass: None,
+    })
 }
 
 /// Returns what rules out the source at once.
@@ -118,7 +141,10 @@ fn obstacle(ctx: &Context<'_>, topology: &Topology, source: &str) -> Option<Stri
     });
     let has = |kind| ctx.agent(source).is_some_and(|agent| problems::has(agent, kind));
     // Filters that the sync members share are no eligibility problem, but this server may be meant to have everything.
-    let filters = ctx.server_of(source).map(|server| server.filters.as_slice()).unwrap_or_default();
+    let filters = ctx
+        .server_of(source)
+        .map(|server| server.filters.as_slice())
+        .unwrap_or_default();
     let has_other_filters = !filters.is_empty() && ctx.facts().is_some_and(|own| own.replication_filters() != filters);
     let why = if !non_sync::is_local_outside(ctx) {
         "this server is still in the sync set"
@@ -176,7 +202,10 @@ impl Cascade {
     }
 
     fn why_avoided(&self, ctx: &Context<'_>) -> Option<String> {
-        self.avoided.as_ref().filter(|(until, _)| ctx.now < *until).map(|(_, why)| why.clone())
+        self.avoided
+            .as_ref()
+            .filter(|(until, _)| ctx.now < *until)
+            .map(|(_, why)| why.clone())
     }
 }
 

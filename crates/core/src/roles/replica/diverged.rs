@@ -20,7 +20,9 @@ pub(super) fn report(server: Available<'_>, replica: &mut Replica, local: &mut L
     let Available { ctx, upstream, .. } = server;
     let errant = &ctx.view.server.errant;
     let examined = errant::examined(ctx);
-    let scan_result = examined.map(|examined| format!("; {}", examined.text())).unwrap_or_default();
+    let scan_result = examined
+        .map(|examined| format!("; {}", examined.text()))
+        .unwrap_or_default();
     let finding = findings::errant(errant, ctx.me(), &upstream.primary.name);
     let summary = format!("{}{scan_result}", finding.problem);
     let blocker = preconditions::pending_clone(ctx)
@@ -34,7 +36,10 @@ pub(super) fn report(server: Available<'_>, replica: &mut Replica, local: &mut L
     let stopped = channel.filter(|channel| !channel.sql_running && channel.sql_errno != 0);
     let applier = stopped.map(|channel| format!("the applier stopped with error {}; ", channel.sql_errno));
     let text = with_hint(
-        &join(&summary, &format!("{}this server cannot be promoted{blocker}", applier.unwrap_or_default())),
+        &join(
+            &summary,
+            &format!("{}this server cannot be promoted{blocker}", applier.unwrap_or_default()),
+        ),
         &finding.hint,
     );
     // A requested clone waits for a current comparison.
@@ -54,7 +59,9 @@ pub(super) fn report(server: Available<'_>, replica: &mut Replica, local: &mut L
 /// This precedes enabling semi-sync, since a diverged member cannot vote. The published set may be stale, for example
 /// after an operator injects an empty transaction, so we query the primary directly.
 pub(super) fn compare(server: Available<'_>, replica: &mut Replica) -> Option<Outcome> {
-    let Available { ctx, facts, upstream, .. } = server;
+    let Available {
+        ctx, facts, upstream, ..
+    } = server;
     // Changing the source includes its own comparison.
     let replicates = !source::needs_change(facts, upstream);
     // A requested clone needs one, but this policy does not change the source for it.
@@ -70,10 +77,19 @@ pub(super) fn compare(server: Available<'_>, replica: &mut Replica) -> Option<Ou
         known.extra == extra && (!attempts.has_returned() || !attempts.is_due(retry::COMPARE))
     };
     let known = replica.compared.take().filter(is_current);
-    let asked = replica.compared.insert(known.unwrap_or(Comparison { extra: extra.clone(), asked: ctx.now })).asked;
+    let asked = replica
+        .compared
+        .insert(known.unwrap_or(Comparison {
+            extra: extra.clone(),
+            asked: ctx.now,
+        }))
+        .asked;
     let primary = upstream.primary;
     let text = format!("checking whether {} also has {extra}", primary.name);
-    let compare = MysqlAction::Compare { address: primary.address.clone(), server_uuid: primary.server_uuid.clone() };
+    let compare = MysqlAction::Compare {
+        address: primary.address.clone(),
+        server_uuid: primary.server_uuid.clone(),
+    };
     (!attempts.since(asked).has_returned())
         .then(|| Outcome::wait(Role::Replica, Reason::Replicating, text).mysql(compare))
 }

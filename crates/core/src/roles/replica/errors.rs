@@ -37,7 +37,9 @@ fn waits_needlessly(ctx: &Context<'_>, channel: &Channel, upstream: &Upstream<'_
         return false;
     }
 
-    let Some(source) = ctx.server_of(upstream.name) else { return false };
+    let Some(source) = ctx.server_of(upstream.name) else {
+        return false;
+    };
     let was_fenced_out = source.writable && channel.io_error.contains("offline mode");
     was_fenced_out || !source.unacknowledged.is_empty()
 }
@@ -45,7 +47,10 @@ fn waits_needlessly(ctx: &Context<'_>, channel: &Channel, upstream: &Upstream<'_
 /// Describes a data conflict, purged binlog or connection error on this channel.
 pub(super) fn describe(channel: &Channel, upstream: &Upstream<'_>) -> Option<String> {
     if has_data_conflict(channel) && channel.sql_error.ends_with(WORKER_TABLE_DROPPED) {
-        return Some(format!("the applier stopped: {}; hint: run 'mysql-ha-agent rejoin --clone'", channel.sql_error));
+        return Some(format!(
+            "the applier stopped: {}; hint: run 'mysql-ha-agent rejoin --clone'",
+            channel.sql_error
+        ));
     }
     if has_data_conflict(channel) {
         return Some(format!(
@@ -64,7 +69,11 @@ pub(super) fn describe(channel: &Channel, upstream: &Upstream<'_>) -> Option<Str
         } else {
             ""
         };
-        let source = if upstream.is_direct() { "the primary" } else { upstream.name };
+        let source = if upstream.is_direct() {
+            "the primary"
+        } else {
+            upstream.name
+        };
         return Some(format!("cannot connect to {source}: {}{hint}", channel.io_error));
     }
     None

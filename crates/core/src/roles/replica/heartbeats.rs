@@ -49,12 +49,19 @@ pub(super) fn copy_to_primary(ctx: &Context<'_>, local: &mut LocalState, primary
     if !errant::are_only_heartbeats(ctx) {
         return await_scan(ctx);
     }
-    let subject = format!("{} ({errant}) to {}", plural(errant.count(), "errant heartbeat"), primary.name);
+    let subject = format!(
+        "{} ({errant}) to {}",
+        plural(errant.count(), "errant heartbeat"),
+        primary.name
+    );
     let attempts = ctx.attempts(MysqlKind::ReconcileHeartbeats);
     if let Some(failure) = attempts.failure().filter(|_| attempts.is_withheld()) {
         let text = format!("cannot copy {subject}, retrying: {}", failure.why);
         // Let a pending `rejoin` request report the failure and finish.
-        return server.rejoin.is_none().then(|| Outcome::wait(Role::Replica, Reason::Diverged, text));
+        return server
+            .rejoin
+            .is_none()
+            .then(|| Outcome::wait(Role::Replica, Reason::Diverged, text));
     }
     let published = ctx.server_of(ctx.me());
     if !published.is_some_and(|server| server.given.contains(errant)) {
@@ -63,8 +70,14 @@ pub(super) fn copy_to_primary(ctx: &Context<'_>, local: &mut LocalState, primary
     }
     let text = format!("copying {subject} before rejoining");
     let (address, server_uuid) = (primary.address.clone(), primary.server_uuid.clone());
-    let copy = MysqlAction::ReconcileHeartbeats { address, server_uuid, set: errant.clone() };
-    let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text.clone()).mysql(copy).urgent();
+    let copy = MysqlAction::ReconcileHeartbeats {
+        address,
+        server_uuid,
+        set: errant.clone(),
+    };
+    let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text.clone())
+        .mysql(copy)
+        .urgent();
     Some(errant::report_once(ctx, &mut local.diverged, true, outcome, text))
 }
 

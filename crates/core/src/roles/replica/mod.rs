@@ -52,7 +52,12 @@ pub(crate) fn step(
         return Some(upkeep(ctx, local, ruling, None));
     }
     let upstream = &cascade::choose(ctx, &mut replica.cascade, primary);
-    let server = Available { ctx, facts, topology: &ctx.topology()?.record, upstream };
+    let server = Available {
+        ctx,
+        facts,
+        topology: &ctx.topology()?.record,
+        upstream,
+    };
 
     let mut replicating = None;
     let ruling = match phase::check(server, replica, local).map_or_else(|held_in| held_in, Phase::Replicating) {
@@ -107,7 +112,10 @@ fn upkeep(ctx: &Context<'_>, local: &mut LocalState, lead: Ruling, replicating: 
     let mut plan = Plan::new(ctx, lead);
     // Any remaining vote was outdated by the winner's claim. Its removal must not delay the first acknowledgement.
     if let Some(ops) = quorum::withdraw_ops(ctx) {
-        plan.act(Action::Write(Write { purpose: Purpose::Withdraw, ops }));
+        plan.act(Action::Write(Write {
+            purpose: Purpose::Withdraw,
+            ops,
+        }));
     }
     // Commits may be waiting for an urgent procedure, which needs the MySQL executor to stay free.
     if is_urgent {
@@ -123,7 +131,12 @@ fn upkeep(ctx: &Context<'_>, local: &mut LocalState, lead: Ruling, replicating: 
     }
     // These restart the applier or write to a binary log, which a server that is held must not.
     if let Some(replicating) = replicating {
-        plan.mysql(plugins::load(ctx, &mut local.loading, &local.eligibility.progress, true));
+        plan.mysql(plugins::load(
+            ctx,
+            &mut local.loading,
+            &local.eligibility.progress,
+            true,
+        ));
         plan.mysql(steady::reconcile_no_ops(replicating));
         plan.mysql(steady::prepare_switchover(replicating));
     }

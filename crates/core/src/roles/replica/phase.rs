@@ -96,7 +96,9 @@ fn cleared<'a>(managed: Managed<'a>, replica: &mut Replica, local: &mut LocalSta
 }
 
 fn attached<'a>(cleared: Cleared<'a>, replica: &mut Replica, local: &LocalState) -> Result<Attached<'a>, Phase<'a>> {
-    let server @ Available { ctx, facts, upstream, .. } = cleared.0;
+    let server @ Available {
+        ctx, facts, upstream, ..
+    } = cleared.0;
     hold(repair::repair_replication(ctx, replica, local, upstream).map(Phase::Repairing))?;
     match source::needs_change(facts, upstream) {
         true if local.may_still_commit(ctx) => Err(Phase::FencingFormerPrimary),

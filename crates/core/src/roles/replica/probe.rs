@@ -39,8 +39,12 @@ const SILENCE_AFTER_FALSE_ALARM: u32 = 5;
 /// checks. It starts only before the lease expires, since nothing is gained later. Replication resumes as soon as the
 /// host responds (`resume`).
 pub(crate) fn without_session(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState) -> Option<Outcome> {
-    let Session::Lost { .. } = ctx.view.snapshot.session else { return None };
-    let is_registered = ctx.agent(ctx.me()).is_some_and(|agent| agent.instance == ctx.view.config.instance);
+    let Session::Lost { .. } = ctx.view.snapshot.session else {
+        return None;
+    };
+    let is_registered = ctx
+        .agent(ctx.me())
+        .is_some_and(|agent| agent.instance == ctx.view.config.instance);
     let too_late = ctx.now >= ctx.lease_over_at() && local.receiver.reachability.is_none_or(|early| !early.unreachable);
     if !is_registered || too_late || ctx.writable() || ctx.lease().is_some() {
         return None;
@@ -57,10 +61,16 @@ pub(super) fn check_primary(ctx: &Context<'_>, replica: &mut Replica, local: &mu
         local.receiver.reachability = None;
         return None;
     };
-    let stopped = ctx.facts()?.channel.as_ref().is_none_or(|channel| channel.io == IoThread::No);
+    let stopped = ctx
+        .facts()?
+        .channel
+        .as_ref()
+        .is_none_or(|channel| channel.io == IoThread::No);
     // An old renewal that only becomes visible after a reconnect must not reset the state.
-    let previous =
-        local.receiver.reachability.filter(|early| early.lease == lease.version || (early.unreachable && stopped));
+    let previous = local
+        .receiver
+        .reachability
+        .filter(|early| early.lease == lease.version || (early.unreachable && stopped));
     if stopped && previous.is_none_or(|early| !early.unreachable) {
         return None; // we did not stop it
     }
@@ -71,7 +81,10 @@ pub(super) fn check_primary(ctx: &Context<'_>, replica: &mut Replica, local: &mu
         unreachable: false,
         without_session: has_no_session(ctx),
     };
-    local.receiver.reachability = Some(ReachabilityChecks { lease: lease.version, ..previous.unwrap_or(due) });
+    local.receiver.reachability = Some(ReachabilityChecks {
+        lease: lease.version,
+        ..previous.unwrap_or(due)
+    });
     let name = &lease.record.name;
     match probe_state(ctx, &mut local.receiver)? {
         ProbeState::Unreachable if !stopped => Some(stopped_early(name).mysql(MysqlAction::StopIo)),
@@ -98,7 +111,9 @@ fn has_no_session(ctx: &Context<'_>) -> bool {
 /// network fault would else cost a healthy primary its acknowledgements (simulation seed 504397).
 fn would_have_seen_renewal(ctx: &Context<'_>) -> bool {
     let renewed = ctx.lease_node().map(|lease| lease.first_seen);
-    ctx.connected().zip(renewed).is_some_and(|((since, _), renewed)| since <= renewed)
+    ctx.connected()
+        .zip(renewed)
+        .is_some_and(|((since, _), renewed)| since <= renewed)
 }
 
 /// The result of the reachability checks on the primary's host.
@@ -125,10 +140,20 @@ fn probe_state(ctx: &Context<'_>, receiver: &mut Receiver) -> Option<ProbeState>
         return Some(ProbeState::Unreachable);
     }
     let (silence, misses) = if would_have_seen_renewal(ctx) { (1, 1) } else { (2, 2) };
-    let had_false_alarm = receiver.false_alarm.is_some_and(|at| ctx.now.since(at) < FALSE_ALARM_MEMORY);
-    let silence = if had_false_alarm { SILENCE_AFTER_FALSE_ALARM } else { silence };
+    let had_false_alarm = receiver
+        .false_alarm
+        .is_some_and(|at| ctx.now.since(at) < FALSE_ALARM_MEMORY);
+    let silence = if had_false_alarm {
+        SILENCE_AFTER_FALSE_ALARM
+    } else {
+        silence
+    };
     let next_check = |at: Moment, missed| {
-        if ctx.now < at + PROBE_INTERVAL { ProbeState::Idle } else { ProbeState::Due { missed } }
+        if ctx.now < at + PROBE_INTERVAL {
+            ProbeState::Idle
+        } else {
+            ProbeState::Due { missed }
+        }
     };
     let failed = match ctx.attempts(MysqlKind::Reach).since(early.asked).result() {
         None => return Some(ProbeState::Pending),
@@ -144,7 +169,9 @@ fn probe_state(ctx: &Context<'_>, receiver: &mut Receiver) -> Option<ProbeState>
     Some(match grew.is_some_and(|grew| grew > failed) {
         // Transactions arrived after the failed check, so the host is alive.
         true => next_check(failed, 0),
-        false if early.missed + 1 < misses => ProbeState::Due { missed: early.missed + 1 },
+        false if early.missed + 1 < misses => ProbeState::Due {
+            missed: early.missed + 1,
+        },
         false => ProbeState::Inconclusive,
     })
 }
@@ -158,7 +185,11 @@ fn probe_state(ctx: &Context<'_>, receiver: &mut Receiver) -> Option<ProbeState>
 /// In either case, a host that answers again gets time to renew its lease before an election starts.
 fn while_stopped(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState, name: &str) -> Option<Outcome> {
     let early = local.receiver.reachability.as_mut()?;
-    let stays_stopped = if has_no_session(ctx) { !early.without_session } else { would_have_seen_renewal(ctx) };
+    let stays_stopped = if has_no_session(ctx) {
+        !early.without_session
+    } else {
+        would_have_seen_renewal(ctx)
+    };
     let (interval, limit) = match stays_stopped {
         true => (RETURN_INTERVAL, RETURN_INTERVAL),
         false => (PROBE_INTERVAL, CONNECT_TIMEOUT),
@@ -166,7 +197,11 @@ fn while_stopped(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalStat
     match ctx.attempts(MysqlKind::Reach).since(early.asked).result() {
         Some(Ok(at)) => {
             local.receiver.primary_returned = Some(at);
-            return if stays_stopped { Some(stopped_early(name)) } else { resume(ctx, replica, local) };
+            return if stays_stopped {
+                Some(stopped_early(name))
+            } else {
+                resume(ctx, replica, local)
+            };
         }
         Some(Err(_)) if ctx.now < early.asked + interval => return Some(stopped_early(name)),
         Some(Err(_)) => early.asked = ctx.now,
@@ -174,7 +209,12 @@ fn while_stopped(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalStat
     }
     // A frozen host accepts connections too.
     let address = ctx.topology()?.record.members.get(name)?.address.clone();
-    Some(stopped_early(name).mysql(MysqlAction::Reach { address, limit, greeting: true, tries: Tries::One }))
+    Some(stopped_early(name).mysql(MysqlAction::Reach {
+        address,
+        limit,
+        greeting: true,
+        tries: Tries::One,
+    }))
 }
 
 /// Adds a reachability check of this member's host to `outcome`.
@@ -182,14 +222,20 @@ fn reach(ctx: &Context<'_>, name: &str, outcome: Outcome) -> Option<Outcome> {
     let address = ctx.topology()?.record.members.get(name)?.address.clone();
     // A slow greeting alone may come from load. With a silent agent too, the whole host is probably frozen.
     let greeting = is_overdue(ctx, ctx.lease_node()?);
-    Some(outcome.mysql(MysqlAction::Reach { address, limit: CONNECT_TIMEOUT, greeting, tries: Tries::AnyOfSeveral }))
+    Some(outcome.mysql(MysqlAction::Reach {
+        address,
+        limit: CONNECT_TIMEOUT,
+        greeting,
+        tries: Tries::AnyOfSeveral,
+    }))
 }
 
 /// Returns true if we have been connected for long enough to see a renewal, and have seen none. We may have had to
 /// reconnect first, because our ZooKeeper server froze together with the primary.
 fn is_overdue(ctx: &Context<'_>, lease: &Versioned<Lease>) -> bool {
     let limit = ctx.primary_intervals().renew() + ctx.view.config.op_timeout;
-    ctx.connected().is_some_and(|(since, _)| ctx.now.since(since.max(lease.first_seen)) > limit)
+    ctx.connected()
+        .is_some_and(|(since, _)| ctx.now.since(since.max(lease.first_seen)) > limit)
 }
 
 /// Reports a probe of the primary. With a short lease TTL, probing starts before the next renewal is even due, so it
@@ -198,7 +244,9 @@ fn probing(ctx: &Context<'_>, lease: &Versioned<Lease>) -> Outcome {
     let name = &lease.record.name;
     if !is_overdue(ctx, lease) && !has_no_session(ctx) {
         let text = format!("routine connectivity check of {name}");
-        return Outcome::wait(Role::Replica, Reason::Replicating, text).urgent().routine();
+        return Outcome::wait(Role::Replica, Reason::Replicating, text)
+            .urgent()
+            .routine();
     }
     let text = format!("no recent lease renewal seen from {name}; checking that it is reachable");
     Outcome::wait(Role::Replica, Reason::Replicating, text).urgent()
@@ -218,7 +266,13 @@ fn resume(ctx: &Context<'_>, replica: &mut Replica, local: &mut LocalState) -> O
     let primary = &ctx.others_master()?.record;
     local.receiver.reachability = None;
     let text = format!("{} is reachable again; resuming replication", primary.name);
-    Some(source::change(ctx, replica, &Upstream::direct(primary), Reason::Replicating, text))
+    Some(source::change(
+        ctx,
+        replica,
+        &Upstream::direct(primary),
+        Reason::Replicating,
+        text,
+    ))
 }
 
 /// Returns the primary's lease if little more than the failsafe window remains of it and this agent could vote.

@@ -34,7 +34,10 @@ pub(super) fn due_clone<'a>(server: Available<'a>, local: &LocalState) -> Option
     let pending = preconditions::pending_clone(ctx)?;
     // Let rule `Diverged` report the errant transactions first, once they have been saved if possible.
     let errant = &ctx.view.server.errant;
-    let reported = local.diverged.as_ref().is_some_and(|diverged| diverged.extra == *errant && diverged.reported);
+    let reported = local
+        .diverged
+        .as_ref()
+        .is_some_and(|diverged| diverged.extra == *errant && diverged.reported);
     let is_ready = preconditions::clone_blocker(ctx, &pending).is_none()
         && !local.may_still_commit(ctx)
         && (errant.is_empty() || reported || ctx.is_detached());
@@ -43,7 +46,9 @@ pub(super) fn due_clone<'a>(server: Available<'a>, local: &LocalState) -> Option
 
 /// Starts a clone, after this server has left the sync set.
 pub(super) fn start_clone(server: Available<'_>, local: &mut LocalState, pending: &PendingClone<'_>) -> Outcome {
-    let Available { ctx, facts, topology, .. } = server;
+    let Available {
+        ctx, facts, topology, ..
+    } = server;
     if let Some(request) = stale_request(server) {
         return cancel(request);
     }
@@ -68,7 +73,10 @@ pub(super) fn start_clone(server: Available<'_>, local: &mut LocalState, pending
 /// Returns a request from an earlier epoch. No data has been dropped for it yet.
 fn stale_request(server: Available<'_>) -> Option<&RejoinRequest> {
     let request = server.ctx.view.server.rejoin.as_ref()?;
-    request.epoch.is_some_and(|epoch| epoch != server.topology.epoch).then_some(request)
+    request
+        .epoch
+        .is_some_and(|epoch| epoch != server.topology.epoch)
+        .then_some(request)
 }
 
 fn cancel(request: &RejoinRequest) -> Outcome {
@@ -78,7 +86,13 @@ fn cancel(request: &RejoinRequest) -> Outcome {
 
 /// Returns the plain `rejoin` to carry out or to cancel now. The last step of a clone is one too.
 pub(super) fn due_request<'a>(server: Available<'a>, local: &LocalState) -> Option<&'a RejoinRequest> {
-    let request = server.ctx.view.server.rejoin.as_ref().filter(|request| !request.clone)?;
+    let request = server
+        .ctx
+        .view
+        .server
+        .rejoin
+        .as_ref()
+        .filter(|request| !request.clone)?;
     let is_fenced = !server.facts.writable() && !local.may_still_commit(server.ctx);
     (is_fenced || stale_request(server).is_some()).then_some(request)
 }
@@ -90,27 +104,41 @@ pub(super) fn rejoin(
     local: &LocalState,
     request: &RejoinRequest,
 ) -> Outcome {
-    let Available { ctx, facts, topology, upstream } = server;
+    let Available {
+        ctx,
+        facts,
+        topology,
+        upstream,
+    } = server;
     if stale_request(server).is_some() {
         return cancel(request);
     }
     let asked = *replica.rejoining.get_or_insert(ctx.now);
     let errant = &ctx.view.server.errant;
-    let channel = facts.channel.as_ref().filter(|channel| channel.source == upstream.address);
+    let channel = facts
+        .channel
+        .as_ref()
+        .filter(|channel| channel.source == upstream.address);
     let end = |reason: Reason, detail: &str| clone::finish(&request.operation, reason, detail);
     if let Some(why) = channel.and_then(errors::describe_purged) {
         return end(Reason::Diverged, &why);
     }
     // The next probe would flag the filters again, while the operator believed the server eligible.
-    let filters =
-        facts.channel.as_ref().map(|channel| channel.filters.join(", ")).filter(|filters| !filters.is_empty());
+    let filters = facts
+        .channel
+        .as_ref()
+        .map(|channel| channel.filters.join(", "))
+        .filter(|filters| !filters.is_empty());
     let shared = filters::shared(ctx).join(", ");
     if let Some(filters) = filters.filter(|filters| request.data_complete && *filters != shared)
         // An earlier reading may predate their removal.
         && ctx.facts_at() >= Some(asked)
     {
         let hint = "remove the filters, then run 'mysql-ha-agent rejoin --data-complete'";
-        return end(Reason::Diverged, &format!("replication filters are still set ({filters}); hint: {hint}"));
+        return end(
+            Reason::Diverged,
+            &format!("replication filters are still set ({filters}); hint: {hint}"),
+        );
     }
     let result = ctx.attempts(MysqlKind::Replicate).since(asked).result();
     if let Some(Ok(_)) = result {
@@ -139,7 +167,11 @@ pub(super) fn rejoin(
     };
     if result.is_some() && ctx.now.since(asked) > CONNECT_TIMEOUT {
         let why = error.unwrap_or_else(|| "replication is not running, and MySQL reports no error".to_owned());
-        let detail = format!("not replicating from {} after {} s: {why}", upstream.name, CONNECT_TIMEOUT.as_secs());
+        let detail = format!(
+            "not replicating from {} after {} s: {why}",
+            upstream.name,
+            CONNECT_TIMEOUT.as_secs()
+        );
         return end(Reason::ReplicationBroken, &detail);
     }
     let why = error.map(|why| format!(": {why}")).unwrap_or_default();
@@ -154,14 +186,21 @@ pub(super) fn rejoin(
 /// Returns whether a returning server waits for `rejoin`, under `rejoin.policy: manual`. Running replicas, and the old
 /// primary after a switchover, still change their source automatically.
 pub(super) fn needs_request(server: Available<'_>, replica: &Replica, local: &LocalState) -> bool {
-    let Available { ctx, facts, upstream, .. } = server;
+    let Available {
+        ctx, facts, upstream, ..
+    } = server;
     if ctx.view.config.rejoin != Policy::Manual || !source::needs_change(facts, upstream) || local.may_still_commit(ctx)
     {
         return false;
     }
-    let ran =
-        replica.source_change.as_ref().is_some_and(|attempt| attempt.ran && attempt.incarnation == facts.incarnation);
-    let running = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No || channel.sql_running);
+    let ran = replica
+        .source_change
+        .as_ref()
+        .is_some_and(|attempt| attempt.ran && attempt.incarnation == facts.incarnation);
+    let running = facts
+        .channel
+        .as_ref()
+        .is_some_and(|channel| channel.io != IoThread::No || channel.sql_running);
     let switched = ctx.view.server.fence.completed() == Some(Reason::Switchover) || local.switchover.active.is_some();
     !(ran || running || switched)
 }
@@ -184,7 +223,12 @@ pub(super) fn is_non_member(ctx: &Context<'_>) -> bool {
 
 /// Reports how a server that is not a member can join.
 pub(super) fn report_non_member(server: Available<'_>) -> Outcome {
-    let Available { ctx, facts, topology, upstream } = server;
+    let Available {
+        ctx,
+        facts,
+        topology,
+        upstream,
+    } = server;
     let receives = |channel: &Channel| channel.source == upstream.address && channel.io != IoThread::No;
     let recorded = topology.members.contains_key(ctx.me());
     let problem = match recorded {
@@ -192,7 +236,11 @@ pub(super) fn report_non_member(server: Available<'_>) -> Outcome {
         false => "this server is not a cluster member",
     };
     let text = if facts.channel.as_ref().is_some_and(receives) {
-        let role = if upstream.is_direct() { "its source" } else { "the primary" };
+        let role = if upstream.is_direct() {
+            "its source"
+        } else {
+            "the primary"
+        };
         format!("{problem}; waiting for {role} {} to add it", upstream.primary.name)
     } else {
         format!(

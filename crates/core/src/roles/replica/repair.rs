@@ -42,19 +42,30 @@ fn diagnose(
     upstream: &Upstream<'_>,
 ) -> Option<(ReplicationFailure, String)> {
     let facts = ctx.facts()?;
-    let ran =
-        replica.source_change.as_ref().is_some_and(|attempt| attempt.ran_from(upstream.address, &facts.incarnation));
+    let ran = replica
+        .source_change
+        .as_ref()
+        .is_some_and(|attempt| attempt.ran_from(upstream.address, &facts.incarnation));
     let Some(channel) = facts.channel.as_ref() else {
         return ran.then(|| (ReplicationFailure::Source, "replication was reset".to_owned()));
     };
     if channel.source != upstream.address {
-        let text = format!("the replication source is {} instead of {}", channel.source, upstream.address);
+        let text = format!(
+            "the replication source is {} instead of {}",
+            channel.source, upstream.address
+        );
         return ran.then_some((ReplicationFailure::Source, text));
     }
     if has_data_conflict(channel) || channel.is_purged() {
         return None;
     }
-    let describe_error = |error: &str| if error.is_empty() { "without an error".to_owned() } else { error.to_owned() };
+    let describe_error = |error: &str| {
+        if error.is_empty() {
+            "without an error".to_owned()
+        } else {
+            error.to_owned()
+        }
+    };
     let stopped = channel.io == IoThread::No;
     let both_stopped_cleanly = stopped && channel.io_error.is_empty() && channel.sql_error.is_empty();
     // A mysqld restart also leaves both threads stopped. That is a fault only if they ran in this incarnation.
@@ -62,17 +73,27 @@ fn diagnose(
         let text = format!("the applier stopped ({})", describe_error(&channel.sql_error));
         return Some((ReplicationFailure::Applier, text));
     }
-    let stopped_by_agent =
-        local.receiver.io_stop.since.as_ref().is_some_and(|(_, incarnation)| *incarnation == facts.incarnation);
+    let stopped_by_agent = local
+        .receiver
+        .io_stop
+        .since
+        .as_ref()
+        .is_some_and(|(_, incarnation)| *incarnation == facts.incarnation);
     (stopped && ran && !stopped_by_agent).then(|| {
-        (ReplicationFailure::Receiver, format!("the IO thread stopped ({})", describe_error(&channel.io_error)))
+        (
+            ReplicationFailure::Receiver,
+            format!("the IO thread stopped ({})", describe_error(&channel.io_error)),
+        )
     })
 }
 
 /// Returns the retry policy for a fault.
 fn retry_for(ctx: &Context<'_>, replica: &Replica, local: &LocalState, kind: ReplicationFailure) -> Retry {
     let Some(facts) = ctx.facts() else { return retry::REPAIR };
-    let clean = facts.channel.as_ref().is_some_and(|channel| channel.sql_error.is_empty());
+    let clean = facts
+        .channel
+        .as_ref()
+        .is_some_and(|channel| channel.sql_error.is_empty());
     // The previous agent process died while turning this former primary into a replica.
     let interrupted_demotion =
         replica.source_change.is_none() && local.writable_incarnation.as_ref() == Some(&facts.incarnation);
@@ -86,8 +107,17 @@ fn retry_for(ctx: &Context<'_>, replica: &Replica, local: &LocalState, kind: Rep
 /// Returns the maintenance that keeps the agent from changing this server, except for `rejoin` and a change of primary.
 /// It applies once the server has left the sync set (`docs/internals/hazards.md#29-unsafe-maintenance`).
 pub(super) fn maintenance_hold<'a>(server: Available<'a>, local: &LocalState) -> Option<&'a Maintenance> {
-    let Available { ctx, facts, topology, upstream } = server;
-    let entry = ctx.view.snapshot.planned_maintenance(ctx.me()).filter(|_| non_sync::is_local_outside(ctx))?;
+    let Available {
+        ctx,
+        facts,
+        topology,
+        upstream,
+    } = server;
+    let entry = ctx
+        .view
+        .snapshot
+        .planned_maintenance(ctx.me())
+        .filter(|_| non_sync::is_local_outside(ctx))?;
     // A crashed primary would pass its errant transactions on when it returns.
     let runs_from_old_source = ctx.channel().is_some_and(|channel| {
         let is_member = topology.members.values().any(|member| member.address == channel.source);
@@ -108,8 +138,17 @@ pub(super) fn await_maintenance(
     local.writable_incarnation = None;
     // Whatever is stopped when maintenance ends starts without the usual delay.
     replica.source_change = None;
-    replica.repair = Some(Repair { kind: ReplicationFailure::Applier, seen: ctx.now, tries: 0, due: ctx.now });
-    Outcome::wait(Role::Replica, Reason::Maintenance, maintenance::describe(ctx.me(), entry))
+    replica.repair = Some(Repair {
+        kind: ReplicationFailure::Applier,
+        seen: ctx.now,
+        tries: 0,
+        due: ctx.now,
+    });
+    Outcome::wait(
+        Role::Replica,
+        Reason::Maintenance,
+        maintenance::describe(ctx.me(), entry),
+    )
 }
 
 /// Leaves alone an applier that an operator has stopped with `UNTIL`. This server may have the last copy of a dropped
@@ -121,7 +160,12 @@ pub(super) fn respect_until() -> Outcome {
 /// Describes the backup under which the applier stays stopped, unless commits need this replica to reconnect. Changing
 /// the source with a stopped applier would purge the relay log.
 pub(super) fn backup_hold(server: Available<'_>) -> Option<String> {
-    let Available { ctx, topology, upstream, .. } = server;
+    let Available {
+        ctx,
+        topology,
+        upstream,
+        ..
+    } = server;
     let text = problems::stopped_for_backup(ctx)?;
     let is_needed = topology.durability.has_sync_set()
         && !non_sync::is_local_outside(ctx)
@@ -138,12 +182,17 @@ pub(super) fn await_backup(server: Available<'_>, replica: &mut Replica, text: S
 }
 
 fn is_receiving(server: Available<'_>) -> bool {
-    server.ctx.channel().is_some_and(|channel| channel.io != IoThread::No && channel.source == server.upstream.address)
+    server
+        .ctx
+        .channel()
+        .is_some_and(|channel| channel.io != IoThread::No && channel.source == server.upstream.address)
 }
 
 /// Returns whether enough other members replicate from `primary`, or are about to.
 fn others_will_attach(ctx: &Context<'_>, primary: &str) -> bool {
-    let Some(topology) = ctx.topology().map(|topology| &topology.record) else { return false };
+    let Some(topology) = ctx.topology().map(|topology| &topology.record) else {
+        return false;
+    };
     let will_attach = |agent: &&AgentRecord| {
         // The record of a failed primary outlasts it.
         let is_lost = agent.server.as_ref().is_some_and(|server| server.writable) && topology.reason.is_failover();
@@ -151,7 +200,9 @@ fn others_will_attach(ctx: &Context<'_>, primary: &str) -> bool {
         agent.name != ctx.me() && !is_lost && !is_refused && !problems::has(agent, IneligibleKind::NoProgress)
     };
     let replicas = rehearsals::possible_replicas(&ctx.view.snapshot, primary);
-    topology.durability.is_enough(replicas.iter().copied().filter(will_attach).count())
+    topology
+        .durability
+        .is_enough(replicas.iter().copied().filter(will_attach).count())
 }
 
 /// Repairs a replication fault, with backoff.
@@ -162,12 +213,18 @@ pub(super) fn repair_replication(
     upstream: &Upstream<'_>,
 ) -> Option<Outcome> {
     let Some((kind, description)) = diagnose(ctx, replica, local, upstream) else {
-        replica.repair.take_if(|repair| retry::is_forgotten(repair.tries, repair.seen, ctx.now));
+        replica
+            .repair
+            .take_if(|repair| retry::is_forgotten(repair.tries, repair.seen, ctx.now));
         return None;
     };
     let is_own_change = ctx.actions().running.is_some_and(MysqlKind::restarts_replication);
     if is_own_change && replica.repair.as_ref().is_none_or(|repair| repair.tries == 0) {
-        return Some(Outcome::wait(Role::Replica, Reason::Repointing, "reconfiguring replication"));
+        return Some(Outcome::wait(
+            Role::Replica,
+            Reason::Repointing,
+            "reconfiguring replication",
+        ));
     }
     let wait = |text: String| Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text));
     if policy::paused_lease(ctx) && kind != ReplicationFailure::Source {
@@ -177,8 +234,17 @@ pub(super) fn repair_replication(
         ));
     }
     let retry = retry_for(ctx, replica, local, kind);
-    let initial = Repair { kind, seen: ctx.now, tries: 0, due: retry.due_at(ctx.now) };
-    let repair = replica.repair.take().filter(|repair| repair.kind == kind).unwrap_or(initial);
+    let initial = Repair {
+        kind,
+        seen: ctx.now,
+        tries: 0,
+        due: retry.due_at(ctx.now),
+    };
+    let repair = replica
+        .repair
+        .take()
+        .filter(|repair| repair.kind == kind)
+        .unwrap_or(initial);
     let repair = replica.repair.insert(repair);
     repair.seen = ctx.now;
     if ctx.now < repair.due {
@@ -189,11 +255,18 @@ pub(super) fn repair_replication(
     let repairing = match kind {
         ReplicationFailure::Receiver | ReplicationFailure::Applier => format!("{description}; restarting replication"),
         ReplicationFailure::Source => {
-            format!("{description}; changing the source to {} ({})", upstream.name, upstream.address)
+            format!(
+                "{description}; changing the source to {} ({})",
+                upstream.name, upstream.address
+            )
         }
     };
     let given_up = describe_failure(&description, kind);
-    let text = if tries > TRIES { given_up.clone() } else { repairing.clone() };
+    let text = if tries > TRIES {
+        given_up.clone()
+    } else {
+        repairing.clone()
+    };
     let outcome = source::change(ctx, replica, upstream, Reason::ReplicationBroken, text);
     // Otherwise replication would look as if it had never run, and be restarted without backoff.
     if let Some(attempt) = &mut replica.source_change {

@@ -25,27 +25,43 @@ const ANNOUNCE_TIMEOUT: Duration = Duration::from_millis(200);
 /// statement waits forever for them. A new fence escalates until they end.
 pub(super) fn fence_former_primary() -> Outcome {
     let text = "another server is primary; fencing this former primary";
-    Outcome::wait(Role::Replica, Reason::Repointing, text).act(Action::Fence(Reason::LeaseLost)).urgent()
+    Outcome::wait(Role::Replica, Reason::Repointing, text)
+        .act(Action::Fence(Reason::LeaseLost))
+        .urgent()
 }
 
 /// Changes the source and starts replication.
 pub(super) fn attach(server: Available<'_>, replica: &mut Replica, local: &LocalState) -> Outcome {
-    let Available { ctx, topology, upstream, .. } = server;
+    let Available {
+        ctx,
+        topology,
+        upstream,
+        ..
+    } = server;
     let is_old_primary = local.switchover.is_handing_over(ctx.now);
     if is_old_primary && topology.primary.is_none() && enough_others(ctx, &upstream.primary.name) {
         let text = format!("switchover: waiting for {} to become writable", upstream.primary.name);
         return Outcome::wait(Role::Replica, Reason::Repointing, text).urgent();
     }
     if is_old_primary && is_announcing_acks(ctx) {
-        let text = format!("switchover: preparing to replicate with semi-sync from {}", upstream.name);
+        let text = format!(
+            "switchover: preparing to replicate with semi-sync from {}",
+            upstream.name
+        );
         return Outcome::wait(Role::Replica, Reason::Repointing, text).urgent();
     }
     let failed = ctx.attempts(MysqlKind::Replicate).failure();
-    let why = failed.map(|failure| format!("; the last attempt failed: {}", failure.why)).unwrap_or_default();
+    let why = failed
+        .map(|failure| format!("; the last attempt failed: {}", failure.why))
+        .unwrap_or_default();
     let text = format!("changing the replication source to {}{why}", upstream.name);
     if let Some(resubmit) = must_resubmit(ctx, replica, upstream.address, MysqlKind::Replicate) {
         let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text).urgent();
-        return if resubmit { outcome.mysql(change_action(ctx, upstream)) } else { outcome };
+        return if resubmit {
+            outcome.mysql(change_action(ctx, upstream))
+        } else {
+            outcome
+        };
     }
     change(ctx, replica, upstream, Reason::Repointing, text)
 }
@@ -74,14 +90,18 @@ pub(super) fn change(
 ) -> Outcome {
     let incarnation = ctx.facts().map_or("", |facts| &facts.incarnation);
     replica.source_change = Some(SourceChange::new(upstream.address, incarnation, ctx.now));
-    Outcome::wait(Role::Replica, reason, text).mysql(change_action(ctx, upstream)).urgent()
+    Outcome::wait(Role::Replica, reason, text)
+        .mysql(change_action(ctx, upstream))
+        .urgent()
 }
 
 fn change_action(ctx: &Context<'_>, upstream: &Upstream<'_>) -> MysqlAction {
     // The claim recorded the winner's executed set as the floor, so a voter need not ask the winner for it. Any other
     // server does, which also verifies the primary's identity (`docs/internals/benchmarks.md#round-trips`).
     let topology = ctx.topology().filter(|_| ctx.own_locks().next().is_some());
-    let floor = topology.map(|topology| topology.record.durability.floor.clone()).unwrap_or_default();
+    let floor = topology
+        .map(|topology| topology.record.durability.floor.clone())
+        .unwrap_or_default();
     // The leader of a standby will receive whatever the source has.
     let source = ctx.standby().and(ctx.view.server.remote.head.as_ref());
     MysqlAction::Replicate {
@@ -96,13 +116,19 @@ fn change_action(ctx: &Context<'_>, upstream: &Upstream<'_>) -> MysqlAction {
 /// Returns whether a recent attempt must be resubmitted, or `None` if there was none. A busy executor drops actions,
 /// and commits may be waiting for this one.
 fn must_resubmit(ctx: &Context<'_>, replica: &Replica, source: &str, kind: MysqlKind) -> Option<bool> {
-    let attempt = replica.source_change.as_ref().filter(|attempt| attempt.source == source)?;
+    let attempt = replica
+        .source_change
+        .as_ref()
+        .filter(|attempt| attempt.source == source)?;
     (!retry::CHANGE_SOURCE.is_due(attempt.at, ctx.now)).then(|| ctx.attempts(kind).returned_at() < Some(attempt.at))
 }
 
 /// Returns whether `retry` allows another attempt to start replication from `upstream`.
 pub(super) fn is_due(ctx: &Context<'_>, replica: &Replica, upstream: &Upstream<'_>, retry: Retry) -> bool {
-    let attempt = replica.source_change.as_ref().filter(|attempt| attempt.source == upstream.address);
+    let attempt = replica
+        .source_change
+        .as_ref()
+        .filter(|attempt| attempt.source == upstream.address);
     attempt.is_none_or(|attempt| ctx.now > retry.due_at(attempt.at))
 }
 
@@ -126,7 +152,9 @@ pub(crate) fn await_handover(
 ) -> Outcome {
     let text = format!("switchover: waiting for {} to take over", handover.to);
     let connect = connect_to_target(ctx, replica, local, handover);
-    Outcome::wait(Role::Replica, Reason::HeldBack, text).maybe_mysql(connect).urgent()
+    Outcome::wait(Role::Replica, Reason::HeldBack, text)
+        .maybe_mysql(connect)
+        .urgent()
 }
 
 /// Returns the action that changes our source to a switchover target before its promotion, if appropriate. The target's
@@ -146,8 +174,15 @@ fn connect_to_target(
     handover: &Handover,
 ) -> Option<MysqlAction> {
     // No commit waits for a non-sync replica, and a cascade keeps its source.
-    let target = ctx.topology()?.record.members.get(&handover.to).filter(|_| !non_sync::is_local_outside(ctx))?;
-    let facts = ctx.facts().filter(|_| ctx.healthy() && ctx.view.server.errant.is_empty() && !ctx.is_detached())?;
+    let target = ctx
+        .topology()?
+        .record
+        .members
+        .get(&handover.to)
+        .filter(|_| !non_sync::is_local_outside(ctx))?;
+    let facts = ctx
+        .facts()
+        .filter(|_| ctx.healthy() && ctx.view.server.errant.is_empty() && !ctx.is_detached())?;
     let is_old_primary = local.switchover.source_of(handover).is_some();
     if is_old_primary && enough_others(ctx, &handover.to) {
         return None;
@@ -181,14 +216,23 @@ fn connect_to_target(
 /// Connecting earlier would need an IO thread restart, which delays the first commits. With two nodes that takes 1 s,
 /// because source-side semi-sync is disabled first (3 of 10 switchovers on 9.7).
 fn is_announcing_acks(ctx: &Context<'_>) -> bool {
-    let within_timeout = ctx.topology().is_some_and(|topology| ctx.now < topology.first_seen + ANNOUNCE_TIMEOUT);
+    let within_timeout = ctx
+        .topology()
+        .is_some_and(|topology| ctx.now < topology.first_seen + ANNOUNCE_TIMEOUT);
     within_timeout && acks::allowed(ctx) && !acks::announced(ctx)
 }
 
 /// Whether enough servers besides us can acknowledge the first write of `primary`.
 fn enough_others(ctx: &Context<'_>, primary: &str) -> bool {
-    let Some(topology) = ctx.topology().map(|topology| &topology.record) else { return false };
-    let is_readable = |name: &str| topology.members.get(name).is_some_and(|member| member.state == MemberState::Read);
+    let Some(topology) = ctx.topology().map(|topology| &topology.record) else {
+        return false;
+    };
+    let is_readable = |name: &str| {
+        topology
+            .members
+            .get(name)
+            .is_some_and(|member| member.state == MemberState::Read)
+    };
     let mut others = rehearsals::allowed_replicas(&ctx.view.snapshot, primary);
     others.retain(|agent| agent.name != ctx.me() && is_readable(&agent.name));
     topology.durability.is_enough(others.len())

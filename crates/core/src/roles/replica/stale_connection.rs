@@ -27,20 +27,32 @@ pub(super) fn reconnect(
 ) -> Option<Outcome> {
     let previous = silence.take();
     let (facts, source) = (ctx.facts()?, ctx.server_of(&primary.name)?);
-    let channel = ctx.channel().filter(|channel| channel.source == primary.address && channel.io != IoThread::No)?;
+    let channel = ctx
+        .channel()
+        .filter(|channel| channel.source == primary.address && channel.io != IoThread::No)?;
     if facts.received().contains(&source.unacknowledged) || !acks::allowed(ctx) || !acks::announced(ctx) {
         return None;
     }
     // Our reading may be older than the primary's report.
     let due = ctx.now + ctx.view.config.heartbeat_interval + Duration::from_millis(100);
-    let new =
-        Silence { position: channel.read_position, since: ctx.now, phase: Phase::Checking { due, was_down: false } };
-    let &mut Silence { ref mut phase, since, .. } =
-        silence.insert(previous.filter(|it| it.position == new.position).unwrap_or(new));
+    let new = Silence {
+        position: channel.read_position,
+        since: ctx.now,
+        phase: Phase::Checking { due, was_down: false },
+    };
+    let &mut Silence {
+        ref mut phase, since, ..
+    } = silence.insert(previous.filter(|it| it.position == new.position).unwrap_or(new));
     let outcome = |text: String| Outcome::wait(Role::Replica, Reason::Replicating, text).urgent();
     if let Phase::Checking { due, was_down } = *phase {
-        let is_connected = source.replicas.iter().any(|uuid| uuid.eq_ignore_ascii_case(&facts.server_uuid));
-        let has_reconnected = growth.grew().zip(ctx.connected()).is_some_and(|(grew, (connected, _))| grew < connected)
+        let is_connected = source
+            .replicas
+            .iter()
+            .any(|uuid| uuid.eq_ignore_ascii_case(&facts.server_uuid));
+        let has_reconnected = growth
+            .grew()
+            .zip(ctx.connected())
+            .is_some_and(|(grew, (connected, _))| grew < connected)
             && ctx.facts_at() > Some(since);
         *phase = match ctx.attempts(MysqlKind::Reach).since(due).result() {
             None if ctx.now < due => return None,
@@ -48,14 +60,24 @@ pub(super) fn reconnect(
                 let (address, limit) = (primary.address.clone(), CONNECT_TIMEOUT);
                 let text = format!("nothing arrives from {}; checking that it is reachable", primary.name);
                 // Over a link that still loses packets, a login takes longer than the next retransmission.
-                let reach = MysqlAction::Reach { address, limit, greeting: true, tries: Tries::AllOfSeveral };
+                let reach = MysqlAction::Reach {
+                    address,
+                    limit,
+                    greeting: true,
+                    tries: Tries::AllOfSeveral,
+                };
                 return Some(outcome(text).mysql(reach).routine());
             }
             Some(Ok(_)) if was_down || !is_connected || has_reconnected => Phase::Reconnecting { since: ctx.now },
-            Some(result) => Phase::Checking { due: ctx.now + PROBE_INTERVAL, was_down: was_down || result.is_err() },
+            Some(result) => Phase::Checking {
+                due: ctx.now + PROBE_INTERVAL,
+                was_down: was_down || result.is_err(),
+            },
         };
     }
-    let Phase::Reconnecting { since } = *phase else { return None };
+    let Phase::Reconnecting { since } = *phase else {
+        return None;
+    };
     let text = format!("nothing arrives from {}; reconnecting", primary.name);
     let is_done = ctx.attempts(MysqlKind::Acknowledge).since(since).has_returned();
     (!is_done).then(|| outcome(text).mysql(MysqlAction::Acknowledge { on: true }))

@@ -55,7 +55,12 @@ pub(super) struct SourceChange {
 
 impl SourceChange {
     pub(super) fn new(source: &str, incarnation: &str, at: Moment) -> Self {
-        Self { source: source.to_owned(), incarnation: incarnation.to_owned(), at, ran: false }
+        Self {
+            source: source.to_owned(),
+            incarnation: incarnation.to_owned(),
+            at,
+            ran: false,
+        }
     }
 
     /// Returns whether replication from `source` was seen running in this incarnation.

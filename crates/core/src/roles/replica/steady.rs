@@ -26,10 +26,15 @@ use crate::switchover::Switchover;
 /// (`docs/internals/hazards.md#3-stale-votes`).
 pub(super) fn withdraw_vote(ctx: &Context<'_>) -> Option<Outcome> {
     let version = ctx.topology()?.version;
-    ctx.own_locks().find(|(_, lock)| lock.record.topology_version >= version)?;
+    ctx.own_locks()
+        .find(|(_, lock)| lock.record.topology_version >= version)?;
     let ops = quorum::withdraw_ops(ctx)?;
     let text = "the election is over; withdrawing this server's vote";
-    Some(Outcome::wait(Role::Replica, Reason::Repointing, text).write(Purpose::Withdraw, ops).urgent())
+    Some(
+        Outcome::wait(Role::Replica, Reason::Repointing, text)
+            .write(Purpose::Withdraw, ops)
+            .urgent(),
+    )
 }
 
 /// Disconnects the old primary's clients after a switchover. Repeats until it runs, since a busy executor drops
@@ -41,7 +46,11 @@ pub(super) fn disconnect_clients(ctx: &Context<'_>, switchover: &mut Switchover)
         return None;
     }
     let text = "switchover: closing client connections on the old primary";
-    Some(Outcome::wait(Role::Replica, Reason::Switchover, text).mysql(MysqlAction::DisconnectClients).urgent())
+    Some(
+        Outcome::wait(Role::Replica, Reason::Switchover, text)
+            .mysql(MysqlAction::DisconnectClients)
+            .urgent(),
+    )
 }
 
 /// Reports that the local server is down or not responding, and starts it if a fence has stopped it.
@@ -57,15 +66,22 @@ pub(super) fn await_server(ctx: &Context<'_>, local: &mut LocalState) -> Ruling 
 
 /// Records that replication has run from this source, and keeps the channel's account current.
 pub(super) fn maintain(replicating: Replicating<'_>, replica: &mut Replica, local: &mut LocalState) -> Ruling {
-    let Available { ctx, facts, upstream, .. } = replicating.server();
+    let Available {
+        ctx, facts, upstream, ..
+    } = replicating.server();
     // An outdated change of source may still be running. Its result must not look like an operator's change.
     let is_changing = ctx.actions().running.is_some_and(MysqlKind::restarts_replication);
     if !is_changing
-        && !replica.source_change.as_ref().is_some_and(|attempt| attempt.ran_from(upstream.address, &facts.incarnation))
+        && !replica
+            .source_change
+            .as_ref()
+            .is_some_and(|attempt| attempt.ran_from(upstream.address, &facts.incarnation))
     {
         // Replication has run, so a later stop of both threads in this incarnation is deliberate.
-        replica.source_change =
-            Some(SourceChange { ran: true, ..SourceChange::new(upstream.address, &facts.incarnation, ctx.now) });
+        replica.source_change = Some(SourceChange {
+            ran: true,
+            ..SourceChange::new(upstream.address, &facts.incarnation, ctx.now)
+        });
     }
     // It no longer matters that this incarnation was once writable.
     local.writable_incarnation = None;
@@ -74,7 +90,9 @@ pub(super) fn maintain(replicating: Replicating<'_>, replica: &mut Replica, loca
         Some(Bypass::Refused(_)) => Rule::RefuseSource,
         Some(Bypass::Fallback(_)) => Rule::BypassSource,
     };
-    change_account(ctx, replica, upstream).unwrap_or_else(|| status(upstream)).by(rule)
+    change_account(ctx, replica, upstream)
+        .unwrap_or_else(|| status(upstream))
+        .by(rule)
 }
 
 fn status(upstream: &Upstream<'_>) -> Outcome {
@@ -88,7 +106,8 @@ fn status(upstream: &Upstream<'_>) -> Outcome {
 /// Commits this server's no-ops on the primary, or on the source of a standby.
 pub(super) fn reconcile_no_ops(replicating: Replicating<'_>) -> Option<MysqlAction> {
     let Available { ctx, upstream, .. } = replicating.server();
-    ctx.standby().map_or_else(|| no_ops::reconcile(ctx, upstream.primary), |link| reconcile(ctx, link))
+    ctx.standby()
+        .map_or_else(|| no_ops::reconcile(ctx, upstream.primary), |link| reconcile(ctx, link))
 }
 
 /// Rotates the binary log of a switchover's target.
@@ -117,13 +136,21 @@ fn change_account(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<
         return None;
     }
     let text = match failed {
-        Some(failure) => format!("replicating from {}, still as '{}': {}", upstream.name, channel.user, failure.why),
+        Some(failure) => format!(
+            "replicating from {}, still as '{}': {}",
+            upstream.name, channel.user, failure.why
+        ),
         None if is_rotating => format!("replicating from {}, reconnecting with the new secrets", upstream.name),
-        None => format!("replicating from {}, switching to account '{configured_user}'", upstream.name),
+        None => format!(
+            "replicating from {}, switching to account '{configured_user}'",
+            upstream.name
+        ),
     };
     // Keep the executor free during a switchover to this server.
     if (failed.is_some() && !attempts.is_due(retry::CHANGE_ACCOUNT)) || is_switchover_target(ctx) {
-        return failed.is_some().then(|| Outcome::wait(Role::Replica, Reason::Replicating, text));
+        return failed
+            .is_some()
+            .then(|| Outcome::wait(Role::Replica, Reason::Replicating, text));
     }
     Some(source::change(ctx, replica, upstream, Reason::Replicating, text))
 }
@@ -131,7 +158,12 @@ fn change_account(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<
 /// Returns true if a pending switchover targets this server and it has not prepared yet. Preparing while the primary is
 /// writable shortens the outage.
 fn is_switchover_target(ctx: &Context<'_>) -> bool {
-    let Some(request) = ctx.view.snapshot.switchover.present() else { return false };
-    let prepared = ctx.attempts(MysqlKind::FlushBinaryLog).since(request.first_seen).has_returned();
+    let Some(request) = ctx.view.snapshot.switchover.present() else {
+        return false;
+    };
+    let prepared = ctx
+        .attempts(MysqlKind::FlushBinaryLog)
+        .since(request.first_seen)
+        .has_returned();
     request.record.progress == Progress::Requested && request.record.to == ctx.me() && !prepared
 }

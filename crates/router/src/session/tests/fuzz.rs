@@ -27,7 +27,11 @@ static SECURITY: LazyLock<Security> = LazyLock::new(|| Security::new(&SessionOpt
 /// Replaces a few ranges of one of `seeds`, often by bytes that mean a length.
 fn damaged(seeds: Vec<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
     let byte = prop_oneof![any::<u8>(), select(&[0, 1, 0xfb, 0xfc, 0xfd, 0xfe, 0xff][..])];
-    let edit = (any::<Index>(), prop_oneof![8 => 0..3_usize, 1 => Just(usize::MAX / 2)], vec(byte, 0..3));
+    let edit = (
+        any::<Index>(),
+        prop_oneof![8 => 0..3_usize, 1 => Just(usize::MAX / 2)],
+        vec(byte, 0..3),
+    );
     (select(seeds), vec(edit, 0..4)).prop_map(|(mut bytes, edits)| {
         for (at, removed, inserted) in edits {
             let at = at.index(bytes.len() + 1);
@@ -54,14 +58,26 @@ fn receiving(bytes: &[u8], work: impl AsyncFnOnce(Socket)) {
     std::io::Write::write_all(&mut peer, bytes).unwrap();
     peer.shutdown(std::net::Shutdown::Write).unwrap();
     ours.set_nonblocking(true).unwrap();
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-        tokio::time::timeout(Duration::from_secs(60), work(Socket::new(ours).unwrap())).await.expect("it ends at EOF");
-    });
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap()
+        .block_on(async {
+            tokio::time::timeout(Duration::from_secs(60), work(Socket::new(ours).unwrap()))
+                .await
+                .expect("it ends at EOF");
+        });
 }
 
 fn greeting() -> Greeting {
     let (version, nonce) = (b"9.7.4".to_vec(), vec![b'n'; 20]);
-    Greeting { version, connection_id: 1, nonce, capabilities: Capabilities::all(), defaults: [255, 2, 0] }
+    Greeting {
+        version,
+        connection_id: 1,
+        nonce,
+        capabilities: Capabilities::all(),
+        defaults: [255, 2, 0],
+    }
 }
 
 fn client_logins() -> Vec<Vec<Vec<u8>>> {
@@ -78,13 +94,24 @@ fn client_logins() -> Vec<Vec<Vec<u8>>> {
 /// A login, and the response to one query.
 fn server_sessions() -> Vec<Vec<Vec<u8>>> {
     let key = [&[1], SECURITY.public_key.as_bytes()].concat();
-    let logins = [vec![vec![1, 3]], vec![vec![1, 4], key], vec![auth_switch(&[1; 20])], vec![DEADLOCK.to_vec()]];
+    let logins = [
+        vec![vec![1, 3]],
+        vec![vec![1, 4], key],
+        vec![auth_switch(&[1; 20])],
+        vec![DEADLOCK.to_vec()],
+    ];
     let rest = [vec![ok(2)], result_set(MODERN, &[b"\x011", b"\xfb"], 2)].concat();
-    logins.map(|login| [vec![greeting().encode()], login, rest.clone()].concat()).to_vec()
+    logins
+        .map(|login| [vec![greeting().encode()], login, rest.clone()].concat())
+        .to_vec()
 }
 
 fn responses() -> Vec<Vec<Vec<u8>>> {
-    let prepared = vec![vec![OK, 1, 0, 0, 0, 1, 0, 1, 0, 0, 0, 0], COLUMN.to_vec(), COLUMN.to_vec()];
+    let prepared = vec![
+        vec![OK, 1, 0, 0, 0, 1, 0, 1, 0, 0, 0, 0],
+        COLUMN.to_vec(),
+        COLUMN.to_vec(),
+    ];
     vec![
         result_set(MODERN, &[b"\x011"], 8),
         result_set(CLASSIC, &[b"\x011"], 0),

@@ -18,7 +18,11 @@ fn ok(status: u8) -> Vec<u8> {
 
 /// The packet that ends the rows.
 fn end(capabilities: Capabilities, status: u8) -> Vec<u8> {
-    if capabilities == MODERN { vec![EOF, 0, 0, status, 0, 0, 0] } else { vec![EOF, 0, 0, status, 0] }
+    if capabilities == MODERN {
+        vec![EOF, 0, 0, status, 0, 0, 0]
+    } else {
+        vec![EOF, 0, 0, status, 0]
+    }
 }
 
 /// The payloads of a result set with one column.
@@ -42,5 +46,11 @@ fn framed(payloads: &[Vec<u8>]) -> Vec<u8> {
 
 /// An OK packet that reports a system variable and a schema.
 fn reporting(message: &[u8]) -> Vec<u8> {
-    [b"\0\0\0\x02\x40\0\0", &[message.len() as u8][..], message, b"\x0a\0\x04\x01a\x011\x01\x02\x01s"].concat()
+    [
+        b"\0\0\0\x02\x40\0\0",
+        &[message.len() as u8][..],
+        message,
+        b"\x0a\0\x04\x01a\x011\x01\x02\x01s",
+    ]
+    .concat()
 }

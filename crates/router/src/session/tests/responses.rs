@@ -20,7 +20,10 @@ fn follow(command: u8, capabilities: Capabilities, payloads: &[Vec<u8>], step: u
         let length = response.scan(&mut pending, &mut Reports::default()).unwrap();
         forwarded.extend(pending.drain(..length));
     }
-    assert!(response.is_paused() && pending.is_empty(), "it has not ended: {response:?}");
+    assert!(
+        response.is_paused() && pending.is_empty(),
+        "it has not ended: {response:?}"
+    );
     (response, forwarded)
 }
 
@@ -36,9 +39,18 @@ fn response_ends_with_its_last_byte_however_it_is_split() {
             (com::QUERY, failing),
             // An empty string begins like an OK packet, and NULL like a request for a file.
             (com::QUERY, rows(&[&[OK], &[LOCAL_INFILE]], 2)),
-            (com::QUERY, [rows(&[], MORE_RESULTS), vec![ok(MORE_RESULTS)], rows(&[b"\x011"], 2)].concat()),
-            (com::EXECUTE, vec![vec![1], COLUMN.to_vec(), end(capabilities, CURSOR_EXISTS)]),
-            (com::QUERY, vec![vec![1], COLUMN.to_vec(), end(CLASSIC, MORE_RESULTS), DEADLOCK.to_vec()]),
+            (
+                com::QUERY,
+                [rows(&[], MORE_RESULTS), vec![ok(MORE_RESULTS)], rows(&[b"\x011"], 2)].concat(),
+            ),
+            (
+                com::EXECUTE,
+                vec![vec![1], COLUMN.to_vec(), end(capabilities, CURSOR_EXISTS)],
+            ),
+            (
+                com::QUERY,
+                vec![vec![1], COLUMN.to_vec(), end(CLASSIC, MORE_RESULTS), DEADLOCK.to_vec()],
+            ),
             (com::FETCH, vec![vec![OK, 0, 1], end(capabilities, CURSOR_EXISTS)]),
             (com::STATISTICS, vec![b"Uptime: 1".to_vec()]),
         ] {
@@ -64,12 +76,18 @@ fn client_gets_the_routers_statement_id() {
     let prepared = |id| vec![OK, id, 0, 0, 0, 0, 0, 1, 0, 0, 2, 0];
     let (response, forwarded) = follow(com::PREPARE, MODERN, &[prepared(99), COLUMN.to_vec()], 1);
     assert_eq!(forwarded, framed(&[prepared(7), COLUMN.to_vec()]));
-    assert_eq!((response.outcome.prepared, response.outcome.warnings), (Some((99, 1)), 2));
+    assert_eq!(
+        (response.outcome.prepared, response.outcome.warnings),
+        (Some((99, 1)), 2)
+    );
 }
 
 #[test]
 fn request_for_a_file_pauses_the_response() {
-    assert_eq!(follow(com::QUERY, MODERN, &[b"\xfb/tmp/rows".to_vec()], 1).0.expect, Expect::Upload);
+    assert_eq!(
+        follow(com::QUERY, MODERN, &[b"\xfb/tmp/rows".to_vec()], 1).0.expect,
+        Expect::Upload
+    );
 }
 
 #[test]
@@ -80,9 +98,15 @@ fn client_gets_only_the_reports_that_it_asked_for() {
         (true, "b", b"", b"\0\0\0\x02\x40\0\0\0\x04\x01\x02\x01s"),
         (true, "b, A", b"hi", &reporting(b"hi")),
     ] {
-        let mut reports = Reports { are_wanted, wanted_variables: wanted_variables.to_owned(), ..Reports::default() };
+        let mut reports = Reports {
+            are_wanted,
+            wanted_variables: wanted_variables.to_owned(),
+            ..Reports::default()
+        };
         let mut bytes = framed(&[reporting(message)]);
-        let length = Response::to(&[com::QUERY], MODERN).scan(&mut bytes, &mut reports).unwrap();
+        let length = Response::to(&[com::QUERY], MODERN)
+            .scan(&mut bytes, &mut reports)
+            .unwrap();
         assert_eq!((length, &bytes), (bytes.len(), &framed(&[expected.to_vec()])));
         assert!(reports.variables.contains("a") && reports.context.schema == b"s");
     }

@@ -16,11 +16,18 @@ fn query(tracker: &Tracker, sql: &str) -> Command {
 }
 
 fn succeeded() -> Outcome {
-    Outcome { status: Some(StatusFlags::empty()), completed: 1, ..Outcome::default() }
+    Outcome {
+        status: Some(StatusFlags::empty()),
+        completed: 1,
+        ..Outcome::default()
+    }
 }
 
 fn failed(code: u16) -> Outcome {
-    Outcome { error: Some(code), ..Outcome::default() }
+    Outcome {
+        error: Some(code),
+        ..Outcome::default()
+    }
 }
 
 /// Returns the command as the server gets it.
@@ -35,7 +42,15 @@ fn run(tracker: &mut Tracker, payload: &[u8], capabilities: Capabilities, outcom
 /// The client's statement 1 has one parameter, and is statement 5 on the server.
 fn with_statement() -> Tracker {
     let mut tracker = Tracker::default();
-    run(&mut tracker, b"\x16DO ?", MODERN, Outcome { prepared: Some((5, 1)), ..Outcome::default() });
+    run(
+        &mut tracker,
+        b"\x16DO ?",
+        MODERN,
+        Outcome {
+            prepared: Some((5, 1)),
+            ..Outcome::default()
+        },
+    );
     tracker
 }
 
@@ -43,14 +58,29 @@ fn with_statement() -> Tracker {
 fn user_variables_are_found_only_where_the_server_sees_them() {
     for (mode, sql, expected) in [
         ("", "SET @@SESSION.`C` = ',@d=1', @e.f := 1", "e.f"),
-        ("", "/*!40101 SET @a = 1 */; /* SET b = @c */ -- @d\n SELECT 1 INTO @`e f` # @g", "a|e f"),
+        (
+            "",
+            "/*!40101 SET @a = 1 */; /* SET b = @c */ -- @d\n SELECT 1 INTO @`e f` # @g",
+            "a|e f",
+        ),
         ("", r#"SELECT 'it\'s @a', "\"@b", `@c`, 2*/* @d */3, 1--@e"#, "e"),
         ("ANSI_QUOTES", r#"SELECT 1 "\", @a, '\' @b'"#, "a"),
         ("NO_BACKSLASH_ESCAPES", r"SELECT '\', @a", "a"),
     ] {
-        let context = Context { values: [("sql_mode", mode.to_owned())].into(), ..Context::default() };
-        let Effects { user_variables, is_opaque, .. } = Effects::of(sql.as_bytes(), &context);
-        assert_eq!((Vec::from_iter(user_variables).join("|"), is_opaque), (expected.to_owned(), false), "{sql}");
+        let context = Context {
+            values: [("sql_mode", mode.to_owned())].into(),
+            ..Context::default()
+        };
+        let Effects {
+            user_variables,
+            is_opaque,
+            ..
+        } = Effects::of(sql.as_bytes(), &context);
+        assert_eq!(
+            (Vec::from_iter(user_variables).join("|"), is_opaque),
+            (expected.to_owned(), false),
+            "{sql}"
+        );
     }
 }
 
@@ -84,13 +114,31 @@ fn counters_that_the_client_does_not_explain_keep_a_session_from_moving() {
             .for_each(|(sql, outcome)| drop(run(&mut tracker, &wire::query(MODERN, sql), MODERN, *outcome)));
         let row = |(name, count): &(&str, u8)| vec![Some(name.as_bytes().to_vec()), Some(count.to_string().into())];
         let rows = counters.iter().chain(&[("Questions", 2)]).map(row).collect();
-        tracker.seen.check(&Rows { rows, ..Rows::default() }, false).map_err(|end| match end {
-            End::Unmovable(reason, _) => reason,
-            End::Disconnected(error) => panic!("{error}"),
-        })
+        tracker
+            .seen
+            .check(
+                &Rows {
+                    rows,
+                    ..Rows::default()
+                },
+                false,
+            )
+            .map_err(|end| match end {
+                End::Unmovable(reason, _) => reason,
+                End::Disconnected(error) => panic!("{error}"),
+            })
     };
-    let (create, temporary) = ("CREATE TABLE t (a INT)", ("CREATE TEMPORARY TABLE t (a INT)", succeeded()));
-    assert_eq!(check(&[(create, succeeded()), (create, failed(1050))], &[("Com_create_table", 2)]), Ok(true));
+    let (create, temporary) = (
+        "CREATE TABLE t (a INT)",
+        ("CREATE TEMPORARY TABLE t (a INT)", succeeded()),
+    );
+    assert_eq!(
+        check(
+            &[(create, succeeded()), (create, failed(1050))],
+            &[("Com_create_table", 2)]
+        ),
+        Ok(true)
+    );
     for code in [1273, 1054] {
         assert_eq!(
             check(&[(create, failed(code)), temporary], &[("Com_create_table", 1)]),
@@ -106,8 +154,12 @@ fn counters_that_the_client_does_not_explain_keep_a_session_from_moving() {
 #[test]
 fn savepoint_begins_a_transaction_without_its_status_flag() {
     let mut tracker = Tracker::default();
-    for (sql, expected) in [("SAVEPOINT s", true), ("ROLLBACK WORK TO s", true), ("SELECT 1", true), ("COMMIT", false)]
-    {
+    for (sql, expected) in [
+        ("SAVEPOINT s", true),
+        ("ROLLBACK WORK TO s", true),
+        ("SELECT 1", true),
+        ("COMMIT", false),
+    ] {
         run(&mut tracker, &wire::query(MODERN, sql), MODERN, succeeded());
         assert_eq!(tracker.unfinished().is_some(), expected, "{sql}");
     }
@@ -116,10 +168,19 @@ fn savepoint_begins_a_transaction_without_its_status_flag() {
 #[test]
 fn only_a_real_question_about_an_earlier_command_needs_its_diagnostics() {
     for (sql, expected) in [
-        ("SELECT row_count, found_rows, warning_count, t.error_count FROM row_count", 0),
-        ("INSERT INTO row_count () VALUES (); SELECT ROW_COUNT(), @@warning_count", 0),
+        (
+            "SELECT row_count, found_rows, warning_count, t.error_count FROM row_count",
+            0,
+        ),
+        (
+            "INSERT INTO row_count () VALUES (); SELECT ROW_COUNT(), @@warning_count",
+            0,
+        ),
         ("SELECT 1; SELECT FOUND_ROWS()", 0),
-        ("SELECT ROW_COUNT /* */ ( ), @@session.`warning_count`", ROW_COUNT | WARNINGS),
+        (
+            "SELECT ROW_COUNT /* */ ( ), @@session.`warning_count`",
+            ROW_COUNT | WARNINGS,
+        ),
         ("SET @a = 1; SELECT `found_rows`()", FOUND_ROWS),
     ] {
         assert_eq!(effects(sql).reads, expected, "{sql}");
@@ -153,23 +214,44 @@ fn only_a_lone_kill_with_a_number_is_translated() {
 fn parameter_types_are_sent_again_after_a_move() {
     for (capabilities, count, types) in [(CLASSIC, &[][..], &[1, 0][..]), (MODERN, &[1], &[1, 0, 0])] {
         let execute = |id, types: &[u8]| {
-            [&[com::EXECUTE, id, 0, 0, 0, 0, 1, 0, 0, 0], count, &[0, u8::from(!types.is_empty())], types, &[42]]
-                .concat()
+            [
+                &[com::EXECUTE, id, 0, 0, 0, 0, 1, 0, 0, 0],
+                count,
+                &[0, u8::from(!types.is_empty())],
+                types,
+                &[42],
+            ]
+            .concat()
         };
         let mut tracker = with_statement();
-        assert_eq!(run(&mut tracker, &execute(1, types), capabilities, succeeded()), execute(5, types));
-        assert_eq!(run(&mut tracker, &execute(1, &[]), capabilities, succeeded()), execute(5, types));
+        assert_eq!(
+            run(&mut tracker, &execute(1, types), capabilities, succeeded()),
+            execute(5, types)
+        );
+        assert_eq!(
+            run(&mut tracker, &execute(1, &[]), capabilities, succeeded()),
+            execute(5, types)
+        );
         tracker.moved();
         tracker.statements.get_mut(&1).unwrap().server_id = Some(9);
-        assert_eq!(run(&mut tracker, &execute(1, &[]), capabilities, succeeded()), execute(9, types));
+        assert_eq!(
+            run(&mut tracker, &execute(1, &[]), capabilities, succeeded()),
+            execute(9, types)
+        );
         // The server's own id must not reach its statement.
-        assert_eq!(run(&mut tracker, &execute(9, &[]), capabilities, succeeded()), execute(0, &[]));
+        assert_eq!(
+            run(&mut tracker, &execute(9, &[]), capabilities, succeeded()),
+            execute(0, &[])
+        );
     }
 }
 
 #[test]
 fn long_data_and_cursors_pin_a_session_until_they_are_used_up() {
-    let cursor = Outcome { status: Some(StatusFlags::SERVER_STATUS_CURSOR_EXISTS), ..Outcome::default() };
+    let cursor = Outcome {
+        status: Some(StatusFlags::SERVER_STATUS_CURSOR_EXISTS),
+        ..Outcome::default()
+    };
     let mut tracker = with_statement();
     for (kind, outcome, expected) in [
         (com::SEND_LONG_DATA, Outcome::default(), Some(Reason::Cursor)),
@@ -186,13 +268,27 @@ fn long_data_and_cursors_pin_a_session_until_they_are_used_up() {
 
 #[test]
 fn diagnostics_are_asked_for_before_a_move_or_not_at_all() {
-    for (warnings, sql, depends) in
-        [(0, "SELECT ROW_COUNT()", true), (1, "SHOW WARNINGS", true), (0, "SHOW WARNINGS", false)]
-    {
+    for (warnings, sql, depends) in [
+        (0, "SELECT ROW_COUNT()", true),
+        (1, "SHOW WARNINGS", true),
+        (0, "SHOW WARNINGS", false),
+    ] {
         let mut tracker = Tracker::default();
-        run(&mut tracker, &wire::query(MODERN, "DO 1"), MODERN, Outcome { warnings, ..succeeded() });
+        run(
+            &mut tracker,
+            &wire::query(MODERN, "DO 1"),
+            MODERN,
+            Outcome {
+                warnings,
+                ..succeeded()
+            },
+        );
         let command = query(&tracker, sql);
-        assert_eq!((tracker.can_hold(&command), tracker.lacks_diagnostics_for(&command)), (!depends, false), "{sql}");
+        assert_eq!(
+            (tracker.can_hold(&command), tracker.lacks_diagnostics_for(&command)),
+            (!depends, false),
+            "{sql}"
+        );
         tracker.interrupt(&query(&tracker, "SELECT 1"), succeeded());
         assert_eq!(tracker.lacks_diagnostics_for(&command), depends, "{sql}");
     }
