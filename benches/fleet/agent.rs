@@ -176,7 +176,7 @@ impl Agent {
         let mut mysql = self.mysql();
         let result = mysql.execute(self.host, execution.action());
         let result = result.map_err(|why| ActionError {
-            why,
+            why: why.into(),
             touched: false,
             may_still_act: false,
         });

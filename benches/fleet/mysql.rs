@@ -167,6 +167,7 @@ impl ReplicaSet {
                 io_error: String::new(),
                 sql_error: String::new(),
                 sql_errno: 0,
+                worker_table_dropped: false,
             }),
             replicas: self.replicas(host).map(uuid).collect(),
             dump_threads: self.replicas(host).map(dump_thread).collect(),

@@ -20,6 +20,7 @@ use mysql_ha_core::decision::Decision;
 use mysql_ha_core::eligibility::filters;
 use mysql_ha_core::fencing::containment::IfBlocked;
 use mysql_ha_core::model::action::Write;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::rejoin::RejoinResult;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
@@ -57,7 +58,7 @@ pub(super) struct ControlLoop {
 
 impl ControlLoop {
     /// Runs until the core refuses to continue, and returns the reason.
-    pub(super) async fn run(mut self) -> String {
+    pub(super) async fn run(mut self) -> Message {
         let mut server = self.shared.server.changes();
         let (mut changes, mut log, mut notifier) =
             (RoleChanges::default(), DecisionLog::default(), Notifier::default());
@@ -153,7 +154,7 @@ impl ControlLoop {
     }
 
     /// Never blocks. A full queue of size one means that the same request is already pending. An error ends the loop.
-    fn execute(&self, command: Command) -> Result<(), String> {
+    fn execute(&self, command: Command) -> Result<(), Message> {
         match command {
             Command::Exit(why) => return Err(why),
             Command::Fence(reason, if_blocked) => drop(self.fence.try_send((reason, if_blocked))),

@@ -15,6 +15,7 @@ use crate::mysql::connection::error::MysqlError;
 use crate::mysql::peer;
 use crate::store::{self, Home};
 use mysql_ha_core::findings;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Topology;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,7 +25,7 @@ pub(crate) struct Origin {
     /// Its `mysql.advertise`.
     advertise: String,
     /// Why the server at the recorded IP address could not be identified. It may then be an unrelated one.
-    unidentified: Option<String>,
+    unidentified: Option<Message>,
 }
 
 /// Returns the host that wrote `state_dir`, if that is another one. Uses the network only if this host lacks the
@@ -63,7 +64,7 @@ pub(crate) fn origin(config: &Config) -> Option<Origin> {
 }
 
 /// Returns whether the server at `address` is the member that this host claims to be.
-async fn member_answers_at(config: &Config, address: SocketAddr) -> Result<bool, String> {
+async fn member_answers_at(config: &Config, address: SocketAddr) -> Result<bool, Message> {
     let topology = read_topology(config).await?;
     let found = uuid_at(config, &topology, address).await?;
 
@@ -76,19 +77,19 @@ async fn member_answers_at(config: &Config, address: SocketAddr) -> Result<bool,
     Ok(is_recorded || marker.is_some_and(|marker| marker.server_uuid == found))
 }
 
-async fn read_topology(config: &Config) -> Result<Topology, String> {
+async fn read_topology(config: &Config) -> Result<Topology, Message> {
     let (viewer, _writer) = coordination::open_tree(config, &coordination::connect(config, false));
     let mut view = viewer.view();
     // Long enough to try three servers.
     let limit = config.zookeeper.op_timeout * 3 + CONNECT_TIMEOUT;
     let Ok(Ok(snapshot)) = timeout(limit, view.wait_for(|snapshot| snapshot.complete)).await else {
-        return Err("ZooKeeper cannot be reached".to_owned());
+        return Err("ZooKeeper cannot be reached".into());
     };
     Ok(findings::topology(&snapshot)?.clone())
 }
 
 /// Returns the `server_uuid` at `address`. TLS needs the name in the server's certificate, so this tries each member's.
-async fn uuid_at(config: &Config, topology: &Topology, address: SocketAddr) -> Result<String, String> {
+async fn uuid_at(config: &Config, topology: &Topology, address: SocketAddr) -> Result<String, Message> {
     for member in topology.members.values() {
         let Ok(Location::Tcp { host, .. }) = Location::tcp(&member.address) else {
             continue;
@@ -101,27 +102,27 @@ async fn uuid_at(config: &Config, topology: &Topology, address: SocketAddr) -> R
             Ok(gtids) => return Ok(gtids.state.uuid),
             Err(MysqlError::Tls { .. }) => {}
             // The error's own text would name the wrong host.
-            Err(MysqlError::AccessDenied { .. }) => return Err(format!("{address} refuses the agent's login")),
-            Err(_) => return Err(format!("{address} does not answer a query")),
+            Err(MysqlError::AccessDenied { .. }) => return Err(format!("{address} refuses the agent's login").into()),
+            Err(_) => return Err(format!("{address} does not answer a query").into()),
         }
     }
-    Err(format!("{address} has no member's certificate"))
+    Err(format!("{address} has no member's certificate").into())
 }
 
 /// Blocks on `query`. Its tasks and its ZooKeeper connection end with it.
-fn in_own_runtime(query: impl Future<Output = Result<bool, String>> + Send) -> Result<bool, String> {
+fn in_own_runtime(query: impl Future<Output = Result<bool, Message>> + Send) -> Result<bool, Message> {
     let run = || {
         Builder::new_current_thread()
             .enable_all()
             .build()
-            .map_err(|error| error.to_string())?
+            .map_err(|error| Message::new(error.to_string()))?
             .block_on(query)
     };
     std::thread::scope(|scope| scope.spawn(run).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// Fails if the configuration came with a copy of another host, whose place in the cluster this one would take.
-pub(crate) fn check(config: &Config) -> Result<(), String> {
+pub(crate) fn check(config: &Config) -> Result<(), Message> {
     let Some(Origin {
         advertise,
         unidentified,
@@ -134,14 +135,16 @@ pub(crate) fn check(config: &Config) -> Result<(), String> {
     }
 
     let evidence = match unidentified {
-        None => format!("{advertise} no longer leads here"),
-        Some(why) => format!("cannot identify the server that has that address now ({why})"),
+        None => Message::new(format!("{advertise} no longer leads here")),
+        Some(why) => why.map_text(|why| format!("cannot identify the server that has that address now ({why})")),
     };
-    Err(format!(
-        "this host is a copy of {}, or has lost its IP address: {evidence}; hint: if this is the \
-         member itself, correct the network or mysql.advertise, or remove {}; hint: to start a new cluster from a \
-         copy, run 'mysql-ha-agent init --cluster NAME --zookeeper HOSTS --bootstrap'",
-        config.name,
+
+    let problem = format!("this host is a copy of {}, or has lost its IP address", config.name);
+    let if_member = format!(
+        "if this is the member itself, correct the network or mysql.advertise, or remove {}",
         store::home(&config.state_dir).path().display()
-    ))
+    );
+    let if_copy =
+        "to start a new cluster from a copy, run 'mysql-ha-agent init --cluster NAME --zookeeper HOSTS --bootstrap'";
+    Err(evidence.context(problem).with_hint(if_member).with_hint(if_copy))
 }

@@ -44,13 +44,14 @@ use crate::os::files::directory;
 use crate::os::files::lease_file::{self, LeaseFile};
 use crate::os::files::presence;
 use crate::os::mysqld::process::is_dying;
-use crate::os::runtime::exit::{Exit, ExitMessage};
+use crate::os::runtime::exit::{Exit, SubcommandError, usage};
 use crate::os::systemd::notify;
 use crate::store::{self, ExitRecord, StateDir, StoreError};
 use crate::zookeeper::writer::Writer;
 use mysql_ha_core::controller::dispatcher::Dispatcher;
 use mysql_ha_core::model::duration::lasting;
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::node_config::{NodeConfig, Policy};
 use mysql_ha_core::model::records::{Mode, Role, Stage};
 use mysql_ha_core::model::view::LocalLease;
@@ -133,22 +134,21 @@ fn directory_id(state_dir: &std::path::Path) -> Option<String> {
 }
 
 /// Runs the agent until it is stopped, refuses to continue, or a task fails.
-pub async fn run(config: Config, path: &std::path::Path) -> ExitMessage {
+pub(crate) async fn run(config: Config, path: &std::path::Path) -> Result<(), SubcommandError> {
     let panic = on_panic();
     if let Err(why) = super::copies::check(&config) {
         // systemd tries again, because the network may still be starting.
         tokio::time::sleep(Duration::from_secs(2)).await;
-        return (Exit::No, why);
+        return Err(SubcommandError::new(Exit::No, why));
     }
-    match Startup::new(config) {
-        Ok(start) => start.run(panic, path).await,
-        Err(end) => end,
-    }
+    Startup::new(config)?.run(panic, path).await
 }
 
-/// The error for `observe` mode on the primary, where the agent would let the lease expire without fencing.
-pub const OBSERVED_PRIMARY: &str = "failover.mode is observe, but this server is the primary and holds a valid lease; \
-     hint: switch over first with 'mysql-ha-agent promote'";
+/// Returns the error for `observe` mode on the primary, where the agent would let the lease expire without fencing.
+pub(crate) fn observed_primary() -> Message {
+    Message::new("failover.mode is observe, but this server is the primary and holds a valid lease")
+        .with_hint("switch over first with 'mysql-ha-agent promote'")
+}
 
 /// State prepared before any task runs.
 struct Startup {
@@ -161,18 +161,18 @@ struct Startup {
 }
 
 impl Startup {
-    fn new(config: Config) -> Result<Self, ExitMessage> {
+    fn new(config: Config) -> Result<Self, SubcommandError> {
         trusted_directories(&config)?;
         mysqld::check_process(&config)?;
         let state_dir = StateDir::take(&config.state_dir).map_err(|error| match error {
             // A killed predecessor stuck in disk I/O still holds the lock. Let systemd retry.
             StoreError::InUse { pid: Some(pid), .. } if is_dying(pid) => {
-                (Exit::No, format!("the previous agent is still exiting: {error}"))
+                SubcommandError::new(Exit::No, error.message().context("the previous agent is still exiting"))
             }
-            StoreError::InUse { .. } => (Exit::Refused, error.to_string()),
+            StoreError::InUse { .. } => SubcommandError::new(Exit::Refused, error),
             // systemd keeps retrying, so the agent starts as soon as the disk recovers.
-            _ if error.is_transient() => (Exit::No, error.to_string()),
-            _ => (Exit::Usage, error.to_string()),
+            _ if error.is_transient() => SubcommandError::new(Exit::No, error),
+            _ => usage(error),
         })?;
         // The lock proves to the next agent that this one is dead, so only the exit of the process may release it.
         std::mem::forget(state_dir);
@@ -181,7 +181,7 @@ impl Startup {
             None
         });
         let managed = marker.is_some_and(|marker| marker.adopted && marker.cluster == config.cluster);
-        let host = |error: std::io::Error| (Exit::Usage, format!("cannot read host information: {error}"));
+        let host = |error: std::io::Error| usage(format!("cannot read host information: {error}"));
         let instance = clock::new_instance().map_err(host)?;
         let mut node = node_config(&config, &instance, managed).map_err(host)?;
         let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
@@ -190,7 +190,7 @@ impl Startup {
         // A new `state_dir` has no marker, but a server made writable under our lease is still managed.
         node.managed |= inherited.is_some() && predecessor.is_some();
         if node.mode == Mode::Observe && inherited.is_some() {
-            return Err((Exit::Refused, OBSERVED_PRIMARY.to_owned()));
+            return Err(SubcommandError::new(Exit::Refused, observed_primary()));
         }
         let opened = (node.mode != Mode::Observe).then(|| LeaseFile::open(&path, &node.boot_id, &instance));
         let opened = opened.map(|file| file.map(|file| file.with_budget(node.fencing_budget)));
@@ -207,7 +207,11 @@ impl Startup {
         })
     }
 
-    async fn run(self, panic: super::effects::fencer::PanicFlag, path: &std::path::Path) -> ExitMessage {
+    async fn run(
+        self,
+        panic: super::effects::fencer::PanicFlag,
+        path: &std::path::Path,
+    ) -> Result<(), SubcommandError> {
         let Startup {
             config,
             node,
@@ -243,7 +247,7 @@ impl Startup {
             metrics,
             classify,
         };
-        let (fatal, mut ended) = mpsc::channel::<ExitMessage>(4);
+        let (fatal, mut ended) = mpsc::channel::<SubcommandError>(4);
         let (guards, guard) = watch::channel(None);
         tokio::spawn(watch_guard(guard_path, guards, shared.server.clone()));
         let Coordination {
@@ -292,11 +296,9 @@ impl Startup {
         );
         let listen = http::start(&ctx, last_cycle, guard, history);
         if let Err(error) = crate::os::runtime::memory::lock() {
-            warn!(
-                event = "memory", %error,
-                "cannot protect the agent from swapping; \
-                 hint: set LimitMEMLOCK=infinity; in a container, also raise its memlock limit"
-            );
+            let warning = Message::new("cannot protect the agent from swapping")
+                .with_hint("set LimitMEMLOCK=infinity; in a container, also raise its memlock limit");
+            warn!(event = "memory", %error, "{warning}");
         }
 
         let (rehearsed, configs) = watch::channel(config.clone());
@@ -353,13 +355,13 @@ impl Startup {
         };
         tokio::spawn(async move {
             let refusal = control_loop.run().await;
-            let _ = fatal.send((Exit::Refused, refusal)).await;
+            let _ = fatal.send(SubcommandError::new(Exit::Refused, refusal)).await;
         });
         tokio::select! {
-            Some(end) = ended.recv() => end,
-            outcome = fenced => failed(outcome),
+            Some(end) = ended.recv() => Err(end),
+            outcome = fenced => Err(failed(outcome)),
             // systemd starts a new process, which takes over.
-            why = mysqld::await_moved_socket(&ctx.config) => (Exit::No, why),
+            why = mysqld::await_moved_socket(&ctx.config) => Err(SubcommandError::new(Exit::No, why)),
             // Leave the lease in place for the next process.
             () = notify::stop_signal() => {
                 if let Some(task) = flow_control {
@@ -372,21 +374,22 @@ impl Startup {
                 if holds_lease.get().is_none() && !shared.server.may_be_writable() && !is_marked {
                     let _ = tokio::time::timeout(UNREGISTER_TIMEOUT, name.unregister()).await;
                 }
-                stopped(&shared, holds_lease.get().map(|until| until.until(now())))
+                stopped(&shared, holds_lease.get().map(|until| until.until(now())));
+                Ok(())
             }
-            end = reloader.run(config, path.to_owned()) => end,
+            end = reloader.run(config, path.to_owned()) => Err(end),
         }
     }
 }
 
 /// Returns the exit status after the fencing task has handled a panic or panicked itself. The latter is like a killed
 /// agent: the next process takes over the lease, or the guard fences when it expires.
-fn failed(fencing: Result<(), JoinError>) -> ExitMessage {
+fn failed(fencing: Result<(), JoinError>) -> SubcommandError {
     let text = match fencing {
-        Ok(()) => "an agent task panicked and triggered fencing; hint: see the log above",
-        Err(_) => "the fencing task failed; the server may still be writable; hint: see the log above",
+        Ok(()) => "an agent task panicked and triggered fencing",
+        Err(_) => "the fencing task failed; the server may still be writable",
     };
-    (Exit::No, text.to_owned())
+    SubcommandError::new(Exit::No, Message::new(text).with_hint("see the log above"))
 }
 
 /// Returns an unexpired lease left by the previous process in this boot. The server may stay writable under it.
@@ -416,7 +419,7 @@ fn predecessor(path: &std::path::Path, boot_id: &str) -> Option<String> {
 }
 
 /// `lease` is the rest of this agent's lease.
-fn stopped(shared: &Shared, lease: Option<Duration>) -> ExitMessage {
+fn stopped(shared: &Shared, lease: Option<Duration>) {
     /// A pause that ends sooner leaves too little time for work on the agent.
     const LONG_PAUSE: Duration = Duration::from_secs(60);
     notify::stopping();
@@ -428,14 +431,16 @@ fn stopped(shared: &Shared, lease: Option<Duration>) -> ExitMessage {
                 lasting(left)
             );
         }
-        _ if shared.role() == Role::Primary && shared.config.borrow().mode != Mode::Observe => warn!(
-            event = "stopped",
-            "stopping the primary's agent; if the lease expires, the server is fenced and the cluster fails over as \
-             configured; hint: restart the agent now; before a longer stop, run 'mysql-ha-agent promote'"
-        ),
+        _ if shared.role() == Role::Primary && shared.config.borrow().mode != Mode::Observe => {
+            let warning = Message::new(
+                "stopping the primary's agent; if the lease expires, the server is fenced and the cluster fails over \
+                 as configured",
+            )
+            .with_hint("restart the agent now; before a longer stop, run 'mysql-ha-agent promote'");
+            warn!(event = "stopped", "{warning}");
+        }
         _ => info!(event = "stopped", "stopping the agent"),
     }
-    (Exit::Done, String::new())
 }
 
 /// Distributes reloadable settings and rotated secrets to the running tasks.
@@ -450,7 +455,7 @@ struct Reloader {
 
 impl Reloader {
     /// Applies each configuration reloaded on SIGHUP. Never completes.
-    async fn run(self, mut config: Config, path: std::path::PathBuf) -> ExitMessage {
+    async fn run(self, mut config: Config, path: std::path::PathBuf) -> SubcommandError {
         let mut reloads = reloads(path);
         let fingerprints = fingerprint::of_agent(&config);
         self.mysql
@@ -568,8 +573,13 @@ mod tests {
         let task = tokio::spawn(std::future::pending::<()>());
         task.abort();
         for (fencing, closed) in [(Ok(()), true), (task.await, false)] {
-            let (exit, text) = failed(fencing);
-            assert_eq!((exit, text.contains("triggered fencing")), (Exit::No, closed), "{text}");
+            let error = failed(fencing);
+            let text = error.to_string();
+            assert_eq!(
+                (error.exit, text.contains("triggered fencing")),
+                (Exit::No, closed),
+                "{text}"
+            );
         }
     }
 

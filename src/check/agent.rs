@@ -6,7 +6,7 @@ use crate::os::clock;
 use crate::os::files::lease_file::LeaseFile;
 use crate::os::files::presence;
 use crate::store;
-use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 pub(super) fn agent(config: &Config, report: &mut Report, snapshot: Option<&ClusterSnapshot>) {
@@ -19,7 +19,7 @@ pub(super) fn agent(config: &Config, report: &mut Report, snapshot: Option<&Clus
 
 /// Returns why the agent does not count as running. Neither source is enough alone: the record in
 /// ZooKeeper outlives a killed agent, and the process of a hung one still exists.
-pub(crate) fn problem(config: &Config, snapshot: Option<&ClusterSnapshot>) -> Option<Finding> {
+pub(crate) fn problem(config: &Config, snapshot: Option<&ClusterSnapshot>) -> Option<Message> {
     let is_registered = |snapshot: &ClusterSnapshot| {
         let agent = snapshot.agents.get(&config.name);
         agent.is_some_and(|agent| clock::boot_id().is_ok_and(|id| id == agent.record.boot_id))
@@ -29,10 +29,7 @@ pub(crate) fn problem(config: &Config, snapshot: Option<&ClusterSnapshot>) -> Op
         (Some(false), _) | (None, Some(false)) => "the agent is not running",
         _ => return None,
     };
-    Some(Finding::new(
-        problem,
-        "read journalctl -u 'mysql-ha-agent*', then start or restart the agent",
-    ))
+    Some(Message::new(problem).with_hint("read journalctl -u 'mysql-ha-agent*', then start or restart the agent"))
 }
 
 /// Returns `None` if the agent has never run, or this user cannot read `state_dir`. Does not try that directory's
@@ -69,7 +66,7 @@ mod tests {
             assert!(
                 problem(&config, snapshot)
                     .unwrap()
-                    .problem
+                    .text()
                     .starts_with("the agent is not running")
             );
         }

@@ -106,7 +106,10 @@ mod tests {
                 .collect();
             let mut report = Report::default();
             report_skew(&mut report, &offsets);
-            report.findings.pop().map(|finding| (finding.verdict, finding.message))
+            report
+                .findings
+                .pop()
+                .map(|finding| (finding.verdict, finding.message.to_string()))
         };
         assert_eq!(finding_for(&[]), None, "no other servers");
         let (verdict, message) = finding_for(&[("db1", -999_999), ("db3", 999_999)]).unwrap();

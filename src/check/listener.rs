@@ -85,7 +85,11 @@ mod tests {
         )
         .await;
         let finding = report.findings.remove(0);
-        (finding.verdict == Verdict::Pass, finding.message, finding.hint)
+        (
+            finding.verdict == Verdict::Pass,
+            finding.message.to_string(),
+            finding.hints.concat(),
+        )
     }
 
     /// Starts a server that replies with `response` and disconnects. Returns its address.

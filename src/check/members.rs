@@ -11,7 +11,7 @@ use crate::operations::session::{self, Tree};
 use mysql_ha_core::eligibility::non_sync;
 use mysql_ha_core::findings::{self, UNIQUE_NAME};
 use mysql_ha_core::model::facts::{IoThread, ServerFacts};
-use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::node_config::NodeConfig;
 use mysql_ha_core::model::records::{AgentRecord, DurabilityMode, Mode};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
@@ -108,12 +108,12 @@ fn advertise_verdict(
     result: Result<String, MysqlError>,
     snapshot: Option<&ClusterSnapshot>,
     uuid: &str,
-) -> (Verdict, String, &'static str) {
+) -> (Verdict, Message, &'static str) {
     let remote = match result {
         Ok(remote) if remote == uuid => {
             return (
                 Verdict::Pass,
-                format!("mysql.advertise {address} points to this server"),
+                format!("mysql.advertise {address} points to this server").into(),
                 "",
             );
         }
@@ -123,7 +123,7 @@ fn advertise_verdict(
                 NAT, test from another host";
             return (
                 Verdict::Warn,
-                format!("cannot verify mysql.advertise from this host: {error}"),
+                error.message().context("cannot verify mysql.advertise from this host"),
                 hint,
             );
         }
@@ -139,7 +139,7 @@ fn advertise_verdict(
     );
     let message = format!("mysql.advertise {address} points to {owner_name} instead of this server");
     let hint = "correct mysql.advertise or mysql.socket, then restart the agent";
-    (Verdict::Fail, message, hint)
+    (Verdict::Fail, message.into(), hint)
 }
 
 /// Checks that the primary's heartbeat commits. If it waits, so do client writes.
@@ -149,7 +149,7 @@ pub(super) fn writes_finish(report: &mut Report, snapshot: &ClusterSnapshot, ser
         Some(None) => report.pass("writes-finish", "heartbeat writes on the primary succeed"),
         Some(Some(by)) => report.fail(
             "writes-finish",
-            format!("the heartbeat on the primary is blocked: {by}"),
+            by.context("the heartbeat on the primary is blocked"),
             hint,
         ),
         None => {}
@@ -157,7 +157,7 @@ pub(super) fn writes_finish(report: &mut Report, snapshot: &ClusterSnapshot, ser
 }
 
 /// Returns the primary's `blocked` field, or `None` unless this server is reported as the healthy primary.
-fn blocked(snapshot: &ClusterSnapshot, server_uuid: &str) -> Option<Option<String>> {
+fn blocked(snapshot: &ClusterSnapshot, server_uuid: &str) -> Option<Option<Message>> {
     let primary = snapshot.topology.record()?.primary.as_ref()?;
     let server = snapshot.agents.get(primary)?.record.server.as_ref()?;
     // Other rules report an unhealthy server.
@@ -166,30 +166,32 @@ fn blocked(snapshot: &ClusterSnapshot, server_uuid: &str) -> Option<Option<Strin
 
 /// Checks failover readiness as `status` does. The `topology` rule reports a missing primary.
 pub(super) async fn failover_ready(node: &NodeConfig, report: &mut Report, tree: &mut Tree) {
+    const RULE: &str = "failover-ready";
     let status = session::status(tree, node).await;
     let (Some(forecast), Some(_)) = (status.failover, status.primary) else {
         return;
     };
     // Do not warn about a cooldown, which expires, or about a mode that the operator chose.
     let expected = forecast.is_one_of(&[Readiness::Cooldown, Readiness::NotAutomatic]) || node.mode == Mode::Observe;
-    let finding = forecast
-        .finding()
-        .filter(|_| !expected)
-        .map(|finding| match forecast.ready {
-            true => finding.and(&forecast.describe_estimate()),
-            false => Finding::new(
-                finding,
-                "see 'mysql-ha-agent status' and 'promote --dry-run'; if paused, run 'resume'",
-            ),
-        });
-    report.found_or_pass("failover-ready", Verdict::Warn, finding, forecast.text);
+    if expected {
+        return report.pass(RULE, forecast.text);
+    }
+
+    match forecast.finding() {
+        None => report.pass(RULE, forecast.text),
+        Some(slow) if forecast.ready => report.found(RULE, Verdict::Warn, slow.and(forecast.describe_estimate())),
+        Some(not_ready) => {
+            let hint = "see 'mysql-ha-agent status' and 'promote --dry-run'; if paused, run 'resume'";
+            report.warn(RULE, not_ready, hint);
+        }
+    }
 }
 
 /// Warns about semi-sync replicas outside the sync set. Fails while the primary's ack count does not cover them.
 pub(super) fn semi_sync_replicas(report: &mut Report, snapshot: &ClusterSnapshot) {
     let exposed = readiness::unmanaged_on_primary(snapshot).is_some_and(|replicas| !replicas.protected);
     let verdict = if exposed { Verdict::Fail } else { Verdict::Warn };
-    let unmanaged = Finding::merge(status::unmanaged_replicas(snapshot));
+    let unmanaged = Message::merge(status::unmanaged_replicas(snapshot));
     report.found_or_pass(
         "semi-sync-replicas",
         verdict,
@@ -305,7 +307,9 @@ pub(super) async fn errant_transactions(
     let remote = match peer::gtids(&target, QUERY_TIMEOUT).await {
         Ok(remote) => remote,
         Err(error) => {
-            let message = format!("cannot read gtid_executed from {error}");
+            let message = error
+                .message()
+                .map_text(|cause| format!("cannot read gtid_executed from {cause}"));
             let hint = match error {
                 _ if error.is_unanswered() => "check that the source is running and reachable",
                 _ => "mysql.user needs the same password and privileges on every server (packaging/grants.sql)",
@@ -321,9 +325,11 @@ pub(super) async fn errant_transactions(
     if errant.is_empty() {
         return report.pass(RULE, format!("no errant transactions relative to {source}"));
     }
-    let mut finding = findings::errant(&errant, &config.name, source).and("this server cannot be promoted");
-    finding.hint += "; only if no rows changed, you can instead inject each GTID on the primary: \
+    let alternative = "only if no rows changed, you can instead inject each GTID on the primary: \
         SET GTID_NEXT='UUID:NUMBER'; BEGIN; COMMIT; SET GTID_NEXT='AUTOMATIC'";
+    let finding = findings::errant(&errant, &config.name, source)
+        .and("this server cannot be promoted")
+        .with_hint(alternative);
     report.found(RULE, Verdict::Warn, finding);
 }
 
@@ -408,13 +414,13 @@ pub(super) fn unique(node: &NodeConfig, report: &mut Report, snapshot: &ClusterS
         "unique-server-uuid",
         Verdict::Fail,
         findings::duplicate_uuid(others.clone(), uuid),
-        uuid,
+        uuid.as_str(),
     );
     report.found_or_pass(
         "unique-server-id",
         Verdict::Fail,
         findings::duplicate_server_id(others, id),
-        id,
+        id.to_string(),
     );
 }
 
@@ -479,7 +485,12 @@ mod tests {
         let mut report = Report::default();
         name(&host_identity(), &mut report, &snapshot(agents), LOCAL_UUID);
         let finding = report.findings.remove(0);
-        (finding.verdict != Verdict::Pass).then(|| (finding.verdict, format!("{}; {}", finding.message, finding.hint)))
+        (finding.verdict != Verdict::Pass).then(|| {
+            (
+                finding.verdict,
+                format!("{}; {}", finding.message, finding.hints.join("; ")),
+            )
+        })
     }
 
     #[test]
@@ -523,7 +534,7 @@ mod tests {
         for (uuid, owner_name) in [("another", "db1's server"), ("unknown", "server unknown")] {
             let (verdict, message, _) = observed(Ok(uuid.into()));
             assert!(
-                verdict == Verdict::Fail && message.contains(&format!("points to {owner_name}")),
+                verdict == Verdict::Fail && message.text().contains(&format!("points to {owner_name}")),
                 "{message}"
             );
         }
@@ -545,7 +556,7 @@ mod tests {
                 ..ServerFacts::default()
             };
             unique(&host_identity(), &mut report, &other, &facts);
-            let hint = &report.findings[0].hint;
+            let hint = report.findings[0].hints.join("; ");
             assert!(
                 hint.is_empty() || hint.starts_with("if db2 runs on this host, correct mysql.socket"),
                 "{hint}"
@@ -660,6 +671,7 @@ mod tests {
             io_error: String::new(),
             sql_error: String::new(),
             sql_errno: 0,
+            worker_table_dropped: false,
         };
         let replica = ServerFacts {
             channel: Some(channel),

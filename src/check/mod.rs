@@ -165,13 +165,13 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
         }
         Err(error) if error.code() == Some(code::OFFLINE_MODE) => {
             let hint = "a fence sets offline_mode, and the agent clears it once the server has a role again";
-            report.fail(RULE, format!("{}: {error}", replication.user), hint);
+            report.fail(RULE, error.message().context(&replication.user), hint);
         }
         // A connection error says nothing about the account.
         Err(error) if error.is_unanswered() => {
-            report.fail(RULE, format!("{}: {error}", replication.user), NO_ANSWER);
+            report.fail(RULE, error.message().context(&replication.user), NO_ANSWER);
         }
-        Err(error) => report.fail(RULE, format!("{}: {error}", replication.user), HINT),
+        Err(error) => report.fail(RULE, error.message().context(&replication.user), HINT),
     }
 }
 
@@ -179,13 +179,17 @@ async fn replication_account(config: &Config, report: &mut Report, facts: &Serve
 async fn zookeeper(config: &Config, report: &mut Report, server: Option<&mut Server>) -> Option<Tree> {
     let mut tree = match session::open(config).await {
         Ok(tree) => tree,
-        Err((exit, text)) => {
-            report.fail("zookeeper", text, "start ZooKeeper, or check zookeeper.hosts");
+        Err(error) => {
+            report.fail(
+                "zookeeper",
+                error.full_message(),
+                "start ZooKeeper, or check zookeeper.hosts",
+            );
             // Fall back to the local lease file.
             if let Some(remaining) = local_lease::may_write_for(config) {
                 report.pass("failsafe", local_lease::describe(Some(remaining)));
             }
-            report.unreachable = Some(exit);
+            report.unreachable = Some(error.exit);
             return None;
         }
     };
@@ -207,7 +211,7 @@ async fn zookeeper(config: &Config, report: &mut Report, server: Option<&mut Ser
         let sum = format!("the timeouts need {needed:.2} s of the {available:.2} s session timeout");
         match timing.check() {
             Ok(()) => report.pass("timing", sum),
-            Err(error) => report.fail("timing", error.what(), &error.hint()),
+            Err(error) => report.found("timing", Fail, error.message()),
         }
         failsafe(config, report, granted);
     }
@@ -241,14 +245,8 @@ fn records(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
         Ok(topology) => topology,
         Err(unreadable) if snapshot.topology.is_unreadable() => return report.found(RULE, Fail, unreadable),
         // Agents in `observe` mode never adopt.
-        Err(absent) => {
-            return report.should(
-                RULE,
-                config.failover.mode == Mode::Observe,
-                absent.problem,
-                &absent.hint,
-            );
-        }
+        Err(absent) if config.failover.mode == Mode::Observe => return report.pass(RULE, absent.text()),
+        Err(absent) => return report.found(RULE, Warn, absent),
     };
     let (durability, sync_replicas) = (config.failover.durability, config.failover.sync_replicas);
     let own = [(
@@ -270,7 +268,7 @@ fn records(config: &Config, report: &mut Report, snapshot: &ClusterSnapshot) {
     );
     match findings::primary(topology) {
         Ok(name) => report.pass(RULE, format!("primary {name}, epoch {}", topology.epoch)),
-        Err(vacant) => report.fail(RULE, vacant.problem, "run 'mysql-ha-agent status' for the cause"),
+        Err(vacant) => report.fail(RULE, vacant.text(), "run 'mysql-ha-agent status' for the cause"),
     }
 }
 

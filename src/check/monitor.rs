@@ -75,7 +75,7 @@ mod tests {
         }
         let last = report.findings.last().unwrap();
         assert!(
-            last.rule == "unfinished" && last.message.contains("rule: secrets"),
+            last.rule == "unfinished" && last.message.text().contains("rule: secrets"),
             "{report:?}"
         );
         assert_eq!(

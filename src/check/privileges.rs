@@ -86,7 +86,7 @@ pub(crate) fn missing(grants: &Grants, schema: &str) -> (Verdict, Vec<String>) {
 pub(super) fn privileges(config: &Config, report: &mut Report, grants: &Result<Grants, MysqlError>) {
     let grants = match grants {
         Ok(grants) => grants,
-        Err(error) => return report.fail("privileges", error, RUN_GRANTS),
+        Err(error) => return report.fail("privileges", error.message(), RUN_GRANTS),
     };
     let (verdict, missing) = missing(grants, &config.heartbeat.schema);
     let message = match missing.is_empty() {

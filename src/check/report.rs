@@ -3,10 +3,10 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use crate::os::runtime::exit::Exit;
-use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::message::Message;
 
 /// Timeout for one statement.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,11 +30,26 @@ pub(crate) struct RuleResult {
     /// The rule's name; stable.
     pub rule: &'static str,
     pub verdict: Verdict,
+    /// What was found. An error may bring hints of its own.
     #[serde(rename = "found")]
-    pub message: String,
-    /// A hint for fixing the problem. Empty if the rule passed.
-    #[serde(rename = "mend")]
-    pub hint: String,
+    pub message: Message,
+    /// The rule's hints for fixing the problem. Empty if the rule passed.
+    #[serde(rename = "mend", serialize_with = "as_one_line")]
+    pub hints: Vec<String>,
+}
+
+impl RuleResult {
+    /// Returns the hints to show. Those of an error are more specific than the rule's.
+    pub(crate) fn best_hints(&self) -> &[String] {
+        if self.message.hints().is_empty() {
+            return &self.hints;
+        }
+        self.message.hints()
+    }
+}
+
+fn as_one_line<S: Serializer>(hints: &[String], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&hints.join(Message::HINT_SEPARATOR))
 }
 
 /// All findings, and whether a service was unreachable.
@@ -51,14 +66,22 @@ pub(crate) struct Report {
 
 impl Report {
     /// Records a finding. The hint of one that passed is dropped.
-    pub(super) fn add(&mut self, rule: &'static str, verdict: Verdict, text: impl ToString, hint: &str) {
-        let hint = if verdict == Verdict::Pass { "" } else { hint };
+    pub(super) fn add(&mut self, rule: &'static str, verdict: Verdict, text: impl Into<Message>, hint: &str) {
         debug_assert!(verdict == Verdict::Pass || !hint.is_empty(), "{rule} has no hint");
+        self.record(rule, verdict, text.into(), vec![hint.to_owned()]);
+    }
+
+    fn record(&mut self, rule: &'static str, verdict: Verdict, message: Message, mut hints: Vec<String>) {
+        debug_assert!(verdict == Verdict::Pass || !hints.is_empty(), "{rule} has no hint");
+        if verdict == Verdict::Pass {
+            hints.clear();
+        }
+
         let finding = RuleResult {
             rule,
             verdict,
-            message: text.to_string(),
-            hint: hint.to_owned(),
+            message,
+            hints,
         };
         if let Some(progress) = &self.progress {
             let _ = progress.send(finding.clone());
@@ -66,21 +89,21 @@ impl Report {
         self.findings.push(finding);
     }
 
-    pub(super) fn pass(&mut self, rule: &'static str, text: impl ToString) {
+    pub(super) fn pass(&mut self, rule: &'static str, text: impl Into<Message>) {
         self.add(rule, Verdict::Pass, text, "");
     }
 
-    pub(super) fn warn(&mut self, rule: &'static str, text: impl ToString, hint: &str) {
+    pub(super) fn warn(&mut self, rule: &'static str, text: impl Into<Message>, hint: &str) {
         self.add(rule, Verdict::Warn, text, hint);
     }
 
-    pub(super) fn fail(&mut self, rule: &'static str, text: impl ToString, hint: &str) {
+    pub(super) fn fail(&mut self, rule: &'static str, text: impl Into<Message>, hint: &str) {
         self.add(rule, Verdict::Fail, text, hint);
     }
 
     /// Records a finding that other commands report too.
-    pub(super) fn found(&mut self, rule: &'static str, verdict: Verdict, finding: Finding) {
-        self.add(rule, verdict, finding.problem, &finding.hint);
+    pub(super) fn found(&mut self, rule: &'static str, verdict: Verdict, finding: Message) {
+        self.record(rule, verdict, Message::new(finding.text()), finding.hints().to_vec());
     }
 
     /// Records `finding` with `verdict`, or else passes with `text`.
@@ -88,8 +111,8 @@ impl Report {
         &mut self,
         rule: &'static str,
         verdict: Verdict,
-        finding: Option<Finding>,
-        text: impl ToString,
+        finding: Option<Message>,
+        text: impl Into<Message>,
     ) {
         match finding {
             Some(finding) => self.found(rule, verdict, finding),
@@ -98,12 +121,12 @@ impl Report {
     }
 
     /// Fails unless `passed`.
-    pub(crate) fn must(&mut self, rule: &'static str, passed: bool, text: impl ToString, hint: &str) {
+    pub(crate) fn must(&mut self, rule: &'static str, passed: bool, text: impl Into<Message>, hint: &str) {
         self.add(rule, if passed { Verdict::Pass } else { Verdict::Fail }, text, hint);
     }
 
     /// Warns unless `passed`.
-    pub(crate) fn should(&mut self, rule: &'static str, passed: bool, text: impl ToString, hint: &str) {
+    pub(crate) fn should(&mut self, rule: &'static str, passed: bool, text: impl Into<Message>, hint: &str) {
         self.add(rule, if passed { Verdict::Pass } else { Verdict::Warn }, text, hint);
     }
 

@@ -5,14 +5,14 @@
 
 use std::io::ErrorKind;
 
-use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report};
+use super::report::{QUERY_TIMEOUT, RUN_GRANTS, Report, Verdict};
 use super::server::{Server, Variables};
 use crate::config::Config;
 use crate::local_server::mysqld;
 use crate::mysql::connection::dialect::Version;
 use crate::os::mysqld::datadir::{self, DatadirError};
 use mysql_ha_core::model::facts::{ServerFacts, ServerFiles};
-use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{DurabilityMode, Mode};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::recovery::rewind::XA_SINCE;
@@ -28,7 +28,7 @@ const MIN_BUDGET: u64 = 1 << 20;
 
 /// Conditions that rule out a rewind, and their fixes.
 #[derive(Default)]
-struct Obstacles(Vec<Finding>);
+struct Obstacles(Vec<Message>);
 
 pub(super) async fn rewind(
     config: &Config,
@@ -57,7 +57,9 @@ pub(super) async fn rewind(
     match conn.row(MYISAM, QUERY_TIMEOUT).await {
         Ok(myisam) => obstacles.check_server(variables, myisam.text("file"), facts),
         Err(error) => {
-            let message = format!("cannot read the settings that a rewind depends on: {error}");
+            let message = error
+                .message()
+                .context("cannot read the settings that a rewind depends on");
             return report.warn(RULE, message, RUN_GRANTS);
         }
     }
@@ -65,8 +67,8 @@ pub(super) async fn rewind(
     if let Some(snapshot) = snapshot {
         obstacles.check_cluster(snapshot, facts);
     }
-    match Finding::merge(obstacles.0) {
-        Some(all) => report.warn(RULE, cannot_rewind(&all.problem), &all.hint),
+    match Message::merge(obstacles.0) {
+        Some(all) => report.found(RULE, Verdict::Warn, all.map_text(cannot_rewind)),
         None => report.pass(RULE, scope(config, facts)),
     }
 }
@@ -87,8 +89,8 @@ fn scope(config: &Config, facts: &ServerFacts) -> String {
 }
 
 impl Obstacles {
-    fn add(&mut self, problem: impl ToString, hint: &str) {
-        self.0.push(Finding::new(problem, hint));
+    fn add(&mut self, problem: impl Into<Message>, hint: &str) {
+        self.0.push(problem.into().with_hint(hint));
     }
 
     fn check_server(&mut self, variables: &Variables, myisam: Option<String>, facts: &ServerFacts) {

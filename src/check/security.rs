@@ -14,6 +14,7 @@ use crate::mysql::probe::certificate::Loaded;
 use crate::operations::session::Tree;
 use crate::os::files::private::foreign_parent;
 use mysql_ha_core::findings;
+use mysql_ha_core::model::message::Message;
 
 /// Runs the rules that need no server.
 pub(super) fn host(config: &Config, path: &Path, report: &mut Report) {
@@ -87,9 +88,9 @@ fn directories(config: &Config, report: &mut Report) {
             RULE,
             "state_dir and run_dir belong to this cluster and only the agent can write to them",
         ),
-        Err((_, why)) => report.fail(
+        Err(error) => report.fail(
             RULE,
-            why,
+            error.full_message(),
             "fix state_dir or run_dir before starting the agent and the guard",
         ),
     }
@@ -115,11 +116,10 @@ fn certificates(config: &Config, report: &mut Report) {
         ("mysql-tls-files", "mysql.tls", config.mysql.tls()),
     ] {
         let Some(tls) = tls else { continue };
-        let result = files(section, tls).read();
-        let message = result
-            .as_ref()
-            .map_or_else(ToString::to_string, |_| format!("the {section} files are valid"));
-        report.must(rule, result.is_ok(), message, "fix the file; no restart is needed");
+        match files(section, tls).read() {
+            Ok(_) => report.pass(rule, format!("the {section} files are valid")),
+            Err(error) => report.fail(rule, error, "fix the file; no restart is needed"),
+        }
     }
 }
 
@@ -195,26 +195,28 @@ pub(super) async fn acls(config: &Config, tree: &Tree, report: &mut Report) {
     if config.zookeeper.auth().is_none() {
         return;
     }
-    let (verdict, message, hint) = acl_finding(tree).await.unwrap_or_else(|why| {
-        (
-            Verdict::Warn,
+    match acl_finding(tree).await {
+        Ok((verdict, finding)) => report.found("zookeeper-acl", verdict, finding),
+        Err(why) => report.warn(
+            "zookeeper-acl",
             why,
-            "check zookeeper.auth and the connection to ZooKeeper".to_owned(),
-        )
-    });
-    report.add("zookeeper-acl", verdict, message, &hint);
+            "check zookeeper.auth and the connection to ZooKeeper",
+        ),
+    }
 }
 
-/// Returns the verdict, the message and the hint. Fails only for an ACL that the agents cannot repair.
-async fn acl_finding(tree: &Tree) -> Result<(Verdict, String, String), String> {
+/// Returns the verdict and the finding. Fails only for an ACL that the agents cannot repair.
+async fn acl_finding(tree: &Tree) -> Result<(Verdict, Message), Message> {
     let wrong = tree.writer.audit_acls().await?.wrong;
     let Some(first) = wrong.first() else {
         return Ok(match tree.writer.open_ancestor().await? {
-            None => (Verdict::Pass, "the ACLs match zookeeper.auth".to_owned(), String::new()),
+            None => (Verdict::Pass, Message::new("the ACLs match zookeeper.auth")),
             Some(grant) => (
                 Verdict::Warn,
-                format!("others can create or replace the cluster's znode until an agent has started: {grant}"),
-                "start the agent, then run check again".to_owned(),
+                Message::new(format!(
+                    "others can create or replace the cluster's znode until an agent has started: {grant}"
+                ))
+                .with_hint("start the agent, then run check again"),
             ),
         });
     };
@@ -230,9 +232,6 @@ async fn acl_finding(tree: &Tree) -> Result<(Verdict, String, String), String> {
         (Verdict::Warn, first, hint.to_owned())
     };
     let (count, node, difference) = (wrong.len(), &example.node, &example.difference);
-    Ok((
-        verdict,
-        format!("ACLs that differ from zookeeper.auth: {count}; for example, {node} {difference}"),
-        hint,
-    ))
+    let problem = format!("ACLs that differ from zookeeper.auth: {count}; for example, {node} {difference}");
+    Ok((verdict, Message::new(problem).with_hint(hint)))
 }

@@ -53,7 +53,7 @@ pub(super) async fn read(config: &Config, report: &mut Report) -> Option<Server>
         }
         Err(error) => {
             let hint = "start mysqld, or check mysql.socket, mysql.host, mysql.user and mysql.password";
-            report.fail("mysql-connection", &error, hint);
+            report.fail("mysql-connection", error.message(), hint);
             // A server that returns an error is reachable, and a missing privilege may be the cause.
             if matches!(error, MysqlError::Server { .. }) {
                 privileges::privileges(config, report, &grants::of_session(&mut conn, QUERY_TIMEOUT).await);

@@ -38,10 +38,10 @@ pub(super) async fn settings(config: &Config, report: &mut Report, server: &mut 
         if grants.as_ref().is_ok_and(|grants| grants.can_insert("mysql", "plugin")) {
             return report.found("semi-sync", Verdict::Warn, missing);
         }
-        let hint = format!("{RUN_GRANTS}; {}", missing.hint);
+        let hint = format!("{RUN_GRANTS}; {}", missing.hints().join("; "));
         return report.fail(
             "semi-sync",
-            missing.and("the agent lacks the privilege to load it").problem,
+            missing.and("the agent lacks the privilege to load it").text(),
             &hint,
         );
     }

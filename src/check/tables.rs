@@ -48,7 +48,11 @@ pub(super) async fn check(report: &mut Report, Server { conn, grants, .. }: &mut
                 "not checked: the agent's account needs SHOW VIEW to list tables",
                 RUN_GRANTS,
             ),
-            Err(error) => report.warn(rule, format!("not checked: {error}"), "run 'check' on an idle replica"),
+            Err(error) => report.warn(
+                rule,
+                error.message().context("not checked"),
+                "run 'check' on an idle replica",
+            ),
         }
     }
 }

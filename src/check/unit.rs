@@ -16,7 +16,7 @@ pub(super) async fn unit(config: &Config, path: &Path, report: &mut Report) {
     match Systemctl::default().settings(unit).await {
         Err(why) => report.warn(
             RULE,
-            format!("mysql.service_unit has no effect because systemd is unavailable: {why}"),
+            why.context("mysql.service_unit has no effect because systemd is unavailable"),
             "if systemd does not run mysqld, remove mysql.service_unit and start mysqld manually after fencing \
              kills it",
         ),
@@ -89,7 +89,7 @@ pub(super) fn birth_times(config: &Config, facts: &ServerFacts, report: &mut Rep
     if let Err(error @ DatadirError::NoBirthTime { .. }) = datadir::file_id(Path::new(&files.temporary)) {
         report.warn(
             "birth-time",
-            error,
+            error.to_string(),
             "keep this file on ext4, XFS or Btrfs so that prestart can rewind",
         );
     }

@@ -14,6 +14,7 @@ use super::restore;
 use crate::config::{self, Program};
 use crate::operations::standby::follow;
 use crate::operations::{maintenance, rejoin};
+use crate::os::runtime::exit::{SubcommandError, usage};
 use crate::rotate::Rotated;
 use crate::{init, rotate, verify};
 use mysql_ha_core::admin::promote;
@@ -791,32 +792,34 @@ impl CliCommand {
     }
 }
 
-fn nonzero_duration(text: &str) -> Result<Duration, String> {
+fn nonzero_duration(text: &str) -> Result<Duration, SubcommandError> {
     match duration::parse(text) {
-        Ok(value) if value.is_zero() => Err("expected a duration greater than zero, such as 30s".into()),
+        Ok(value) if value.is_zero() => Err(usage("expected a duration greater than zero, such as 30s")),
         Ok(value) => Ok(value),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(usage(error)),
     }
 }
 
-fn qualified_table(text: &str) -> Result<String, &'static str> {
+fn qualified_table(text: &str) -> Result<String, SubcommandError> {
     if text.contains('.') {
         Ok(text.to_owned())
     } else {
-        Err("expected SCHEMA.TABLE, such as shop.orders")
+        Err(usage("expected SCHEMA.TABLE, such as shop.orders"))
     }
 }
 
-fn one_line(text: &str) -> Result<String, &'static str> {
+fn one_line(text: &str) -> Result<String, SubcommandError> {
     if text.contains(char::is_control) {
-        Err("expected one line of printable text")
+        Err(usage("expected one line of printable text"))
     } else {
         Ok(text.to_owned())
     }
 }
 
-fn assignment(text: &str) -> Result<(String, String), &'static str> {
-    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE, such as zone=a")?;
+fn assignment(text: &str) -> Result<(String, String), SubcommandError> {
+    let (key, value) = text
+        .split_once('=')
+        .ok_or_else(|| usage("expected KEY=VALUE, such as zone=a"))?;
     Ok((key.to_owned(), value.to_owned()))
 }
 

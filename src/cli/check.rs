@@ -12,12 +12,8 @@ pub(crate) fn text(report: &Report, verbose: bool) -> String {
         (Verdict::Pass, "pass"),
     ] {
         for finding in with(verdict).filter(|_| verbose || verdict != Verdict::Pass) {
-            // A nested error may carry its own hint, which is more specific than the rule's.
-            let mut parts = finding.message.split("; hint: ");
-            let problem = parts.next().unwrap_or_default();
-            text.push_str(&format!("{label}  {:<22}  {problem}\n", finding.rule));
-            let first = parts.next().unwrap_or(&finding.hint);
-            for hint in std::iter::once(first).chain(parts).filter(|hint| !hint.is_empty()) {
+            text.push_str(&format!("{label}  {:<22}  {}\n", finding.rule, finding.message.text()));
+            for hint in finding.best_hints() {
                 text.push_str(&format!("      hint: {hint}\n"));
             }
         }
@@ -105,6 +101,7 @@ fn single_line(text: &str) -> String {
 mod tests {
     use super::*;
     use crate::os::runtime::exit::Exit;
+    use mysql_ha_core::model::message::Message;
 
     #[test]
     fn text_lists_failures_then_warnings_then_a_count() {
@@ -119,7 +116,7 @@ mod tests {
         report.must(
             "mysql-tls-files",
             false,
-            "cannot read ca.pem; hint: check mysql.tls.ca_file",
+            Message::new("cannot read ca.pem").with_hint("check mysql.tls.ca_file"),
             "fix the file",
         );
         insta::assert_snapshot!(text(&report, false), @r"

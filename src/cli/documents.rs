@@ -10,7 +10,7 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 
 use crate::cli::args::Cli;
-use crate::os::runtime::exit::{Exit, ExitMessage};
+use crate::os::runtime::exit::{Exit, SubcommandError};
 
 /// System administration (`man 8 mysql-ha-agent`).
 const SECTION: &str = "8";
@@ -22,8 +22,9 @@ const SHELLS: [(Shell, &str); 3] = [
 ];
 
 /// Writes `man/*.8`, `bash/`, `zsh/` and `fish/` into `dir`.
-pub(crate) fn documents(dir: &Path) -> Result<String, ExitMessage> {
-    write(dir).map_err(|error| (Exit::No, format!("cannot write to {}: {error}", dir.display())))?;
+pub(crate) fn documents(dir: &Path) -> Result<String, SubcommandError> {
+    write(dir)
+        .map_err(|error| SubcommandError::new(Exit::No, format!("cannot write to {}: {error}", dir.display())))?;
     Ok(format!("wrote man pages and shell completions to {}\n", dir.display()))
 }
 
@@ -90,7 +91,10 @@ mod tests {
 
     #[test]
     fn reports_an_unwritable_directory() {
-        let (exit, text) = documents(Path::new("/proc/nowhere")).unwrap_err();
-        assert!(exit == Exit::No && text.contains("/proc/nowhere"), "{text}");
+        let error = documents(Path::new("/proc/nowhere")).unwrap_err();
+        assert!(
+            error.exit == Exit::No && error.to_string().contains("/proc/nowhere"),
+            "{error}"
+        );
     }
 }

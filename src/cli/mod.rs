@@ -8,6 +8,7 @@ mod output;
 mod restore;
 mod status;
 
+use std::fmt::Display;
 use std::process::ExitCode;
 
 use args::{Cli, CliCommand, ConfigCommand, InitArgs, MaintenanceCommand, StandbyCommand};
@@ -24,49 +25,58 @@ use crate::operations::{
     bootstrap, config_test, fence, leave, local_lease, maintenance, pause, preremove, prestop, promote, rejoin, remove,
     session, standby,
 };
-use crate::os::runtime::exit::{Exit, ExitMessage};
+use crate::os::runtime::exit::{Exit, SubcommandError};
 use crate::rewind::prestart;
 use crate::rotate;
+use mysql_ha_core::model::message::Message;
 
 /// Parses the command line, runs the subcommand and returns its exit code. `--version` prints `version`.
 pub fn main(version: &'static str) -> ExitCode {
     // clap exits with code 2 after a usage error, and with 0 after `--help` and `--version`.
     let matches = Cli::command().version(version).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    start(&cli).unwrap_or_else(|why| {
-        print_stderr(&why);
-        if !matches!(cli.subcommand, CliCommand::Check { nagios: true, .. }) {
-            return Exit::Usage.into();
-        }
-        print_nagios(check::unknown(why.lines().next().unwrap_or_default()))
-    })
+    start(&cli)
 }
 
-/// Loads the configuration and runs the subcommand. An error means that it could not start.
-fn start(cli: &Cli) -> Result<ExitCode, String> {
+/// Prints why the subcommand could not start, and returns the exit code for that.
+fn cannot_start(cli: &Cli, why: impl Display) -> ExitCode {
+    let text = why.to_string();
+    print_stderr(&text);
+
+    if !matches!(cli.subcommand, CliCommand::Check { nagios: true, .. }) {
+        return Exit::Usage.into();
+    }
+    print_nagios(check::unknown(text.lines().next().unwrap_or_default()))
+}
+
+/// Loads the configuration and runs the subcommand.
+fn start(cli: &Cli) -> ExitCode {
     let out = &Printer::new(cli.json);
     match &cli.subcommand {
         CliCommand::Documents { folder } => {
-            return Ok(documents::documents(folder).map_or_else(fail, |it| out.done(&it)));
+            return documents::documents(folder).map_or_else(fail, |it| out.done(&it));
         }
-        CliCommand::NodeZone { node } => return Ok(crate::init::node_zone(node).map_or_else(fail, |it| out.done(&it))),
+        CliCommand::NodeZone { node } => return crate::init::node_zone(node).map_or_else(fail, |it| out.done(&it)),
         CliCommand::Init(args) => return block_on(cli, init_command(cli, args, out)),
         // The package's scripts and mysqld's unit also run on a host that is not set up.
         CliCommand::Config(_) | CliCommand::Prestart { .. } | CliCommand::Prestop | CliCommand::Preremove => {}
         _ if crate::init::is_pending(&cli.config) => {
-            return Err(format!(
-                "this host is not set up yet: {} is the unedited example; hint: run 'mysql-ha-agent init' on a \
-                 database host (see 'init --help'), or edit the file",
+            let problem = format!(
+                "this host is not set up yet: {} is the unedited example",
                 cli.config.display()
-            ));
+            );
+            let hint = "run 'mysql-ha-agent init' on a database host (see 'init --help'), or edit the file";
+            return cannot_start(cli, Message::new(problem).with_hint(hint));
         }
         _ => {}
     }
-    let config = config::load_as(&cli.config, cli.subcommand.program()).map_err(|errors| errors.to_string())?;
-    block_on(cli, run_subcommand(cli, &config, out))
+    match config::load_as(&cli.config, cli.subcommand.program()) {
+        Ok(config) => block_on(cli, run_subcommand(cli, &config, out)),
+        Err(errors) => cannot_start(cli, errors),
+    }
 }
 
-fn block_on(cli: &Cli, command: impl Future<Output = Result<ExitCode, ExitMessage>>) -> Result<ExitCode, String> {
+fn block_on(cli: &Cli, command: impl Future<Output = Result<ExitCode, SubcommandError>>) -> ExitCode {
     let runtime = match cli.subcommand {
         // One thread keeps the guard small, and it makes no blocking calls.
         CliCommand::Guard => Builder::new_current_thread().enable_all().build(),
@@ -74,14 +84,17 @@ fn block_on(cli: &Cli, command: impl Future<Output = Result<ExitCode, ExitMessag
         CliCommand::Route => Builder::new_multi_thread().enable_all().build(),
         _ => Builder::new_multi_thread().worker_threads(2).enable_all().build(),
     };
-    let runtime = runtime.map_err(|error| format!("cannot start the async runtime: {error}"))?;
+    let runtime = match runtime {
+        Ok(runtime) => runtime,
+        Err(error) => return cannot_start(cli, format!("cannot start the async runtime: {error}")),
+    };
     let code = runtime.block_on(command).unwrap_or_else(fail);
     // A hung task, for example on a paused mysqld, must not block the exit.
     runtime.shutdown_background();
-    Ok(code)
+    code
 }
 
-async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<ExitCode, ExitMessage> {
+async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<ExitCode, SubcommandError> {
     let (json, path) = (cli.json, &cli.config);
     if cli.subcommand.changes_the_cluster() {
         session::check_not_a_copy(config)?;
@@ -126,9 +139,9 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
             )
         }
         CliCommand::Promote(args) => promoted(promote::promote(config, args.options(), args.timeout, out).await?),
-        CliCommand::Handover => match promote::handover(config, out).await {
-            Err((Exit::Done, why)) => done(why + "\n"),
-            result => promoted(result?),
+        CliCommand::Handover => match promote::handover(config, out).await? {
+            promote::HandoverOutcome::Promoted(result) => promoted(result),
+            promote::HandoverOutcome::NotPrimary(why) => done(format!("{why}\n")),
         },
         CliCommand::Config(ConfigCommand::Show) => {
             // YAML is data, so its values must not be split into hints.
@@ -157,7 +170,8 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
         CliCommand::Prestart { dry_run } => {
             let report = prestart::prestart(config, *dry_run).await;
             if !json && report.exit() != Exit::Done {
-                return Err((report.exit(), report.text()));
+                print_stderr(&report.text());
+                return Ok(report.exit().into());
             }
             out.show(&report, &report.text(), report.exit())
         }
@@ -183,13 +197,17 @@ async fn run_subcommand(cli: &Cli, config: &Config, out: &Printer) -> Result<Exi
 }
 
 /// Starts logging, then runs `service` to completion. Futures are lazy, so it cannot log too early.
-async fn serve(config: &Config, service: impl Future<Output = ExitMessage>) -> ExitCode {
+async fn serve(config: &Config, service: impl Future<Output = Result<(), SubcommandError>>) -> ExitCode {
     let log =
         crate::agent::reporting::log::start(LevelFilter::from_level(config.log.level), &config.cluster, &config.name);
-    let (exit, text) = service.await;
-    if !text.is_empty() {
-        tracing::error!(event = "ended", code = exit.code(), "{text}");
-    }
+    let exit = match service.await {
+        Ok(()) => Exit::Done,
+        Err(error) => {
+            tracing::error!(event = "ended", code = error.exit.code(), "{error}");
+            error.exit
+        }
+    };
+
     log.settle();
     exit.into()
 }
@@ -199,17 +217,17 @@ fn print_nagios((code, line): (u8, String)) -> ExitCode {
     ExitCode::from(code)
 }
 
-fn fail((exit, text): ExitMessage) -> ExitCode {
-    print_stderr(&text);
-    exit.into()
+fn fail(error: SubcommandError) -> ExitCode {
+    print_stderr(&error.to_string());
+    error.exit.into()
 }
 
-async fn init_command(cli: &Cli, args: &InitArgs, out: &Printer) -> Result<ExitCode, ExitMessage> {
+async fn init_command(cli: &Cli, args: &InitArgs, out: &Printer) -> Result<ExitCode, SubcommandError> {
     let outcome = crate::init::init(&args.options(), &cli.config, out).await?;
     Ok(out.show(&outcome, &init::text(&outcome), outcome.exit()))
 }
 
-async fn standby_command(config: &Config, command: &StandbyCommand, out: &Printer) -> Result<String, ExitMessage> {
+async fn standby_command(config: &Config, command: &StandbyCommand, out: &Printer) -> Result<String, SubcommandError> {
     match command {
         StandbyCommand::Follow(args) => standby::follow::follow(config, &args.options(), out).await,
         StandbyCommand::Switchover { dry_run, timeout } => {
@@ -224,20 +242,23 @@ async fn standby_command(config: &Config, command: &StandbyCommand, out: &Printe
     }
 }
 
-async fn status_command(config: &Config, json: bool, watch: bool) -> Result<ExitCode, ExitMessage> {
+async fn status_command(config: &Config, json: bool, watch: bool) -> Result<ExitCode, SubcommandError> {
     let mut tree = loop {
-        let (exit, text) = match session::open(config).await {
+        let error = match session::open(config).await {
             Ok(tree) => break tree,
-            Err((exit, why)) if config.names_server() => {
-                (exit, format!("{why}\n{}", local_lease::describe_lease(config)))
-            }
-            Err(failure) => failure,
+            Err(error) => error,
         };
-        if !watch {
-            return Err((exit, text));
+
+        if config.names_server() {
+            print_stderr(&format!("{error}\n{}", local_lease::describe_lease(config)));
+        } else {
+            print_stderr(&error.to_string());
         }
+
         // `--watch` waits for ZooKeeper. The connection timeout paces the retries.
-        print_stderr(&text);
+        if !watch {
+            return Ok(error.exit.into());
+        }
     };
     let node = session::node_config(config, "status")?;
     let screen = Screen::of_stdout(watch && !json);
@@ -256,7 +277,7 @@ async fn status_command(config: &Config, json: bool, watch: bool) -> Result<Exit
     }
 }
 
-async fn history_command(config: &Config, out: &Printer, last: usize) -> Result<ExitCode, ExitMessage> {
+async fn history_command(config: &Config, out: &Printer, last: usize) -> Result<ExitCode, SubcommandError> {
     let mut tree = session::open(config).await?;
     // One slow ZooKeeper server is not an outage. Give the session time to move to another.
     let deadline = tokio::time::Instant::now() + session::connect_timeout(config);
@@ -266,10 +287,8 @@ async fn history_command(config: &Config, out: &Printer, last: usize) -> Result<
         history = tree.writer.history(last).await;
     }
     let records = history.map_err(|why| {
-        (
-            Exit::ZooKeeperUnreachable,
-            format!("cannot read the history from ZooKeeper: {why}"),
-        )
+        let message = why.context("cannot read the history from ZooKeeper");
+        SubcommandError::new(Exit::ZooKeeperUnreachable, message)
     })?;
     Ok(out.show(&records, &status::history_text(&records), Exit::Done))
 }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use jiff::Timestamp;
 
+use crate::os::runtime::exit::{SubcommandError, usage};
 use crate::restore::target::{self, Target};
 use crate::restore::{Options, Step, find};
 use mysql_ha_core::model::rejoin::TableName;
@@ -140,12 +141,12 @@ impl RestoreArgs {
     }
 }
 
-fn table(text: &str) -> Result<TableName, &'static str> {
+fn table(text: &str) -> Result<TableName, SubcommandError> {
     match text.split_once('.') {
         Some((schema, table)) if !schema.is_empty() && !table.is_empty() => Ok(TableName {
             schema: schema.trim_matches('`').to_owned(),
             table: table.trim_matches('`').to_owned(),
         }),
-        _ => Err("expected SCHEMA.TABLE"),
+        _ => Err(usage("expected SCHEMA.TABLE")),
     }
 }

@@ -4,6 +4,8 @@ use std::fmt;
 use std::net::Ipv6Addr;
 use std::str::FromStr;
 
+use mysql_ha_core::model::message::Message;
+
 /// A host name or IP address with a port. IPv6 addresses are written in brackets: `[::1]:3306`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct HostPort {
@@ -11,6 +13,41 @@ pub struct HostPort {
     pub host: String,
     /// TCP port, never 0.
     pub port: u16,
+}
+
+/// A text that is not a valid `host:port`.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("`{address}` {cause}")]
+pub struct AddressError {
+    address: String,
+    cause: SyntaxError,
+}
+
+impl From<AddressError> for Message {
+    fn from(error: AddressError) -> Self {
+        Self::new(error.to_string())
+    }
+}
+
+/// What is wrong with an address. Each text continues a sentence that begins with the address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(super) enum SyntaxError {
+    #[error("is a URL")]
+    Url,
+    #[error("has no port")]
+    NoPort,
+    #[error("has an invalid IPv6 address in brackets")]
+    InvalidIpv6,
+    #[error("is an IPv6 address without brackets")]
+    UnbracketedIpv6,
+    #[error("needs a port from 1 to 65535")]
+    InvalidPort,
+    #[error("has no host")]
+    NoHost,
+    #[error("has a host name of more than 253 characters")]
+    HostTooLong,
+    #[error("has a host with characters other than letters, digits, `-`, `.` and `_`")]
+    InvalidHost,
 }
 
 impl HostPort {
@@ -22,7 +59,7 @@ impl HostPort {
     }
 
     /// Parses an address on the command line, which may omit the `port`.
-    pub(crate) fn parse_or(text: &str, port: u16) -> Result<Self, String> {
+    pub(crate) fn parse_or(text: &str, port: u16) -> Result<Self, AddressError> {
         if text.contains(':') && !text.ends_with(']') {
             text.parse()
         } else {
@@ -52,40 +89,40 @@ impl fmt::Display for HostPort {
 }
 
 impl FromStr for HostPort {
-    type Err = String;
+    type Err = AddressError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let invalid = |why: &str| format!("`{text}` {why}");
+    fn from_str(text: &str) -> Result<Self, AddressError> {
+        let invalid = |cause| AddressError {
+            address: text.to_owned(),
+            cause,
+        };
         if text.contains("//") {
-            return Err(invalid("is a URL"));
+            return Err(invalid(SyntaxError::Url));
         }
-        let (host, port) = text.rsplit_once(':').ok_or_else(|| invalid("has no port"))?;
+        let (host, port) = text.rsplit_once(':').ok_or_else(|| invalid(SyntaxError::NoPort))?;
         let bracketed = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));
         let host = match bracketed {
             Some(inner) if inner.parse::<Ipv6Addr>().is_ok() => inner,
-            Some(_) => return Err(invalid("has an invalid IPv6 address in brackets")),
-            None if host.contains(':') => return Err(invalid("is an IPv6 address without brackets")),
+            Some(_) => return Err(invalid(SyntaxError::InvalidIpv6)),
+            None if host.contains(':') => return Err(invalid(SyntaxError::UnbracketedIpv6)),
             None => host_name(host).map_err(invalid)?,
         };
         Ok(Self {
             host: host.to_owned(),
-            port: tcp_port(port).ok_or_else(|| invalid("needs a port from 1 to 65535"))?,
+            port: tcp_port(port).ok_or_else(|| invalid(SyntaxError::InvalidPort))?,
         })
     }
 }
 
 /// Checks the syntax of a host name or IPv4 address, without resolving it.
-///
-/// # Errors
-/// A reason that reads as a sentence when appended to the input.
-pub(super) fn host_name(host: &str) -> Result<&str, &'static str> {
+pub(super) fn host_name(host: &str) -> Result<&str, SyntaxError> {
     if host.is_empty() {
-        Err("has no host")
+        Err(SyntaxError::NoHost)
     } else if host.len() > 253 {
-        Err("has a host name of more than 253 characters")
+        Err(SyntaxError::HostTooLong)
     } else if !host.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b)) {
         // `_` is not legal in host names, but container networks use it.
-        Err("has a host with characters other than letters, digits, `-`, `.` and `_`")
+        Err(SyntaxError::InvalidHost)
     } else {
         Ok(host)
     }
@@ -130,7 +167,7 @@ mod tests {
             ("a/b:3306", "characters"),
         ] {
             let invalid = text.parse::<HostPort>().unwrap_err();
-            assert!(invalid.contains(why), "{text}: {invalid}");
+            assert!(invalid.to_string().contains(why), "{text}: {invalid}");
         }
     }
 }

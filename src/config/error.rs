@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use mysql_ha_core::model::message::Message;
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigError {
     /// The 1-based line of the key, or of its section if the key is missing. `None` if there is no line to point at, as
@@ -9,8 +11,8 @@ pub struct ConfigError {
     pub line: Option<usize>,
     /// The full key, such as `failover.durability`. Empty if the error concerns the whole file.
     pub key: String,
-    /// `<problem>; hint: <fix>`. Never contains a secret.
-    pub message: String,
+    /// The problem and its fix. Never contains a secret.
+    pub message: Message,
 }
 
 /// All errors in one file, sorted by line.
@@ -31,6 +33,11 @@ impl ConfigErrors {
         }
     }
 
+    /// Returns the printed list of errors. The hints are part of its text, so that each stays next to its error.
+    pub fn message(&self) -> Message {
+        Message::new(self.to_string())
+    }
+
     /// An error that concerns the whole file.
     pub(super) fn of_file(file: &str, line: Option<usize>, what: &str, hint: &str) -> Self {
         Self::new(
@@ -38,7 +45,7 @@ impl ConfigErrors {
             vec![ConfigError {
                 line,
                 key: String::new(),
-                message: format!("{what}; hint: {hint}"),
+                message: Message::new(what).with_hint(hint),
             }],
         )
     }
@@ -61,3 +68,9 @@ impl fmt::Display for ConfigErrors {
 }
 
 impl std::error::Error for ConfigErrors {}
+
+impl From<ConfigErrors> for Message {
+    fn from(errors: ConfigErrors) -> Self {
+        errors.message()
+    }
+}

@@ -26,7 +26,7 @@ mod value;
 use std::path::Path;
 use std::time::Duration;
 
-pub use address::HostPort;
+pub use address::{AddressError, HostPort};
 pub use error::{ConfigError, ConfigErrors};
 pub use reload::Differences;
 pub use secret::{Secret, SecretOrigin};

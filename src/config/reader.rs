@@ -13,7 +13,8 @@ use super::error::ConfigError;
 use super::keys;
 use super::secret::{self, Environment, Secret};
 use super::sections::Config;
-use super::value::{ensure, invalid, kind};
+use super::value::{ensure, invalid, kind, message_of};
+use mysql_ha_core::model::message::Message;
 
 /// What the file contains, and its errors so far.
 pub(super) struct Reader<'t> {
@@ -64,7 +65,7 @@ impl<'t> Reader<'t> {
         self.errors.push(ConfigError {
             line: Some(line),
             key: path.into(),
-            message: format!("{what}; hint: {hint}"),
+            message: Message::new(what.to_string()).with_hint(hint.to_string()),
         });
     }
 
@@ -95,7 +96,7 @@ impl<'t> Reader<'t> {
     }
 
     /// Reads a known key or section.
-    fn entry(&mut self, path: &str, node: &Node<'_>) -> Result<(), String> {
+    fn entry(&mut self, path: &str, node: &Node<'_>) -> Result<(), Message> {
         let (prefix, value) = (format!("{path}."), &node.value);
         let names = self.names_below(&prefix).join(", ");
         if !names.is_empty() {
@@ -155,12 +156,12 @@ impl<'t> Reader<'t> {
 }
 
 /// Deserializes a configuration that has only this key.
-fn try_key(path: &str, value: &Value) -> Result<(), String> {
+fn try_key(path: &str, value: &Value) -> Result<(), Message> {
     // Serde would take an optional key without a value as unset.
     ensure(!value.is_null(), "has no value", "set a value, or remove the line")?;
     let mut tree = Mapping::new();
     keys::insert(&mut tree, path, value.clone());
     serde_yaml::from_value::<Config>(tree.into())
         .map(drop)
-        .map_err(|error| error.to_string())
+        .map_err(message_of)
 }

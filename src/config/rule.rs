@@ -9,6 +9,7 @@ use serde_yaml::Value;
 
 use super::address::host_name;
 use super::value::{checked, choice, ensure, text};
+use mysql_ha_core::model::message::Message;
 
 const NAME_HINT: &str = "use 1 to 64 letters, digits, `.`, `_` or `-`";
 
@@ -53,7 +54,7 @@ pub(super) fn name<'de, D: Deserializer<'de>, T: DeserializeOwned>(input: D) -> 
 }
 
 pub(super) fn tags<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeMap<String, String>, D::Error> {
-    let tag = |(name, value): (String, Value)| -> Result<(String, String), String> {
+    let tag = |(name, value): (String, Value)| -> Result<(String, String), Message> {
         ensure(is_name(&name), format!("`{name}` is not a valid tag name"), NAME_HINT)?;
         Ok((name, text(&value)?.to_owned()))
     };

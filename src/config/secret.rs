@@ -6,6 +6,7 @@ use serde::{Serialize, Serializer};
 use serde_yaml::Value;
 
 use super::value::{ensure, invalid, kind, text};
+use mysql_ha_core::model::message::Message;
 
 /// Key suffixes for the three forms of a secret.
 pub(super) const FORMS: [&str; 3] = ["", "_file", "_env"];
@@ -72,7 +73,7 @@ pub(super) fn form_of(key: &str) -> Option<&'static str> {
 }
 
 /// Reads a secret in one of the [`FORMS`]. The error never contains it.
-pub(super) fn read(form: &str, value: &Value, env: Environment<'_>) -> Result<Secret, String> {
+pub(super) fn read(form: &str, value: &Value, env: Environment<'_>) -> Result<Secret, Message> {
     match (form, value) {
         ("_file", _) => {
             let path = text(value)?;

@@ -1,7 +1,6 @@
 //! How values other than names and paths (`rule`) are written in the file.
 //!
-//! Everything is read as a [`Value`] first, because serde's own errors have no hint. An error's text is
-//! `<problem>; hint: <fix>`.
+//! Everything is read as a [`Value`] first, because serde's own errors have no hint.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -11,15 +10,22 @@ use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_yaml::Value;
 
-use super::address::HostPort;
+use super::address::{AddressError, HostPort};
 use mysql_ha_core::model::duration;
+use mysql_ha_core::model::message::Message;
 
-pub(super) fn invalid<T>(what: impl fmt::Display, hint: &str) -> Result<T, String> {
-    Err(format!("{what}; hint: {hint}"))
+pub(super) fn invalid<T>(what: impl fmt::Display, hint: &str) -> Result<T, Message> {
+    Err(Message::new(what.to_string()).with_hint(hint))
 }
 
-pub(super) fn ensure(valid: bool, what: impl fmt::Display, hint: &str) -> Result<(), String> {
+pub(super) fn ensure(valid: bool, what: impl fmt::Display, hint: &str) -> Result<(), Message> {
     if valid { Ok(()) } else { invalid(what, hint) }
+}
+
+/// Returns the message that a deserializer failed with. A serde error can carry it only in its serialized form.
+pub(super) fn message_of(error: serde_yaml::Error) -> Message {
+    let line = error.to_string();
+    serde_yaml::from_value(Value::from(line.as_str())).unwrap_or_else(|_| Message::new(line))
 }
 
 /// Returns the type name for error messages. Never reveals the value.
@@ -49,14 +55,14 @@ fn unexpected(value: &Value, expected: &str) -> String {
     format!("expected {expected}, found {}", describe(value))
 }
 
-fn parsed<'de, D: Deserializer<'de>, T>(input: D, parse: impl Fn(&Value) -> Result<T, String>) -> Result<T, D::Error> {
+fn parsed<'de, D: Deserializer<'de>, T>(input: D, parse: impl Fn(&Value) -> Result<T, Message>) -> Result<T, D::Error> {
     parse(&Value::deserialize(input)?).map_err(D::Error::custom)
 }
 
 /// Deserializes a value that passes `check`. The field can be of any type that fits, including an `Option`.
 pub(super) fn checked<'de, D: Deserializer<'de>, T: DeserializeOwned>(
     input: D,
-    check: impl Fn(&Value) -> Result<(), String>,
+    check: impl Fn(&Value) -> Result<(), Message>,
 ) -> Result<T, D::Error> {
     let value = Value::deserialize(input)?;
     check(&value).map_err(D::Error::custom)?;
@@ -64,7 +70,7 @@ pub(super) fn checked<'de, D: Deserializer<'de>, T: DeserializeOwned>(
 }
 
 /// Returns a string that is not empty.
-pub(super) fn text(value: &Value) -> Result<&str, String> {
+pub(super) fn text(value: &Value) -> Result<&str, Message> {
     match value {
         Value::String(text) if text.is_empty() => invalid("is empty", "set a value, or remove the line"),
         Value::String(text) => Ok(text),
@@ -73,7 +79,7 @@ pub(super) fn text(value: &Value) -> Result<&str, String> {
     }
 }
 
-fn list(value: &Value) -> Result<Vec<String>, String> {
+fn list(value: &Value) -> Result<Vec<String>, Message> {
     let Value::Sequence(items) = value else {
         return invalid(unexpected(value, "a list"), "use a list: [one, two]");
     };
@@ -135,7 +141,7 @@ impl<const MIN: u64, const MAX: u64> Millis<MIN, MAX> {
                     );
                 }
             };
-            let length = duration::parse(&written).map_err(|error| error.to_string())?;
+            let length = duration::parse(&written)?;
             let (min, max) = (Duration::from_millis(MIN), Duration::from_millis(MAX));
             let hint = format!(
                 "use a value from {} to {}",
@@ -168,9 +174,7 @@ impl OrOff {
         parsed(input, |value| match value {
             Value::String(off) if off == "off" => Ok(None),
             Value::Bool(false) => invalid(unexpected(value, "an address"), "use `off` to disable the listener"),
-            _ => serde_yaml::from_value(value.clone())
-                .map(Some)
-                .map_err(|error| error.to_string()),
+            _ => serde_yaml::from_value(value.clone()).map(Some).map_err(message_of),
         })
     }
 
@@ -193,12 +197,12 @@ impl LogLevel {
     }
 }
 
-fn address(value: &Value) -> Result<HostPort, String> {
+fn address(value: &Value) -> Result<HostPort, Message> {
     const HINT: &str = "use host:port, for example db1.example.org:3306 or [::1]:3306";
     let Value::String(text) = value else {
         return invalid(unexpected(value, "an address"), HINT);
     };
-    text.parse().or_else(|error: String| invalid(error, HINT))
+    text.parse().or_else(|error: AddressError| invalid(error, HINT))
 }
 
 impl<'de> Deserialize<'de> for HostPort {

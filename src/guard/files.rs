@@ -11,6 +11,7 @@ use crate::os::files::background_io::BackgroundIo;
 use crate::os::files::lease_file::{self, LeaseFile, LeaseReader};
 use crate::store::{self, StoreError};
 use mysql_ha_core::fencing::guard::{Lease, Marker};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::time::Moment;
 
 /// The polling interval for the lease file, and for probing a server that has no lease.
@@ -99,9 +100,9 @@ impl Files {
         let Some(path) = self.find_agent_lease(now) else {
             return lease;
         };
-        warn!(event = "another_name", path = %path.display(),
-            "the agent and the guard have different names; using the agent's lease file; \
-             hint: set `name` in the configuration and restart the guard");
+        let warning = Message::new("the agent and the guard have different names; using the agent's lease file")
+            .with_hint("set `name` in the configuration and restart the guard");
+        warn!(event = "another_name", path = %path.display(), "{warning}");
         self.lease_path = path;
         self.lease()
     }

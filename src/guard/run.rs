@@ -22,7 +22,7 @@ use crate::os::clock;
 use crate::os::files::presence::{self, Presence};
 use crate::os::mysqld::process::is_dying;
 use crate::os::programs::hook::Hook;
-use crate::os::runtime::exit::{Exit, ExitMessage};
+use crate::os::runtime::exit::{Exit, SubcommandError, usage};
 use crate::os::runtime::memory;
 use crate::os::systemd::notify::{self, Notifier};
 use crate::store::{self, ExitRecord};
@@ -31,6 +31,7 @@ use mysql_ha_core::fencing::escalation::IfUndone;
 use mysql_ha_core::fencing::guard::{Action, Answer, FenceResult, GuardInputs, GuardState, Marker, Verdict, step};
 use mysql_ha_core::fencing::tracking::{GuardReport, LeaseId};
 use mysql_ha_core::hooks::events::{Call, Event};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::rule::GuardRule;
 use mysql_ha_core::model::time::{Moment, in_ms};
@@ -47,14 +48,11 @@ const AGENT_RESTART: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Runs the guard until it is stopped. `path` is the configuration file, which SIGHUP reloads.
-pub(crate) async fn run(config: Config, path: &Path) -> ExitMessage {
-    let boot_id = match clock::boot_id() {
-        Ok(boot_id) => boot_id,
-        Err(error) => return (Exit::Usage, format!("cannot read host information: {error}")),
-    };
-    if let Err(exit_message) = trusted_directories(&config).and_then(|()| mysqld::check_process(&config)) {
-        return exit_message;
-    }
+pub(crate) async fn run(config: Config, path: &Path) -> Result<(), SubcommandError> {
+    let boot_id = clock::boot_id().map_err(|error| usage(format!("cannot read host information: {error}")))?;
+    trusted_directories(&config)?;
+    mysqld::check_process(&config)?;
+
     let presence_path = presence::guard_path(&config.run_dir, &config.cluster, &config.name);
     let presence = match Presence::take(&presence_path) {
         Ok(presence) => Some(presence),
@@ -62,10 +60,8 @@ pub(crate) async fn run(config: Config, path: &Path) -> ExitMessage {
             // A killed predecessor may be stuck on a disk with the lock, or have just exited. Let systemd retry.
             let exiting = presence::holder(&presence_path).is_none_or(is_dying);
             let exit = if exiting { Exit::No } else { Exit::Refused };
-            return (
-                exit,
-                format!("another guard is already running for this server: {error}"),
-            );
+            let problem = format!("another guard is already running for this server: {error}");
+            return Err(SubcommandError::new(exit, problem));
         }
         // Fencing works without the file.
         Err(error) => {
@@ -89,7 +85,7 @@ pub(crate) async fn run(config: Config, path: &Path) -> ExitMessage {
             // The fencing deadline or the next probe is due.
             () = sleep(pause) => {}
             // mysqld was down at startup and has appeared on another socket.
-            why = &mut socket_moved => return (Exit::No, why),
+            why = &mut socket_moved => return Err(SubcommandError::new(Exit::No, why)),
             Some(next) = reloads.recv() => guard.reload(&next),
             () = &mut stop => {
                 notify::stopping();
@@ -99,7 +95,7 @@ pub(crate) async fn run(config: Config, path: &Path) -> ExitMessage {
                 } else {
                     info!(event = "stopped", "stopping the guard");
                 }
-                return (Exit::Done, String::new());
+                return Ok(());
             }
         }
     }
@@ -269,11 +265,9 @@ impl Guard {
         }
         self.footprint = Footprint::Settled;
         if let Err(error) = memory::settle() {
-            warn!(
-                event = "memory", %error,
-                "cannot lock the guard's memory; fencing may be slow under memory pressure; \
-                 hint: set LimitMEMLOCK=infinity; in a container, also raise its memlock limit"
-            );
+            let warning = Message::new("cannot lock the guard's memory; fencing may be slow under memory pressure")
+                .with_hint("set LimitMEMLOCK=infinity; in a container, also raise its memlock limit");
+            warn!(event = "memory", %error, "{warning}");
         }
     }
 
@@ -289,7 +283,7 @@ impl Guard {
             Err(MysqlError::Refused { .. }) if !self.fence.process_is_alive() => Answer::Down,
             Err(error) => {
                 self.silent_since = error.is_unanswered().then(|| silent_since.unwrap_or_else(clock::now));
-                Answer::Unresponsive(error.to_string())
+                Answer::Unresponsive(error.message())
             }
         }
     }
@@ -429,7 +423,7 @@ impl Guard {
         let rule = verdict.rule.name();
         let previous = std::mem::replace(&mut self.rule, rule);
         let step = report.fence_step.map_or("none", |fence_step| fence_step.code());
-        let details = report.problems.join("; ");
+        let details = Message::merge(report.problems.clone()).unwrap_or_default().to_string();
         let server = match report.fenced {
             Fenced::Dead => "down",
             Fenced::Contained => "contained",
@@ -531,11 +525,12 @@ impl Guard {
         match holder {
             Some(pid) => info!(event = "agent_present", pid, "the agent is running"),
             None if self.rule == GuardRule::Unmanaged.name() => {}
-            None => warn!(
-                event = "agent_missing",
-                "the agent is not running; the server will be read-only once it has no lease; \
-                 hint: systemctl start mysql-ha-agent"
-            ),
+            None => {
+                let warning =
+                    Message::new("the agent is not running; the server will be read-only once it has no lease")
+                        .with_hint("systemctl start mysql-ha-agent");
+                warn!(event = "agent_missing", "{warning}");
+            }
         }
     }
 

@@ -10,9 +10,7 @@ use hyper::header::HeaderValue;
 use hyper::http::uri::Authority;
 
 use super::response::{Response, text};
-
-const REFUSAL: &str = "no data is served for this Host header; hint: use localhost or an IP address, \
-                       or add the name to http.allowed_hosts";
+use mysql_ha_core::model::message::Message;
 
 /// Marks a response whose status code any `Host` may see. Load balancers send arbitrary names.
 #[derive(Debug, Clone, Copy)]
@@ -45,12 +43,13 @@ fn name(authority: &[u8]) -> Option<String> {
 /// Returns what a request with another `Host` gets instead of `response`.
 pub(super) fn refusal<B>(response: &hyper::Response<B>) -> Response {
     let is_public = response.extensions().get::<PublicStatus>().is_some();
-    text(
-        if is_public {
-            response.status()
-        } else {
-            StatusCode::FORBIDDEN
-        },
-        REFUSAL,
-    )
+    let status = if is_public {
+        response.status()
+    } else {
+        StatusCode::FORBIDDEN
+    };
+
+    let message = Message::new("no data is served for this Host header")
+        .with_hint("use localhost or an IP address, or add the name to http.allowed_hosts");
+    text(status, message.to_string())
 }

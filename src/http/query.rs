@@ -1,13 +1,14 @@
 //! Parses query strings.
 
 use mysql_ha_core::model::duration;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::report::health_checks::ReplicaFilter;
 
 /// Parses a replica filter such as `lag=5s&tag_rack=a`.
 ///
 /// # Errors
 /// A parameter is invalid, repeated or unknown. Ignoring a typo such as `lga=5s` would send reads to a lagging replica.
-pub(super) fn replica_filter(query: &str) -> Result<ReplicaFilter, String> {
+pub(super) fn replica_filter(query: &str) -> Result<ReplicaFilter, Message> {
     // `form_urlencoded` never fails: it keeps malformed escapes and replaces invalid UTF-8.
     let pairs = form_urlencoded::parse(query.as_bytes());
     let malformed = query
@@ -19,26 +20,24 @@ pub(super) fn replica_filter(query: &str) -> Result<ReplicaFilter, String> {
             .flat_map(<[_; 2]>::from)
             .any(|text| text.contains(char::REPLACEMENT_CHARACTER))
     {
-        return Err(format!(
-            "invalid percent-encoding in `{query}`; hint: use UTF-8, with two hexadecimal digits after each %"
-        ));
+        let text = format!("invalid percent-encoding in `{query}`");
+        return Err(Message::new(text).with_hint("use UTF-8, with two hexadecimal digits after each %"));
     }
     let mut filter = ReplicaFilter::default();
     for (key, value) in pairs {
         let repeated = match key.strip_prefix("tag_") {
             Some(tag) if !tag.is_empty() => filter.tags.insert(tag.to_owned(), value.into_owned()).is_some(),
             _ if key == "lag" => {
-                let lag = duration::parse(&value).map_err(|error| format!("lag: {error}"))?;
+                let lag = duration::parse(&value).map_err(|error| error.message().context("lag"))?;
                 filter.lag.replace(lag).is_some()
             }
             _ => {
-                return Err(format!(
-                    "unknown parameter `{key}`; hint: use lag=5s or tag_<name>=<value>"
-                ));
+                let text = format!("unknown parameter `{key}`");
+                return Err(Message::new(text).with_hint("use lag=5s or tag_<name>=<value>"));
             }
         };
         if repeated {
-            return Err(format!("parameter `{key}` is given twice"));
+            return Err(Message::new(format!("parameter `{key}` is given twice")));
         }
     }
     Ok(filter)
@@ -81,7 +80,7 @@ mod tests {
             ("tag_a=%ff", "%"),
             ("tag_a=%+1", "%"),
         ] {
-            let error = replica_filter(query).unwrap_err();
+            let error = replica_filter(query).unwrap_err().to_string();
             assert!(error.contains(expected), "{query}: {error}");
         }
     }

@@ -8,6 +8,7 @@ use super::query::replica_filter;
 use super::response::{Response, json, read_only, text};
 use super::ui;
 use mysql_ha_core::flow_control;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::HistoryRecord;
 use mysql_ha_core::model::server::Server;
 use mysql_ha_core::model::time::Moment;
@@ -74,10 +75,10 @@ pub fn route(method: &Method, uri: &Uri, state: &AgentState<'_>) -> Response {
 fn health_check(state: &AgentState<'_>, check: impl Fn(&HealthCheck<'_>) -> Verdict) -> Response {
     let mut response = match state
         .health_input()
-        .map_or_else(|| Err(STARTING.to_owned()), |health| check(&health))
+        .map_or_else(|| Err(STARTING.into()), |health| check(&health))
     {
-        Ok(reason) => text(StatusCode::OK, reason),
-        Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
+        Ok(reason) => text(StatusCode::OK, reason.to_string()),
+        Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason.to_string()),
     };
     response.extensions_mut().insert(PublicStatus);
     response
@@ -87,7 +88,7 @@ fn health_check(state: &AgentState<'_>, check: impl Fn(&HealthCheck<'_>) -> Verd
 fn throttle(state: &AgentState<'_>) -> Response {
     let mut response = health_check(state, |health| {
         let delay = flow_control::describe(&health.last_cycle.view.snapshot);
-        delay.map_or_else(|| Ok("flow control is not delaying commits".to_owned()), Err)
+        delay.map_or_else(|| Ok("flow control is not delaying commits".into()), Err)
     });
     if response.status() != StatusCode::OK {
         *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
@@ -103,7 +104,7 @@ fn filtered_check(
 ) -> Response {
     match replica_filter(uri.query().unwrap_or_default()) {
         Ok(filter) => health_check(state, |health| check(health, &filter)),
-        Err(error) => text(StatusCode::BAD_REQUEST, error),
+        Err(error) => text(StatusCode::BAD_REQUEST, error.to_string()),
     }
 }
 
@@ -139,7 +140,7 @@ fn dashboard(state: &AgentState<'_>) -> Response {
     };
     let view = &health.last_cycle.view;
     let outage = (!view.snapshot.is_usable()).then(|| status::outage(view.snapshot.lost_for(state.now)));
-    let stale = health.loop_is_running().err().or(outage);
+    let stale = health.loop_is_running().err().map(|why| why.to_string()).or(outage);
     json(
         StatusCode::OK,
         &Dashboard::new(&status_of(state, &health), state.history, &view.config.name, stale),
@@ -154,10 +155,11 @@ fn topology(state: &AgentState<'_>) -> Response {
     match view.snapshot.topology.record() {
         _ if !view.snapshot.complete => unavailable("ZooKeeper is unavailable"),
         Some(topology) => json(StatusCode::OK, topology),
-        None => unavailable("the topology is missing or unreadable; hint: mysql-ha-agent status"),
+        None => unavailable(Message::new("the topology is missing or unreadable").with_hint("mysql-ha-agent status")),
     }
 }
 
-fn unavailable(error: &str) -> Response {
+fn unavailable(error: impl Into<Message>) -> Response {
+    let error: Message = error.into();
     json(StatusCode::SERVICE_UNAVAILABLE, &serde_json::json!({ "error": error }))
 }

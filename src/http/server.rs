@@ -37,6 +37,7 @@ use tracing::{info, warn};
 use super::events::{Body, event_stream};
 use super::host;
 use super::response::{Response, text};
+use mysql_ha_core::model::message::Message;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
@@ -145,12 +146,14 @@ async fn bind(address: &str) -> TcpListener {
         match TcpListener::bind(address).await {
             Ok(listener) => return listener,
             Err(_) if warned => {}
-            Err(error) => warn!(
-                event = "http_failed", address, %error,
-                "cannot listen for HTTP, retrying every {} s; health checks and metrics are unavailable; \
-                 hint: free the port, or change http.listen and reload (router: change route.http and restart)",
-                BIND_RETRY_INTERVAL.as_secs()
-            ),
+            Err(error) => {
+                let text = format!(
+                    "cannot listen for HTTP, retrying every {} s; health checks and metrics are unavailable",
+                    BIND_RETRY_INTERVAL.as_secs()
+                );
+                let hint = "free the port, or change http.listen and reload (router: change route.http and restart)";
+                warn!(event = "http_failed", address, %error, "{}", Message::new(text).with_hint(hint));
+            }
         }
         warned = true;
         sleep(BIND_RETRY_INTERVAL).await;

@@ -18,10 +18,11 @@ use crate::mysql::connection::error::MysqlError;
 use crate::mysql::sessions::unlogged::{DISABLE_LOGGING, ENABLE_LOGGING};
 use crate::operations::session::{self, Tree};
 use crate::operations::{Reporter, bootstrap, rejoin};
-use crate::os::runtime::exit::ExitMessage;
+use crate::os::runtime::exit::{Exit, SubcommandError};
 use crate::os::systemd::systemctl::Systemctl;
 use crate::store;
 use mysql_ha_core::eligibility::problems;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::model::unit::Terminator;
 
@@ -45,10 +46,12 @@ pub(super) struct Executor<'a> {
 impl Executor<'_> {
     /// # Errors
     /// Why the action failed, without secrets.
-    pub(super) async fn run(&mut self, action: &Action) -> Result<(), String> {
+    pub(super) async fn run(&mut self, action: &Action) -> Result<(), Message> {
         let systemctl = Systemctl::default();
         match action {
-            Action::Write { path, text, mode } => write(path, text, *mode).map_err(|error| error.to_string()),
+            Action::Write { path, text, mode } => {
+                write(path, text, *mode).map_err(|error| Message::new(error.to_string()))
+            }
             Action::Sql { statements, logged } => self.sql(statements, *logged).await,
             Action::UseCertificate => {
                 let result = rotation::use_files(&mut self.admin, CERT_FILE, KEY_FILE).await;
@@ -60,14 +63,14 @@ impl Executor<'_> {
                 .await
                 .map_err(|why| self.repairer.mask(why)),
             Action::Remove(path) => match fs::remove_file(path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error.to_string()),
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Message::new(error.to_string())),
                 _ => Ok(()),
             },
             Action::DiscardState => {
-                let _lock = store::StateDir::take(&self.config.state_dir).map_err(|error| error.to_string())?;
+                let _lock = store::StateDir::take(&self.config.state_dir)?;
                 let failures = store::remove_all(self.config);
                 home::record(self.config);
-                failures.first().map_or(Ok(()), |error| Err(error.to_string()))
+                failures.first().map_or(Ok(()), |error| Err(error.message()))
             }
             Action::DisableEvents(scheduler) => events::disable_all(&mut self.admin, *scheduler)
                 .await
@@ -112,7 +115,7 @@ impl Executor<'_> {
         }
     }
 
-    async fn sql(&mut self, statements: &[String], logged: bool) -> Result<(), String> {
+    async fn sql(&mut self, statements: &[String], logged: bool) -> Result<(), Message> {
         let logging = if logged { ENABLE_LOGGING } else { DISABLE_LOGGING };
         for sql in std::iter::once(logging).chain(statements.iter().map(String::as_str)) {
             self.admin
@@ -123,32 +126,37 @@ impl Executor<'_> {
         Ok(())
     }
 
-    fn describe(&self, error: &MysqlError) -> String {
+    fn describe(&self, error: &MysqlError) -> Message {
         let hint = match error.code() {
-            Some(PASSWORD_POLICY) => "; hint: relax validate_password until init is done; passwords have 32 characters",
-            Some(TLS_SETUP) => "; hint: check that mysqld's user owns the data directory, and read mysqld's error log",
-            _ if error.is_denied() => "; hint: use --defaults-file with an account that has ALL WITH GRANT OPTION",
+            Some(PASSWORD_POLICY) => "relax validate_password until init is done; passwords have 32 characters",
+            Some(TLS_SETUP) => "check that mysqld's user owns the data directory, and read mysqld's error log",
+            _ if error.is_denied() => "use --defaults-file with an account that has ALL WITH GRANT OPTION",
             _ => "",
         };
-        self.repairer.mask(format!("{error}{hint}"))
+        self.repairer.mask(error.message().with_hint(hint))
     }
 
-    async fn await_agent(&mut self) -> Result<(), String> {
+    async fn await_agent(&mut self) -> Result<(), Message> {
         let name = &self.config.name;
         let is_healthy =
             |cluster: &ClusterSnapshot| cluster.agents.get(name)?.record.server.as_ref()?.healthy.then_some(());
         self.tree.wait(TIMEOUT, is_healthy).await.ok_or_else(|| {
-            format!(
-                "the agent has not reported a healthy server within {} s; hint: journalctl -u 'mysql-ha-agent*'",
+            Message::new(format!(
+                "the agent has not reported a healthy server within {} s",
                 TIMEOUT.as_secs()
-            )
+            ))
+            .with_hint("journalctl -u 'mysql-ha-agent*'")
         })
     }
 }
 
-fn failed((_, text): ExitMessage) -> String {
-    // The earlier steps did change something.
-    text.trim_end().replace(", nothing was changed", "")
+/// Returns why a subcommand has failed as a step. It must not say that nothing was changed, because earlier steps ran.
+fn failed(error: SubcommandError) -> Message {
+    let message = error.message.map_text(|text| text.trim_end().to_owned());
+    if error.exit == Exit::Refused {
+        return message.context("refused");
+    }
+    message
 }
 
 /// Waits for a rejoin or clone that an interrupted run left to the agent. The plan then covers whatever is missing.

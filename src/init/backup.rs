@@ -13,8 +13,9 @@ use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT};
 use crate::mysql::sessions::unlogged;
 use crate::operations::session;
-use crate::os::runtime::exit::{ExitMessage, refused};
+use crate::os::runtime::exit::{SubcommandError, refused};
 use crate::store::{self, Member};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node};
 
 /// The host on which `init` runs.
@@ -41,7 +42,7 @@ impl Host<'_> {
     ///
     /// # Errors
     /// Exit code 5 if the server may be in use.
-    pub(super) async fn backup(&self, admin: &mut Connection) -> Result<Option<Backup>, ExitMessage> {
+    pub(super) async fn backup(&self, admin: &mut Connection) -> Result<Option<Backup>, SubcommandError> {
         let Self {
             args,
             config,
@@ -78,9 +79,10 @@ impl Host<'_> {
             .unwrap_or_default()
             .first()
         {
-            return Err(refused(format!(
-                "a dump may still be loading: session {id} has sql_log_bin off; hint: repeat the command when it has ended"
-            )));
+            return Err(refused(
+                Message::new(format!("a dump may still be loading: session {id} has sql_log_bin off"))
+                    .with_hint("repeat the command when it has ended"),
+            ));
         }
         let leftovers = restored::read(admin, agent.as_ref().map_or(0, Connection::id))
             .await
@@ -147,7 +149,7 @@ impl Host<'_> {
     }
 
     /// Fails if the server may be a working part of the other cluster, and not a copy.
-    fn check_unused(&self, leftovers: &Leftovers, has_moved: bool, has_old_state: bool) -> Result<(), String> {
+    fn check_unused(&self, leftovers: &Leftovers, has_moved: bool, has_old_state: bool) -> Result<(), Message> {
         let Self {
             args,
             config,
@@ -157,20 +159,20 @@ impl Host<'_> {
         } = *self;
         let is_managed = leftovers.has_agent && !has_moved && !cluster.agents.contains_key(&config.name);
         Err(if session::check_not_a_copy(config).is_err() {
-            format!(
-                "{} is the address of the host from which this one was copied; hint: change the host name, or add \
-                 --set mysql.advertise=HOST:PORT",
+            Message::new(format!(
+                "{} is the address of the host from which this one was copied",
                 config.mysql.advertise
-            )
+            ))
+            .with_hint("change the host name, or add --set mysql.advertise=HOST:PORT")
         } else if leftovers.is_replicating && !has_old_state && !args.restore {
             // An unmanaged replica has the heartbeat table too.
-            "this server is replicating from another cluster; hint: check the host; hint: if it is a copy, run STOP \
-             REPLICA and repeat the command"
-                .to_owned()
+            Message::new("this server is replicating from another cluster")
+                .with_hint("check the host")
+                .with_hint("if it is a copy, run STOP REPLICA and repeat the command")
         } else if is_managed || server.replicas > 0 {
-            "this server has another cluster's data, and an agent or a replica is connected to it; hint: check the \
-             host; hint: if it is a copy, stop its agent and its guard, and repeat the command"
-                .to_owned()
+            Message::new("this server has another cluster's data, and an agent or a replica is connected to it")
+                .with_hint("check the host")
+                .with_hint("if it is a copy, stop its agent and its guard, and repeat the command")
         } else {
             return Ok(());
         })

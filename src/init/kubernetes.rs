@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use mysql_ha_topology::tls::files::Files;
 
-use crate::os::runtime::exit::{Exit, ExitMessage};
+use crate::os::runtime::exit::{Exit, SubcommandError};
+use mysql_ha_core::model::message::Message;
 
 const LABEL: &str = "topology.kubernetes.io/zone";
 /// Has the service account's `token`, and the API server's `ca.crt`.
@@ -20,8 +21,11 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// The API server does not show the node, or the node has no zone.
-pub(crate) fn node_zone(node: &str) -> Result<String, ExitMessage> {
-    let failed = |why, hint| (Exit::No, format!("{why}; hint: {hint}, or turn off agent.zoneFromNode"));
+pub(crate) fn node_zone(node: &str) -> Result<String, SubcommandError> {
+    let failed = |why: String, hint: &str| {
+        let message = Message::new(why).with_hint(format!("{hint}, or turn off agent.zoneFromNode"));
+        SubcommandError::new(Exit::No, message)
+    };
     let object = get(&format!("/api/v1/nodes/{node}")).map_err(|error| {
         failed(
             format!("cannot read the node {node}: {error}"),

@@ -35,7 +35,8 @@ use crate::mysql::admin::provision::Server;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, STATEMENT_TIMEOUT, Target};
 use crate::operations::{Reporter, session};
-use crate::os::runtime::exit::{Exit, ExitMessage, refused, usage};
+use crate::os::runtime::exit::{Exit, SubcommandError, refused, usage};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::snapshot::Session;
 
 /// The result; the JSON form of `init --json`.
@@ -48,7 +49,7 @@ pub(crate) struct Outcome {
     /// `None` in a dry run.
     pub check: Option<Report>,
     /// Why this host is not set up, although no step failed.
-    pub unfinished: Option<String>,
+    pub unfinished: Option<Message>,
     /// What is left for the operator.
     pub next: Vec<String>,
 }
@@ -67,7 +68,7 @@ impl Outcome {
 ///
 /// # Errors
 /// Exit code 1 if a step fails. With any other code, nothing was changed.
-pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -> Result<Outcome, ExitMessage> {
+pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -> Result<Outcome, SubcommandError> {
     let path = &std::path::absolute(path).map_err(|error| usage(error.to_string()))?;
     let replicas = &args.replicas;
     let names = replicas
@@ -124,28 +125,34 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
     let cluster = tree.now();
     session::check_not_restoring(&cluster, &config.name)?;
     if let Session::Connected { granted, .. } = cluster.session {
-        config
-            .timing(granted)
-            .check()
-            .map_err(|error| usage(format!("{}; hint: {}", error.what(), error.hint())))?;
+        config.timing(granted).check().map_err(usage)?;
     }
     if tree.denies_writes().await == Some(true) {
-        return Err(refused(format!(
-            "the cluster '{}' already exists in ZooKeeper, with another password; hint: to join it, use --join with \
-             its current secrets file, which must have the zookeeper.auth.password of a member's agent.yaml; hint: for a new \
-             cluster, choose another name",
-            config.cluster
-        )));
+        return Err(refused(
+            Message::new(format!(
+                "the cluster '{}' already exists in ZooKeeper, with another password",
+                config.cluster
+            ))
+            .with_hint(
+                "to join it, use --join with its current secrets file, which must have the \
+                 zookeeper.auth.password of a member's agent.yaml",
+            )
+            .with_hint("for a new cluster, choose another name"),
+        ));
     }
     if tree.writer.root_is_closed().await {
         let (root, name) = (&config.zookeeper.root, &config.cluster);
-        let text = format!(
-            "cannot create {root}/{name} in ZooKeeper: {root} belongs to another ZooKeeper password; \
-             hint: copy zookeeper.auth.password from another cluster's agent.yaml into a file on each host, and add \
-             --set zookeeper.auth.password_file=FILE; \
-             hint: or add --set zookeeper.root={root}-{name}; 'status --all' lists only one root"
-        );
-        return Err((Exit::Refused, text));
+        let message = Message::new(format!(
+            "cannot create {root}/{name} in ZooKeeper: {root} belongs to another ZooKeeper password"
+        ))
+        .with_hint(
+            "copy zookeeper.auth.password from another cluster's agent.yaml into a file on each host, and add \
+             --set zookeeper.auth.password_file=FILE",
+        )
+        .with_hint(format!(
+            "or add --set zookeeper.root={root}-{name}; 'status --all' lists only one root"
+        ));
+        return Err(SubcommandError::new(Exit::Refused, message));
     }
 
     let host = backup::Host {
@@ -249,11 +256,10 @@ pub(crate) async fn init(args: &Options, path: &Path, reporter: &dyn Reporter) -
         };
         for (number, step) in (1..).zip(&plan.steps) {
             executor.run(&step.action).await.map_err(|why| {
-                let hint = "fix this and repeat the command, which skips the steps that are done";
-                (
-                    Exit::No,
-                    format!("step {number} failed ({}): {why}; hint: {hint}", step.text),
-                )
+                let message = why
+                    .context(format!("step {number} failed ({})", step.text))
+                    .with_hint("fix this and repeat the command, which skips the steps that are done");
+                SubcommandError::new(Exit::No, message)
             })?;
         }
         let (report, problem) = verdict::wait(&config, path, &tree, &plan).await;
@@ -307,11 +313,11 @@ struct Local {
 }
 
 /// Logs in as the administrator, and completes a new configuration with what the server reports.
-async fn inspect(args: &Options, path: &Path, draft: &mut Draft) -> Result<Local, ExitMessage> {
+async fn inspect(args: &Options, path: &Path, draft: &mut Draft) -> Result<Local, SubcommandError> {
     let login = observe::login(args.defaults_file.as_deref()).map_err(usage)?;
     let settings = &mut draft.settings;
     let mut config = if draft.exists {
-        config::load(path).map_err(|errors| usage(errors.to_string()))?
+        config::load(path).map_err(usage)?
     } else {
         if let Some(socket) = login.get("socket").filter(|_| settings.text("mysql.host").is_none()) {
             settings.fill("mysql.socket", socket.as_str());
@@ -326,9 +332,11 @@ async fn inspect(args: &Options, path: &Path, draft: &mut Draft) -> Result<Local
     let mut admin = Connection::open_waiting(&target, STATEMENT_TIMEOUT, LOCK_WAIT)
         .await
         .map_err(|error| match error {
-            MysqlError::Refused { .. } if !draft.exists => (
+            MysqlError::Refused { .. } if !draft.exists => SubcommandError::new(
                 Exit::MysqlUnreachable,
-                format!("{error}; hint: for another socket, add --set mysql.socket=PATH"),
+                error
+                    .message()
+                    .with_hint("for another socket, add --set mysql.socket=PATH"),
             ),
             error => unreachable(error),
         })?;

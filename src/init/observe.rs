@@ -21,11 +21,12 @@ use crate::mysql::admin::provision::{self, Server};
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, LazyConnection, Location, STATEMENT_TIMEOUT, Target};
 use crate::mysql::facts::{self, Reading};
-use crate::os::runtime::exit::{Exit, ExitMessage, refused};
+use crate::os::runtime::exit::{Exit, SubcommandError, refused};
 use crate::os::systemd::systemctl::Systemctl;
 use crate::store;
 use mysql_ha_core::eligibility::filters::{heartbeat_not_applied, heartbeat_not_logged};
 use mysql_ha_core::findings;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::AgentRecord;
 use mysql_ha_core::model::rejoin::Recipient;
 use mysql_ha_core::recovery::gate::{self, Cleared, Donor};
@@ -33,23 +34,23 @@ use mysql_ha_core::recovery::gate::{self, Cleared, Donor};
 /// `lock_wait_timeout` in seconds. `super_read_only` waits for the applier's transactions.
 pub(super) const LOCK_WAIT: u64 = 10;
 
-fn read_optional(path: &Path) -> Result<Option<String>, String> {
+fn read_optional(path: &Path) -> Result<Option<String>, Message> {
     match std::fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(format!(
-            "cannot read {}: {error}; hint: run this command as root",
-            path.display()
-        )),
+        Err(error) => {
+            Err(Message::new(format!("cannot read {}: {error}", path.display())).with_hint("run this command as root"))
+        }
     }
 }
 
-fn read_required(path: &Path) -> Result<String, String> {
-    read_optional(path)?.ok_or_else(|| format!("{} does not exist; hint: check the path", path.display()))
+fn read_required(path: &Path) -> Result<String, Message> {
+    read_optional(path)?
+        .ok_or_else(|| Message::new(format!("{} does not exist", path.display())).with_hint("check the path"))
 }
 
 /// Reads a configuration or secrets file, if it exists.
-pub(crate) fn settings(path: &Path) -> Result<Option<Settings>, String> {
+pub(crate) fn settings(path: &Path) -> Result<Option<Settings>, Message> {
     read_optional(path)?.map(|text| parse(path, &text)).transpose()
 }
 
@@ -61,17 +62,15 @@ pub(super) fn is_provisional(config: &Config, path: &Path) -> bool {
             .is_ok_and(|member| member.is_none_or(|member| !member.adopted))
 }
 
-fn parse(path: &Path, text: &str) -> Result<Settings, String> {
-    Settings::parse(text).map_err(|why| format!("{}: {why}", path.display()))
+fn parse(path: &Path, text: &str) -> Result<Settings, Message> {
+    Settings::parse(text).map_err(|why| why.context(path.display()))
 }
 
 /// Reads the file of `--join`, which may be a pipe.
-pub(crate) fn secrets(path: &Path) -> Result<Settings, String> {
+pub(crate) fn secrets(path: &Path) -> Result<Settings, Message> {
     if std::fs::metadata(path).is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o004 != 0) {
-        return Err(format!(
-            "{0} is readable by all users; hint: chmod 600 {0}",
-            path.display()
-        ));
+        return Err(Message::new(format!("{} is readable by all users", path.display()))
+            .with_hint(format!("chmod 600 {}", path.display())));
     }
     // /dev/stdin cannot be opened if it is a socket, or another user's pipe.
     let text = if path == Path::new("/dev/stdin") {
@@ -81,24 +80,24 @@ pub(crate) fn secrets(path: &Path) -> Result<Settings, String> {
     };
     let secrets = parse(path, &text)?;
     if secrets.text("cluster").is_none() {
-        return Err(format!(
-            "{} is empty or is not a secrets file; hint: check the command that copies agent.secrets from the first \
-             host, where only root can read it",
-            path.display()
-        ));
+        return Err(
+            Message::new(format!("{} is empty or is not a secrets file", path.display())).with_hint(
+                "check the command that copies agent.secrets from the first host, where only root can read it",
+            ),
+        );
     }
     Ok(secrets)
 }
 
-fn read_stdin() -> Result<String, String> {
+fn read_stdin() -> Result<String, Message> {
     if std::io::stdin().is_terminal() {
-        return Err("/dev/stdin is a terminal; hint: pipe the secrets file into this command".to_owned());
+        return Err(Message::new("/dev/stdin is a terminal").with_hint("pipe the secrets file into this command"));
     }
-    std::io::read_to_string(std::io::stdin()).map_err(|error| format!("cannot read /dev/stdin: {error}"))
+    std::io::read_to_string(std::io::stdin()).map_err(|error| Message::new(format!("cannot read /dev/stdin: {error}")))
 }
 
 /// Returns the administrator's client options, from `defaults_file` or `~/.my.cnf`.
-pub(crate) fn login(defaults_file: Option<&Path>) -> Result<BTreeMap<String, String>, String> {
+pub(crate) fn login(defaults_file: Option<&Path>) -> Result<BTreeMap<String, String>, Message> {
     let text = match defaults_file {
         Some(path) => read_required(path)?,
         None => read_optional(&std::env::home_dir().unwrap_or_default().join(".my.cnf"))?.unwrap_or_default(),
@@ -116,16 +115,17 @@ pub(crate) fn administrator(config: &Config, login: &BTreeMap<String, String>) -
     )
 }
 
-pub(crate) fn unreachable(error: MysqlError) -> ExitMessage {
+pub(crate) fn unreachable(error: MysqlError) -> SubcommandError {
     let hint = "put an administrator's user and password under [client] in ~/.my.cnf, or use --defaults-file";
-    match error {
-        MysqlError::AccessDenied { at, message } => (Exit::MysqlUnreachable, format!("{at}: {message}; hint: {hint}")),
-        error => (Exit::MysqlUnreachable, error.to_string()),
-    }
+    let message = match error {
+        MysqlError::AccessDenied { at, message } => Message::new(message).context(at).with_hint(hint),
+        error => error.message(),
+    };
+    SubcommandError::new(Exit::MysqlUnreachable, message)
 }
 
 /// Reads the local server. Refuses one that is not supported.
-pub(crate) async fn server(admin: &mut Connection) -> Result<Server, ExitMessage> {
+pub(crate) async fn server(admin: &mut Connection) -> Result<Server, SubcommandError> {
     provision::read(admin).await.map_err(unreachable)?.map_err(refused)
 }
 
@@ -135,7 +135,12 @@ pub(super) fn name_and_host(entry: &str) -> (&str, &str) {
 }
 
 /// Fails unless the `replicas` that would get an account resolve, and the addresses in a new configuration.
-pub(super) async fn resolve(replicas: &[String], config: &Config, server: &Server, is_new: bool) -> Result<(), String> {
+pub(super) async fn resolve(
+    replicas: &[String],
+    config: &Config,
+    server: &Server,
+    is_new: bool,
+) -> Result<(), Message> {
     // The other ZooKeeper servers would hide a typo until one of them fails.
     for host in config
         .zookeeper
@@ -145,17 +150,17 @@ pub(super) async fn resolve(replicas: &[String], config: &Config, server: &Serve
         .map(ToString::to_string)
     {
         if let Err(error) = tokio::net::lookup_host(&host).await {
-            return Err(format!(
-                "cannot resolve the ZooKeeper server {host}: {error}; hint: check the name and DNS"
-            ));
+            return Err(
+                Message::new(format!("cannot resolve the ZooKeeper server {host}: {error}"))
+                    .with_hint("check the name and DNS"),
+            );
         }
     }
     let resolves = async |host: &str| tokio::net::lookup_host((host, 0)).await.is_ok();
     let own = &config.mysql.advertise.host;
     if is_new && !resolves(own).await {
-        return Err(format!(
-            "cannot resolve {own}, this server's address; hint: add --set mysql.advertise=HOST:PORT"
-        ));
+        return Err(Message::new(format!("cannot resolve {own}, this server's address"))
+            .with_hint("add --set mysql.advertise=HOST:PORT"));
     }
     let mut unknown = Vec::new();
     for (name, host) in replicas.iter().map(|entry| name_and_host(entry)) {
@@ -164,9 +169,8 @@ pub(super) async fn resolve(replicas: &[String], config: &Config, server: &Serve
             continue;
         }
         if name.is_empty() || name.parse::<IpAddr>().is_ok() {
-            return Err(format!(
-                "--replicas: '{name}' is not a member's name; hint: give a host name or NAME=ADDRESS"
-            ));
+            return Err(Message::new(format!("--replicas: '{name}' is not a member's name"))
+                .with_hint("give a host name or NAME=ADDRESS"));
         }
         if !resolves(host).await {
             unknown.push(host);
@@ -174,15 +178,14 @@ pub(super) async fn resolve(replicas: &[String], config: &Config, server: &Serve
     }
     match unknown.join(", ").as_str() {
         "" => Ok(()),
-        hosts => Err(format!(
-            "--replicas: cannot resolve {hosts}; hint: check the spelling and DNS; hint: if a member's name is not a \
-             host name, give NAME=ADDRESS"
-        )),
+        hosts => Err(Message::new(format!("--replicas: cannot resolve {hosts}"))
+            .with_hint("check the spelling and DNS")
+            .with_hint("if a member's name is not a host name, give NAME=ADDRESS")),
     }
 }
 
 /// Fails for a filter that drops the heartbeat. Such filters usually keep the new accounts from the replicas too.
-pub(super) async fn filters(config: &Config, admin: Target) -> Result<(), String> {
+pub(super) async fn filters(config: &Config, admin: Target) -> Result<(), Message> {
     let schema = &config.heartbeat.schema;
     // A server without GTIDs cannot be read yet. `check` reports its filters later.
     let Ok(Reading::Facts(facts)) = facts::once(&mut LazyConnection::new(admin), schema, STATEMENT_TIMEOUT).await
@@ -191,7 +194,7 @@ pub(super) async fn filters(config: &Config, admin: Target) -> Result<(), String
     };
     let problem = heartbeat_not_logged(&facts.log_filters, schema)
         .or_else(|| heartbeat_not_applied(facts.replication_filters(), schema));
-    problem.map_or(Ok(()), |finding| Err(finding.into()))
+    problem.map_or(Ok(()), Err)
 }
 
 /// Logs in to the local server with each of the `wanted` accounts that exists.
@@ -234,22 +237,26 @@ pub(super) async fn logins(
     primary: &AgentRecord,
     donor: Option<&AgentRecord>,
     ca: Option<&str>,
-) -> Result<(), String> {
+) -> Result<(), Message> {
     let ca = ca
         .map(in_memory)
         .transpose()
         .map_err(|error| format!("cannot load the CA: {error}"))?;
-    let try_login = async |peer: &AgentRecord, user: &str, password: &Secret, hint: String| {
+    let try_login = async |peer: &AgentRecord, user: &str, password: &Secret, hints: &[String]| {
         let name = &peer.name;
         let target = peer_target(config, peer, user, password, ca.as_ref())?;
         target
             .try_replica_login(None, STATEMENT_TIMEOUT)
             .await
             .map_err(|error| match error {
-                MysqlError::AccessDenied { .. } => format!("{name} denies access to the account {user}; hint: {hint}"),
-                error => {
-                    format!("cannot reach {name} at {error}; hint: check the firewall, and mysql.advertise on {name}")
+                MysqlError::AccessDenied { .. } => {
+                    let denied = Message::new(format!("{name} denies access to the account {user}"));
+                    hints.iter().fold(denied, Message::with_hint)
                 }
+                error => error
+                    .message()
+                    .map_text(|why| format!("cannot reach {name} at {why}"))
+                    .with_hint(format!("check the firewall, and mysql.advertise on {name}")),
             })
     };
     for peer in std::iter::once(primary).chain(donor) {
@@ -257,15 +264,14 @@ pub(super) async fn logins(
             "use the current secrets file; its mysql.password must be that in {}'s agent.yaml",
             peer.name
         );
-        try_login(peer, config.mysql.user.as_str(), &config.mysql.password, hint).await?;
+        try_login(peer, config.mysql.user.as_str(), &config.mysql.password, &[hint]).await?;
     }
     let (name, replication) = (&primary.name, &config.mysql.replication);
-    let hint = format!(
-        "run 'mysql-ha-agent init --replicas {}' on {name}; hint: if you have, copy mysql.replication.password from \
-         {name}'s agent.yaml into the secrets file",
-        config.name
-    );
-    try_login(primary, replication.user.as_str(), &replication.password, hint).await
+    let hints = [
+        format!("run 'mysql-ha-agent init --replicas {}' on {name}", config.name),
+        format!("if you have, copy mysql.replication.password from {name}'s agent.yaml into the secrets file"),
+    ];
+    try_login(primary, replication.user.as_str(), &replication.password, &hints).await
 }
 
 pub(crate) fn in_memory(text: &str) -> std::io::Result<std::fs::File> {
@@ -281,8 +287,8 @@ fn peer_target(
     user: &str,
     password: &Secret,
     ca: Option<&std::fs::File>,
-) -> Result<Target, String> {
-    let location = Location::tcp(&peer.address).map_err(|error| error.to_string())?;
+) -> Result<Target, Message> {
+    let location = Location::tcp(&peer.address)?;
     let target = account(config, location, user, password);
     let Some(file) = ca else { return Ok(target) };
     Ok(target.with_tls(Files::new(
@@ -298,7 +304,7 @@ pub(super) async fn clone(
     admin: &Target,
     donor: &AgentRecord,
     ca: Option<&str>,
-) -> Result<Cleared, String> {
+) -> Result<Cleared, Message> {
     let Input {
         config, cluster, args, ..
     } = input;
@@ -314,7 +320,7 @@ pub(super) async fn clone(
     let donor = peer_target(config, donor, &config.mysql.user, &config.mysql.password, ca.as_ref())?;
     clone_checks::check(&plan, admin, &donor, &config.heartbeat.schema)
         .await
-        .map_err(|error| error.to_string())
+        .map_err(Message::from)
 }
 
 /// Returns the `--defaults-file` of the process `pid`.

@@ -16,6 +16,7 @@ use crate::mysql::connection::error::{MysqlError, code};
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, identifier, literal};
 use crate::mysql::sessions::unlogged::{DISABLE_LOGGING, ENABLE_LOGGING};
 use crate::operations::session::Tree;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::AgentRecord;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
@@ -55,7 +56,7 @@ impl Repairer<'_> {
     ///
     /// # Errors
     /// A repair could lock out another host.
-    pub(super) async fn find(&self, cluster: &ClusterSnapshot) -> Result<Vec<Repair>, String> {
+    pub(super) async fn find(&self, cluster: &ClusterSnapshot) -> Result<Vec<Repair>, Message> {
         let (config, mysql) = (self.config, &self.config.mysql);
         let password = mysql.replication.password.reveal();
         let mut users = BTreeSet::from([&mysql.replication.user]);
@@ -77,7 +78,7 @@ impl Repairer<'_> {
         Ok(repairs)
     }
 
-    async fn examine(&self, cluster: &ClusterSnapshot, user: &str, password: &str) -> Result<Option<Repair>, String> {
+    async fn examine(&self, cluster: &ClusterSnapshot, user: &str, password: &str) -> Result<Option<Repair>, Message> {
         let (config, me) = (self.config, &self.config.name);
         let Some(topology) = cluster.topology.record() else {
             return Ok(None);
@@ -90,8 +91,7 @@ impl Repairer<'_> {
         );
         let accounts = LazyConnection::new(self.admin.clone())
             .rows(&sql, STATEMENT_TIMEOUT)
-            .await;
-        let accounts = accounts.map_err(|error| error.to_string())?;
+            .await?;
         let (is_agent, is_primary) = (user == config.mysql.user, topology.primary.as_ref() == Some(me));
         let owners = agents(cluster)
             .filter(|it| it.replication_user == user)
@@ -113,7 +113,7 @@ impl Repairer<'_> {
         let mut logins = BTreeMap::new();
         for (name, member) in topology.members.iter().filter(|(name, _)| !locks.contains(name)) {
             let target = own_target(config).account_at(&member.address, user, password);
-            let mut login = self.log_in(target.map_err(|error| error.to_string())?).await;
+            let mut login = self.log_in(target?).await;
             if is_agent && name == me {
                 login = login.max(self.log_in(own_target(config)).await);
             }
@@ -175,7 +175,7 @@ impl Repairer<'_> {
         user: &str,
         password: &str,
         logins: &BTreeMap<String, Login>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Message> {
         let (config, me) = (self.config, &self.config.name);
         let key = if user == config.mysql.user {
             "mysql.password"
@@ -191,14 +191,17 @@ impl Repairer<'_> {
             users.find(|it| fingerprint::needs_another(config, it, user, password)),
             logins.iter().find(is_silent),
         ) {
-            (Some(AgentRecord { name, .. }), _) => Err(format!(
-                "MySQL denies {user} with this host's {key}, and the agent or guard on {name} has another; \
-                 hint: correct the agent.yaml that is wrong, restart that host's agent and guard, and try again"
-            )),
-            (None, Some((name, _))) => Err(format!(
-                "MySQL denies {user} with this host's {key}, and no other agent confirms that login; hint: start the \
-                 agent on {name} and repeat the command, or set the password with ALTER USER if that host is gone"
-            )),
+            (Some(AgentRecord { name, .. }), _) => Err(Message::new(format!(
+                "MySQL denies {user} with this host's {key}, and the agent or guard on {name} has another"
+            ))
+            .with_hint("correct the agent.yaml that is wrong, restart that host's agent and guard, and try again")),
+            (None, Some((name, _))) => Err(Message::new(format!(
+                "MySQL denies {user} with this host's {key}, and no other agent confirms that login"
+            ))
+            .with_hint(format!(
+                "start the agent on {name} and repeat the command, or set the password with ALTER USER if that \
+                 host is gone"
+            ))),
             (None, None) => Ok(()),
         }
     }
@@ -264,7 +267,7 @@ impl Repairer<'_> {
     }
 
     /// Repairs until every login works. The error may quote a password.
-    pub(crate) async fn run(&self, tree: &Tree) -> Result<(), String> {
+    pub(crate) async fn run(&self, tree: &Tree) -> Result<(), Message> {
         let mut result = Ok(());
         for pass in 0..=PASSES {
             let cluster = tree.now();
@@ -278,10 +281,13 @@ impl Repairer<'_> {
                     .filter(|(_, login)| **login > Login::Works)
                     .map(|(name, _)| name.as_str());
                 let hosts = Vec::from_iter(hosts).join(", ");
-                let why = result.err().map(|error| format!(" ({error})")).unwrap_or_default();
-                return Err(format!(
-                    "{user} is still broken{why}; hint: run 'mysql-ha-agent init' on {hosts}"
-                ));
+                let broken = match result {
+                    Ok(()) => Message::new(format!("{user} is still broken")),
+                    Err(error) => error
+                        .message()
+                        .map_text(|why| format!("{user} is still broken ({why})")),
+                };
+                return Err(broken.with_hint(format!("run 'mysql-ha-agent init' on {hosts}")));
             }
             result = self.apply(&cluster, &repairs).await;
         }
@@ -289,11 +295,18 @@ impl Repairer<'_> {
     }
 
     /// Hides the passwords in an error, because MySQL may quote the statement.
-    pub(crate) fn mask(&self, text: String) -> String {
-        let passwords = [&self.config.mysql.password, &self.config.mysql.replication.password];
-        passwords
-            .iter()
-            .fold(text, |text, password| text.replace(password.reveal(), "***"))
+    pub(crate) fn mask(&self, message: Message) -> Message {
+        let mysql = &self.config.mysql;
+        let hide = |text: &str| {
+            text.replace(mysql.password.reveal(), "***")
+                .replace(mysql.replication.password.reveal(), "***")
+        };
+
+        let mut masked = Message::new(hide(message.text()));
+        for hint in message.hints() {
+            masked = masked.with_hint(hide(hint));
+        }
+        masked
     }
 
     async fn apply(&self, cluster: &ClusterSnapshot, repairs: &[Repair]) -> Result<(), MysqlError> {

@@ -12,6 +12,7 @@ use serde_yaml::{Mapping, Value};
 use super::authority::{self, Identity};
 use super::options::Options;
 use crate::config::{self, Config, ConfigError, HostPort, keys};
+use mysql_ha_core::model::message::Message;
 
 const EXAMPLE: &str = include_str!("../../agent.yaml.example");
 
@@ -49,7 +50,7 @@ pub(crate) const CA_KEY: &str = "authority.key";
 pub(crate) struct Settings(BTreeMap<String, Value>);
 
 impl Settings {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, Message> {
         // The parser's message could quote a password.
         let line = |error: serde_yaml::Error| error.location().map_or(1, |location| location.line());
         let tree = serde_yaml::from_str(text).map_err(|error| format!("invalid YAML in line {}", line(error)))?;
@@ -62,7 +63,7 @@ impl Settings {
     }
 
     /// Returns the settings that the command line gives. `path` is the configuration file.
-    fn of_options(args: &Options, path: &Path) -> Result<Self, String> {
+    fn of_options(args: &Options, path: &Path) -> Result<Self, Message> {
         let mut settings = Self::default();
         if let Some(cluster) = &args.cluster {
             settings.set("cluster", cluster.as_str());
@@ -80,9 +81,10 @@ impl Settings {
         }
         for (key, value) in &args.set {
             if PASSWORDS.contains(&key.as_str()) {
-                return Err(format!(
-                    "--set {key}: other users can see the command line; hint: use --set {key}_file"
-                ));
+                return Err(
+                    Message::new(format!("--set {key}: other users can see the command line"))
+                        .with_hint(format!("use --set {key}_file")),
+                );
             }
             let parsed = serde_yaml::from_str(value)
                 .ok()
@@ -149,7 +151,7 @@ impl Settings {
 
     /// Applies a repeated command to the configuration of a host that has not joined yet. Returns whether it differs.
     /// The names stay, and on the first host so do the shared keys, which are in its secrets file too.
-    pub(super) fn correct(&mut self, args: &Options, path: &Path, secrets: Option<&Self>) -> Result<bool, String> {
+    pub(super) fn correct(&mut self, args: &Options, path: &Path, secrets: Option<&Self>) -> Result<bool, Message> {
         let secrets = secrets.filter(|_| args.join.is_some());
         let mut changes = secrets.map(Self::shared).unwrap_or_default();
         changes
@@ -190,10 +192,10 @@ impl Settings {
     }
 
     /// Validates the settings. Errors have no line numbers, since the file does not exist yet.
-    pub(super) fn config(&self) -> Result<Config, String> {
+    pub(super) fn config(&self) -> Result<Config, Message> {
         let describe = |error: &ConfigError| format!("{}: {}\n", error.key, error.message);
         config::parse(&self.yaml(), "", &|name| std::env::var(name).ok())
-            .map_err(|errors| errors.errors.iter().map(describe).collect())
+            .map_err(|errors| Message::new(errors.errors.iter().map(describe).collect::<String>()))
     }
 }
 
@@ -219,7 +221,7 @@ impl Draft {
         existing: Option<Settings>,
         secrets: Option<Settings>,
         share: Option<Settings>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, Message> {
         let mut options = Settings::of_options(args, path)?;
         let has_own = secrets.is_some();
         if share
@@ -227,10 +229,11 @@ impl Draft {
             .zip(secrets.as_ref())
             .is_some_and(|(it, own)| PASSWORDS.iter().any(|key| it.text(key) != own.text(key)))
         {
-            return Err(format!(
-                "{} has other passwords than the file of --share; hint: use --share on a host that is not set up yet",
+            return Err(Message::new(format!(
+                "{} has other passwords than the file of --share",
                 secrets_path(path).display()
-            ));
+            ))
+            .with_hint("use --share on a host that is not set up yet"));
         }
         let secrets = secrets.or(share);
         let mut authority = secrets.as_ref().and_then(Settings::authority);
@@ -247,12 +250,13 @@ impl Draft {
                 .any(|key| existing.text(key).is_some_and(|text| text.starts_with("change-me")))
             {
                 let path = path.display();
-                return Err(format!(
-                    "{path} has a password from the example; hint: change it, or delete the file"
-                ));
+                return Err(Message::new(format!("{path} has a password from the example"))
+                    .with_hint("change it, or delete the file"));
             }
             if args.tls && existing.text("mysql.tls.ca_file").is_none() {
-                return Err("this host was set up without --tls; hint: run 'mysql-ha-agent rotate --tls'".to_owned());
+                return Err(
+                    Message::new("this host was set up without --tls").with_hint("run 'mysql-ha-agent rotate --tls'")
+                );
             }
             agree(&options, &existing, path, "and restart the agent and the guard")?;
             return Ok(Self {
@@ -271,9 +275,8 @@ impl Draft {
             .and_then(|file| Path::new(file).file_name());
         if is_members_file && authority.is_none() && ca_name == path.with_extension("ca.pem").file_name() {
             return Err(
-                "this cluster uses --tls, and a member's agent.yaml lacks the CA's key; hint: join with \
-                 agent.secrets from the host that ran the first init or the last rotate"
-                    .to_owned(),
+                Message::new("this cluster uses --tls, and a member's agent.yaml lacks the CA's key")
+                    .with_hint("join with agent.secrets from the host that ran the first init or the last rotate"),
             );
         }
         if has_own && args.join.is_none() {
@@ -289,9 +292,9 @@ impl Draft {
             .text("cluster")
             .filter(|_| settings.0.contains_key("zookeeper.hosts"))
         else {
-            return Err("the cluster or its ZooKeeper servers are not named; \
-                 hint: on the first host, give --cluster and --zookeeper; hint: on the others, give --join FILE"
-                .to_owned());
+            return Err(Message::new("the cluster or its ZooKeeper servers are not named")
+                .with_hint("on the first host, give --cluster and --zookeeper")
+                .with_hint("on the others, give --join FILE"));
         };
         if args.tls && secrets.is_none() {
             authority = Some(authority::create(cluster).map_err(|error| format!("cannot create a CA: {error}"))?);
@@ -319,18 +322,16 @@ impl Draft {
 }
 
 /// Never suggests deleting the file, which may hold the only copy of the cluster's secrets.
-fn agree(options: &Settings, file: &Settings, path: &Path, after_editing: &str) -> Result<(), String> {
+fn agree(options: &Settings, file: &Settings, path: &Path, after_editing: &str) -> Result<(), Message> {
     match options.differences(file).join(", ").as_str() {
         "" => Ok(()),
-        keys => Err(format!(
-            "{} exists and differs in {keys}; hint: correct the command, or edit the file {after_editing}",
-            path.display()
-        )),
+        keys => Err(Message::new(format!("{} exists and differs in {keys}", path.display()))
+            .with_hint(format!("correct the command, or edit the file {after_editing}"))),
     }
 }
 
 /// Adds the accounts to `settings`, and returns the content of the secrets file.
-fn generate_secrets(settings: &mut Settings, authority: Option<&Identity>) -> Result<String, String> {
+fn generate_secrets(settings: &mut Settings, authority: Option<&Identity>) -> Result<String, Message> {
     const HEADER: &str =
         "# For `mysql-ha-agent init --join` on the other hosts. Protect it like MySQL's root password.\n";
     settings.fill("zookeeper.auth.user", "mysql-ha");
@@ -390,7 +391,7 @@ mod tests {
 
     const FIRST: &str = "--cluster orders --zookeeper zk1,zk2:2182,[::1]";
 
-    fn draft(args: &str, existing: Option<&str>, secrets: Option<&str>) -> Result<Draft, String> {
+    fn draft(args: &str, existing: Option<&str>, secrets: Option<&str>) -> Result<Draft, Message> {
         let parse = |text| Settings::parse(text).unwrap();
         Draft::new(
             &init_args(args),
@@ -408,7 +409,7 @@ mod tests {
     }
 
     fn error(args: &str, existing: Option<&str>, secrets: Option<&str>) -> String {
-        draft(args, existing, secrets).err().expect("an error")
+        draft(args, existing, secrets).err().expect("an error").to_string()
     }
 
     #[test]
@@ -456,6 +457,7 @@ mod tests {
             Draft::new(&args, path, None, other, Some(theirs))
                 .err()
                 .unwrap()
+                .to_string()
                 .contains("other passwords")
         );
     }
@@ -539,7 +541,7 @@ mod tests {
             .config()
             .unwrap_err();
         assert!(
-            misspelled.contains("zoen") && misspelled.contains("zone"),
+            misspelled.to_string().contains("zoen") && misspelled.to_string().contains("zone"),
             "{misspelled}"
         );
     }

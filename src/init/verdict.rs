@@ -13,6 +13,7 @@ use crate::operations::session::Tree;
 use crate::os::runtime::exit::Exit;
 use mysql_ha_core::eligibility::problems;
 use mysql_ha_core::findings;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{Freshness, MemberState, Mode};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
@@ -23,12 +24,10 @@ pub(super) const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const POLL: Duration = Duration::from_millis(500);
 
 /// Waits for success. Returns the last result of `check`, and why `init` has not succeeded.
-pub(super) async fn wait(config: &Config, path: &Path, tree: &Tree, plan: &Plan) -> (Report, Option<String>) {
+pub(super) async fn wait(config: &Config, path: &Path, tree: &Tree, plan: &Plan) -> (Report, Option<Message>) {
     let problem = || {
         let cluster = tree.now();
-        agent::problem(config, Some(&*cluster))
-            .map(String::from)
-            .or_else(|| join_problem(&cluster, &config.name))
+        agent::problem(config, Some(&*cluster)).or_else(|| join_problem(&cluster, &config.name))
     };
     // Adoption waits one session timeout for the other replicas' agents.
     let deadline = Instant::now() + config.zookeeper.session_timeout + SETTLE_TIMEOUT;
@@ -42,7 +41,7 @@ pub(super) async fn wait(config: &Config, path: &Path, tree: &Tree, plan: &Plan)
             if is_last || (problem.is_none() && !(has_failed && may_settle)) {
                 return (
                     report,
-                    problem.or_else(|| has_failed.then(|| "'check' has failed".to_owned())),
+                    problem.or_else(|| has_failed.then(|| Message::new("'check' has failed"))),
                 );
             }
         }
@@ -51,10 +50,10 @@ pub(super) async fn wait(config: &Config, path: &Path, tree: &Tree, plan: &Plan)
 }
 
 /// Returns why the member `name` has not joined, in its agent's words.
-fn join_problem(cluster: &ClusterSnapshot, name: &str) -> Option<String> {
+fn join_problem(cluster: &ClusterSnapshot, name: &str) -> Option<Message> {
     let agent = match findings::agent(cluster, name) {
         Ok(agent) => agent,
-        Err(absent) => return Some(absent.into()),
+        Err(absent) => return Some(absent),
     };
     if let Some(why) = problems::dump(agent) {
         return Some(why.to_owned());
@@ -84,7 +83,12 @@ fn join_problem(cluster: &ClusterSnapshot, name: &str) -> Option<String> {
                 }
             }
         });
-    (!has_joined).then(|| format!("{name} is not a working member yet: {}", agent.detail))
+    (!has_joined).then(|| {
+        agent
+            .detail
+            .clone()
+            .context(format!("{name} is not a working member yet"))
+    })
 }
 
 #[cfg(test)]

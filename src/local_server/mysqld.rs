@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use mysql_ha_core::model::message::Message;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{info, warn};
@@ -14,7 +15,7 @@ use crate::mysql::facts::UNKNOWN;
 use crate::mysql::fencing::fence::Fence;
 use crate::os::clock;
 use crate::os::mysqld::process::{FindError, Mysqld, running_pid};
-use crate::os::runtime::exit::{Exit, ExitMessage};
+use crate::os::runtime::exit::{Exit, SubcommandError};
 use crate::store;
 
 /// Polling interval while the process is unknown.
@@ -94,20 +95,24 @@ pub(crate) fn find_process(config: &Config) -> Option<Result<Mysqld, FindError>>
 ///
 /// # Errors
 /// Exit code 5 and a message with a hint, if it leads to another mysqld.
-pub(crate) fn check_process(config: &Config) -> Result<(), ExitMessage> {
+pub(crate) fn check_process(config: &Config) -> Result<(), SubcommandError> {
     let writable = store::writable_incarnation(config).read().zip(clock::boot_id().ok());
     let Some(ours) = writable.and_then(|(incarnation, boot_id)| running_pid(&incarnation, &boot_id)) else {
         return Ok(());
     };
     match find_process(config) {
-        Some(Ok(found)) if found.pid() != ours => Err((
-            Exit::Refused,
-            format!(
+        Some(Ok(found)) if found.pid() != ours => {
+            let problem = format!(
                 "the configuration leads to the mysqld with pid {}, but this member's mysqld is running with pid \
-                 {ours}; nothing was changed; hint: correct mysql.socket and fencing.mysqld_pid_file, or stop pid {ours}",
+                 {ours}; nothing was changed",
                 found.pid()
-            ),
-        )),
+            );
+            let hint = format!("correct mysql.socket and fencing.mysqld_pid_file, or stop pid {ours}");
+            Err(SubcommandError::new(
+                Exit::Refused,
+                Message::new(problem).with_hint(hint),
+            ))
+        }
         _ => Ok(()),
     }
 }
@@ -123,11 +128,9 @@ async fn track_process(socket: Option<PathBuf>, pid_file: Option<PathBuf>, sende
     let mut logged = false;
     loop {
         let Some(lookup) = Mysqld::find(socket.as_deref(), pid_file.as_deref()) else {
-            warn!(
-                event = "mysqld_unknown",
-                "cannot watch the mysqld process over TCP; only probes will detect an exit; \
-                 hint: set fencing.mysqld_pid_file"
-            );
+            let warning = Message::new("cannot watch the mysqld process over TCP; only probes will detect an exit")
+                .with_hint("set fencing.mysqld_pid_file");
+            warn!(event = "mysqld_unknown", "{warning}");
             return;
         };
         match lookup {

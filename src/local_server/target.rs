@@ -27,7 +27,7 @@ pub(crate) fn remote_replica(config: &Config, address: &str, user: &str) -> Resu
     let target = own_target(config).account_at(address, user, config.mysql.replication.password.reveal());
     target.map(Target::encrypted).map_err(|error| MysqlError::Refused {
         at: address.into(),
-        why: error.to_string(),
+        why: error.message(),
     })
 }
 

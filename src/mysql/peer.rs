@@ -68,7 +68,7 @@ async fn connect_after(delay: Duration, addresses: &[SocketAddr], at: &str, gree
 
     let refused = |error: std::io::Error| MysqlError::Refused {
         at: at.to_owned(),
-        why: error.to_string(),
+        why: error.to_string().into(),
     };
     let stream = TcpStream::connect(addresses).await.map_err(refused)?;
     if greeting {

@@ -14,13 +14,14 @@ use crate::mysql::connection::LazyConnection;
 use crate::mysql::facts::{self, Reading};
 use crate::operations::session::{self, Tree};
 use crate::os::clock;
-use crate::os::runtime::exit::{Exit, ExitMessage, refused};
+use crate::os::runtime::exit::{Exit, SubcommandError, refused};
 use crate::store;
 use crate::zookeeper::writer::Outcome;
 use mysql_ha_core::admin::bootstrap::first;
 use mysql_ha_core::eligibility::problems;
 use mysql_ha_core::model::action::{Op, Path, Purpose, Record, Write};
 use mysql_ha_core::model::facts::ServerFacts;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Topology;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::standby::sides;
@@ -31,15 +32,13 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Makes the local server the first primary.
-pub(crate) async fn bootstrap(config: &Config) -> Result<String, ExitMessage> {
-    trusted_directories(config).map_err(|(_, why)| refused(why))?;
+pub(crate) async fn bootstrap(config: &Config) -> Result<String, SubcommandError> {
+    trusted_directories(config).map_err(|error| refused(error.message))?;
     let mut tree = session::open(config).await?;
     let facts = read_facts(config).await?;
     let candidate = session::node_config(config, "bootstrap")?;
     let topology = first(&candidate, &tree.now(), &facts, clock::wall()).map_err(refused)?;
-    let state = store::agent_state(config)
-        .try_read()
-        .map_err(|error| refused(error.to_string()))?;
+    let state = store::agent_state(config).try_read().map_err(refused)?;
     let link = state
         .and_then(|state| state.controller.link)
         .map(|link| link.with_role(link.generation, link.standby));
@@ -59,7 +58,7 @@ pub(crate) async fn bootstrap(config: &Config) -> Result<String, ExitMessage> {
     wait_for_promotion(config, &mut tree).await
 }
 
-async fn read_facts(config: &Config) -> Result<ServerFacts, ExitMessage> {
+async fn read_facts(config: &Config) -> Result<ServerFacts, SubcommandError> {
     let mut conn = LazyConnection::new(own_target(config));
     match facts::once(&mut conn, &config.heartbeat.schema, QUERY_TIMEOUT).await {
         Ok(Reading::Facts(facts)) => match problems::settings(&facts, config.failover.durability)
@@ -70,12 +69,12 @@ async fn read_facts(config: &Config) -> Result<ServerFacts, ExitMessage> {
             None => Ok(*facts),
         },
         Ok(Reading::Unsupported(why)) => Err(refused(why)),
-        Err(error) => Err((Exit::MysqlUnreachable, format!("{error}\n"))),
+        Err(error) => Err(SubcommandError::new(Exit::MysqlUnreachable, error)),
     }
 }
 
 /// Waits for the agent to promote the server.
-async fn wait_for_promotion(config: &Config, tree: &mut Tree) -> Result<String, ExitMessage> {
+async fn wait_for_promotion(config: &Config, tree: &mut Tree) -> Result<String, SubcommandError> {
     let primary = |snapshot: &ClusterSnapshot| {
         let topology = snapshot.topology.record()?;
         (topology.primary.as_deref() == Some(config.name.as_str())).then_some(topology.epoch)
@@ -90,7 +89,7 @@ async fn wait_for_promotion(config: &Config, tree: &mut Tree) -> Result<String, 
 }
 
 /// Deletes the new `topology` after a timeout, unless an agent has changed it.
-async fn roll_back(config: &Config, tree: &Tree) -> ExitMessage {
+async fn roll_back(config: &Config, tree: &Tree) -> SubcommandError {
     let (name, seconds) = (&config.name, PROMOTION_TIMEOUT.as_secs());
     // Version 0 is ours. A claim would have incremented it.
     let write = Write {
@@ -99,13 +98,13 @@ async fn roll_back(config: &Config, tree: &Tree) -> ExitMessage {
     };
     let why = format!("{name} did not become the primary within {seconds} s");
     match tree.writer.commit(&write).await {
-        Outcome::Done { .. } => (
+        Outcome::Done { .. } => SubcommandError::new(
             Exit::No,
-            format!("bootstrap rolled back: {why}; hint: journalctl -u mysql-ha-agent\n"),
+            Message::new(format!("bootstrap rolled back: {why}")).with_hint("journalctl -u mysql-ha-agent"),
         ),
-        _ => (
+        _ => SubcommandError::new(
             Exit::Unknown,
-            format!("the topology was created, but {why}; hint: mysql-ha-agent status\n"),
+            Message::new(format!("the topology was created, but {why}")).with_hint("mysql-ha-agent status"),
         ),
     }
 }

@@ -2,34 +2,35 @@
 //!
 //! The package runs it during an upgrade, because a failed restart would leave the primary unmanaged.
 
-use crate::agent::run::OBSERVED_PRIMARY;
+use crate::agent::run::observed_primary;
 use crate::config::Config;
 use crate::local_server::directories::trusted_directories;
 use crate::local_server::mysqld;
 use crate::operations::local_lease;
-use crate::os::runtime::exit::{ExitMessage, refused};
+use crate::os::runtime::exit::{SubcommandError, refused};
 use crate::store;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Mode;
 
 /// Returns success, or exit code 5 and the reason why a restart would fail.
-pub(crate) fn would_start(config: &Config) -> Result<String, ExitMessage> {
+pub(crate) fn would_start(config: &Config) -> Result<String, SubcommandError> {
     trusted_directories(config)?;
     mysqld::check_process(config)?;
     // The running agent already has the lock file open, so only a new process would hit this error.
-    store::check_lock_file(&config.state_dir).map_err(|error| refused(error.to_string()))?;
+    store::check_lock_file(&config.state_dir).map_err(refused)?;
     let agent_id = format!("{}-{}", config.cluster, config.name);
     let agent_pid = store::lock_holder(&config.state_dir);
     for lease in local_lease::leases_here(&config.run_dir) {
         if lease.of == agent_id && config.failover.mode == Mode::Observe {
-            return Err(refused(OBSERVED_PRIMARY));
+            return Err(refused(observed_primary()));
         }
         if lease.of != agent_id && Some(lease.pid) == agent_pid {
-            let text = format!(
-                "cannot rename the primary's agent from {} to {agent_id} while it holds the lease; hint: restore \
-                 `cluster` and `name` in the configuration",
+            let why = Message::new(format!(
+                "cannot rename the primary's agent from {} to {agent_id} while it holds the lease",
                 lease.of
-            );
-            return Err(refused(text));
+            ))
+            .with_hint("restore `cluster` and `name` in the configuration");
+            return Err(refused(why));
         }
     }
     Ok("the agent and the guard can start with this configuration\n".to_owned())
@@ -68,13 +69,16 @@ mod tests {
         )
         .unwrap();
         lease.write(Some(clock::now() + Duration::from_secs(60))).unwrap();
-        let code = |text: &str| would_start(&read(text)).map_or_else(|(exit, _)| exit, |_| Exit::Done);
+        let code = |text: &str| would_start(&read(text)).map_or_else(|error| error.exit, |_| Exit::Done);
         assert_eq!(code("failover: {durability: lossless}"), Exit::Done);
         assert_eq!(code("failover: {durability: lossless, mode: observe}"), Exit::Refused);
         let mut renamed = read("failover: {durability: lossless}");
         renamed.name = "db9".into();
-        let (exit, why) = would_start(&renamed).unwrap_err();
-        assert!(exit == Exit::Refused && why.contains("orders-db1"), "{why}");
+        let error = would_start(&renamed).unwrap_err();
+        assert!(
+            error.exit == Exit::Refused && error.to_string().contains("orders-db1"),
+            "{error}"
+        );
         lease.write(None).unwrap();
         assert!(would_start(&renamed).is_ok());
     }

@@ -14,11 +14,12 @@ use crate::local_server::mysqld;
 use crate::mysql::fencing::fence::Fenced;
 use crate::operations::local_lease::may_write_for;
 use crate::operations::session;
-use crate::os::runtime::exit::{Exit, ExitMessage};
+use crate::os::runtime::exit::{Exit, SubcommandError};
 use crate::store;
 use mysql_ha_core::eligibility::candidates;
 use mysql_ha_core::fencing::containment::IfBlocked;
 use mysql_ha_core::fencing::escalation::FenceStep;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Mode;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
@@ -54,7 +55,7 @@ pub(crate) enum Lease {
 }
 
 /// Fences the local server, escalating as far as necessary.
-pub(crate) async fn fence(config: &Config) -> Result<FenceOutput, ExitMessage> {
+pub(crate) async fn fence(config: &Config) -> Result<FenceOutput, SubcommandError> {
     mysqld::check_process(config)?;
     // Check first: the marker makes the agent release the lease, after which we could not tell that it held one.
     let held_lease = may_write_for(config).is_some();
@@ -62,12 +63,13 @@ pub(crate) async fn fence(config: &Config) -> Result<FenceOutput, ExitMessage> {
     let fenced = escalate(config).await;
     let (lease, mut rest) = wait_for_release(config, held_lease).await;
     if let Err(error) = &marked {
-        rest = format!(
-            "FENCE MARKER NOT WRITTEN: {error}\n\
-             a running agent may make the server writable again; hint: systemctl stop mysql-ha-agent\n{rest}"
-        );
+        let risk = Message::new("a running agent may make the server writable again")
+            .with_hint("systemctl stop mysql-ha-agent");
+        rest = format!("FENCE MARKER NOT WRITTEN: {error}\n{risk}\n{rest}");
     }
-    let (server, fence_step, text) = fenced.map_err(|(exit, why)| (exit, format!("{why}\n{rest}")))?;
+    // A failure prints the whole report too, with each hint below its own line.
+    let (server, fence_step, text) =
+        fenced.map_err(|error| SubcommandError::new(error.exit, format!("{error}\n{rest}")))?;
     let output = FenceOutput {
         server,
         fence_step,
@@ -78,12 +80,12 @@ pub(crate) async fn fence(config: &Config) -> Result<FenceOutput, ExitMessage> {
     if output.marked {
         Ok(output)
     } else {
-        Err((Exit::No, output.text))
+        Err(SubcommandError::new(Exit::No, output.text))
     }
 }
 
 /// Returns the server's state, the last step that was needed, and a description.
-async fn escalate(config: &Config) -> Result<(&'static str, Option<&'static str>, String), ExitMessage> {
+async fn escalate(config: &Config) -> Result<(&'static str, Option<&'static str>, Message), SubcommandError> {
     let mut process = mysqld::watch_process(config);
     let is_found = timeout(FIND_TIMEOUT, process.wait_for(Option::is_some))
         .await
@@ -91,18 +93,16 @@ async fn escalate(config: &Config) -> Result<(&'static str, Option<&'static str>
     let mut fence = mysqld::fence(config, process);
     let open = fence.keep_open(config.fencing.budget.max(Duration::from_secs(1))).await;
     if let (Err(error), false) = (&open, is_found) {
-        let text = format!(
-            "cannot connect to mysqld or find its process: {error}\n\
+        let message = error.message().map_text(|why| {
+            format!(
+                "cannot connect to mysqld or find its process: {why}\n\
              the fence marker tells a running agent to make the server read-only as soon as it can"
-        );
-        return Err((Exit::MysqlUnreachable, text));
+            )
+        });
+        return Err(SubcommandError::new(Exit::MysqlUnreachable, message));
     }
     let report = fence.escalate(config.fencing.budget, IfBlocked::Kill, || true).await;
-    let why = if report.problems.is_empty() {
-        String::new()
-    } else {
-        format!(" ({})", report.problems.join("; "))
-    };
+    let problems = Message::merge(report.problems);
     let (server, text) = match report.fenced {
         Fenced::ReadOnly => ("read_only", "the server is read-only"),
         Fenced::Dead => (
@@ -111,13 +111,34 @@ async fn escalate(config: &Config) -> Result<(&'static str, Option<&'static str>
         ),
         // Not expected: a manual fence neither is cancelled nor stops at containment.
         Fenced::Withdrawn | Fenced::Contained => {
-            return Err((Exit::Unknown, "fencing was cancelled before it completed".to_owned()));
+            return Err(SubcommandError::new(
+                Exit::Unknown,
+                "fencing was cancelled before it completed",
+            ));
         }
         Fenced::Failed(error) => {
-            return Err((Exit::Unknown, format!("THE SERVER MAY STILL BE WRITABLE: {error}{why}")));
+            let why = with_problems(error, problems).context("THE SERVER MAY STILL BE WRITABLE");
+            return Err(SubcommandError::new(Exit::Unknown, why));
         }
     };
-    Ok((server, report.fence_step.map(FenceStep::code), format!("{text}{why}")))
+    Ok((
+        server,
+        report.fence_step.map(FenceStep::code),
+        with_problems(text.into(), problems),
+    ))
+}
+
+/// Appends the problems of a fence to its result, in parentheses.
+pub(super) fn with_problems(result: Message, problems: Option<Message>) -> Message {
+    let Some(problems) = problems else {
+        return result;
+    };
+
+    let mut result = result.map_text(|text| format!("{text} ({})", problems.text()));
+    for hint in problems.hints() {
+        result = result.with_hint(hint);
+    }
+    result
 }
 
 /// Waits for the agent to release the lease. `held_lease` is whether it held it before the fence.
@@ -155,17 +176,13 @@ fn role_consequence(name: &str, lease: Lease, snapshot: &ClusterSnapshot) -> Str
     let paused = snapshot.lease.record().is_some_and(|lease| lease.paused.is_some());
     let automatic = others().any(|agent| agent.mode == Mode::Automatic && candidates::allows_promotion(agent));
     let next = match other_primary {
-        Some(primary) if lease == Lease::GivenUp => format!("{primary} has taken over"),
-        Some(primary) => format!("{primary} is the primary"),
-        None if paused => {
-            "automatic failover is paused; hint: run 'mysql-ha-agent resume' or 'mysql-ha-agent promote NAME'"
-                .to_owned()
-        }
-        None if !automatic => {
-            "no other agent is eligible for automatic failover (failover.mode); hint: mysql-ha-agent promote NAME"
-                .to_owned()
-        }
-        None => "the best replica will be promoted automatically".to_owned(),
+        Some(primary) if lease == Lease::GivenUp => Message::new(format!("{primary} has taken over")),
+        Some(primary) => Message::new(format!("{primary} is the primary")),
+        None if paused => Message::new("automatic failover is paused")
+            .with_hint("run 'mysql-ha-agent resume' or 'mysql-ha-agent promote NAME'"),
+        None if !automatic => Message::new("no other agent is eligible for automatic failover (failover.mode)")
+            .with_hint("mysql-ha-agent promote NAME"),
+        None => Message::new("the best replica will be promoted automatically"),
     };
     let role = match lease {
         Lease::GivenUp => format!("lease released: this server is no longer the primary\n{next}"),
@@ -176,7 +193,7 @@ fn role_consequence(name: &str, lease: Lease, snapshot: &ClusterSnapshot) -> Str
 }
 
 /// Clears the manual fence.
-pub(crate) fn unfence(config: &Config) -> Result<String, ExitMessage> {
+pub(crate) fn unfence(config: &Config) -> Result<String, SubcommandError> {
     match store::manual_fence(&config.state_dir).remove() {
         Ok(true) => {
             let text = "unfenced: the agent decides whether the server becomes writable\n\
@@ -184,7 +201,7 @@ pub(crate) fn unfence(config: &Config) -> Result<String, ExitMessage> {
             Ok(text.to_owned())
         }
         Ok(false) => Ok("the server was not manually fenced\n".to_owned()),
-        Err(error) => Err((Exit::No, format!("still fenced: {error}"))),
+        Err(error) => Err(SubcommandError::new(Exit::No, error.message().context("still fenced"))),
     }
 }
 

@@ -26,9 +26,10 @@ use crate::mysql::admin::leave;
 use crate::mysql::connection::LazyConnection;
 use crate::operations::Reporter;
 use crate::operations::session::{self, Tree};
-use crate::os::runtime::exit::{Exit, ExitMessage, refused};
+use crate::os::runtime::exit::{Exit, SubcommandError, refused};
 use crate::store::{self, StateDir, StoreError, cluster_mismatch};
 use mysql_ha_core::admin::membership::{self, commits_would_block};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Member;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
@@ -39,32 +40,34 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const UNFINISHED: &str = "run 'mysql-ha-agent leave' again, or stay in the cluster with \
      'systemctl enable --now mysql-ha-guard mysql-ha-agent mysql-ha-handover'";
 
-fn mysql_error(error: impl std::fmt::Display) -> ExitMessage {
-    (Exit::MysqlUnreachable, format!("{error}; hint: {UNFINISHED}\n"))
+fn mysql_error(error: impl Into<Message>) -> SubcommandError {
+    SubcommandError::new(Exit::MysqlUnreachable, error.into().with_hint(UNFINISHED))
 }
 
 /// There is no way back: without `topology`, an agent would fence the last member's server.
-fn after_removal(error: impl std::fmt::Display) -> ExitMessage {
-    (
+fn after_removal(error: impl Into<Message>) -> SubcommandError {
+    SubcommandError::new(
         Exit::MysqlUnreachable,
-        format!("{error}; hint: run 'mysql-ha-agent leave' again\n"),
+        error.into().with_hint("run 'mysql-ha-agent leave' again"),
     )
 }
 
 /// Leaves the cluster.
-pub(crate) async fn leave_cluster(config: &Config, reporter: &dyn Reporter) -> Result<String, ExitMessage> {
+pub(crate) async fn leave_cluster(config: &Config, reporter: &dyn Reporter) -> Result<String, SubcommandError> {
     // In the wrong cluster's tree the server would look like a non-member and lose its read-only settings.
     if let Some(why) = cluster_mismatch(&config.state_dir, &config.cluster) {
         return Err(refused(why));
     }
     let _lock = StateDir::take(&config.state_dir).map_err(|error| match error {
-        StoreError::InUse { pid, .. } => refused(format!(
-            "state_dir {} is in use by another process{}; \
-             hint: systemctl disable --now mysql-ha-handover mysql-ha-agent mysql-ha-guard",
-            config.state_dir.display(),
-            pid.map(|pid| format!(" (pid {pid})")).unwrap_or_default()
-        )),
-        _ => (Exit::Usage, format!("{error}\n")),
+        StoreError::InUse { pid, .. } => refused(
+            Message::new(format!(
+                "state_dir {} is in use by another process{}",
+                config.state_dir.display(),
+                pid.map(|pid| format!(" (pid {pid})")).unwrap_or_default()
+            ))
+            .with_hint("systemctl disable --now mysql-ha-handover mysql-ha-agent mysql-ha-guard"),
+        ),
+        _ => SubcommandError::new(Exit::Usage, error),
     })?;
     let mut tree = session::open(config).await?;
     let mut conn = LazyConnection::new(own_target(config));
@@ -72,7 +75,9 @@ pub(crate) async fn leave_cluster(config: &Config, reporter: &dyn Reporter) -> R
     let snapshot = tree.now();
     // A member would otherwise pass for a non-member, and lose its read-only settings.
     if snapshot.topology.is_unreadable() {
-        return Err(refused("cannot read the topology; hint: mysql-ha-agent status"));
+        return Err(refused(
+            Message::new("cannot read the topology").with_hint("mysql-ha-agent status"),
+        ));
     }
     // The last member drops the heartbeat table before it deletes the topology.
     let is_marked = store::member(&config.state_dir)
@@ -84,11 +89,12 @@ pub(crate) async fn leave_cluster(config: &Config, reporter: &dyn Reporter) -> R
             .await
             .map_err(mysql_error)?
     {
-        return Err(refused(format!(
-            "this server is a member, but ZooKeeper has no topology of its cluster; hint: check zookeeper.hosts and \
-             zookeeper.root, or remove {}/member.json if the cluster is gone",
-            config.state_dir.display()
-        )));
+        return Err(refused(
+            Message::new("this server is a member, but ZooKeeper has no topology of its cluster").with_hint(format!(
+                "check zookeeper.hosts and zookeeper.root, or remove {}/member.json if the cluster is gone",
+                config.state_dir.display()
+            )),
+        ));
     }
     let member = snapshot
         .topology
@@ -101,9 +107,10 @@ pub(crate) async fn leave_cluster(config: &Config, reporter: &dyn Reporter) -> R
             .find(|(name, member)| **name != config.name && member.server_uuid == uuid)
     });
     if let Some((name, _)) = other {
-        return Err(refused(format!(
-            "this server is registered as member {name}; hint: set `name: {name}` in agent.yaml and try again"
-        )));
+        return Err(refused(
+            Message::new(format!("this server is registered as member {name}"))
+                .with_hint(format!("set `name: {name}` in agent.yaml and try again")),
+        ));
     }
     let text = match member.filter(|member| member.server_uuid == uuid) {
         Some(_) => member_leaves(config, &mut tree, &mut conn, reporter).await?,
@@ -154,11 +161,12 @@ pub(crate) async fn leave_cluster(config: &Config, reporter: &dyn Reporter) -> R
     } else {
         String::new()
     };
+    let warning = Message::new("mysqld will be writable after a restart unless my.cnf sets read_only")
+        .with_hint("if this server stays a replica, run SET PERSIST super_read_only=ON");
     Ok(format!(
         "{text}\n{secrets}\
          the agent's persisted MySQL settings were reset; current values apply until mysqld restarts\n\
-         mysqld will be writable after a restart unless my.cnf sets read_only; \
-         hint: if this server stays a replica, run SET PERSIST super_read_only=ON\n"
+         {warning}\n"
     ))
 }
 
@@ -167,7 +175,7 @@ async fn member_leaves(
     tree: &mut Tree,
     conn: &mut LazyConnection,
     reporter: &dyn Reporter,
-) -> Result<String, ExitMessage> {
+) -> Result<String, SubcommandError> {
     let snapshot = tree.now();
     let Some(topology) = snapshot.topology.present() else {
         return Err(refused("cannot read the topology"));
@@ -176,10 +184,10 @@ async fn member_leaves(
         leave::clean_up_primary(conn, &config.heartbeat.schema)
             .await
             .map_err(mysql_error)?;
-        let failed = |why| {
-            (
+        let failed = |why: Message| {
+            SubcommandError::new(
                 Exit::No,
-                format!("cannot delete the cluster's znodes: {why}; hint: {UNFINISHED}"),
+                why.context("cannot delete the cluster's znodes").with_hint(UNFINISHED),
             )
         };
         tree.writer.remove_tree().await.map_err(failed)?;
@@ -215,23 +223,24 @@ async fn member_leaves(
 }
 
 /// Waits until others have everything that only this server acknowledged, then removes it from `topology`.
-async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<(), ExitMessage> {
-    let rolled_back = |why: &str| (Exit::No, format!("leave rolled back: {why}; hint: {UNFINISHED}"));
+async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<(), SubcommandError> {
+    let rolled_back =
+        |why: Message| SubcommandError::new(Exit::No, why.context("leave rolled back").with_hint(UNFINISHED));
     let target = own_target(config).at(&primary.address).map_err(mysql_error)?;
     let mut primary_conn = LazyConnection::new(target);
     if leave::server_uuid(&mut primary_conn).await.map_err(mysql_error)? != primary.server_uuid {
-        return Err(rolled_back(&format!(
+        return Err(rolled_back(Message::new(format!(
             "the server at {} does not have the primary's server_uuid",
             primary.address
-        )));
+        ))));
     }
     let limit = config.heartbeat.interval * 4 + Duration::from_secs(10);
     let settled = leave::await_acknowledged_gtids(&mut primary_conn, &config.heartbeat.schema, limit).await;
     let Some(floor) = settled.map_err(mysql_error)? else {
         let hint = "run 'mysql-ha-agent check' on the other replicas";
-        return Err(rolled_back(&format!(
-            "the remaining replicas did not acknowledge commits in time; hint: {hint}"
-        )));
+        return Err(rolled_back(
+            Message::new("the remaining replicas did not acknowledge commits in time").with_hint(hint),
+        ));
     };
     for _ in 0..5 {
         let snapshot = tree.now();
@@ -243,23 +252,23 @@ async fn remove(config: &Config, tree: &mut Tree, primary: &Member) -> Result<()
             .record()
             .is_some_and(|master| master.server_uuid == primary.server_uuid);
         if !same_primary || topology.record.primary.is_none() {
-            return Err(rolled_back("the primary changed"));
+            return Err(rolled_back("the primary changed".into()));
         }
         let write = membership::leave(topology, &snapshot, &config.name, &floor);
         // Judge by reading back: the reply can be lost, or another write can intervene. A late record from the stopped
         // agent can also make the primary add this host again.
         let _ = tree.writer.commit(&write).await;
         if !reread(tree).await {
-            let text = "outcome unknown: no response from ZooKeeper; \
-                 hint: check 'mysql-ha-agent status', then run 'mysql-ha-agent leave' again\n";
-            return Err((Exit::Unknown, text.to_owned()));
+            let message = Message::new("outcome unknown: no response from ZooKeeper")
+                .with_hint("check 'mysql-ha-agent status', then run 'mysql-ha-agent leave' again");
+            return Err(SubcommandError::new(Exit::Unknown, message));
         }
         if is_gone(&tree.now(), &config.name) {
             return Ok(());
         }
     }
     Err(rolled_back(
-        "the topology kept changing, or ZooKeeper did not accept the write",
+        "the topology kept changing, or ZooKeeper did not accept the write".into(),
     ))
 }
 

@@ -9,6 +9,7 @@ use crate::os::files::lease_file::{self, LeaseFile, LeaseState};
 use crate::os::files::presence;
 use mysql_ha_core::fencing::tracking::{FenceProgress, GuardReport};
 use mysql_ha_core::model::duration::lasting;
+use mysql_ha_core::model::message::Message;
 
 /// Returns how much longer the local lease file allows writes, or `None` if it does not. Needs no ZooKeeper.
 pub(crate) fn may_write_for(config: &Config) -> Option<Duration> {
@@ -48,21 +49,19 @@ pub(crate) fn leases_here(run_dir: &Path) -> Vec<HostLease> {
 }
 
 /// Describes the local lease, or why its file cannot be read.
-pub(crate) fn describe_lease(config: &Config) -> String {
+pub(crate) fn describe_lease(config: &Config) -> Message {
     let path = LeaseFile::path_in(&config.run_dir, &config.cluster, &config.name);
     match lease_file::read(&path) {
         Err(error) if error.kind() != std::io::ErrorKind::InvalidData => {
-            format!(
-                "cannot read the local lease file {}: {error}; hint: run this command as root",
-                path.display()
-            )
+            Message::new(format!("cannot read the local lease file {}: {error}", path.display()))
+                .with_hint("run this command as root")
         }
-        _ if is_being_fenced(config) => format!(
-            "{}; it is being fenced or is contained, and resumes unless another server is promoted; \
-             hint: restore ZooKeeper, and leave mysqld running",
+        _ if is_being_fenced(config) => Message::new(format!(
+            "{}; it is being fenced or is contained, and resumes unless another server is promoted",
             describe(None)
-        ),
-        _ => describe(may_write_for(config)),
+        ))
+        .with_hint("restore ZooKeeper, and leave mysqld running"),
+        _ => describe(may_write_for(config)).into(),
     }
 }
 

@@ -12,7 +12,7 @@ use crate::operations::Reporter;
 use crate::operations::session::{self, Tree};
 use crate::operations::side_effects;
 use crate::os::clock;
-use crate::os::runtime::exit::{Exit, ExitMessage, refused};
+use crate::os::runtime::exit::{Exit, SubcommandError, refused};
 use crate::store::lock_holder;
 use crate::zookeeper::writer::Outcome;
 use mysql_ha_core::admin::maintenance::{self, Needs};
@@ -20,6 +20,7 @@ use mysql_ha_core::admin::promote::Options;
 use mysql_ha_core::eligibility::non_sync;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::action::Path;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::node_config::NodeConfig;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{Maintenance, MemberState, Topology};
@@ -66,7 +67,11 @@ impl Request<'_> {
 }
 
 /// Takes a member out of service. A request that does not take effect is withdrawn.
-pub(crate) async fn on(config: &Config, args: &Request<'_>, reporter: &dyn Reporter) -> Result<String, ExitMessage> {
+pub(crate) async fn on(
+    config: &Config,
+    args: &Request<'_>,
+    reporter: &dyn Reporter,
+) -> Result<String, SubcommandError> {
     let name = args.name.unwrap_or(&config.name);
     let (mut tree, node) = (
         session::open(config).await?,
@@ -75,7 +80,7 @@ pub(crate) async fn on(config: &Config, args: &Request<'_>, reporter: &dyn Repor
     promote::wait_for_running_switchover(&mut tree, promote::DEFAULT_TIMEOUT).await;
     let snapshot = tree.now();
     if let Some(restore) = snapshot.restore_of(name) {
-        return Err(refused(findings::restore(name, Some(restore)).on(name)));
+        return Err(refused(findings::restore(name, Some(restore)).context(name)));
     }
     let previous = snapshot.maintenance_of(name).cloned();
     let is_primary = snapshot.last_writer() == Some(name);
@@ -98,10 +103,13 @@ pub(crate) async fn on(config: &Config, args: &Request<'_>, reporter: &dyn Repor
     };
     store(&tree, name, Some(&entry), check)
         .await
-        .map_err(|(exit, why)| match exit {
-            Exit::Refused if !is_primary => refused(why),
-            Exit::Refused => (Exit::No, format!("{done}{name} is NOT in maintenance: {why}\n")),
-            _ => (exit, format!("{done}{why}\n")),
+        .map_err(|error| match error.exit {
+            Exit::Refused if !is_primary => refused(error.message),
+            Exit::Refused => SubcommandError::new(
+                Exit::No,
+                error.message.context(format!("{done}{name} is NOT in maintenance")),
+            ),
+            exit => SubcommandError::new(exit, error.message.map_text(|why| format!("{done}{why}"))),
         })?;
 
     let mut wait = Wait::new(args.timeout);
@@ -122,9 +130,9 @@ pub(crate) async fn on(config: &Config, args: &Request<'_>, reporter: &dyn Repor
             last_read = Some(Instant::now());
         }
         if snapshot.maintenance_of(name) != Some(&entry) {
-            return Err((
+            return Err(SubcommandError::new(
                 Exit::No,
-                format!("{done}the request has expired, or another one has replaced it\n"),
+                format!("{done}the request has expired, or another one has replaced it"),
             ));
         }
         let why = match (
@@ -136,7 +144,7 @@ pub(crate) async fn on(config: &Config, args: &Request<'_>, reporter: &dyn Repor
                 forecast.summary()
             }
             (None, _) if last_read.is_some_and(|at| at.elapsed() < drain) => {
-                "running reads get route.drain to finish".to_owned()
+                "running reads get route.drain to finish".into()
             }
             (None, forecast) => {
                 let until = entry
@@ -154,13 +162,14 @@ pub(crate) async fn on(config: &Config, args: &Request<'_>, reporter: &dyn Repor
         }
     };
     Err(match withdraw(&tree, name, &entry, previous.as_ref()).await {
-        true => (
+        true => SubcommandError::new(
             Exit::No,
-            format!("{done}request withdrawn, do NOT stop {name}: {why}\n"),
+            why.context(format!("{done}request withdrawn, do NOT stop {name}")),
         ),
-        false => (
+        false => SubcommandError::new(
             Exit::Unknown,
-            format!("{done}outcome unknown, do NOT stop {name}: {why}; hint: mysql-ha-agent status\n"),
+            why.context(format!("{done}outcome unknown, do NOT stop {name}"))
+                .with_hint("mysql-ha-agent status"),
         ),
     })
 }
@@ -171,7 +180,7 @@ pub(crate) async fn off(
     name: Option<&str>,
     timeout: Duration,
     reporter: &dyn Reporter,
-) -> Result<String, ExitMessage> {
+) -> Result<String, SubcommandError> {
     let name = name.unwrap_or(&config.name);
     let (mut tree, node) = (
         session::open(config).await?,
@@ -193,9 +202,10 @@ pub(crate) async fn off(
             last_progress = Instant::now();
         }
         if last_progress.elapsed() > REPAIR_TIMEOUT || !wait.goes_on(&mut tree, &why, reporter).await {
-            return Err((
+            return Err(SubcommandError::new(
                 Exit::No,
-                format!("maintenance is off, but {why}; hint: mysql-ha-agent status\n"),
+                why.map_text(|why| format!("maintenance is off, but {why}"))
+                    .with_hint("mysql-ha-agent status"),
             ));
         }
     }
@@ -212,7 +222,7 @@ pub(crate) async fn off(
 
 /// Leaves the end of a restore to that subcommand, as long as another server runs. Otherwise the restored data may be
 /// all that is left. Without a primary it is detached, so that only a forced promotion chooses it.
-async fn abandon_restore(tree: &Tree, name: &str) -> Result<(), ExitMessage> {
+async fn abandon_restore(tree: &Tree, name: &str) -> Result<(), SubcommandError> {
     let snapshot = tree.now();
     let has_primary = snapshot
         .topology
@@ -248,10 +258,10 @@ pub(crate) async fn before_shutdown(config: &Config) -> String {
     }
 }
 
-async fn leave_sync_set(config: &Config) -> Result<(), String> {
+async fn leave_sync_set(config: &Config) -> Result<(), Message> {
     let name = config.name.as_str();
     let mut tree = session::open_briefly(config).await?;
-    session::check_own_agent(config, &tree.now()).map_err(|(_, why)| why)?;
+    session::check_own_agent(config, &tree.now()).map_err(|error| error.full_message())?;
     if tree.now().last_writer() == Some(name) {
         // This server has given up its lease, but its successor may not have claimed the role yet.
         promote::wait_for_running_switchover(&mut tree, SETTLE_TIMEOUT).await;
@@ -285,7 +295,9 @@ async fn leave_sync_set(config: &Config) -> Result<(), String> {
                 .unwrap_or_default(),
         ),
     };
-    store(&tree, name, Some(&entry), check).await.map_err(|(_, why)| why)?;
+    store(&tree, name, Some(&entry), check)
+        .await
+        .map_err(|error| error.full_message())?;
     tree.until(SHUTDOWN_TIMEOUT, |snapshot| {
         maintenance::why_not_out(snapshot, name).is_none()
     })
@@ -294,10 +306,10 @@ async fn leave_sync_set(config: &Config) -> Result<(), String> {
 }
 
 /// Like [`maintenance::check`], for a member that must not be the primary, or about to become it.
-fn check_replica(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(), String> {
+fn check_replica(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(), Message> {
     maintenance::check(snapshot, name, needs)?;
     if snapshot.last_writer() == Some(name) {
-        Err(format!("{name} is the primary"))
+        Err(format!("{name} is the primary").into())
     } else {
         Ok(())
     }
@@ -322,7 +334,7 @@ async fn switch_over(
     tree: &mut Tree,
     args: &Request<'_>,
     reporter: &dyn Reporter,
-) -> Result<String, ExitMessage> {
+) -> Result<String, SubcommandError> {
     let snapshot = tree.now();
     let mut plan = promote::plan(
         node,
@@ -334,7 +346,7 @@ async fn switch_over(
     );
     if plan.after_loss {
         return Err(refused(
-            "the primary cannot hand over: it is not responding; hint: mysql-ha-agent status",
+            Message::new("the primary cannot hand over: it is not responding").with_hint("mysql-ha-agent status"),
         ));
     }
     plan.warnings = side_effects::inspect(config, &snapshot, plan.to.as_deref()).await;
@@ -351,27 +363,32 @@ async fn store(
     tree: &Tree,
     name: &str,
     entry: Option<&Maintenance>,
-    check: impl Fn(&ClusterSnapshot) -> Result<(), String>,
-) -> Result<(), ExitMessage> {
-    let mut failure = (Exit::No, String::new());
+    check: impl Fn(&ClusterSnapshot) -> Result<(), Message>,
+) -> Result<(), SubcommandError> {
+    let mut failure = SubcommandError::new(Exit::No, Message::default());
     for _ in 0..5 {
         let snapshot = tree.now();
         if snapshot.maintenance_of(name) == entry && !snapshot.maintenance.is_unreadable() {
             return Ok(());
         }
-        check(&snapshot).map_err(|why| (Exit::Refused, why))?;
+        check(&snapshot).map_err(|why| SubcommandError::new(Exit::Refused, why))?;
         failure = match tree.write(maintenance::set(&snapshot, name, entry.cloned())).await {
             Outcome::Done { .. } => {
                 let refreshed = tree.viewer.refresh(vec![Path::Maintenance]).await;
-                return refreshed.map_err(|error| (Exit::Unknown, format!("{error}; hint: repeat the command")));
+                return refreshed.map_err(|error| {
+                    let why = Message::new(error.to_string()).with_hint("repeat the command");
+                    SubcommandError::new(Exit::Unknown, why)
+                });
             }
-            Outcome::Unknown { why } => session::unanswered(&why, "repeat the command"),
+            Outcome::Unknown { why } => session::unanswered(why, "repeat the command"),
             // An earlier attempt may still be applied.
-            _ if failure.0 == Exit::Unknown => failure,
-            Outcome::Rejected { why, .. } => (Exit::Refused, format!("ZooKeeper rejected the request: {why}")),
-            Outcome::NotDone { why } => (
+            _ if failure.exit == Exit::Unknown => failure,
+            Outcome::Rejected { why, .. } => {
+                SubcommandError::new(Exit::Refused, format!("ZooKeeper rejected the request: {why}"))
+            }
+            Outcome::NotDone { why } => SubcommandError::new(
                 Exit::ZooKeeperUnreachable,
-                format!("cannot send the request: {why}; hint: repeat the command"),
+                why.context("cannot send the request").with_hint("repeat the command"),
             ),
         };
         let _ = tree.viewer.refresh_all().await;
@@ -385,7 +402,7 @@ async fn withdraw(tree: &Tree, name: &str, entry: &Maintenance, previous: Option
         if snapshot.maintenance_of(name) == Some(entry) {
             Ok(())
         } else {
-            Err(String::new())
+            Err(Message::default())
         }
     };
     store(tree, name, previous, is_ours).await.is_ok()
@@ -408,7 +425,7 @@ impl Wait {
     }
 
     /// Waits for the next change. Returns false after the time limit, or on Ctrl-C.
-    async fn goes_on(&mut self, tree: &mut Tree, why: &str, reporter: &dyn Reporter) -> bool {
+    async fn goes_on(&mut self, tree: &mut Tree, why: &Message, reporter: &dyn Reporter) -> bool {
         if self.started.elapsed() >= self.limit {
             return false;
         }

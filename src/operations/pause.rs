@@ -5,9 +5,10 @@ use std::time::Duration;
 use crate::config::Config;
 use crate::operations::session::{self, Tree};
 use crate::os::clock;
-use crate::os::runtime::exit::{Exit, ExitMessage};
+use crate::os::runtime::exit::{Exit, SubcommandError};
 use crate::zookeeper::writer::Outcome;
 use mysql_ha_core::model::action::{Op, Path, Record};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{Mode, Pause};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::model::time::milliseconds;
@@ -36,13 +37,13 @@ pub(crate) async fn pause(
     config: &Config,
     length: Option<Duration>,
     reason: Option<&str>,
-) -> Result<String, ExitMessage> {
+) -> Result<String, SubcommandError> {
     let mut tree = session::open(config).await?;
     let snapshot = tree.now();
     let cannot_pause = |why: &str| {
-        (
+        SubcommandError::new(
             Exit::Refused,
-            format!("cannot pause: {why}; hint: mysql-ha-agent status"),
+            Message::new(format!("cannot pause: {why}")).with_hint("mysql-ha-agent status"),
         )
     };
     let topology = snapshot
@@ -69,7 +70,10 @@ pub(crate) async fn pause(
     let op = Op::put(Path::Pause, Record::Pause(pause.clone()), snapshot.pause.version());
     match session::stored(tree.write(op).await) {
         // An unanswered write may still have succeeded. The lease will show it.
-        Ok(()) | Err((Exit::Unknown, _)) => {}
+        Ok(())
+        | Err(SubcommandError {
+            exit: Exit::Unknown, ..
+        }) => {}
         Err(failure) => return Err(failure),
     }
     if !tree
@@ -86,7 +90,7 @@ pub(crate) async fn pause(
     ))
 }
 
-async fn withdraw_pause(tree: &Tree, operation: &str, previous: Option<Pause>) -> ExitMessage {
+async fn withdraw_pause(tree: &Tree, operation: &str, previous: Option<Pause>) -> SubcommandError {
     let _ = tree.viewer.refresh_all().await;
     let snapshot = tree.now();
     let earlier = if previous.is_some() {
@@ -112,35 +116,40 @@ async fn withdraw_pause(tree: &Tree, operation: &str, previous: Option<Pause>) -
     let why = "the primary's agent did not confirm the pause";
     if withdrawn {
         let hint = "check that the primary's agent is running and connected: mysql-ha-agent status";
-        (
+        SubcommandError::new(
             Exit::No,
-            format!("NOT paused: {why}; request withdrawn{earlier}; hint: {hint}"),
+            Message::new(format!("NOT paused: {why}; request withdrawn{earlier}")).with_hint(hint),
         )
     } else {
         let hint = "check 'mysql-ha-agent status'; 'mysql-ha-agent resume' ends any pause";
-        (Exit::Unknown, format!("outcome unknown: {why}; hint: {hint}"))
+        SubcommandError::new(
+            Exit::Unknown,
+            Message::new(format!("outcome unknown: {why}")).with_hint(hint),
+        )
     }
 }
 
 /// Ends a pause and waits until the lease is no longer paused.
-pub(crate) async fn resume(config: &Config) -> Result<String, ExitMessage> {
+pub(crate) async fn resume(config: &Config) -> Result<String, SubcommandError> {
     let mut tree = session::open(config).await?;
     let snapshot = tree.now();
     if let Some(version) = snapshot.pause.version() {
         let is_gone = |snapshot: &ClusterSnapshot| snapshot.is_usable() && snapshot.pause.version().is_none();
         // An unanswered write may still have succeeded.
-        if let Err((exit, why)) = session::stored(tree.write(Op::Delete(Path::Pause, version)).await)
-            && (exit != Exit::Unknown || !tree.until(ack_timeout(config), is_gone).await)
+        if let Err(error) = session::stored(tree.write(Op::Delete(Path::Pause, version)).await)
+            && (error.exit != Exit::Unknown || !tree.until(ack_timeout(config), is_gone).await)
         {
-            return Err((exit, why));
+            return Err(error);
         }
     } else if !is_paused(&snapshot) {
         return Ok("the cluster is not paused\n".to_owned());
     }
     if !tree.until(ack_timeout(config), |snapshot| !is_paused(snapshot)).await {
-        let text = "pause ended, but failover is blocked until the primary renews its lease: it may still be writable; \
-             hint: if its host is definitely down, run 'mysql-ha-agent promote NAME --allow-data-loss'";
-        return Err((Exit::No, text.to_owned()));
+        let why = Message::new(
+            "pause ended, but failover is blocked until the primary renews its lease: it may still be writable",
+        )
+        .with_hint("if its host is definitely down, run 'mysql-ha-agent promote NAME --allow-data-loss'");
+        return Err(SubcommandError::new(Exit::No, why));
     }
     let automatic = config.failover.mode == Mode::Automatic;
     let warning = failover_warning(&tree.now()).filter(|_| automatic).unwrap_or_default();

@@ -3,27 +3,34 @@
 
 use crate::config::Config;
 use crate::operations::local_lease;
-use crate::os::runtime::exit::{ExitMessage, refused};
+use crate::os::runtime::exit::{SubcommandError, refused};
 use crate::store;
 use mysql_ha_core::model::duration::lasting;
+use mysql_ha_core::model::message::Message;
 
 /// Refuses if the local server is the primary. Otherwise describes what the removal leaves behind.
-pub(crate) fn preremove(config: &Config) -> Result<String, ExitMessage> {
+pub(crate) fn preremove(config: &Config) -> Result<String, SubcommandError> {
     if let Some(lease) = local_lease::leases_here(&config.run_dir).first() {
-        return Err(refused(format!(
-            "{} is the primary (its lease lasts {}) and cannot be fenced without the agent and guard; \
-             hint: run 'mysql-ha-agent promote' first, or stop both services and wait for the lease to expire",
-            lease.of,
-            lasting(lease.left)
-        )));
+        return Err(refused(
+            Message::new(format!(
+                "{} is the primary (its lease lasts {}) and cannot be fenced without the agent and guard",
+                lease.of,
+                lasting(lease.left)
+            ))
+            .with_hint("run 'mysql-ha-agent promote' first, or stop both services and wait for the lease to expire"),
+        ));
     }
     // An unreadable marker still counts.
     if matches!(store::member(&config.state_dir).try_read(), Ok(None)) {
         return Ok(String::new());
     }
     let name = &config.name;
-    Ok(format!(
-        "{name} is still a cluster member, and mysqld will keep starting read-only; hint: before removing the package, \
-         run 'systemctl disable --now mysql-ha-agent mysql-ha-guard' and 'mysql-ha-agent leave'\n"
+    let warning = Message::new(format!(
+        "{name} is still a cluster member, and mysqld will keep starting read-only"
     ))
+    .with_hint(
+        "before removing the package, run 'systemctl disable --now mysql-ha-agent mysql-ha-guard' and \
+             'mysql-ha-agent leave'",
+    );
+    Ok(format!("{warning}\n"))
 }

@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::{Reporter, maintenance, promote};
+use super::{Reporter, fence, maintenance, promote};
 use crate::config::Config;
 use crate::local_server::mysqld;
 use crate::mysql::fencing::stop::Stop;
@@ -31,7 +31,8 @@ use crate::operations::session;
 use crate::os::clock;
 use crate::os::files::presence;
 use crate::os::mysqld::process::{FindError, Mysqld};
-use crate::os::runtime::exit::{Exit, ExitMessage};
+use crate::os::runtime::exit::{Exit, SubcommandError};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{DurabilityMode, Mode};
 use mysql_ha_core::model::timing;
 
@@ -43,7 +44,7 @@ const REQUEST_TIME: Duration = Duration::from_secs(1);
 const BUDGET: Duration = Duration::from_secs(5);
 
 /// Prepares the local server for a shutdown.
-pub(crate) async fn prestop(config: &Config, reporter: &dyn Reporter) -> Result<String, ExitMessage> {
+pub(crate) async fn prestop(config: &Config, reporter: &dyn Reporter) -> Result<String, SubcommandError> {
     // An agent that holds a lease was started in another mode, and its commits still need the fence.
     if config.failover.mode == Mode::Observe && local_lease::may_write_for(config).is_none() {
         return Ok("nothing was changed: failover.mode is observe\n".to_owned());
@@ -60,7 +61,10 @@ pub(crate) async fn prestop(config: &Config, reporter: &dyn Reporter) -> Result<
     }
     match prepared {
         Ok(text) => Ok(preparation + &text),
-        Err(why) => Err((Exit::MysqlUnreachable, preparation + &why)),
+        Err(why) => Err(SubcommandError::new(
+            Exit::MysqlUnreachable,
+            why.map_text(|why| preparation + why),
+        )),
     }
 }
 
@@ -95,14 +99,18 @@ async fn leave_service(config: &Config) -> String {
         ),
         // Another switchover has moved the role, or ours is still completing.
         Err(why) if local_lease::may_write_for(config).is_none() => {
-            format!("{}\n{}", why.trim_end(), maintenance::before_shutdown(config).await)
+            format!(
+                "{}\n{}",
+                why.to_string().trim_end(),
+                maintenance::before_shutdown(config).await
+            )
         }
-        Err(why) => format!("stopping without a switchover: {}\n", why.trim_end()),
+        Err(why) => format!("stopping without a switchover: {}\n", why.to_string().trim_end()),
     }
 }
 
 /// Switches over and returns the new primary's name.
-async fn switch_over(config: &Config) -> Result<String, String> {
+async fn switch_over(config: &Config) -> Result<String, Message> {
     let mut tree = session::open_briefly(config).await?;
     // The primary needs an observation that the target made after the request.
     let observation = timing::observation_age(&tree.now());
@@ -142,7 +150,7 @@ fn find_and_record_stop(config: &Config, reporter: &dyn Reporter) -> Result<Opti
 }
 
 /// Fences mysqld, and describes the result. An error means that it is not safe to stop.
-async fn prepare_stop(config: &Config, reporter: &dyn Reporter) -> Result<String, String> {
+async fn prepare_stop(config: &Config, reporter: &dyn Reporter) -> Result<String, Message> {
     let Ok(mysqld) = find_and_record_stop(config, reporter) else {
         return Ok("mysqld is no longer running\n".to_owned());
     };
@@ -150,19 +158,19 @@ async fn prepare_stop(config: &Config, reporter: &dyn Reporter) -> Result<String
     let may_wait = config.failover.durability == DurabilityMode::Lossless;
     let (stop, report) = mysqld::fence(config, process).before_stop(BUDGET, may_wait).await;
     let hazard = "a clean shutdown may report unacknowledged commits as successful";
-    let problems = report.problems.join("; ");
-    let delays = if problems.is_empty() {
-        problems
-    } else {
-        format!(" (delayed by: {problems})")
-    };
+    let delays = Message::merge(report.problems).map(|problems| problems.context("delayed by"));
+    let with_delays = |result| fence::with_problems(result, delays);
     match stop {
         Stop::Gone => Ok("mysqld is no longer running\n".to_owned()),
-        Stop::Ready => Ok(format!(
-            "mysqld can be stopped: no commits are waiting for a semi-sync acknowledgement{delays}\n"
-        )),
-        Stop::Killed(why) => Ok(format!("mysqld was killed because {hazard}: {why}{delays}\n")),
-        Stop::NotSafe(why) => Err(format!("mysqld was left running; {hazard}: {why}{delays}\n")),
+        Stop::Ready => {
+            let ready = Message::new("mysqld can be stopped: no commits are waiting for a semi-sync acknowledgement");
+            Ok(format!("{}\n", with_delays(ready)))
+        }
+        Stop::Killed(why) => {
+            let killed = Message::new(format!("mysqld was killed because {hazard}: {why}"));
+            Ok(format!("{}\n", with_delays(killed)))
+        }
+        Stop::NotSafe(why) => Err(with_delays(why).context(format!("mysqld was left running; {hazard}"))),
     }
 }
 

@@ -13,10 +13,11 @@ use crate::local_server::target::own_target;
 use crate::mysql::admin::clone_checks;
 use crate::operations::session::{self, Tree};
 use crate::os::clock;
-use crate::os::runtime::exit::{Exit, ExitMessage, refused};
+use crate::os::runtime::exit::{Exit, SubcommandError, refused};
 use crate::store::{self, StoreError};
 use mysql_ha_core::context::Context;
 use mysql_ha_core::findings;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::node_config::NodeConfig;
 use mysql_ha_core::model::records::{Mode, RejoinProgress};
 use mysql_ha_core::model::rejoin::RejoinRequest;
@@ -31,13 +32,19 @@ const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long the agent may stop reporting before the subcommand gives up.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
-const EMPTY_AFTER_CLONE: &str = "a failed clone left this server without data; \
-     hint: run 'mysql-ha-agent rejoin --clone', or restore a full backup and run 'mysql-ha-agent rejoin \
-     --data-complete'";
+fn empty_after_clone() -> Message {
+    Message::new("a failed clone left this server without data").with_hint(
+        "run 'mysql-ha-agent rejoin --clone', or restore a full backup and run 'mysql-ha-agent rejoin \
+             --data-complete'",
+    )
+}
 
-const INCOMPLETE_AFTER_CLONE: &str = "this server's data may be incomplete after a failed clone; \
-     hint: run 'mysql-ha-agent rejoin --clone', or 'mysql-ha-agent rejoin --data-complete' if you have since \
-     restored a full backup";
+fn incomplete_after_clone() -> Message {
+    Message::new("this server's data may be incomplete after a failed clone").with_hint(
+        "run 'mysql-ha-agent rejoin --clone', or 'mysql-ha-agent rejoin --data-complete' if you have \
+             since restored a full backup",
+    )
+}
 
 /// The options of `rejoin`, which `docs/reference/cli.md` describes.
 pub(crate) struct Options {
@@ -48,9 +55,14 @@ pub(crate) struct Options {
 }
 
 /// Requests a rejoin and waits for it.
-pub(crate) async fn rejoin(config: &Config, args: &Options, reporter: &dyn Reporter) -> Result<String, ExitMessage> {
+pub(crate) async fn rejoin(
+    config: &Config,
+    args: &Options,
+    reporter: &dyn Reporter,
+) -> Result<String, SubcommandError> {
     let mut tree = session::open(config).await?;
-    let host_error = |error: std::io::Error| (Exit::Usage, format!("cannot inspect this host: {error}\n"));
+    let host_error =
+        |error: std::io::Error| SubcommandError::new(Exit::Usage, format!("cannot inspect this host: {error}"));
     let node = session::node_config(config, "rejoin")?;
     let snapshot = tree.now();
     session::check_not_restoring(&snapshot, &config.name)?;
@@ -75,7 +87,7 @@ pub(crate) async fn rejoin(config: &Config, args: &Options, reporter: &dyn Repor
     };
     store::rejoin_request(&config.state_dir)
         .write(&request)
-        .map_err(|error| (Exit::No, format!("{error}\n")))?;
+        .map_err(|error| SubcommandError::new(Exit::No, error))?;
     let result = wait_for_rejoin(config, &mut tree, &request, reporter).await?;
 
     // The next command may be `verify`, which compares only recorded servers.
@@ -104,37 +116,39 @@ fn check_allowed(
     snapshot: &ClusterSnapshot,
     args: &Options,
     clone_unfinished: bool,
-) -> Result<u64, String> {
+) -> Result<u64, Message> {
     let topology = snapshot.topology.record().ok_or(
-        "the topology is missing or unreadable; \
-             hint: for a new cluster, run 'mysql-ha-agent bootstrap' on the intended primary",
+        Message::new("the topology is missing or unreadable")
+            .with_hint("for a new cluster, run 'mysql-ha-agent bootstrap' on the intended primary"),
     )?;
     let agent = findings::agent(snapshot, &node.name)?;
     if agent.home != node.home {
-        return Err("the running agent with this name uses a different state_dir; \
-             hint: check that 'name' is unique and that this is the agent's configuration file"
-            .to_owned());
+        return Err(
+            Message::new("the running agent with this name uses a different state_dir")
+                .with_hint("check that 'name' is unique and that this is the agent's configuration file"),
+        );
     }
     if agent.mode == Mode::Observe {
-        return Err("the agent makes no changes while failover.mode is observe".to_owned());
+        return Err("the agent makes no changes while failover.mode is observe".into());
     }
     if agent
         .rejoin
         .as_ref()
         .is_some_and(|rejoin| rejoin.progress == RejoinProgress::Copying)
     {
-        return Err(format!("a clone is already in progress: {}", agent.detail));
+        return Err(agent.detail.clone().context("a clone is already in progress"));
     }
     let server = agent
         .server
         .as_ref()
-        .ok_or_else(|| format!("the agent has not connected to MySQL yet: {}", agent.detail))?;
+        .ok_or_else(|| agent.detail.clone().context("the agent has not connected to MySQL yet"))?;
     if server.writable {
-        let role = match topology.primary.as_ref() == Some(&node.name) {
-            true => "the primary; hint: run 'mysql-ha-agent promote' first",
-            false => "writable but is not the primary; hint: SET GLOBAL super_read_only=ON",
-        };
-        return Err(format!("this server is {role}"));
+        if topology.primary.as_ref() == Some(&node.name) {
+            return Err(Message::new("this server is the primary").with_hint("run 'mysql-ha-agent promote' first"));
+        }
+        return Err(
+            Message::new("this server is writable but is not the primary").with_hint("SET GLOBAL super_read_only=ON")
+        );
     }
     let view = session::view(node, snapshot);
     let ctx = Context {
@@ -152,18 +166,18 @@ fn check_allowed(
     }
     match args.clone {
         true => Ok(topology.epoch),
-        false if clone_unfinished && server.executed.is_empty() => Err(EMPTY_AFTER_CLONE.to_owned()),
-        false if clone_unfinished && !args.data_complete => Err(INCOMPLETE_AFTER_CLONE.to_owned()),
+        false if clone_unfinished && server.executed.is_empty() => Err(empty_after_clone()),
+        false if clone_unfinished && !args.data_complete => Err(incomplete_after_clone()),
         // Errant GTIDs found before the clone refer to data that is gone.
         false if clone_unfinished || server.errant.is_empty() => Ok(topology.epoch),
-        false => Err(format!(
-            "this server has {} errant transaction{} missing on {} ({}); \
-             hint: run 'mysql-ha-agent rejoin --clone', which discards all data on this server",
+        false => Err(Message::new(format!(
+            "this server has {} errant transaction{} missing on {} ({})",
             server.errant.count(),
             if server.errant.count() == 1 { "" } else { "s" },
             topology.primary.as_deref().unwrap_or("the primary"),
             server.errant
-        )),
+        ))
+        .with_hint("run 'mysql-ha-agent rejoin --clone', which discards all data on this server")),
     }
 }
 
@@ -173,7 +187,7 @@ async fn check_clone(
     node: &NodeConfig,
     snapshot: &ClusterSnapshot,
     args: &Options,
-) -> Result<Cleared, String> {
+) -> Result<Cleared, Message> {
     let view = session::view(node, snapshot);
     let ctx = Context {
         view: &view,
@@ -189,10 +203,10 @@ async fn check_clone(
     plan.allow_data_loss |= args.allow_data_loss;
 
     let recipient = own_target(config);
-    let donor = recipient.at(&donor.address).map_err(|error| error.to_string())?;
+    let donor = recipient.at(&donor.address)?;
     clone_checks::check(&plan, &recipient, &donor, &config.heartbeat.schema)
         .await
-        .map_err(|error| error.to_string())
+        .map_err(Message::from)
 }
 
 /// Shows progress until the rejoin ends.
@@ -201,7 +215,7 @@ pub(crate) async fn wait_for_rejoin(
     tree: &mut Tree,
     request: &RejoinRequest,
     reporter: &dyn Reporter,
-) -> Result<String, ExitMessage> {
+) -> Result<String, SubcommandError> {
     let mut start = StartWatch::default();
     let (started, mut deadline) = (Instant::now(), Instant::now() + ACK_TIMEOUT);
     let result = loop {
@@ -211,7 +225,12 @@ pub(crate) async fn wait_for_rejoin(
         if let Some(record) = record.filter(|record| record.operation == request.operation) {
             match record.progress {
                 RejoinProgress::Done => break Ok(format!("{}: {}\n", config.name, record.detail)),
-                RejoinProgress::Failed => break Err((Exit::No, format!("{}: {}", config.name, record.detail))),
+                RejoinProgress::Failed => {
+                    break Err(SubcommandError::new(
+                        Exit::No,
+                        record.detail.clone().context(&config.name),
+                    ));
+                }
                 _ => reporter.rejoin(Some(record)),
             }
             if start.timed_out(record.progress, started.elapsed()) {
@@ -219,10 +238,12 @@ pub(crate) async fn wait_for_rejoin(
             }
             deadline = Instant::now() + SILENCE_TIMEOUT;
         } else if Instant::now() > deadline {
-            let text = "outcome unknown: the agent is not reporting progress\n\
-                 the request is saved in state_dir (rejoin.json) and resumes when the agent is back; \
-                 hint: check 'mysql-ha-agent status' and 'journalctl -u mysql-ha-agent'\n";
-            break Err((Exit::Unknown, text.to_owned()));
+            let message = Message::new(
+                "outcome unknown: the agent is not reporting progress\n\
+             the request is saved in state_dir (rejoin.json) and resumes when the agent is back",
+            )
+            .with_hint("check 'mysql-ha-agent status' and 'journalctl -u mysql-ha-agent'");
+            break Err(SubcommandError::new(Exit::Unknown, message));
         }
         tree.changed().await;
     };
@@ -231,16 +252,22 @@ pub(crate) async fn wait_for_rejoin(
 }
 
 /// Withdraws a request that has not started, so that it cannot drop data later.
-fn withdraw(config: &Config, request: &RejoinRequest, detail: &str) -> ExitMessage {
+fn withdraw(config: &Config, request: &RejoinRequest, detail: &Message) -> SubcommandError {
     let outcome = match store::rejoin_request(&config.state_dir).remove() {
-        Ok(_) => "was withdrawn".to_owned(),
-        Err(error) => format!("cannot be withdrawn ({error})"),
+        Ok(_) => Message::new("was withdrawn"),
+        Err(error) => error.message().map_text(|why| format!("cannot be withdrawn ({why})")),
     };
-    let (operation, seconds, detail) = (&request.operation, START_TIMEOUT.as_secs(), detail.trim_end());
-    (
-        Exit::No,
-        format!("rejoin request {operation} did not start within {seconds} s and {outcome}: {detail}\n"),
-    )
+    let operation = &request.operation;
+    let seconds = START_TIMEOUT.as_secs();
+
+    let mut message = detail.clone().context(format!(
+        "rejoin request {operation} did not start within {seconds} s and {}",
+        outcome.text()
+    ));
+    for hint in outcome.hints() {
+        message = message.with_hint(hint);
+    }
+    SubcommandError::new(Exit::No, message)
 }
 
 /// Notices a rejoin that does not start.

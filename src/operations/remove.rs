@@ -18,9 +18,10 @@ use crate::local_server::target::own_target;
 use crate::mysql::actions::accounts;
 use crate::operations::Reporter;
 use crate::operations::session::{self, unanswered};
-use crate::os::runtime::exit::{Exit, ExitMessage, refused};
+use crate::os::runtime::exit::{Exit, SubcommandError, refused};
 use crate::zookeeper::writer::Outcome;
 use mysql_ha_core::admin::membership;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Topology;
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Versioned};
 
@@ -39,16 +40,21 @@ pub(super) fn secrets_left_on(config: &Config, hosts: &str) -> String {
     } else {
         ""
     };
-    format!(
-        "{hosts} still knows the password of the MySQL account {}, which controls every member, the replication \
-         password{zookeeper}{keys}; hint: unless you trust or erase that host, run 'mysql-ha-agent rotate' on the \
-         remaining ones\n",
+    let warning = Message::new(format!(
+        "{hosts} still knows the password of the MySQL account {}, which controls every member, the \
+             replication password{zookeeper}{keys}",
         config.mysql.user
-    )
+    ))
+    .with_hint("unless you trust or erase that host, run 'mysql-ha-agent rotate' on the remaining ones");
+    format!("{warning}\n")
 }
 
 /// Removes the members.
-pub(crate) async fn remove(config: &Config, names: &[String], reporter: &dyn Reporter) -> Result<String, ExitMessage> {
+pub(crate) async fn remove(
+    config: &Config,
+    names: &[String],
+    reporter: &dyn Reporter,
+) -> Result<String, SubcommandError> {
     let mut tree = session::open(config).await?;
     // Each new primary repeats the eviction, one session timeout after its promotion.
     let is_due = |snapshot: &ClusterSnapshot| names.iter().any(|name| membership::awaits_eviction(snapshot, name));
@@ -61,7 +67,7 @@ pub(crate) async fn remove(config: &Config, names: &[String], reporter: &dyn Rep
         let snapshot = tree.now();
         let Some(topology) = snapshot.topology.present() else {
             return Err(refused(
-                "the topology is missing or unreadable; hint: mysql-ha-agent status",
+                Message::new("the topology is missing or unreadable").with_hint("mysql-ha-agent status"),
             ));
         };
         for name in names {
@@ -88,15 +94,15 @@ pub(crate) async fn remove(config: &Config, names: &[String], reporter: &dyn Rep
                 return Ok(format!("removed from the cluster: {}\n{secrets}", names.join(", ")));
             }
             Outcome::Unknown { why } => {
-                return Err(unanswered(&why, "check 'mysql-ha-agent status' and try again"));
+                return Err(unanswered(why, "check 'mysql-ha-agent status' and try again"));
             }
             // The topology may have changed, so reread it and retry.
             Outcome::Rejected { .. } | Outcome::NotDone { .. } => drop(tree.viewer.refresh_all().await),
         }
     }
-    Err((
+    Err(SubcommandError::new(
         Exit::No,
-        "nothing was changed: the topology kept changing; hint: try again\n".to_owned(),
+        Message::new("nothing was changed: the topology kept changing").with_hint("try again"),
     ))
 }
 
@@ -107,7 +113,7 @@ async fn check_locked_everywhere(
     snapshot: &ClusterSnapshot,
     (name, removed): (&str, &[String]),
     users: &BTreeSet<String>,
-) -> Result<(), String> {
+) -> Result<(), Message> {
     let local = own_target(config);
     let user_list = users
         .iter()
@@ -123,18 +129,18 @@ async fn check_locked_everywhere(
         let unverified = format!("cannot verify that {other} rejects connections from {name}");
         if !snapshot.agents.contains_key(other) {
             let hint = format!("bring {other} back, or remove both in one command if it is also permanently down");
-            return Err(format!(
-                "{unverified}: the agent on {other} is not running; hint: {hint}"
-            ));
+            return Err(Message::new(format!("{unverified}: the agent on {other} is not running")).with_hint(hint));
         }
-        let target = local.at(&member.address).map_err(|error| error.to_string())?;
+        let target = local.at(&member.address)?;
         let access = accounts::remaining_access(&target, &member.server_uuid, users, QUERY_TIMEOUT).await;
-        if let Some(access) = access.map_err(|error| format!("{unverified}: {error}"))? {
-            return Err(format!(
-                "{name} is evicted, but could replicate from a future primary: {other} still has {access}; \
-                 hint: if {name} is permanently down, run DROP USER on the primary for all accounts of {user_list} \
-                 and try again"
-            ));
+        if let Some(access) = access.map_err(|error| error.message().context(unverified))? {
+            return Err(Message::new(format!(
+                "{name} is evicted, but could replicate from a future primary: {other} still has {access}"
+            ))
+            .with_hint(format!(
+                "if {name} is permanently down, run DROP USER on the primary for all accounts of {user_list} and \
+             try again"
+            )));
         }
     }
     Ok(())

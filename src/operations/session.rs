@@ -10,12 +10,13 @@ use crate::agent::cluster::coordination;
 use crate::agent::copies;
 use crate::config::Config;
 use crate::os::clock;
-use crate::os::runtime::exit::{Exit, ExitMessage, refused};
+use crate::os::runtime::exit::{Exit, SubcommandError, refused};
 use crate::zookeeper::viewer::Viewer;
 use crate::zookeeper::writer::{Outcome, Refusal, Writer};
 use mysql_ha_core::context::Context;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::action::{Op, Path, Purpose, Write};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::node_config::NodeConfig;
 use mysql_ha_core::model::records::{HistoryRecord, Topology};
 use mysql_ha_core::model::server::Server;
@@ -40,7 +41,7 @@ pub(crate) struct Tree {
 ///
 /// # Errors
 /// Exit code 3 and a message, if ZooKeeper is unreachable.
-pub(crate) async fn open(config: &Config) -> Result<Tree, ExitMessage> {
+pub(crate) async fn open(config: &Config) -> Result<Tree, SubcommandError> {
     let (viewer, writer) = coordination::open_tree(config, &coordination::connect(config, false));
     let mut view = viewer.view();
     let limit = connect_timeout(config);
@@ -51,46 +52,47 @@ pub(crate) async fn open(config: &Config) -> Result<Tree, ExitMessage> {
         let hosts: Vec<String> = config.zookeeper.hosts.iter().map(ToString::to_string).collect();
         let why = writer
             .why_down()
-            .unwrap_or_else(|| "connected, but reading the cluster state timed out".to_owned());
-        let text = format!(
-            "ZooKeeper cannot be reached at {} within {:.1} s: {why}",
+            .unwrap_or_else(|| "connected, but reading the cluster state timed out".into());
+        let message = why.context(format!(
+            "ZooKeeper cannot be reached at {} within {:.1} s",
             hosts.join(", "),
             limit.as_secs_f64()
-        );
-        return Err((Exit::ZooKeeperUnreachable, text));
+        ));
+        return Err(SubcommandError::new(Exit::ZooKeeperUnreachable, message));
     }
     Ok(Tree { viewer, writer, view })
 }
 
 /// Like [`open`], for a caller that delays a shutdown, and therefore allows for only one failed ZooKeeper server.
-pub(crate) async fn open_briefly(config: &Config) -> Result<Tree, String> {
+pub(crate) async fn open_briefly(config: &Config) -> Result<Tree, Message> {
     let opened = timeout(Duration::from_secs(2), open(config)).await;
     opened
         .map_err(|_| "timed out waiting for ZooKeeper")?
-        .map_err(|(_, why)| why)
+        .map_err(|error| error.message)
 }
 
 /// Returns the result of a subcommand whose write may or may not have been applied.
-pub(crate) fn unanswered(why: &str, hint: &str) -> ExitMessage {
-    (
-        Exit::Unknown,
-        format!("outcome unknown: no response from ZooKeeper ({why}); hint: {hint}"),
-    )
+pub(crate) fn unanswered(why: impl Into<Message>, hint: &str) -> SubcommandError {
+    let message = why
+        .into()
+        .map_text(|why| format!("outcome unknown: no response from ZooKeeper ({why})"))
+        .with_hint(hint);
+    SubcommandError::new(Exit::Unknown, message)
 }
 
 /// Converts the outcome of an operator's request. With [`Exit::Unknown`], it may still have been stored.
-pub(crate) fn stored(outcome: Outcome) -> Result<(), ExitMessage> {
+pub(crate) fn stored(outcome: Outcome) -> Result<(), SubcommandError> {
     const HINT: &str = "check 'mysql-ha-agent status' and try again";
     match outcome {
         Outcome::Done { .. } => Ok(()),
-        Outcome::Rejected { why, .. } => Err(refused(format!(
-            "conflict with a concurrent request ({why}); hint: {HINT}"
-        ))),
-        Outcome::NotDone { why } => Err((
-            Exit::ZooKeeperUnreachable,
-            format!("cannot send the request: {why}; hint: {HINT}"),
+        Outcome::Rejected { why, .. } => Err(refused(
+            Message::new(format!("conflict with a concurrent request ({why})")).with_hint(HINT),
         )),
-        Outcome::Unknown { why } => Err(unanswered(&why, HINT)),
+        Outcome::NotDone { why } => Err(SubcommandError::new(
+            Exit::ZooKeeperUnreachable,
+            why.context("cannot send the request").with_hint(HINT),
+        )),
+        Outcome::Unknown { why } => Err(unanswered(why, HINT)),
     }
 }
 
@@ -100,8 +102,8 @@ const ATTEMPTS: usize = 5;
 /// Replaces `topology` with what `change` makes of it, and returns that.
 pub(crate) async fn update_topology(
     tree: &Tree,
-    change: impl Fn(&Topology) -> Result<Topology, String>,
-) -> Result<Topology, ExitMessage> {
+    change: impl Fn(&Topology) -> Result<Topology, Message>,
+) -> Result<Topology, SubcommandError> {
     let mut attempt = 1;
     loop {
         let snapshot = tree.now();
@@ -175,20 +177,22 @@ impl Tree {
 }
 
 /// Returns this host's settings as the core sees them. `subcommand` stands in for the agent's instance id.
-pub(crate) fn node_config(config: &Config, subcommand: &str) -> Result<NodeConfig, ExitMessage> {
+pub(crate) fn node_config(config: &Config, subcommand: &str) -> Result<NodeConfig, SubcommandError> {
     crate::agent::run::node_config(config, subcommand, false)
-        .map_err(|error| (Exit::Usage, format!("cannot inspect this host: {error}")))
+        .map_err(|error| SubcommandError::new(Exit::Usage, format!("cannot inspect this host: {error}")))
 }
 
 /// Fails on a copy of a member's host.
-pub(crate) fn check_not_a_copy(config: &Config) -> Result<(), ExitMessage> {
+pub(crate) fn check_not_a_copy(config: &Config) -> Result<(), SubcommandError> {
     copies::check(config).map_err(refused)
 }
 
 /// Fails while `restore` controls the server of the member `name`.
-pub(crate) fn check_not_restoring(snapshot: &ClusterSnapshot, name: &str) -> Result<(), ExitMessage> {
+pub(crate) fn check_not_restoring(snapshot: &ClusterSnapshot, name: &str) -> Result<(), SubcommandError> {
     match snapshot.restore_of(name) {
-        Some(restore) if restore.phase.owns_server() => Err(refused(findings::restore(name, Some(restore)).on(name))),
+        Some(restore) if restore.phase.owns_server() => {
+            Err(refused(findings::restore(name, Some(restore)).context(name)))
+        }
         _ => Ok(()),
     }
 }
@@ -199,13 +203,16 @@ pub(crate) fn has_copied_state(config: &Config) -> bool {
 }
 
 /// Fails unless this host is the member that it names. The shutdown of a copy must not move its origin's role.
-pub(crate) fn check_own_agent(config: &Config, snapshot: &ClusterSnapshot) -> Result<(), ExitMessage> {
+pub(crate) fn check_own_agent(config: &Config, snapshot: &ClusterSnapshot) -> Result<(), SubcommandError> {
     let node = node_config(config, "")?;
     match snapshot.agents.get(&config.name).map(|agent| &agent.record) {
-        Some(agent) if agent.boot_id != node.boot_id || agent.home != node.home => Err(refused(format!(
-            "the agent {} runs on another host, or with another state_dir; hint: check that 'name' is unique",
-            config.name
-        ))),
+        Some(agent) if agent.boot_id != node.boot_id || agent.home != node.home => Err(refused(
+            Message::new(format!(
+                "the agent {} runs on another host, or with another state_dir",
+                config.name
+            ))
+            .with_hint("check that 'name' is unique"),
+        )),
         _ => Ok(()),
     }
 }
@@ -234,7 +241,7 @@ pub(crate) async fn status(tree: &mut Tree, node: &NodeConfig) -> Status {
     let misnamed = if unknown { tree.writer.misnamed().await } else { None };
     let mut status = status_of(node, &snapshot, newest.last(), &ages);
     if let Some(why) = misnamed {
-        status.problems = vec![why];
+        status.problems = vec![Message::new(why)];
     }
     status
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::time::{Moment, Wall};
 use mysql_ha_core::readiness::Ages;
 
@@ -60,10 +61,8 @@ pub fn new_instance() -> io::Result<String> {
 
 fn read_id(path: &str) -> io::Result<String> {
     let text = fs::read_to_string(path).map_err(|error| {
-        io::Error::new(
-            error.kind(),
-            format!("{path}: {error}; hint: check that /proc is mounted"),
-        )
+        let message = Message::new(format!("{path}: {error}")).with_hint("check that /proc is mounted");
+        io::Error::new(error.kind(), message.to_string())
     })?;
     Ok(text.trim().to_owned())
 }

@@ -25,9 +25,8 @@ use crate::os::mysqld::datadir;
 use crate::os::systemd::systemctl::Systemctl;
 use mysql_ha_core::admin::{maintenance, restore as rules};
 use mysql_ha_core::findings;
-use mysql_ha_core::message::split_hints;
-use mysql_ha_core::model::finding::Finding;
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{RejoinProgress, Restore, RestorePhase};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
@@ -188,7 +187,7 @@ async fn check_at_target(restorer: &mut Restorer<'_>, restore: &Restore) -> Resu
 }
 
 /// Fails if anything would be neither in the restored data nor in the archive, unless the operator accepts that.
-fn check_losses(restorer: &Restorer<'_>, restore: &Restore, unsaved: &GtidSet) -> Result<(), Finding> {
+fn check_losses(restorer: &Restorer<'_>, restore: &Restore, unsaved: &GtidSet) -> Result<(), Message> {
     let mut losses = Vec::new();
     if !unsaved.is_empty() {
         losses.push(format!(
@@ -201,14 +200,13 @@ fn check_losses(restorer: &Restorer<'_>, restore: &Restore, unsaved: &GtidSet) -
         losses.push(format!("the logs may not have every write since the backup: {why}"));
     }
     if let Err(finding) = check_omitted(restorer, &restore.omitted) {
-        losses.push(finding.problem);
+        losses.push(finding.text().to_owned());
     }
 
     if !losses.is_empty() && !restorer.options.allow_data_loss {
-        return Err(Finding::new(
-            losses.join("; "),
-            "take a backup of the primary, and then add --allow-data-loss",
-        ));
+        return Err(
+            Message::new(losses.join("; ")).with_hint("take a backup of the primary, and then add --allow-data-loss")
+        );
     }
     losses
         .iter()
@@ -233,7 +231,7 @@ impl OtherMember {
                 format!(
                     "leave {} out of service, with its data: {}",
                     self.name,
-                    split_hints(&why.to_string()).0
+                    why.message().text()
                 )
             }
         }
@@ -303,31 +301,27 @@ async fn check_clone(restorer: &Restorer<'_>, cluster: &ClusterSnapshot, name: &
 async fn renew_uuid(restorer: &mut Restorer<'_>) -> Result<(), RestoreError> {
     let old = restorer.server_uuid().await?;
     let datadir = restorer.server.variable("datadir").await?;
-    let failed = |why: String| {
-        let problem = format!("cannot give mysqld a new server_uuid: {}", split_hints(&why).0);
+    let failed = |why: Message| {
+        let problem = format!("cannot give mysqld a new server_uuid: {}", why.text());
         RestoreError::obstacle(
             problem,
             format!("restart mysqld without {datadir}auto.cnf, and repeat this command"),
         )
     };
-    datadir::forget_uuid(Path::new(&datadir), &old).map_err(|error| failed(error.to_string()))?;
+    datadir::forget_uuid(Path::new(&datadir), &old).map_err(|error| failed(error.to_string().into()))?;
 
     match &restorer.config.mysql.service_unit {
         Some(unit) => Systemctl::default()
             .run(&["restart", "--no-block", unit])
             .await
             .map_err(failed)?,
-        None => restorer
-            .server
-            .restart()
-            .await
-            .map_err(|error| failed(error.to_string()))?,
+        None => restorer.server.restart().await.map_err(|error| failed(error.into()))?,
     }
 
     let started = Instant::now();
     while !restorer.server_uuid().await.is_ok_and(|uuid| uuid != old) {
         if started.elapsed() > RESTART_TIMEOUT {
-            return Err(failed("it has not come back with one".to_owned()));
+            return Err(failed("it has not come back with one".into()));
         }
         restorer
             .reporter
@@ -391,7 +385,7 @@ impl Cutover {
             position,
             path,
         } = self;
-        let not_stopped = || Finding::new("a primary was elected meanwhile", "repeat the command");
+        let not_stopped = || Message::new("a primary was elected meanwhile").with_hint("repeat the command");
 
         restorer.record(restore, RestorePhase::StoppingWrites { epoch }).await?;
         if !restorer
@@ -402,10 +396,8 @@ impl Cutover {
             .await
         {
             let cluster = restorer.cluster();
-            let problem = format!(
-                "{primary} has not stepped down: {}",
-                findings::agent(&cluster, &primary)?.detail
-            );
+            let detail = findings::agent(&cluster, &primary)?.detail.clone();
+            let problem = detail.context(format!("{primary} has not stepped down"));
             return Err(RestoreError::obstacle(
                 problem,
                 "repeat the command when nothing blocks it",
@@ -476,33 +468,33 @@ async fn await_cluster(restorer: &mut Restorer<'_>) -> Result<String, RestoreErr
                 restorer.reporter.progress(&format!("{name}: {}", rejoin.detail));
             }
             None if last_clone.elapsed() > IDLE_TIMEOUT => {
-                return Err(RestoreError::obstacle(
-                    format!("the cluster has gone back, but {why}"),
-                    "",
-                ));
+                return Err(why
+                    .map_text(|why| format!("the cluster has gone back, but {why}"))
+                    .into());
             }
-            None => restorer.reporter.progress(split_hints(&why).0),
+            None => restorer.reporter.progress(why.text()),
         }
         restorer.tree.changed().await;
     }
 
     let cluster = restorer.cluster();
     let topology = findings::topology(&cluster)?;
-    let mut text = "the cluster has gone back; hint: take a new backup".to_owned();
+    let mut done = Message::new("the cluster has gone back").with_hint("take a new backup");
     for member in topology.members.keys().filter(|member| topology.is_detached(member)) {
-        text +=
-            &format!("; hint: {member} still has the old data; to erase it, run 'mysql-ha-agent rejoin --clone' there");
+        done = done.with_hint(format!(
+            "{member} still has the old data; to erase it, run 'mysql-ha-agent rejoin --clone' there"
+        ));
     }
     if topology.link.as_ref().is_some_and(|link| link.remote.is_cluster()) {
-        text += "; hint: run 'mysql-ha-agent standby follow --clone' on the standby";
+        done = done.with_hint("run 'mysql-ha-agent standby follow --clone' on the standby");
     }
-    Ok(text + "\n")
+    Ok(format!("{done}\n"))
 }
 
 /// Returns why a member that is to be cloned is not back in service.
-fn pending_member(cluster: &ClusterSnapshot) -> Option<String> {
+fn pending_member(cluster: &ClusterSnapshot) -> Option<Message> {
     let Some(topology) = cluster.topology.record() else {
-        return Some("the topology is unavailable".to_owned());
+        return Some("the topology is unavailable".into());
     };
     let mut recipients = topology.members.iter().filter(|(name, member)| {
         let keeps_data = topology.is_detached(name) && !topology.discarded.contains(&member.server_uuid);
@@ -511,7 +503,9 @@ fn pending_member(cluster: &ClusterSnapshot) -> Option<String> {
     recipients.find_map(|(name, _)| {
         let why = maintenance::why_not_back(cluster, name, &topology.durability.floor)?;
         match cluster.agents.get(name).and_then(|agent| agent.record.rejoin.as_ref()) {
-            Some(rejoin) if rejoin.progress == RejoinProgress::Failed => Some(format!("{name} {}", rejoin.detail)),
+            Some(rejoin) if rejoin.progress == RejoinProgress::Failed => {
+                Some(rejoin.detail.clone().map_text(|why| format!("{name} {why}")))
+            }
             _ => Some(why),
         }
     })

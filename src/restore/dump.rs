@@ -12,36 +12,62 @@ use super::words::leading_identifier;
 use crate::mysql::connection::dialect::Version;
 use crate::mysql::restore::objects::Object;
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 
 const BUFFER_BYTES: usize = 1 << 20;
 /// Only the start of a line of rows matters.
 const ROWS_PREFIX_BYTES: usize = 100;
 
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.message())]
 pub(super) enum DumpError {
-    #[error("cannot open {}: {error}; hint: check --from", path.display())]
     Open { path: PathBuf, error: io::Error },
-    #[error("--from must be a regular file, because the dump is checked before it is loaded")]
     NotAFile,
-    #[error("the backup is damaged or incomplete: {0}; hint: copy it again, or use another one")]
     Unreadable(#[from] io::Error),
-    #[error("the backup does not begin as mysqldump's output does; hint: decompress it, unless it is gzip or zstd")]
     NotADump,
-    #[error("the backup is incomplete: it lacks the last lines of a dump; hint: copy it again, or use another one")]
     Truncated,
-    #[error("the backup does not say which transactions it has; hint: use a dump with --set-gtid-purged=ON")]
     NoGtids,
-    #[error(
-        "the backup has only a part of the server; hint: use a dump with --all-databases and all rows; \
-         hint: to get rows from this one, load it into a server outside the cluster"
-    )]
     Partial,
-    #[error("the backup lacks CREATE DATABASE or DROP TABLE statements; hint: use a dump with mysqldump's defaults")]
     NoDefinitions,
-    #[error("the backup has a line that cannot be loaded into a member ({0}); hint: remove that line")]
     Unloadable(String),
-    #[error("the backup has changed since it was checked")]
     Changed,
+}
+
+impl DumpError {
+    pub(super) fn message(&self) -> Message {
+        match self {
+            Self::Open { path, error } => {
+                Message::new(format!("cannot open {}: {error}", path.display())).with_hint("check --from")
+            }
+            Self::NotAFile => {
+                Message::new("--from must be a regular file, because the dump is checked before it is loaded")
+            }
+            Self::Unreadable(error) => Message::new(format!("the backup is damaged or incomplete: {error}"))
+                .with_hint("copy it again, or use another one"),
+            Self::NotADump => Message::new("the backup does not begin as mysqldump's output does")
+                .with_hint("decompress it, unless it is gzip or zstd"),
+            Self::Truncated => Message::new("the backup is incomplete: it lacks the last lines of a dump")
+                .with_hint("copy it again, or use another one"),
+            Self::NoGtids => Message::new("the backup does not say which transactions it has")
+                .with_hint("use a dump with --set-gtid-purged=ON"),
+            Self::Partial => Message::new("the backup has only a part of the server")
+                .with_hint("use a dump with --all-databases and all rows")
+                .with_hint("to get rows from this one, load it into a server outside the cluster"),
+            Self::NoDefinitions => Message::new("the backup lacks CREATE DATABASE or DROP TABLE statements")
+                .with_hint("use a dump with mysqldump's defaults"),
+            Self::Unloadable(line) => Message::new(format!(
+                "the backup has a line that cannot be loaded into a member ({line})"
+            ))
+            .with_hint("remove that line"),
+            Self::Changed => Message::new("the backup has changed since it was checked"),
+        }
+    }
+}
+
+impl From<DumpError> for Message {
+    fn from(error: DumpError) -> Self {
+        error.message()
+    }
 }
 
 /// A dump that is known to be whole.

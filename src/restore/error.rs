@@ -5,59 +5,66 @@ use crate::mysql::actions::control::ControlError;
 use crate::mysql::admin::clone_checks::GateError;
 use crate::mysql::connection::BadAddress;
 use crate::mysql::connection::error::MysqlError;
-use crate::os::runtime::exit::{Exit, ExitMessage, refused, usage};
+use crate::os::runtime::exit::{Exit, SubcommandError, refused, usage};
 use crate::store::StoreError;
-use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::message::Message;
 
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.message())]
 pub(super) enum RestoreError {
     /// A check has not passed.
-    #[error("{0}")]
-    Obstacle(Finding),
+    Obstacle(Message),
     /// The logs do not lead on from the server's data. Another attempt would end in the same way.
-    #[error("cannot roll forward: {0}")]
-    Mismatch(Finding),
-    #[error(transparent)]
+    Mismatch(Message),
     Dump(#[from] DumpError),
-    #[error(transparent)]
     Gate(#[from] GateError),
-    #[error(transparent)]
     Mysql(#[from] MysqlError),
-    #[error(transparent)]
     Control(#[from] ControlError),
-    #[error(transparent)]
     Address(#[from] BadAddress),
-    #[error(transparent)]
     Store(#[from] StoreError),
     /// The failure of another subcommand. Whether anything has changed is for us to say.
-    #[error("{}", .0.1.trim_end().replace(", nothing was changed", ""))]
-    Operation(ExitMessage),
+    Operation(#[from] SubcommandError),
 }
 
 impl RestoreError {
-    pub(super) fn obstacle(problem: impl ToString, hint: impl ToString) -> Self {
-        Self::Obstacle(Finding::new(problem, hint))
+    pub(super) fn obstacle(problem: impl Into<Message>, hint: impl Into<String>) -> Self {
+        Self::Obstacle(problem.into().with_hint(hint))
+    }
+
+    pub(super) fn message(&self) -> Message {
+        match self {
+            Self::Obstacle(why) => why.clone(),
+            Self::Mismatch(why) => why.clone().context("cannot roll forward"),
+            Self::Dump(error) => error.message(),
+            Self::Gate(error) => error.message(),
+            Self::Mysql(error) => error.message(),
+            Self::Control(error) => error.message(),
+            Self::Address(error) => error.message(),
+            Self::Store(error) => error.message(),
+            Self::Operation(error) if error.exit == Exit::Refused => error.message.clone().context("refused"),
+            Self::Operation(error) => error.message.clone(),
+        }
     }
 
     /// Returns the result of a subcommand that has changed nothing.
-    pub(super) fn before_changes(self) -> ExitMessage {
+    pub(super) fn before_changes(self) -> SubcommandError {
         match self {
-            Self::Operation(message) => message,
-            Self::Mysql(_) | Self::Control(_) => (Exit::MysqlUnreachable, self.to_string()),
-            Self::Dump(DumpError::Open { .. } | DumpError::NotAFile) => usage(self.to_string()),
-            _ => refused(self.to_string()),
+            Self::Operation(error) => error,
+            Self::Mysql(_) | Self::Control(_) => SubcommandError::new(Exit::MysqlUnreachable, self),
+            Self::Dump(DumpError::Open { .. } | DumpError::NotAFile) => usage(self),
+            _ => refused(self),
         }
     }
 }
 
-impl From<Finding> for RestoreError {
-    fn from(finding: Finding) -> Self {
-        Self::Obstacle(finding)
+impl From<Message> for RestoreError {
+    fn from(why: Message) -> Self {
+        Self::Obstacle(why)
     }
 }
 
-impl From<ExitMessage> for RestoreError {
-    fn from(message: ExitMessage) -> Self {
-        Self::Operation(message)
+impl From<RestoreError> for Message {
+    fn from(error: RestoreError) -> Self {
+        error.message()
     }
 }

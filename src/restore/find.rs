@@ -12,8 +12,9 @@ use super::words::mentions;
 use crate::config::Config;
 use crate::mysql::restore::logs::{Part, Statement, Transaction};
 use crate::operations::{Reporter, session};
-use crate::os::runtime::exit::{ExitMessage, usage};
+use crate::os::runtime::exit::{SubcommandError, usage};
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::rejoin::TableName;
 
 /// The span without `--since`.
@@ -58,16 +59,20 @@ struct Match {
 }
 
 /// Reads the logs. It changes nothing.
-pub(crate) async fn find(config: &Config, options: &Options, reporter: &dyn Reporter) -> Result<Report, ExitMessage> {
+pub(crate) async fn find(
+    config: &Config,
+    options: &Options,
+    reporter: &dyn Reporter,
+) -> Result<Report, SubcommandError> {
     let until = options.until.unwrap_or_else(Timestamp::now);
     let since = options
         .since
         .unwrap_or_else(|| until.checked_sub(DEFAULT_SPAN).unwrap_or(Timestamp::MIN));
     if since > until {
         let problem = format!("--since {} is after {}", show_time(since), show_time(until));
-        return Err(usage(format!(
-            "{problem}; hint: add the date, and check this host's time zone"
-        )));
+        return Err(usage(
+            Message::new(problem).with_hint("add the date, and check this host's time zone"),
+        ));
     }
 
     let tree = session::open(config).await?;
@@ -229,10 +234,10 @@ impl Report {
         let summary =
             format!("{total} transaction(s) touched {table} from {since} to {until}, in the logs of {source}");
         let Some(width) = transactions.iter().map(|it| it.gtid.len()).max() else {
-            return format!(
-                "{summary}; hint: check the name, or give an earlier --since; hint: for a cascading delete or update, \
-                 look for the parent table\n"
-            );
+            let summary = Message::new(summary)
+                .with_hint("check the name, or give an earlier --since")
+                .with_hint("for a cascading delete or update, look for the parent table");
+            return format!("{summary}\n");
         };
 
         let mut text = format!(
@@ -255,8 +260,9 @@ impl Report {
 
         text += &format!("\n{summary}\n");
         if *total > transactions.len() {
-            text += "only the largest are listed; hint: to see others, narrow the span or raise --limit
-";
+            let note = Message::new("only the largest are listed")
+                .with_hint("to see others, narrow the span or raise --limit");
+            text += &format!("{note}\n");
         }
         text + "To go back, run 'mysql-ha-agent restore --from FILE --before GTID' on a replica.\n"
     }

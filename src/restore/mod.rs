@@ -33,7 +33,7 @@ pub(crate) use self::options::{Options, Step};
 use self::restorer::Restorer;
 use crate::config::Config;
 use crate::operations::Reporter;
-use crate::os::runtime::exit::ExitMessage;
+use crate::os::runtime::exit::SubcommandError;
 
 /// Runs one step of a restore, and describes the result.
 ///
@@ -43,7 +43,7 @@ pub(crate) async fn restore(
     config: &Config,
     options: &Options,
     reporter: &dyn Reporter,
-) -> Result<String, ExitMessage> {
+) -> Result<String, SubcommandError> {
     let mut restorer = Restorer::open(config, options, reporter).await?;
     let result = match &options.step {
         Step::Load { dump, target } => load::run(&mut restorer, dump.as_deref(), target).await,

@@ -16,8 +16,8 @@ use crate::mysql::connection::{Connection, LazyConnection, STATEMENT_TIMEOUT};
 use crate::mysql::restore::objects::{self, Object};
 use mysql_ha_core::admin::restore;
 use mysql_ha_core::findings;
-use mysql_ha_core::model::finding::Finding;
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{IneligibleKind, RejoinProgress, RestorePhase};
 use mysql_ha_core::recovery::gate;
 
@@ -95,19 +95,20 @@ async fn warn_of_missing_plugins(restorer: &Restorer<'_>, sources: &Sources) {
             } else {
                 "to take the whole cluster back"
             };
-            restorer.reporter.note(&format!(
-                "warning: {name} has not loaded the clone plugin, which is needed {purpose}; \
-                 hint: it does so when its mysqld next starts with mysql-ha.cnf"
-            ));
+            let warning = Message::new(format!(
+                "{name} has not loaded the clone plugin, which is needed {purpose}"
+            ))
+            .with_hint("it does so when its mysqld next starts with mysql-ha.cnf");
+            restorer.reporter.note(&format!("warning: {warning}"));
         }
     }
 }
 
 /// Fails for statements that cannot be replayed on top of a dump.
-fn check_replay(restorer: &Restorer<'_>, scan: &Scan) -> Result<(), Finding> {
+fn check_replay(restorer: &Restorer<'_>, scan: &Scan) -> Result<(), Message> {
     if let Some(xid) = &scan.open_xa {
         let problem = format!("the dump lacks an XA transaction that was prepared when it was taken ({xid})");
-        return Err(Finding::new(problem, "use another backup"));
+        return Err(Message::new(problem).with_hint("use another backup"));
     }
 
     // Our login must exist throughout.
@@ -115,10 +116,7 @@ fn check_replay(restorer: &Restorer<'_>, scan: &Scan) -> Result<(), Finding> {
     let is_new = |object: &Object| object.kind == "USER" && object.name == user;
     if user != "root" && scan.created.iter().any(is_new) {
         let hint = "use --defaults-file with an administrator who is in the backup, such as root";
-        return Err(Finding::new(
-            format!("the account {user} is newer than the backup"),
-            hint,
-        ));
+        return Err(Message::new(format!("the account {user} is newer than the backup")).with_hint(hint));
     }
     Ok(())
 }
@@ -190,10 +188,9 @@ async fn check_dump(restorer: &mut Restorer<'_>, path: &Path) -> Result<Dump, Re
         reporter.note("warning: the backup has no comments, so it does not show its MySQL version, or a --where");
     }
     if dump.contents.may_have_wrong_gtids() {
-        reporter.note(
-            "warning: the backup's GTIDs may not match its rows, unless the server was idle; \
-             hint: take dumps with mysqldump 8.0.32 or later, or with --source-data=2",
-        );
+        let warning = Message::new("the backup's GTIDs may not match its rows, unless the server was idle")
+            .with_hint("take dumps with mysqldump 8.0.32 or later, or with --source-data=2");
+        reporter.note(&format!("warning: {warning}"));
     }
 
     let uuid = restorer.server_uuid().await?;
@@ -239,7 +236,12 @@ async fn check_erasable(restorer: &mut Restorer<'_>) -> Result<(), RestoreError>
 
 /// Returns the GTIDs of a server that has a physical backup, or that an earlier restore has left at some point.
 async fn check_own_data(restorer: &mut Restorer<'_>) -> Result<GtidSet, RestoreError> {
-    const HINT: &str = "name a dump with --from; hint: for a physical backup, see docs/guides/restore.md";
+    let needs_backup = |problem: String| {
+        let why = Message::new(problem)
+            .with_hint("name a dump with --from")
+            .with_hint("for a physical backup, see docs/guides/restore.md");
+        RestoreError::Obstacle(why)
+    };
     let name = restorer.name();
     let recorded = restorer.recorded();
 
@@ -251,10 +253,9 @@ async fn check_own_data(restorer: &mut Restorer<'_>) -> Result<GtidSet, RestoreE
         .iter()
         .any(|channel| channel.sql_running);
     if !restorer.is_out_of_service() || (is_applying && !is_ours) {
-        return Err(RestoreError::obstacle(
-            format!("{name} is in service or replicating, and no backup was named"),
-            HINT,
-        ));
+        return Err(needs_backup(format!(
+            "{name} is in service or replicating, and no backup was named"
+        )));
     }
 
     let cluster = restorer.cluster();
@@ -267,15 +268,12 @@ async fn check_own_data(restorer: &mut Restorer<'_>) -> Result<GtidSet, RestoreE
         None => restorer.has_state_file()? || problems.any(|problem| problem.kind == IneligibleKind::Filters),
     };
     if was_incomplete && restorer.is_recorded_server().await? {
-        return Err(RestoreError::obstacle(
-            format!("the data on {name} is incomplete"),
-            HINT,
-        ));
+        return Err(needs_backup(format!("the data on {name} is incomplete")));
     }
 
     let executed = restorer.server.executed().await?;
     if executed.is_empty() {
-        return Err(RestoreError::obstacle(format!("{name} has no GTIDs"), HINT));
+        return Err(needs_backup(format!("{name} has no GTIDs")));
     }
 
     // The member's own data may end in a clone.
@@ -296,7 +294,7 @@ async fn absent_from(restorer: &Restorer<'_>, dump: &Dump) -> Result<Vec<Object>
 }
 
 /// Fails if the backup lacks objects, unless the operator accepts that.
-pub(super) fn check_omitted(restorer: &Restorer<'_>, omitted: &[String]) -> Result<(), Finding> {
+pub(super) fn check_omitted(restorer: &Restorer<'_>, omitted: &[String]) -> Result<(), Message> {
     if omitted.is_empty() {
         return Ok(());
     }
@@ -306,16 +304,16 @@ pub(super) fn check_omitted(restorer: &Restorer<'_>, omitted: &[String]) -> Resu
         omitted.join(", ")
     );
     if !restorer.options.allow_data_loss {
-        let hint =
-            "use a dump with --all-databases --routines --events; hint: to go on without them, add --allow-data-loss";
-        return Err(Finding::new(problem, hint));
+        return Err(Message::new(problem)
+            .with_hint("use a dump with --all-databases --routines --events")
+            .with_hint("to go on without them, add --allow-data-loss"));
     }
     restorer.reporter.note(&format!("warning: {problem}"));
     Ok(())
 }
 
 /// Returns another member whose logs begin no later than the `backup` ends.
-fn choose_source<'a>(own: &str, sources: &'a Sources, backup: &GtidSet) -> Result<&'a Source, Finding> {
+fn choose_source<'a>(own: &str, sources: &'a Sources, backup: &GtidSet) -> Result<&'a Source, Message> {
     const BACKUP_ONLY: &str = "to load only the backup, use --backup-only instead of --before";
 
     let foreign = backup.subtract(&sources.present);
@@ -324,10 +322,9 @@ fn choose_source<'a>(own: &str, sources: &'a Sources, backup: &GtidSet) -> Resul
             "the backup has transactions that this cluster lacks ({}): it is another cluster's, or they were discarded",
             foreign.first_intervals(3)
         );
-        return Err(Finding::new(
-            problem,
-            format!("use another backup; hint: {BACKUP_ONLY}"),
-        ));
+        return Err(Message::new(problem)
+            .with_hint("use another backup")
+            .with_hint(BACKUP_ONLY));
     }
 
     let complete: Vec<&Source> = sources.all.iter().filter(|source| source.continues(backup)).collect();
@@ -335,10 +332,11 @@ fn choose_source<'a>(own: &str, sources: &'a Sources, backup: &GtidSet) -> Resul
         return Ok(source);
     }
     if !complete.is_empty() {
-        return Err(Finding::new(
-            format!("only {own} has the binary logs since the backup, and a restore would erase them"),
-            format!("run this command on another replica; hint: in a pair, run 'mysql-ha-agent promote {own}' first"),
-        ));
+        return Err(Message::new(format!(
+            "only {own} has the binary logs since the backup, and a restore would erase them"
+        ))
+        .with_hint("run this command on another replica")
+        .with_hint(format!("in a pair, run 'mysql-ha-agent promote {own}' first")));
     }
 
     let gap = |source: &Source| {
@@ -349,11 +347,10 @@ fn choose_source<'a>(own: &str, sources: &'a Sources, backup: &GtidSet) -> Resul
         )
     };
     let gaps: Vec<String> = sources.all.iter().map(gap).collect();
-    Err(Finding::new(
-        format!(
-            "there is a gap between the backup and the binary logs: {}",
-            gaps.join("; ")
-        ),
-        format!("use a newer backup, or start a member that has older logs; hint: {BACKUP_ONLY}"),
+    Err(Message::new(format!(
+        "there is a gap between the backup and the binary logs: {}",
+        gaps.join("; ")
     ))
+    .with_hint("use a newer backup, or start a member that has older logs")
+    .with_hint(BACKUP_ONLY))
 }

@@ -13,7 +13,7 @@ use crate::store;
 use crate::verify::{self, report::ACCOUNTS};
 use mysql_ha_core::admin::restore::check_replica;
 use mysql_ha_core::findings;
-use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{Restore, RestorePhase};
 
@@ -56,7 +56,7 @@ pub(super) async fn run(restorer: &mut Restorer<'_>, clone: bool) -> Result<Stri
 
     if !needs_clone {
         match by_replay(restorer, &restore).await {
-            Err(RestoreError::Mismatch(finding)) => restorer.say(&format!("{name} needs a clone: {}", finding.problem)),
+            Err(RestoreError::Mismatch(finding)) => restorer.say(&format!("{name} needs a clone: {}", finding.text())),
             result => return result,
         }
     }
@@ -138,13 +138,13 @@ async fn compare(restorer: &Restorer<'_>) -> Result<(), RestoreError> {
         reset_accepted: false,
         timeout: VERIFY_TIMEOUT,
     };
-    let not_compared = |why: &str| {
+    let not_compared = |why: Message| {
         let hint = "to replace its data instead, run 'mysql-ha-agent restore --rejoin --clone'";
-        RestoreError::obstacle(format!("{name} could not be compared: {}", why.trim_end()), hint)
+        RestoreError::obstacle(why.context(format!("{name} could not be compared")), hint)
     };
     let report = verify::verify(restorer.config, options, restorer.reporter)
         .await
-        .map_err(|(_, why)| not_compared(&why))?;
+        .map_err(|error| not_compared(error.full_message()))?;
 
     // Hosts may have logins of their own. `status` reports those.
     if let Some(difference) = report
@@ -156,13 +156,12 @@ async fn compare(restorer: &Restorer<'_>) -> Result<(), RestoreError> {
             "{} differs from the primary's: {}",
             difference.subject.object, difference.what
         );
-        return Err(RestoreError::Mismatch(Finding::new(
-            problem,
-            "check how the backup was taken",
-        )));
+        return Err(RestoreError::Mismatch(
+            Message::new(problem).with_hint("check how the backup was taken"),
+        ));
     }
     if let Some(gap) = report.not_compared.first() {
-        return Err(not_compared(&format!("{}: {}", gap.subject.object, gap.why)));
+        return Err(not_compared(gap.why.clone().context(&gap.subject.object)));
     }
 
     restorer.say(&format!("{name} has the primary's data, in {} table(s)", report.tables));
@@ -223,10 +222,7 @@ async fn await_agent(restorer: &mut Restorer<'_>) -> Result<(), RestoreError> {
                 .as_ref()
                 .is_some_and(|it| it.healthy && !it.writable && it.executed.contains(&executed));
             if agent.reason == Reason::Restoring || !is_current {
-                return Err(Finding::new(
-                    "the agent does not manage the server again",
-                    "see its log",
-                ));
+                return Err(Message::new("the agent does not manage the server again").with_hint("see its log"));
             }
             Ok(())
         })

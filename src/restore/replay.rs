@@ -10,8 +10,8 @@ use super::sources::{Source, Sources};
 use crate::local_server::target::control_settings;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::facts::IoThread;
-use mysql_ha_core::model::finding::Finding;
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 
 const POLL: Duration = Duration::from_millis(100);
 /// How long the IO thread may be without its source.
@@ -83,7 +83,7 @@ async fn replay_from(restorer: &mut Restorer<'_>, source: &Source, goal: &GtidSe
             return Ok(());
         }
 
-        let channel = channel.ok_or_else(|| Finding::new("another client has removed the replication channel", ""))?;
+        let channel = channel.ok_or_else(|| Message::new("another client has removed the replication channel"))?;
         if !channel.sql_running {
             let problem = format!(
                 "the applier has stopped before {}: {}",
@@ -119,5 +119,5 @@ async fn replay_from(restorer: &mut Restorer<'_>, source: &Source, goal: &GtidSe
 }
 
 fn mismatch(problem: String) -> RestoreError {
-    RestoreError::Mismatch(Finding::new(problem, ""))
+    RestoreError::Mismatch(Message::new(problem))
 }

@@ -12,14 +12,14 @@ use crate::mysql::connection::error::MysqlError;
 use crate::mysql::restore::server::{Original, Server};
 use crate::operations::session::{self, Tree};
 use crate::operations::{Reporter, maintenance};
-use crate::os::runtime::exit::{Exit, ExitMessage, refused, usage};
+use crate::os::runtime::exit::{Exit, SubcommandError, refused, usage};
 use crate::store::{self, StateDir, StateFile, StoreError};
 use crate::zookeeper::writer::Outcome;
 use mysql_ha_core::admin::maintenance::{self as rules, Needs};
 use mysql_ha_core::admin::restore;
 use mysql_ha_core::findings;
 use mysql_ha_core::model::action::{Op, Purpose, Write};
-use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{Restore, RestorePhase};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
@@ -49,26 +49,24 @@ impl<'a> Restorer<'a> {
         config: &'a Config,
         options: &'a Options,
         reporter: &'a dyn Reporter,
-    ) -> Result<Self, ExitMessage> {
+    ) -> Result<Self, SubcommandError> {
         let tree = session::open(config).await?;
         session::check_own_agent(config, &tree.now())?;
 
         let lock = StateDir::take(&config.state_dir.join("restore")).map_err(|error| match error {
             StoreError::InUse { .. } => {
-                refused("another 'restore' is running on this host; hint: wait for it, or end it")
+                refused(Message::new("another 'restore' is running on this host").with_hint("wait for it, or end it"))
             }
-            error => usage(error.to_string()),
+            error => usage(error),
         })?;
 
         let login = observe::login(options.defaults_file.as_deref()).map_err(usage)?;
         let mut server = Server::new(observe::administrator(config, &login));
         match server.version().await {
             Err(error @ MysqlError::AccessDenied { .. }) if tree.now().planned_maintenance(&config.name).is_some() => {
-                let (exit, text) = observe::unreachable(error);
-                return Err((
-                    exit,
-                    format!("{text}; hint: restored data may have an earlier password"),
-                ));
+                let mut error = observe::unreachable(error);
+                error.message = error.message.with_hint("restored data may have an earlier password");
+                return Err(error);
             }
             result => result.map_err(observe::unreachable)?,
         };
@@ -97,14 +95,15 @@ impl<'a> Restorer<'a> {
     }
 
     /// Fails if the operator is on the wrong host.
-    pub(super) fn check_no_other_restore(&self) -> Result<(), Finding> {
+    pub(super) fn check_no_other_restore(&self) -> Result<(), Message> {
         let cluster = self.cluster();
         let mut entries = cluster.maintenance.record().into_iter().flatten();
         match entries.find(|(_, entry)| entry.restore.is_some()) {
-            Some((other, _)) if self.recorded().is_none() => Err(Finding::new(
-                format!("a restore is under way on {other}"),
-                "run this command there; hint: if that host is lost, remove it from the cluster",
-            )),
+            Some((other, _)) if self.recorded().is_none() => {
+                Err(Message::new(format!("a restore is under way on {other}"))
+                    .with_hint("run this command there")
+                    .with_hint("if that host is lost, remove it from the cluster"))
+            }
             _ => Ok(()),
         }
     }
@@ -146,24 +145,25 @@ impl<'a> Restorer<'a> {
     }
 
     /// Returns the subcommand's result after `error`.
-    pub(super) fn explain(&self, error: RestoreError) -> ExitMessage {
+    pub(super) fn explain(&self, error: RestoreError) -> SubcommandError {
         if !self.has_begun {
             return error.before_changes();
         }
 
-        let hint = match self.recorded() {
-            Some(restore) => findings::restore(self.name(), Some(&restore)).hint,
-            None => "see 'mysql-ha-agent status'".to_owned(),
+        let exit = match &error {
+            RestoreError::Operation(error) if error.exit == Exit::Unknown => Exit::Unknown,
+            _ => Exit::No,
         };
-        let exit = if matches!(error, RestoreError::Operation((Exit::Unknown, _))) {
-            Exit::Unknown
-        } else {
-            Exit::No
+
+        let Some(restore) = self.recorded() else {
+            return SubcommandError::new(exit, error.message().with_hint("see 'mysql-ha-agent status'"));
         };
-        (
-            exit,
-            format!("{error}; hint: {}", hint.trim_start_matches(findings::UNLESS_RUNNING)),
-        )
+
+        let mut message = error.message();
+        for hint in findings::stopped_restore(self.name(), Some(&restore)).hints() {
+            message = message.with_hint(hint);
+        }
+        SubcommandError::new(exit, message)
     }
 
     fn maintenance_request(&self) -> maintenance::Request<'static> {
@@ -195,7 +195,7 @@ impl<'a> Restorer<'a> {
         let cluster = self.cluster();
         let name = self.name();
         let needs = self.maintenance_request().needs(&cluster, name);
-        rules::check(&cluster, name, needs).map_err(|why| RestoreError::obstacle(why, ""))?;
+        rules::check(&cluster, name, needs)?;
 
         let cost = if needs == Needs::Commits {
             "; until it is back, commits wait for NO replica, and there is NO failover"
@@ -242,7 +242,7 @@ impl<'a> Restorer<'a> {
     /// Commits the transaction that `change` builds from the latest records.
     pub(super) async fn commit(
         &self,
-        change: impl Fn(&ClusterSnapshot) -> Result<Vec<Op>, Finding>,
+        change: impl Fn(&ClusterSnapshot) -> Result<Vec<Op>, Message>,
     ) -> Result<(), RestoreError> {
         let mut attempt = 1;
         loop {
@@ -262,7 +262,7 @@ impl<'a> Restorer<'a> {
     /// Waits for a `condition` that depends on an agent.
     pub(super) async fn wait_for(
         &mut self,
-        condition: impl Fn(&ClusterSnapshot) -> Result<(), Finding>,
+        condition: impl Fn(&ClusterSnapshot) -> Result<(), Message>,
     ) -> Result<(), RestoreError> {
         if !self
             .tree
@@ -292,10 +292,7 @@ impl<'a> Restorer<'a> {
         self.wait_for(|cluster| {
             let agent = findings::agent(cluster, name)?;
             if agent.reason != Reason::Restoring {
-                return Err(Finding::new(
-                    format!("the agent has not seen the restore: {}", agent.detail),
-                    "",
-                ));
+                return Err(agent.detail.clone().context("the agent has not seen the restore"));
             }
             Ok(())
         })

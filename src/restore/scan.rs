@@ -11,8 +11,8 @@ use super::target::{Target, show_time};
 use crate::mysql::restore::logs::{Part, Statement, Transaction};
 use crate::mysql::restore::objects::Object;
 use crate::operations::Reporter;
-use mysql_ha_core::model::finding::Finding;
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 
 /// What the logs show.
 #[derive(Default)]
@@ -172,7 +172,7 @@ impl Scanner<'_> {
         Some(self.absent.remove(index))
     }
 
-    fn check_target(&self, source: &str) -> Result<(), Finding> {
+    fn check_target(&self, source: &str) -> Result<(), Message> {
         const OLDER: &str = "name an older backup with --from";
         const LAG: &str = "if that member lags, wait for it";
         let ends = |time: Option<Timestamp>| {
@@ -184,22 +184,16 @@ impl Scanner<'_> {
 
         match (self.target, &self.found.first_later) {
             (Target::Gtid(gtid), _) if self.backup.contains(gtid) => {
-                Err(Finding::new(format!("{backup} already has {gtid}"), OLDER))
+                Err(Message::new(format!("{backup} already has {gtid}")).with_hint(OLDER))
             }
-            (Target::Gtid(gtid), None) => Err(Finding::new(
-                format!("{logs} do not have {gtid}"),
-                format!("look it up with 'mysql-ha-agent restore --find SCHEMA.TABLE'; {LAG}"),
-            )),
-            (Target::Time(time), None) => Err(Finding::new(
-                format!("{logs} do not reach {}", show_time(*time)),
-                format!("check the date and the time zone; {LAG}"),
-            )),
+            (Target::Gtid(gtid), None) => Err(Message::new(format!("{logs} do not have {gtid}")).with_hint(format!(
+                "look it up with 'mysql-ha-agent restore --find SCHEMA.TABLE'; {LAG}"
+            ))),
+            (Target::Time(time), None) => Err(Message::new(format!("{logs} do not reach {}", show_time(*time)))
+                .with_hint(format!("check the date and the time zone; {LAG}"))),
             (Target::Time(time), Some(later)) if self.backup.contains(&later.gtid) || self.last_kept.is_none() => {
                 let problem = format!("{backup} is not older than {}", show_time(*time));
-                Err(Finding::new(
-                    problem,
-                    format!("check the date and the time zone, or {OLDER}"),
-                ))
+                Err(Message::new(problem).with_hint(format!("check the date and the time zone, or {OLDER}")))
             }
             _ => Ok(()),
         }

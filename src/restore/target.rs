@@ -5,6 +5,7 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 
 /// Where the replay ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,13 +21,30 @@ pub(crate) enum Target {
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.message())]
 pub(crate) enum TargetError {
-    #[error("not a time; hint: write 14:05 for today, '2027-01-31 14:05:30', or 2027-01-31T14:05:30Z")]
     NotATime,
-    #[error("neither a time nor one GTID; hint: write 14:05 for today, '2027-01-31 14:05:30', or UUID:NUMBER")]
     NotATarget,
-    #[error("the clocks were changed at that time; hint: add the date and the offset, as in 2026-10-25T02:30+02:00")]
     Ambiguous,
+}
+
+impl TargetError {
+    pub(crate) fn message(&self) -> Message {
+        match self {
+            Self::NotATime => Message::new("not a time")
+                .with_hint("write 14:05 for today, '2027-01-31 14:05:30', or 2027-01-31T14:05:30Z"),
+            Self::NotATarget => Message::new("neither a time nor one GTID")
+                .with_hint("write 14:05 for today, '2027-01-31 14:05:30', or UUID:NUMBER"),
+            Self::Ambiguous => Message::new("the clocks were changed at that time")
+                .with_hint("add the date and the offset, as in 2026-10-25T02:30+02:00"),
+        }
+    }
+}
+
+impl From<TargetError> for Message {
+    fn from(error: TargetError) -> Self {
+        error.message()
+    }
 }
 
 /// Parses the value of `--before`.

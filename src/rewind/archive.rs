@@ -6,12 +6,31 @@ use std::path::{Path, PathBuf};
 
 use crate::os::files::private;
 use crate::os::mysqld::datadir::{copy_budget, excerpt};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::recovery::rewind::Cut;
 
 /// How many of the newest copies are kept.
 const MAX_ARCHIVES: usize = 20;
 /// Size limit of all earlier copies together when a new one is made. Unit: bytes.
 const MAX_EARLIER_BYTES: u64 = 512 << 20;
+
+/// Why the transactions were not saved.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", self.message())]
+pub(super) enum SaveError {
+    TooLarge { bytes: u64 },
+    Io(#[from] io::Error),
+}
+
+impl SaveError {
+    pub(super) fn message(&self) -> Message {
+        match self {
+            Self::TooLarge { bytes } => Message::new(format!("{bytes} bytes exceed half of the free space"))
+                .with_hint("move state_dir to a larger disk"),
+            Self::Io(error) => Message::new(error.to_string()),
+        }
+    }
+}
 
 /// Durably saves the transactions that `cut` removes from `file`, and returns the copy's path. The copy includes the
 /// binlog's header events, so `mysqlbinlog` can read it.
@@ -24,14 +43,13 @@ pub(super) fn save_rewound(
     file: &File,
     cut: &Cut,
     cancelled: &dyn Fn() -> bool,
-) -> io::Result<PathBuf> {
+) -> Result<PathBuf, SaveError> {
     let dir = state_dir.join("rewound");
     private::create_dir(&dir)?;
     remove_oldest(&dir)?;
     let size = cut.head + (cut.whole - cut.at);
     if size > copy_budget(&dir) {
-        let text = format!("{size} bytes exceed half of the free space; hint: move state_dir to a larger disk");
-        return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+        return Err(SaveError::TooLarge { bytes: size });
     }
     let path = dir.join(name);
     let written =
@@ -101,6 +119,7 @@ mod tests {
         let large = dir.path().join("rewound/large");
         File::create(&large).unwrap().set_len(MAX_EARLIER_BYTES + 1).unwrap();
         let error = save_rewound(dir.path(), "next", &file, &Cut { whole: 1 << 60, ..cut }, &|| false).unwrap_err();
-        assert_eq!((error.kind(), large.exists()), (io::ErrorKind::StorageFull, false));
+        assert!(matches!(error, SaveError::TooLarge { .. }), "{error}");
+        assert!(!large.exists());
     }
 }

@@ -27,6 +27,7 @@ use crate::zookeeper::writer::Outcome;
 use mysql_ha_core::context::Context;
 use mysql_ha_core::model::action::{self, Op, Record};
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{Incident, Mode};
 use mysql_ha_core::model::rule::RewindRule;
@@ -64,7 +65,7 @@ pub(crate) struct Report {
     #[serde(rename = "row", skip_serializing_if = "Option::is_none")]
     rule: Option<&'static str>,
     /// The human-readable result.
-    text: String,
+    text: Message,
     /// The binary log file.
     #[serde(skip_serializing_if = "Option::is_none")]
     file: Option<PathBuf>,
@@ -79,7 +80,7 @@ pub(crate) struct Report {
     copy: Option<PathBuf>,
     /// What else the operator should know.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<String>,
+    warnings: Vec<Message>,
     /// The exit code, unless the binlog was rewound.
     #[serde(skip)]
     exit: Option<Exit>,
@@ -111,7 +112,7 @@ impl Report {
         };
         let text = match no_rewind.kind {
             NoRewindKind::Unknown => no_rewind.why,
-            _ => format!("nothing was changed: {}", no_rewind.why),
+            _ => no_rewind.why.context("nothing was changed"),
         };
         Self {
             dry_run,
@@ -125,12 +126,16 @@ impl Report {
     /// Reports that mysqld must wait for at most `left`.
     fn delayed(no_rewind: NoRewind, left: Duration) -> Self {
         let left = left.as_secs();
-        let text = format!(
-            "delaying mysqld startup for up to {left} s: {}\n\
-             starting now could commit unacknowledged transactions and require a clone; \
-             hint: try again, or set rejoin.rewind: false to start immediately",
-            no_rewind.why
-        );
+        let text = no_rewind
+            .why
+            .clone()
+            .map_text(|why| {
+                format!(
+                    "delaying mysqld startup for up to {left} s: {why}\n\
+             starting now could commit unacknowledged transactions and require a clone"
+                )
+            })
+            .with_hint("try again, or set rejoin.rewind: false to start immediately");
         Self {
             text,
             exit: Some(Exit::NotYet),
@@ -158,7 +163,7 @@ impl Report {
         Self {
             cut: true,
             dry_run,
-            text,
+            text: text.into(),
             file,
             at,
             gtids,
@@ -228,7 +233,7 @@ async fn start_delay(
     no_rewind: &NoRewind,
     incarnation: FileId,
     scan_time: Duration,
-    warnings: &mut Vec<String>,
+    warnings: &mut Vec<Message>,
 ) -> Option<Duration> {
     let record = ExitRecord::new(config);
     let now = clock::now();
@@ -259,9 +264,8 @@ async fn start_delay(
             .ok()?
     {
         // Without the record, the delay would never expire.
-        warnings.push(format!(
-            "not delaying mysqld startup: cannot record the delay in run_dir: {error}"
-        ));
+        let why = error.message().context("cannot record the delay in run_dir");
+        warnings.push(why.context("not delaying mysqld startup"));
         return None;
     }
     Some(left)
@@ -298,14 +302,14 @@ async fn await_successor(
     wrote: WriteConditions,
     end: Instant,
 ) -> Result<(Tree, Successor), NoRewind> {
-    let unreachable = |why: String| NoRewind {
+    let unreachable = |why: Message| NoRewind {
         rule: RewindRule::NoZookeeper,
         kind: NoRewindKind::ZooKeeper,
         why,
     };
     let opened = timeout_at(end, session::open(config)).await;
     let opened = opened.map_err(|_| unreachable("cannot determine the primary: ZooKeeper is not responding".into()))?;
-    let mut tree = opened.map_err(|(_, why)| unreachable(why))?;
+    let mut tree = opened.map_err(|error| unreachable(error.message))?;
     let max_age = timing::observation_age(&tree.now());
     let now = clock::now();
     let down_for = ExitRecord::new(config)
@@ -385,17 +389,17 @@ async fn check_expected_failover(config: &Config, tree: &Tree, no_rewind: NoRewi
 
 /// Reads the new primary's executed set from its server.
 async fn read_executed(config: &Config, primary: &NewPrimary) -> Result<GtidSet, NoRewind> {
-    let unreachable = |why: String| NoRewind {
+    let unreachable = |why: Message| NoRewind {
         rule: RewindRule::SuccessorUnreachable,
         kind: NoRewindKind::Mysql,
-        why: format!("{} at {}: {why}", primary.name, primary.address),
+        why: why.context(format!("{} at {}", primary.name, primary.address)),
     };
     let target = own_target(config)
         .at(&primary.address)
-        .map_err(|error| unreachable(error.to_string()))?;
+        .map_err(|error| unreachable(error.into()))?;
     let found = peer::gtids(&target, QUERY_TIMEOUT)
         .await
-        .map_err(|error| unreachable(error.to_string()))?;
+        .map_err(|error| unreachable(error.into()))?;
     if found.state.uuid != primary.server_uuid || found.state.fenced {
         return Err(unreachable(
             "the server is read-only or its server_uuid does not match the topology".into(),
@@ -405,7 +409,7 @@ async fn read_executed(config: &Config, primary: &NewPrimary) -> Result<GtidSet,
 }
 
 /// Records the rewind as an incident, so that operators can trace the transactions.
-async fn record_incident(config: &Config, tree: &Tree, report: &Report) -> Result<(), String> {
+async fn record_incident(config: &Config, tree: &Tree, report: &Report) -> Result<(), Message> {
     let incident = Incident {
         at: clock::wall(),
         kind: Reason::Rewound,
@@ -416,16 +420,16 @@ async fn record_incident(config: &Config, tree: &Tree, report: &Report) -> Resul
     let write = tree.write(Op::Create(action::Path::NewIncident, Record::Incident(incident)));
     let why = match timeout(INCIDENT_TIMEOUT, write).await {
         Ok(Outcome::Done { .. }) => return Ok(()),
-        Ok(Outcome::Rejected { why, .. }) => why.to_string(),
+        Ok(Outcome::Rejected { why, .. }) => why.to_string().into(),
         Ok(Outcome::Unknown { why } | Outcome::NotDone { why }) => why,
-        Err(_) => "timed out".to_owned(),
+        Err(_) => "timed out".into(),
     };
-    Err(format!("cannot record the rewind incident in ZooKeeper: {why}"))
+    Err(why.context("cannot record the rewind incident in ZooKeeper"))
 }
 
 /// A timeout cannot interrupt disk I/O. The worker keeps the lock until this process exits.
 fn timed_out() -> NoRewind {
-    let why = "disk I/O timed out: the binlog may or may not have been truncated".to_owned();
+    let why = Message::new("disk I/O timed out: the binlog may or may not have been truncated");
     NoRewind {
         rule: RewindRule::TimedOut,
         kind: NoRewindKind::Unknown,

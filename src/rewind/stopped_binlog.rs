@@ -20,6 +20,7 @@ use crate::os::mysqld::datadir::{self, DatadirError, Stopped};
 use crate::store;
 use mysql_ha_core::model::facts::ServerFiles;
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::rule::RewindRule;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::recovery::rewind::{
@@ -80,21 +81,21 @@ pub fn find(state_dir: &Path) -> Result<StoppedBinlog, NoRewind> {
     let seen = match store::last_seen(state_dir).try_read() {
         Ok(Some(seen)) => seen,
         Ok(None) => {
-            let text = format!(
-                "the agent has not recorded this server in {}; \
-                 hint: run the agent while mysqld is up; if this persists, check 'journalctl -u mysql-ha-agent'",
+            let why = Message::new(format!(
+                "the agent has not recorded this server in {}",
                 state_dir.display()
-            );
+            ))
+            .with_hint("run the agent while mysqld is up; if this persists, check 'journalctl -u mysql-ha-agent'");
             return Err(match store::member(state_dir).try_read() {
                 // The server is unmanaged.
-                Ok(None) => NoRewind::nothing(RewindRule::NoStateFile, text),
-                _ => NoRewind::refused(RewindRule::NoStateFile, text),
+                Ok(None) => NoRewind::nothing(RewindRule::NoStateFile, why),
+                _ => NoRewind::refused(RewindRule::NoStateFile, why),
             });
         }
         Err(error) => {
             return Err(NoRewind::refused(
                 RewindRule::NoStateFile,
-                format!("cannot read the agent's state file: {error}"),
+                error.message().context("cannot read the agent's state file"),
             ));
         }
     };
@@ -231,10 +232,10 @@ impl StoppedBinlog {
                 true => stalled(),
                 false => NoRewind::refused(
                     RewindRule::CannotSave,
-                    format!(
-                        "cannot save the in-flight transactions in {}: {error}",
+                    error.message().context(format!(
+                        "cannot save the in-flight transactions in {}",
                         options.state_dir.display()
-                    ),
+                    )),
                 ),
             })?;
         if cancelled() {
@@ -261,7 +262,9 @@ impl StoppedBinlog {
         store::started_on(state_dir).write(&file).map_err(|error| {
             NoRewind::refused(
                 RewindRule::CannotRecordStart,
-                format!("cannot record this mysqld start in {}: {error}", state_dir.display()),
+                error
+                    .message()
+                    .context(format!("cannot record this mysqld start in {}", state_dir.display())),
             )
         })
     }

@@ -3,15 +3,15 @@
 
 use std::path::Path;
 
-use super::host::{Host, failed, text};
+use super::host::{Host, failed, io_message};
 use super::options::Options;
 use super::pending::{self, Pending};
 use super::{finish, prepare};
-use crate::os::runtime::exit::{Exit, ExitMessage, refused, usage};
+use crate::os::runtime::exit::{Exit, SubcommandError, refused, usage};
 use mysql_ha_core::model::records::Stage;
 
 /// Goes as far as the other hosts allow. Succeeds once every host uses the passwords, and the old ones are revoked.
-pub(super) async fn converge(host: &mut Host<'_>, args: &Options, directory: &Path) -> Result<String, ExitMessage> {
+pub(super) async fn converge(host: &mut Host<'_>, args: &Options, directory: &Path) -> Result<String, SubcommandError> {
     let wanted = Pending::from_files(directory, &host.config).map_err(usage)?;
     let (progress, own) = (host.progress().await.map_err(refused)?, host.config.rotation());
     let (id, superseded) = (wanted.id.clone(), host.path.with_extension("secrets.superseded"));
@@ -24,7 +24,7 @@ pub(super) async fn converge(host: &mut Host<'_>, args: &Options, directory: &Pa
             prepare::prepare(host, args, Some(previous)).await?;
         }
         finish::finish(host, false).await?;
-        return Err((Exit::No, "an earlier rotation must finish first".to_owned()));
+        return Err(SubcommandError::new(Exit::No, "an earlier rotation must finish first"));
     }
     if own_stage.is_none() && !is_unfinished && wanted.is_in_use(&host.config) {
         // The others would wait for a host that has joined with the new passwords.
@@ -39,7 +39,7 @@ pub(super) async fn converge(host: &mut Host<'_>, args: &Options, directory: &Pa
             .is_some_and(|pending| pending.id != id)
         {
             std::fs::copy(pending::path(&host.path), &superseded)
-                .map_err(text)
+                .map_err(io_message)
                 .map_err(failed)?;
         }
         prepare::prepare(host, args, Some(wanted)).await?;
@@ -51,7 +51,10 @@ pub(super) async fn converge(host: &mut Host<'_>, args: &Options, directory: &Pa
         .behind(&id, Stage::Prepared)
         .join(", ");
     if !unprepared.is_empty() {
-        return Err((Exit::No, format!("waiting for the same new passwords on {unprepared}")));
+        return Err(SubcommandError::new(
+            Exit::No,
+            format!("waiting for the same new passwords on {unprepared}"),
+        ));
     }
     // Only a second round that begins after all others have ended is sure to revoke.
     let is_last = progress
@@ -60,8 +63,11 @@ pub(super) async fn converge(host: &mut Host<'_>, args: &Options, directory: &Pa
         .all(|name| *name == host.config.name);
     let done = finish::finish(host, false).await?;
     let _ = std::fs::remove_file(superseded);
-    is_last.then_some(done).ok_or((
-        Exit::No,
-        "waiting for the other members to use the new passwords".to_owned(),
-    ))
+    if !is_last {
+        return Err(SubcommandError::new(
+            Exit::No,
+            "waiting for the other members to use the new passwords",
+        ));
+    }
+    Ok(done)
 }

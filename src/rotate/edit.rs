@@ -3,12 +3,13 @@
 use serde_yaml::Value;
 
 use crate::init::settings::Settings;
+use mysql_ha_core::model::message::Message;
 
 /// A dotted key and its new value. `None` removes the key.
 pub(super) type Change = (String, Option<Value>);
 
 /// Returns `text` with the changes. A file in flow style is rewritten, with its comments at the top.
-pub(super) fn edit(text: &str, changes: &[Change]) -> Result<String, String> {
+pub(super) fn edit(text: &str, changes: &[Change]) -> Result<String, Message> {
     let mut wanted = Settings::parse(text)?;
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     for (key, value) in changes {

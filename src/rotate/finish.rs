@@ -5,7 +5,7 @@ use std::os::fd::AsRawFd;
 
 use mysql_ha_topology::tls::files::Files;
 
-use super::host::{Host, dry_run, failed, text};
+use super::host::{Host, dry_run, failed, io_message};
 use super::pending::{self, AGENT, CA, Pending, REPLICATION, SECOND, ZOOKEEPER};
 use crate::init::apply::PASSWORD_POLICY;
 use crate::init::settings::secrets_path;
@@ -14,11 +14,12 @@ use crate::local_server::target::own_target;
 use crate::mysql::admin::rotation::{self, Accounts};
 use crate::mysql::connection::{LazyConnection, Location, Target};
 use crate::operations::session::Tree;
-use crate::os::runtime::exit::{ExitMessage, refused, usage};
+use crate::os::runtime::exit::{SubcommandError, refused, usage};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Stage;
 
 /// Returns what is left for the operator.
-pub(super) async fn finish(host: &mut Host<'_>, is_dry_run: bool) -> Result<String, ExitMessage> {
+pub(super) async fn finish(host: &mut Host<'_>, is_dry_run: bool) -> Result<String, SubcommandError> {
     let pending = Pending::read(&host.path, &host.config).map_err(usage)?;
     let progress = host.progress().await.map_err(refused)?;
     let own = host.config.rotation().filter(|own| match &pending {
@@ -29,19 +30,19 @@ pub(super) async fn finish(host: &mut Host<'_>, is_dry_run: bool) -> Result<Stri
     });
     let Some(own) = own else {
         let id = pending.as_ref().map_or("", |pending| &pending.id);
-        let next = progress.may_start(&host.config.name, id).err();
-        let next = next
-            .as_deref()
-            .unwrap_or("hint: run 'mysql-ha-agent rotate' on this host");
-        return Err(refused(format!("this host has not completed the first round; {next}")));
+        let incomplete = Message::new("this host has not completed the first round");
+        let message = match progress.may_start(&host.config.name, id) {
+            Ok(()) => incomplete.with_hint("run 'mysql-ha-agent rotate' on this host"),
+            Err(other_rotation) => incomplete.and(other_rotation),
+        };
+        return Err(refused(message));
     };
     let unprepared = progress.behind(&own.id, Stage::Prepared).join(", ");
     if !unprepared.is_empty() {
-        return Err(refused(format!(
-            "the first round of rotation {} is not complete; hint: run 'mysql-ha-agent rotate --join FILE' on \
-             {unprepared}",
-            own.id
-        )));
+        return Err(refused(
+            Message::new(format!("the first round of rotation {} is not complete", own.id))
+                .with_hint(format!("run 'mysql-ha-agent rotate --join FILE' on {unprepared}")),
+        ));
     }
     let unfinished = progress.behind(&own.id, Stage::Finished);
     if is_dry_run {
@@ -103,7 +104,7 @@ pub(super) async fn finish(host: &mut Host<'_>, is_dry_run: bool) -> Result<Stri
     }
 }
 
-async fn switch(host: &mut Host<'_>, pending: &Pending) -> Result<(), String> {
+async fn switch(host: &mut Host<'_>, pending: &Pending) -> Result<(), Message> {
     let mut datadir = String::new();
     if pending.authority().is_some() {
         datadir = use_certificates(host, &pending.id).await?;
@@ -150,31 +151,27 @@ async fn switch(host: &mut Host<'_>, pending: &Pending) -> Result<(), String> {
     host.done("the agent, the guard and replication use the new secrets");
     if let Some(ca) = pending.authority().filter(|_| pending.replaces(CA)) {
         host.trust(&datadir, &ca.certificate)?;
-        rotation::use_certificate(&own_target(&host.config), &pending.id)
-            .await
-            .map_err(text)?;
+        rotation::use_certificate(&own_target(&host.config), &pending.id).await?;
         host.done("this host trusts only the new CA");
     }
-    clean_up(host, pending, &datadir).map_err(|error| format!("cannot remove the old secrets: {error}"))
+    clean_up(host, pending, &datadir).map_err(|error| io_message(error).context("cannot remove the old secrets"))
 }
 
 /// Makes every server load its new certificate, and returns the local data directory. All hosts trust the new CA by
 /// now. If each loaded only its own, dropping the old CA would take a third round.
-async fn use_certificates(host: &Host<'_>, id: &str) -> Result<String, String> {
+async fn use_certificates(host: &Host<'_>, id: &str) -> Result<String, Message> {
     // First, because the socket also works once the certificates have expired.
-    let datadir = rotation::use_certificate(&own_target(&host.config), id)
-        .await
-        .map_err(text)?;
+    let datadir = rotation::use_certificate(&own_target(&host.config), id).await?;
     let cluster = host.cluster();
     for member in cluster.agents.values().map(|node| &node.record) {
         if member.name != host.config.name && member.rotation.as_ref().is_some_and(|it| it.stage == Stage::Prepared) {
             rotation::use_certificate(&host.target(member)?, id)
                 .await
                 .map_err(|error| {
-                    format!(
-                        "{} has not loaded its certificate: {error}; hint: run this command there first",
-                        member.name
-                    )
+                    error
+                        .message()
+                        .context(format!("{} has not loaded its certificate", member.name))
+                        .with_hint("run this command there first")
                 })?;
         }
     }
@@ -183,12 +180,12 @@ async fn use_certificates(host: &Host<'_>, id: &str) -> Result<String, String> {
 }
 
 /// Logs in to every member as this host will, with only the new secrets.
-async fn verify(host: &Host<'_>, pending: &Pending, ca: Option<authority::Identity>) -> Result<(), String> {
+async fn verify(host: &Host<'_>, pending: &Pending, ca: Option<authority::Identity>) -> Result<(), Message> {
     let (mysql, cluster, own) = (&host.config.mysql, host.cluster(), own_target(&host.config));
     let ca = ca
         .map(|ca| observe::in_memory(&ca.certificate))
         .transpose()
-        .map_err(text)?;
+        .map_err(io_message)?;
     let identity = mysql.tls().and_then(|tls| tls.identity.files());
     let files = ca.as_ref().map(|ca| {
         Files::new(
@@ -213,7 +210,7 @@ async fn verify(host: &Host<'_>, pending: &Pending, ca: Option<authority::Identi
     }
     let mut logins = vec![(own.location().clone(), agent)];
     for member in cluster.agents.values().map(|node| &node.record) {
-        let location = Location::tcp(&member.address).map_err(text)?;
+        let location = Location::tcp(&member.address)?;
         logins.push((location.clone(), agent));
         // A former primary keeps an evicted account locked until it is promoted again.
         if !cluster
@@ -225,39 +222,37 @@ async fn verify(host: &Host<'_>, pending: &Pending, ca: Option<authority::Identi
         }
     }
     let primary = host.primary()?.name;
-    let hint = format!("hint: run 'mysql-ha-agent rotate' on the primary, {primary}, and let the replicas catch up");
+    let hint = format!("run 'mysql-ha-agent rotate' on the primary, {primary}, and let the replicas catch up");
     for (location, (user, password)) in logins {
         let mut login = Target::new(location, user, password);
         if let Some(files) = &files {
             login = login.with_tls(files.clone());
         }
-        if !rotation::accepts(&login).await.map_err(text)? {
-            return Err(format!("{} rejects the new login of {user}; {hint}", login.location()));
+        if !rotation::accepts(&login).await? {
+            return Err(Message::new(format!("{} rejects the new login of {user}", login.location())).with_hint(hint));
         }
     }
     if ca.is_some()
         && !Accounts::read(&mut LazyConnection::new(own))
-            .await
-            .map_err(text)?
+            .await?
             .has_local(&mysql.user)
     {
-        return Err(format!(
-            "{} has no account for the socket, which has no TLS; {hint}",
+        return Err(Message::new(format!(
+            "{} has no account for the socket, which has no TLS",
             mysql.user
-        ));
+        ))
+        .with_hint(hint));
     }
     Ok(())
 }
 
 /// Gives every node of the cluster the ACL that the session's passwords ask for.
-async fn repair_acls(tree: &Tree) -> Result<(), String> {
+async fn repair_acls(tree: &Tree) -> Result<(), Message> {
     let wrong = tree.writer.audit_acls().await?.wrong;
     match tree.writer.repair_acls(&wrong, false).await?.first() {
-        Some(denied) => Err(format!(
-            "cannot set the ACL of {}; hint: {}",
-            denied.node,
-            denied.admin_hint()
-        )),
+        Some(denied) => {
+            Err(Message::new(format!("cannot set the ACL of {}", denied.node)).with_hint(denied.admin_hint()))
+        }
         None => Ok(()),
     }
 }
@@ -296,14 +291,14 @@ fn clean_up(host: &Host<'_>, pending: &Pending, datadir: &str) -> std::io::Resul
 async fn revocation(
     host: &Host<'_>,
     pending: Option<&Pending>,
-) -> Result<(LazyConnection, Vec<String>, Vec<String>), String> {
+) -> Result<(LazyConnection, Vec<String>, Vec<String>), Message> {
     let (mysql, primary) = (&host.config.mysql, host.primary()?);
     // The statements contain passwords.
     let mut conn = LazyConnection::new(host.target(&primary)?.encrypted());
-    let hint = format!("hint: or run 'mysql-ha-agent rotate --finish' on {}", primary.name);
+    let hint = format!("or run 'mysql-ha-agent rotate --finish' on {}", primary.name);
     let all = Accounts::read(&mut conn)
         .await
-        .map_err(|error| format!("{error}; {hint}"))?;
+        .map_err(|error| error.message().with_hint(hint))?;
     let (mut statements, mut users) = (Vec::new(), Vec::new());
     let is_replaced = |key| pending.is_none_or(|pending| pending.replaces(key));
     if is_replaced(AGENT) {
@@ -346,7 +341,7 @@ async fn revocation(
 }
 
 /// Ends the old passwords. Needs only the configuration, so any host can repeat it.
-async fn revoke(host: &mut Host<'_>, pending: Option<&Pending>) -> Result<(), String> {
+async fn revoke(host: &mut Host<'_>, pending: Option<&Pending>) -> Result<(), Message> {
     let (mut conn, statements, effects) = revocation(host, pending).await?;
     // One password that `validate_password` rejects must not keep the others alive.
     let is_complete = host
@@ -358,7 +353,7 @@ async fn revoke(host: &mut Host<'_>, pending: Option<&Pending>) -> Result<(), St
         .for_each(|effect| host.done(effect));
     if host.config.zookeeper.auth().is_some() {
         // The first session may still present the old password.
-        host.reconnect().await.map_err(|(_, why)| why)?;
+        host.reconnect().await.map_err(|error| error.full_message())?;
         for tree in host.trees() {
             if tree.writer.acl_blockers(&tree.now()).await?.is_empty() {
                 repair_acls(tree).await?;
@@ -367,8 +362,7 @@ async fn revoke(host: &mut Host<'_>, pending: Option<&Pending>) -> Result<(), St
         }
     }
     is_complete.then_some(()).ok_or_else(|| {
-        "validate_password rejects a password in use, so an older one of that account may still work; hint: relax the \
-         policy"
-            .to_owned()
+        Message::new("validate_password rejects a password in use, so an older one of that account may still work")
+            .with_hint("relax the policy")
     })
 }

@@ -1,7 +1,6 @@
 //! What both rounds do on a host: change its files, reload its services, and find the cluster's accounts.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -28,8 +27,9 @@ use crate::operations::Reporter;
 use crate::operations::session::{self, Tree};
 use crate::os::files::lease_file::LeaseFile;
 use crate::os::files::presence;
-use crate::os::runtime::exit::{Exit, ExitMessage, refused};
+use crate::os::runtime::exit::{Exit, SubcommandError, refused};
 use mysql_ha_core::model::link::Remote;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{AgentRecord, Stage};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
@@ -50,15 +50,15 @@ pub(super) struct Host<'a> {
     _lock: File,
 }
 
-pub(super) fn text(error: impl Display) -> String {
-    error.to_string()
+pub(super) fn io_message(error: std::io::Error) -> Message {
+    Message::new(error.to_string())
 }
 
 /// Returns the result of a round that stopped after it may have changed something.
-pub(super) fn failed(why: String) -> ExitMessage {
-    (
+pub(super) fn failed(why: Message) -> SubcommandError {
+    SubcommandError::new(
         Exit::No,
-        format!("{why}; hint: the cluster keeps working; fix this and repeat the command"),
+        why.with_hint("the cluster keeps working; fix this and repeat the command"),
     )
 }
 
@@ -72,42 +72,42 @@ pub(super) fn dry_run(title: &str, steps: &[(bool, &str)]) -> String {
     format!("{title}\nPlan:\n{steps}\nDry run: nothing was changed.\n")
 }
 
-pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), String> {
-    apply::write(path, text, mode).map_err(|error| format!("cannot write {}: {error}", path.display()))
+pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), Message> {
+    apply::write(path, text, mode).map_err(|error| Message::new(format!("cannot write {}: {error}", path.display())))
 }
 
-async fn open_other(config: &Config, tree: &Tree) -> Result<Option<(Remote, Tree)>, ExitMessage> {
+async fn open_other(config: &Config, tree: &Tree) -> Result<Option<(Remote, Tree)>, SubcommandError> {
     let Some(link) = tree.now().topology.record().and_then(|topology| topology.link.clone()) else {
         return Ok(None);
     };
     match &link.remote {
         Remote::Cluster { name, zookeeper } => {
-            let hint = |(exit, why)| {
-                (
-                    exit,
-                    format!("{} must take part: {why}; hint: restore it first", link.remote),
-                )
+            let hint = |error: SubcommandError| {
+                let message = error
+                    .full_message()
+                    .context(format!("{} must take part", link.remote))
+                    .with_hint("restore it first");
+                SubcommandError::new(error.exit, message)
             };
             Ok(Some((
                 link.remote.clone(),
                 session::open(&config.of_cluster(name, zookeeper)).await.map_err(hint)?,
             )))
         }
-        Remote::Server { .. } if link.standby => Err(refused(format!(
-            "the accounts come from {}; hint: rotate after the cut-over",
-            link.remote
-        ))),
+        Remote::Server { .. } if link.standby => Err(refused(
+            Message::new(format!("the accounts come from {}", link.remote)).with_hint("rotate after the cut-over"),
+        )),
         _ => Ok(None),
     }
 }
 
 impl<'a> Host<'a> {
-    pub(super) async fn open(config: Config, path: &Path, reporter: &'a dyn Reporter) -> Result<Self, ExitMessage> {
-        let usage = |error: std::io::Error| (Exit::Usage, format!("{}: {error}", path.display()));
+    pub(super) async fn open(config: Config, path: &Path, reporter: &'a dyn Reporter) -> Result<Self, SubcommandError> {
+        let usage = |error: std::io::Error| SubcommandError::new(Exit::Usage, format!("{}: {error}", path.display()));
         let path = std::path::absolute(path).map_err(usage)?;
         let lock = File::open(path.parent().unwrap_or(&path)).map_err(usage)?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)
-            .map_err(|_| refused("another 'rotate' is running on this host; hint: wait for it"))?;
+            .map_err(|_| refused(Message::new("another 'rotate' is running on this host").with_hint("wait for it")))?;
         let tree = session::open(&config).await?;
         let other = open_other(&config, &tree).await?;
         let host = Self {
@@ -123,7 +123,7 @@ impl<'a> Host<'a> {
     }
 
     /// Opens new sessions, which present only the present ZooKeeper password.
-    pub(super) async fn reconnect(&mut self) -> Result<(), ExitMessage> {
+    pub(super) async fn reconnect(&mut self) -> Result<(), SubcommandError> {
         self.tree = session::open(&self.config).await?;
         self.other = open_other(&self.config, &self.tree).await?;
         Ok(())
@@ -173,12 +173,12 @@ impl<'a> Host<'a> {
     }
 
     /// Sets the CAs that the agent and the replication channel trust. Both read them for each connection.
-    pub(super) fn trust(&self, datadir: &str, certificates: &str) -> Result<(), String> {
+    pub(super) fn trust(&self, datadir: &str, certificates: &str) -> Result<(), Message> {
         write(&Path::new(datadir).join(rotation::CA_FILE), certificates, 0o644)?;
         write(&self.ca_file(), certificates, 0o644)
     }
 
-    pub(super) async fn progress(&mut self) -> Result<Progress, String> {
+    pub(super) async fn progress(&mut self) -> Result<Progress, Message> {
         let deadline = Instant::now() + MEMBER_TIMEOUT;
         while Progress::of(&self.cluster()).is_err() && Instant::now() < deadline {
             self.tree.changed().await;
@@ -188,7 +188,7 @@ impl<'a> Host<'a> {
 
     /// Returns the changes that set a password, or remove it. If `old` is not in `agent.yaml`, the new one gets a file
     /// of its own. The old file or variable may serve other programs too.
-    pub(super) fn set_password(&self, key: &str, old: &Secret, new: Option<&str>) -> Result<Vec<Change>, String> {
+    pub(super) fn set_password(&self, key: &str, old: &Secret, new: Option<&str>) -> Result<Vec<Change>, Message> {
         let (form, value) = match new {
             Some(new) if *old.origin() != SecretOrigin::Inline => {
                 let file = self.path.with_extension(key);
@@ -203,20 +203,20 @@ impl<'a> Host<'a> {
     }
 
     /// Applies `changes` and the new stage to `agent.yaml` in one write, and waits until the agent has loaded them.
-    pub(super) async fn advance(&mut self, id: &str, stage: Stage, mut changes: Vec<Change>) -> Result<(), String> {
+    pub(super) async fn advance(&mut self, id: &str, stage: Stage, mut changes: Vec<Change>) -> Result<(), Message> {
         changes.push(("rotation.id".to_owned(), Some(id.into())));
         changes.push((
             "rotation.stage".to_owned(),
-            Some(serde_yaml::to_value(stage).map_err(text)?),
+            Some(serde_yaml::to_value(stage).map_err(|error| error.to_string())?),
         ));
-        let file = fs::canonicalize(&self.path).map_err(text)?;
+        let file = fs::canonicalize(&self.path).map_err(io_message)?;
         let (before, owner) = (
-            fs::read_to_string(&file).map_err(text)?,
-            fs::metadata(&file).map_err(text)?,
+            fs::read_to_string(&file).map_err(io_message)?,
+            fs::metadata(&file).map_err(io_message)?,
         );
         let after = edit(&before, &changes)?;
         let name = self.path.display().to_string();
-        self.config = config::parse(&after, &name, &|name| std::env::var(name).ok()).map_err(text)?;
+        self.config = config::parse(&after, &name, &|name| std::env::var(name).ok())?;
         // Both processes are about to load the passwords in the file, which may have been edited.
         self.check_own_login().await?;
         if after != before {
@@ -248,26 +248,25 @@ impl<'a> Host<'a> {
             (is_there && loaded.is_subset(&agent.fingerprints) && !is_behind()).then_some(())
         };
         self.tree.wait(AGENT_TIMEOUT, has_reached).await.ok_or_else(|| {
-            "the agent or the guard has not applied the change; hint: replication must be running, see \
-             'mysql-ha-agent status'; hint: otherwise restart the guard and the agent"
-                .to_owned()
+            Message::new("the agent or the guard has not applied the change")
+                .with_hint("replication must be running, see 'mysql-ha-agent status'")
+                .with_hint("otherwise restart the guard and the agent")
         })
     }
 
-    pub(super) async fn check_own_login(&self) -> Result<(), String> {
+    pub(super) async fn check_own_login(&self) -> Result<(), Message> {
         rotation::accepts(&own_target(&self.config))
-            .await
-            .map_err(text)?
+            .await?
             .then_some(())
             .ok_or_else(|| {
-                "MySQL rejects mysql.password in agent.yaml; hint: restore the password that is in use, or run \
-             'mysql-ha-agent init' to repair the account"
-                    .to_owned()
+                Message::new("MySQL rejects mysql.password in agent.yaml").with_hint(
+                    "restore the password that is in use, or run 'mysql-ha-agent init' to repair the account",
+                )
             })
     }
 
     /// Proves that every member has a running agent, and that none `lacks` the secret `what`.
-    fn prove(&self, what: &str, lacks: impl Fn(&AgentRecord) -> bool) -> Result<(), String> {
+    fn prove(&self, what: &str, lacks: impl Fn(&AgentRecord) -> bool) -> Result<(), Message> {
         let cluster = self.cluster();
         Progress::of(&cluster)?;
         let hosts = cluster
@@ -277,15 +276,15 @@ impl<'a> Host<'a> {
             .map(|(name, _)| name.as_str());
         match Vec::from_iter(hosts).join(", ").as_str() {
             "" => Ok(()),
-            hosts => Err(format!(
-                "the agent or guard on {hosts} does not use this host's {what}, and would be locked out; hint: correct \
-                 the agent.yaml that is outdated, and restart that host's guard and agent"
-            )),
+            hosts => Err(Message::new(format!(
+                "the agent or guard on {hosts} does not use this host's {what}, and would be locked out"
+            ))
+            .with_hint("correct the agent.yaml that is outdated, and restart that host's guard and agent")),
         }
     }
 
     /// Returns the statement that leaves `user` only this password, if no agent or guard needs another.
-    pub(super) fn keep_only(&self, all: &Accounts, user: &str, password: &str) -> Result<Option<String>, String> {
+    pub(super) fn keep_only(&self, all: &Accounts, user: &str, password: &str) -> Result<Option<String>, Message> {
         let needs_another =
             |agent: &AgentRecord| fingerprint::needs_another(&self.config_of(agent), agent, user, password);
         self.prove(&format!("password for {user}"), needs_another)?;
@@ -293,7 +292,7 @@ impl<'a> Host<'a> {
     }
 
     /// Proves that the other hosts' agents and guards have loaded this `mysql.password`.
-    pub(super) fn prove_others_use(&self, password: &str) -> Result<(), String> {
+    pub(super) fn prove_others_use(&self, password: &str) -> Result<(), Message> {
         let Config { name, mysql, .. } = &self.config;
         let lacks = |it: &AgentRecord| {
             it.name != *name && fingerprint::needs_another(&self.config_of(it), it, &mysql.user, password)
@@ -302,28 +301,28 @@ impl<'a> Host<'a> {
     }
 
     /// Proves that every agent has the ZooKeeper password `key`. Each uses one of these `passwords` for MySQL.
-    pub(super) fn prove_zookeeper(&self, key: &str, passwords: &[&str]) -> Result<(), String> {
+    pub(super) fn prove_zookeeper(&self, key: &str, passwords: &[&str]) -> Result<(), Message> {
         let of = |agent: &AgentRecord, it| fingerprint::keyed(&self.config_of(agent), key, &self.config.mysql.user, it);
         self.prove("passwords", |agent| {
             !passwords.iter().any(|it| agent.fingerprints.contains(&of(agent, it)))
         })
     }
 
-    pub(super) fn prove_tls(&self) -> Result<(), String> {
+    pub(super) fn prove_tls(&self) -> Result<(), Message> {
         self.prove("TLS settings", |agent| !agent.fingerprints.contains(fingerprint::TLS))
     }
 
-    fn agent_pid(&self) -> Result<u32, String> {
+    fn agent_pid(&self) -> Result<u32, Message> {
         let Config {
             run_dir, cluster, name, ..
         } = &self.config;
         presence::holder(&LeaseFile::path_in(run_dir, cluster, name)).ok_or_else(|| {
-            "found no agent that manages this server; hint: start it, leave observe mode, and run this as root"
-                .to_owned()
+            Message::new("found no agent that manages this server")
+                .with_hint("start it, leave observe mode, and run this as root")
         })
     }
 
-    pub(super) fn primary(&self) -> Result<AgentRecord, String> {
+    pub(super) fn primary(&self) -> Result<AgentRecord, Message> {
         let cluster = self.cluster();
         let agent = cluster
             .topology
@@ -331,30 +330,28 @@ impl<'a> Host<'a> {
             .and_then(|topology| cluster.agents.get(topology.primary.as_ref()?));
         agent
             .map(|node| node.record.clone())
-            .ok_or_else(|| "the cluster has no primary".to_owned())
+            .ok_or_else(|| Message::new("the cluster has no primary"))
     }
 
     /// Returns the agent's account on a member. The local server is reached through its socket.
-    pub(super) fn target(&self, member: &AgentRecord) -> Result<Target, String> {
+    pub(super) fn target(&self, member: &AgentRecord) -> Result<Target, Message> {
         let own = own_target(&self.config);
         if member.name == self.config.name {
             Ok(own)
         } else {
-            own.at(&member.address).map_err(text)
+            own.at(&member.address).map_err(Message::from)
         }
     }
 
     /// Returns whether the server at `address` accepts this login.
-    pub(super) async fn accepts(&self, address: &str, user: &str, password: &str) -> Result<bool, String> {
-        let login = own_target(&self.config)
-            .account_at(address, user, password)
-            .map_err(text)?;
-        rotation::accepts(&login).await.map_err(text)
+    pub(super) async fn accepts(&self, address: &str, user: &str, password: &str) -> Result<bool, Message> {
+        let login = own_target(&self.config).account_at(address, user, password)?;
+        rotation::accepts(&login).await.map_err(Message::from)
     }
 
     /// Returns the members' replication users, and the others that `init` created with the same password. Those belong
     /// to hosts that have left, or have not joined yet.
-    pub(super) async fn replication_users(&self, address: &str, all: &Accounts) -> Result<BTreeSet<String>, String> {
+    pub(super) async fn replication_users(&self, address: &str, all: &Accounts) -> Result<BTreeSet<String>, Message> {
         let cluster = self.cluster();
         let mut users: BTreeSet<String> = cluster
             .agents
@@ -382,23 +379,22 @@ impl<'a> Host<'a> {
         primary: &mut LazyConnection,
         all: &[String],
         is_harmless: fn(&MysqlError) -> bool,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, Message> {
         let mut is_complete = true;
-        leave::mark(primary, &self.config.heartbeat.schema)
-            .await
-            .map_err(text)?;
+        leave::mark(primary, &self.config.heartbeat.schema).await?;
         for sql in all {
             // No retry: a second RETAIN CURRENT PASSWORD would drop the old password.
-            let connection = primary.open(STATEMENT_TIMEOUT).await.map_err(text)?;
+            let connection = primary.open(STATEMENT_TIMEOUT).await?;
             let result = connection.run(sql, STATEMENT_TIMEOUT).await;
             is_complete &= result.is_ok();
             result.or_empty_if(is_harmless).map_err(|error| {
                 // MySQL may quote the statement.
-                let error = error.to_string();
-                format!(
-                    "cannot change the accounts: {}",
-                    error.split(" near '").next().unwrap_or_default()
-                )
+                let message = error.message();
+                let without_statement = match message.text().split_once(" near '") {
+                    Some((before, _)) => Message::new(before),
+                    None => message,
+                };
+                without_statement.context("cannot change the accounts")
             })?;
         }
         Ok(is_complete)

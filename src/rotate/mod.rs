@@ -22,7 +22,7 @@ use self::host::Host;
 pub(crate) use self::options::{Options, Rotated};
 use crate::config::Config;
 use crate::operations::Reporter;
-use crate::os::runtime::exit::ExitMessage;
+use crate::os::runtime::exit::SubcommandError;
 
 /// Runs one round on this host. `reporter` gets each step that is done.
 pub(crate) async fn rotate(
@@ -30,7 +30,7 @@ pub(crate) async fn rotate(
     config: Config,
     path: &Path,
     reporter: &dyn Reporter,
-) -> Result<String, ExitMessage> {
+) -> Result<String, SubcommandError> {
     let mut host = Host::open(config, path, reporter).await?;
     match &args.to {
         Some(directory) => converge::converge(&mut host, args, directory).await,

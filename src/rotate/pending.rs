@@ -8,6 +8,7 @@ use crate::init::authority::{self, Identity};
 use crate::init::observe;
 use crate::init::settings::{self, CA_CERTIFICATE, CA_KEY, Settings};
 use crate::local_server::fingerprint;
+use mysql_ha_core::model::message::Message;
 
 pub(super) const AGENT: &str = "mysql.password";
 pub(super) const REPLICATION: &str = "mysql.replication.password";
@@ -35,7 +36,7 @@ pub(super) fn path(config: &Path) -> PathBuf {
 
 impl Pending {
     /// Reads the file of `--join`. It may be from the `other` site's cluster.
-    pub(super) fn given(mut settings: Settings, config: &Config, other: Option<&str>) -> Result<Self, String> {
+    pub(super) fn given(mut settings: Settings, config: &Config, other: Option<&str>) -> Result<Self, Message> {
         if other.is_some() && settings.text("cluster") == other {
             settings.set("cluster", config.cluster.as_str());
             settings.set(
@@ -51,7 +52,7 @@ impl Pending {
         Self::of(settings, config)
     }
 
-    fn of(settings: Settings, config: &Config) -> Result<Self, String> {
+    fn of(settings: Settings, config: &Config) -> Result<Self, Message> {
         let id = settings
             .text("rotation.id")
             .filter(|id| id.bytes().all(|it| it.is_ascii_hexdigit() || it == b'-'));
@@ -61,27 +62,27 @@ impl Pending {
                 id: id.to_owned(),
                 settings,
             }),
-            None => Err(format!(
-                "the file has no new secrets for the cluster '{}'; hint: use agent.secrets.new from the host on which \
-                 you ran 'mysql-ha-agent rotate'",
+            None => Err(Message::new(format!(
+                "the file has no new secrets for the cluster '{}'",
                 config.cluster
-            )),
+            ))
+            .with_hint("use agent.secrets.new from the host on which you ran 'mysql-ha-agent rotate'")),
         }
     }
 
     /// Reads the file that belongs to the configuration at `file`, if it exists.
-    pub(super) fn read(file: &Path, config: &Config) -> Result<Option<Self>, String> {
+    pub(super) fn read(file: &Path, config: &Config) -> Result<Option<Self>, Message> {
         Self::read_file(&path(file), config)
     }
 
-    pub(super) fn read_file(file: &Path, config: &Config) -> Result<Option<Self>, String> {
+    pub(super) fn read_file(file: &Path, config: &Config) -> Result<Option<Self>, Message> {
         observe::settings(file)?
             .map(|settings| Self::of(settings, config))
             .transpose()
     }
 
     /// Reads the files of `--to`. The id follows from the passwords, so hosts agree on it if they have the same.
-    pub(super) fn from_files(directory: &Path, config: &Config) -> Result<Self, String> {
+    pub(super) fn from_files(directory: &Path, config: &Config) -> Result<Self, Message> {
         let (mut settings, mut all) = (Settings::default(), Vec::new());
         for (key, name) in [(ZOOKEEPER, "zookeeper"), (AGENT, "agent"), (REPLICATION, "replication")] {
             let file = directory.join(format!("{name}-password"));
@@ -115,18 +116,15 @@ impl Pending {
     }
 
     /// Generates secrets for the configuration at `file`. `has_ca` means that the cluster uses a CA that we created.
-    pub(super) fn generate(args: &Options, file: &Path, config: &Config, has_ca: bool) -> Result<Self, String> {
+    pub(super) fn generate(args: &Options, file: &Path, config: &Config, has_ca: bool) -> Result<Self, Message> {
         let is_named = |what: Rotated| args.only.contains(&what);
         let is_wanted = |what: Rotated| args.only.is_empty() || is_named(what);
         if !has_ca && !args.tls && (is_named(Rotated::Ca) || is_named(Rotated::Certificates)) {
-            return Err(
-                "init did not issue this cluster's certificates; hint: add --tls if it has none, or see \
-                 \"Renew your own certificates\" in docs/guides/tls.md"
-                    .to_owned(),
-            );
+            return Err(Message::new("init did not issue this cluster's certificates")
+                .with_hint("add --tls if it has none, or see \"Renew your own certificates\" in docs/guides/tls.md"));
         }
         if config.zookeeper.auth().is_none() && is_named(Rotated::Zookeeper) {
-            return Err("zookeeper.auth is not set; hint: see docs/guides/tls.md to enable it".to_owned());
+            return Err(Message::new("zookeeper.auth is not set").with_hint("see docs/guides/tls.md to enable it"));
         }
         let random = || settings::password().map_err(|error| format!("cannot read /dev/urandom: {error}"));
         let (mut secrets, mut keys) = (observe::settings(file)?.unwrap_or_default().shared(), Vec::new());
@@ -151,16 +149,17 @@ impl Pending {
             }
         }
         if has_ca || args.tls {
-            let ca =
-                if !has_ca || is_wanted(Rotated::Ca) {
-                    keys.push(CA);
-                    authority::create(&config.cluster).map_err(|error| format!("cannot create a CA: {error}"))?
-                } else {
-                    observe::settings(&settings::secrets_path(file))?.and_then(|old| old.authority()).ok_or(
-                    "this host does not have the CA's key; hint: start on the host that has agent.secrets, or add \
-                     'ca' to --only",
-                )?
-                };
+            let ca = if !has_ca || is_wanted(Rotated::Ca) {
+                keys.push(CA);
+                authority::create(&config.cluster).map_err(|error| format!("cannot create a CA: {error}"))?
+            } else {
+                observe::settings(&settings::secrets_path(file))?
+                    .and_then(|old| old.authority())
+                    .ok_or_else(|| {
+                        Message::new("this host does not have the CA's key")
+                            .with_hint("start on the host that has agent.secrets, or add 'ca' to --only")
+                    })?
+            };
             secrets.use_authority(file);
             secrets.set(CA_CERTIFICATE, ca.certificate);
             secrets.set(CA_KEY, ca.key);

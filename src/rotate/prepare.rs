@@ -2,14 +2,15 @@
 
 use std::path::Path;
 
-use super::host::{Host, dry_run, failed, text, write};
+use super::host::{Host, dry_run, failed, write};
 use super::options::Options;
 use super::pending::{self, AGENT, CA, Pending, REPLICATION, SECOND, ZOOKEEPER};
 use crate::init::{authority, layout, observe};
 use crate::mysql::admin::provision::{self, Server};
 use crate::mysql::admin::rotation::{self, Accounts};
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, literal};
-use crate::os::runtime::exit::{ExitMessage, refused, usage};
+use crate::os::runtime::exit::{SubcommandError, refused, usage};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Stage;
 
 const HEADER: &str = "# Written by `mysql-ha-agent rotate`. Protect it like MySQL's root password.\n";
@@ -19,7 +20,7 @@ pub(super) async fn prepare(
     host: &mut Host<'_>,
     args: &Options,
     wanted: Option<Pending>,
-) -> Result<String, ExitMessage> {
+) -> Result<String, SubcommandError> {
     let given = match &args.join {
         Some(file) => observe::secrets(file)
             .and_then(|settings| Pending::given(settings, &host.config, host.other_cluster()))
@@ -35,10 +36,9 @@ pub(super) async fn prepare(
     let pending = match given {
         Some(pending) if args.to.is_some() => Ok(pending),
         Some(pending) if args.join.is_some() => progress.may_join(&pending.id).map(|()| pending),
-        Some(pending) if args.tls && pending.authority().is_none() => Err(format!(
-            "rotation {} was started without --tls; hint: finish it first",
-            pending.id
-        )),
+        Some(pending) if args.tls && pending.authority().is_none() => {
+            Err(Message::new(format!("rotation {} was started without --tls", pending.id)).with_hint("finish it first"))
+        }
         Some(pending) => progress.may_start(&host.config.name, &pending.id).map(|()| pending),
         None => {
             let has_ca = host.uses_ca_file() && authority::is_issued(&server.certificate);
@@ -119,7 +119,7 @@ pub(super) async fn prepare(
 }
 
 /// Refuses a rotation that would lock out this host or a client.
-async fn check(host: &Host<'_>, pending: &Pending, server: &Server) -> Result<(), String> {
+async fn check(host: &Host<'_>, pending: &Pending, server: &Server) -> Result<(), Message> {
     let (mysql, cluster) = (&host.config.mysql, host.cluster());
     host.check_own_login().await?;
     if let Some(node) = cluster
@@ -127,16 +127,14 @@ async fn check(host: &Host<'_>, pending: &Pending, server: &Server) -> Result<()
         .values()
         .find(|node| node.record.replication_user == mysql.user)
     {
-        return Err(format!(
-            "{} replicates as mysql.user; hint: give it its own mysql.replication.user",
-            node.record.name
-        ));
+        return Err(Message::new(format!("{} replicates as mysql.user", node.record.name))
+            .with_hint("give it its own mysql.replication.user"));
     }
     for tree in host.trees().filter(|_| pending.replaces(ZOOKEEPER)) {
         let blockers = tree.writer.acl_blockers(&tree.now()).await?;
         let wrong = tree.writer.audit_acls().await?.wrong;
         if !blockers.is_empty() || !tree.writer.repair_acls(&wrong, true).await?.is_empty() {
-            return Err("the agents cannot set their ACLs in ZooKeeper; hint: mysql-ha-agent check".to_owned());
+            return Err(Message::new("the agents cannot set their ACLs in ZooKeeper").with_hint("mysql-ha-agent check"));
         }
     }
     let Some(ca) = pending.authority() else { return Ok(()) };
@@ -145,13 +143,15 @@ async fn check(host: &Host<'_>, pending: &Pending, server: &Server) -> Result<()
         || (current.is_file() && !authority::is_issued(&server.certificate) && !authority::is_auto_generated(&current));
     if is_foreign || (pending.replaces(CA) && server.verifies_clients) {
         return Err(
-            "this would replace certificates that this server's clients may rely on; hint: leave out --tls, and \
-             'ca' from --only; hint: see \"Renew your own certificates\" in docs/guides/tls.md"
-                .to_owned(),
+            Message::new("this would replace certificates that this server's clients may rely on")
+                .with_hint("leave out --tls, and 'ca' from --only")
+                .with_hint("see \"Renew your own certificates\" in docs/guides/tls.md"),
         );
     }
     if !pending.replaces(CA) && !trusted(host).contains(ca.certificate.trim()) {
-        return Err("the CA in the secrets file is not in mysql.tls.ca_file; hint: add 'ca' to --only".to_owned());
+        return Err(
+            Message::new("the CA in the secrets file is not in mysql.tls.ca_file").with_hint("add 'ca' to --only")
+        );
     }
     Ok(())
 }
@@ -160,7 +160,7 @@ fn trusted(host: &Host<'_>) -> String {
     std::fs::read_to_string(host.ca_file()).unwrap_or_default()
 }
 
-async fn run(host: &mut Host<'_>, pending: &Pending, server: &Server) -> Result<(), String> {
+async fn run(host: &mut Host<'_>, pending: &Pending, server: &Server) -> Result<(), Message> {
     // The passwords must be on disk before any account uses them.
     let file = pending::path(&host.path);
     write(&file, &format!("{HEADER}{}", pending.settings.yaml()), 0o600)?;
@@ -179,7 +179,7 @@ async fn run(host: &mut Host<'_>, pending: &Pending, server: &Server) -> Result<
 }
 
 /// Trusts the new CA, and writes a certificate that mysqld does not use yet.
-fn certificate(host: &Host<'_>, pending: &Pending, datadir: &str) -> Result<(), String> {
+fn certificate(host: &Host<'_>, pending: &Pending, datadir: &str) -> Result<(), Message> {
     let Some(ca) = pending.authority() else { return Ok(()) };
     let trusted = trusted(host);
     if !trusted.contains(ca.certificate.trim()) {
@@ -208,12 +208,12 @@ async fn accounts(
     host: &Host<'_>,
     pending: &Pending,
     admin: &mut LazyConnection,
-) -> Result<(String, Vec<String>), String> {
+) -> Result<(String, Vec<String>), Message> {
     if host.primary()?.name != host.config.name {
         return Ok(Default::default());
     }
     let (mysql, address) = (&host.config.mysql, host.config.mysql.advertise.to_string());
-    let mut all = Accounts::read(admin).await.map_err(text)?;
+    let mut all = Accounts::read(admin).await?;
     let mut statements = Vec::new();
     if pending.authority().is_some() && !all.has_local(&mysql.user) {
         let password = mysql.password.reveal();
@@ -248,7 +248,7 @@ async fn accounts(
             continue;
         }
         // RETAIN drops the secondary password. After an abandoned rotation, that is the one in use.
-        if is_added || rotation::has_two_passwords(admin, user).await.map_err(text)? {
+        if is_added || rotation::has_two_passwords(admin, user).await? {
             match host.keep_only(&all, user, old) {
                 Err(_) if is_added => continue,
                 reset => statements.extend(reset?),

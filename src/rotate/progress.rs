@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{Mode, Rotation, Stage};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
@@ -13,37 +14,37 @@ impl Progress {
     ///
     /// # Errors
     /// A member cannot take part. It would be locked out.
-    pub(super) fn of(cluster: &ClusterSnapshot) -> Result<Self, String> {
+    pub(super) fn of(cluster: &ClusterSnapshot) -> Result<Self, Message> {
         let topology = cluster
             .topology
             .record()
             .filter(|topology| topology.primary.is_some() && cluster.is_usable());
-        let topology = topology.ok_or("the cluster has no primary, or cannot be read; hint: mysql-ha-agent status")?;
+        let topology = topology.ok_or_else(|| {
+            Message::new("the cluster has no primary, or cannot be read").with_hint("mysql-ha-agent status")
+        })?;
         let mut all = BTreeMap::new();
         for name in topology.members.keys().chain(cluster.agents.keys()) {
             let agent = cluster.agents.get(name).map(|node| &node.record);
             let Some(agent) = agent.filter(|agent| agent.server.as_ref().is_some_and(|server| server.healthy)) else {
-                return Err(format!(
-                    "the agent or mysqld on {name} is down; hint: start it, or run 'mysql-ha-agent remove {name}' if \
-                     the host is gone; hint: if MySQL denies that agent, run 'mysql-ha-agent init' there"
-                ));
+                return Err(Message::new(format!("the agent or mysqld on {name} is down"))
+                    .with_hint(format!(
+                        "start it, or run 'mysql-ha-agent remove {name}' if the host is gone"
+                    ))
+                    .with_hint("if MySQL denies that agent, run 'mysql-ha-agent init' there"));
             };
             if agent.fingerprints.is_empty() {
-                return Err(format!(
-                    "the agent on {name} is too old; hint: upgrade and restart it and its guard"
-                ));
+                return Err(Message::new(format!("the agent on {name} is too old"))
+                    .with_hint("upgrade and restart it and its guard"));
             }
             if agent.mode == Mode::Observe {
-                return Err(format!(
-                    "{name} cannot change its replication channel; hint: leave observe mode first"
-                ));
+                return Err(Message::new(format!("{name} cannot change its replication channel"))
+                    .with_hint("leave observe mode first"));
             }
             let source = agent.server.as_ref().and_then(|server| server.source.as_ref());
             if cluster.planned_maintenance(name).is_some() && !source.is_some_and(|it| it.io_running && it.sql_running)
             {
-                return Err(format!(
-                    "{name} is not replicating; hint: mysql-ha-agent maintenance off {name}"
-                ));
+                return Err(Message::new(format!("{name} is not replicating"))
+                    .with_hint(format!("mysql-ha-agent maintenance off {name}")));
             }
             all.insert(name.clone(), agent.rotation.clone());
         }
@@ -78,34 +79,29 @@ impl Progress {
     }
 
     /// Refuses to leave a rotation whose new secrets are in use while the old ones are too.
-    pub(super) fn may_prepare(&self, id: &str) -> Result<(), String> {
+    pub(super) fn may_prepare(&self, id: &str) -> Result<(), Message> {
         let is_in_use = |id: &str| {
             self.find(|_, own| own.id == id && own.stage > Stage::Prepared)
                 .is_some()
         };
         match self.find(|_, own| own.id != id && own.stage < Stage::Finished && is_in_use(&own.id)) {
-            Some((name, own)) => Err(format!(
-                "rotation {} is not finished; hint: run 'mysql-ha-agent rotate --finish' on {name}",
-                own.id
-            )),
+            Some((name, own)) => Err(Message::new(format!("rotation {} is not finished", own.id))
+                .with_hint(format!("run 'mysql-ha-agent rotate --finish' on {name}"))),
             None => Ok(()),
         }
     }
 
     /// Refuses to start or resume the rotation `id` if another host has prepared a different one.
-    pub(super) fn may_start(&self, me: &str, id: &str) -> Result<(), String> {
+    pub(super) fn may_start(&self, me: &str, id: &str) -> Result<(), Message> {
         match self.find(|name, own| name != me && own.id != id && own.stage == Stage::Prepared) {
-            Some((name, own)) => Err(format!(
-                "{name} has prepared rotation {}; hint: copy agent.secrets.new from there, and run \
-                 'mysql-ha-agent rotate --join FILE'",
-                own.id
-            )),
+            Some((name, own)) => Err(Message::new(format!("{name} has prepared rotation {}", own.id))
+                .with_hint("copy agent.secrets.new from there, and run 'mysql-ha-agent rotate --join FILE'")),
             None => Ok(()),
         }
     }
 
     /// Refuses a file that is not from the latest rotation.
-    pub(super) fn may_join(&self, id: &str) -> Result<(), String> {
+    pub(super) fn may_join(&self, id: &str) -> Result<(), Message> {
         let is_open = self
             .find(|_, own| own.id == id && own.stage < Stage::Finished)
             .is_some();
@@ -113,10 +109,10 @@ impl Progress {
         if is_open || is_latest {
             return Ok(());
         }
-        Err(format!(
-            "the file is from rotation {id}, which is not in progress; hint: run 'mysql-ha-agent rotate' on one host \
-             until it succeeds, and use its agent.secrets.new"
-        ))
+        Err(
+            Message::new(format!("the file is from rotation {id}, which is not in progress"))
+                .with_hint("run 'mysql-ha-agent rotate' on one host until it succeeds, and use its agent.secrets.new"),
+        )
     }
 }
 
@@ -151,7 +147,7 @@ mod tests {
     #[test]
     fn only_one_host_generates_secrets() {
         let hosts = progress([Some(("b", Prepared)), Some(("a", Finished)), Some(("a", Finished))]);
-        assert!(hosts.may_start("db2", "").unwrap_err().contains("--join"));
+        assert!(hosts.may_start("db2", "").unwrap_err().to_string().contains("--join"));
         assert_eq!(
             (hosts.may_start("db1", ""), hosts.may_join("b"), hosts.may_prepare("b")),
             (Ok(()), Ok(()), Ok(()))
@@ -167,7 +163,13 @@ mod tests {
             Ok(())
         );
         let hosts = progress([Some(("a", Finished)), Some(("a", Finished)), Some(("a", Prepared))]);
-        assert!(hosts.may_prepare("b").unwrap_err().contains("--finish' on db3"));
+        assert!(
+            hosts
+                .may_prepare("b")
+                .unwrap_err()
+                .to_string()
+                .contains("--finish' on db3")
+        );
         assert_eq!(hosts.may_prepare("a"), Ok(()));
     }
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mysql_ha_client::{LastTopology, WatchOptions};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_router::{Options, Router, SessionOptions, Sessions, TopologyCache};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
@@ -16,7 +17,7 @@ use crate::config::{Config, HostPort};
 use crate::http::server::Endpoint;
 use crate::os::clock;
 use crate::os::files::private;
-use crate::os::runtime::exit::Exit;
+use crate::os::runtime::exit::{Exit, SubcommandError, usage};
 use crate::os::runtime::limits::raise_open_files;
 use crate::os::systemd::notify::{self, Notifier};
 use crate::store::{self, StateDir};
@@ -24,20 +25,19 @@ use crate::store::{self, StateDir};
 /// File descriptors reserved for ZooKeeper, logging and the runtime.
 const OTHER_FILES: usize = 100;
 
-/// Runs the router until it is told to stop. Returns the exit code and a message for stderr.
-pub(crate) async fn run(config: Config) -> (Exit, String) {
+/// Runs the router until it is told to stop.
+pub(crate) async fn run(config: Config) -> Result<(), SubcommandError> {
     let route = &config.route;
-    let keep_sessions = match route
-        .keep_sessions
-        .then(|| Sessions::new(&session_options(&config)).map(Arc::new))
-        .transpose()
-    {
-        Ok(keep_sessions) => keep_sessions,
-        Err(error) => return (Exit::Usage, error),
+    let keep_sessions = if route.keep_sessions {
+        let sessions = Sessions::new(&session_options(&config)).map_err(usage)?;
+        Some(Arc::new(sessions))
+    } else {
+        None
     };
+
     let options = router_options(route);
     raise_file_limit(route.max_connections);
-    let unusable = |why: &String| {
+    let unusable = |why: &Message| {
         warn!(
             event = "not_kept",
             "the topology is not cached, so a restarted router must wait for ZooKeeper: \
@@ -50,7 +50,7 @@ pub(crate) async fn run(config: Config) -> (Exit, String) {
     let router = match Router::start(watch_options(&config), cache, &options, keep_sessions, &mut tasks).await {
         Ok(router) => router,
         // The address may become available soon, so use an exit code that restarts the service.
-        Err(error) => return (Exit::No, error.to_string()),
+        Err(error) => return Err(SubcommandError::new(Exit::No, error)),
     };
     if let Some(address) = &route.http {
         let hosts = [&config.http.allowed_hosts[..], std::slice::from_ref(&config.name)].concat();
@@ -66,14 +66,14 @@ pub(crate) async fn run(config: Config) -> (Exit, String) {
     notify::stop_signal().await;
     notify::stopping();
     info!(event = "stopped", "stopping the router and closing its connections");
-    (Exit::Done, String::new())
+    Ok(())
 }
 
 /// Locks `dir`, and reads the topology cache in it.
-fn open_cache(dir: &Path) -> Result<(StateDir, TopologyCache), String> {
+fn open_cache(dir: &Path) -> Result<(StateDir, TopologyCache), Message> {
     // Check only our files. Other routers may have subdirectories here, owned by other users.
     private::check(dir, "topology")?;
-    let lock = StateDir::take(dir).map_err(|error| error.to_string())?;
+    let lock = StateDir::take(dir)?;
     let file = store::topology_cache::<LastTopology>(dir);
     let (path, read) = (file.path().to_owned(), file.try_read().map_err(io::Error::other));
     let write = move |last: &LastTopology| file.write(last).map_err(io::Error::other);
@@ -87,11 +87,9 @@ fn ignore_hangups() -> impl Future<Output = ()> {
     async move {
         let Ok(mut hangups) = hangups else { return };
         while hangups.recv().await.is_some() {
-            warn!(
-                event = "not_reloaded",
-                "ignoring SIGHUP: the router cannot reload its configuration; \
-                 hint: restart the router, which closes all connections; topology changes need no restart"
-            );
+            let message = Message::new("ignoring SIGHUP: the router cannot reload its configuration")
+                .with_hint("restart the router, which closes all connections; topology changes need no restart");
+            warn!(event = "not_reloaded", "{message}");
         }
     }
 }
@@ -101,11 +99,10 @@ fn raise_file_limit(connections: usize) {
     let wanted = (2 * connections + LIMITS.streams + OTHER_FILES) as u64;
     let allowed = raise_open_files(wanted);
     if allowed < wanted {
-        warn!(
-            event = "few_files",
-            "the open file limit is {allowed}, but route.max_connections = {connections} needs {wanted}; \
-             hint: raise LimitNOFILE= in the unit, or lower route.max_connections"
-        );
+        let text =
+            format!("the open file limit is {allowed}, but route.max_connections = {connections} needs {wanted}");
+        let message = Message::new(text).with_hint("raise LimitNOFILE= in the unit, or lower route.max_connections");
+        warn!(event = "few_files", "{message}");
     }
 }
 

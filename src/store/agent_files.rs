@@ -11,6 +11,7 @@ use crate::config::Config;
 use mysql_ha_core::local_state::DurableState;
 use mysql_ha_core::model::fence::FenceStatus;
 use mysql_ha_core::model::filtered::FilteredData;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Mode;
 use mysql_ha_core::model::server::Server;
 use mysql_ha_core::model::time::Moment;
@@ -38,14 +39,16 @@ impl AgentFiles {
         // `observe` mode must persist nothing that a later run in another mode would rely on.
         let writes = config.failover.mode != Mode::Observe;
         let retrying = writes.then_some::<fn(&_)>(|error| {
-            warn!(event = "not_noted", %error, "cannot write a state file, retrying; hint: repair state_dir");
+            let warning = Message::new("cannot write a state file, retrying").with_hint("repair state_dir");
+            warn!(event = "not_noted", %error, "{warning}");
         });
         let unmarked = writes.then_some::<fn(&_)>(|error| {
-            warn!(
-                event = "not_marked", %error,
-                "cannot mark this server as managed, retrying; until then, neither the guard nor an agent \
-                 started without ZooKeeper will fence it; hint: make state_dir writable"
-            );
+            let warning = Message::new(
+                "cannot mark this server as managed, retrying; until then, neither the guard nor an agent started \
+                 without ZooKeeper will fence it",
+            )
+            .with_hint("make state_dir writable");
+            warn!(event = "not_marked", %error, "{warning}");
         });
         let files = Self {
             state: Persisted::open(files::agent_state(config), retrying),

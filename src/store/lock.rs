@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, Seek, Write};
 use std::path::Path;
 
+use mysql_ha_core::model::message::Message;
 use rustix::fs::{FlockOperation, flock};
 use tracing::warn;
 
@@ -56,12 +57,9 @@ fn open_lock(file: &Path) -> io::Result<File> {
         Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {
             // Keep the first error. "Not found" would hide a cause such as `ProtectSystem=strict`.
             let lock = File::open(file).map_err(|_| error)?;
-            warn!(
-                event = "state_dir_read_only",
-                lock = %file.display(),
-                "state_dir is read-only, so state cannot be persisted; \
-                 hint: check the disk and the unit's ReadWritePaths="
-            );
+            let warning = Message::new("state_dir is read-only, so state cannot be persisted")
+                .with_hint("check the disk and the unit's ReadWritePaths=");
+            warn!(event = "state_dir_read_only", lock = %file.display(), "{warning}");
             Ok(lock)
         }
         opened => opened,
@@ -87,18 +85,24 @@ pub fn lock_holder(state_dir: &Path) -> Option<u32> {
 
 /// Returns an error message if the server belongs to a cluster other than `cluster`. Without this check, a typo in the
 /// name would get the server adopted as a separate cluster, next to the real primary.
-pub fn cluster_mismatch(state_dir: &Path, cluster: &str) -> Option<String> {
+pub fn cluster_mismatch(state_dir: &Path, cluster: &str) -> Option<Message> {
     let member = member(state_dir).try_read().ok()??;
-    (member.adopted && member.cluster != cluster).then(|| {
-        format!(
-            "this server belongs to cluster '{}' ({}/member.json), but `cluster` is '{cluster}'; \
-             hint: correct `cluster`, or give a second server its own `state_dir`; to move this server, run \
-             'mysql-ha-agent leave' with the old name, or remove member.json if the old cluster is gone; hint: if \
-             this is a copy, see docs/guides/backup.md",
-            member.cluster,
-            state_dir.display()
+    if !member.adopted || member.cluster == cluster {
+        return None;
+    }
+
+    let problem = format!(
+        "this server belongs to cluster '{}' ({}/member.json), but `cluster` is '{cluster}'",
+        member.cluster,
+        state_dir.display()
+    );
+    let message = Message::new(problem)
+        .with_hint(
+            "correct `cluster`, or give a second server its own `state_dir`; to move this server, run \
+             'mysql-ha-agent leave' with the old name, or remove member.json if the old cluster is gone",
         )
-    })
+        .with_hint("if this is a copy, see docs/guides/backup.md");
+    Some(message)
 }
 
 #[cfg(test)]

@@ -18,8 +18,8 @@ use crate::mysql::checksum::reader::{PRIVILEGES, Reader};
 use crate::mysql::connection::{Target, literal};
 use crate::operations::{Reporter, session};
 use crate::os::clock;
-use crate::os::runtime::exit::{Exit, ExitMessage, refused, usage};
-use mysql_ha_core::model::finding::Finding;
+use crate::os::runtime::exit::{Exit, SubcommandError, refused, usage};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{IneligibleKind, Topology};
 use mysql_ha_core::model::time::Wall;
 use mysql_ha_core::verification::{self, Compared, Deviation};
@@ -39,7 +39,11 @@ pub(crate) struct Options {
 }
 
 /// Compares the data, and records the result.
-pub(crate) async fn verify(config: &Config, options: Options, reporter: &dyn Reporter) -> Result<Report, ExitMessage> {
+pub(crate) async fn verify(
+    config: &Config,
+    options: Options,
+    reporter: &dyn Reporter,
+) -> Result<Report, SubcommandError> {
     let (started, (mut roles, source)) = (clock::wall(), Roles::read(config).await?);
     let members = members(&roles.topology, &options.members)?;
     let mut report = Report {
@@ -54,7 +58,8 @@ pub(crate) async fn verify(config: &Config, options: Options, reporter: &dyn Rep
             "session {id} on {} has sql_log_bin off, so this result may not last",
             source.name
         );
-        reporter.note(&format!("{problem}; hint: repeat 'verify' when it has ended"));
+        let warning = Message::new(problem).with_hint("repeat 'verify' when it has ended");
+        reporter.note(&warning.to_string());
     }
     let mut own_users: BTreeSet<String> = roles.topology.durability.accounts.values().flatten().cloned().collect();
     own_users.extend(
@@ -100,11 +105,9 @@ pub(crate) async fn verify(config: &Config, options: Options, reporter: &dyn Rep
         !is_recorded && !report.subjects().any(|(_, subject)| subject.contains(path))
     };
     if let Some(path) = unknown.iter().find(is_unexplained) {
-        let hint = "check the name; filtered schemas and system schemas are not compared";
-        return Err(usage(format!(
-            "{} has no schema or table {path} to compare; hint: {hint}",
-            source.name
-        )));
+        let message = Message::new(format!("{} has no schema or table {path} to compare", source.name))
+            .with_hint("check the name; filtered schemas and system schemas are not compared");
+        return Err(usage(message));
     }
     let skipped = accept(&mut report, &roles.topology, &options, reporter);
     report.conclude();
@@ -114,21 +117,16 @@ pub(crate) async fn verify(config: &Config, options: Options, reporter: &dyn Rep
         .as_ref()
         .filter(|link| !link.standby && link.remote.is_cluster())
     {
-        report.excluded.insert(format!(
-            "the standby, {}; hint: run 'mysql-ha-agent verify' there",
-            link.remote
-        ));
+        let standby = Message::new(format!("the standby, {}", link.remote));
+        report.exclude(standby.with_hint("run 'mysql-ha-agent verify' there"));
     }
     report.findings = match record(&roles, &scope, &report, &skipped, &reached, &started).await {
         Ok(now) => now
             .members
             .keys()
-            .filter_map(|name| Some(verification::finding(&now, name)?.on(name)))
+            .filter_map(|name| Some(verification::finding(&now, name)?.context(name)))
             .collect(),
-        Err((_, why)) => vec![Finding::new(
-            format!("the result was not recorded: {}", why.trim_end()),
-            "",
-        )],
+        Err(error) => vec![error.full_message().context("the result was not recorded")],
     };
     Ok(report)
 }
@@ -148,11 +146,12 @@ async fn report_ended_sessions(comparison: &mut Comparison<'_>, unlogged: &[u64]
         return;
     };
     for member in comparison.members(|_| true) {
-        let why = "it had sql_log_bin off, and has ended meanwhile; hint: run 'mysql-ha-agent verify' again";
+        let why = Message::new("it had sql_log_bin off, and has ended meanwhile")
+            .with_hint("run 'mysql-ha-agent verify' again");
         comparison.add_gap(
             member,
             Subject::new(format!("the last writes of session {id}"), ""),
-            why.to_owned(),
+            why,
         );
     }
 }
@@ -176,7 +175,7 @@ fn accept(report: &mut Report, topology: &Topology, options: &Options, reporter:
         .extract_if(.., |gap| is_named(&gap.subject.path))
         .collect();
     for Gap { member, subject, .. } in &skipped {
-        report.excluded.insert(format!(
+        report.exclude(format!(
             "{} on {member}, which could not be compared, by --accept",
             subject.object
         ));
@@ -188,15 +187,15 @@ fn accept(report: &mut Report, topology: &Topology, options: &Options, reporter:
         .filter_map(|difference| difference.accept_as.as_ref());
     let used: Vec<&String> = accepted.chain(skipped.iter().map(|gap| &gap.subject.path)).collect();
     for name in names.iter().filter(|name| !used.contains(name)) {
-        reporter.note(&format!(
-            "--accept {name} matches nothing; hint: check the name; differing rows need a repair"
-        ));
+        let warning = Message::new(format!("--accept {name} matches nothing"))
+            .with_hint("check the name; differing rows need a repair");
+        reporter.note(&warning.to_string());
     }
     skipped
 }
 
 /// Returns the members to compare: those that are `named`, or else all.
-fn members(topology: &Topology, named: &[String]) -> Result<Vec<String>, ExitMessage> {
+fn members(topology: &Topology, named: &[String]) -> Result<Vec<String>, SubcommandError> {
     let mut all: Vec<String> = topology
         .members
         .keys()
@@ -204,16 +203,14 @@ fn members(topology: &Topology, named: &[String]) -> Result<Vec<String>, ExitMes
         .cloned()
         .collect();
     if let Some(name) = named.iter().find(|name| !topology.members.contains_key(*name)) {
-        return Err(usage(format!(
-            "{name} is not a member; hint: name any of {}",
-            all.join(", ")
-        )));
+        let hint = format!("name any of {}", all.join(", "));
+        return Err(usage(Message::new(format!("{name} is not a member")).with_hint(hint)));
     }
     all.retain(|name| named.is_empty() || named.contains(name));
     match all.is_empty() {
         true if named.is_empty() => Err(refused("the cluster has no replica to compare")),
         true => Err(usage(
-            "the primary is what the members are compared with; hint: name a replica",
+            Message::new("the primary is what the members are compared with").with_hint("name a replica"),
         )),
         false => Ok(all),
     }
@@ -225,7 +222,7 @@ async fn connect(
     roles: &Roles,
     source: &Source,
     report: &mut Report,
-) -> Result<Vec<Server>, ExitMessage> {
+) -> Result<Vec<Server>, SubcommandError> {
     let (snapshot, topology) = (roles.tree.now(), &roles.topology);
     let server = |name: &str, reader, filters| Server {
         name: name.to_owned(),
@@ -234,7 +231,10 @@ async fn connect(
         is_lost: false,
     };
     let reader = open_source(config, source, topology.standby().is_some()).await;
-    let reader = reader.map_err(|why| (Exit::MysqlUnreachable, format!("cannot read {}: {why}", source.name)))?;
+    let reader = reader.map_err(|why| {
+        let message = why.context(format!("cannot read {}", source.name));
+        SubcommandError::new(Exit::MysqlUnreachable, message)
+    })?;
     let mut servers = vec![server(&source.name, reader, Vec::new())];
     for (name, member) in topology
         .members
@@ -245,9 +245,9 @@ async fn connect(
         let record = agent.and_then(|agent| agent.server.as_ref());
         let is_delayed = record.is_some_and(|it| it.ineligible.iter().any(|it| it.kind == IneligibleKind::SourceDelay));
         let reader = match own_target(config).at(&member.address) {
-            _ if is_delayed => Err("it has a SOURCE_DELAY, so it never has the source's data".to_owned()),
+            _ if is_delayed => Err("it has a SOURCE_DELAY, so it never has the source's data".into()),
             Ok(target) => open(&target, Some(&member.server_uuid)).await,
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error.into()),
         };
         // On a member that can be promoted, filters of its own are a fault.
         let own = record.filter(|_| agent.is_some_and(|it| it.non_sync) && snapshot.maintenance_of(name).is_none());
@@ -268,40 +268,36 @@ async fn connect(
 }
 
 /// A server without an agent may have only the replication accounts.
-async fn open_source(config: &Config, source: &Source, is_remote: bool) -> Result<Reader, String> {
-    let target = own_target(config)
-        .at(&source.address)
-        .map_err(|error| error.to_string())?;
+async fn open_source(config: &Config, source: &Source, is_remote: bool) -> Result<Reader, Message> {
+    let target = own_target(config).at(&source.address)?;
     let target = if is_remote { target.encrypted() } else { target };
     match open(&target, source.server_uuid.as_ref()).await {
         Err(_) if source.server_uuid.is_none() => {
             let target = remote_replica(config, &source.address, &config.mysql.replication.user);
-            open(&target.map_err(|error| error.to_string())?, None).await
+            open(&target?, None).await
         }
         result => result,
     }
 }
 
 /// Connects to a server, which must be the one with this UUID.
-async fn open(target: &Target, server_uuid: Option<&String>) -> Result<Reader, String> {
+async fn open(target: &Target, server_uuid: Option<&String>) -> Result<Reader, Message> {
     let reader = Reader::open(target).await.map_err(|error| servers::describe(&error))?;
     let mut reader = reader.map_err(|missing| {
         let (user, grantee) = (target.user(), server_uuid.map_or(target.user(), |_| "mysql_ha_agent"));
         let place = server_uuid.map_or("there", |_| "on the primary");
         let grant = format!("GRANT {} ON *.* TO {}", PRIVILEGES.join(", "), literal(grantee));
-        format!(
-            "the account {user} lacks {}; hint: run {place}: {grant}",
-            missing.join(", ")
-        )
+        Message::new(format!("the account {user} lacks {}", missing.join(", ")))
+            .with_hint(format!("run {place}: {grant}"))
     })?;
     match (
         reader.server_uuid().await.map_err(|error| servers::describe(&error))?,
         server_uuid,
     ) {
-        (found, Some(expected)) if found != *expected => Err(format!(
-            "{} is not the recorded server; hint: see 'mysql-ha-agent status'",
-            target.location()
-        )),
+        (found, Some(expected)) if found != *expected => {
+            let problem = format!("{} is not the recorded server", target.location());
+            Err(Message::new(problem).with_hint("see 'mysql-ha-agent status'"))
+        }
         _ => Ok(reader),
     }
 }
@@ -314,7 +310,7 @@ async fn record(
     skipped: &[Gap],
     members: &[String],
     started: &Wall,
-) -> Result<Topology, ExitMessage> {
+) -> Result<Topology, SubcommandError> {
     let compared = |name: &str, is_current: bool| {
         let mut differences = BTreeMap::<String, Deviation>::new();
         for difference in report
@@ -359,7 +355,7 @@ async fn record(
     };
     let change = |now: &Topology| {
         if !roles::is_unchanged(&roles.topology, now) {
-            return Err("the roles have changed".to_owned());
+            return Err(Message::new("the roles have changed"));
         }
         let uuid = |topology: &Topology, name: &str| topology.members.get(name).map(|it| it.server_uuid.clone());
         let same = members

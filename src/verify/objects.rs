@@ -9,6 +9,7 @@ use super::servers::{Comparison, Failure, Mismatch, Outcome, SOURCE};
 use crate::mysql::checksum::catalog::{self, Object, SYSTEM_SCHEMAS, SYSTEM_USERS};
 use crate::mysql::checksum::reader::{Key, Query, Reader};
 use mysql_ha_core::eligibility::filters::excluding;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::verification::Kind;
 
 /// How often the tables are listed again.
@@ -69,7 +70,7 @@ impl Level<'_> {
 }
 
 /// Compares everything in `scope`. Returns the paths in it that name nothing. An error ends the comparison.
-pub(super) async fn compare(comparison: &mut Comparison<'_>, scope: &Scope) -> Result<Vec<String>, String> {
+pub(super) async fn compare(comparison: &mut Comparison<'_>, scope: &Scope) -> Result<Vec<String>, Message> {
     let (everyone, mut unknown) = (comparison.members(|_| true), scope.paths.clone());
     if scope.paths.is_empty() {
         compare_accounts(comparison, scope).await?;
@@ -120,7 +121,7 @@ pub(super) async fn compare(comparison: &mut Comparison<'_>, scope: &Scope) -> R
             return Ok(unknown);
         }
     }
-    Err("tables keep being renamed or dropped before they are read; hint: try again".to_owned())
+    Err(Message::new("tables keep being renamed or dropped before they are read").with_hint("try again"))
 }
 
 /// Compares the rows of the tables that have not been `seen`, because a renamed one must not escape. Returns false if
@@ -129,7 +130,7 @@ async fn compare_new_tables(
     comparison: &mut Comparison<'_>,
     scope: &Scope,
     seen: &mut BTreeSet<(String, String)>,
-) -> Result<bool, String> {
+) -> Result<bool, Message> {
     let (whole, mut members, mut is_done) = (
         Subject::new("the list of tables", ""),
         comparison.members(|_| true),
@@ -167,7 +168,7 @@ async fn compare_new_tables(
     Ok(is_done)
 }
 
-async fn compare_accounts(comparison: &mut Comparison<'_>, scope: &Scope) -> Result<(), String> {
+async fn compare_accounts(comparison: &mut Comparison<'_>, scope: &Scope) -> Result<(), Message> {
     let (whole, mut members) = (Subject::new("the accounts", ACCOUNTS), comparison.members(|_| true));
     let common = async |comparison: &mut Comparison<'_>, members: &[usize]| {
         let (source, others) = comparison
@@ -188,7 +189,7 @@ async fn compare_accounts(comparison: &mut Comparison<'_>, scope: &Scope) -> Res
         "the system schemas, {}, and the accounts of root, the agent and replication",
         scope.heartbeat
     );
-    comparison.report.excluded.insert(own);
+    comparison.report.exclude(own);
     definitions(
         comparison,
         scope,
@@ -208,7 +209,7 @@ async fn definitions(
     level: Level<'_>,
     (whole, query): (&Subject, &Query),
     mut members: Vec<usize>,
-) -> Result<Vec<(Object, Vec<usize>)>, String> {
+) -> Result<Vec<(Object, Vec<usize>)>, Message> {
     let filters: Vec<Vec<String>> = comparison.servers.iter().map(|server| server.filters.clone()).collect();
     let is_wanted = |member: usize, key: &Key, _| {
         let object = Object::of(key);
@@ -221,8 +222,9 @@ async fn definitions(
     let mut unusable = BTreeSet::new();
     for (member, Outcome { mismatches, undecided }) in outcomes {
         for key in undecided {
-            let why = "its definition kept changing, and never matched; hint: try again, or raise --timeout";
-            comparison.add_gap(member, level.subject(&Object::of(&key)), why.to_owned());
+            let why = Message::new("its definition kept changing, and never matched")
+                .with_hint("try again, or raise --timeout");
+            comparison.add_gap(member, level.subject(&Object::of(&key)), why);
             unusable.insert((member, key));
         }
         for mismatch in mismatches {
@@ -248,8 +250,7 @@ async fn definitions(
                 };
                 comparison
                     .report
-                    .excluded
-                    .insert(format!("{name} on {}, by {filter}", comparison.servers[*member].name));
+                    .exclude(format!("{name} on {}, by {filter}", comparison.servers[*member].name));
             } else if !unusable.contains(&(*member, key.clone())) {
                 comparable.push(*member);
             }

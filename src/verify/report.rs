@@ -1,11 +1,9 @@
 //! The result of `verify`. It names keys, so it goes only to stdout.
 
-use std::collections::BTreeSet;
-
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use crate::os::runtime::exit::Exit;
-use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::verification::Kind;
 
 /// The path of every account.
@@ -132,7 +130,7 @@ pub(crate) struct Gap {
     pub member: String,
     #[serde(flatten)]
     pub subject: Subject,
-    pub why: String,
+    pub why: Message,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
@@ -158,13 +156,35 @@ pub(crate) struct Report {
     /// The differences that an operator has accepted. They do not count for `result`.
     pub accepted: Vec<Difference>,
     pub not_compared: Vec<Gap>,
-    /// What is meant to differ.
-    pub excluded: BTreeSet<String>,
+    /// What is meant to differ, sorted by [`Self::exclude`].
+    pub excluded: Vec<Message>,
     /// What the cluster has concluded, with the repair.
-    pub findings: Vec<Finding>,
+    #[serde(serialize_with = "as_problems_and_hints")]
+    pub findings: Vec<Message>,
+}
+
+fn as_problems_and_hints<S: Serializer>(findings: &[Message], serializer: S) -> Result<S::Ok, S::Error> {
+    #[derive(Serialize)]
+    struct Finding<'a> {
+        problem: &'a str,
+        hint: String,
+    }
+
+    serializer.collect_seq(findings.iter().map(|finding| Finding {
+        problem: finding.text(),
+        hint: finding.hints().join(Message::HINT_SEPARATOR),
+    }))
 }
 
 impl Report {
+    /// Lists something that is meant to differ, unless it is listed already.
+    pub(super) fn exclude(&mut self, what: impl Into<Message>) {
+        let what = what.into();
+        if let Err(position) = self.excluded.binary_search_by_key(&what.text(), Message::text) {
+            self.excluded.insert(position, what);
+        }
+    }
+
     /// Returns what differs or could not be compared, each with the member.
     pub(super) fn subjects(&self) -> impl Iterator<Item = (&String, &Subject)> {
         let differing = self

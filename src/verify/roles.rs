@@ -2,12 +2,11 @@
 
 use crate::config::Config;
 use crate::operations::session::{self, Tree};
-use crate::os::runtime::exit::{ExitMessage, refused};
+use crate::os::runtime::exit::{SubcommandError, refused};
 use mysql_ha_core::findings;
 use mysql_ha_core::model::link::Remote;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Topology;
-
-const CHANGED: &str = "the roles changed during the comparison; hint: run 'mysql-ha-agent verify' again";
 
 /// The server with which the members are compared.
 pub(super) struct Source {
@@ -37,7 +36,7 @@ pub(super) fn is_unchanged(before: &Topology, now: &Topology) -> bool {
     (before.epoch, &before.primary, link(before)) == (now.epoch, &now.primary, link(now))
 }
 
-async fn open(config: &Config) -> Result<(Tree, Topology), ExitMessage> {
+async fn open(config: &Config) -> Result<(Tree, Topology), SubcommandError> {
     let tree = session::open(config).await?;
     let topology = findings::topology(&tree.now()).map_err(refused)?.clone();
     Ok((tree, topology))
@@ -45,13 +44,13 @@ async fn open(config: &Config) -> Result<(Tree, Topology), ExitMessage> {
 
 impl Roles {
     /// Reads the roles. The source is the primary, or a standby's source.
-    pub(super) async fn read(config: &Config) -> Result<(Self, Source), ExitMessage> {
+    pub(super) async fn read(config: &Config) -> Result<(Self, Source), SubcommandError> {
         let (tree, topology) = open(config).await?;
         let link = topology.standby().map(|link| link.remote.clone());
         let remote = match &link {
             Some(remote @ Remote::Cluster { name, zookeeper }) => {
                 let opened = open(&config.of_cluster(name, zookeeper)).await;
-                Some(opened.map_err(|(exit, why)| (exit, format!("{remote}: {why}")))?)
+                Some(opened.map_err(|error| SubcommandError::new(error.exit, error.full_message().context(remote)))?)
             }
             _ => None,
         };
@@ -97,7 +96,7 @@ impl Roles {
     }
 
     /// Fails if a role change has been seen.
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> Result<(), Message> {
         let mut sides = self
             .remote
             .iter()
@@ -110,18 +109,18 @@ impl Roles {
                 .is_some_and(|now| !is_unchanged(before, now))
         };
         if sides.any(has_changed) {
-            Err(CHANGED.to_owned())
+            Err(Message::new("the roles changed during the comparison").with_hint("run 'mysql-ha-agent verify' again"))
         } else {
             Ok(())
         }
     }
 
     /// Fails unless ZooKeeper confirms that there has been no role change until now.
-    pub(super) async fn confirm(&mut self) -> Result<(), String> {
+    pub(super) async fn confirm(&mut self) -> Result<(), Message> {
         for tree in self.remote.iter_mut().map(|(tree, _)| tree).chain([&mut self.tree]) {
             tree.until(self.patience, |snapshot| snapshot.is_usable()).await;
             if tree.viewer.refresh_all().await.is_err() {
-                return Err("ZooKeeper is unavailable, so a role change cannot be ruled out".to_owned());
+                return Err("ZooKeeper is unavailable, so a role change cannot be ruled out".into());
             }
         }
         self.check()

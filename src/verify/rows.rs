@@ -11,6 +11,7 @@ use super::servers::{Comparison, Failure, Outcome, SOURCE, row_kind};
 use crate::mysql::checksum::reader::{Key, Reader};
 use crate::mysql::checksum::table::{Index, Range, Table};
 use crate::mysql::connection::error::code;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::verification::Kind;
 
 /// How long the source should need for one range.
@@ -76,7 +77,7 @@ pub(super) async fn compare(
     (schema, name): (&str, &str),
     mut members: Vec<usize>,
     progress: &str,
-) -> Result<bool, String> {
+) -> Result<bool, Message> {
     let subject = &Subject::new(format!("table {schema}.{name}"), format!("{schema}.{name}"));
     comparison.report.tables += u64::from(!members.is_empty());
 
@@ -169,7 +170,7 @@ impl<'a> Scan<'a> {
         comparison: &mut Comparison<'_>,
         mut members: Vec<usize>,
         progress: &str,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, Message> {
         let subject = self.subject;
         loop {
             let rows = comparison.report.rows;
@@ -313,7 +314,7 @@ impl<'a> Scan<'a> {
                 comparison.add_gap(
                     *member,
                     self.subject.clone(),
-                    "MySQL does not find a row by its key".to_owned(),
+                    "MySQL does not find a row by its key".into(),
                 );
             }
             return Ok(Vec::new());
@@ -424,7 +425,8 @@ impl<'a> Scan<'a> {
                     .index
                     .as_ref()
                     .map_or("some rows".to_owned(), |_| format!("the row {}", table.describe(key)));
-                let why = format!("{rows} kept changing, and never matched; hint: try again, or raise --timeout");
+                let why = Message::new(format!("{rows} kept changing, and never matched"))
+                    .with_hint("try again, or raise --timeout");
                 comparison.add_gap(member, self.subject.clone(), why);
             }
             let kinds = mismatches.iter().map(|row| row_kind(row.on_source, row.on_member));

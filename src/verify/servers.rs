@@ -16,8 +16,8 @@ use super::roles::Roles;
 use crate::mysql::checksum::reader::{Digests, Key, MAX_STATEMENT_TIME, Query, Reader, is_transient};
 use crate::mysql::connection::error::{MysqlError, code};
 use crate::operations::Reporter;
-use mysql_ha_core::message::split_hints;
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::verification::Kind;
 
 /// The source's index in [`Comparison::servers`].
@@ -45,7 +45,7 @@ pub(super) enum Failure {
     /// This server makes no progress towards the source's position.
     Stalled(usize),
     /// The source may no longer be the source.
-    Ended(String),
+    Ended(Message),
 }
 
 /// An item in which a member differs.
@@ -229,7 +229,7 @@ impl Comparison<'_> {
         subject: &Subject,
         members: &mut Vec<usize>,
         mut step: impl AsyncFnMut(&mut Self, &[usize]) -> Result<T, Failure>,
-    ) -> Result<Option<T>, String> {
+    ) -> Result<Option<T>, Message> {
         let mut deadline = None;
         while !members.is_empty() {
             let (server, why, is_lost) = match step(self, members).await {
@@ -245,12 +245,9 @@ impl Comparison<'_> {
                 Err(Failure::Mysql(server, error)) => (server, describe(&error), error.is_connection_broken()),
                 Err(Failure::Stalled(server)) => {
                     let (name, seconds) = (&self.servers[server].name, self.timeout.as_secs());
-                    let hint = "see 'mysql-ha-agent status', or raise --timeout";
-                    (
-                        server,
-                        format!("{name} has executed no transaction for {seconds} s; hint: {hint}"),
-                        true,
-                    )
+                    let why = Message::new(format!("{name} has executed no transaction for {seconds} s"))
+                        .with_hint("see 'mysql-ha-agent status', or raise --timeout");
+                    (server, why, true)
                 }
             };
             // A role change closes connections, and is the better explanation.
@@ -273,7 +270,7 @@ impl Comparison<'_> {
         Ok(None)
     }
 
-    pub(super) fn add_gap(&mut self, member: usize, subject: Subject, why: String) {
+    pub(super) fn add_gap(&mut self, member: usize, subject: Subject, why: Message) {
         let member = self.servers[member].name.clone();
         self.reporter
             .note(&format!("{member}: cannot compare {}", subject.object));
@@ -349,15 +346,16 @@ async fn catch_up(
 }
 
 /// The hints of these errors are about the local server.
-pub(super) fn describe(error: &MysqlError) -> String {
-    match error.code() {
-        Some(code::QUERY_TIMEOUT) => format!(
-            "one statement took more than {} s, as it does on a large table without a usable key; hint: see \
-             docs/guides/verify.md#limits",
-            MAX_STATEMENT_TIME.as_secs()
-        ),
-        _ => split_hints(&error.to_string()).0.to_owned(),
+pub(super) fn describe(error: &MysqlError) -> Message {
+    if error.code() != Some(code::QUERY_TIMEOUT) {
+        return Message::new(error.message().text());
     }
+
+    let problem = format!(
+        "one statement took more than {} s, as it does on a large table without a usable key",
+        MAX_STATEMENT_TIME.as_secs()
+    );
+    Message::new(problem).with_hint("see docs/guides/verify.md#limits")
 }
 
 #[cfg(test)]

@@ -25,6 +25,7 @@ use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Error, MultiWriteError, Pe
 use super::session::{Auth, CallError, LiveSession, Readers, SessionHandle};
 use super::tree::{AGENTS, HISTORY, Tree};
 use mysql_ha_core::model::action::Path;
+use mysql_ha_core::model::message::Message;
 
 /// Values of the server's `DigestAuthenticationProvider.digestAlg`, the default first.
 const ALGORITHMS: [&Algorithm; 4] = [&SHA1_FOR_LEGACY_USE_ONLY, &SHA256, &SHA3_256, &SHA512];
@@ -96,7 +97,7 @@ impl Policy {
         }
     }
 
-    pub(super) async fn writers(&self, live: &LiveSession, tree: &Tree) -> Result<Writers, String> {
+    pub(super) async fn writers(&self, live: &LiveSession, tree: &Tree) -> Result<Writers, Message> {
         let ids = self.identities(live, tree).await?;
         if ids.is_empty() {
             return Ok(Writers::Anyone);
@@ -117,7 +118,7 @@ impl Policy {
 
     /// Returns our digest identities, or none without `zookeeper.auth`. A wrong one would lock us out, so the server
     /// must confirm the algorithm. If it confirms none, this returns the `auth` scheme.
-    pub(super) async fn identities(&self, live: &LiveSession, tree: &Tree) -> Result<Vec<AuthId>, String> {
+    pub(super) async fn identities(&self, live: &LiveSession, tree: &Tree) -> Result<Vec<AuthId>, Message> {
         let logins = self.logins.borrow().clone();
         let Some(first) = logins.first() else {
             return Ok(Vec::new());
@@ -142,7 +143,7 @@ impl Policy {
                     Ok(Error::BadVersion) => return Ok(all(*self.algorithm.get_or_init(|| index))),
                     Ok(Error::NoAuth) => {}
                     Ok(_) => break,
-                    Err(error) => return Err(format!("verifying the digest of zookeeper.auth: {error}")),
+                    Err(error) => return Err(Message::new(format!("verifying the digest of zookeeper.auth: {error}"))),
                 }
             }
         }
@@ -179,14 +180,14 @@ pub(super) enum NodeAcl {
 }
 
 /// Sends the request immediately.
-pub(super) fn read_acl(live: &LiveSession, node: &str) -> impl Future<Output = Result<NodeAcl, String>> {
+pub(super) fn read_acl(live: &LiveSession, node: &str) -> impl Future<Output = Result<NodeAcl, Message>> {
     let request = live.client.get_acl(node);
     async move {
         match live.limited(request).await {
             Ok((acl, stat)) => Ok(NodeAcl::Visible(acl, stat)),
             Err(CallError::Zookeeper(Error::NoNode)) => Ok(NodeAcl::Missing),
             Err(CallError::Zookeeper(Error::NoAuth)) => Ok(NodeAcl::Hidden),
-            Err(error) => Err(format!("reading the ACL of {node}: {error}")),
+            Err(error) => Err(Message::new(format!("reading the ACL of {node}: {error}"))),
         }
     }
 }

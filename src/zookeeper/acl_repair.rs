@@ -10,6 +10,7 @@ use super::session::{CallError, LiveSession};
 use super::tree::AGENTS;
 use super::writer::Writer;
 use mysql_ha_core::model::action::Path;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// ACL reads in flight at once. Lease renewals queue behind them.
@@ -39,7 +40,7 @@ impl Writer {
     ///
     /// # Errors
     /// ZooKeeper cannot be read.
-    pub async fn acl_blockers(&self, view: &ClusterSnapshot) -> Result<Vec<String>, String> {
+    pub async fn acl_blockers(&self, view: &ClusterSnapshot) -> Result<Vec<String>, Message> {
         let live = self.session_handle.live()?;
         let Writers::Transitional(own) = self.policy.writers(&live, &self.tree).await? else {
             return Ok(Vec::new());
@@ -59,14 +60,14 @@ impl Writer {
     }
 
     /// Returns our digest identities, without which no ACL can be compared.
-    async fn digests(&self, live: &LiveSession) -> Result<Vec<AuthId>, String> {
+    async fn digests(&self, live: &LiveSession) -> Result<Vec<AuthId>, Message> {
         match self.policy.identities(live, &self.tree).await? {
             ids if ids.first().is_some_and(|id| id.scheme() == "digest") => Ok(ids),
-            _ => Err(
-                "ZooKeeper does not confirm the digest of zookeeper.auth; hint: allow this user to create nodes, \
-                      use an ASCII password, and SHA1, SHA-256, SHA-512 or SHA3-256 as ZooKeeper's digestAlg"
-                    .to_owned(),
-            ),
+            _ => {
+                let hint = "allow this user to create nodes, use an ASCII password, \
+                            and SHA1, SHA-256, SHA-512 or SHA3-256 as ZooKeeper's digestAlg";
+                Err(Message::new("ZooKeeper does not confirm the digest of zookeeper.auth").with_hint(hint))
+            }
         }
     }
 
@@ -74,7 +75,7 @@ impl Writer {
     ///
     /// # Errors
     /// ZooKeeper cannot be read.
-    pub async fn audit_acls(&self) -> Result<Audit, String> {
+    pub async fn audit_acls(&self) -> Result<Audit, Message> {
         let live = self.session_handle.live()?;
         let writers = Writers::Only(self.digests(&live).await?);
         let (mut audit, mut queue) = (Audit::default(), vec![self.tree.base().to_owned()]);
@@ -114,7 +115,7 @@ impl Writer {
     ///
     /// # Errors
     /// ZooKeeper does not answer.
-    pub async fn repair_acls<'a>(&self, wrong: &'a [WrongAcl], dry_run: bool) -> Result<Vec<&'a WrongAcl>, String> {
+    pub async fn repair_acls<'a>(&self, wrong: &'a [WrongAcl], dry_run: bool) -> Result<Vec<&'a WrongAcl>, Message> {
         let (live, version) = (self.session_handle.live()?, dry_run.then_some(WRONG_VERSION));
         let mut denied = Vec::new();
         for each in wrong.iter().take(if dry_run { BATCH } else { usize::MAX }) {
@@ -125,10 +126,8 @@ impl Writer {
                 Ok(_) | Err(CallError::Zookeeper(Error::NoNode | Error::BadVersion)) => {}
                 Err(CallError::Zookeeper(Error::NoAuth)) => denied.push(each),
                 Err(error) => {
-                    return Err(format!(
-                        "setting the ACL of {}: {error}; hint: mysql-ha-agent check",
-                        each.node
-                    ));
+                    let text = format!("setting the ACL of {}: {error}", each.node);
+                    return Err(Message::new(text).with_hint("mysql-ha-agent check"));
                 }
             }
         }
@@ -140,7 +139,7 @@ impl Writer {
     ///
     /// # Errors
     /// ZooKeeper does not answer.
-    pub async fn hand_over_ancestors(&self) -> Result<Vec<String>, String> {
+    pub async fn hand_over_ancestors(&self) -> Result<Vec<String>, Message> {
         let live = self.session_handle.live()?;
         let (ids, mut shared, mut is_shared) = (self.digests(&live).await?, Vec::new(), false);
         let [old, new] = &ids[..] else { return Ok(shared) };
@@ -163,7 +162,7 @@ impl Writer {
                 Ok(_) | Err(CallError::Zookeeper(Error::NoAuth)) => shared.push(node.to_owned()),
                 // Another host is doing the same.
                 Err(CallError::Zookeeper(Error::BadVersion)) => {}
-                Err(error) => return Err(format!("setting the ACL of {node}: {error}")),
+                Err(error) => return Err(Message::new(format!("setting the ACL of {node}: {error}"))),
             }
         }
         Ok(shared)
@@ -174,7 +173,7 @@ impl Writer {
     ///
     /// # Errors
     /// ZooKeeper cannot be read.
-    pub async fn open_ancestor(&self) -> Result<Option<String>, String> {
+    pub async fn open_ancestor(&self) -> Result<Option<String>, Message> {
         let live = self.session_handle.live()?;
         let own = self.digests(&live).await?;
         // The permission with which others could replace the previous node.

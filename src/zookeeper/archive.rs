@@ -6,6 +6,7 @@ use zookeeper_client::Error;
 use super::session::{CallError, LiveSession};
 use super::tree::{HISTORY, INCIDENTS, Tree, decode};
 use super::writer::Writer;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{HistoryRecord, Incident};
 
 /// How many role changes are kept.
@@ -23,7 +24,7 @@ impl Writer {
     ///
     /// # Errors
     /// A ZooKeeper call failed. This is harmless, because the next call continues.
-    pub async fn prune(&self) -> Result<usize, String> {
+    pub async fn prune(&self) -> Result<usize, Message> {
         let live = self.session_handle.live()?;
         let mut removed = 0;
         for (directory, max_count) in [(INCIDENTS, MAX_INCIDENTS), (HISTORY, MAX_HISTORY)] {
@@ -38,7 +39,7 @@ impl Writer {
                     Ok(()) => removed += 1,
                     // Another agent was faster.
                     Err(CallError::Zookeeper(Error::NoNode)) => {}
-                    Err(error) => return Err(format!("removing {node}: {error}")),
+                    Err(error) => return Err(Message::new(format!("removing {node}: {error}"))),
                 }
             }
         }
@@ -49,7 +50,7 @@ impl Writer {
     ///
     /// # Errors
     /// ZooKeeper cannot be read.
-    pub async fn history(&self, count: usize) -> Result<Vec<HistoryRecord>, String> {
+    pub async fn history(&self, count: usize) -> Result<Vec<HistoryRecord>, Message> {
         self.newest(HISTORY, count).await
     }
 
@@ -57,7 +58,7 @@ impl Writer {
     ///
     /// # Errors
     /// ZooKeeper cannot be read.
-    pub async fn incidents(&self, count: usize) -> Result<Vec<Incident>, String> {
+    pub async fn incidents(&self, count: usize) -> Result<Vec<Incident>, Message> {
         self.newest(INCIDENTS, count).await
     }
 
@@ -74,7 +75,7 @@ impl Writer {
         misnamed.then(|| format!("no cluster '{cluster}' under {root} (found: {})", names.join(", ")))
     }
 
-    async fn newest<T: serde::de::DeserializeOwned>(&self, directory: &str, count: usize) -> Result<Vec<T>, String> {
+    async fn newest<T: serde::de::DeserializeOwned>(&self, directory: &str, count: usize) -> Result<Vec<T>, Message> {
         let live = self.session_handle.live()?;
         let names = list_sorted(&live, &self.tree, directory).await?;
         let newest = &names[names.len().saturating_sub(count)..];
@@ -87,11 +88,16 @@ impl Writer {
             match live.limited(request).await {
                 Ok((bytes, _)) => match decode(&bytes) {
                     Ok(record) => records.push(record),
-                    Err(why) => warn!(event = "left_out", node, why, "skipping an unreadable record"),
+                    Err(why) => warn!(
+                        event = "left_out",
+                        node,
+                        why = why.to_string(),
+                        "skipping an unreadable record"
+                    ),
                 },
                 // Removed since it was listed.
                 Err(CallError::Zookeeper(Error::NoNode)) => {}
-                Err(error) => return Err(format!("reading {node}: {error}")),
+                Err(error) => return Err(Message::new(format!("reading {node}: {error}"))),
             }
         }
         Ok(records)
@@ -99,7 +105,7 @@ impl Writer {
 }
 
 /// Returns the number and path of each node in `directory`, oldest first. Sorts numerically, as epochs are not padded.
-async fn list_sorted(live: &LiveSession, tree: &Tree, directory: &str) -> Result<Vec<(u64, String)>, String> {
+async fn list_sorted(live: &LiveSession, tree: &Tree, directory: &str) -> Result<Vec<(u64, String)>, Message> {
     let parent = tree.directory(directory);
     let names = super::removal::children(live, &parent).await?;
     let numbered = |name: &String| {

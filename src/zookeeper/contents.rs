@@ -8,6 +8,7 @@ use tracing::warn;
 
 use super::tree::{Tree, decode};
 use mysql_ha_core::model::action::Path;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Lease;
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use mysql_ha_core::model::time::Moment;
@@ -66,7 +67,7 @@ pub(super) fn apply(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, an
 /// changed by `keep`, provided that we have missed no version in between. For `master`, the same owner suffices.
 fn update_or_keep<T: DeserializeOwned + Clone>(
     node: &mut Node<T>,
-    damaged: &mut BTreeMap<String, String>,
+    damaged: &mut BTreeMap<String, Message>,
     path: &Path,
     answer: &Answer,
     now: Moment,
@@ -79,7 +80,8 @@ fn update_or_keep<T: DeserializeOwned + Clone>(
         return;
     };
     if damaged.insert(path.to_string(), why.clone()).is_none() {
-        warn!(event = "unreadable", %path, why, "cannot read the {path} znode; hint: find out what else writes it");
+        let message = Message::new(format!("cannot read the {path} znode")).with_hint("find out what else writes it");
+        warn!(event = "unreadable", %path, why = why.to_string(), "{message}");
     }
     let kept = last.and_then(
         |last| match (last.created == stat.czxid, stat.version.wrapping_sub(last.version)) {
@@ -182,7 +184,9 @@ mod tests {
         let tree = Tree::new("/mysql-ha", "orders");
         let mut snapshot = ClusterSnapshot::default();
         apply(&mut snapshot, &tree, &Path::Topology, &data("db2", 1, 6), Moment(1));
-        assert!(matches!(&snapshot.topology, Node::Unreadable { why, version: 6 } if why.starts_with("not JSON")));
+        assert!(
+            matches!(&snapshot.topology, Node::Unreadable { why, version: 6 } if why.text().starts_with("not JSON"))
+        );
         apply(&mut snapshot, &tree, &Path::Topology, &Answer::Denied, Moment(1));
         assert!(matches!(&snapshot.topology, Node::Unreadable { .. }));
         apply(&mut snapshot, &tree, &Path::Topology, &Answer::Absent, Moment(1));
@@ -205,7 +209,7 @@ mod tests {
                     Moment(now),
                 );
             }
-            assert!(snapshot.damaged["lease"].starts_with("not JSON"));
+            assert!(snapshot.damaged["lease"].text().starts_with("not JSON"));
             assert_eq!(snapshot.lease.version(), Some(version));
             let kept = snapshot
                 .lease
@@ -234,7 +238,7 @@ mod tests {
             &data("?", 1, 0),
             Moment(2),
         );
-        assert!(snapshot.agents.is_empty() && snapshot.unreadable_agents["db1"].starts_with("not JSON"));
+        assert!(snapshot.agents.is_empty() && snapshot.unreadable_agents["db1"].text().starts_with("not JSON"));
         apply(
             &mut snapshot,
             &tree,

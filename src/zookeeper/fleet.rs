@@ -10,6 +10,7 @@ use super::contents;
 use super::session::{CallError, LiveSession, SessionHandle, State};
 use super::tree::{AGENTS, Tree, decode};
 use mysql_ha_core::model::action::Path;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::HistoryRecord;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
@@ -44,12 +45,12 @@ pub(crate) enum FleetError {
     /// ACLs forbid listing the root.
     Denied,
     /// ZooKeeper is disconnected, or a call failed.
-    Unavailable(String),
+    Unavailable(Message),
 }
 
 impl From<CallError> for FleetError {
     fn from(error: CallError) -> Self {
-        Self::Unavailable(error.to_string())
+        Self::Unavailable(error.into())
     }
 }
 

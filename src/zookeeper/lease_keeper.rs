@@ -127,10 +127,7 @@ impl LeaseKeeper {
     }
 
     async fn read(&self, live: &LiveSession) -> ReadResult {
-        let node = live
-            .read_back(&self.writer.tree.node(&Path::Lease))
-            .await
-            .map_err(|error| error.to_string())?;
+        let node = live.read_back(&self.writer.tree.node(&Path::Lease)).await?;
         Ok(node.map(|(bytes, stat)| LeaseNode {
             record: decode(&bytes),
             version: stat.version,
@@ -158,11 +155,12 @@ fn connection(live: &LiveSession) -> Connection {
 
 fn log(event: Event) {
     match event {
-        Event::Lost(why) => warn!(event = "lease_lost", why, "lease lost"),
+        Event::Lost(why) => warn!(event = "lease_lost", why = why.to_string(), "lease lost"),
         Event::CommitUnanswered(why) => {
             warn!(
                 event = "lease_unknown",
-                why, "no response to a lease update; reading the lease back"
+                why = why.to_string(),
+                "no response to a lease update; reading the lease back"
             );
         }
         Event::CommitConfirmed => info!(event = "lease_known", "the lease update was applied"),
@@ -170,7 +168,7 @@ fn log(event: Event) {
             event = "lease_known",
             "lease acquisition confirmed after a lost response"
         ),
-        Event::Replacing(why) => warn!(event = "unreadable", why, "rewriting the lease znode"),
+        Event::Replacing(why) => warn!(event = "unreadable", why = why.to_string(), "rewriting the lease znode"),
         Event::AgentRecordRejected(why) => debug!(%why, "cannot update the agent record with the lease renewal"),
     }
 }

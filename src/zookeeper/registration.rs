@@ -14,6 +14,7 @@ use super::session::{CallError, LiveSession};
 use super::tree::decode;
 use super::writer::{Outcome, Refusal, Writer};
 use mysql_ha_core::model::action::{Op, Path, Record};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::AgentRecord;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::model::time::Moment;
@@ -25,19 +26,31 @@ const ANY_VERSION: i32 = -1;
 const MAX_RETRIES: u32 = 20;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.message())]
 pub enum RegistrationError {
     /// Another agent uses the name (exit code 5).
-    #[error(
-        "another agent named \"{name}\" is running ({other}); \
-         hint: set a unique `name`, or stop the other agent and wait for its session to expire"
-    )]
     Taken { name: String, other: String },
     /// ZooKeeper rejected the request.
-    #[error("creating {node}: {why}")]
     Refused { node: String, why: Refusal },
     /// ZooKeeper did not respond. Retry once connected. The retry detects if this attempt succeeded.
-    #[error("registering the agent name: {0}")]
-    NoAnswer(String),
+    NoAnswer(Message),
+}
+
+impl RegistrationError {
+    pub fn message(&self) -> Message {
+        match self {
+            Self::Taken { name, other } => Message::new(format!("another agent named \"{name}\" is running ({other})"))
+                .with_hint("set a unique `name`, or stop the other agent and wait for its session to expire"),
+            Self::Refused { node, why } => why.message().context(format!("creating {node}")),
+            Self::NoAnswer(why) => why.clone().context("registering the agent name"),
+        }
+    }
+}
+
+impl From<RegistrationError> for Message {
+    fn from(error: RegistrationError) -> Self {
+        error.message()
+    }
 }
 
 /// This agent's `agents/<name>` node.
@@ -98,7 +111,7 @@ impl Registration {
                         why: Refusal::NoAuth,
                     });
                 }
-                Err(error) => return Err(RegistrationError::NoAnswer(error.to_string())),
+                Err(error) => return Err(RegistrationError::NoAnswer(error.into())),
             };
             let node_record = || Record::Agent(Box::new(record.clone()));
             let ops = match &found {
@@ -154,9 +167,8 @@ impl Registration {
                 } => {
                     if retries.next().is_none() {
                         self.writer.suspect_server(&format!("{node}: {why}"));
-                        return Err(RegistrationError::NoAnswer(format!(
-                            "{node}: ZooKeeper reads and writes are inconsistent: {why}"
-                        )));
+                        let text = format!("{node}: ZooKeeper reads and writes are inconsistent: {why}");
+                        return Err(RegistrationError::NoAnswer(text.into()));
                     }
                 }
                 Outcome::Rejected { why, .. } => return Err(RegistrationError::Refused { node, why }),
@@ -169,7 +181,7 @@ impl Registration {
     fn other_agent(&self, record: &AgentRecord, predecessor_is_dead: bool, bytes: &[u8]) -> Option<String> {
         let other = match decode::<AgentRecord>(bytes) {
             Ok(other) => other,
-            Err(why) => return Some(format!("unreadable agent record: {why}")),
+            Err(why) => return Some(format!("unreadable agent record: {}", why.text())),
         };
         let known = other.instance == record.instance || self.predecessor.as_ref() == Some(&other.instance);
         let is_former = known || (predecessor_is_dead && same_state_dir(record, &other));
@@ -184,7 +196,7 @@ impl Registration {
         };
         let Some(set) = self.publish_op(record, &live) else {
             return Outcome::NotDone {
-                why: "the agent is not registered in this session yet".to_owned(),
+                why: "the agent is not registered in this session yet".into(),
             };
         };
         match self.writer.transact(&live, &[set]).await {

@@ -9,6 +9,7 @@ use super::session::{Auth, CallError, LiveSession, SessionHandle};
 use super::tree::Tree;
 pub use mysql_ha_core::lease::{Outcome, Refusal};
 use mysql_ha_core::model::action::{Op, Path, Write};
+use mysql_ha_core::model::message::Message;
 
 /// Writes to one cluster's tree; cheap to clone.
 #[derive(Debug, Clone)]
@@ -33,7 +34,7 @@ impl Writer {
     }
 
     /// Returns why ZooKeeper is disconnected, or `None` if it is connected.
-    pub fn why_down(&self) -> Option<String> {
+    pub fn why_down(&self) -> Option<Message> {
         self.session_handle.why_down()
     }
 
@@ -42,7 +43,7 @@ impl Writer {
     ///
     /// # Errors
     /// A node could not be created.
-    pub async fn prepare(&self) -> Result<(), String> {
+    pub async fn prepare(&self) -> Result<(), Message> {
         let live = self.session_handle.live()?;
         let nodes = self.tree.parents();
         let writers = self.policy.writers(&live, &self.tree).await?;
@@ -64,12 +65,11 @@ impl Writer {
                 Err(CallError::Zookeeper(Error::NoAuth)) => {
                     let stat = live.limited(live.client.check_stat(node)).await;
                     if !matches!(stat, Ok(Some(_)) | Err(CallError::Zookeeper(Error::NoAuth))) {
-                        return Err(format!(
-                            "creating {node}: permission denied; hint: check zookeeper.auth and the parent's ACL"
-                        ));
+                        let text = format!("creating {node}: permission denied");
+                        return Err(Message::new(text).with_hint("check zookeeper.auth and the parent's ACL"));
                     }
                 }
-                Err(error) => return Err(format!("creating {node}: {error}")),
+                Err(error) => return Err(Message::new(format!("creating {node}: {error}"))),
             }
         }
         Ok(())
@@ -163,7 +163,7 @@ impl Writer {
         for op in ops {
             if let Err(error) = self.add(&mut transaction, op, &writers) {
                 return Outcome::NotDone {
-                    why: format!("{}: {error}", self.tree.node(op.path())),
+                    why: Message::new(format!("{}: {error}", self.tree.node(op.path()))),
                 };
             }
         }
@@ -171,9 +171,9 @@ impl Writer {
             Ok(Ok(results)) => self.done(ops, &results),
             Ok(Err(MultiWriteError::OperationFailed { index, source })) => self.rejected(ops, index, &source),
             Ok(Err(MultiWriteError::RequestFailed { source })) => Outcome::Unknown {
-                why: source.to_string(),
+                why: Message::new(source.to_string()),
             },
-            Err(error) => Outcome::Unknown { why: error.to_string() },
+            Err(error) => Outcome::Unknown { why: error.into() },
         }
     }
 
@@ -211,7 +211,7 @@ impl Writer {
     fn rejected(&self, ops: &[Op], index: usize, error: &Error) -> Outcome {
         let Some(op) = ops.get(index) else {
             return Outcome::Unknown {
-                why: format!("response to an unknown operation: {error}"),
+                why: Message::new(format!("response to an unknown operation: {error}")),
             };
         };
         let path = op.path().clone();

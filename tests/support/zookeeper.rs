@@ -323,7 +323,7 @@ pub fn record(name: &str, instance: &str) -> AgentRecord {
         role: Role::Unknown,
         rule: String::new(),
         reason: Reason::Starting,
-        detail: String::new(),
+        detail: Default::default(),
         guard: None,
         rejoin: None,
         pre_promote: None,

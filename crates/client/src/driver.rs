@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::task::Poll;
 
 use mysql_async::{Conn, Error, Opts, Result};
+use mysql_ha_topology::model::message::Message;
 
 thread_local! {
     static CATCHING: Cell<bool> = const { Cell::new(false) };
@@ -39,7 +40,7 @@ pub async fn contained<T>(call: impl Future<Output = Result<T>>) -> Result<T> {
         .unwrap_or_else(|why| Err(Error::Other(why.into())))
 }
 
-async fn catch_panic<T>(call: impl Future<Output = T>) -> std::result::Result<T, String> {
+async fn catch_panic<T>(call: impl Future<Output = T>) -> std::result::Result<T, Message> {
     let mut call = pin!(call);
     // Unwind safety: the driver marks a connection as disconnected until a command has completed.
     poll_fn(|context| {
@@ -53,7 +54,8 @@ async fn catch_panic<T>(call: impl Future<Output = T>) -> std::result::Result<T,
                 let message = message
                     .or_else(|| panic.downcast_ref::<&str>().copied())
                     .unwrap_or("panic");
-                Poll::Ready(Err(format!("cannot process the server's reply: {message:.200}")))
+                let text = format!("cannot process the server's reply: {message:.200}");
+                Poll::Ready(Err(Message::new(text)))
             }
         }
     })

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mysql_async::{DriverError, Error as Mysql};
+use mysql_ha_topology::model::message::Message;
 
 use super::driver;
 
@@ -54,9 +55,7 @@ pub enum Error {
         known: String,
     },
     /// A scope tried to change the key inside a transaction.
-    #[error(
-        "cannot switch to `{key}` inside a transaction on `{to}`; hint: open the scope before the transaction begins"
-    )]
+    #[error("{}", bound_message(.key, .to))]
     Bound {
         /// The requested key.
         key: String,
@@ -71,6 +70,11 @@ pub enum Error {
         /// How the write was rejected.
         what: String,
     },
+}
+
+fn bound_message(key: &str, transaction_key: &str) -> Message {
+    let text = format!("cannot switch to `{key}` inside a transaction on `{transaction_key}`");
+    Message::new(text).with_hint("open the scope before the transaction begins")
 }
 
 impl From<Mysql> for Error {

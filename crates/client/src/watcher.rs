@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, select_all};
 use mysql_ha_topology::model::gtid::GtidSet;
+use mysql_ha_topology::model::message::Message;
 use mysql_ha_topology::model::records::{AgentRecord, Topology};
 use mysql_ha_topology::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use mysql_ha_topology::model::time::Moment;
@@ -193,7 +194,7 @@ struct Connectivity {
     /// Since when ZooKeeper has been unreachable. `None` while it is connected.
     disconnected_since: Option<Moment>,
     /// Why `topology` is unreadable although ZooKeeper is connected.
-    unreadable: Option<String>,
+    unreadable: Option<Message>,
     lags: BTreeMap<String, Lag>,
     /// What each server has applied, if lag is tracked.
     executed: BTreeMap<String, GtidSet>,
@@ -554,7 +555,7 @@ impl Site {
             } else {
                 "no topology is known yet"
             };
-            warn!(why, "cannot read `topology`; {meanwhile}");
+            warn!(why = why.to_string(), "cannot read `topology`; {meanwhile}");
         }
     }
 
@@ -588,12 +589,13 @@ impl Site {
     }
 }
 
-fn why_unreadable(topology: &Node<Topology>) -> Option<String> {
+fn why_unreadable(topology: &Node<Topology>) -> Option<Message> {
     match topology {
         Node::Present(_) => None,
-        Node::Absent => {
-            Some("the node does not exist; hint: start the agents, or check `cluster` and `zookeeper.root`".to_owned())
-        }
+        Node::Absent => Some(
+            Message::new("the node does not exist")
+                .with_hint("start the agents, or check `cluster` and `zookeeper.root`"),
+        ),
         Node::Unreadable { why, .. } => Some(why.clone()),
     }
 }

@@ -8,6 +8,7 @@ use crate::model::action::{Action, MysqlAction, Op, Purpose, Write};
 use crate::model::facts::ServerFacts;
 use crate::model::gtid::GtidSet;
 use crate::model::link::LinkReport;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{Freshness, Ineligibility, IoStall, PrePromoteRecord, Report, Role};
 use crate::model::rule::Rule;
@@ -20,7 +21,7 @@ pub struct Outcome {
     /// The reason code.
     pub reason: Reason,
     /// An explanation for the operator.
-    pub detail: String,
+    pub detail: Message,
     /// The local server's role.
     pub role: Role,
     /// The actions to execute.
@@ -41,7 +42,7 @@ pub struct Outcome {
 
 impl Outcome {
     /// Creates an outcome without actions.
-    pub fn wait(role: Role, reason: Reason, detail: impl Into<String>) -> Self {
+    pub fn wait(role: Role, reason: Reason, detail: impl Into<Message>) -> Self {
         Self {
             reason,
             detail: detail.into(),

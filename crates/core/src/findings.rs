@@ -5,8 +5,8 @@
 //! [`super::readiness`].
 
 use super::message::describe_errant;
-use crate::model::finding::Finding;
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::records::{
     AgentRecord, Durability, DurabilityMode, DurabilitySettings, IoStall, Restore, RestorePhase, Rotation,
     ServerRecord, Stage, Topology,
@@ -15,7 +15,7 @@ use crate::model::service::SLOW_COMMIT;
 use crate::model::snapshot::{ClusterSnapshot, Node};
 
 /// Returns the `topology` record, or why there is none.
-pub fn topology(snapshot: &ClusterSnapshot) -> Result<&Topology, Finding> {
+pub fn topology(snapshot: &ClusterSnapshot) -> Result<&Topology, Message> {
     match &snapshot.topology {
         Node::Present(topology) => Ok(&topology.record),
         Node::Absent => {
@@ -23,20 +23,17 @@ pub fn topology(snapshot: &ClusterSnapshot) -> Result<&Topology, Finding> {
                 true => "start the agent on each host",
                 false => "each agent's log says what it is waiting for",
             };
-            Err(Finding::new(
-                "no topology yet: the replica set has not been adopted",
-                hint,
-            ))
+            Err(Message::new("no topology yet: the replica set has not been adopted").with_hint(hint))
         }
-        Node::Unreadable { why, .. } => Err(Finding::new(
-            format!("role changes are blocked: cannot read the topology znode: {why}"),
-            "restore the znode, or delete it while the primary is writable to adopt the cluster again",
-        )),
+        Node::Unreadable { why, .. } => Err(why
+            .clone()
+            .context("role changes are blocked: cannot read the topology znode")
+            .with_hint("restore the znode, or delete it while the primary is writable to adopt the cluster again")),
     }
 }
 
 /// Returns the primary's name, or since what there is none. The fix is in the agents' messages.
-pub fn primary(topology: &Topology) -> Result<&str, Finding> {
+pub fn primary(topology: &Topology) -> Result<&str, Message> {
     topology.primary.as_deref().ok_or_else(|| {
         let last = topology
             .last_writer
@@ -47,33 +44,27 @@ pub fn primary(topology: &Topology) -> Result<&str, Finding> {
         } else {
             "no server is writable"
         };
-        Finding::new(
-            format!("{problem} ({}){}", topology.reason, last.unwrap_or_default()),
-            "",
-        )
+        Message::new(format!("{problem} ({}){}", topology.reason, last.unwrap_or_default()))
     })
 }
 
 /// Returns the record of the agent on `name`, or why there is none.
-pub fn agent<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Result<&'a AgentRecord, Finding> {
+pub fn agent<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Result<&'a AgentRecord, Message> {
     snapshot
         .agents
         .get(name)
         .map(|node| &node.record)
         .ok_or_else(|| match snapshot.unreadable_agents.get(name) {
-            Some(why) => Finding::new(
-                format!("cannot read the agent's record: {why}"),
-                format!("check the agent's version on {name}, and what else writes the znode agents/{name}"),
-            ),
-            None => Finding::new(
-                "the agent is not running or cannot reach ZooKeeper",
-                format!("run 'systemctl start mysql-ha-agent' on {name}"),
-            ),
+            Some(why) => why.clone().context("cannot read the agent's record").with_hint(format!(
+                "check the agent's version on {name}, and what else writes the znode agents/{name}"
+            )),
+            None => Message::new("the agent is not running or cannot reach ZooKeeper")
+                .with_hint(format!("run 'systemctl start mysql-ha-agent' on {name}")),
         })
 }
 
 /// Returns a finding for each node in [`ClusterSnapshot::damaged`].
-pub fn damaged_records(snapshot: &ClusterSnapshot) -> impl Iterator<Item = Finding> {
+pub fn damaged_records(snapshot: &ClusterSnapshot) -> impl Iterator<Item = Message> {
     snapshot.damaged.iter().map(|(path, why)| {
         let hint = match path.as_str() {
             "lease" | "master" => {
@@ -83,89 +74,89 @@ pub fn damaged_records(snapshot: &ClusterSnapshot) -> impl Iterator<Item = Findi
             "control/pause" => "run 'mysql-ha-agent pause' or 'mysql-ha-agent resume'",
             _ => "delete the znode",
         };
-        Finding::new(format!("cannot read the {path} znode: {why}"), hint)
+        why.clone()
+            .context(format!("cannot read the {path} znode"))
+            .with_hint(hint)
     })
 }
 
 /// Describes what keeps the clients of a running server from logging in, or from committing in reasonable time.
-pub fn poor_service(server: &ServerRecord) -> Vec<Finding> {
+pub fn poor_service(server: &ServerRecord) -> Vec<Message> {
     let mut findings = Vec::new();
     if !server.healthy {
         return findings;
     }
 
     if server.refuses_connections && !server.unacknowledged.is_empty() {
-        findings.push(Finding::new(
-            "new clients are refused: too many connections (error 1040 or 1203) while commits wait for a replica",
-            "check the replicas and their network; until one is back, the agent lowers max_user_connections",
-        ));
+        findings.push(
+            Message::new(
+                "new clients are refused: too many connections (error 1040 or 1203) while commits wait for a replica",
+            )
+            .with_hint(
+                "check the replicas and their network; until one is back, the agent lowers max_user_connections",
+            ),
+        );
     } else if server.refuses_connections {
-        findings.push(Finding::new(
-            "new clients are refused: too many connections (error 1040), or no thread or file descriptor is left",
-            "see who holds them with SHOW PROCESSLIST, then shrink that pool or raise max_connections",
-        ));
+        findings.push(
+            Message::new(
+                "new clients are refused: too many connections (error 1040), or no thread or file descriptor is left",
+            )
+            .with_hint("see who holds them with SHOW PROCESSLIST, then shrink that pool or raise max_connections"),
+        );
     }
     if server.logins_hang {
-        findings.push(Finding::new(
-            "new logins time out",
-            "check the server's load, and SHOW PROCESSLIST for ACL locks",
-        ));
+        findings.push(
+            Message::new("new logins time out")
+                .with_hint("check the server's load, and SHOW PROCESSLIST for ACL locks"),
+        );
     }
     if server.commits_slow {
-        findings.push(Finding::new(
-            format!(
+        findings.push(
+            Message::new(format!(
                 "commits are slow: they keep taking more than {} ms",
                 SLOW_COMMIT.as_millis()
-            ),
-            "check the disk's latency (iostat -x), the server's load, and the network to the replicas",
-        ));
+            ))
+            .with_hint("check the disk's latency (iostat -x), the server's load, and the network to the replicas"),
+        );
     }
     findings
 }
 
 /// Describes a running IO thread that makes no progress.
-pub(crate) fn io_stall(stall: IoStall) -> Finding {
+pub(crate) fn io_stall(stall: IoStall) -> Message {
     match stall {
-        IoStall::Disk => Finding::new(
-            "the IO thread cannot write its relay log, so this replica cannot vote",
-            "check whether the disk is full or hangs; MySQL notices free space within a minute",
-        ),
-        IoStall::Source => Finding::new(
-            "the IO thread receives nothing although the primary is ahead",
-            "check the network to its source, and relay_log_space_limit",
-        ),
+        IoStall::Disk => Message::new("the IO thread cannot write its relay log, so this replica cannot vote")
+            .with_hint("check whether the disk is full or hangs; MySQL notices free space within a minute"),
+        IoStall::Source => Message::new("the IO thread receives nothing although the primary is ahead")
+            .with_hint("check the network to its source, and relay_log_space_limit"),
     }
 }
 
 /// Describes a missing guard on `host`.
-pub fn guard_missing(host: &str) -> Finding {
-    Finding::new(
-        "the guard is not running, so the server would not be fenced if its agent failed",
-        format!("run 'systemctl enable --now mysql-ha-guard' on {host}"),
-    )
+pub fn guard_missing(host: &str) -> Message {
+    Message::new("the guard is not running, so the server would not be fenced if its agent failed")
+        .with_hint(format!("run 'systemctl enable --now mysql-ha-guard' on {host}"))
 }
 
 /// Describes a `lossless` server that lacks a semi-sync plugin.
-pub fn semi_sync_missing() -> Finding {
-    Finding::new(
-        "a semi-sync plugin is not loaded, but failover.durability is lossless",
+pub fn semi_sync_missing() -> Message {
+    Message::new("a semi-sync plugin is not loaded, but failover.durability is lossless").with_hint(
         "if the agent fails to load it (see its log), include packaging/mysql-ha.cnf in my.cnf and restart mysqld",
     )
 }
 
 /// Describes the transactions that `member` has and `source` lacks.
-pub fn errant(errant: &GtidSet, member: &str, source: &str) -> Finding {
-    Finding::new(
-        format!("{} not on {source}", describe_errant(errant)),
-        format!("run 'mysql-ha-agent rejoin --clone' on {member}, which deletes all data on {member}"),
-    )
+pub fn errant(errant: &GtidSet, member: &str, source: &str) -> Message {
+    Message::new(format!("{} not on {source}", describe_errant(errant))).with_hint(format!(
+        "run 'mysql-ha-agent rejoin --clone' on {member}, which deletes all data on {member}"
+    ))
 }
 
 /// Reports the `hosts` whose settings are not in effect. That would otherwise go unnoticed until one became primary.
 pub fn durability_differs<'a>(
     durability: &Durability,
     hosts: impl IntoIterator<Item = (&'a String, DurabilitySettings)>,
-) -> Option<Finding> {
+) -> Option<Message> {
     let list: Vec<String> = hosts
         .into_iter()
         .filter(|(_, settings)| !durability.matches(settings))
@@ -182,19 +173,20 @@ pub fn durability_differs<'a>(
     };
     let problem = "failover.durability is configured differently on some hosts";
     let hint = "use the same settings on every host and reload; the primary's settings apply";
-    (!list.is_empty()).then(|| Finding::new(format!("{problem}: {}; in effect: {in_effect}", list.join(", ")), hint))
+    (!list.is_empty())
+        .then(|| Message::new(format!("{problem}: {}; in effect: {in_effect}", list.join(", "))).with_hint(hint))
 }
 
 /// Reports a rotation between its two rounds.
-pub fn unfinished_rotation<'a>(rotations: impl IntoIterator<Item = &'a Rotation>) -> Option<Finding> {
+pub fn unfinished_rotation<'a>(rotations: impl IntoIterator<Item = &'a Rotation>) -> Option<Message> {
     let id = &rotations
         .into_iter()
         .find(|rotation| rotation.stage != Stage::Finished)?
         .id;
-    Some(Finding::new(
-        format!("rotation {id} is not finished, so the old secrets still work"),
-        "run 'mysql-ha-agent rotate --finish' on each host",
-    ))
+    Some(
+        Message::new(format!("rotation {id} is not finished, so the old secrets still work"))
+            .with_hint("run 'mysql-ha-agent rotate --finish' on each host"),
+    )
 }
 
 /// The fix for a name that two hosts use.
@@ -202,7 +194,7 @@ pub const UNIQUE_NAME: &str =
     "set a unique `name` in this host's configuration (default: the host name), or run init with --set name=NAME";
 
 /// Reports that the agent called `name` manages another server than `uuid`.
-pub fn duplicate_name(snapshot: &ClusterSnapshot, name: &str, uuid: &str) -> Option<Finding> {
+pub fn duplicate_name(snapshot: &ClusterSnapshot, name: &str, uuid: &str) -> Option<Message> {
     let agent = &snapshot.agents.get(name)?.record;
     let other = &agent
         .server
@@ -213,7 +205,7 @@ pub fn duplicate_name(snapshot: &ClusterSnapshot, name: &str, uuid: &str) -> Opt
         "the name {name} is in use by another server ({}, server_uuid {other})",
         agent.address
     );
-    Some(Finding::new(problem, UNIQUE_NAME))
+    Some(Message::new(problem).with_hint(UNIQUE_NAME))
 }
 
 /// The fix for a `server_uuid` that came with a copy of the data.
@@ -221,65 +213,75 @@ pub(crate) const NEW_UUID: &str =
     "stop mysqld, delete auto.cnf from the copied data directory, then start mysqld and the agent";
 
 /// Reports that one of `others` has the `server_uuid` too. Their GTIDs would collide.
-pub fn duplicate_uuid<'a>(mut others: impl Iterator<Item = &'a AgentRecord>, uuid: &str) -> Option<Finding> {
+pub fn duplicate_uuid<'a>(mut others: impl Iterator<Item = &'a AgentRecord>, uuid: &str) -> Option<Message> {
     let name = &others
         .find(|agent| agent.server.as_ref().is_some_and(|server| server.server_uuid == uuid))?
         .name;
     // The other server may be fine, and this configuration may be a copy that points at it.
-    Some(Finding::new(
-        format!("server_uuid {uuid} is already used by {name}"),
-        format!("if {name} runs on this host, correct mysql.socket or stop one of the agents; otherwise {NEW_UUID}"),
-    ))
+    Some(
+        Message::new(format!("server_uuid {uuid} is already used by {name}")).with_hint(format!(
+            "if {name} runs on this host, correct mysql.socket or stop one of the agents; otherwise {NEW_UUID}"
+        )),
+    )
 }
 
 /// Reports that one of `others` has the `server_id` too.
-pub fn duplicate_server_id<'a>(mut others: impl Iterator<Item = &'a AgentRecord>, id: u32) -> Option<Finding> {
+pub fn duplicate_server_id<'a>(mut others: impl Iterator<Item = &'a AgentRecord>, id: u32) -> Option<Message> {
     let name = &others
         .find(|agent| agent.server.as_ref().is_some_and(|server| server.server_id == id))?
         .name;
-    Some(Finding::new(
-        format!("{id} is also used by {name}"),
-        "give each server its own server_id in my.cnf",
-    ))
+    Some(Message::new(format!("{id} is also used by {name}")).with_hint("give each server its own server_id in my.cnf"))
 }
 
-/// Begins a hint to repeat a subcommand. The records do not show whether it has ended.
-pub const UNLESS_RUNNING: &str = "unless it is still running, ";
-
 /// Describes the restore on the member `name`, and its next command. `None` if only that host has a trace of it.
-pub fn restore(name: &str, restore: Option<&Restore>) -> Finding {
+pub fn restore(name: &str, restore: Option<&Restore>) -> Message {
+    // The records do not show whether the subcommand has ended.
+    describe_restore(name, restore, "unless it is still running, ")
+}
+
+/// Like [`restore`], for a caller that knows that the subcommand has ended.
+pub fn stopped_restore(name: &str, restore: Option<&Restore>) -> Message {
+    describe_restore(name, restore, "")
+}
+
+/// `caveat` begins each hint to repeat a subcommand.
+fn describe_restore(name: &str, restore: Option<&Restore>, caveat: &str) -> Message {
     const REJOIN: &str = "mysql-ha-agent restore --rejoin";
     const DISCARD: &str = "mysql-ha-agent restore --discard-later-writes";
 
-    let repeat = |command: &str| format!("{UNLESS_RUNNING}run '{command}' on {name}");
+    let repeat = |command: &str| format!("{caveat}run '{command}' on {name}");
     let Some(Restore {
         phase, command, target, ..
     }) = restore
     else {
-        return Finding::new("a restore is unfinished", repeat(REJOIN));
+        return Message::new("a restore is unfinished").with_hint(repeat(REJOIN));
     };
 
-    let repeat_or_cancel = |command| format!("{}; hint: to call it off, run '{REJOIN}' there", repeat(command));
+    let cancel = format!("to call it off, run '{REJOIN}' there");
     match phase {
-        RestorePhase::Loading => Finding::new("restore: loading the backup", repeat_or_cancel(command)),
-        RestorePhase::RollingForward => Finding::new(
-            format!("restore: rolling forward to {target}"),
-            repeat_or_cancel(command),
-        ),
-        RestorePhase::Ready => Finding::new(
-            format!("restored to {target}, and out of service"),
-            format!(
+        RestorePhase::Loading => Message::new("restore: loading the backup")
+            .with_hint(repeat(command))
+            .with_hint(cancel),
+        RestorePhase::RollingForward => Message::new(format!("restore: rolling forward to {target}"))
+            .with_hint(repeat(command))
+            .with_hint(cancel),
+        RestorePhase::Ready => Message::new(format!("restored to {target}, and out of service"))
+            .with_hint(format!(
                 "copy the rows that you need to the primary, then run '{REJOIN}' on {name}, which gives up the \
-                 restored data; hint: to take the whole cluster \
-                 back instead, see what '{DISCARD} --dry-run' says there"
-            ),
-        ),
-        RestorePhase::StoppingWrites { .. } => Finding::new(
-            "restore: --discard-later-writes is unfinished",
-            repeat_or_cancel(DISCARD),
-        ),
-        RestorePhase::CatchingUp => Finding::new("restore: catching up with the primary", repeat(REJOIN)),
-        RestorePhase::Verifying => Finding::new("restore: comparing the data with the primary's", repeat(REJOIN)),
-        RestorePhase::NeedsClone => Finding::new("restore: returning to service with a clone", repeat(REJOIN)),
+                 restored data"
+            ))
+            .with_hint(format!(
+                "to take the whole cluster back instead, see what '{DISCARD} --dry-run' says there"
+            )),
+        RestorePhase::StoppingWrites { .. } => Message::new("restore: --discard-later-writes is unfinished")
+            .with_hint(repeat(DISCARD))
+            .with_hint(cancel),
+        RestorePhase::CatchingUp => Message::new("restore: catching up with the primary").with_hint(repeat(REJOIN)),
+        RestorePhase::Verifying => {
+            Message::new("restore: comparing the data with the primary's").with_hint(repeat(REJOIN))
+        }
+        RestorePhase::NeedsClone => {
+            Message::new("restore: returning to service with a clone").with_hint(repeat(REJOIN))
+        }
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::context::Context;
 use super::readiness;
 use crate::model::backlog::{Backlog, SAMPLE_INTERVAL};
+use crate::model::message::Message;
 use crate::model::node_config::NodeConfig;
 use crate::model::records::AgentRecord;
 use crate::model::server::Health;
@@ -132,7 +133,7 @@ fn max_delay(config: &NodeConfig) -> Duration {
 }
 
 /// Describes the delay that the primary's agent has published, if any. There is none without ZooKeeper.
-pub fn describe(snapshot: &ClusterSnapshot) -> Option<String> {
+pub fn describe(snapshot: &ClusterSnapshot) -> Option<Message> {
     let primary = snapshot
         .topology
         .record()
@@ -140,8 +141,10 @@ pub fn describe(snapshot: &ClusterSnapshot) -> Option<String> {
         .primary
         .as_ref()?;
     let ms = snapshot.agents.get(primary)?.record.server.as_ref()?.commit_delay_us? as f64 / 1000.0;
-    Some(format!(
-        "flow control delays commits on {primary} by {ms:.1} ms, because no replica keeps up; \
-         hint: slow down batch jobs, or speed up the appliers (docs/guides/flow-control.md)"
-    ))
+    Some(
+        Message::new(format!(
+            "flow control delays commits on {primary} by {ms:.1} ms, because no replica keeps up"
+        ))
+        .with_hint("slow down batch jobs, or speed up the appliers (docs/guides/flow-control.md)"),
+    )
 }

@@ -17,6 +17,15 @@ use crate::model::backlog::{Backlog, FAR};
 const MIN_TRANSACTIONS: u64 = 2 * FAR;
 const MIN_DURATION: Duration = Duration::from_secs(1);
 
+/// Why it is not safe to apply the remaining transactions with relaxed flushing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(super) enum RelaxError {
+    #[error("no other candidate has all of them")]
+    OnlyCompleteCandidate,
+    #[error("this server was the last primary")]
+    LastPrimary,
+}
+
 /// Returns the action that relaxes flushing on the leader, if that is worthwhile.
 ///
 /// # Errors
@@ -25,7 +34,7 @@ pub(super) fn relax(
     ctx: &Context<'_>,
     backlog: Backlog,
     counted: &[Lock<'_>],
-) -> Result<Option<MysqlAction>, &'static str> {
+) -> Result<Option<MysqlAction>, RelaxError> {
     let is_large = backlog.transactions >= MIN_TRANSACTIONS && backlog.duration().is_none_or(|t| t >= MIN_DURATION);
     // Any other values are an operator's tuning.
     let strict = ctx.facts().filter(|facts| facts.synced_commits && !is_relaxed(ctx));
@@ -35,10 +44,10 @@ pub(super) fn relax(
     // Never risk the only candidate with all the data, or the server that is trusted without comparison.
     let (received, mut votes) = (facts.received(), counted.iter().map(|(_, lock)| &lock.record));
     if !votes.any(|vote| vote.name != ctx.me() && vote.priority > 0 && vote.received.contains(&received)) {
-        return Err("no other candidate has all of them");
+        return Err(RelaxError::OnlyCompleteCandidate);
     }
     if ctx.last_writer() == Some(ctx.me()) {
-        return Err("this server was the last primary");
+        return Err(RelaxError::LastPrimary);
     }
     Ok(Some(MysqlAction::RelaxFlushing {
         boot_id: ctx.view.config.boot_id.clone(),

@@ -2,8 +2,8 @@
 
 use super::context::Context;
 use super::decision::{Outcome, Ruling};
-use super::message::join;
 use crate::model::action::{Action, MysqlAction};
+use crate::model::message::Message;
 use crate::model::rule::Rule;
 
 /// One step of a role. Every rule of its upkeep runs, and adds actions and findings.
@@ -17,7 +17,7 @@ pub(crate) struct Plan<'a> {
     /// The rules of the upkeep that act in this step. Their actions are in `lead`.
     acting: Vec<Ruling>,
     /// Describes the actions that keep failing.
-    failures: Vec<String>,
+    failures: Vec<Message>,
 }
 
 impl<'a> Plan<'a> {
@@ -66,12 +66,18 @@ impl<'a> Plan<'a> {
         is_added
     }
 
-    /// Adds a finding to the role's message.
-    pub(crate) fn report(&mut self, finding: Option<String>) {
+    /// Adds a finding to the role's message, unless that already includes it.
+    pub(crate) fn report(&mut self, finding: Option<Message>) {
+        let Some(finding) = finding else { return };
         let detail = &mut self.lead.outcome.detail;
-        if let Some(finding) = finding.filter(|finding| !detail.contains(finding)) {
-            *detail = join(detail, &finding);
+
+        let has_text = detail.text().contains(finding.text());
+        let has_hints = finding.hints().iter().all(|hint| detail.hints().contains(hint));
+        if has_text && has_hints {
+            return;
         }
+
+        *detail = std::mem::take(detail).and(finding);
     }
 
     /// Reports that the last attempt at `action` failed, if it did.
@@ -80,8 +86,9 @@ impl<'a> Plan<'a> {
         let Some(failure) = self.ctx.attempts(action.kind()).retried_failure() else {
             return false;
         };
-        self.failures
-            .push(format!("cannot {}: {}", failure.kind.name(), failure.why));
+
+        let subject = format!("cannot {}", failure.kind.name());
+        self.failures.push(failure.why.clone().context(subject));
         true
     }
 

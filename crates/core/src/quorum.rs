@@ -16,10 +16,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::context::Context;
-use super::message::HINT;
 use crate::model::action::{Op, Path};
 use crate::model::backlog::Backlog;
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::records::{AgentRecord, Durability, DurabilityMode, Topology, Vote};
 use crate::model::snapshot::Versioned;
 use crate::model::voting::VotingRules;
@@ -119,27 +119,36 @@ impl Shortfall {
             }
         }
     }
+
+    /// Describes the shortfall, with a hint if waiting may not resolve it.
+    pub(crate) fn message(&self) -> Message {
+        const FORCE: &str = "run 'promote NAME --allow-data-loss'";
+
+        let problem = Message::new(self.problem());
+        match self {
+            Self::NeedsLastWriter(_) => problem.with_hint("bring the last primary back"),
+            Self::TooFewVotes {
+                rejected, last_writer, ..
+            } if !rejected.is_empty() => match last_writer {
+                Some(name) => problem.with_hint(format!(
+                    "bring the last primary ({name}) back or, if it is permanently lost, {FORCE}"
+                )),
+                None => problem.with_hint(format!("as a last resort, {FORCE}")),
+            },
+            Self::TooFewVotes { .. } | Self::UnknownSyncSet => problem,
+        }
+    }
+}
+
+impl From<Shortfall> for Message {
+    fn from(shortfall: Shortfall) -> Self {
+        shortfall.message()
+    }
 }
 
 impl fmt::Display for Shortfall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const FORCE: &str = "run 'promote NAME --allow-data-loss'";
-        f.write_str(&self.problem())?;
-        match self {
-            Self::NeedsLastWriter(_) => write!(f, "{HINT}bring the last primary back"),
-            Self::TooFewVotes {
-                rejected, last_writer, ..
-            } if !rejected.is_empty() => match last_writer {
-                Some(name) => {
-                    write!(
-                        f,
-                        "{HINT}bring the last primary ({name}) back or, if it is permanently lost, {FORCE}"
-                    )
-                }
-                None => write!(f, "{HINT}as a last resort, {FORCE}"),
-            },
-            Self::TooFewVotes { .. } | Self::UnknownSyncSet => Ok(()),
-        }
+        self.message().fmt(f)
     }
 }
 

@@ -12,7 +12,7 @@ use super::eligibility::{candidates, filters, no_ops, non_sync, policy, problems
 use super::quorum::{self, Lock, Ranking};
 use super::records::topology;
 use crate::model::backlog::Backlog;
-use crate::model::finding::Finding;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{
     AgentRecord, DurabilityMode, HistoryRecord, IneligibleKind, Mode, Rehearsal, Report, Topology, Vote,
@@ -86,7 +86,7 @@ pub struct Forecast {
     /// [`Readiness::code`].
     pub reason: &'static str,
     /// An explanation for the operator.
-    pub text: String,
+    pub text: Message,
     /// The estimated number of acknowledged transactions that the next primary would lack. `None` if unknown, or if
     /// failover is not ready.
     pub would_be_lost: Option<u64>,
@@ -107,20 +107,17 @@ impl Forecast {
     }
 
     /// Returns the verdict with its explanation.
-    pub fn summary(&self) -> String {
-        format!("{}: {}", self.verdict(), self.text)
+    pub fn summary(&self) -> Message {
+        self.text.clone().context(self.verdict())
     }
 
     /// Reports a failover that would not happen, or may be slow.
-    pub fn finding(&self) -> Option<Finding> {
+    pub fn finding(&self) -> Option<Message> {
         if self.may_be_slow() {
             let hint = "check the replicas for locks, large transactions or overload";
-            return Some(Finding::new(
-                "a failover would wait for the replicas to apply their backlog",
-                hint,
-            ));
+            return Some(Message::new("a failover would wait for the replicas to apply their backlog").with_hint(hint));
         }
-        (!self.ready).then(|| Finding::new(self.summary(), ""))
+        (!self.ready).then(|| self.summary())
     }
 
     pub fn is_one_of(&self, reasons: &[Readiness]) -> bool {
@@ -171,13 +168,13 @@ fn election(ctx: &Context<'_>, cooling: bool) -> Readiness {
 
 /// Returns what keeps us from knowing that the records are true, and that the winner of an election could commit. This
 /// changes only the forecast. It never keeps a failover from being attempted.
-fn missing_proof(ctx: &Context<'_>) -> Option<(Readiness, String)> {
+fn missing_proof(ctx: &Context<'_>) -> Option<(Readiness, Message)> {
     let topology = &ctx.topology()?.record;
     let (primary, durability) = (topology.primary.as_ref()?, &topology.durability);
     for name in durability.sync.iter().chain([primary]) {
         let mut problems = ctx.server_of(name).into_iter().flat_map(|server| &server.ineligible);
         if let Some(problem) = problems.find(|problem| problem.kind == IneligibleKind::Unobserved) {
-            return Some((Readiness::Unproven, format!("{name}: {}", problem.why)));
+            return Some((Readiness::Unproven, problem.why.clone().context(name)));
         }
     }
     let seen_by_primary = ctx.server_of(primary).and_then(|server| server.rehearsals.as_ref());
@@ -186,7 +183,7 @@ fn missing_proof(ctx: &Context<'_>) -> Option<(Readiness, String)> {
     if let Some(name) = durability.sync.iter().find(is_silent) {
         return Some((
             Readiness::Unproven,
-            format!("the agent on {name} has stopped reporting"),
+            Message::new(format!("the agent on {name} has stopped reporting")),
         ));
     }
     // A report can be older than the watermark, so each replica must have seen for itself that it is behind.
@@ -195,12 +192,15 @@ fn missing_proof(ctx: &Context<'_>) -> Option<(Readiness, String)> {
         && let Some(why) = ExpectedVotes::without(ctx, Some(primary)).obstacle(ctx, topology)
     {
         let hint = "check SHOW REPLICA STATUS on each replica for a stopped IO thread or IGNORE_SERVER_IDS";
-        return Some((Readiness::Unproven, format!("{why}, except {primary}; hint: {hint}")));
+        let why = why.map_text(|why| format!("{why}, except {primary}"));
+        return Some((Readiness::Unproven, why.with_hint(hint)));
     }
     if let Some(name) = stalled_voter(ctx, topology, primary) {
         return Some((
             Readiness::Unproven,
-            format!("a failover needs the vote of {name}, whose IO thread is stalled"),
+            Message::new(format!(
+                "a failover needs the vote of {name}, whose IO thread is stalled"
+            )),
         ));
     }
     let (snapshot, candidates) = (&ctx.view.snapshot, automatic_candidates(ctx, topology, primary));
@@ -214,7 +214,7 @@ fn missing_proof(ctx: &Context<'_>) -> Option<(Readiness, String)> {
                 "{} would enable no writes without an answer from the standby",
                 agent.name
             );
-            return Some((Readiness::AwaitingStandby, text));
+            return Some((Readiness::AwaitingStandby, text.into()));
         }
         if let Some(found) = rehearsals::obstacle(snapshot, &agent.name) {
             return Some((
@@ -231,15 +231,15 @@ fn missing_proof(ctx: &Context<'_>) -> Option<(Readiness, String)> {
             let (name, count) = (&agent.name, durability.ack_count());
             let text =
                 format!("{name} would have {replicas} of {count} required replicas, and degrade.allow_times is 0");
-            return Some((Readiness::WouldBlock, text));
+            return Some((Readiness::WouldBlock, text.into()));
         }
     }
-    let text = "every candidate refuses new logins of its agent; hint: mysql-ha-agent check";
+    let text = Message::new("every candidate refuses new logins of its agent").with_hint("mysql-ha-agent check");
     let refuses_logins = |agent: &&AgentRecord| problems::has(agent, IneligibleKind::LoginRefused);
     candidates
         .iter()
         .all(refuses_logins)
-        .then(|| (Readiness::LoginRefused, text.to_owned()))
+        .then_some((Readiness::LoginRefused, text))
 }
 
 /// Returns a stalled member of the sync set, if the others are no quorum. Its IO thread may not stop.
@@ -289,7 +289,7 @@ fn failover_from(ctx: &Context<'_>, topology: &Topology, primary: &str, cooling:
 }
 
 /// Returns why fencing the local primary, which has been failing `since`, would not lead to a timely failover.
-pub(super) fn failover_obstacle(ctx: &Context<'_>, since: Moment, cooldown: Option<Duration>) -> Option<String> {
+pub(super) fn failover_obstacle(ctx: &Context<'_>, since: Moment, cooldown: Option<Duration>) -> Option<Message> {
     let mut view = ctx.view.clone();
     // The record of a dead host remains until its session expires.
     view.snapshot
@@ -335,10 +335,10 @@ pub(super) fn failover_obstacle(ctx: &Context<'_>, since: Moment, cooldown: Opti
         .map(|agent| applier_backlog(ctx, agent))
         .min()?;
     (backlog > ctx.now.since(since)).then(|| {
-        format!(
+        Message::new(format!(
             "the best candidate has an applier backlog of about {} s",
             backlog.as_secs()
-        )
+        ))
     })
 }
 
@@ -448,7 +448,7 @@ pub fn forecast_after_crash(ctx: &Context<'_>, ages: &Ages, newest: Option<&Hist
     explain(ctx, election(ctx, cooldown.is_some()), cooldown)
 }
 
-fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>, cooldown: Option<Duration>) -> String {
+fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>, cooldown: Option<Duration>) -> Message {
     let topology = ctx.topology().map(|seen| &seen.record);
     let text = match readiness {
         Readiness::NoPrimary if policy::paused_lease(ctx) => "no server is writable, and automatic failover is paused",
@@ -471,12 +471,12 @@ fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>, cooldown
             }
             names.retain(|name| ctx.agent(name).is_some_and(|agent| agent.pre_promote.is_some()));
             if names.is_empty() {
-                return text;
+                return Message::new(text);
             }
-            return format!(
+            return Message::new(format!(
                 "{text}; hooks.pre_promote can veto the promotion of {}",
                 names.join(" and ")
-            );
+            ));
         }
         Readiness::NoZookeeper => "ZooKeeper is unavailable, so failover readiness is unknown",
         Readiness::NotAdopted => "the replica set has not been adopted yet",
@@ -494,19 +494,21 @@ fn describe(ctx: &Context<'_>, readiness: Readiness, lost: Option<u64>, cooldown
         Readiness::NotAutomatic => "no candidate has failover.mode set to automatic",
         Readiness::TooFarBehind => "every candidate lags by more than failover.max_lag",
         Readiness::NoQuorum => {
-            let Some(topology) = topology else { return String::new() };
+            let Some(topology) = topology else {
+                return Message::default();
+            };
             let durability = &topology.durability;
             let votes = ExpectedVotes::without(ctx, ctx.last_writer());
-            return format!(
+            return Message::new(format!(
                 "too few voters: {} available in the sync set ({}), {} required",
                 quorum::sync_set_votes(&votes.locks(), durability),
                 durability.sync.join(", "),
                 durability.votes_needed()
-            );
+            ));
         }
-        Readiness::Cooldown => return policy::describe_cooldown(cooldown.unwrap_or_default()),
+        Readiness::Cooldown => return policy::describe_cooldown(cooldown.unwrap_or_default()).into(),
     };
-    text.to_owned()
+    Message::new(text)
 }
 
 /// Returns the names of the candidates that could win an automatic election.
@@ -663,15 +665,18 @@ impl ExpectedVotes {
     }
 
     /// Returns why an election with these votes would refuse to promote any server, if it would.
-    pub(crate) fn obstacle(&self, ctx: &Context<'_>, topology: &Topology) -> Option<String> {
+    pub(crate) fn obstacle(&self, ctx: &Context<'_>, topology: &Topology) -> Option<Message> {
         let locks = self.locks();
         quorum::check_current(ctx, &locks)
             .err()
-            .map(|shortfall| shortfall.to_string())
+            .map(|shortfall| shortfall.message())
             .or_else(|| {
                 let lacking = topology::not_received(topology, ctx, &locks);
-                (topology.durability.has_sync_set() && !lacking.is_empty())
-                    .then(|| format!("no available server has the acknowledged transactions {lacking}"))
+                (topology.durability.has_sync_set() && !lacking.is_empty()).then(|| {
+                    Message::new(format!(
+                        "no available server has the acknowledged transactions {lacking}"
+                    ))
+                })
             })
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use mysql_ha_client::{
     ActiveDsSelector, BinlogDsSelector, GroupDataSource, NamedDataSource, ReadingDsSelector, WatchOptions, ZkWatcher,
 };
+use mysql_ha_topology::model::message::Message;
 use strum::VariantNames;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -36,12 +37,26 @@ const MAX_MESSAGE_BYTES: usize = 500;
 
 /// A port cannot listen.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {listen}: {error}; hint: {hint}, or change route.{port}")]
+#[error("{}", self.message())]
 pub struct BindError {
     port: &'static str,
     listen: Listen,
     error: io::Error,
     hint: &'static str,
+}
+
+impl BindError {
+    /// Returns the problem and its hint.
+    pub fn message(&self) -> Message {
+        Message::new(format!("cannot listen on {}: {}", self.listen, self.error))
+            .with_hint(format!("{}, or change route.{}", self.hint, self.port))
+    }
+}
+
+impl From<BindError> for Message {
+    fn from(error: BindError) -> Self {
+        error.message()
+    }
 }
 
 /// A handle to the running ports. Cheap to clone.

@@ -8,6 +8,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use crate::zookeeper::writer::Writer;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// The shortest interval between audits while there is nothing to repair.
@@ -31,7 +32,11 @@ pub(crate) async fn maintain(name: String, writer: Writer, view: watch::Receiver
             .await
             .unwrap_or_else(|why| (Some(why), Duration::ZERO));
         if let Some(why) = problem.as_ref().filter(|_| problem != last_problem) {
-            warn!(event = "acl_not_repaired", why, "cannot repair ZooKeeper ACLs yet");
+            warn!(
+                event = "acl_not_repaired",
+                why = why.to_string(),
+                "cannot repair ZooKeeper ACLs yet"
+            );
         }
         last_problem = problem;
         sleep(pause.saturating_sub(RETRY_INTERVAL)).await;
@@ -39,19 +44,20 @@ pub(crate) async fn maintain(name: String, writer: Writer, view: watch::Receiver
 }
 
 /// Returns a problem that only an operator can solve, and the time until the next audit.
-async fn repair(writer: &Writer, view: &ClusterSnapshot) -> Result<(Option<String>, Duration), String> {
+async fn repair(writer: &Writer, view: &ClusterSnapshot) -> Result<(Option<Message>, Duration), Message> {
     let blockers = writer.acl_blockers(view).await?;
     if !blockers.is_empty() {
-        return Err(format!(
+        let problem = format!(
             "waiting for {} to run with the same zookeeper.auth",
             blockers.join(", ")
-        ));
+        );
+        return Err(problem.into());
     }
     let audit = writer.audit_acls().await?;
     let denied = writer.repair_acls(&audit.wrong, false).await?;
     let problem = denied
         .first()
-        .map(|wrong| format!("no ADMIN permission on {}; hint: {}", wrong.node, wrong.admin_hint()));
+        .map(|wrong| Message::new(format!("no ADMIN permission on {}", wrong.node)).with_hint(wrong.admin_hint()));
     let nodes = audit.wrong.len() - denied.len();
     if nodes == 0 {
         return Ok((problem, AUDIT_INTERVAL.max(INTERVAL_PER_NODE * audit.nodes)));

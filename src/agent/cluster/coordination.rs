@@ -15,7 +15,7 @@ use crate::config::Config;
 use crate::config::sections::Readers;
 use crate::local_server::target::files;
 use crate::os::clock;
-use crate::os::runtime::exit::{Exit, ExitMessage};
+use crate::os::runtime::exit::{SubcommandError, usage};
 use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::registration::Registration;
 use crate::zookeeper::session::{self, Auth, SessionHandle};
@@ -56,7 +56,7 @@ impl Coordination {
         shared: &Shared,
         predecessor: Option<String>,
         guard: watch::Receiver<Option<bool>>,
-        fatal: mpsc::Sender<ExitMessage>,
+        fatal: mpsc::Sender<SubcommandError>,
     ) -> Self {
         let session_handle = connect(config, true);
         let (viewer, writer) = open_tree(config, &session_handle);
@@ -176,7 +176,7 @@ async fn prune(session_handle: SessionHandle, writer: Writer) {
 }
 
 /// Checks the lease timing against the granted session timeout, at startup and after each reconnection.
-async fn watch_timing(session_handle: SessionHandle, config: Config, fatal: mpsc::Sender<ExitMessage>) {
+async fn watch_timing(session_handle: SessionHandle, config: Config, fatal: mpsc::Sender<SubcommandError>) {
     let mut changes = session_handle.changes();
     let mut first = true;
     loop {
@@ -185,11 +185,8 @@ async fn watch_timing(session_handle: SessionHandle, config: Config, fatal: mpsc
             match timing.check() {
                 Ok(()) => {}
                 Err(error) if first => {
-                    let text = format!(
-                        "ZooKeeper granted a session timeout of {:.1} s: {error}",
-                        granted.as_secs_f64()
-                    );
-                    let _ = fatal.send((Exit::Usage, text)).await;
+                    let context = format!("ZooKeeper granted a session timeout of {:.1} s", granted.as_secs_f64());
+                    let _ = fatal.send(usage(error.message().context(context))).await;
                     return;
                 }
                 Err(error) => {
@@ -222,7 +219,7 @@ async fn cache_history(
         let epoch = primary_epoch(&snapshot.borrow_and_update());
         match writer.history(HISTORY).await {
             Ok(records) => drop(history_sender.send_replace(Some(Arc::new(records)))),
-            Err(why) => debug!(why, "cannot read the history"),
+            Err(why) => debug!(why = why.to_string(), "cannot read the history"),
         }
         // The history record is written shortly after the role change becomes visible.
         sleep(Duration::from_secs(1)).await;

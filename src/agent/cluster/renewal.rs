@@ -13,7 +13,7 @@ use crate::agent::shared::{ServerCell, Shared, now};
 use crate::os::clock;
 use crate::os::files::lease_file::LeaseFile;
 use crate::os::files::presence;
-use crate::os::runtime::exit::{Exit, ExitMessage};
+use crate::os::runtime::exit::{Exit, SubcommandError};
 use crate::zookeeper::lease_keeper::LeaseKeeper;
 use crate::zookeeper::registration::{Registration, RegistrationError};
 use crate::zookeeper::writer::Writer;
@@ -21,6 +21,7 @@ use mysql_ha_core::decision::Decision;
 use mysql_ha_core::fencing::containment;
 use mysql_ha_core::findings;
 use mysql_ha_core::lease::{Renewal, Schedule, Trigger, Wanted, writable_until};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::AgentRecord;
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Session};
 use mysql_ha_core::model::time::{Moment, in_ms};
@@ -42,11 +43,11 @@ pub struct RenewalTask {
     /// Creates the directories.
     pub writer: Writer,
     /// Stops the agent if another agent has its name.
-    pub fatal: mpsc::Sender<ExitMessage>,
+    pub fatal: mpsc::Sender<SubcommandError>,
     /// The session in which the agent last registered.
     pub session: i64,
     /// The last registration error that was logged.
-    pub registration_error: Option<String>,
+    pub registration_error: Option<Message>,
     /// Since when the agent's node has existed but been missing from the snapshot.
     pub missing_since: Option<Moment>,
     /// Whether a guard runs on this host. `None` before the first check.
@@ -105,19 +106,20 @@ impl RenewalTask {
         match self.name.claim(record, true, &mut self.snapshot).await {
             Ok(()) => (self.session, self.registration_error) = (id, None),
             Err(error @ RegistrationError::Taken { .. }) => {
-                let _ = self.fatal.send((Exit::Refused, error.to_string())).await;
+                let _ = self.fatal.send(SubcommandError::new(Exit::Refused, error)).await;
             }
             // Retry. Exiting would leave a writable server to be fenced by the guard.
-            Err(error) => self.log_registration_failure(error.to_string()),
+            Err(error) => self.log_registration_failure(error.message()),
         }
     }
 
     /// Logs why registration fails. An unregistered agent makes no decisions, and nothing else explains that.
-    fn log_registration_failure(&mut self, why: String) {
+    fn log_registration_failure(&mut self, why: Message) {
         if self.registration_error.as_ref() != Some(&why) {
             warn!(
                 event = "nameless",
-                why, "cannot register this agent in ZooKeeper, retrying"
+                why = why.to_string(),
+                "cannot register this agent in ZooKeeper, retrying"
             );
             self.registration_error = Some(why);
         }
@@ -158,7 +160,7 @@ impl RenewalTask {
             .inspect(|server| containment::withholds_renewal(server, &snapshot))
         {
             return Renewal::NotDone {
-                why: "the server is fenced, and ZooKeeper cannot be read".to_owned(),
+                why: "the server is fenced, and ZooKeeper cannot be read".into(),
             };
         }
 

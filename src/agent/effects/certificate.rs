@@ -10,7 +10,7 @@ use crate::agent::context::TaskContext;
 use crate::config::Config;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::probe::certificate::{Loaded, Renewal};
-use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{CertificateReport, Mode};
 use mysql_ha_core::model::server::Health;
 
@@ -66,12 +66,12 @@ async fn examine(
         }
     }
     let (now, expiry) = (jiff::Timestamp::now().as_second(), loaded.as_ref().map(Loaded::expiry));
-    let finding = Finding::merge(loaded.and_then(|loaded| loaded.overdue(now)).into_iter().chain(refusal));
+    let finding = Message::merge(loaded.and_then(|loaded| loaded.overdue(now)).into_iter().chain(refusal));
     let blocks_members = expiry.is_some_and(|expiry| expiry < now) && config.mysql.tls().is_some();
     (
         expiry.map(i64::unsigned_abs),
         finding.map(|finding| CertificateReport {
-            why: finding.into(),
+            why: finding,
             blocks_members,
         }),
     )

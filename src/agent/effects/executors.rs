@@ -26,6 +26,7 @@ use mysql_ha_core::controller::execution::{Execution, ReadBack};
 use mysql_ha_core::eligibility::no_ops;
 use mysql_ha_core::model::action::{ActionId, MysqlAction, MysqlKind, Write};
 use mysql_ha_core::model::facts::ServerFacts;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::server::Server;
 use mysql_ha_core::model::time::in_ms;
 
@@ -252,7 +253,7 @@ impl MysqlExecutor {
                 let persisted = persist_clone_done(&self.ctx, operation).await;
                 persisted
                     .map(|()| done)
-                    .map_err(|error| ControlError::NotInForce(error.to_string()))
+                    .map_err(|error| ControlError::NotInForce(error.into()))
             }
             (_, result) => result,
         };
@@ -344,10 +345,9 @@ impl MysqlExecutor {
             Ok(Ok(Err(error))) => error.to_string(),
             _ => "disk I/O timed out".to_owned(),
         };
-        warn!(
-            event = "auto_cnf", %why,
-            "cannot remove auto.cnf; hint: add the data directory to ReadWritePaths= in mysql-ha-agent.service"
-        );
+        let warning = Message::new("cannot remove auto.cnf")
+            .with_hint("add the data directory to ReadWritePaths= in mysql-ha-agent.service");
+        warn!(event = "auto_cnf", %why, "{warning}");
     }
 
     /// Returns whether `prestop` has fenced this incarnation for a shutdown.
@@ -398,12 +398,12 @@ impl MysqlExecutor {
             Some(Prerequisite::WritableIncarnation)
                 if !files.writable_incarnation.recoverable_within(PERSIST_INCARNATION).await =>
             {
-                let why = "cannot persist the `opened` state in state_dir or run_dir; hint: make state_dir writable";
-                Err(ControlError::NotInForce(why.to_owned()))
+                let why = Message::new("cannot persist the `opened` state in state_dir or run_dir");
+                Err(ControlError::NotInForce(why.with_hint("make state_dir writable")))
             }
             Some(Prerequisite::RelaxedIn) if !files.relaxed.recoverable_within(PERSIST_RELAXED).await => {
-                let why = "cannot persist the `relaxed` state in state_dir; hint: make state_dir writable";
-                Err(ControlError::NotInForce(why.to_owned()))
+                let why = Message::new("cannot persist the `relaxed` state in state_dir");
+                Err(ControlError::NotInForce(why.with_hint("make state_dir writable")))
             }
             Some(Prerequisite::CloneRecord) => {
                 let previous = control.last_clone().await?;

@@ -20,6 +20,7 @@ use crate::os::files::background_io::IO_TIMEOUT;
 use crate::store::ExitRecord;
 use mysql_ha_core::fencing::containment::{IfBlocked, PROOF_INTERVAL};
 use mysql_ha_core::fencing::escalation::{FenceStep, IfUndone, time_for};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::Mode;
 use mysql_ha_core::model::time::{Moment, in_ms};
@@ -207,8 +208,8 @@ fn if_undone(shared: &Shared, until: Option<Moment>) -> IfUndone {
 }
 
 fn log_fence(reason: Reason, report: &Report, step: &str, took: Duration) {
-    if !report.problems.is_empty() {
-        let details = report.problems.join("; ");
+    if let Some(problems) = Message::merge(report.problems.clone()) {
+        let details = problems.to_string();
         warn!(
             event = "fence_slow",
             step, details, "the server did not become read-only immediately"

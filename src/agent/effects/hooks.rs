@@ -18,6 +18,7 @@ use crate::os::programs::hook::Hook;
 use mysql_ha_core::context::Context;
 use mysql_ha_core::hooks::events::{Call, Event, HookTracker};
 use mysql_ha_core::model::action::{AwaitedHook, Op, Path, Purpose, Record, Write};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{Incident, Mode};
 use mysql_ha_core::model::results::HookRun;
@@ -168,12 +169,12 @@ impl HookScheduler {
                 hook = call.event.name(),
                 "skipping a hook: the hook queue is full"
             );
-            record_result(&self.shared, hook_run, Err("the hook queue is full".to_owned()));
+            record_result(&self.shared, hook_run, Err("the hook queue is full".into()));
         }
     }
 }
 
-fn record_result(shared: &Shared, hook_run: Option<(AwaitedHook, HookRun)>, result: Result<(), String>) {
+fn record_result(shared: &Shared, hook_run: Option<(AwaitedHook, HookRun)>, result: Result<(), Message>) {
     let Some((hook, finished)) = hook_run else { return };
     shared.server.update(|server| {
         // Ignore the result of a superseded request.
@@ -214,7 +215,7 @@ impl Runner {
         }
     }
 
-    async fn run_one(&self, call: &Call, hidden: &[String]) -> Result<(), String> {
+    async fn run_one(&self, call: &Call, hidden: &[String]) -> Result<(), Message> {
         let hooks = self.hooks.borrow().clone();
         let Some(CommandLine(words)) = command(&hooks, call.event) else {
             return Ok(());
@@ -229,7 +230,8 @@ impl Runner {
                 .recoverable_within(PERSIST_TIMEOUT)
                 .await
         {
-            return Err("cannot persist the attempt in state_dir or run_dir; hint: make state_dir writable".to_owned());
+            let why = Message::new("cannot persist the attempt in state_dir or run_dir");
+            return Err(why.with_hint("make state_dir writable"));
         }
         let environment = call.environment(&self.config.cluster, &self.config.name).to_vec();
         Hook {
@@ -244,13 +246,13 @@ impl Runner {
     }
 
     /// Records the failure as an incident, so that other hosts can see it.
-    fn report(&self, call: &Call, why: &str) {
+    fn report(&self, call: &Call, why: &Message) {
         let incident = Incident {
             at: clock::wall(),
             kind: Reason::HookFailed,
             subject: self.config.name.clone(),
             noticed_by: self.config.name.clone(),
-            detail: format!("hooks.{} failed: {why}", call.event.name()),
+            detail: why.clone().context(format!("hooks.{} failed", call.event.name())),
         };
         let ops = vec![Op::Create(Path::NewIncident, Record::Incident(incident))];
         if self

@@ -20,6 +20,7 @@ use crate::mysql::connection::error::MysqlError;
 use crate::store::{self, StoreError, with_timeout};
 use mysql_ha_core::model::action::{Action, MysqlAction};
 use mysql_ha_core::model::filtered::FilteredData;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::rejoin::{
     CloneParams, CloneProgress, CloneRecord, CloneState, CloneStatus, RejoinRequest, RejoinResult,
 };
@@ -227,7 +228,7 @@ pub(crate) async fn prepare_clone(
         &ctx.config.heartbeat.schema,
     )
     .await;
-    let cleared = cleared.map_err(|error| ControlError::NotInForce(error.to_string()))?;
+    let cleared = cleared.map_err(|error| ControlError::NotInForce(error.into()))?;
 
     // The checks take time. Until the state file exists, an election may come to rely on this server.
     if server.inspect(|server| server.clone_record.is_none()) && !is_still_wanted(ctx, operation) {
@@ -236,7 +237,7 @@ pub(crate) async fn prepare_clone(
     let persisted = persist_clone_start(ctx, params, before, cleared).await;
     persisted
         .map(|()| true)
-        .map_err(|error| ControlError::NotInForce(error.to_string()))
+        .map_err(|error| ControlError::NotInForce(error.into()))
 }
 
 /// Returns whether the controller's latest decision asks for this clone, and the records still allow it.
@@ -309,11 +310,9 @@ pub(crate) async fn persist_clone_done(ctx: &TaskContext, operation: &str) -> Re
     })
     .await?;
     if ctx.shared.server.inspect(keeps_uuid) {
-        warn!(
-            event = "uuid_kept",
-            "the server kept its server_uuid after the clone and may reuse discarded GTIDs; \
-             hint: rebuild any member that is offline now, as it may still have those transactions"
-        );
+        let warning = Message::new("the server kept its server_uuid after the clone and may reuse discarded GTIDs")
+            .with_hint("rebuild any member that is offline now, as it may still have those transactions");
+        warn!(event = "uuid_kept", "{warning}");
     }
     ctx.shared.server.update(|server| {
         server.rejoin = Some(request);

@@ -16,6 +16,7 @@ use crate::mysql::connection::LazyConnection;
 use crate::mysql::peer;
 use mysql_ha_core::context::Context;
 use mysql_ha_core::fencing::replaced;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Mode;
 use mysql_ha_core::report::health_checks::LoopSnapshot;
 
@@ -110,11 +111,17 @@ impl Addresses {
         while self.ask(|ctx| replaced::unattended(ctx).contains(address.as_str())) {
             match peer::unmanaged_writer(&mut conn, &self.ctx.config.heartbeat.schema, TIMEOUT).await {
                 Ok(Some(uuid)) if self.ask(|ctx| replaced::must_fence(ctx, &address, &uuid)) => {
-                    let found = format!("the server at {address} is not the recorded member, and was writable");
+                    let found = Message::new(format!(
+                        "the server at {address} is not the recorded member, and was writable"
+                    ));
                     match peer::fence(conn.target(), &uuid, TIMEOUT, false).await {
-                        Ok(()) => warn!(event = "replaced", uuid, "{found}; fenced it; hint: start its agent"),
+                        Ok(()) => {
+                            let warning = found.and("fenced it").with_hint("start its agent");
+                            warn!(event = "replaced", uuid, "{warning}");
+                        }
                         Err(error) => {
-                            warn!(event = "replaced", uuid, %error, "{found}; hint: SET PERSIST super_read_only=ON");
+                            let warning = found.with_hint("SET PERSIST super_read_only=ON");
+                            warn!(event = "replaced", uuid, %error, "{warning}");
                             sleep(TIMEOUT).await;
                         }
                     }

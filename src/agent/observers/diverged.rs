@@ -24,6 +24,7 @@ use crate::os::mysqld::datadir;
 use crate::store;
 use mysql_ha_core::model::facts::ServerFiles;
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Topology;
 use mysql_ha_core::model::server::{Examined, Server, Verdict};
 use mysql_ha_core::recovery::divergence::{Trace, classify};
@@ -157,7 +158,7 @@ pub fn examine(
     };
     let files = files
         .clone()
-        .ok_or_else(|| "cannot locate the data files from the server's variables".to_owned());
+        .ok_or_else(|| Message::new("cannot locate the data files from the server's variables"));
     let findings = files.and_then(|files| {
         let owner = store::last_seen(state_dir)
             .read()
@@ -212,19 +213,19 @@ pub fn examine(
     match diverged::save(state_dir, &timestamp, about, &findings.parts, client.tool) {
         Ok((path, about)) => examined_from_copy(extra, &path, about),
         Err(error) => {
-            let message = format!(
-                "cannot write to {}: {error} (retrying every {} s); hint: free disk space there",
+            let problem = format!(
+                "cannot write to {}: {error} (retrying every {} s)",
                 state_dir.join("diverged").display(),
                 RETRY_INTERVAL.as_secs()
             );
-            without_copy(verdict, Some(message))
+            without_copy(verdict, Some(Message::new(problem).with_hint("free disk space there")))
         }
     }
 }
 
 fn examined_from_copy(extra: &GtidSet, path: &Path, about: About) -> Examined {
     let whole = about.cut.is_none();
-    let errors: Vec<String> = about.cut.into_iter().chain(about.not_decoded).collect();
+    let errors = about.cut.map(Message::new).into_iter().chain(about.not_decoded);
     Examined {
         extra: extra.clone(),
         verdict: Verdict {
@@ -233,7 +234,7 @@ fn examined_from_copy(extra: &GtidSet, path: &Path, about: About) -> Examined {
         },
         copy: Some(path.display().to_string()),
         whole,
-        error: (!errors.is_empty()).then(|| errors.join("; ")),
+        error: Message::merge(errors),
         heartbeats: false,
     }
 }
@@ -275,15 +276,14 @@ impl BinlogFindings {
         schema: &str,
         decrypted: &Decrypted<'_>,
         budget: u64,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, Message> {
         let datadir = Path::new(&files.datadir);
         // If our server is remote or in a container, this path may hold another server's files.
         if datadir::server_uuid(datadir).as_deref() != Some(server_uuid) {
-            return Err(format!(
-                "cannot find this server's files in {0}; \
-                 hint: run the agent on the same host as mysqld, with read access to {0}",
-                datadir.display()
-            ));
+            let datadir = datadir.display();
+            let problem = format!("cannot find this server's files in {datadir}");
+            let hint = format!("run the agent on the same host as mysqld, with read access to {datadir}");
+            return Err(Message::new(problem).with_hint(hint));
         }
         let mut logs = logs(files, extra, decrypted)?;
         for index in 0..logs.len() {
@@ -297,7 +297,7 @@ impl BinlogFindings {
             }
             let opened = if logs[index].encrypted {
                 let decrypted_path = decrypted.file(&logs[index].path);
-                File::open(decrypted_path.map_err(|why| manual_decryption_hint(&logs[0].path, extra, &why))?)
+                File::open(decrypted_path.map_err(|why| manual_decryption_hint(&logs[0].path, extra, why))?)
             } else {
                 datadir::open_binary_log(files, &logs[index].path)
             };
@@ -318,19 +318,18 @@ impl BinlogFindings {
 }
 
 /// Returns the binlogs that may contain `extra`, oldest first, going back to a start of mysqld.
-fn logs(files: &ServerFiles, extra: &GtidSet, decrypted: &Decrypted<'_>) -> Result<Vec<BinlogFile>, String> {
+fn logs(files: &ServerFiles, extra: &GtidSet, decrypted: &Decrypted<'_>) -> Result<Vec<BinlogFile>, Message> {
     let index = Path::new(&files.index);
     let paths = datadir::binary_logs(index, Path::new(&files.datadir)).map_err(|error| read_error(index, &error))?;
     let mut logs = Vec::new();
     for path in paths.iter().rev() {
         let (preamble, encrypted) = match read_preamble(path, datadir::open_binary_log(files, path))? {
             Err(BinlogError::Encrypted) => {
-                let head = |path: &Path| read_preamble(path, File::open(path))?.map_err(|error| error.to_string());
+                let head = |path: &Path| {
+                    read_preamble(path, File::open(path))?.map_err(|error| Message::new(error.to_string()))
+                };
                 let read = decrypted.head(path, head);
-                (
-                    read.map_err(|why| manual_decryption_hint(&paths[0], extra, &why))?,
-                    true,
-                )
+                (read.map_err(|why| manual_decryption_hint(&paths[0], extra, why))?, true)
             }
             found => (found.map_err(|error| parse_error(path, &error))?, false),
         };
@@ -352,40 +351,38 @@ fn logs(files: &ServerFiles, extra: &GtidSet, decrypted: &Decrypted<'_>) -> Resu
     Ok(logs)
 }
 
-fn read_preamble(path: &Path, opened: io::Result<File>) -> Result<Result<Preamble, BinlogError>, String> {
+fn read_preamble(path: &Path, opened: io::Result<File>) -> Result<Result<Preamble, BinlogError>, Message> {
     let (file, length) = buffered(path, opened)?;
     Ok(extract::read_preamble(file, length))
 }
 
 /// Returns a buffered reader and the file's current length.
-fn buffered(path: &Path, opened: io::Result<File>) -> Result<(BufReader<File>, u64), String> {
+fn buffered(path: &Path, opened: io::Result<File>) -> Result<(BufReader<File>, u64), Message> {
     let file = opened.map_err(|error| read_error(path, &error))?;
     let length = file.metadata().map_err(|error| read_error(path, &error))?.len();
     Ok((BufReader::with_capacity(BUFFER_BYTES, file), length))
 }
 
-fn read_error(path: &Path, error: &dyn std::fmt::Display) -> String {
-    format!(
-        "cannot read {}: {error}; hint: run the agent as root with CAP_DAC_OVERRIDE, or as mysqld's user",
-        path.display()
-    )
+fn read_error(path: &Path, error: &dyn std::fmt::Display) -> Message {
+    Message::new(format!("cannot read {}: {error}", path.display()))
+        .with_hint("run the agent as root with CAP_DAC_OVERRIDE, or as mysqld's user")
 }
 
-fn parse_error(path: &Path, error: &dyn std::fmt::Display) -> String {
-    format!(
-        "cannot parse {}: {error}; hint: read the file with mysqlbinlog --include-gtids",
-        path.display()
-    )
+fn parse_error(path: &Path, error: &dyn std::fmt::Display) -> Message {
+    Message::new(format!("cannot parse {}: {error}", path.display()))
+        .with_hint("read the file with mysqlbinlog --include-gtids")
 }
 
 /// Explains how to read encrypted binlogs manually. Only mysqld has the key.
-fn manual_decryption_hint(oldest: &Path, extra: &GtidSet, why: &str) -> String {
+fn manual_decryption_hint(oldest: &Path, extra: &GtidSet, why: Message) -> Message {
     let oldest = oldest.file_name().unwrap_or_default().to_string_lossy();
-    format!(
-        "cannot read the encrypted binlog (binlog_encryption) through the server: {why}; \
-         hint: mysqlbinlog --read-from-remote-server --user=root --password --verbose --include-gtids='{extra}' \
+    let command = format!(
+        "mysqlbinlog --read-from-remote-server --user=root --password --verbose --include-gtids='{extra}' \
          --to-last-log {oldest}"
-    )
+    );
+
+    why.context("cannot read the encrypted binlog (binlog_encryption) through the server")
+        .with_hint(command)
 }
 
 /// Returns the ranges to copy and a description of anything omitted. `budget` is the size limit in bytes.
@@ -512,7 +509,7 @@ mod tests {
                 },
             )
         };
-        let error = attempt().error.unwrap();
+        let error = attempt().error.unwrap().to_string();
         assert!(
             error.ends_with(&format!("--include-gtids='{extra}' --to-last-log binlog.000007")),
             "{error}"

@@ -19,6 +19,7 @@ use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, LazyConnection, Target};
 use crate::mysql::probe::rehearsal::{Failure, LocalServer, Login};
 use mysql_ha_core::model::facts::{IoThread, ServerFacts};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{Mode, Rehearsal, Rehearsals, SourceState, Topology};
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Versioned};
 use mysql_ha_core::model::timing;
@@ -47,7 +48,7 @@ pub(crate) async fn rehearse(ctx: TaskContext, configs: watch::Receiver<Config>)
             .unwrap_or_default();
         let local = LocalServer::read(&mut conn, &config.heartbeat.schema, &process, TIMEOUT).await;
         if let Err(error @ MysqlError::AccessDenied { .. }) = &local {
-            report_own_login(&server, Some(error.to_string()));
+            report_own_login(&server, Some(error.message()));
             denied_at = None;
         }
         let local = local.ok();
@@ -125,10 +126,10 @@ async fn check_own_login(
         }
     };
     *denied_at = matches!(refused, Some(MysqlError::AccessDenied { .. })).then(|| changes.clone());
-    report_own_login(server, refused.map(|error| error.to_string()));
+    report_own_login(server, refused.map(|error| error.message()));
 }
 
-fn report_own_login(server: &ServerCell, refused: Option<String>) {
+fn report_own_login(server: &ServerCell, refused: Option<Message>) {
     if server.update(|server| std::mem::replace(&mut server.login_refused, refused.clone())) != refused {
         match refused {
             Some(why) => warn!(event = "login_refused", %why, "MySQL rejects new logins"),
@@ -183,7 +184,7 @@ impl Round<'_> {
                 .local
                 .login(self.config.mysql.replication.tls, material.as_deref())
                 .await),
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error.message()),
         };
         let rehearsals = peers.iter_mut().map(async |(name, peer)| {
             let result = match &login {
@@ -208,14 +209,14 @@ impl Round<'_> {
         // Where the agent cannot log in as the channel does, the channel itself is the only evidence.
         let channel = self.facts.as_ref().and_then(|facts| facts.channel.as_ref());
         if login.is_none() && channel.is_some_and(|channel| channel.io != IoThread::Yes) {
-            return Rehearsal::Unproven("its IO thread is not connected, and its login cannot be rehearsed".to_owned());
+            return Rehearsal::Unproven("its IO thread is not connected, and its login cannot be rehearsed".into());
         }
         // A server that has evicted us unlocks the account when it is promoted again.
         let login = login.filter(|_| !self.topology.record.durability.is_locked_at(&self.config.name, name));
         // It may come back with other accounts.
         if server.is_some_and(|server| !server.healthy) {
             peer.attempt = None;
-            return Rehearsal::Unproven("the server is unavailable".to_owned());
+            return Rehearsal::Unproven("the server is unavailable".into());
         }
         if let Some(login) = login {
             // Only two replicas need recent evidence, and a standby's leader is one. The other pairs are prepared for the
@@ -230,7 +231,7 @@ impl Round<'_> {
             .filter(|_| login.is_some())
             .map(|attempt| &attempt.result)
         {
-            Some(Err(Failure::Denied(why))) => return Rehearsal::Refused(format!("{why}; hint: {RETRY_HINT}")),
+            Some(Err(Failure::Denied(why))) => return Rehearsal::Refused(why.clone().with_hint(RETRY_HINT)),
             Some(Err(Failure::Refused(why))) => return Rehearsal::Refused(why.clone()),
             Some(Err(Failure::NoAnswer(why))) => return Rehearsal::Unproven(why.clone()),
             Some(Ok(()) | Err(Failure::Unverifiable)) | None => {}
@@ -241,7 +242,8 @@ impl Round<'_> {
             .get(&self.config.name)
             .and_then(|agent| agent.record.server.as_ref());
         if let Some((own, _)) = own.zip(server).filter(|(own, other)| own.server_id == other.server_id) {
-            return Rehearsal::Refused(format!("both have server_id {}; hint: set a unique one", own.server_id));
+            let problem = format!("both have server_id {}", own.server_id);
+            return Rehearsal::Refused(Message::new(problem).with_hint("set a unique one"));
         }
         if agent.is_some_and(|agent| timing::has_missed(agent, 3, self.config.zookeeper.op_timeout * 2, now())) {
             return Rehearsal::Silent;
@@ -283,7 +285,7 @@ impl Round<'_> {
                 Err(Failure::NoAnswer(_)) if is_regular => login.attempt(target, TIMEOUT).await,
                 result => result,
             },
-            Err(error) => Err(Failure::Refused(error.to_string())),
+            Err(error) => Err(Failure::Refused(error.message())),
         };
         let topology_version = self.topology.version;
         peer.attempt = Some(Attempt {
@@ -295,24 +297,23 @@ impl Round<'_> {
     }
 
     /// Returns why attaching to `source` would fail although the login succeeds.
-    fn mismatch(&self, source: &SourceState) -> Option<String> {
+    fn mismatch(&self, source: &SourceState) -> Option<Message> {
         if let Some(wanted) = self
             .local
             .unsupported_compression(source)
             .filter(|_| !source.compression.is_empty())
         {
-            return Some(format!(
-                "its protocol_compression_algorithms does not include the channel's ({wanted})"
-            ));
+            let problem = format!("its protocol_compression_algorithms does not include the channel's ({wanted})");
+            return Some(problem.into());
         }
         // The agent connects too, to compare GTIDs.
         if source.requires_tls && self.own.tls().is_none() {
-            return Some("require_secure_transport is ON; hint: set mysql.tls in agent.yaml".to_owned());
+            return Some(Message::new("require_secure_transport is ON").with_hint("set mysql.tls in agent.yaml"));
         }
         let missing = source
             .purged
             .subtract(&self.facts.as_ref()?.received())
             .first_intervals(3);
-        (!missing.is_empty()).then(|| format!("it has purged binary logs that this replica needs ({missing})"))
+        (!missing.is_empty()).then(|| format!("it has purged binary logs that this replica needs ({missing})").into())
     }
 }

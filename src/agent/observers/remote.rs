@@ -16,6 +16,7 @@ use crate::os::clock;
 use crate::zookeeper::tree::Tree;
 use crate::zookeeper::viewer;
 use mysql_ha_core::model::link::Remote;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Progress;
 use mysql_ha_core::model::remote::RemoteView;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
@@ -58,7 +59,7 @@ pub(crate) async fn watch_remote(ctx: TaskContext, mut configs: watch::Receiver<
 }
 
 /// Stores a new view, or why there is none.
-fn store(ctx: &TaskContext, view: Result<RemoteView, String>) {
+fn store(ctx: &TaskContext, view: Result<RemoteView, Message>) {
     ctx.shared.server.update(|server| match view {
         Ok(view) => server.remote = view,
         Err(why) => server.remote.error = Some(why),
@@ -84,7 +85,7 @@ async fn watch_cluster(ctx: &TaskContext, config: &Config, name: &str, zookeeper
                 Ok(()) => publish(Some(asked)),
                 Err(_) => store(
                     ctx,
-                    Err(session.why_down().unwrap_or("its ZooKeeper does not answer".to_owned())),
+                    Err(session.why_down().unwrap_or("its ZooKeeper does not answer".into())),
                 ),
             }
             pause.await;
@@ -102,7 +103,7 @@ async fn watch_cluster(ctx: &TaskContext, config: &Config, name: &str, zookeeper
 async fn watch_server(ctx: &TaskContext, config: &Config, address: &str) {
     let target = match remote_replica(config, address, &config.mysql.replication.user) {
         Ok(target) => target,
-        Err(error) => return store(ctx, Err(error.to_string())),
+        Err(error) => return store(ctx, Err(error.into())),
     };
     let (mut connection, mut snapshots) = (LazyConnection::new(target), ctx.snapshot.clone());
     let is_cutting_over = |snapshot: &std::sync::Arc<ClusterSnapshot>| {
@@ -116,7 +117,7 @@ async fn watch_server(ctx: &TaskContext, config: &Config, address: &str) {
             ctx,
             peer::outside_source(&mut connection, now())
                 .await
-                .map_err(|error| error.to_string()),
+                .map_err(Message::from),
         );
         sleep(CUT_OVER_INTERVAL).await;
         let _ = tokio::time::timeout(INTERVAL, async { snapshots.wait_for(is_cutting_over).await.map(drop) }).await;

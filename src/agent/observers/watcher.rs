@@ -208,7 +208,7 @@ impl Watcher {
             Outcome::Stalled { why } | Outcome::Rejected { why } => {
                 match self.ctx.shared.server.inspect(|server| server.disk_space.clone()) {
                     Some(disk) if disk.is_full() => Outcome::Failure {
-                        why: format!("the disk under {} is full: {why}", disk.path),
+                        why: why.clone().context(format!("the disk under {} is full", disk.path)),
                     },
                     _ => outcome,
                 }

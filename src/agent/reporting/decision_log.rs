@@ -7,7 +7,6 @@ use tracing::{info, warn};
 use crate::os::systemd::notify::Notifier;
 use mysql_ha_core::decision::{Decision, Outcome, Reported};
 use mysql_ha_core::durability::unmanaged::HINT;
-use mysql_ha_core::message;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::Report;
 use mysql_ha_core::model::rule::Rule;
@@ -41,7 +40,7 @@ impl DecisionLog {
         now: Moment,
     ) {
         let outcome = &decision.outcome;
-        let has_hint = outcome.detail.contains(message::HINT);
+        let has_hint = !outcome.detail.hints().is_empty();
         let gained_hint = !outcome.routine && !std::mem::replace(&mut self.has_hint, has_hint) && has_hint;
         if self.reported.update(decision) || gained_hint {
             self.pending = true;
@@ -66,7 +65,7 @@ impl DecisionLog {
 
     fn log(&mut self, rule: Rule, outcome: &Outcome, epoch: u64, now: Moment) {
         let rule = rule.name();
-        let key = (rule, outcome.reason, epoch, outcome.detail.contains(message::HINT));
+        let key = (rule, outcome.reason, epoch, !outcome.detail.hints().is_empty());
         self.recent.retain(|(_, at)| now.since(*at) < REPEAT_INTERVAL);
         if !self.recent.iter().any(|(logged, _)| *logged == key) {
             self.recent.push((key, now));

@@ -11,6 +11,7 @@ use super::screen::{Screen, print_stderr};
 use crate::operations::Reporter;
 use crate::os::runtime::exit::Exit;
 use crate::os::runtime::hint;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::RejoinRecord;
 
 /// Prints results to stdout, and steps too except with `--json`. All else goes to stderr.
@@ -110,14 +111,14 @@ impl ProgressDisplay {
     }
 
     /// Returns `detail` as a line if more than its digits changed. It is not truncated, since hints come last.
-    fn changed_line(&mut self, detail: &str) -> Option<String> {
-        let last_text: String = detail.chars().filter(|c| !c.is_ascii_digit()).collect();
+    fn changed_line(&mut self, detail: &Message) -> Option<String> {
+        let last_text: String = detail.to_string().chars().filter(|c| !c.is_ascii_digit()).collect();
         if last_text == self.last_text {
             return None;
         }
         self.last_text = last_text;
-        let (progress, hints) = hint::split(detail);
-        Some(format!("{progress} ...{hints}").replace('\n', " "))
+        let line = detail.clone().map_text(|progress| format!("{progress} ..."));
+        Some(line.to_string().replace('\n', " "))
     }
 
     /// Ends the progress bar's line.
@@ -156,18 +157,18 @@ mod tests {
     #[test]
     fn progress_prints_a_line_when_more_than_the_numbers_change() {
         let mut display = ProgressDisplay::default();
-        let cloning = |mb: u32| format!("cloning from db3 ({mb} MB)");
+        let cloning = |mb: u32| Message::new(format!("cloning from db3 ({mb} MB)"));
         assert_eq!(
             display.changed_line(&cloning(7)).as_deref(),
             Some("cloning from db3 (7 MB) ...")
         );
         assert_eq!(display.changed_line(&cloning(1_024)), None);
-        let exited = "cloning from db3: mysqld exited after the clone; hint: systemctl start mysql";
+        let exited = Message::new("cloning from db3: mysqld exited after the clone").with_hint("systemctl start mysql");
         assert_eq!(
-            display.changed_line(exited),
-            Some(exited.replace("; hint: ", " ...; hint: "))
+            display.changed_line(&exited),
+            Some(exited.to_string().replace("; hint: ", " ...; hint: "))
         );
-        assert_eq!(display.changed_line(exited), None);
-        assert!(display.changed_line("replicating from db1").is_some());
+        assert_eq!(display.changed_line(&exited), None);
+        assert!(display.changed_line(&"replicating from db1".into()).is_some());
     }
 }

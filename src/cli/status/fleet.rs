@@ -8,9 +8,9 @@ use super::{aligned, paint};
 use crate::config::Config;
 use crate::operations::session;
 use crate::os::clock;
-use crate::os::runtime::exit::{Exit, ExitMessage};
-use crate::os::runtime::hint;
+use crate::os::runtime::exit::{Exit, SubcommandError, usage};
 use crate::zookeeper::fleet::{self, ClusterRecords, FleetError};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::report::display::Level;
 use mysql_ha_core::report::fleet::{ClusterState, ClusterSummary, sort_worst_first};
 
@@ -18,17 +18,13 @@ use mysql_ha_core::report::fleet::{ClusterState, ClusterSummary, sort_worst_firs
 const MAX_CELL: usize = 80;
 
 /// Returns at least one cluster, worst first.
-pub(crate) async fn summaries(config: &Config) -> Result<Vec<ClusterSummary>, ExitMessage> {
+pub(crate) async fn summaries(config: &Config) -> Result<Vec<ClusterSummary>, SubcommandError> {
     let mut node = session::node_config(config, "status")?;
     let clusters = read(config).await?;
     if clusters.is_empty() {
-        return Err((
-            Exit::No,
-            format!(
-                "no clusters under {}; hint: check zookeeper.root",
-                config.zookeeper.root
-            ),
-        ));
+        let message =
+            Message::new(format!("no clusters under {}", config.zookeeper.root)).with_hint("check zookeeper.root");
+        return Err(SubcommandError::new(Exit::No, message));
     }
     let ages = session::ages(config);
     let summarize = |cluster: ClusterRecords| {
@@ -44,14 +40,12 @@ pub(crate) async fn summaries(config: &Config) -> Result<Vec<ClusterSummary>, Ex
     Ok(summaries)
 }
 
-async fn read(config: &Config) -> Result<Vec<ClusterRecords>, ExitMessage> {
+async fn read(config: &Config) -> Result<Vec<ClusterRecords>, SubcommandError> {
     let (root, limit) = (&config.zookeeper.root, session::connect_timeout(config));
     let session = crate::agent::cluster::coordination::connect(config, false);
-    let unreachable = |why| {
-        (
-            Exit::ZooKeeperUnreachable,
-            format!("cannot read the clusters under {root}: {why}"),
-        )
+    let unreachable = |why: Message| {
+        let message = why.context(format!("cannot read the clusters under {root}"));
+        SubcommandError::new(Exit::ZooKeeperUnreachable, message)
     };
     session.connected(limit).await.map_err(unreachable)?;
     // One slow ZooKeeper server is not an outage. Give the session time to move to another.
@@ -60,11 +54,9 @@ async fn read(config: &Config) -> Result<Vec<ClusterRecords>, ExitMessage> {
         match fleet::read(&session, root, clock::now).await {
             Ok(clusters) => return Ok(clusters),
             Err(FleetError::Denied) => {
-                let hint = "set zookeeper.auth to a user who may read it";
-                return Err((
-                    Exit::Usage,
-                    format!("cannot list {root}: permission denied; hint: {hint}"),
-                ));
+                let message = Message::new(format!("cannot list {root}: permission denied"))
+                    .with_hint("set zookeeper.auth to a user who may read it");
+                return Err(usage(message));
             }
             Err(FleetError::Unavailable(why)) if Instant::now() >= deadline => return Err(unreachable(why)),
             Err(FleetError::Unavailable(_)) => sleep(config.zookeeper.op_timeout / 4).await,
@@ -118,7 +110,7 @@ fn label(state: ClusterState) -> (&'static str, Level) {
 
 fn row(cluster: &ClusterSummary) -> [String; 7] {
     let mut issues = cluster.problems.iter().chain(&cluster.warnings);
-    let first = issues.next().map_or("", |issue| hint::split(issue).0);
+    let first = issues.next().map_or("", Message::text);
     let more = match issues.count() {
         0 => String::new(),
         count => format!(" (+{count} more)"),

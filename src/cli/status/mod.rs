@@ -8,6 +8,7 @@ use comfy_table::{Table, presets};
 
 use crate::cli::output::wrap::{INDENT, WIDTH, wrap};
 use crate::os::runtime::exit::Exit;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::HistoryRecord;
 use mysql_ha_core::report::display::{self, COLUMNS, Level, Messages, RoleChange};
 use mysql_ha_core::report::status::{MemberStatus, Status};
@@ -47,9 +48,9 @@ pub(crate) fn text(status: &Status, colours: bool) -> String {
     if let Some(forecast) = &status.failover {
         let (level, verdict) = (Level::of_forecast(forecast), forecast.verdict());
         if forecast.ready {
-            page.add(level, &forecast.summary());
+            page.add(level, &forecast.summary().to_string());
             page.add(level, &forecast.describe_estimate());
-        } else if !status.warnings.iter().any(|warning| warning.starts_with(&verdict)) {
+        } else if !status.warnings.contains(&forecast.summary()) {
             // Without a warning, the cause is among the problems.
             page.add(level, &verdict);
         }
@@ -83,7 +84,7 @@ impl Page<'_> {
     }
 
     /// Adds the messages that say something new.
-    fn add_once(&mut self, level: Level, prefix: &str, messages: &[String]) {
+    fn add_once(&mut self, level: Level, prefix: &str, messages: &[Message]) {
         for message in self.messages.condense(messages) {
             self.add(level, &format!("{prefix}{message}"));
         }
@@ -139,9 +140,7 @@ fn add_table(page: &mut Page<'_>, members: &[MemberStatus]) {
 /// Adds each agent's latest decision and tags, and the members that cannot be promoted.
 fn add_details(page: &mut Page<'_>, status: &Status) {
     let reporting = status.members.iter().filter(|member| member.agent.is_some());
-    let decisions: Vec<_> = reporting
-        .map(|member| format!("{}: {}", member.name, member.message()))
-        .collect();
+    let decisions: Vec<_> = reporting.map(|member| member.message().context(&member.name)).collect();
     page.add_once(Level::Normal, "", &decisions);
     for member in &status.members {
         let tags = display::tags(member);
@@ -228,12 +227,12 @@ mod tests {
     fn member_gets_a_grace_period_after_a_switchover() {
         let status = status_at(&switched("repointing"), 12);
         assert!(
-            status.healthy && status.warnings[0].contains("rejoining as a replica"),
+            status.healthy && status.warnings[0].text().contains("rejoining as a replica"),
             "{status:?}"
         );
         let late = status_at(&switched("repointing"), 21);
         assert!(
-            !late.healthy && late.problems == ["db1: changing the source to db2"],
+            !late.healthy && late.problems == ["db1: changing the source to db2".into()],
             "{late:?}"
         );
         assert!(
@@ -352,7 +351,7 @@ mod tests {
         let forecast = Forecast {
             ready: true,
             reason: "ready",
-            text: outcome,
+            text: outcome.into(),
             would_be_lost: Some(0),
             estimated_ms: Some(0),
         };
@@ -381,7 +380,8 @@ mod tests {
         let mut snapshot = healthy_cluster();
         let mut agent = snapshot.agents.remove("db1").unwrap();
         agent.record.reason = Reason::Diverged;
-        agent.record.detail = format!("6 errant transactions ({errant}); hint: mysql-ha-agent rejoin --clone");
+        agent.record.detail =
+            Message::new(format!("6 errant transactions ({errant})")).with_hint("mysql-ha-agent rejoin --clone");
         agent.record.server.as_mut().unwrap().errant = errant.parse().unwrap();
         agent.record.guard = Some(false);
         snapshot.agents.insert(name.into(), agent);
@@ -395,7 +395,7 @@ mod tests {
         let forecast = Forecast {
             ready: false,
             reason: "no_candidate",
-            text: outcome,
+            text: outcome.into(),
             would_be_lost: None,
             estimated_ms: None,
         };
@@ -458,10 +458,12 @@ mod tests {
         for name in ["db1", "db2"] {
             status
                 .warnings
-                .push(format!("{name} has an eligibility problem: the disk is full"));
-            status
-                .warnings
-                .push(format!("{name}: retired; hint: mysql-ha-agent remove {name}"));
+                .push(format!("{name} has an eligibility problem: the disk is full").into());
+            status.warnings.push(
+                Message::new("retired")
+                    .context(name)
+                    .with_hint(format!("mysql-ha-agent remove {name}")),
+            );
         }
         insta::assert_snapshot!(text(&status, false).split("cluster c").next().unwrap(), @r"
         !  db10, db3: the agent is not running or cannot reach ZooKeeper
@@ -498,7 +500,7 @@ mod tests {
         snapshot.agents.clear();
         let problems = status_at(&snapshot, 11).problems;
         assert!(
-            problems.len() == 1 && problems[0].starts_with("no agent is running"),
+            problems.len() == 1 && problems[0].text().starts_with("no agent is running"),
             "{problems:?}"
         );
     }
@@ -516,7 +518,7 @@ mod tests {
         let snapshot = switched("diverged");
         let first_problem = |second, max_age| {
             let status = status_with_max_age(&snapshot, second, max_age);
-            (status.problems[0].clone(), status.members[0].stale_ms)
+            (status.problems[0].to_string(), status.members[0].stale_ms)
         };
         assert_eq!(first_problem(14, 4), ("db1: changing the source to db2".into(), None));
         let text = "db1: last report 17 s ago: changing the source to db2".to_owned();

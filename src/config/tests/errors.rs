@@ -28,7 +28,8 @@ fn check(cases: Vec<Case>) {
         assert_eq!(actual.errors.len(), errors.len(), "{file}\n{actual}");
         for (error, (line, key, what, hint)) in actual.errors.iter().zip(errors) {
             assert_eq!((error.line, error.key.as_str()), (Some(line), key), "{file}\n{actual}");
-            let (problem, fix) = error.message.rsplit_once("; hint: ").expect(&error.message);
+            let problem = error.message.text();
+            let fix = error.message.hints().last().expect(problem);
             assert!(problem.contains(what), "wants `{what}`:\n{file}\n{actual}");
             assert!(fix.contains(hint), "wants `{hint}`:\n{file}\n{actual}");
         }
@@ -355,9 +356,9 @@ fn the_timing_hint_warns_if_the_failsafe_does_not_fit() {
         let errors = read(&file.replace("lossless", durability)).unwrap_err();
         errors.errors[0]
             .message
-            .rsplit_once("; hint: ")
+            .hints()
+            .last()
             .unwrap()
-            .1
             .contains("failover.failsafe is unavailable")
     };
     assert!(warns("4s", "lossless"));
@@ -514,7 +515,7 @@ fn invalid_yaml_reports_its_line() {
     ] {
         let errors = read(file).unwrap_err();
         assert_eq!(errors.errors.len(), 1, "{errors}");
-        assert!(errors.errors[0].message.starts_with("invalid YAML"), "{errors}");
+        assert!(errors.errors[0].message.text().starts_with("invalid YAML"), "{errors}");
         assert!(errors.errors[0].line.is_none_or(|l| l <= line), "{file}: {errors}");
     }
 }

@@ -52,10 +52,7 @@ fn empty_secret_is_an_error() {
         assert_eq!(errors.errors.len(), 1, "{errors}");
         let error = &errors.errors[0];
         assert_eq!((error.line, error.key.as_str()), (Some(7), key), "{errors}");
-        assert!(
-            error.message.split("; hint: ").next().unwrap().contains(what),
-            "{errors}"
-        );
+        assert!(error.message.text().contains(what), "{errors}");
         assert!(!errors.to_string().contains("12345"), "{errors}");
     }
 }

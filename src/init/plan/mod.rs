@@ -22,7 +22,7 @@ use crate::mysql::admin::rotation::CA_FILE;
 use crate::mysql::connection::literal;
 use mysql_ha_core::eligibility::requirements::{self, Init};
 use mysql_ha_core::findings;
-use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{AgentRecord, DurabilityMode, Mode};
 use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node};
 
@@ -56,10 +56,10 @@ pub(super) struct Input<'a> {
     /// The state of each of [`accounts`] that exists on this server.
     pub accounts: BTreeMap<String, Account>,
     /// The users that a member has to repair, or why it must not.
-    pub broken: Result<Vec<String>, String>,
+    pub broken: Result<Vec<String>, Message>,
     pub cluster: &'a ClusterSnapshot,
     /// Why this host cannot log in to the [`primary`] or the donor with the cluster's accounts.
-    pub login_error: Option<String>,
+    pub login_error: Option<Message>,
     /// mysqld's `--defaults-file`.
     pub defaults_file: Option<PathBuf>,
     /// `None` unless systemd runs mysqld.
@@ -184,7 +184,7 @@ pub(super) struct Plan {
 ///
 /// # Errors
 /// Why `init` must not run here, with a hint.
-pub(super) fn plan(input: &Input<'_>) -> Result<Plan, String> {
+pub(super) fn plan(input: &Input<'_>) -> Result<Plan, Message> {
     let mut plan = Plan {
         role: role(input)?,
         steps: Vec::new(),
@@ -195,9 +195,8 @@ pub(super) fn plan(input: &Input<'_>) -> Result<Plan, String> {
     check_startup_options(input)?;
     if needs_restart(input) && units(input).is_none() && input.cluster.agents.contains_key(&input.config.name) {
         return Err(
-            "the agent runs with an agent.yaml or a state that this command would replace; hint: stop the agent \
-             and the guard, and repeat the command"
-                .to_owned(),
+            Message::new("the agent runs with an agent.yaml or a state that this command would replace")
+                .with_hint("stop the agent and the guard, and repeat the command"),
         );
     }
     // mysqld is not trusted, and the path goes into a unit that runs as root.
@@ -207,7 +206,8 @@ pub(super) fn plan(input: &Input<'_>) -> Result<Plan, String> {
         .contains(|it: char| it.is_control() || "\"\\%".contains(it))
     {
         return Err(
-            "the data directory's path has a quote, backslash, % or control character; hint: rename it".to_owned(),
+            Message::new("the data directory's path has a quote, backslash, % or control character")
+                .with_hint("rename it"),
         );
     }
     // The passwords must be on disk before any account uses them.
@@ -277,7 +277,7 @@ pub(super) fn is_same_host(one: &str, other: &str) -> bool {
     one == other || one.split('.').next() == Some(other) || other.split('.').next() == Some(one)
 }
 
-fn role(input: &Input<'_>) -> Result<Role, String> {
+fn role(input: &Input<'_>) -> Result<Role, Message> {
     let Input {
         args,
         config,
@@ -288,11 +288,10 @@ fn role(input: &Input<'_>) -> Result<Role, String> {
     let (name, uuid) = (&config.name, server.variable("server_uuid"));
     let exists = !matches!(cluster.topology, Node::Absent);
     if input.secrets.is_some() && (exists || !cluster.agents.is_empty()) {
-        return Err(format!(
-            "the cluster '{}' already exists in ZooKeeper; hint: run 'mysql-ha-agent init --join FILE' with its \
-             secrets file, or choose another name",
-            config.cluster
-        ));
+        return Err(
+            Message::new(format!("the cluster '{}' already exists in ZooKeeper", config.cluster))
+                .with_hint("run 'mysql-ha-agent init --join FILE' with its secrets file, or choose another name"),
+        );
     }
     if cluster
         .topology
@@ -302,9 +301,8 @@ fn role(input: &Input<'_>) -> Result<Role, String> {
     {
         return match input.is_corrected {
             true => Err(
-                "this host has joined, and its agent.yaml differs from the command; hint: correct the \
-                 command, or edit the file and restart the agent and the guard"
-                    .to_owned(),
+                Message::new("this host has joined, and its agent.yaml differs from the command")
+                    .with_hint("correct the command, or edit the file and restart the agent and the guard"),
             ),
             false => Ok(Role::Member),
         };
@@ -313,31 +311,30 @@ fn role(input: &Input<'_>) -> Result<Role, String> {
     let copied =
         findings::duplicate_name(cluster, name, uuid).or_else(|| findings::duplicate_uuid(others(input), uuid));
     if let Some(copied) = copied {
-        return Err(copied.into());
+        return Err(copied);
     }
     let Some(primary) = primary(cluster, name) else {
         return match server.sources.first() {
-            _ if exists => Err("the cluster has no writable primary; hint: mysql-ha-agent status".to_owned()),
-            Some((source, _)) => Err(format!(
-                "this server replicates from {source}, which has no agent; hint: run 'mysql-ha-agent init' on the \
-                 primary first, then use --join here; hint: if this is the primary, run RESET REPLICA ALL; \
-                 hint: if it is a backup from which a new cluster starts, add --bootstrap"
-            )),
+            _ if exists => Err(Message::new("the cluster has no writable primary").with_hint("mysql-ha-agent status")),
+            Some((source, _)) => Err(
+                Message::new(format!("this server replicates from {source}, which has no agent"))
+                    .with_hint("run 'mysql-ha-agent init' on the primary first, then use --join here")
+                    .with_hint("if this is the primary, run RESET REPLICA ALL")
+                    .with_hint("if it is a backup from which a new cluster starts, add --bootstrap"),
+            ),
             None if args.join.is_some() => {
-                Err("the primary's agent is not running; hint: run 'mysql-ha-agent init' there first".to_owned())
+                Err(Message::new("the primary's agent is not running")
+                    .with_hint("run 'mysql-ha-agent init' there first"))
             }
             None if is_adoptable(server) || args.bootstrap => Ok(Role::Primary),
-            None if server.expects_replicas && !server.is_on("read_only") => Err(
-                "no replica is connected; after a restart or an outage, each waits for its SOURCE_CONNECT_RETRY (60 s \
-                 by default); hint: wait, or run STOP REPLICA IO_THREAD and START REPLICA on one, and repeat the \
-                 command; hint: if this server has no replicas, see 'mysql-ha-agent init --help' for a new cluster"
-                    .to_owned(),
-            ),
-            None => Err(
-                "this server has no connected replicas, or is read-only; hint: add --bootstrap to start a \
-                 new cluster from it; this briefly interrupts its writes"
-                    .to_owned(),
-            ),
+            None if server.expects_replicas && !server.is_on("read_only") => Err(Message::new(
+                "no replica is connected; after a restart or an outage, each waits for its SOURCE_CONNECT_RETRY \
+                 (60 s by default)",
+            )
+            .with_hint("wait, or run STOP REPLICA IO_THREAD and START REPLICA on one, and repeat the command")
+            .with_hint("if this server has no replicas, see 'mysql-ha-agent init --help' for a new cluster")),
+            None => Err(Message::new("this server has no connected replicas, or is read-only")
+                .with_hint("add --bootstrap to start a new cluster from it; this briefly interrupts its writes")),
         };
     };
     joining_role(input, primary)
@@ -357,32 +354,46 @@ fn others<'a>(input: &'a Input<'_>) -> impl Iterator<Item = &'a AgentRecord> {
         .filter(|agent| agent.name != input.config.name)
 }
 
-fn joining_role(input: &Input<'_>, primary: &AgentRecord) -> Result<Role, String> {
+fn joining_role(input: &Input<'_>, primary: &AgentRecord) -> Result<Role, Message> {
     let (server, name) = (input.server, &primary.name);
     let has_account = input.accounts.get(&input.config.mysql.user) == Some(&Account::Ready);
     match &server.sources[..] {
-        [(source, uuid)] if primary.server.as_ref().is_none_or(|server| server.server_uuid != *uuid) => Err(format!(
-            "this server replicates from {source} instead of {name}, the primary of the cluster '{}'; hint: check that \
-             this is the right cluster's secrets file; hint: if it is, change the source to {} (CHANGE REPLICATION \
-             SOURCE TO, with SOURCE_AUTO_POSITION=1) and repeat the command; hint: to have the agent restore a \
-             cascade, also add --set replica.sync=false --set replica.source=MEMBER",
-            input.config.cluster, primary.address
-        )),
+        [(source, uuid)] if primary.server.as_ref().is_none_or(|server| server.server_uuid != *uuid) => {
+            Err(Message::new(format!(
+                "this server replicates from {source} instead of {name}, the primary of the cluster '{}'",
+                input.config.cluster
+            ))
+            .with_hint("check that this is the right cluster's secrets file")
+            .with_hint(format!(
+                "if it is, change the source to {} (CHANGE REPLICATION SOURCE TO, with SOURCE_AUTO_POSITION=1) \
+                 and repeat the command",
+                primary.address
+            ))
+            .with_hint(
+                "to have the agent restore a cascade, also add --set replica.sync=false --set \
+                 replica.source=MEMBER",
+            ))
+        }
         // With an outdated password, the advice below would mislead.
         _ if input.login_error.is_some() => Err(input.login_error.clone().unwrap_or_default()),
         [_] if has_account => Ok(Role::Replica),
-        [_] => Err(format!(
-            "the agent's account has not arrived from {name}; hint: check the threads and filters in SHOW REPLICA \
-             STATUS, and try again when this server has caught up"
-        )),
-        [_, ..] => Err("this server has several replication channels; hint: remove the extra ones".to_owned()),
-        [] if server.replicas > 0 => Err(format!(
-            "this server has replicas of its own, but the primary is {name}; hint: check the host"
-        )),
-        [] if matches!(input.cluster.topology, Node::Absent) => Err(format!(
-            "{name} is waiting for its replicas; hint: run 'init --join' on one of them first, or \
-             'mysql-ha-agent bootstrap' on {name}"
-        )),
+        [_] => Err(
+            Message::new(format!("the agent's account has not arrived from {name}")).with_hint(
+                "check the threads and filters in SHOW REPLICA STATUS, and try again when this server has caught \
+                 up",
+            ),
+        ),
+        [_, ..] => Err(Message::new("this server has several replication channels").with_hint("remove the extra ones")),
+        [] if server.replicas > 0 => Err(Message::new(format!(
+            "this server has replicas of its own, but the primary is {name}"
+        ))
+        .with_hint("check the host")),
+        [] if matches!(input.cluster.topology, Node::Absent) => Err(Message::new(format!(
+            "{name} is waiting for its replicas"
+        ))
+        .with_hint(format!(
+            "run 'init --join' on one of them first, or 'mysql-ha-agent bootstrap' on {name}"
+        ))),
         [] if input.args.clone => {
             match input
                 .args
@@ -390,7 +401,9 @@ fn joining_role(input: &Input<'_>, primary: &AgentRecord) -> Result<Role, String
                 .as_ref()
                 .filter(|from| !input.cluster.agents.contains_key(*from))
             {
-                Some(from) => Err(format!("{from} has no agent in this cluster; hint: correct --from")),
+                Some(from) => {
+                    Err(Message::new(format!("{from} has no agent in this cluster")).with_hint("correct --from"))
+                }
                 None => Ok(Role::New),
             }
         }
@@ -398,41 +411,41 @@ fn joining_role(input: &Input<'_>, primary: &AgentRecord) -> Result<Role, String
         // serves another application.
         [] if has_account && !server.variable("gtid_executed").is_empty() => match server.is_on("read_only") {
             true => Ok(Role::New),
-            false => Err(format!(
-                "this server is writable and does not replicate; hint: if it is a restored backup of {name}, run \
-                 SET PERSIST super_read_only=ON and repeat the command"
-            )),
+            false => Err(
+                Message::new("this server is writable and does not replicate").with_hint(format!(
+                    "if it is a restored backup of {name}, run SET PERSIST super_read_only=ON and repeat the command"
+                )),
+            ),
         },
-        [] => Err(format!(
-            "this server does not replicate from {name}; hint: add --clone to REPLACE ALL ITS DATA and restart \
-             mysqld, or restore a backup of {name}"
-        )),
+        [] => Err(
+            Message::new(format!("this server does not replicate from {name}")).with_hint(format!(
+                "add --clone to REPLACE ALL ITS DATA and restart mysqld, or restore a backup of {name}"
+            )),
+        ),
     }
 }
 
 /// Rejects a `bootstrap` or `rejoin` that the configuration forbids. It would fail after all the other steps.
-fn check_role_change(input: &Input<'_>, role: Role) -> Result<(), String> {
+fn check_role_change(input: &Input<'_>, role: Role) -> Result<(), Message> {
     let failover = &input.config.failover;
     let bootstraps = role == Role::Primary && !is_adoptable(input.server);
     if failover.mode == Mode::Observe && (bootstraps || role == Role::New) {
         return Err(
-            "failover.mode is observe, so the agent cannot promote, attach or clone this server; hint: set up \
-             replication yourself first, or use another failover.mode"
-                .to_owned(),
+            Message::new("failover.mode is observe, so the agent cannot promote, attach or clone this server")
+                .with_hint("set up replication yourself first, or use another failover.mode"),
         );
     }
     if bootstraps && failover.priority == 0 {
         return Err(
-            "failover.priority is 0, so this server cannot be the first primary; hint: raise it, or use \
-             --bootstrap on another host"
-                .to_owned(),
+            Message::new("failover.priority is 0, so this server cannot be the first primary")
+                .with_hint("raise it, or use --bootstrap on another host"),
         );
     }
     Ok(())
 }
 
 /// Lists all the settings that need a restart of mysqld at once.
-fn check_startup_options(input: &Input<'_>) -> Result<(), String> {
+fn check_startup_options(input: &Input<'_>) -> Result<(), Message> {
     let server = input.server;
     let is_loopback = |host: &str| host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     let hidden =
@@ -448,11 +461,7 @@ fn check_startup_options(input: &Input<'_>) -> Result<(), String> {
     if changes.is_empty() {
         return Ok(());
     }
-    Err(Finding::new(
-        "mysqld needs other startup options",
-        requirements::startup_hint(&changes),
-    )
-    .into())
+    Err(Message::new("mysqld needs other startup options").with_hint(requirements::startup_hint(&changes)))
 }
 
 fn units<'a>(input: &'a Input<'_>) -> Option<&'a [String; 3]> {
@@ -464,7 +473,7 @@ fn needs_restart(input: &Input<'_>) -> bool {
     input.is_corrected || input.backup.is_some_and(|(backup, _)| backup.discards_state)
 }
 
-fn unfinished_rotation(input: &Input<'_>) -> Option<Finding> {
+fn unfinished_rotation(input: &Input<'_>) -> Option<Message> {
     let published = input
         .cluster
         .agents
@@ -598,7 +607,7 @@ impl Plan {
     }
 
     /// Persists the values, because an option file that is read after ours may set others.
-    fn variables(&mut self, input: &Input<'_>) -> Result<(), String> {
+    fn variables(&mut self, input: &Input<'_>) -> Result<(), Message> {
         let server = input.server;
         self.gtids(server)?;
         for row in requirements::unmet(&server.variables, input.config.failover.durability) {
@@ -623,7 +632,7 @@ impl Plan {
         Ok(())
     }
 
-    fn gtids(&mut self, server: &Server) -> Result<(), String> {
+    fn gtids(&mut self, server: &Server) -> Result<(), Message> {
         // `gtid_mode` changes only one step at a time.
         const MODES: [&str; 4] = ["OFF", "OFF_PERMISSIVE", "ON_PERMISSIVE", "ON"];
         let mode = server.variable("gtid_mode");
@@ -631,9 +640,9 @@ impl Plan {
             return Ok(());
         }
         if server.replicas > 0 || !server.sources.is_empty() {
-            return Err(format!(
-                "gtid_mode is {mode}; hint: enable GTIDs on the whole replica set first; see \"Enabling GTID \
-                 Transactions Online\" in the MySQL manual"
+            return Err(Message::new(format!("gtid_mode is {mode}")).with_hint(
+                "enable GTIDs on the whole replica set first; see \"Enabling GTID Transactions Online\" in the \
+                 MySQL manual",
             ));
         }
         let modes = MODES
@@ -650,7 +659,7 @@ impl Plan {
     }
 
     /// The files go next to those that mysqld generates, where AppArmor and SELinux let it read them.
-    fn certificate(&mut self, input: &Input<'_>) -> Result<(), String> {
+    fn certificate(&mut self, input: &Input<'_>) -> Result<(), Message> {
         let server = input.server;
         let Some(tls) = &input.tls else {
             // An interrupted join has written agent.yaml. Only the secrets file has the CA's key.
@@ -660,9 +669,8 @@ impl Plan {
                 .tls()
                 .is_some_and(|it| it.ca_file == input.path.with_extension("ca.pem"));
             if uses_our_ca && self.role != Role::Member && !authority::is_issued(&server.certificate) {
-                return Err("this server has no certificate from the cluster's CA yet; hint: run \
-                     'mysql-ha-agent init --join FILE' with the cluster's agent.secrets"
-                    .to_owned());
+                return Err(Message::new("this server has no certificate from the cluster's CA yet")
+                    .with_hint("run 'mysql-ha-agent init --join FILE' with the cluster's agent.secrets"));
             }
             return Ok(());
         };
@@ -683,9 +691,8 @@ impl Plan {
         }
         if !is_trusted {
             return Err(
-                "the CA in the secrets file is not this host's mysql.tls.ca_file; hint: use the secrets file \
-                 with which this host was set up"
-                    .to_owned(),
+                Message::new("the CA in the secrets file is not this host's mysql.tls.ca_file")
+                    .with_hint("use the secrets file with which this host was set up"),
             );
         }
         // On a new host, the files came with a copy of another member's data directory.
@@ -703,9 +710,9 @@ impl Plan {
                     "use those instead of --tls, with --set mysql.tls.ca_file=PATH --set mysql.replication.tls=true"
                 }
             };
-            return Err(format!(
-                "--tls would replace certificates that this server's clients may rely on; hint: {hint}"
-            ));
+            return Err(
+                Message::new("--tls would replace certificates that this server's clients may rely on").with_hint(hint),
+            );
         }
         let (host, Identity { certificate, key }) = (&input.config.mysql.advertise.host, tls.identity.clone());
         self.write("mysqld's private key", path(KEY_FILE), key, 0o600);
@@ -722,7 +729,7 @@ impl Plan {
 
     /// Only the primary logs accounts, and its replicas receive them. A new server gets unlogged ones, which let its
     /// agent clone the primary. No server gets an errant GTID.
-    fn accounts_and_plugins(&mut self, input: &Input<'_>, options: &str) -> Result<(), String> {
+    fn accounts_and_plugins(&mut self, input: &Input<'_>, options: &str) -> Result<(), Message> {
         let (server, first) = (input.server, self.steps.len());
         self.accounts(input)?;
         if self.installs_plugins() {
@@ -761,7 +768,7 @@ impl Plan {
         Ok(())
     }
 
-    fn accounts(&mut self, input: &Input<'_>) -> Result<(), String> {
+    fn accounts(&mut self, input: &Input<'_>) -> Result<(), Message> {
         let wanted = accounts(input.args, input.config);
         let is_named = input
             .cluster
@@ -789,10 +796,12 @@ impl Plan {
         for (index, (user, password)) in wanted.iter().enumerate() {
             let is_agent = index == 0;
             if wanted[..index].iter().any(|(earlier, _)| earlier == user) {
-                return Err(format!(
-                    "two hosts would share the account {user}; hint: list host names that differ before their first \
-                     dot in --replicas, or choose others with --set name=NAME"
-                ));
+                return Err(
+                    Message::new(format!("two hosts would share the account {user}")).with_hint(
+                        "list host names that differ before their first dot in --replicas, or choose others with --set \
+                         name=NAME",
+                    ),
+                );
             }
             let is_shadowed = input
                 .server
@@ -816,17 +825,17 @@ impl Plan {
                     } else {
                         "another name for that host"
                     };
-                    return Err(format!(
-                        "the MySQL account {user} exists and has another password; hint: drop it, or use {other}"
-                    ));
+                    return Err(
+                        Message::new(format!("the MySQL account {user} exists and has another password"))
+                            .with_hint(format!("drop it, or use {other}")),
+                    );
                 }
                 _ if is_primary || self.role == Role::New => {}
                 // It exists on the primary, and replication will bring it.
                 _ if self.role == Role::Replica || !broken.is_empty() => continue,
                 _ => {
-                    return Err(format!(
-                        "the account {user} is missing; hint: run this command on the primary"
-                    ));
+                    return Err(Message::new(format!("the account {user} is missing"))
+                        .with_hint("run this command on the primary"));
                 }
             }
             users.push(user.as_str());
@@ -845,7 +854,7 @@ impl Plan {
         }
         // A new account would get only one of the two passwords.
         if let Some(rotation) = unfinished_rotation(input).filter(|_| is_primary && !users.is_empty()) {
-            return Err(rotation.into());
+            return Err(rotation);
         }
         if !users.is_empty() {
             let scope = if is_primary { "replicated" } else { "not logged" };

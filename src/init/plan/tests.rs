@@ -15,7 +15,7 @@ struct Host {
     server: Server,
     accounts: BTreeMap<String, Account>,
     cluster: ClusterSnapshot,
-    login_error: Option<String>,
+    login_error: Option<Message>,
     /// With `--tls`: whether the server has its own certificate.
     has_certificate: Option<bool>,
     /// The CA in the secrets file.
@@ -134,7 +134,7 @@ impl Host {
         self
     }
 
-    fn plan(&self, options: &str) -> Result<Plan, String> {
+    fn plan(&self, options: &str) -> Result<Plan, Message> {
         let Self { name, failover, .. } = self;
         let tls = if self.has_certificate.is_some() {
             "tls: {ca_file: /etc/ca.pem}, "
@@ -401,7 +401,7 @@ fn a_restored_backup_needs_no_clone() {
         .with("gtid_executed", "db1:1-9");
     assert!(
         host.plan("--join f")
-            .is_err_and(|refusal| refusal.contains("is writable"))
+            .is_err_and(|refusal| refusal.to_string().contains("is writable"))
     );
     assert!(
         host.with("read_only", "ON")
@@ -489,7 +489,7 @@ fn a_corrected_password_finishes_a_clone() {
     assert!(
         member
             .plan("--join f --clone")
-            .is_err_and(|refusal| refusal.contains("has joined"))
+            .is_err_and(|refusal| refusal.to_string().contains("has joined"))
     );
 }
 
@@ -596,7 +596,10 @@ fn only_the_primary_adds_an_account() {
         "create the MySQL accounts repl_db4 (replicated)\n"
     );
     let refusal = host.with("read_only", "ON").plan("--replicas db4").err().unwrap();
-    assert!(refusal.contains("run this command on the primary"), "{refusal}");
+    assert!(
+        refusal.to_string().contains("run this command on the primary"),
+        "{refusal}"
+    );
 }
 
 #[test]
@@ -825,6 +828,6 @@ fn refusals_name_the_fix() {
             .plan(options)
             .err()
             .unwrap_or_else(|| panic!("not refused: {expected}"));
-        assert!(refusal.contains(expected), "{expected}: {refusal}");
+        assert!(refusal.to_string().contains(expected), "{expected}: {refusal}");
     }
 }

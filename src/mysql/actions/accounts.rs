@@ -14,6 +14,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use mysql_ha_core::model::message::Message;
 use tokio::time::{Instant, sleep};
 
 use super::control::Control;
@@ -93,10 +94,10 @@ pub(crate) async fn evict(
     users: &BTreeSet<String>,
 ) -> Result<ActionResult, ControlError> {
     if users.contains(control.conn.target().user()) {
-        return Err(ControlError::NotInForce(format!(
-            "{member} replicates as mysql.user, which cannot be locked; \
-             hint: set mysql.replication.user on {member} to a dedicated account"
-        )));
+        return Err(ControlError::NotInForce(
+            Message::new(format!("{member} replicates as mysql.user, which cannot be locked"))
+                .with_hint(format!("set mysql.replication.user on {member} to a dedicated account")),
+        ));
     }
     let mut session = session(control).await?;
     for account in accounts(&mut session, users)
@@ -186,9 +187,9 @@ async fn alter(session: &mut Connection, sql: &str, doing: &'static str) -> Resu
     if result.as_ref().is_err_and(MysqlError::is_lock_wait)
         && let Ok(Some(holder)) = holder(session, GRANT_TABLES, STATEMENT_TIMEOUT).await
     {
-        return Err(ControlError::NotInForce(format!(
+        return Err(ControlError::NotInForce(Message::new(format!(
             "the grant tables are in use by {holder}"
-        )));
+        ))));
     }
     result.doing(doing)
 }
@@ -258,10 +259,12 @@ async fn accounts(session: &mut Connection, users: &BTreeSet<String>) -> Result<
         .iter()
         .find(|user| !all.iter().any(|account| account.user == **user));
     match missing.filter(|_| anonymous.iter().any(|account| !account.locked)) {
-        Some(missing) => Err(ControlError::NotInForce(format!(
-            "account '{missing}' does not exist, but an anonymous account accepts its logins; \
-             hint: drop the anonymous account"
-        ))),
+        Some(missing) => Err(ControlError::NotInForce(
+            Message::new(format!(
+                "account '{missing}' does not exist, but an anonymous account accepts its logins"
+            ))
+            .with_hint("drop the anonymous account"),
+        )),
         None => Ok(all),
     }
 }
@@ -299,10 +302,10 @@ async fn verify_locked(session: &mut Connection, users: &BTreeSet<String>) -> Re
         .into_iter()
         .find(|account| !account.locked)
     {
-        Some(account) => Err(ControlError::NotInForce(format!(
+        Some(account) => Err(ControlError::NotInForce(Message::new(format!(
             "account {} is unlocked despite ACCOUNT LOCK",
             account.name
-        ))),
+        )))),
         None => Ok(()),
     }
 }
@@ -339,10 +342,10 @@ async fn kill_connections(session: &mut Connection, users: &BTreeSet<String>) ->
             return Ok(());
         }
         if started.elapsed() >= KILL_TIMEOUT {
-            return Err(ControlError::NotInForce(format!(
+            return Err(ControlError::NotInForce(Message::new(format!(
                 "{} connection(s) still open after KILL",
                 to_kill.len()
-            )));
+            ))));
         }
         session.kill(to_kill).await.doing(DOING)?;
         sleep(POLL).await;

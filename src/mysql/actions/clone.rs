@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_topology::tls::files::Files;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
@@ -42,22 +43,23 @@ const STATUS: &str = "SELECT s.STATE AS state, CAST(s.BEGIN_TIME AS CHAR) AS beg
 
 /// Reads the status of the server's last clone.
 pub async fn status(conn: &mut LazyConnection, limit: Duration) -> Result<CloneStatus, MysqlError> {
-    let none = |error: &str| CloneStatus {
-        error: error.to_owned(),
-        ..CloneStatus::default()
-    };
     let rows = match conn.rows(STATUS, limit).await {
         Err(MysqlError::Server {
             code: code::NO_SUCH_TABLE,
             ..
         }) => {
-            return Ok(none(
-                "the clone plugin is not loaded on this server; hint: include packaging/mysql-ha.cnf in my.cnf and restart mysqld",
-            ));
+            let error = Message::new("the clone plugin is not loaded on this server")
+                .with_hint("include packaging/mysql-ha.cnf in my.cnf and restart mysqld");
+            return Ok(CloneStatus {
+                error,
+                ..CloneStatus::default()
+            });
         }
         other => other?,
     };
-    let Some(row) = rows.first() else { return Ok(none("")) };
+    let Some(row) = rows.first() else {
+        return Ok(CloneStatus::default());
+    };
     Ok(CloneStatus {
         state: match row.text_or_empty("state").as_str() {
             "In Progress" => CloneState::InProgress,
@@ -66,7 +68,7 @@ pub async fn status(conn: &mut LazyConnection, limit: Duration) -> Result<CloneS
             _ => CloneState::None,
         },
         began: row.text("began"),
-        error: row.text_or_empty("error"),
+        error: row.text_or_empty("error").into(),
         running: row.is_on("running"),
         dropped: row.number("dropped").is_some_and(|count| count > 0),
         emptied: row.number("emptied").is_some_and(|count| count > 0),
@@ -110,9 +112,8 @@ pub(crate) async fn start(
     // unknown, and the next attempt would destroy the cloned data.
     if row.number("loaded") != Some(1) {
         return Err(ControlError::NotInForce(
-            "clone not started: the clone plugin is not loaded on this server; \
-             hint: include packaging/mysql-ha.cnf in my.cnf and restart mysqld"
-                .into(),
+            Message::new("clone not started: the clone plugin is not loaded on this server")
+                .with_hint("include packaging/mysql-ha.cnf in my.cnf and restart mysqld"),
         ));
     }
     let mut donor = control.connect_to(address, server_uuid).await?;
@@ -213,10 +214,9 @@ async fn run_clone(mut conn: Connection, sql: String, copied: watch::Sender<u32>
     let result = conn.run(&sql, CLONE_TIMEOUT).await;
     match &result {
         Err(error) if error.code() == Some(RESTART_FAILED) => {
-            tracing::warn!(
-                event = "copied",
-                "clone complete, but mysqld cannot restart itself; hint: start mysqld if it stays down"
-            );
+            let warning = Message::new("clone complete, but mysqld cannot restart itself")
+                .with_hint("start mysqld if it stays down");
+            tracing::warn!(event = "copied", "{warning}");
             copied.send_modify(|count| *count += 1);
         }
         // mysqld restarts itself at the end.
@@ -260,7 +260,7 @@ async fn await_data_drop(
             Err(_) if Instant::now() >= deadline => {
                 let what = if started { "drop the local data" } else { "start" };
                 let text = format!("CLONE did not {what} in time; aborting it by restoring super_read_only");
-                return Err(ControlError::NotInForce(text));
+                return Err(ControlError::NotInForce(text.into()));
             }
             Err(_) => sleep(POLL).await,
         }

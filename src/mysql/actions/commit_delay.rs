@@ -21,7 +21,7 @@ const SIGNATURE: u64 = 73;
 /// MySQL or the file failed. Repeating the call is safe.
 pub(crate) async fn set(conn: &mut LazyConnection, file: &StateFile<u64>, delay: Duration) -> Result<(), ControlError> {
     const DOING: &str = "setting the commit delay";
-    let file_error = |error: StoreError| ControlError::NotInForce(error.to_string());
+    let file_error = |error: StoreError| ControlError::NotInForce(error.message());
     let (reader, writer) = (file.clone(), file.clone());
     let recorded = store::with_timeout(STATEMENT_TIMEOUT, move || reader.try_read())
         .await

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use mysql_ha_core::model::facts::{Channel, IoState, IoThread};
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 use crate::mysql::connection::error::MysqlError;
@@ -229,7 +230,7 @@ impl Control {
         // The statement would wait too, and each attempt would leave another session behind.
         if facts::io_state(&status) == IoState::AwaitingDiskSpace && !statement.ends_with("SQL_THREAD") {
             return Err(ControlError::NotInForce(
-                "the IO thread is waiting for disk space; hint: free some".into(),
+                Message::new("the IO thread is waiting for disk space").with_hint("free some"),
             ));
         }
 
@@ -261,8 +262,8 @@ impl Control {
             .is_some_and(|channel| channel.io != IoThread::No)
         {
             return Err(ControlError::NotInForce(
-                "another client restarted the IO thread; hint: check for tools or operators running START REPLICA"
-                    .into(),
+                Message::new("another client restarted the IO thread")
+                    .with_hint("check for tools or operators running START REPLICA"),
             ));
         }
         Ok(position)

@@ -5,6 +5,8 @@
 //! logs, including unapplied transactions (documented by MySQL, and seen on 9.7). It keeps them if given a relay log
 //! position, which requires auto-positioning to be off. [`super::replicate`] enables that again for the next primary.
 
+use mysql_ha_core::model::message::Message;
+
 use super::control::Control;
 use crate::mysql::connection::literal;
 use crate::mysql::connection::outcome::{ActionResult, ControlError};
@@ -28,13 +30,16 @@ pub(crate) async fn lift(control: &mut Control) -> Result<ActionResult, ControlE
         .run_on_channel("START REPLICA SQL_THREAD", "starting the applier")
         .await?;
     removed?;
-    tracing::warn!(
-        event = "delay_lifted",
-        "removed the replication delay: only this replica has transactions the next primary needs; \
-         hint: after the failover, run STOP REPLICA SQL_THREAD; CHANGE REPLICATION SOURCE TO SOURCE_DELAY={}; START \
-         REPLICA SQL_THREAD",
-        delay.as_secs()
-    );
+
+    let seconds = delay.as_secs();
+    let warning = Message::new(
+        "removed the replication delay: only this replica has transactions the next primary needs",
+    )
+    .with_hint(format!(
+        "after the failover, run STOP REPLICA SQL_THREAD; CHANGE REPLICATION SOURCE TO SOURCE_DELAY={seconds}; START \
+         REPLICA SQL_THREAD"
+    ));
+    tracing::warn!(event = "delay_lifted", "{warning}");
     Ok(ActionResult::Done)
 }
 

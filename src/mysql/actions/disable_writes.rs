@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use mysql_ha_core::model::message::Message;
 use tokio::time::Instant;
 
 use super::control::Control;
@@ -70,7 +71,7 @@ pub(crate) async fn disable_writes_for_switchover(
     {
         let limit = limit.as_millis();
         let why = format!("XA transactions did not finish within {limit} ms");
-        return Err(ControlError::NotInForce(why));
+        return Err(ControlError::NotInForce(why.into()));
     }
     final_gtids(
         control
@@ -132,10 +133,8 @@ pub(crate) async fn precheck_switchover(control: &mut Control) -> Result<ActionR
             Ok(ActionResult::Done)
         }
         count => Err(ControlError::Blocked {
-            blockers: format!(
-                "{count} prepared XA transaction(s); \
-                 hint: run XA RECOVER, then XA COMMIT or XA ROLLBACK (if none is listed, wait for InnoDB crash \
-                 recovery)"
+            blockers: Message::new(format!("{count} prepared XA transaction(s)")).with_hint(
+                "run XA RECOVER, then XA COMMIT or XA ROLLBACK (if none is listed, wait for InnoDB crash recovery)",
             ),
         }),
     }
@@ -156,7 +155,7 @@ pub(crate) async fn check_blockers(control: &mut Control) -> Result<(), ControlE
         return Ok(());
     }
     Err(ControlError::Blocked {
-        blockers: blockers::describe(&sessions),
+        blockers: blockers::describe(&sessions).into(),
     })
 }
 
@@ -173,8 +172,8 @@ fn final_gtids(Gtids { state, executed, .. }: Gtids) -> Result<ActionResult, Con
 /// After a timeout, either confirms that the server is read-only or restores its previous state.
 async fn resolve_timeout(control: &mut Control, limit: Duration, was_read_only: bool) -> Result<(), ControlError> {
     let blockers = match blockers::sessions(&mut control.killer, STATEMENT_TIMEOUT).await {
-        Ok(sessions) => blockers::describe(&sessions),
-        Err(error) => format!("unknown: {error}"),
+        Ok(sessions) => blockers::describe(&sessions).into(),
+        Err(error) => error.message().context("unknown"),
     };
     let after = control.state().await?;
     if after.fenced {

@@ -20,6 +20,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use mysql_ha_core::model::message::Message;
+
 use crate::mysql::connection::dialect::Version;
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, UTF8, identifier, literal};
@@ -198,8 +200,9 @@ pub async fn enable(target: Target, schema: String) -> bool {
         Ok::<(), MysqlError>(())
     };
     let Err(error) = work.await else { return false };
-    tracing::warn!(event = "scheduled_events", %error,
-        "events not enabled yet, will retry; hint: look for running DDL or a backup, and grant the agent BACKUP_ADMIN");
+    let warning = Message::new("events not enabled yet, will retry")
+        .with_hint("look for running DDL or a backup, and grant the agent BACKUP_ADMIN");
+    tracing::warn!(event = "scheduled_events", %error, "{warning}");
     true
 }
 
@@ -280,10 +283,11 @@ async fn take_over(connection: &mut Connection, row: &Row, is_disabled: bool) ->
     // A name with a line break could forge a log entry.
     let [db, event] = ["db", "name"].map(|column| row.text_or_empty(column).escape_debug().to_string());
     match alter(connection, row, if is_disabled { "DISABLE" } else { "ENABLE" }).await {
-        Ok(false) => tracing::warn!(event = "scheduled_events", %db, scheduled = %event,
-            "event not enabled: its name or definer cannot be quoted in its character set; \
-             hint: recreate the event in utf8mb4"
-        ),
+        Ok(false) => {
+            let warning = Message::new("event not enabled: its name or definer cannot be quoted in its character set")
+                .with_hint("recreate the event in utf8mb4");
+            tracing::warn!(event = "scheduled_events", %db, scheduled = %event, "{warning}");
+        }
         Ok(true) if is_disabled => {
             tracing::info!(event = "scheduled_events", %db, scheduled = %event,
                 "event left disabled, as it was on the old primary")
@@ -291,10 +295,11 @@ async fn take_over(connection: &mut Connection, row: &Row, is_disabled: bool) ->
         Ok(true) => {
             tracing::info!(event = "scheduled_events", %db, scheduled = %event, "event enabled on this primary")
         }
-        Err(error @ MysqlError::Server { .. }) if !error.is_lock_wait() => tracing::warn!(event = "scheduled_events",
-            %db, scheduled = %event, %error,
-            "event not enabled; hint: run ALTER DEFINER=… EVENT … ENABLE, and grant the agent SET_ANY_DEFINER"
-        ),
+        Err(error @ MysqlError::Server { .. }) if !error.is_lock_wait() => {
+            let warning = Message::new("event not enabled")
+                .with_hint("run ALTER DEFINER=… EVENT … ENABLE, and grant the agent SET_ANY_DEFINER");
+            tracing::warn!(event = "scheduled_events", %db, scheduled = %event, %error, "{warning}");
+        }
         Err(error) => return Err(error),
     }
     Ok(())
@@ -325,7 +330,7 @@ async fn alter(connection: &mut Connection, row: &Row, state: &str) -> Result<bo
     let restored = connection.run(&format!("SET {UTF8}"), STATEMENT_TIMEOUT).await;
     restored.map_err(|error| MysqlError::Lost {
         at: connection.at().to_owned(),
-        why: error.to_string(),
+        why: error.message(),
     })?;
     altered.map(|_| true)
 }

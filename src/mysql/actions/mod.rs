@@ -26,6 +26,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use mysql_ha_core::model::action::{MysqlAction, Tries};
+use mysql_ha_core::model::message::Message;
 
 use super::connection::error::MysqlError;
 use super::connection::outcome::{ActionResult, ControlError, WithOperation};
@@ -244,9 +245,8 @@ impl Control {
             return Ok(ActionResult::Done);
         }
         Err(ControlError::NotInForce(
-            "a restart would ignore the persisted super_read_only or skip_replica_start; \
-             hint: enable persisted_globals_load and remove these options from mysqld's command line"
-                .into(),
+            Message::new("a restart would ignore the persisted super_read_only or skip_replica_start")
+                .with_hint("enable persisted_globals_load and remove these options from mysqld's command line"),
         ))
     }
 
@@ -354,12 +354,9 @@ async fn end_abandoned_sessions(
             let before = ids.len();
             ids.retain(|id| remaining.contains(id));
             if ids.len() == before {
-                tracing::warn!(
-                    event = "router_late",
-                    ?router,
-                    sessions = before,
-                    "closing the sessions that a router has not moved; hint: check that it runs and reaches ZooKeeper"
-                );
+                let warning = Message::new("closing the sessions that a router has not moved")
+                    .with_hint("check that it runs and reaches ZooKeeper");
+                tracing::warn!(event = "router_late", ?router, sessions = before, "{warning}");
                 conn.kill(std::mem::take(ids)).await?;
             }
         }

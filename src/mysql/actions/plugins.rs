@@ -1,5 +1,7 @@
 //! Loads the semi-sync plugins into a running server.
 
+use mysql_ha_core::model::message::Message;
+
 use super::control::Control;
 use super::disable_writes;
 use crate::mysql::admin::grants;
@@ -37,10 +39,10 @@ pub(crate) async fn load(control: &mut Control, lift: bool) -> Result<ActionResu
         .doing("reading the agent's privileges")?;
     if !grants.can_insert("mysql", "plugin") {
         return Err(ControlError::NotInForce(
-            "cannot load the semi-sync plugins: the agent lacks INSERT on mysql.plugin; \
-             hint: run packaging/grants.sql on the primary, or include packaging/mysql-ha.cnf in my.cnf and restart \
-             mysqld"
-                .into(),
+            Message::new("cannot load the semi-sync plugins: the agent lacks INSERT on mysql.plugin").with_hint(
+                "run packaging/grants.sql on the primary, or include packaging/mysql-ha.cnf in my.cnf and restart \
+                 mysqld",
+            ),
         ));
     }
     match lift {

@@ -12,6 +12,7 @@ use mysql_ha_core::model::action::Tries;
 use mysql_ha_core::model::backlog::FAR;
 use mysql_ha_core::model::facts::{Channel, IoThread};
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 
 use super::control::{Control, MAX_INTERVALS_IN_SQL, READING_GTIDS, Settings, applier_error};
 use crate::mysql::connection::error::{MysqlError, code};
@@ -84,9 +85,10 @@ pub(crate) async fn replicate(
                         ControlError::Mysql {
                             error: MysqlError::AccessDenied { message, .. },
                             ..
-                        } => ControlError::NotInForce(format!(
-                            "{message}; hint: give '{user}' on the source the password in mysql.replication"
-                        )),
+                        } => ControlError::NotInForce(
+                            Message::new(message)
+                                .with_hint(format!("give '{user}' on the source the password in mysql.replication")),
+                        ),
                         error => error,
                     })?
             }
@@ -108,9 +110,9 @@ pub(crate) async fn replicate(
                     .doing("reading read_only")?
                     .read_only
                 {
-                    return Err(ControlError::NotInForce(format!(
+                    return Err(ControlError::NotInForce(Message::new(format!(
                         "{address} is read-only, and behind the current source"
-                    )));
+                    ))));
                 }
                 control.stop_io().await?;
             }
@@ -403,10 +405,8 @@ pub(crate) async fn ca_file(control: &mut Control) -> Result<Option<String>, Con
     let row = control.row("SELECT @@global.ssl_ca AS ca", "reading ssl_ca").await?;
     let ca = row.text_or_empty("ca");
     if ca.is_empty() {
-        tracing::warn!(
-            event = "replication_tls",
-            "cannot verify the source's certificate; hint: set ssl_ca on this server"
-        );
+        let warning = Message::new("cannot verify the source's certificate").with_hint("set ssl_ca on this server");
+        tracing::warn!(event = "replication_tls", "{warning}");
     }
     Ok(Some(ca).filter(|ca| !ca.is_empty()))
 }

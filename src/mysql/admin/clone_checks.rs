@@ -11,7 +11,7 @@ use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{BadAddress, Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
 use crate::mysql::sessions::{unlogged, xa};
 use crate::os::mysqld::datadir;
-use mysql_ha_core::message::split_hints;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::rejoin::{ClonePlan, Loss, Recipient, TableName};
 use mysql_ha_core::recovery::gate::{self, Cleared, Inspection, Obstacle, Refusal};
 use mysql_ha_core::verification::MAX_OBJECTS;
@@ -23,14 +23,33 @@ const COMMIT_TIMEOUT: u32 = 5;
 
 /// Why a clone has not passed the gate.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.message())]
 pub(crate) enum GateError {
-    #[error("{0}")]
     Refused(Refusal),
-    /// The hints of these errors are about the local server.
-    #[error("cannot check the clone: {}; hint: try again, or use another donor", split_hints(&.0.to_string()).0)]
     Mysql(#[from] MysqlError),
-    #[error(transparent)]
     Address(#[from] BadAddress),
+}
+
+impl GateError {
+    /// Returns the error with its hints.
+    pub(crate) fn message(&self) -> Message {
+        match self {
+            Self::Refused(refusal) => refusal.describe("clone"),
+            Self::Mysql(error) => {
+                // The error's own hints are about the local server.
+                Message::new(error.message().text())
+                    .context("cannot check the clone")
+                    .with_hint("try again, or use another donor")
+            }
+            Self::Address(error) => error.message(),
+        }
+    }
+}
+
+impl From<GateError> for Message {
+    fn from(error: GateError) -> Self {
+        error.message()
+    }
 }
 
 /// Examines the servers and asks the gate. `heartbeat` is `heartbeat.schema`.

@@ -11,6 +11,7 @@ use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, STATEMENT_TIMEOUT, identifier, literal};
 use crate::mysql::replication::semisync;
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 
 /// Interval between reads of the primary's heartbeat.
 const POLL: Duration = Duration::from_millis(100);
@@ -150,10 +151,10 @@ pub(crate) async fn clean_up_primary(conn: &mut LazyConnection, schema: &str) ->
         .await
         .doing("reading super_read_only")?
     {
-        return Err(ControlError::NotInForce(format!(
-            "cannot drop schema {schema}: the server is read-only; \
-             hint: make the server writable, then drop the schema or run leave again"
-        )));
+        return Err(ControlError::NotInForce(
+            Message::new(format!("cannot drop schema {schema}: the server is read-only"))
+                .with_hint("make the server writable, then drop the schema or run leave again"),
+        ));
     }
     let name = identifier(schema);
     for table in ["heartbeat", "local"] {

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mysql_ha_core::model::message::Message;
+
 use crate::mysql::connection::dialect::{Flavor, SemiSync};
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{Connection, Row, STATEMENT_TIMEOUT, identifier, literal};
@@ -63,7 +65,7 @@ impl Server {
 }
 
 /// Reads the server. The inner error says why it is not supported.
-pub(crate) async fn read(admin: &mut Connection) -> Result<Result<Server, String>, MysqlError> {
+pub(crate) async fn read(admin: &mut Connection) -> Result<Result<Server, Message>, MysqlError> {
     let variables = setup::variables(admin, STATEMENT_TIMEOUT).await?;
     let mut rows = async |sql: &str| admin.rows(sql, STATEMENT_TIMEOUT).await;
     let mut server = Server {

@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+use mysql_ha_core::model::message::Message;
+
 /// `@@version`, compared by its numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Version(pub u16, pub u16, pub u16);
@@ -95,33 +97,30 @@ impl Flavor {
     }
 
     /// Returns why the server is unsupported, with a hint, or `None` if it is supported.
-    pub(crate) fn unsupported(&self) -> Option<String> {
-        let old = Version::parse(&self.version).is_none_or(|version| version < Version::OLDEST);
-        Some(if self.is_mariadb() {
-            format!(
-                "MariaDB ({}) is not supported; hint: point mysql.* to a MySQL server",
-                self.version
-            )
-        } else if old {
-            format!(
-                "MySQL {} is older than {}; hint: upgrade the server",
-                self.version,
-                Version::OLDEST
-            )
-        } else if self.group_member {
-            "Group Replication is not supported; \
-             hint: run STOP GROUP_REPLICATION and set up asynchronous replication, or remove the agent"
-                .to_owned()
-        } else if self.gtid_mode != "ON" {
-            format!(
-                "gtid_mode is {}; \
-                 hint: set enforce_gtid_consistency=ON and gtid_mode=ON on all servers (online: step through \
-                 OFF_PERMISSIVE, ON_PERMISSIVE, ON)",
-                self.gtid_mode
-            )
-        } else {
-            return None;
-        })
+    pub(crate) fn unsupported(&self) -> Option<Message> {
+        let version = &self.version;
+        if self.is_mariadb() {
+            let problem = Message::new(format!("MariaDB ({version}) is not supported"));
+            return Some(problem.with_hint("point mysql.* to a MySQL server"));
+        }
+
+        if Version::parse(version).is_none_or(|version| version < Version::OLDEST) {
+            let problem = Message::new(format!("MySQL {version} is older than {}", Version::OLDEST));
+            return Some(problem.with_hint("upgrade the server"));
+        }
+
+        if self.group_member {
+            let hint = "run STOP GROUP_REPLICATION and set up asynchronous replication, or remove the agent";
+            return Some(Message::new("Group Replication is not supported").with_hint(hint));
+        }
+
+        if self.gtid_mode != "ON" {
+            let hint = "set enforce_gtid_consistency=ON and gtid_mode=ON on all servers \
+                        (online: step through OFF_PERMISSIVE, ON_PERMISSIVE, ON)";
+            return Some(Message::new(format!("gtid_mode is {}", self.gtid_mode)).with_hint(hint));
+        }
+
+        None
     }
 }
 
@@ -188,7 +187,7 @@ mod tests {
             ),
         ];
         for (flavor, part) in cases {
-            let text = flavor.unsupported().unwrap();
+            let text = flavor.unsupported().unwrap().to_string();
             assert!(text.contains(part), "{text}");
         }
     }

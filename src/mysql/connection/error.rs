@@ -5,42 +5,29 @@ use std::time::Duration;
 
 use mysql_async::{DriverError, Error, IoError};
 use mysql_ha_client::driver;
-use mysql_ha_topology::tls::diagnosis;
+use mysql_ha_core::model::message::Message;
+use mysql_ha_topology::tls::diagnosis::{self, StrictRejection};
 use mysql_ha_topology::tls::files::Files;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", self.message())]
 pub enum MysqlError {
     /// The server is alive but rejects the login.
-    #[error(
-        "{at}: access denied ({message}); \
-         hint: check mysql.user and mysql.password, and that the account is not locked or expired; \
-         hint: to repair the account, run 'mysql-ha-agent init' on that host"
-    )]
     AccessDenied { at: String, message: String },
     /// A certificate is invalid, or the two sides disagree on using TLS.
-    #[error("{at}: {why}")]
     Tls {
         at: String,
-        /// The problem, with a hint.
-        why: String,
+        why: Message,
+        /// Set if OpenSSL may accept the certificate.
+        rejection: Option<StrictRejection>,
     },
     /// The server is alive but has reached a connection limit.
-    #[error(
-        "{at}: connection limit reached ({message}); \
-         hint: raise max_connections, or set mysql.admin to the server's admin_address"
-    )]
     TooManyConnections { at: String, message: String },
     /// A write was rejected by `read_only`, `super_read_only` or a read-only transaction.
-    #[error("{at}: the server is read-only ({message})")]
     ReadOnly { at: String, message: String },
     /// The server is alive but cannot list sessions, so waiting commits cannot be ruled out.
-    #[error(
-        "{at}: cannot list sessions: performance_schema is OFF; \
-         hint: set performance_schema=ON in my.cnf and restart mysqld"
-    )]
     NoProcessList { at: String },
     /// Any other error that the server reported.
-    #[error("{at}: error {code}: {message}")]
     Server {
         at: String,
         /// MySQL's error number.
@@ -48,17 +35,13 @@ pub enum MysqlError {
         message: String,
     },
     /// The connection was killed or the server is gone. The statement's outcome is unknown.
-    #[error("{at}: connection lost ({why}); statement outcome unknown")]
-    Lost { at: String, why: String },
+    Lost { at: String, why: Message },
     /// The server did not respond in time. The statement's outcome is unknown.
-    #[error("{at}: no response within {} ms", after.as_millis())]
     Timeout { at: String, after: Duration },
     /// The host's name has no address.
-    #[error("{at}: the name does not resolve ({why}); hint: check DNS on this host")]
     Unresolved { at: String, why: String },
     /// Nothing is listening at the address.
-    #[error("{at}: cannot connect ({why}); hint: check that mysqld is running and the address is correct")]
-    Refused { at: String, why: String },
+    Refused { at: String, why: Message },
 }
 
 /// MySQL error numbers (mysqld_error.h).
@@ -82,29 +65,62 @@ pub(crate) mod code {
 }
 
 impl MysqlError {
+    /// Returns the error with its hints.
+    pub fn message(&self) -> Message {
+        match self {
+            Self::AccessDenied { at, message } => Message::new(format!("{at}: access denied ({message})"))
+                .with_hint("check mysql.user and mysql.password, and that the account is not locked or expired")
+                .with_hint("to repair the account, run 'mysql-ha-agent init' on that host"),
+            Self::Tls { at, why, .. } => why.clone().context(at),
+            Self::TooManyConnections { at, message } => {
+                Message::new(format!("{at}: connection limit reached ({message})"))
+                    .with_hint("raise max_connections, or set mysql.admin to the server's admin_address")
+            }
+            Self::ReadOnly { at, message } => Message::new(format!("{at}: the server is read-only ({message})")),
+            Self::NoProcessList { at } => {
+                Message::new(format!("{at}: cannot list sessions: performance_schema is OFF"))
+                    .with_hint("set performance_schema=ON in my.cnf and restart mysqld")
+            }
+            Self::Server { at, code, message } => Message::new(format!("{at}: error {code}: {message}")),
+            Self::Lost { at, why } => why
+                .clone()
+                .map_text(|why| format!("{at}: connection lost ({why}); statement outcome unknown")),
+            Self::Timeout { at, after } => Message::new(format!("{at}: no response within {} ms", after.as_millis())),
+            Self::Unresolved { at, why } => {
+                Message::new(format!("{at}: the name does not resolve ({why})")).with_hint("check DNS on this host")
+            }
+            Self::Refused { at, why } => why
+                .clone()
+                .map_text(|why| format!("{at}: cannot connect ({why})"))
+                .with_hint("check that mysqld is running and the address is correct"),
+        }
+    }
+
     /// Diagnoses a failed connection to `host` that used `files`. Returns `None` if the error is unrelated to TLS.
     pub(crate) fn of_tls(error: &Error, at: &str, host: &str, files: Option<&Files>) -> Option<Self> {
         // ER_SECURE_TRANSPORT_REQUIRED.
         const SECURE_TRANSPORT_REQUIRED: u16 = 3159;
         let why = match (error, files) {
             (Error::Server(server), None) if server.code == SECURE_TRANSPORT_REQUIRED => {
-                format!(
-                    "the server requires TLS ({}); hint: set mysql.tls.ca_file",
-                    server.message
-                )
+                Message::new(format!("the server requires TLS ({})", server.message)).with_hint("set mysql.tls.ca_file")
             }
-            (Error::Driver(DriverError::NoClientSslFlagFromServer), _) => {
-                "the server has TLS disabled; hint: set ssl_ca, ssl_cert and ssl_key in my.cnf, or remove mysql.tls"
-                    .to_owned()
-            }
+            (Error::Driver(DriverError::NoClientSslFlagFromServer), _) => Message::new("the server has TLS disabled")
+                .with_hint("set ssl_ca, ssl_cert and ssl_key in my.cnf, or remove mysql.tls"),
             (Error::Io(IoError::Io(error)), Some(files)) => diagnosis::of_io(error, host, files)?,
             (Error::Io(IoError::Io(error)), None) => {
-                format!("TLS failed: {}", error.get_ref()?.downcast_ref::<rustls::Error>()?)
+                let cause = error.get_ref()?.downcast_ref::<rustls::Error>()?;
+                Message::new(format!("TLS failed: {cause}"))
             }
-            (Error::Io(IoError::Tls(error)), _) => format!("TLS failed: {error}; hint: check the files in mysql.tls"),
+            (Error::Io(IoError::Tls(error)), _) => {
+                Message::new(format!("TLS failed: {error}")).with_hint("check the files in mysql.tls")
+            }
             _ => return None,
         };
-        Some(Self::Tls { at: at.to_owned(), why })
+        Some(Self::Tls {
+            at: at.to_owned(),
+            why,
+            rejection: rustls_cause(error).and_then(StrictRejection::of),
+        })
     }
 
     /// Classifies a driver error. `connecting` means that it occurred during connection setup.
@@ -125,12 +141,12 @@ impl MysqlError {
             Error::Io(IoError::Io(error)) if connecting && matches!(error.kind(), ConnectionRefused | NotFound) => {
                 Self::Refused {
                     at,
-                    why: error.to_string(),
+                    why: error.to_string().into(),
                 }
             }
             Error::Io(IoError::Io(error)) => Self::Lost {
                 at,
-                why: error.to_string(),
+                why: error.to_string().into(),
             },
             Error::Driver(DriverError::ConnectionClosed) => Self::Lost {
                 at,
@@ -144,7 +160,7 @@ impl MysqlError {
             }
             other => Self::Lost {
                 at,
-                why: other.to_string(),
+                why: other.to_string().into(),
             },
         }
     }
@@ -163,7 +179,10 @@ impl MysqlError {
             // 1792: a read-only transaction.
             _ if driver::is_read_only(code, &message) || code == 1792 => Self::ReadOnly { at, message },
             // Shutdown in progress, connection killed, disconnected for inactivity.
-            1053 | 1927 | 3169 | 4031 => Self::Lost { at, why: message },
+            1053 | 1927 | 3169 | 4031 => Self::Lost {
+                at,
+                why: message.into(),
+            },
             _ => Self::Server { at, code, message },
         }
     }
@@ -212,6 +231,21 @@ impl MysqlError {
     /// Whether the connection cannot be used any more.
     pub fn is_connection_broken(&self) -> bool {
         self.is_unanswered() || matches!(self, Self::Tls { .. })
+    }
+}
+
+impl From<MysqlError> for Message {
+    fn from(error: MysqlError) -> Self {
+        error.message()
+    }
+}
+
+/// Returns the rustls error inside a driver error, from the handshake or from loading the certificates.
+fn rustls_cause(error: &Error) -> Option<&rustls::Error> {
+    match error {
+        Error::Io(IoError::Io(error)) => error.get_ref()?.downcast_ref(),
+        Error::Io(IoError::Tls(error)) => std::error::Error::source(error)?.downcast_ref(),
+        _ => None,
     }
 }
 

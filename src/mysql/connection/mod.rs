@@ -21,6 +21,7 @@ use futures_util::FutureExt;
 use mysql_async::prelude::{FromValue, Queryable};
 use mysql_async::{ClientIdentity, Conn, Opts, OptsBuilder, SslOpts, Value};
 use mysql_ha_client::driver;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_topology::tls::files::{BadFile, Files, Material};
 use tokio::net::lookup_host;
 use tokio::runtime::Builder;
@@ -54,8 +55,21 @@ pub enum Location {
 
 /// An address that is not a valid `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("invalid address '{0}'; hint: use host:port, or [address]:port for IPv6")]
+#[error("{}", self.message())]
 pub struct BadAddress(String);
+
+impl BadAddress {
+    /// Returns the error with its hint.
+    pub fn message(&self) -> Message {
+        Message::new(format!("invalid address '{}'", self.0)).with_hint("use host:port, or [address]:port for IPv6")
+    }
+}
+
+impl From<BadAddress> for Message {
+    fn from(error: BadAddress) -> Self {
+        error.message()
+    }
+}
 
 impl Location {
     /// Reads `host:port` or `[address]:port`.
@@ -315,7 +329,7 @@ impl Target {
         result.unwrap_or_else(|error| {
             Err(MysqlError::Lost {
                 at,
-                why: error.to_string(),
+                why: error.to_string().into(),
             })
         })
     }
@@ -344,7 +358,8 @@ impl Target {
         };
         let bad = |bad: BadFile| MysqlError::Tls {
             at: self.location.to_string(),
-            why: bad.to_string(),
+            why: bad.message(),
+            rejection: None,
         };
         Ok(opts.ssl_opts(ssl_options(&*files.current().await.map_err(bad)?)).into())
     }
@@ -747,7 +762,7 @@ impl LazyConnection {
 fn gtid_set(text: &str, at: &str) -> Result<GtidSet, MysqlError> {
     text.parse().map_err(|error| MysqlError::Lost {
         at: at.to_owned(),
-        why: format!("invalid GTID set in the response: {error}"),
+        why: format!("invalid GTID set in the response: {error}").into(),
     })
 }
 

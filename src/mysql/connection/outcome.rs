@@ -5,70 +5,104 @@ use std::time::Duration;
 use mysql_ha_core::model::action::ActionError;
 pub use mysql_ha_core::model::action::ActionResult;
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 
 use super::BadAddress;
 use super::error::MysqlError;
 
 /// Why an action failed. Nothing needs undoing.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.message())]
 pub enum ControlError {
-    #[error("{doing}: {error}")]
     Mysql {
         doing: &'static str,
         #[source]
         error: MysqlError,
     },
-    #[error(transparent)]
     Address(#[from] BadAddress),
     /// The server at the address has an unexpected `server_uuid`.
-    #[error("{address} has server_uuid {found}, expected {expected}; hint: check mysql.advertise on every host")]
     WrongServer {
         address: String,
         expected: String,
         found: String,
     },
     /// The lease expired before writes were enabled. The server is still read-only.
-    #[error("the lease expired before writes were enabled; the server stays read-only")]
     TooLate,
     /// `prestop` has prepared the server for a shutdown.
-    #[error("mysqld is being stopped (mysql-ha-agent prestop)")]
     BeingStopped,
     /// `fence` has disabled writes.
-    #[error("cannot enable writes: the server is manually fenced; hint: mysql-ha-agent unfence")]
     ManuallyFenced,
     /// The action is unsafe while the relay log has unapplied transactions.
-    #[error(
-        "cannot {what}: unapplied transactions in the relay log ({missing}); \
-         hint: wait for the applier, or fix the error in SHOW REPLICA STATUS"
-    )]
     Unapplied {
         /// The refused operation.
         what: &'static str,
         missing: GtidSet,
     },
     /// The server did not become read-only in time; it is as writable as before.
-    #[error(
-        "the server did not become read-only within {} ms and stays writable; blockers: {blockers}", limit.as_millis())]
-    WritesNotDisabled { limit: Duration, blockers: String },
+    WritesNotDisabled {
+        limit: Duration,
+        blockers: Message,
+    },
     /// Read-only was not attempted, because it would block and stall all writes.
-    #[error("super_read_only would be blocked by {blockers}")]
-    Blocked { blockers: String },
+    Blocked {
+        blockers: Message,
+    },
     /// The action was not attempted, because this session's backup would block it.
-    #[error("waiting for {0}; hint: let the backup finish, or kill that session")]
     Backup(String),
     /// A replication thread stopped with an error.
-    #[error("replication: {0}; hint: run SHOW REPLICA STATUS")]
     Replication(String),
     /// A precondition failed, or a change did not take effect.
-    #[error("{0}")]
-    NotInForce(String),
+    NotInForce(Message),
+}
+
+impl ControlError {
+    /// Returns the error with its hints.
+    pub fn message(&self) -> Message {
+        match self {
+            Self::Mysql { doing, error } => error.message().context(doing),
+            Self::Address(error) => error.message(),
+            Self::WrongServer {
+                address,
+                expected,
+                found,
+            } => Message::new(format!("{address} has server_uuid {found}, expected {expected}"))
+                .with_hint("check mysql.advertise on every host"),
+            Self::TooLate => Message::new("the lease expired before writes were enabled; the server stays read-only"),
+            Self::BeingStopped => Message::new("mysqld is being stopped (mysql-ha-agent prestop)"),
+            Self::ManuallyFenced => {
+                Message::new("cannot enable writes: the server is manually fenced").with_hint("mysql-ha-agent unfence")
+            }
+            Self::Unapplied { what, missing } => Message::new(format!(
+                "cannot {what}: unapplied transactions in the relay log ({missing})"
+            ))
+            .with_hint("wait for the applier, or fix the error in SHOW REPLICA STATUS"),
+            Self::WritesNotDisabled { limit, blockers } => blockers.clone().context(format!(
+                "the server did not become read-only within {} ms and stays writable; blockers",
+                limit.as_millis()
+            )),
+            Self::Blocked { blockers } => blockers
+                .clone()
+                .map_text(|blockers| format!("super_read_only would be blocked by {blockers}")),
+            Self::Backup(session) => {
+                Message::new(format!("waiting for {session}")).with_hint("let the backup finish, or kill that session")
+            }
+            Self::Replication(why) => Message::new(format!("replication: {why}")).with_hint("run SHOW REPLICA STATUS"),
+            Self::NotInForce(why) => why.clone(),
+        }
+    }
+}
+
+impl From<ControlError> for Message {
+    fn from(error: ControlError) -> Self {
+        error.message()
+    }
 }
 
 impl From<&ControlError> for ActionError {
     fn from(error: &ControlError) -> Self {
         use MysqlError::{Lost, Timeout};
         Self {
-            why: error.to_string(),
+            why: error.message(),
             touched: !matches!(
                 error,
                 ControlError::Blocked { .. }

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use mysql_ha_core::eligibility::filters;
 use mysql_ha_core::model::facts::{
     Channel, IoState, IoThread, SemiSync, SemiSyncReplica, SemiSyncSource, ServerFacts, ServerFiles,
-    WORKER_TABLE_DROPPED,
 };
+use mysql_ha_core::model::message::Message;
 
 use super::connection::dialect::{Flavor, SemiSync as Generation};
 use super::connection::error::{MysqlError, OrEmpty, code};
@@ -28,7 +28,7 @@ pub enum Reading {
     /// The state of a supported server.
     Facts(Box<ServerFacts>),
     /// Why the server is unsupported, with a hint.
-    Unsupported(String),
+    Unsupported(Message),
 }
 
 /// Global variables that are cheap to read.
@@ -472,9 +472,17 @@ async fn worker_error(
         .first()
     {
         channel.sql_errno = row.number("code").and_then(|code| code.try_into().ok()).unwrap_or(0);
-        channel.sql_error = applier_error(channel.sql_errno, &row.lossy_text("message"));
+
+        let message = row.lossy_text("message");
+        channel.sql_error = applier_error(channel.sql_errno, &message);
+        channel.worker_table_dropped = is_worker_table_dropped(channel.sql_errno, &message);
     }
     Ok(())
+}
+
+/// Returns [`Channel::worker_table_dropped`], given MySQL's error code and message.
+fn is_worker_table_dropped(code: u32, message: &str) -> bool {
+    !RELAY_LOG_ERRORS.contains(&code) && message.contains("Table 'mysql.slave_worker_info' doesn't exist")
 }
 
 /// Returns [`Channel::sql_error`]. MySQL's message starts with the transaction and the table, and goes on to quote rows
@@ -483,8 +491,10 @@ fn applier_error(code: u32, message: &str) -> String {
     if message.is_empty() || RELAY_LOG_ERRORS.contains(&code) {
         return message.to_owned();
     }
-    if message.contains("Table 'mysql.slave_worker_info' doesn't exist") {
-        return format!("error {code}: {WORKER_TABLE_DROPPED}");
+    if is_worker_table_dropped(code, message) {
+        return format!(
+            "error {code}: a full dump was loaded into the primary, and has dropped mysql.slave_worker_info"
+        );
     }
     let locates = |part: &&str| {
         ["Coordinator stopped ", "Worker ", "Could not execute "]
@@ -538,6 +548,7 @@ pub(crate) fn channel(row: &Row, at: &str) -> Result<Channel, MysqlError> {
         io_error: row.text_or_empty("Last_IO_Error"),
         sql_error: applier_error(sql_errno, &row.lossy_text("Last_SQL_Error")),
         sql_errno,
+        worker_table_dropped: is_worker_table_dropped(sql_errno, &row.lossy_text("Last_SQL_Error")),
     })
 }
 

@@ -22,6 +22,7 @@ use crate::os::mysqld::shutdown::{self, Shutdown};
 use crate::os::programs::command;
 use mysql_ha_core::fencing::containment::{IfBlocked, PROOF_INTERVAL};
 use mysql_ha_core::fencing::escalation::{FenceStep, IfUndone, ScheduledStep, escalation};
+use mysql_ha_core::model::message::Message;
 
 use crate::mysql::connection::error::{MysqlError, OrEmpty};
 use crate::mysql::connection::job::Job;
@@ -58,7 +59,7 @@ pub enum Fenced {
     /// more code, even if disk I/O delays its exit.
     Dead,
     /// The fence is unconfirmed. **The server may be writable.**
-    Failed(String),
+    Failed(Message),
     /// The fence was cancelled because the lease is valid again. The server may or may not be read-only.
     Withdrawn,
 }
@@ -71,7 +72,7 @@ pub struct Report {
     /// Time until the server could no longer acknowledge writes. `None` if unconfirmed.
     pub fenced_after: Option<Duration>,
     /// Blockers and errors, for the log.
-    pub problems: Vec<String>,
+    pub problems: Vec<Message>,
     /// The process that `fencing.command` or SIGKILL killed, if any.
     pub killed: Option<ProcessId>,
     /// The server is read-only without `offline_mode`, which looks like an operator's change ([`Fence::mark`]).
@@ -81,7 +82,7 @@ pub struct Report {
 impl Report {
     pub(crate) fn new() -> Self {
         Self {
-            fenced: Fenced::Failed(String::new()),
+            fenced: Fenced::Failed(Message::default()),
             fence_step: None,
             fenced_after: None,
             problems: Vec::new(),
@@ -319,7 +320,7 @@ impl Fence {
             report.unmarked = false;
             if self.if_undone == IfUndone::Repeat && !self.admits_ordinary_writes().await {
                 sleep(UNDONE_DELAY).await;
-                let why = format!("{UNDONE}; hint: stop that client, and make changes on the primary");
+                let why = Message::new(UNDONE).with_hint("stop that client, and make changes on the primary");
                 return Report {
                     fenced: Fenced::Failed(why),
                     ..report
@@ -348,11 +349,12 @@ impl Fence {
                 // Even if the command succeeds, mysqld's exit cannot be verified, so report a failure.
                 self.run_command(budget.saturating_sub(start.elapsed()), &mut report)
                     .await;
-                Fenced::Failed(format!(
-                    "mysqld is not read-only after {} ms and its pid is unknown (fencing.mysqld_pid_file): {}",
-                    budget.as_millis(),
-                    report.problems.last().map_or("no response", String::as_str)
-                ))
+
+                let last_problem = report.problems.last().cloned().unwrap_or_else(|| "no response".into());
+                Fenced::Failed(last_problem.context(format!(
+                    "mysqld is not read-only after {} ms and its pid is unknown (fencing.mysqld_pid_file)",
+                    budget.as_millis()
+                )))
             }
         };
         report
@@ -437,7 +439,7 @@ impl Fence {
         }
         report.fence_step = Some(FenceStep::KillProcess);
         if let Err(error) = mysqld.kill() {
-            return Fenced::Failed(error.to_string());
+            return Fenced::Failed(error);
         }
         report.killed = Some(mysqld.process_id());
         report.fenced_after = Some(start.elapsed());
@@ -450,9 +452,9 @@ impl Fence {
         {
             let pid = mysqld.pid();
             if self.socket_has_new_owner(mysqld) {
-                return Fenced::Failed(format!(
+                return Fenced::Failed(Message::new(format!(
                     "mysqld (pid {pid}) has not exited after SIGKILL, and another process owns its socket"
-                ));
+                )));
             }
             record_problem(
                 report,
@@ -489,7 +491,10 @@ impl Fence {
         self.read_only.abort();
         self.disconnect.abort();
         if let Err(error) = containment::cancel_read_only(&mut self.control_conn, CLEANUP_TIMEOUT).await {
-            record_problem(report, format!("cannot cancel SET GLOBAL super_read_only: {error}"));
+            record_problem(
+                report,
+                error.message().context("cannot cancel SET GLOBAL super_read_only"),
+            );
         }
 
         // If it took effect first, it must not look like an operator's change.
@@ -528,7 +533,7 @@ impl Fence {
             .collect_disconnected(end.saturating_duration_since(Instant::now()))
             .await
         {
-            record_problem(report, format!("setting offline_mode: {error}"));
+            record_problem(report, error.message().context("setting offline_mode"));
         }
         Some(fenced)
     }
@@ -546,7 +551,7 @@ impl Fence {
                 limit = PROOF_INTERVAL.min(end.saturating_duration_since(Instant::now()));
             }
             if let Err(error) = self.collect_disconnected(limit).await {
-                record_problem(report, format!("cannot disconnect the clients: {error}"));
+                record_problem(report, error.message().context("cannot disconnect the clients"));
                 return None;
             }
 
@@ -572,7 +577,7 @@ impl Fence {
         {
             Ok(inspection) => inspection.inspect(|found| record_problem(report, found.blockers.clone())),
             Err(error) => {
-                record_problem(report, format!("cannot prove containment: {error}"));
+                record_problem(report, error.message().context("cannot prove containment"));
                 None
             }
         }
@@ -721,7 +726,7 @@ fn is_disconnected(mysqld: &Mysqld) -> bool {
 async fn set_offline_mode(control_conn: &mut LazyConnection, end: Instant, report: &mut Report) {
     let remaining = end.saturating_duration_since(Instant::now());
     if let Err(error) = control_conn.run(OFFLINE, remaining).await {
-        report.problems.push(format!("setting offline_mode: {error}"));
+        report.problems.push(error.message().context("setting offline_mode"));
     }
 }
 
@@ -738,7 +743,7 @@ async fn kill_blockers(control_conn: &mut LazyConnection, spare_users: &[String]
     let remaining = end.saturating_duration_since(Instant::now());
     let mut sessions = match blockers::sessions(control_conn, remaining).await {
         Ok(sessions) => sessions,
-        Err(error) => return record_problem(report, format!("listing sessions: {error}")),
+        Err(error) => return record_problem(report, error.message().context("listing sessions")),
     };
     record_problem(report, blockers::describe(&sessions));
     // Lock holders first: killing thousands of idle sessions can take longer than the fencing budget.
@@ -747,7 +752,7 @@ async fn kill_blockers(control_conn: &mut LazyConnection, spare_users: &[String]
     for session in sessions {
         match control_conn.run(&format!("KILL {}", session.id), remaining).await {
             Err(error) if !error.is_missing_session() => {
-                record_problem(report, format!("KILL {}: {error}", session.id))
+                record_problem(report, error.message().context(format!("KILL {}", session.id)))
             }
             _ => {}
         }
@@ -760,9 +765,10 @@ fn should_kill(session: &Session, user: &str, spare_users: &[String]) -> bool {
     !session.is_system && !is_read_only_statement && (session.holds_lock || !is_exempt(session, user, spare_users))
 }
 
-fn record_problem(report: &mut Report, text: String) {
-    if report.problems.last() != Some(&text) {
-        report.problems.push(text);
+fn record_problem(report: &mut Report, problem: impl Into<Message>) {
+    let problem = problem.into();
+    if report.problems.last() != Some(&problem) {
+        report.problems.push(problem);
     }
 }
 

@@ -26,6 +26,7 @@ use crate::mysql::connection::error::MysqlError;
 use crate::mysql::replication::semisync::waiting_commits;
 use mysql_ha_core::fencing::containment::IfBlocked;
 use mysql_ha_core::fencing::escalation::{FenceStep, escalation};
+use mysql_ha_core::model::message::Message;
 
 const LIST_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -38,7 +39,7 @@ pub enum Stop {
     /// mysqld has already exited.
     Gone,
     /// mysqld could not be checked for waiting commits, or could not be killed.
-    NotSafe(String),
+    NotSafe(Message),
 }
 
 impl Fence {
@@ -73,20 +74,22 @@ impl Fence {
             }
             Err(error) => {
                 return (
-                    Stop::NotSafe(format!("cannot check for waiting commits: {error}")),
+                    Stop::NotSafe(error.message().context("cannot check for waiting commits")),
                     report,
                 );
             }
         };
         let Some(mysqld) = mysqld else {
             return (
-                Stop::NotSafe(format!("{why}; the pid of mysqld is unknown; hint: check mysql.socket")),
+                Stop::NotSafe(
+                    Message::new(format!("{why}; the pid of mysqld is unknown")).with_hint("check mysql.socket"),
+                ),
                 report,
             );
         };
         report.fenced = self.kill_process(mysqld, start, &steps, &mut report).await;
         match &report.fenced {
-            Fenced::Failed(failed) => (Stop::NotSafe(format!("{why}; {failed}")), report),
+            Fenced::Failed(failed) => (Stop::NotSafe(Message::new(why).and(failed.clone())), report),
             _ => (Stop::Killed(why), report),
         }
     }

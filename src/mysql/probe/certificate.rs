@@ -22,7 +22,7 @@ use x509_cert::der::Decode;
 
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::connection::error::MysqlError;
-use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::message::Message;
 
 /// The largest certificate or key file that is read.
 const MAX_PEM_BYTES: u64 = 1 << 20;
@@ -111,7 +111,7 @@ impl Loaded {
     }
 
     /// Reports a certificate or CA that should have been renewed by now.
-    pub(crate) fn overdue(&self, now: i64) -> Option<Finding> {
+    pub(crate) fn overdue(&self, now: i64) -> Option<Message> {
         let all = [
             (Some(self.own), "mysqld's certificate"),
             (self.issuer, "the CA of mysqld's certificate"),
@@ -122,7 +122,7 @@ impl Loaded {
         let (Validity { not_after, .. }, what) = overdue.min()?;
         let hint = "renew it; for a certificate from 'init --tls', run 'mysql-ha-agent rotate'";
         let state = if not_after < now { "expired" } else { "expires" };
-        Some(Finding::new(format!("{what} {state} at {}", date(not_after)), hint))
+        Some(Message::new(format!("{what} {state} at {}", date(not_after))).with_hint(hint))
     }
 
     /// Identifies the present versions of the files. A change of permissions counts too.
@@ -135,22 +135,23 @@ impl Loaded {
     }
 
     /// Checks the certificate file as the other members would. `trusted` is `mysql.tls`.
-    async fn check_file(&self, trusted: Option<Files>, host: &str) -> Result<(), String> {
+    async fn check_file(&self, trusted: Option<Files>, host: &str) -> Result<(), Message> {
         let pem = contents(&self.paths[1]).await;
         let (validity, now) = (
             Validity::of_pem(&pem).ok_or("it cannot be read as PEM")?,
             Timestamp::now().as_second(),
         );
         if !(validity.not_before..=validity.not_after).contains(&now) {
-            return Err(format!(
+            return Err(Message::new(format!(
                 "it is valid from {} to {}",
                 date(validity.not_before),
                 date(validity.not_after)
-            ));
+            )));
         }
         let Some(files) = trusted else { return Ok(()) };
-        let ca = files.current().await.map_err(|error| error.to_string())?;
-        verify(&pem, &ca.ca, host).map_err(|error| format!("mysql.tls.ca_file does not verify it for {host}: {error}"))
+        let ca = files.current().await?;
+        verify(&pem, &ca.ca, host)
+            .map_err(|error| Message::new(format!("mysql.tls.ca_file does not verify it for {host}: {error}")))
     }
 }
 
@@ -161,7 +162,7 @@ type Versions = [Option<(i64, i64, u64)>; 3];
 #[derive(Debug, Default)]
 pub(crate) struct Renewal {
     /// The files that mysqld has last read, and why it refused them, if it did.
-    last: Option<(Versions, Result<(), String>)>,
+    last: Option<(Versions, Result<(), Message>)>,
 }
 
 impl Renewal {
@@ -177,7 +178,7 @@ impl Renewal {
         trusted: Option<Files>,
         host: &str,
         limit: Duration,
-    ) -> Result<bool, Finding> {
+    ) -> Result<bool, Message> {
         let versions = loaded.versions().await;
         if self.last.is_none() {
             let Ok(started) = start_time(conn, limit).await else {
@@ -186,13 +187,12 @@ impl Renewal {
             let is_unchanged = versions.iter().flatten().all(|(changed, ..)| *changed < started);
             self.last = Some((if is_unchanged { versions } else { Versions::default() }, Ok(())));
         }
-        let refused = |why: &String| {
+        let refused = |why: &Message| {
             let file = loaded.paths[1].clone().unwrap_or_default();
-            let problem = format!(
-                "mysqld keeps its certificate instead of the changed {}: {why}",
-                file.display()
-            );
-            Finding::new(problem, "correct the files before mysqld restarts")
+            let subject = format!("mysqld keeps its certificate instead of the changed {}", file.display());
+            why.clone()
+                .context(subject)
+                .with_hint("correct the files before mysqld restarts")
         };
         match &self.last {
             _ if loaded.is_reconfigured => return Ok(false),
@@ -201,7 +201,7 @@ impl Renewal {
         }
         let result = match reload(conn, limit).await {
             Err(error) if error.code().is_none() || error.is_connection_broken() => return Ok(false),
-            result => result.map_err(|error| error.to_string()),
+            result => result.map_err(Message::from),
         };
         self.last = Some((versions, result.clone()));
         result.map(|()| true).map_err(|why| refused(&why))

@@ -34,6 +34,7 @@ use mysql_ha_core::health::detector::Outcome;
 use mysql_ha_core::health::write_progress::WriteProgress;
 use mysql_ha_core::model::facts::{DumpThread, ServerFacts, ack_senders};
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::server::Heartbeat;
 use mysql_ha_core::model::time::Moment;
 
@@ -51,8 +52,7 @@ const ROW_LOCK: &str = "a lock on the heartbeat row or table";
 const FENCE: &str = "a fence is waiting to make the server read-only";
 
 /// The explanation while a lock hides the process list. A stored program can lock tables that its definer may not use.
-const MONITOR_LOCK: &str =
-    "a client's lock on performance_schema; hint: see docs/reference/security.md#database-accounts";
+const MONITOR_LOCK: &str = "a client's lock on performance_schema";
 
 /// A row of the heartbeat table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,7 +68,7 @@ pub struct ProbeResult {
     /// The server's state and when it was requested.
     pub facts: Option<(ServerFacts, Moment)>,
     /// Why the server is unsupported, if it is.
-    pub unsupported: Option<String>,
+    pub unsupported: Option<Message>,
     /// Since when a commit has been waiting for an acknowledgement, if one is.
     pub unacknowledged: Option<Moment>,
     /// The heartbeat that completed, if any.
@@ -238,7 +238,7 @@ impl Prober {
         }
         let started = clock::now();
         let (facts, error) = match self.read(limit).await {
-            Err(error) => return Outcome::Failure { why: error.to_string() }.into(),
+            Err(error) => return Outcome::Failure { why: error.message() }.into(),
             Ok(Ok((Reading::Unsupported(why), _))) => {
                 return ProbeResult {
                     unsupported: Some(why),
@@ -268,7 +268,7 @@ impl Prober {
         };
         let outcome = match (outcome, error) {
             (Outcome::Stalled { .. }, _) if self.monitor_is_locked => Outcome::Blocked {
-                by: MONITOR_LOCK.to_owned(),
+                by: Message::new(MONITOR_LOCK).with_hint("see docs/reference/security.md#database-accounts"),
             },
             (Outcome::Success, Some(error)) => self.without_facts(&error, writing),
             (outcome, _) => outcome,
@@ -312,7 +312,7 @@ impl Prober {
 
         if !sessions.iter().any(Session::waits_for_ack) {
             return Outcome::Stalled {
-                why: "the clients' commits are waiting".to_owned(),
+                why: "the clients' commits are waiting".into(),
             };
         }
 
@@ -375,7 +375,7 @@ impl Prober {
 
     /// Returns the outcome for a server whose only problem is that its facts are missing.
     fn without_facts(&self, error: &MysqlError, committed: bool) -> Outcome {
-        let why = format!("cannot read the server's state: {error}");
+        let why = error.message().context("cannot read the server's state");
         match &self.facts {
             // Such a server cannot vote, so it must not count as healthy indefinitely.
             Some((_, requested_at)) if !committed && clock::now().since(*requested_at) > READ_LIMIT => {
@@ -402,7 +402,7 @@ impl Prober {
         // The error log does not say whether the full disk is one that commits need.
         if !self.progress.has_advanced() && self.diagnosis.as_ref().is_some_and(|diagnosis| diagnosis.disk_full) {
             Outcome::Failure {
-                why: format!("mysqld reports a full disk: {why}"),
+                why: why.context("mysqld reports a full disk"),
             }
         } else if self.progress.take(clock::now()) {
             Outcome::Slow { why }
@@ -524,11 +524,13 @@ impl Prober {
             // Without a process list, test the storage engine with a write that needs no replica.
             Err(error @ MysqlError::NoProcessList { .. }) => {
                 return self
-                    .probe_engine(format!("{}; {error}", blockers::NO_ACKNOWLEDGEMENT), limit)
+                    .probe_engine(Message::new(blockers::NO_ACKNOWLEDGEMENT).and(error), limit)
                     .await;
             }
             Err(error) => {
-                let why = format!("the heartbeat write is waiting, and the process list is unavailable: {error}");
+                let why = error
+                    .message()
+                    .context("the heartbeat write is waiting, and the process list is unavailable");
                 return refusal(&error).unwrap_or(Outcome::Stalled { why });
             }
         };
@@ -538,21 +540,21 @@ impl Prober {
             },
             Cause::Acknowledgement => self.probe_engine(blockers::describe_ack_wait(&sessions), limit).await,
             Cause::Server(state) => Outcome::Stalled {
-                why: format!("the heartbeat write is waiting ({state})"),
+                why: format!("the heartbeat write is waiting ({state})").into(),
             },
         }
     }
 
     /// Tests the storage engine with an unlogged write, which bypasses semi-sync. If that stalls too, the replicas are
     /// not the cause.
-    async fn probe_engine(&mut self, no_acknowledgement: String, limit: Duration) -> Outcome {
+    async fn probe_engine(&mut self, no_acknowledgement: Message, limit: Duration) -> Outcome {
         let replace = self.replace_into("local");
         let sql = format!("{replace} (id, written_at) VALUES (1, UTC_TIMESTAMP(6))");
         self.local
             .start(move |mut conn| async move { write_unlogged(&mut conn, &sql, limit).await });
         match self.local.result(limit).await {
             Some(Err(error)) if is_storage_error(&error) => Outcome::Failure {
-                why: format!("writes fail: {error}"),
+                why: error.message().context("writes fail"),
             },
             // Neither success nor any other error implicates the storage engine.
             Some(_) => {
@@ -562,7 +564,7 @@ impl Prober {
             None => {
                 let sessions = match self.sessions(limit).await {
                     // A backup may hold a lock, which must not cause a failover.
-                    Err(error @ MysqlError::NoProcessList { .. }) => return Outcome::Blocked { by: error.to_string() },
+                    Err(error @ MysqlError::NoProcessList { .. }) => return Outcome::Blocked { by: error.message() },
                     sessions => sessions.unwrap_or_default(),
                 };
                 match cause(&sessions, &replace) {
@@ -570,7 +572,7 @@ impl Prober {
                         by: with_holders(by, &sessions),
                     },
                     _ => Outcome::Stalled {
-                        why: "writes are stalled, even those that bypass semi-sync".to_owned(),
+                        why: "writes are stalled, even those that bypass semi-sync".into(),
                     },
                 }
             }
@@ -604,10 +606,10 @@ fn cause(sessions: &[Session], prefix: &str) -> Cause {
 }
 
 /// Appends the lock holders to the description of a lock.
-fn with_holders(by: &str, sessions: &[Session]) -> String {
+fn with_holders(by: &str, sessions: &[Session]) -> Message {
     match blockers::describe_holders(sessions).as_str() {
-        "" => by.to_owned(),
-        holders => format!("{by}: {holders}"),
+        "" => Message::new(by),
+        holders => Message::new(holders).context(by),
     }
 }
 
@@ -630,9 +632,11 @@ fn is_answer<T>(result: Option<&Result<T, MysqlError>>) -> bool {
 fn refusal(error: &MysqlError) -> Option<Outcome> {
     let why = match error {
         MysqlError::AccessDenied { .. } | MysqlError::TooManyConnections { .. } | MysqlError::Tls { .. } => {
-            error.to_string()
+            error.message()
         }
-        _ if error.is_denied() => format!("{error}; hint: grant the privileges in packaging/grants.sql"),
+        _ if error.is_denied() => error
+            .message()
+            .with_hint("grant the privileges in packaging/grants.sql"),
         _ => return None,
     };
     Some(Outcome::Refused {
@@ -643,7 +647,7 @@ fn refusal(error: &MysqlError) -> Option<Outcome> {
 
 /// Classifies a failed heartbeat write.
 fn write_error_outcome(error: &MysqlError) -> Outcome {
-    let why = format!("cannot write the heartbeat: {error}");
+    let why = error.message().context("cannot write the heartbeat");
     match error {
         // The server became read-only. The controller learns that from the facts.
         MysqlError::ReadOnly { .. } => Outcome::Success,
@@ -651,9 +655,7 @@ fn write_error_outcome(error: &MysqlError) -> Outcome {
         MysqlError::Lost { .. } => Outcome::Success,
         // The query was killed, or the table was dropped, which the next facts will show.
         _ if error.code() == Some(code::INTERRUPTED) || error.is_missing_table() => Outcome::Success,
-        _ if error.is_lock_wait() => Outcome::Blocked {
-            by: ROW_LOCK.to_owned(),
-        },
+        _ if error.is_lock_wait() => Outcome::Blocked { by: ROW_LOCK.into() },
         _ if is_storage_error(error) => Outcome::Failure { why },
         _ if error.is_unanswered() => Outcome::Stalled { why },
         // A successor would usually give the same answer, as it does for a read-only schema or a trigger.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use mysql_async::SslOpts;
+use mysql_ha_topology::tls::diagnosis::StrictRejection;
 use mysql_ha_topology::tls::files::Material;
 
 use super::certificate::read_pem;
@@ -13,6 +14,7 @@ use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, Target, ssl_options};
 use crate::mysql::replication::channel;
 use crate::mysql::replication::channel_options::ChannelOptions;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::SourceState;
 
 /// The statements after which a refused login may succeed. The applier counts them too.
@@ -66,24 +68,25 @@ impl LocalServer {
             .filter(|name| !grants.has(name) && !grants.has("SUPER"))
             .collect();
         // The agent's sessions override these defaults, but those of replication and of applications do not.
-        let obstacles = [
-            is_unlogged
-                .then(|| "its binary log has stopped; hint: see MySQL's error log, then restart mysqld".to_owned()),
-            row.is_on("read_only")
-                .then(|| "transaction_read_only is ON; hint: turn it off".to_owned()),
-            (row.number("server_id") == Some(0)).then(|| "server_id is 0; hint: set a unique one".to_owned()),
-            row.is_on("no_rows")
-                .then(|| "sql_select_limit is 0; hint: set it to DEFAULT".to_owned()),
-            must_drain.then(|| "it has a delay without auto-positioning; hint: set SOURCE_AUTO_POSITION=1".to_owned()),
-            (!lacking.is_empty()).then(|| {
-                format!(
-                    "the agent's account lacks {}; hint: run packaging/grants.sql",
-                    lacking.join(", ")
-                )
-            }),
-        ];
+        let obstacle = if is_unlogged {
+            Some(Message::new("its binary log has stopped").with_hint("see MySQL's error log, then restart mysqld"))
+        } else if row.is_on("read_only") {
+            Some(Message::new("transaction_read_only is ON").with_hint("turn it off"))
+        } else if row.number("server_id") == Some(0) {
+            Some(Message::new("server_id is 0").with_hint("set a unique one"))
+        } else if row.is_on("no_rows") {
+            Some(Message::new("sql_select_limit is 0").with_hint("set it to DEFAULT"))
+        } else if must_drain {
+            Some(Message::new("it has a delay without auto-positioning").with_hint("set SOURCE_AUTO_POSITION=1"))
+        } else if !lacking.is_empty() {
+            let text = format!("the agent's account lacks {}", lacking.join(", "));
+            Some(Message::new(text).with_hint("run packaging/grants.sql"))
+        } else {
+            None
+        };
+
         let state = SourceState {
-            obstacle: obstacles.into_iter().flatten().next(),
+            obstacle,
             accounts_version: format!("{incarnation}/{changes}"),
             purged: row.gtids("purged", connection.at())?,
             requires_tls: row.is_on("requires_tls"),
@@ -176,12 +179,12 @@ pub(crate) struct Login {
 #[derive(Debug, Clone)]
 pub(crate) enum Failure {
     /// Repeating it could get the account locked or delayed, or this host blocked (`max_connect_errors`).
-    Denied(String),
+    Denied(Message),
     /// Like `Denied`, but only the agent objects to the certificate. mysqld may accept it.
     Unverifiable,
     /// The server has answered with another error.
-    Refused(String),
-    NoAnswer(String),
+    Refused(Message),
+    NoAnswer(Message),
 }
 
 impl Login {
@@ -193,33 +196,36 @@ impl Login {
             return Ok(());
         };
         // The hints of these errors are about the agent's own account.
-        let text = error
-            .to_string()
-            .split("; hint: ")
-            .next()
-            .unwrap_or_default()
-            .to_owned();
-        // rustls rejects X.509 version 1 and ignores the common name, unlike OpenSSL.
-        let is_too_strict = text.contains("OtherError")
-            || text.contains("not valid for any names")
-            || (text.contains("not valid for name") && !self.checks_name);
+        let why = Message::new(error.message().text());
+
         Err(match error {
             // The login has succeeded, and replication prepares no statements.
             MysqlError::Server {
                 code: code::TOO_MANY_PREPARED,
                 ..
             } => return Ok(()),
-            MysqlError::Tls { .. } if is_lenient && is_too_strict => Failure::Unverifiable,
-            MysqlError::Tls { .. } if self.tls.is_some() => Failure::Denied(text),
+            MysqlError::Tls { rejection, .. } if is_lenient && self.mysqld_may_accept(rejection) => {
+                Failure::Unverifiable
+            }
+            MysqlError::Tls { .. } if self.tls.is_some() => Failure::Denied(why),
             // A blocked host does not get as far as a login.
-            MysqlError::AccessDenied { .. } if !text.contains("is blocked because") => Failure::Denied(text),
+            MysqlError::AccessDenied { message, .. } if !message.contains("is blocked because") => Failure::Denied(why),
             // A fence has left it on. A promotion or the change to a replica turns it off.
             MysqlError::Server {
                 code: code::OFFLINE_MODE,
                 ..
-            } => Failure::NoAnswer(text),
-            _ if error.is_unanswered() => Failure::NoAnswer(text),
-            _ => Failure::Refused(text),
+            } => Failure::NoAnswer(why),
+            _ if error.is_unanswered() => Failure::NoAnswer(why),
+            _ => Failure::Refused(why),
         })
+    }
+
+    /// Returns whether the IO thread may accept a certificate that the agent has rejected.
+    fn mysqld_may_accept(&self, rejection: Option<StrictRejection>) -> bool {
+        match rejection {
+            Some(StrictRejection::Unsupported | StrictRejection::NoAlternativeName) => true,
+            Some(StrictRejection::NameMismatch) => !self.checks_name,
+            None => false,
+        }
     }
 }

@@ -18,6 +18,7 @@ use crate::mysql::connection::outcome::{ControlError, WithOperation};
 use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{Connection, LazyConnection, Row, STATEMENT_TIMEOUT, Target, literal};
 use crate::store::{self, StateFile, StoreError};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
 /// How long to wait for another member or for the disk. Either may hang.
@@ -212,7 +213,8 @@ impl OptionStore {
         let file = self.file.clone()?;
         let result = store::with_timeout(OPTIONAL_STEP_TIMEOUT, move || access(&file)).await;
         if let Err(error) = &result {
-            tracing::warn!(event = "channel_options", %error, "cannot access channel.json; hint: check state_dir");
+            let warning = Message::new("cannot access channel.json").with_hint("check state_dir");
+            tracing::warn!(event = "channel_options", %error, "{warning}");
         }
         result.ok()
     }

@@ -15,6 +15,7 @@ use crate::mysql::connection::queries::Queries;
 use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT};
 use crate::mysql::sessions::blockers;
 use mysql_ha_core::findings;
+use mysql_ha_core::model::message::Message;
 
 /// The maximum semi-sync timeout, which is infinite in practice. The default falls back to asynchronous replication
 /// after 10 s (`docs/internals/hazards.md#9-semi-sync-fallback`).
@@ -81,7 +82,7 @@ pub(crate) async fn await_acknowledgements(
     }
     match try_generations(conn, "enabling semi-sync", |generation| source_on(generation, count)).await? {
         Some(_) => Ok(ActionResult::Done),
-        None => Err(ControlError::NotInForce(findings::semi_sync_missing().into())),
+        None => Err(ControlError::NotInForce(findings::semi_sync_missing())),
     }
 }
 
@@ -123,9 +124,8 @@ pub(crate) async fn check_no_waiting_commits(conn: &mut LazyConnection) -> Resul
         > 0
     {
         return Err(ControlError::NotInForce(
-            "commits are waiting for a semi-sync acknowledgement that cannot arrive; \
-             hint: kill -9 mysqld and restart it (a clean shutdown would report them as committed)"
-                .into(),
+            Message::new("commits are waiting for a semi-sync acknowledgement that cannot arrive")
+                .with_hint("kill -9 mysqld and restart it (a clean shutdown would report them as committed)"),
         ));
     }
     Ok(true)

@@ -130,7 +130,7 @@ impl Server {
         };
         store::channel_options(state_dir)
             .write(&options)
-            .map_err(|error| ControlError::NotInForce(error.to_string()))
+            .map_err(|error| ControlError::NotInForce(error.message()))
     }
 
     /// Stops everything else that could change the data or hold a lock. Spares the sessions of `agent_user`.

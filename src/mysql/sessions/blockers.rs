@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use mysql_ha_client::lexer::keywords;
+use mysql_ha_core::model::message::Message;
 
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::{LazyConnection, Row};
@@ -44,8 +45,7 @@ pub struct Session {
 pub const NO_ACKNOWLEDGEMENT: &str = "no replica acknowledges the commit (semi-sync)";
 /// Appended if a blocked commit is an account statement. It holds the ACL lock, so bringing a replica back does not
 /// help (`docs/internals/hazards.md#16-stuck-commits`).
-const LOGINS_BLOCKED: &str = "a blocked account statement prevents all logins, including replicas; \
-     hint: wait until the cluster degrades; if degrade.allow_times is 0, raise it and reload the agent";
+const LOGINS_BLOCKED: &str = "a blocked account statement prevents all logins, including replicas";
 
 /// Session states in which the agent's write can block on a healthy server, with their explanations.
 const BENIGN_STATES: [(&str, &str); 7] = [
@@ -75,12 +75,17 @@ pub fn benign_explanation(state: &str) -> Option<&'static str> {
         .map(|(_, explanation)| *explanation)
 }
 
-pub fn describe_ack_wait(sessions: &[Session]) -> String {
+pub fn describe_ack_wait(sessions: &[Session]) -> Message {
+    let message = Message::new(NO_ACKNOWLEDGEMENT);
+
     // Match the statement. Behind another blocked commit, its state is just `waiting for handler commit`.
-    match sessions.iter().any(|session| session.changes_accounts) {
-        true => format!("{NO_ACKNOWLEDGEMENT}; {LOGINS_BLOCKED}"),
-        false => NO_ACKNOWLEDGEMENT.to_owned(),
+    if !sessions.iter().any(|session| session.changes_accounts) {
+        return message;
     }
+
+    message
+        .and(LOGINS_BLOCKED)
+        .with_hint("wait until the cluster degrades; if degrade.allow_times is 0, raise it and reload the agent")
 }
 
 impl Session {
@@ -317,12 +322,12 @@ mod tests {
             ..session("waiting for handler commit", 0)
         };
         let commit = session("Waiting for semi-sync ACK from replica", 0);
-        let message = describe_ack_wait(&[commit.clone(), account]);
+        let message = describe_ack_wait(&[commit.clone(), account]).to_string();
         assert!(
             message.starts_with(NO_ACKNOWLEDGEMENT) && message.contains("logins"),
             "{message}"
         );
-        assert_eq!(describe_ack_wait(&[commit]), NO_ACKNOWLEDGEMENT);
+        assert_eq!(describe_ack_wait(&[commit]).to_string(), NO_ACKNOWLEDGEMENT);
     }
 
     #[test]

@@ -13,6 +13,7 @@ use super::blockers::is_dump_thread;
 use crate::mysql::connection::error::MysqlError;
 use crate::mysql::connection::outcome::ActionResult;
 use crate::mysql::connection::{LazyConnection, Row, STATEMENT_TIMEOUT, literal};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{ROUTER_PREFIX, SESSION_ATTRIBUTE};
 use mysql_ha_core::model::time::Moment;
 use mysql_ha_core::switchover::drain::{Drain, NOTICE, Transaction};
@@ -33,14 +34,27 @@ pub(crate) struct Draining {
 
 /// Why open transactions cannot be listed.
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.message())]
 pub(crate) enum ListError {
-    #[error(
-        "performance_schema does not track transactions; \
-         hint: enable the instrument `transaction` and the consumer `events_transactions_current`"
-    )]
     NotTracked,
-    #[error(transparent)]
     Mysql(#[from] MysqlError),
+}
+
+impl ListError {
+    /// Returns the error with its hints.
+    pub(crate) fn message(&self) -> Message {
+        match self {
+            Self::NotTracked => Message::new("performance_schema does not track transactions")
+                .with_hint("enable the instrument `transaction` and the consumer `events_transactions_current`"),
+            Self::Mysql(error) => error.message(),
+        }
+    }
+}
+
+impl From<ListError> for Message {
+    fn from(error: ListError) -> Self {
+        error.message()
+    }
 }
 
 /// See `MysqlAction::Drain`. `draining` is the last drain. If transactions cannot be listed, clients get [`NOTICE`] to

@@ -9,6 +9,7 @@ use crate::config::Config;
 use crate::local_server::target::own_target;
 use crate::mysql::connection::LazyConnection;
 use crate::mysql::sessions::{blockers, drain};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::HistoryRecord;
 use mysql_ha_core::readiness::Forecast;
@@ -22,7 +23,7 @@ pub(crate) struct DryRunReport {
     /// Sessions that would block `super_read_only` on the primary. `None` if unknown.
     pub held_up_by: Option<Vec<String>>,
     /// Why the sessions could not be queried.
-    pub not_asked: Option<String>,
+    pub not_asked: Option<Message>,
     /// What a drain would wait for. `None` if the sessions were not queried.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainForecast>,
@@ -42,7 +43,7 @@ pub(crate) enum DrainForecast {
     /// The number of client transactions that are open now.
     OpenTransactions(usize),
     /// Why they cannot be listed.
-    Unknown(String),
+    Unknown(Message),
 }
 
 /// How long the cluster had no writable primary during the role changes in `history`.
@@ -99,17 +100,15 @@ impl Downtime {
 ///
 /// # Errors
 /// No account is configured, or the query fails.
-pub(super) async fn sessions(config: &Config, address: &str) -> Result<(Vec<String>, DrainForecast), String> {
+pub(super) async fn sessions(config: &Config, address: &str) -> Result<(Vec<String>, DrainForecast), Message> {
     if !config.names_server() {
-        return Err("mysql.user is not configured on this host".to_owned());
+        return Err("mysql.user is not configured on this host".into());
     }
-    let conn = &mut LazyConnection::new(own_target(config).at(address).map_err(|error| error.to_string())?);
-    let blocking = blockers::long_blockers(conn, LIMIT)
-        .await
-        .map_err(|error| error.to_string())?;
+    let conn = &mut LazyConnection::new(own_target(config).at(address)?);
+    let blocking = blockers::long_blockers(conn, LIMIT).await?;
     let open = drain::count_open(conn, LIMIT).await;
     let drain = open.map_or_else(
-        |error| DrainForecast::Unknown(error.to_string()),
+        |error| DrainForecast::Unknown(error.into()),
         DrainForecast::OpenTransactions,
     );
     Ok((
@@ -299,6 +298,6 @@ mod tests {
         std::fs::write(&file, "cluster: orders\nzookeeper: {hosts: ['zk1:2181']}\n").unwrap();
         let config = crate::config::load_as(&file, crate::config::Program::Client).unwrap();
         let result = sessions(&config, "127.0.0.1:1").await;
-        assert_eq!(result, Err("mysql.user is not configured on this host".to_owned()));
+        assert_eq!(result, Err("mysql.user is not configured on this host".into()));
     }
 }

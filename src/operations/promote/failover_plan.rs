@@ -6,7 +6,7 @@ use super::plan::{Candidate, Plan};
 use mysql_ha_core::context::Context;
 use mysql_ha_core::eligibility::candidates::{why_not_chosen, why_not_promotable};
 use mysql_ha_core::eligibility::non_sync;
-use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{DurabilityMode, Topology};
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 use mysql_ha_core::model::time::Wall;
@@ -72,25 +72,28 @@ pub(super) fn describe(mut plan: Plan, ctx: &Context<'_>, topology: &Topology, n
 }
 
 /// Warns if no other server is available to acknowledge the commits of `target`.
-fn no_replica_left(mode: DurabilityMode, voters: &[&str], target: Option<&str>) -> Option<Finding> {
+fn no_replica_left(mode: DurabilityMode, voters: &[&str], target: Option<&str>) -> Option<Message> {
     let target = target.filter(|_| mode == DurabilityMode::Lossless)?;
-    voters.iter().all(|voter| *voter == target).then(|| Finding {
-        problem: format!("no replica is left: writes on {target} hang until one connects or durability degrades"),
-        hint: "restore a replica; degrading takes degrade.check_period × degrade.allow_times, if enabled".to_owned(),
+    voters.iter().all(|voter| *voter == target).then(|| {
+        Message::new(format!(
+            "no replica is left: writes on {target} hang until one connects or durability degrades"
+        ))
+        .with_hint("restore a replica; degrading takes degrade.check_period × degrade.allow_times, if enabled")
     })
 }
 
-fn candidate(ctx: &Context<'_>, name: &str, obstacle: Option<String>) -> Candidate {
-    let caveat = ctx
-        .agent(name)
-        .and_then(|agent| agent.server.as_ref()?.ineligible.first());
-    let caveat = caveat
-        .map(|ineligible| format!("; promoted automatically only as a last resort: {}", ineligible.why))
-        .unwrap_or_default();
-    let received = ctx
-        .agent(name)
-        .and_then(|agent| agent.server.as_ref())
-        .map(|server| format!("has received {}{caveat}", server.received()));
+fn candidate(ctx: &Context<'_>, name: &str, obstacle: Option<Message>) -> Candidate {
+    let server = ctx.agent(name).and_then(|agent| agent.server.as_ref());
+    let received = server.map(|server| {
+        let received = Message::new(format!("has received {}", server.received()));
+        let Some(ineligible) = server.ineligible.first() else {
+            return received;
+        };
+
+        let caveat = ineligible.why.clone();
+        received.and(caveat.context("promoted automatically only as a last resort"))
+    });
+
     let why = obstacle.clone().or(received).unwrap_or_default();
     Candidate {
         name: name.to_owned(),
@@ -111,7 +114,7 @@ fn would_be_lost(ctx: &Context<'_>, topology: &Topology, votes: &[Lock<'_>]) -> 
 }
 
 /// Returns a split-brain warning unless the lease was released or the old primary is reported read-only.
-fn second_writer(ctx: &Context<'_>, old_primary: Option<&str>) -> Option<String> {
+fn second_writer(ctx: &Context<'_>, old_primary: Option<&str>) -> Option<Message> {
     let released = ctx.lease_node().is_some_and(|lease| lease.record.released);
     let read_only = old_primary
         .and_then(|name| ctx.agent(name))
@@ -120,11 +123,13 @@ fn second_writer(ctx: &Context<'_>, old_primary: Option<&str>) -> Option<String>
         return None;
     }
     let old_primary = old_primary.unwrap_or("the old primary");
-    Some(format!(
-        "{old_primary} is not confirmed read-only; promotion waits for its lease to expire and fences it remotely if \
-         reachable; \
-         hint: make sure that mysqld on {old_primary} is stopped"
-    ))
+    Some(
+        Message::new(format!(
+            "{old_primary} is not confirmed read-only; promotion waits for its lease to expire and fences it \
+             remotely if reachable"
+        ))
+        .with_hint(format!("make sure that mysqld on {old_primary} is stopped")),
+    )
 }
 
 #[cfg(test)]

@@ -3,40 +3,47 @@
 
 use super::plan::Plan;
 use crate::config::Config;
-use crate::os::runtime::exit::Exit;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Mode;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
-/// Returns the exit code and the reason for not switching over, or `None` if `plan` decides.
-///
-/// The code is success only if another server is the primary. Otherwise `handover && reboot` would take the primary
-/// down.
-pub(crate) fn reason_to_stay(config: &Config, snapshot: &ClusterSnapshot, plan: &Plan) -> Option<(Exit, String)> {
+/// Why there is no switchover.
+#[derive(Debug, PartialEq)]
+pub(super) enum Stay {
+    /// Another server is the primary. Only this is a success, or `handover && reboot` would take the primary down.
+    NotPrimary,
+    Refused(Message),
+}
+
+/// Returns the reason for not switching over, or `None` if `plan` decides.
+pub(super) fn reason_to_stay(config: &Config, snapshot: &ClusterSnapshot, plan: &Plan) -> Option<Stay> {
     let name = &config.name;
-    let refused = |why: &str| Some((Exit::Refused, why.to_owned()));
+    let refused = |why| Some(Stay::Refused(why));
     let primary = snapshot.topology.record().map(|topology| topology.primary.as_ref());
     // Without a topology the primary is unknown, so do not report success.
     if primary.flatten().is_some_and(|primary| primary != name) {
-        return Some((Exit::Done, format!("{name} is not the primary: nothing to hand over")));
+        return Some(Stay::NotPrimary);
     }
     if config.failover.mode != Mode::Automatic {
-        return refused("failover.mode does not allow an automatic switchover; hint: mysql-ha-agent promote");
+        return refused(
+            Message::new("failover.mode does not allow an automatic switchover").with_hint("mysql-ha-agent promote"),
+        );
     }
     if snapshot.lease.record().is_some_and(|lease| lease.paused.is_some()) {
-        return refused("automatic role changes are paused; hint: mysql-ha-agent resume");
+        return refused(Message::new("automatic role changes are paused").with_hint("mysql-ha-agent resume"));
     }
     // This server may be about to be promoted.
     if primary == Some(None) {
-        return refused("the cluster has no primary; hint: check 'mysql-ha-agent status' and try again");
+        return refused(
+            Message::new("the cluster has no primary").with_hint("check 'mysql-ha-agent status' and try again"),
+        );
     }
     // The request would be a manual promotion, which bypasses the cooldown and `failover.max_lag`. It could lose writes
     // without an operator's consent.
-    plan.after_loss.then(|| {
-        (
-            Exit::Refused,
-            format!("{name} cannot hand over: mysqld or the agent is not responding"),
-        )
-    })
+    if plan.after_loss {
+        return refused(format!("{name} cannot hand over: mysqld or the agent is not responding").into());
+    }
+    None
 }
 
 #[cfg(test)]
@@ -47,7 +54,7 @@ mod tests {
     use mysql_ha_core::model::snapshot::Node;
 
     /// Evaluates `reason_to_stay` on `host` with the given `failover.mode`.
-    fn skip_reason(host: &str, mode: &str, snapshot: &ClusterSnapshot) -> Option<(Exit, String)> {
+    fn skip_reason(host: &str, mode: &str, snapshot: &ClusterSnapshot) -> Option<Stay> {
         let text = format!(
             "cluster: c\nname: {host}\nzookeeper: {{hosts: ['zk1:2181']}}\n\
              failover: {{durability: async, mode: {mode}}}\n\
@@ -58,8 +65,8 @@ mod tests {
         reason_to_stay(&config, snapshot, &plan(&node, snapshot, Default::default()))
     }
 
-    fn is_refused(reason: Option<(Exit, String)>, part: &str) -> bool {
-        reason.is_some_and(|(exit, why)| exit == Exit::Refused && why.contains(part))
+    fn is_refused(reason: Option<Stay>, part: &str) -> bool {
+        matches!(reason, Some(Stay::Refused(why)) if why.to_string().contains(part))
     }
 
     #[test]
@@ -72,8 +79,8 @@ mod tests {
             "without a topology, the plan refuses"
         );
         assert_eq!(
-            skip_reason("db1", "automatic", &snapshot).map(|(exit, _)| exit),
-            Some(Exit::Done),
+            skip_reason("db1", "automatic", &snapshot),
+            Some(Stay::NotPrimary),
             "is not the primary"
         );
         assert!(is_refused(skip_reason("db2", "manual", &snapshot), "failover.mode"));

@@ -15,15 +15,16 @@ use crate::operations::Reporter;
 use crate::operations::session::{self, Tree};
 use crate::operations::side_effects;
 use crate::os::clock;
-use crate::os::runtime::exit::{Exit, ExitMessage, refused};
+use crate::os::runtime::exit::{Exit, SubcommandError, refused};
 use dry_run::{Downtime, DryRunReport};
+use handover::Stay;
 use mysql_ha_core::admin::promote::{Options, can_switch_over, failover_target, switchover_target};
 use mysql_ha_core::context::Context;
 use mysql_ha_core::eligibility::candidates::only_by_name;
 use mysql_ha_core::findings;
 use mysql_ha_core::hooks::pre_promote::held_until;
 use mysql_ha_core::model::action::{Op, Path, Record};
-use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::node_config::NodeConfig;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{Progress, SwitchoverRequest, Topology};
@@ -44,8 +45,8 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Promoted {
     from: String,
     to: String,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<Finding>,
+    #[serde(skip_serializing_if = "Vec::is_empty", serialize_with = "plan::serialize_warnings")]
+    warnings: Vec<Message>,
     /// The human-readable result, with the warnings.
     #[serde(skip)]
     pub text: String,
@@ -57,13 +58,13 @@ pub(crate) async fn promote(
     options: Options<'_>,
     timeout: Duration,
     reporter: &dyn Reporter,
-) -> Result<Promoted, ExitMessage> {
+) -> Result<Promoted, SubcommandError> {
     let (mut tree, _, plan) = prepare(config, options).await?;
     execute(&mut tree, plan, timeout, asked_by(config, None), reporter).await
 }
 
 /// Returns what [`promote`] would do.
-pub(crate) async fn dry_run(config: &Config, options: Options<'_>) -> Result<Plan, ExitMessage> {
+pub(crate) async fn dry_run(config: &Config, options: Options<'_>) -> Result<Plan, SubcommandError> {
     let (tree, node, plan) = prepare(config, options).await?;
     Ok(Plan {
         dry_run_report: Some(dry_run_report(config, &node, &tree, &plan).await),
@@ -71,7 +72,7 @@ pub(crate) async fn dry_run(config: &Config, options: Options<'_>) -> Result<Pla
     })
 }
 
-async fn prepare(config: &Config, options: Options<'_>) -> Result<(Tree, NodeConfig, Plan), ExitMessage> {
+async fn prepare(config: &Config, options: Options<'_>) -> Result<(Tree, NodeConfig, Plan), SubcommandError> {
     let (mut tree, node) = (session::open(config).await?, session::node_config(config, "promote")?);
     await_final_reports(&node, &mut tree, options).await;
     let mut plan = plan(&node, &tree.now(), options);
@@ -80,28 +81,42 @@ async fn prepare(config: &Config, options: Options<'_>) -> Result<(Tree, NodeCon
     Ok((tree, node, plan))
 }
 
-/// Switches over to the best candidate if this server is the primary. Ends with [`Exit::Done`] if another one is.
-pub(crate) async fn handover(config: &Config, reporter: &dyn Reporter) -> Result<Promoted, ExitMessage> {
+/// The result of [`handover()`].
+pub(crate) enum HandoverOutcome {
+    Promoted(Promoted),
+    /// Another server is the primary already.
+    NotPrimary(Message),
+}
+
+/// Switches over to the best candidate if this server is the primary.
+pub(crate) async fn handover(config: &Config, reporter: &dyn Reporter) -> Result<HandoverOutcome, SubcommandError> {
     let mut tree = session::open(config).await?;
-    let plan = plan_handover(config, &mut tree, DEFAULT_TIMEOUT).await?;
-    execute(
-        &mut tree,
-        plan,
-        DEFAULT_TIMEOUT,
-        asked_by(config, Some("handover")),
-        reporter,
-    )
-    .await
+    let Some(plan) = plan_handover(config, &mut tree, DEFAULT_TIMEOUT).await? else {
+        return Ok(HandoverOutcome::NotPrimary(nothing_to_hand_over(config)));
+    };
+
+    let by = asked_by(config, Some("handover"));
+    let promoted = execute(&mut tree, plan, DEFAULT_TIMEOUT, by, reporter).await?;
+    Ok(HandoverOutcome::Promoted(promoted))
+}
+
+fn nothing_to_hand_over(config: &Config) -> Message {
+    Message::new(format!("{} is not the primary: nothing to hand over", config.name))
 }
 
 /// Plans an unattended switchover. It looks for no side effects, because a shutdown must not wait for other members.
-async fn plan_handover(config: &Config, tree: &mut Tree, limit: Duration) -> Result<Plan, ExitMessage> {
+/// Returns `None` if another server is the primary.
+async fn plan_handover(config: &Config, tree: &mut Tree, limit: Duration) -> Result<Option<Plan>, SubcommandError> {
     let node = session::node_config(config, "promote")?;
     session::check_own_agent(config, &tree.now())?;
     wait_for_running_switchover(tree, limit).await;
     let snapshot = tree.now();
     let plan = plan(&node, &snapshot, Options::default());
-    handover::reason_to_stay(config, &snapshot, &plan).map_or(Ok(plan), Err)
+    match handover::reason_to_stay(config, &snapshot, &plan) {
+        None => Ok(Some(plan)),
+        Some(Stay::NotPrimary) => Ok(None),
+        Some(Stay::Refused(why)) => Err(SubcommandError::new(Exit::Refused, why)),
+    }
 }
 
 /// Evaluates the candidates and plans the promotion.
@@ -122,7 +137,7 @@ pub(crate) fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Optio
         Ok(topology) => topology,
         Err(missing) => {
             return Plan {
-                refused: Some(missing.into()),
+                refused: Some(missing),
                 ..plan
             };
         }
@@ -138,10 +153,8 @@ pub(crate) fn plan(node: &NodeConfig, snapshot: &ClusterSnapshot, options: Optio
         Err(why) => plan.refused = Some(why),
     }
     if let Some(data) = plan.to.as_ref().and_then(|to| verification::loss(topology, to)) {
-        plan.warnings.push(Finding::new(
-            format!("this gives up {data}"),
-            "see docs/guides/verify.md#repair",
-        ));
+        plan.warnings
+            .push(Message::new(format!("this gives up {data}")).with_hint("see docs/guides/verify.md#repair"));
         plan.would_be_lost = data;
     } else if let Some(finding) = verification::unverified::finding(snapshot)
         && plan
@@ -201,8 +214,8 @@ fn candidate(ctx: &Context<'_>, name: &str, obstacle: Option<Obstacle>) -> Candi
         ctx.agent(name).and_then(|agent| agent.server.as_ref()?.lag_ms),
     ) {
         (Some(obstacle), _) => obstacle.why,
-        (None, Some(ms)) => format!("replicating, lag {:.1} s", ms as f64 / 1000.0),
-        (None, None) => "replicating, lag unknown".to_owned(),
+        (None, Some(ms)) => format!("replicating, lag {:.1} s", ms as f64 / 1000.0).into(),
+        (None, None) => "replicating, lag unknown".into(),
     };
     Candidate {
         name: name.to_owned(),
@@ -267,7 +280,7 @@ pub(super) async fn execute(
     timeout: Duration,
     by: String,
     reporter: &dyn Reporter,
-) -> Result<Promoted, ExitMessage> {
+) -> Result<Promoted, SubcommandError> {
     let request = request(tree, &plan, timeout, by)?;
     let (from, to, started) = (&request.from, &request.to, clock::now());
     if plan.forced {
@@ -289,7 +302,8 @@ pub(super) async fn execute(
             .await;
     }
     let ms = clock::now().since(started).as_secs_f64() * 1000.0;
-    let see_status = |exit: Exit, why: &str| (exit, format!("{why}; hint: mysql-ha-agent status"));
+    let see_status =
+        |exit: Exit, why: &str| SubcommandError::new(exit, Message::new(why).with_hint("mysql-ha-agent status"));
     let current = result.ok_or_else(|| {
         see_status(
             Exit::Unknown,
@@ -315,18 +329,21 @@ pub(super) async fn execute(
             "{to} is the {title}: another role change completed first ({ms:.0} ms)\n"
         )),
         Progress::Requested => Err(see_status(Exit::No, "another server was promoted first")),
-        Progress::Refused if is_cancelled => Err((Exit::No, detail)),
-        Progress::Refused if plan.after_loss => Err((Exit::No, format!("not promoted: {detail}"))),
+        Progress::Refused if is_cancelled => Err(SubcommandError::new(Exit::No, detail)),
+        Progress::Refused if plan.after_loss => Err(SubcommandError::new(Exit::No, detail.context("not promoted"))),
         Progress::Refused => Err(refused(detail)),
-        _ => Err((Exit::No, format!("switchover rolled back: {detail}"))),
+        _ => Err(SubcommandError::new(Exit::No, detail.context("switchover rolled back"))),
     }?;
     if let Some(drain) = current.drain.filter(|drain| drain.timed_out && drain.ms > 0) {
-        text.push_str(&format!(
-            "warning: the drain timed out after {} ms, so open transactions may have failed; \
-             hint: end forgotten transactions first (see 'promote --dry-run'), check that each router with \
-             keep_sessions runs and reaches ZooKeeper, or raise switchover.drain_timeout\n",
+        let warning = Message::new(format!(
+            "the drain timed out after {} ms, so open transactions may have failed",
             drain.ms
-        ));
+        ))
+        .with_hint(
+            "end forgotten transactions first (see 'promote --dry-run'), check that each router with \
+             keep_sessions runs and reaches ZooKeeper, or raise switchover.drain_timeout",
+        );
+        text.push_str(&format!("warning: {warning}\n"));
     }
     text.push_str(&plan.warnings_text());
     Ok(Promoted {
@@ -338,10 +355,11 @@ pub(super) async fn execute(
 }
 
 /// Converts the plan to a request, unless it is refused.
-fn request(tree: &Tree, plan: &Plan, timeout: Duration, by: String) -> Result<SwitchoverRequest, ExitMessage> {
+fn request(tree: &Tree, plan: &Plan, timeout: Duration, by: String) -> Result<SwitchoverRequest, SubcommandError> {
     let epoch = tree.now().topology.record().map(|topology| topology.epoch);
     let (None, Some(from), Some(to), Some(epoch)) = (&plan.refused, plan.from.clone(), plan.to.clone(), epoch) else {
-        return Err((Exit::Refused, plan.text()));
+        // The whole plan is printed, with each hint below its own line.
+        return Err(SubcommandError::new(Exit::Refused, plan.text()));
     };
     let (after_loss, force, allow_newer) = (plan.after_loss, plan.forced, plan.allow_newer);
     Ok(SwitchoverRequest {
@@ -363,7 +381,7 @@ pub(super) fn new_request(epoch: u64, from: String, to: String, timeout: Duratio
         timeout_ms: milliseconds(timeout),
         at: clock::wall(),
         progress: Progress::Requested,
-        detail: String::new(),
+        detail: Message::default(),
         after_loss: false,
         site: false,
         force: false,
@@ -378,12 +396,17 @@ pub(super) fn new_request(epoch: u64, from: String, to: String, timeout: Duratio
 ///
 /// # Errors
 /// Why the role did not move. A switchover whose lease was already released may still complete.
-pub(super) async fn before_stop(config: &Config, tree: &mut Tree, limit: Duration) -> Result<String, String> {
+pub(super) async fn before_stop(config: &Config, tree: &mut Tree, limit: Duration) -> Result<String, Message> {
     let started = clock::now();
-    let plan = plan_handover(config, tree, limit).await.map_err(|(_, why)| why)?;
+    let plan = plan_handover(config, tree, limit)
+        .await
+        .map_err(|error| error.full_message())?;
+    let plan = plan.ok_or_else(|| nothing_to_hand_over(config))?;
+
     let limit = limit.saturating_sub(clock::now().since(started));
-    let request = request(tree, &plan, limit, asked_by(config, Some("prestop"))).map_err(|(_, why)| why)?;
-    submit(tree, &request).await.map_err(|(_, why)| why)?;
+    let request =
+        request(tree, &plan, limit, asked_by(config, Some("prestop"))).map_err(|error| error.full_message())?;
+    submit(tree, &request).await.map_err(|error| error.full_message())?;
     let result = tree.wait(limit, |snapshot| {
         let current = snapshot
             .switchover
@@ -399,7 +422,7 @@ pub(super) async fn before_stop(config: &Config, tree: &mut Tree, limit: Duratio
         return result;
     }
     withdraw(tree, &request, describe_timeout(tree, &request)).await;
-    Err(format!("{} was not promoted within {limit:?}", request.to))
+    Err(format!("{} was not promoted within {limit:?}", request.to).into())
 }
 
 /// Waits for a concurrent switchover to end. Refusing instead would let the host shut down in the middle of it.
@@ -421,20 +444,23 @@ fn is_primary(tree: &Tree, name: &str) -> bool {
 const REPLICATE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Describes whether the old primary replicates. The new primary may reject its login.
-async fn describe_old_primary(tree: &mut Tree, from: &str, to: &str) -> String {
+async fn describe_old_primary(tree: &mut Tree, from: &str, to: &str) -> Message {
     if tree
         .wait(REPLICATE_TIMEOUT, |snapshot| replicates_from(snapshot, from, to))
         .await
         .is_some()
     {
-        return format!("{from} is replicating");
+        return format!("{from} is replicating").into();
     }
-    let snapshot = tree.now();
-    let detail = snapshot
-        .agents
-        .get(from)
-        .map_or("the agent is not running", |agent| &agent.record.detail);
-    format!("{from} is not replicating yet: {detail}")
+    agent_detail(&tree.now(), from).context(format!("{from} is not replicating yet"))
+}
+
+/// Returns what the agent on `name` reports about itself.
+pub(super) fn agent_detail(snapshot: &ClusterSnapshot, name: &str) -> Message {
+    match snapshot.agents.get(name) {
+        Some(agent) => agent.record.detail.clone(),
+        None => Message::new("the agent is not running"),
+    }
 }
 
 /// Returns `Some` if the agent on `from` reports that it replicates from `to`.
@@ -454,19 +480,23 @@ const WITHDRAW_MARGIN: Duration = Duration::from_millis(500);
 const PROGRESS_DELAY: Duration = Duration::from_secs(2);
 
 /// Describes who has not responded. A recently killed agent still has its nodes.
-fn describe_wait(snapshot: &ClusterSnapshot, request: &SwitchoverRequest) -> String {
+fn describe_wait(snapshot: &ClusterSnapshot, request: &SwitchoverRequest) -> Message {
     if request.after_loss {
-        return format!("waiting for {} to win the election ...", request.to);
+        return format!("waiting for {} to win the election ...", request.to).into();
     }
     // The agent has started the switchover and reports its own progress.
     let agent = snapshot.agents.get(&request.from).map(|node| &node.record);
     if let Some(agent) = agent.filter(|agent| matches!(agent.reason, Reason::Switchover | Reason::SiteSwitchover)) {
-        return format!("{}: {} ...", request.from, agent.detail);
+        return agent
+            .detail
+            .clone()
+            .map_text(|why| format!("{}: {why} ...", request.from));
     }
-    format!(
-        "waiting for the agent on {} to start the switchover; hint: mysql-ha-agent status",
+    Message::new(format!(
+        "waiting for the agent on {} to start the switchover",
         request.from
-    )
+    ))
+    .with_hint("mysql-ha-agent status")
 }
 
 /// Waits for the result, and withdraws a request that has not started in time, or on Ctrl-C. A release or a claim
@@ -499,7 +529,7 @@ pub(super) async fn await_result(
         if let Some(result) = tree.wait(PROGRESS_DELAY.min(first_wait), finished).await {
             return Some(result);
         }
-        reporter.note(&describe_wait(&tree.now(), request));
+        reporter.note(&describe_wait(&tree.now(), request).to_string());
         tree.wait(first_wait.saturating_sub(PROGRESS_DELAY), finished).await
     };
     let (why, is_cancelled) = tokio::select! {
@@ -509,7 +539,7 @@ pub(super) async fn await_result(
         },
         Ok(()) = ctrl_c() => {
             reporter.note("cancelling, unless the role has already been released ...");
-            ("the promotion was cancelled".to_owned(), true)
+            ("the promotion was cancelled".into(), true)
         }
     };
     let last_answer = async {
@@ -522,19 +552,15 @@ pub(super) async fn await_result(
     }
 }
 
-fn describe_timeout(tree: &Tree, request: &SwitchoverRequest) -> String {
+fn describe_timeout(tree: &Tree, request: &SwitchoverRequest) -> Message {
     let snapshot = tree.now();
     let name = if request.site { &request.from } else { &request.to };
-    let detail = snapshot
-        .agents
-        .get(name)
-        .map_or("the agent is not running", |agent| &agent.record.detail);
-    format!("the request timed out and was withdrawn; {name}: {detail}")
+    agent_detail(&snapshot, name).context(format!("the request timed out and was withdrawn; {name}"))
 }
 
 /// Tries twice, because the primary may just have added `attach`. Once it has released the role, a result will follow.
 /// Returns whether our answer is the one that was stored.
-pub(super) async fn withdraw(tree: &Tree, request: &SwitchoverRequest, detail: String) -> bool {
+pub(super) async fn withdraw(tree: &Tree, request: &SwitchoverRequest, detail: Message) -> bool {
     let mut ours = None;
     for _ in 0..2 {
         let snapshot = tree.now();
@@ -559,7 +585,7 @@ pub(super) async fn withdraw(tree: &Tree, request: &SwitchoverRequest, detail: S
 }
 
 /// Writes the request to ZooKeeper, unless a switchover is in progress.
-pub(super) async fn submit(tree: &Tree, request: &SwitchoverRequest) -> Result<(), ExitMessage> {
+pub(super) async fn submit(tree: &Tree, request: &SwitchoverRequest) -> Result<(), SubcommandError> {
     let snapshot = tree.now();
     // After the primary is lost, nobody will answer the old request, so replace it. If one of its two servers still
     // claims the role, the epoch changes and voids ours.
@@ -572,7 +598,10 @@ pub(super) async fn submit(tree: &Tree, request: &SwitchoverRequest) -> Result<(
             "a switchover from {} to {} is already in progress",
             current.from, current.to
         );
-        return Err((Exit::Refused, format!("{why}; hint: mysql-ha-agent status --watch")));
+        return Err(SubcommandError::new(
+            Exit::Refused,
+            Message::new(why).with_hint("mysql-ha-agent status --watch"),
+        ));
     }
     let op = Op::put(
         Path::Switchover,
@@ -580,7 +609,14 @@ pub(super) async fn submit(tree: &Tree, request: &SwitchoverRequest) -> Result<(
         snapshot.switchover.version(),
     );
     let result = session::stored(tree.write(op).await);
-    if matches!(result, Ok(()) | Err((Exit::Unknown, _))) {
+    if matches!(
+        result,
+        Ok(())
+            | Err(SubcommandError {
+                exit: Exit::Unknown,
+                ..
+            })
+    ) {
         // In a stale snapshot, an earlier request would seem to have superseded ours.
         let _ = tree.viewer.refresh(vec![Path::Switchover]).await;
     }
@@ -595,7 +631,7 @@ pub(super) async fn submit(tree: &Tree, request: &SwitchoverRequest) -> Result<(
 
 /// Waits for a switchover that has released the lease, so as not to disturb it. The wait ends with its hold time: if
 /// both servers failed, the request stays `released` until an election succeeds, perhaps forever.
-async fn await_released_switchover(tree: &mut Tree, reporter: &dyn Reporter) -> Result<(), ExitMessage> {
+async fn await_released_switchover(tree: &mut Tree, reporter: &dyn Reporter) -> Result<(), SubcommandError> {
     let Some(left) = hold_left(&tree.now(), clock::now()) else {
         return Ok(());
     };
@@ -607,8 +643,9 @@ async fn await_released_switchover(tree: &mut Tree, reporter: &dyn Reporter) -> 
         .until(left, |snapshot| hold_left(snapshot, clock::now()).is_none())
         .await
     {
-        let text = "promotion not attempted: a concurrent switchover has just ended; hint: mysql-ha-agent status";
-        return Err((Exit::Refused, text.to_owned()));
+        let why = Message::new("promotion not attempted: a concurrent switchover has just ended")
+            .with_hint("mysql-ha-agent status");
+        return Err(SubcommandError::new(Exit::Refused, why));
     }
     Ok(())
 }
@@ -681,7 +718,7 @@ mod tests {
                 name: "db3".into(),
                 fit: true,
                 soon: false,
-                why: String::new(),
+                why: Message::default(),
             }],
             would_be_lost: "nothing".into(),
             after_loss: true,

@@ -1,9 +1,9 @@
 //! What `promote` would do, as text and JSON.
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::dry_run::DryRunReport;
-use mysql_ha_core::model::finding::Finding;
+use mysql_ha_core::model::message::Message;
 
 /// What `promote` would do; the JSON form of `promote --dry-run --json`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
@@ -13,9 +13,9 @@ pub(crate) struct Plan {
     /// The target.
     pub to: Option<String>,
     /// Why the promotion is refused.
-    pub refused: Option<String>,
+    pub refused: Option<Message>,
     /// What currently blocks writes on the primary. A switchover waits for it, and reports it on timeout.
-    pub held_up: Option<String>,
+    pub held_up: Option<Message>,
     /// The candidates and their eligibility.
     pub candidates: Vec<Candidate>,
     /// The expected data loss. A switchover or an election with a quorum loses nothing. A forced or `async` failover
@@ -31,9 +31,10 @@ pub(crate) struct Plan {
     #[serde(rename = "foresight", skip_serializing_if = "Option::is_none")]
     pub dry_run_report: Option<DryRunReport>,
     /// Why a second writer cannot be ruled out. `None` if the old primary is proven read-only or waited for.
-    pub second_writer: Option<String>,
+    pub second_writer: Option<Message>,
     /// What the promotion would break or leave behind.
-    pub warnings: Vec<Finding>,
+    #[serde(serialize_with = "serialize_warnings")]
+    pub warnings: Vec<Message>,
 }
 
 /// A candidate.
@@ -46,7 +47,28 @@ pub(crate) struct Candidate {
     /// Whether its agent is about to make it eligible. A switchover waits for that.
     pub soon: bool,
     /// The reason for the verdict.
-    pub why: String,
+    pub why: Message,
+}
+
+/// A warning as it is printed, in text and in JSON.
+#[derive(Serialize)]
+struct Warning<'a> {
+    problem: &'a str,
+    hint: String,
+}
+
+impl<'a> Warning<'a> {
+    fn of(message: &'a Message) -> Self {
+        Self {
+            problem: message.text(),
+            hint: message.hints().join(Message::HINT_SEPARATOR),
+        }
+    }
+}
+
+/// Writes each warning as `{problem, hint}`.
+pub(super) fn serialize_warnings<S: Serializer>(warnings: &[Message], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(warnings.iter().map(Warning::of))
 }
 
 impl Plan {
@@ -54,6 +76,7 @@ impl Plan {
     pub(crate) fn warnings_text(&self) -> String {
         self.warnings
             .iter()
+            .map(Warning::of)
             .map(|warning| format!("warning: {}\n  hint: {}\n", warning.problem, warning.hint))
             .collect()
     }
@@ -94,10 +117,9 @@ impl Plan {
                 (false, true) => "can be promoted soon",
                 (false, false) => "cannot be promoted",
             };
-            let why = candidate
-                .why
-                .strip_prefix(&format!("{} {verdict}: ", candidate.name))
-                .unwrap_or(&candidate.why);
+            let repeated = format!("{} {verdict}: ", candidate.name);
+            let why = candidate.why.to_string();
+            let why = why.strip_prefix(&repeated).unwrap_or(&why);
             text.push_str(&format!("  {:<16} {verdict}: {why}\n", candidate.name));
         }
         text.push_str(&self.warnings_text());

@@ -11,8 +11,8 @@ use crate::config::Config;
 use crate::local_server::target::own_target;
 use crate::mysql::facts::setup::{self, Setup};
 use mysql_ha_core::model::facts::DumpThread;
-use mysql_ha_core::model::finding::Finding;
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Topology;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
@@ -20,14 +20,14 @@ use mysql_ha_core::model::snapshot::ClusterSnapshot;
 const LIMIT: Duration = Duration::from_secs(2);
 
 /// Inspects the healthy members. `target` is the member to promote; `None` considers every candidate.
-pub(crate) async fn inspect(config: &Config, snapshot: &ClusterSnapshot, target: Option<&str>) -> Vec<Finding> {
+pub(crate) async fn inspect(config: &Config, snapshot: &ClusterSnapshot, target: Option<&str>) -> Vec<Message> {
     let Some(topology) = snapshot.topology.record() else {
         return Vec::new();
     };
     let mut warnings = Warnings::default();
     if !config.names_server() {
         warnings.add(
-            "side effects were not checked: mysql.user is not set".into(),
+            "side effects were not checked: mysql.user is not set",
             "run 'check' on a database host",
         );
         return warnings.0;
@@ -48,7 +48,10 @@ pub(crate) async fn inspect(config: &Config, snapshot: &ClusterSnapshot, target:
     for (name, result) in join_all(requests).await {
         match result {
             Ok(setup) => drop(setups.insert(name, setup)),
-            Err(error) => warnings.add(format!("cannot inspect {name}: {error}"), "run 'check' on that host"),
+            Err(error) => warnings.add(
+                error.message().context(format!("cannot inspect {name}")),
+                "run 'check' on that host",
+            ),
         }
     }
     let tls = config.mysql.replication.tls;
@@ -94,11 +97,11 @@ pub(crate) async fn inspect(config: &Config, snapshot: &ClusterSnapshot, target:
 }
 
 #[derive(Default)]
-struct Warnings(Vec<Finding>);
+struct Warnings(Vec<Message>);
 
 impl Warnings {
-    fn add(&mut self, problem: String, hint: &str) {
-        self.0.push(Finding::new(problem, hint));
+    fn add(&mut self, problem: impl Into<Message>, hint: &str) {
+        self.0.push(problem.into().with_hint(hint));
     }
 
     fn member(&mut self, name: &str, setup: &Setup, tls: Option<bool>) {
@@ -237,7 +240,11 @@ mod tests {
                 "db3",
                 executed.map(up_to).as_ref(),
             );
-            warnings.0.pop().map(|warning| warning.problem).unwrap_or_default()
+            warnings
+                .0
+                .pop()
+                .map(|warning| warning.text().to_owned())
+                .unwrap_or_default()
         };
         assert_eq!([warning(Some(2), Some(9)), warning(Some(9), None)], ["", ""]);
         assert!(warning(Some(9), Some(5)).starts_with("db3 needs binary logs that db2 has purged"));
@@ -292,7 +299,7 @@ mod tests {
             warnings.member("db2", &setup, Some(false));
             warnings.candidate("db2", &setup, Some(&good), true);
             assert!(
-                matches!(&warnings.0[..], [only] if only.problem.contains(expected)),
+                matches!(&warnings.0[..], [only] if only.text().contains(expected)),
                 "{:?}",
                 warnings.0
             );

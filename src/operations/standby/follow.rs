@@ -13,10 +13,11 @@ use crate::mysql::connection::LazyConnection;
 use crate::operations::Reporter;
 use crate::operations::session::{self, Tree, update_topology};
 use crate::os::clock;
-use crate::os::runtime::exit::{Exit, ExitMessage, refused, usage};
+use crate::os::runtime::exit::{Exit, SubcommandError, refused, usage};
 use mysql_ha_core::eligibility::{candidates::allows_promotion, feeders};
 use mysql_ha_core::findings;
 use mysql_ha_core::model::link::{Link, Remote};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{AgentRecord, Mode, RejoinProgress, Topology};
 use mysql_ha_core::model::rejoin::{ClonePlan, Loss};
@@ -40,7 +41,11 @@ pub(crate) struct Options {
 }
 
 /// Links the cluster to its source, and waits until it replicates.
-pub(crate) async fn follow(config: &Config, args: &Options, reporter: &dyn Reporter) -> Result<String, ExitMessage> {
+pub(crate) async fn follow(
+    config: &Config,
+    args: &Options,
+    reporter: &dyn Reporter,
+) -> Result<String, SubcommandError> {
     let mut tree = session::open(config).await?;
     let own = tree.now();
     let topology = findings::topology(&own).map_err(refused)?;
@@ -50,11 +55,11 @@ pub(crate) async fn follow(config: &Config, args: &Options, reporter: &dyn Repor
         .as_ref()
         .filter(|link| link.remote.is_cluster() && has_writer(&own))
     {
-        return Err(refused(format!(
-            "this cluster is active, and {} is its standby; hint: to swap them, run 'mysql-ha-agent standby \
-             switchover' there; hint: to forget it, run 'standby remove' here",
-            link.remote
-        )));
+        return Err(refused(
+            Message::new(format!("this cluster is active, and {} is its standby", link.remote))
+                .with_hint("to swap them, run 'mysql-ha-agent standby switchover' there")
+                .with_hint("to forget it, run 'standby remove' here"),
+        ));
     }
     let mut other = match &remote {
         Remote::Cluster { name, zookeeper } => Some(session::open(&config.of_cluster(name, zookeeper)).await?),
@@ -76,12 +81,17 @@ pub(crate) async fn follow(config: &Config, args: &Options, reporter: &dyn Repor
     let basis = |it: &Topology| (it.epoch, it.link.clone().map(|link| (link.rank(), link.id, link.seed)));
     let change = |now: &Topology| match basis(now) == basis(topology) {
         true => Ok(follow::following(now, link.clone(), data, &config.name, clock::wall())),
-        false => Err("the cluster has changed meanwhile; hint: try again".to_owned()),
+        false => Err(Message::new("the cluster has changed meanwhile").with_hint("try again")),
     };
     update_topology(&tree, change).await?;
     if let Some(other) = &other {
         let state = format!("this cluster is a standby, but {remote} may not know it");
-        let unknown = |(_, why): ExitMessage| (Exit::Unknown, format!("{state}: {why}; hint: try again"));
+        let unknown = |error: SubcommandError| {
+            SubcommandError::new(
+                Exit::Unknown,
+                error.full_message().context(state).with_hint("try again"),
+            )
+        };
         update_topology(other, |theirs| with_standby(config, theirs, &link))
             .await
             .map_err(unknown)?;
@@ -94,24 +104,28 @@ pub(crate) async fn follow(config: &Config, args: &Options, reporter: &dyn Repor
         .now()
         .last_topology()
         .and_then(|topology| trust::doubt(topology, &config.name));
-    let next = doubt.unwrap_or("hint: 'mysql-ha-agent status' shows its lag".to_owned());
-    Ok(format!("this cluster is the standby of {remote}; {next}\n"))
+    let done = Message::new(format!("this cluster is the standby of {remote}"));
+    let done = match doubt {
+        Some(doubt) => done.and(doubt),
+        None => done.with_hint("'mysql-ha-agent status' shows its lag"),
+    };
+    Ok(format!("{done}\n"))
 }
 
 /// Returns the source that the options name, or else the present one.
-fn remote(config: &Config, args: &Options, topology: &Topology) -> Result<Remote, String> {
+fn remote(config: &Config, args: &Options, topology: &Topology) -> Result<Remote, Message> {
     let address = |text: &str, port| HostPort::parse_or(text, port).map(|address| address.to_string());
     let zookeeper = args
         .zookeeper
         .iter()
         .map(|host| address(host, 2181))
         .collect::<Result<Vec<_>, _>>()?;
-    let hint = "hint: give CLUSTER --zookeeper HOSTS, or HOST:PORT for a server without an agent";
+    let hint = "give CLUSTER --zookeeper HOSTS, or HOST:PORT for a server without an agent";
     match &args.source {
         name if !zookeeper.is_empty() => {
             let name = name.clone().unwrap_or_else(|| config.cluster.clone());
             let remote = Some(Remote::Cluster { name, zookeeper }).filter(|remote| !is_this_cluster(config, remote));
-            remote.ok_or("that is this cluster; hint: give the source's name and ZooKeeper servers".to_owned())
+            remote.ok_or(Message::new("that is this cluster").with_hint("give the source's name and ZooKeeper servers"))
         }
         Some(server) => Ok(Remote::Server {
             address: address(server, 3306)?,
@@ -119,7 +133,7 @@ fn remote(config: &Config, args: &Options, topology: &Topology) -> Result<Remote
         None => topology
             .standby()
             .map(|link| link.remote.clone())
-            .ok_or(format!("the source is not named; {hint}")),
+            .ok_or(Message::new("the source is not named").with_hint(hint)),
     }
 }
 
@@ -143,11 +157,11 @@ async fn plan(
     remote: Remote,
     args: &Options,
     reporter: &dyn Reporter,
-) -> Result<(Link, Data), String> {
+) -> Result<(Link, Data), Message> {
     let topology = findings::topology(own)?;
     let members: Vec<&AgentRecord> = own.agents.values().map(|node| &node.record).collect();
     let cluster = theirs.map(|it| RemoteView::of_cluster(it, clock::now())).transpose();
-    let cluster = cluster.map_err(|why| format!("{remote}: {why}; hint: check its name"))?;
+    let cluster = cluster.map_err(|why| why.context(&remote).with_hint("check its name"))?;
     let address = match (&remote, cluster.as_ref().and_then(|view| view.head.as_ref())) {
         (Remote::Server { address }, _)
         | (
@@ -158,7 +172,7 @@ async fn plan(
                 ..
             }),
         ) => address.clone(),
-        _ => return Err(format!("{remote} has no writable primary; hint: run 'status' there")),
+        _ => return Err(Message::new(format!("{remote} has no writable primary")).with_hint("run 'status' there")),
     };
     let paired = topology.standby().and_then(|link| cluster.as_ref()?.counterpart(link));
     let id = || clock::new_instance().unwrap_or_else(|_| clock::wall().0);
@@ -190,24 +204,20 @@ async fn plan(
         .server
         .as_ref()
         .filter(|_| topology.members.contains_key(&config.name));
-    let me = me.ok_or("this host is not a member; hint: run this command on one")?;
+    let me = me.ok_or(Message::new("this host is not a member").with_hint("run this command on one"))?;
     let head = topology.primary.as_ref().and_then(|name| topology.members.get(name));
     let head = head.map_or(Ok(own_target(config)), |head| own_target(config).at(&head.address));
-    let mut head = LazyConnection::new(head.map_err(|error| error.to_string())?);
+    let mut head = LazyConnection::new(head?);
     let sides = Sides {
         own,
         source: server.head.as_ref().ok_or("the source has not answered")?,
-        is_empty: standby::is_empty(&mut head, &config.heartbeat.schema)
-            .await
-            .map_err(|error| error.to_string())?,
+        is_empty: standby::is_empty(&mut head, &config.heartbeat.schema).await?,
         clone: source::check_clonable(config, &address, &me.version).await,
     };
     let data = follow::choose(&sides, topology, args.data)?;
     if data == Data::Replace && (!allows_promotion(agent) || own.pause.present().is_some()) {
         let hint = "end a pause, or use a host that can be promoted";
-        return Err(format!(
-            "this server would clone the source, but could not lead; hint: {hint}"
-        ));
+        return Err(Message::new("this server would clone the source, but could not lead").with_hint(hint));
     }
     if data == Data::Replace {
         link.allow_data_loss = args.allow_data_loss;
@@ -223,7 +233,7 @@ async fn check_clones(
     link: &Link,
     source: &str,
     reporter: &dyn Reporter,
-) -> Result<(), String> {
+) -> Result<(), Message> {
     let topology = findings::topology(own)?;
     let is_related = topology
         .standby()
@@ -245,40 +255,41 @@ async fn check_clones(
         match clone_checks::check(&plan, &at(&member.address)?, &donor, &config.heartbeat.schema).await {
             Ok(_) => {}
             Err(GateError::Refused(Refusal::WouldLose(losses))) => all.losses.extend(losses),
-            Err(error) => return Err(format!("{name}: {error}")),
+            Err(error) => return Err(error.message().context(name)),
         }
     }
 
-    let cleared = gate::check(&all, Inspection::default()).map_err(|refusal| refusal.to_string())?;
+    let cleared = gate::check(&all, Inspection::default())?;
     cleared.accepted_losses().inspect(|losses| reporter.note(losses));
     Ok(())
 }
 
 /// Fails unless every member has an agent that will honour a link.
-fn check_agents(cluster: &ClusterSnapshot) -> Result<(), String> {
+fn check_agents(cluster: &ClusterSnapshot) -> Result<(), Message> {
     let topology = findings::topology(cluster)?;
     for name in topology.members.keys() {
         let host = format!("{name} of cluster {}", topology.cluster);
-        let agent = findings::agent(cluster, name).map_err(|finding| finding.on(&host))?;
+        let agent = findings::agent(cluster, name).map_err(|finding| finding.context(&host))?;
         if agent.fingerprints.is_empty() || agent.mode == Mode::Observe {
-            return Err(format!(
-                "the agent on {host} is too old, or only observes; hint: upgrade it, or change that"
-            ));
+            return Err(
+                Message::new(format!("the agent on {host} is too old, or only observes"))
+                    .with_hint("upgrade it, or change that"),
+            );
         }
     }
     Ok(())
 }
 
 /// Returns the source's `topology` with its side of our `link`.
-fn with_standby(config: &Config, topology: &Topology, link: &Link) -> Result<Topology, String> {
+fn with_standby(config: &Config, topology: &Topology, link: &Link) -> Result<Topology, Message> {
     let zookeeper: Vec<String> = config.zookeeper.hosts.iter().map(ToString::to_string).collect();
     match &topology.link {
-        Some(other) if other.standby => return Err(format!("{} is a standby itself", link.remote)),
+        Some(other) if other.standby => return Err(format!("{} is a standby itself", link.remote).into()),
         Some(other) if other.id != link.id && other.remote.is_cluster() && !is_this_cluster(config, &other.remote) => {
-            return Err(format!(
-                "{} has a standby already, {}; hint: if that is gone, run 'standby remove' on the source",
-                link.remote, other.remote
-            ));
+            return Err(
+                Message::new(format!("{} has a standby already, {}", link.remote, other.remote))
+                    .with_hint("if that is gone, run 'standby remove' on the source"),
+            );
         }
         _ => {}
     }
@@ -300,23 +311,23 @@ fn with_standby(config: &Config, topology: &Topology, link: &Link) -> Result<Top
 }
 
 /// Shows the members' progress until all of them replicate.
-async fn await_replication(tree: &mut Tree, reporter: &dyn Reporter) -> Result<(), ExitMessage> {
+async fn await_replication(tree: &mut Tree, reporter: &dyn Reporter) -> Result<(), SubcommandError> {
     let (mut deadline, mut last) = (Instant::now() + STALL_TIMEOUT, None);
     loop {
         let snapshot = tree.now();
         let Some((name, agent)) = unfinished(&snapshot) else {
             return Ok(());
         };
-        let text = format!("{name}: {}", agent.detail);
+        let progress = agent.detail.clone().context(name);
         if is_cloning(agent) {
             deadline = Instant::now() + STALL_TIMEOUT;
-            if last.replace(text.clone()).as_ref() != Some(&text) {
-                reporter.note(&text);
+            if last.replace(progress.clone()).as_ref() != Some(&progress) {
+                reporter.note(&progress.to_string());
             }
         } else if Instant::now() > deadline {
-            return Err((
+            return Err(SubcommandError::new(
                 Exit::No,
-                format!("this cluster is a standby, but does not replicate yet: {text}"),
+                progress.context("this cluster is a standby, but does not replicate yet"),
             ));
         }
         tree.changed().await;
@@ -356,14 +367,14 @@ fn unfinished(snapshot: &ClusterSnapshot) -> Option<(&String, &AgentRecord)> {
 }
 
 /// Waits until the source's primary has seen the standby. It must, to enable writes after an outage.
-async fn await_source(source: &mut Tree, remote: &Remote) -> Result<(), ExitMessage> {
+async fn await_source(source: &mut Tree, remote: &Remote) -> Result<(), SubcommandError> {
     let works = |snapshot: &ClusterSnapshot| LinkStatus::of(snapshot).is_some_and(|it| it.report.lag_ms.is_some());
     source.until(STALL_TIMEOUT, works).await;
     let problem = LinkStatus::of(&source.now()).and_then(|it| it.report.problem.filter(|_| it.report.lag_ms.is_none()));
     problem.map_or(Ok(()), |why| {
-        Err((
+        Err(SubcommandError::new(
             Exit::No,
-            format!("this cluster replicates, but {remote} reports: {why}"),
+            why.context(format!("this cluster replicates, but {remote} reports")),
         ))
     })
 }

@@ -6,8 +6,9 @@ pub(crate) mod takeover;
 
 use crate::config::Config;
 use crate::operations::session::{self, update_topology};
-use crate::os::runtime::exit::ExitMessage;
+use crate::os::runtime::exit::SubcommandError;
 use mysql_ha_core::model::link::{Link, Remote};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::Topology;
 use mysql_ha_core::model::snapshot::ClusterSnapshot;
 
@@ -19,32 +20,30 @@ fn has_writer(snapshot: &ClusterSnapshot) -> bool {
 }
 
 /// Changes the link of an active cluster. `edit` is told whether a server is writable, and may refuse.
-async fn edit_link(config: &Config, edit: fn(&mut Link, bool) -> Option<&'static str>) -> Result<(), ExitMessage> {
+async fn edit_link(config: &Config, edit: fn(&mut Link, bool) -> Option<Message>) -> Result<(), SubcommandError> {
     let tree = session::open(config).await?;
     let change = |topology: &Topology| match topology.link.clone() {
         Some(Link {
             standby: true, remote, ..
-        }) => Err(format!(
-            "this cluster is the standby of {remote}; hint: to make it writable, run 'mysql-ha-agent standby \
-             switchover' or 'standby promote'"
-        )),
+        }) => Err(Message::new(format!("this cluster is the standby of {remote}"))
+            .with_hint("to make it writable, run 'mysql-ha-agent standby switchover' or 'standby promote'")),
         Some(mut link) if link.remote != Remote::Removed => match edit(&mut link, has_writer(&tree.now())) {
-            Some(why) => Err(why.to_owned()),
+            Some(why) => Err(why),
             None => Ok(Topology {
                 link: Some(link),
                 ..topology.clone()
             }),
         },
-        _ => Err("this cluster has no standby".to_owned()),
+        _ => Err("this cluster has no standby".into()),
     };
     update_topology(&tree, change).await.map(drop)
 }
 
 /// Lets a cluster enable writes without an answer from its standby.
-pub(crate) async fn override_standby(config: &Config) -> Result<String, ExitMessage> {
+pub(crate) async fn override_standby(config: &Config) -> Result<String, SubcommandError> {
     let edit = |link: &mut Link, is_writable: bool| {
         link.overridden = true;
-        is_writable.then_some("this cluster is writable already")
+        is_writable.then(|| Message::new("this cluster is writable already"))
     };
     edit_link(config, edit).await?;
     Ok(
@@ -55,10 +54,12 @@ pub(crate) async fn override_standby(config: &Config) -> Result<String, ExitMess
 }
 
 /// Makes the active cluster forget its standby, or the outside server that it has replaced.
-pub(crate) async fn remove(config: &Config) -> Result<String, ExitMessage> {
+pub(crate) async fn remove(config: &Config) -> Result<String, SubcommandError> {
     let edit = |link: &mut Link, is_writable: bool| {
         link.remote = Remote::Removed;
-        (!is_writable).then_some("this cluster has no writable primary, and may have been replaced; hint: see 'status'")
+        (!is_writable).then(|| {
+            Message::new("this cluster has no writable primary, and may have been replaced").with_hint("see 'status'")
+        })
     };
     edit_link(config, edit).await?;
     Ok(

@@ -10,6 +10,7 @@ use crate::mysql::peer;
 use crate::os::clock;
 use mysql_ha_core::eligibility::candidates::series;
 use mysql_ha_core::model::link::Remote;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::AgentRecord;
 use mysql_ha_core::model::remote::RemoteView;
 
@@ -21,7 +22,7 @@ pub(super) async fn read(config: &Config, address: &str) -> Result<RemoteView, M
 
 /// The hints of these errors are about the local server.
 pub(super) fn without_hint(error: MysqlError) -> String {
-    mysql_ha_core::message::split_hints(&error.to_string()).0.to_owned()
+    error.message().text().to_owned()
 }
 
 /// Proves that each of the `members` can replicate from `address` with TLS.
@@ -30,7 +31,7 @@ pub(super) async fn check_logins(
     remote: &Remote,
     address: &str,
     members: &[&AgentRecord],
-) -> Result<(), String> {
+) -> Result<(), Message> {
     let mut denied = Vec::new();
     for member in members {
         let login = remote_replica(config, address, &member.replication_user).map_err(without_hint)?;
@@ -38,12 +39,13 @@ pub(super) async fn check_logins(
             Ok(()) => {}
             Err(error) if error.is_denied() || matches!(error, MysqlError::AccessDenied { .. }) => denied.push(*member),
             Err(error) => {
-                let hint = if remote.is_cluster() {
-                    ""
-                } else {
-                    "; hint: if the source is a cluster, add --zookeeper"
-                };
-                return Err(format!("cannot replicate from {remote} with TLS: {error}{hint}"));
+                let why = error
+                    .message()
+                    .context(format!("cannot replicate from {remote} with TLS"));
+                if remote.is_cluster() {
+                    return Err(why);
+                }
+                return Err(why.with_hint("if the source is a cluster, add --zookeeper"));
             }
         }
     }
@@ -64,35 +66,37 @@ pub(super) async fn check_logins(
             literal(user)
         )
     };
-    let hint = match remote {
-        Remote::Cluster { .. } => format!(
-            "run 'mysql-ha-agent init --replicas {}' on its primary; hint: both clusters need the same passwords, \
-             which 'init --share' gives them",
-            list(
-                &|it| format!("{}={}", it.name, it.address.rsplit_once(':').unwrap_or_default().0),
-                ","
-            )
-        ),
-        _ => format!(
-            "run there, with the quoted mysql.replication.password of agent.yaml:{}",
-            list(&create, "")
-        ),
-    };
     let users = list(&|it| it.replication_user.clone(), ", ");
-    Err(format!(
-        "{remote} denies replication to {users}: the account is missing or has another password; hint: {hint}"
-    ))
+    let why = Message::new(format!(
+        "{remote} denies replication to {users}: the account is missing or has another password"
+    ));
+    if !remote.is_cluster() {
+        let statements = list(&create, "");
+        return Err(why.with_hint(format!(
+            "run there, with the quoted mysql.replication.password of agent.yaml:{statements}"
+        )));
+    }
+
+    let replicas = list(
+        &|it| format!("{}={}", it.name, it.address.rsplit_once(':').unwrap_or_default().0),
+        ",",
+    );
+    Err(why
+        .with_hint(format!(
+            "run 'mysql-ha-agent init --replicas {replicas}' on its primary"
+        ))
+        .with_hint("both clusters need the same passwords, which 'init --share' gives them"))
 }
 
 /// Proves that a server with this `version` can clone `address`, and that its agent can log in afterwards.
-pub(super) async fn check_clonable(config: &Config, address: &str, version: &str) -> Result<(), String> {
+pub(super) async fn check_clonable(config: &Config, address: &str, version: &str) -> Result<(), Message> {
     const DUMP: &str = "set this cluster up from a dump (docs/guides/standby.md), and add --keep-data";
-    let mut donor = LazyConnection::new(own_target(config).at(address).map_err(|it| it.to_string())?.encrypted());
+    let mut donor = LazyConnection::new(own_target(config).at(address)?.encrypted());
     let hint = format!("create {} there as grants.sql does, or {DUMP}", config.mysql.user);
-    let failed = |error| format!("cannot clone the source: {}; hint: {hint}", without_hint(error));
+    let failed = |error| Message::new(format!("cannot clone the source: {}", without_hint(error))).with_hint(hint);
     let theirs = standby::version(&mut donor).await.map_err(failed)?;
     match series(&theirs) == series(version) {
         true => Ok(()),
-        false => Err(format!("MySQL {version} cannot clone {theirs}; hint: {DUMP}")),
+        false => Err(Message::new(format!("MySQL {version} cannot clone {theirs}")).with_hint(DUMP)),
     }
 }

@@ -16,10 +16,10 @@ use crate::operations::Reporter;
 use crate::operations::promote::{self, DEFAULT_TIMEOUT};
 use crate::operations::session::{self, Tree, update_topology};
 use crate::os::clock;
-use crate::os::runtime::exit::{Exit, ExitMessage, refused};
+use crate::os::runtime::exit::{Exit, SubcommandError, refused};
 use mysql_ha_core::findings;
-use mysql_ha_core::message::split_hints;
 use mysql_ha_core::model::link::{Link, Remote};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{Progress, SwitchoverRequest, Topology};
 use mysql_ha_core::report::status::LinkStatus;
 use mysql_ha_core::standby::{follow, report, trust};
@@ -28,17 +28,18 @@ use mysql_ha_core::standby::{follow, report, trust};
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Connects to this cluster, and returns its link.
-async fn open(config: &Config) -> Result<(Tree, Link), ExitMessage> {
+async fn open(config: &Config) -> Result<(Tree, Link), SubcommandError> {
     let tree = session::open(config).await?;
     let link = findings::topology(&tree.now()).map_err(refused)?.standby().cloned();
-    let why = "this cluster is not a standby; hint: if it has one, run this command there";
+    let why = Message::new("this cluster is not a standby").with_hint("if it has one, run this command there");
     Ok((tree, link.ok_or_else(|| refused(why))?))
 }
 
 /// Returns the primary or leader of a cluster, and its `topology`.
-fn head(tree: &Tree) -> Result<(String, Topology), ExitMessage> {
+fn head(tree: &Tree) -> Result<(String, Topology), SubcommandError> {
     let topology = findings::topology(&tree.now()).map_err(refused)?.clone();
-    let name = findings::primary(&topology).map_err(|why| refused(why.on(&format!("cluster {}", topology.cluster))))?;
+    let name =
+        findings::primary(&topology).map_err(|why| refused(why.context(format!("cluster {}", topology.cluster))))?;
     Ok((name.to_owned(), topology))
 }
 
@@ -48,9 +49,9 @@ async fn ask(
     config: &Config,
     tree: &mut Tree,
     (limit, force): (Duration, bool),
-    objection: impl Future<Output = String>,
+    objection: impl Future<Output = Message>,
     reporter: &dyn Reporter,
-) -> Result<(), ExitMessage> {
+) -> Result<(), SubcommandError> {
     let ((from, topology), by) = (head(tree)?, promote::asked_by(config, None));
     let request = promote::new_request(
         topology.epoch,
@@ -78,22 +79,31 @@ async fn ask(
             .map(|it| (it.progress, it.detail))
         {
             Some((Progress::Done, _)) => return Ok(()),
-            Some((Progress::Requested, _)) => (
+            Some((Progress::Requested, _)) => SubcommandError::new(
                 Exit::No,
-                format!("nothing moved: {from} lost its role; hint: try again"),
+                Message::new(format!("nothing moved: {from} lost its role")).with_hint("try again"),
             ),
-            Some((Progress::Undone, why)) => (Exit::No, format!("rolled back, and {from} stays the primary: {why}")),
+            Some((Progress::Undone, why)) => SubcommandError::new(
+                Exit::No,
+                why.context(format!("rolled back, and {from} stays the primary")),
+            ),
             Some((_, why)) => refused(why),
-            None => (
+            None => SubcommandError::new(
                 Exit::Unknown,
-                format!("outcome unknown: {from} has not answered; hint: run 'status' on both sides"),
+                Message::new(format!("outcome unknown: {from} has not answered"))
+                    .with_hint("run 'status' on both sides"),
             ),
         },
     )
 }
 
 /// Waits until this cluster has a primary in place of `remote`, and returns its name.
-async fn await_writes(tree: &mut Tree, leader: &str, remote: &Remote, limit: Duration) -> Result<String, ExitMessage> {
+async fn await_writes(
+    tree: &mut Tree,
+    leader: &str,
+    remote: &Remote,
+    limit: Duration,
+) -> Result<String, SubcommandError> {
     let (primary, snapshot) = (
         tree.wait(limit, |it| it.topology.record()?.writer().cloned()).await,
         tree.now(),
@@ -104,16 +114,17 @@ async fn await_writes(tree: &mut Tree, leader: &str, remote: &Remote, limit: Dur
             "run 'status' on both sides",
         ));
     }
-    let detail = snapshot
-        .agents
-        .get(leader)
-        .map_or("the agent is not running", |it| &it.record.detail);
-    let text = format!(
-        "no cluster is active: {remote} has stopped its writes, and this one has not taken over yet ({leader}: \
-         {detail}); hint: it does as soon as it can, see 'mysql-ha-agent status'; hint: to return to the other side, \
-         run 'standby promote --allow-data-loss' there"
-    );
-    primary.ok_or((Exit::Unknown, text))
+    let detail = promote::agent_detail(&snapshot, leader);
+    let message = detail
+        .map_text(|why| {
+            format!(
+                "no cluster is active: {remote} has stopped its writes, and this one has not taken over yet \
+             ({leader}: {why})"
+            )
+        })
+        .with_hint("it does as soon as it can, see 'mysql-ha-agent status'")
+        .with_hint("to return to the other side, run 'standby promote --allow-data-loss' there");
+    primary.ok_or(SubcommandError::new(Exit::Unknown, message))
 }
 
 /// Takes over from a source that works, without loss.
@@ -122,7 +133,7 @@ pub(crate) async fn switchover(
     limit: Duration,
     dry_run: bool,
     reporter: &dyn Reporter,
-) -> Result<String, ExitMessage> {
+) -> Result<String, SubcommandError> {
     let (mut tree, link) = open(config).await?;
     let ((leader, _), remote, started) = (head(&tree)?, &link.remote, clock::now());
     if dry_run {
@@ -134,11 +145,12 @@ pub(crate) async fn switchover(
         ));
     }
     if let Remote::Cluster { name, zookeeper } = remote {
-        let hint = |(exit, why)| {
-            (
-                exit,
-                format!("{remote}: {why}; hint: if it is lost, see 'standby promote --help'"),
-            )
+        let hint = |error: SubcommandError| {
+            let message = error
+                .message
+                .context(remote)
+                .with_hint("if it is lost, see 'standby promote --help'");
+            SubcommandError::new(error.exit, message)
         };
         let mut other = session::open(&config.of_cluster(name, zookeeper)).await.map_err(hint)?;
         match other
@@ -151,9 +163,9 @@ pub(crate) async fn switchover(
             Some(side) if link.offer(side).is_some() => {}
             Some(side) if !side.standby => ask(config, &mut other, (limit, false), pending(), reporter).await?,
             _ => {
-                return Err(refused(format!(
-                    "{remote} is not this cluster's active side; hint: see 'status'"
-                )));
+                return Err(refused(
+                    Message::new(format!("{remote} is not this cluster's active side")).with_hint("see 'status'"),
+                ));
             }
         }
     } else {
@@ -170,7 +182,8 @@ pub(crate) async fn switchover(
     };
     // `read_only` is ON before the last commits have ended.
     let (view, snapshot) = (source::read(config, address).await, tree.now());
-    let topology = findings::topology(&snapshot).map_err(|why| (Exit::Unknown, format!("{done}, but {why}")))?;
+    let topology = findings::topology(&snapshot)
+        .map_err(|why| SubcommandError::new(Exit::Unknown, why.map_text(|why| format!("{done}, but {why}"))))?;
     let server = snapshot
         .agents
         .get(&primary)
@@ -182,8 +195,14 @@ pub(crate) async fn switchover(
         Ok(None) => Ok(format!(
             "{done}, and has every transaction of {address}; keep that server read-only\n"
         )),
-        Ok(Some(why)) => Err((Exit::No, format!("{done}, but {why}"))),
-        Err(error) => Err((Exit::No, format!("{done}, but {}", source::without_hint(error)))),
+        Ok(Some(why)) => Err(SubcommandError::new(
+            Exit::No,
+            why.map_text(|why| format!("{done}, but {why}")),
+        )),
+        Err(error) => Err(SubcommandError::new(
+            Exit::No,
+            format!("{done}, but {}", source::without_hint(error)),
+        )),
     }
 }
 
@@ -193,13 +212,13 @@ pub(crate) async fn promote(
     allow_data_loss: bool,
     dry_run: bool,
     reporter: &dyn Reporter,
-) -> Result<String, ExitMessage> {
+) -> Result<String, SubcommandError> {
     let (mut tree, link) = open(config).await?;
     let servers = check_source_is_read_only(config, &link).await?;
     if allow_data_loss && !dry_run && link.seed.is_some() {
         reporter.note("giving up the clone of the source; the other members still have their old data");
         update_topology(&tree, |it| {
-            follow::without_seed(it).ok_or("the clone has just ended".to_owned())
+            follow::without_seed(it).ok_or("the clone has just ended".into())
         })
         .await?;
         tree.until(DEFAULT_TIMEOUT, |snapshot| {
@@ -209,18 +228,16 @@ pub(crate) async fn promote(
     }
     let ((leader, topology), remote) = (head(&tree)?, &link.remote);
     let address = findings::agent(&tree.now(), &leader)
-        .map_err(|why| refused(why.on(&leader)))?
+        .map_err(|why| refused(why.context(&leader)))?
         .address
         .clone();
-    let target = own_target(config)
-        .at(&address)
-        .map_err(|error| refused(error.to_string()))?;
+    let target = own_target(config).at(&address).map_err(refused)?;
     let last = match standby::last_received(&mut LazyConnection::new(target)).await {
         Ok(Some((gtid, age))) => format!("{gtid}, committed {:.1} s ago", age.as_secs_f64()),
         Ok(None) => "unknown, because it has received none since its channel was started".to_owned(),
-        Err(error) => return Err((Exit::MysqlUnreachable, error.to_string())),
+        Err(error) => return Err(SubcommandError::new(Exit::MysqlUnreachable, error)),
     };
-    let doubt = trust::doubt(&topology, &leader).map(|why| format!("more may be lost: {}\n", split_hints(&why).0));
+    let doubt = trust::doubt(&topology, &leader).map(|why| format!("more may be lost: {}\n", why.text()));
     let plan = format!(
         "{leader} would become the primary. Whatever {remote} has committed after the last received transaction would \
          be lost.\nlast received transaction: {last}\n{}servers of the source:\n{servers}",
@@ -232,15 +249,15 @@ pub(crate) async fn promote(
     reporter.note(&plan);
     if !allow_data_loss {
         return Err(refused(
-            "this may lose acknowledged writes; hint: add --allow-data-loss",
+            Message::new("this may lose acknowledged writes").with_hint("add --allow-data-loss"),
         ));
     }
     // The source may come back during the wait, even if its ZooKeeper cannot be read from here.
     let objection = async {
         loop {
             tokio::time::sleep(PROBE_TIMEOUT).await;
-            if let Err((_, why)) = check_source_is_read_only(config, &link).await {
-                break why;
+            if let Err(error) = check_source_is_read_only(config, &link).await {
+                break error.full_message();
             }
         }
     };
@@ -260,7 +277,7 @@ pub(crate) async fn promote(
 }
 
 /// Fails if a server of the source accepts writes, or runs but cannot be read. Otherwise returns a line about each.
-async fn check_source_is_read_only(config: &Config, link: &Link) -> Result<String, ExitMessage> {
+async fn check_source_is_read_only(config: &Config, link: &Link) -> Result<String, SubcommandError> {
     let read = async |address| {
         let view = within(PROBE_TIMEOUT, address, source::read(config, address));
         (address, tokio::join!(view, peer::greets(address, PROBE_TIMEOUT)))
@@ -273,7 +290,9 @@ async fn check_source_is_read_only(config: &Config, link: &Link) -> Result<Strin
                     Remote::Cluster { .. } => "run 'mysql-ha-agent standby switchover', which loses nothing",
                     _ => "run SET PERSIST super_read_only=ON there, then 'standby switchover'",
                 };
-                return Err(refused(format!("the source is writable at {address}; hint: {hint}")));
+                return Err(refused(
+                    Message::new(format!("the source is writable at {address}")).with_hint(hint),
+                ));
             }
             Ok(_) => "read-only".to_owned(),
             // A fence, which refuses every application.
@@ -285,9 +304,9 @@ async fn check_source_is_read_only(config: &Config, link: &Link) -> Result<Strin
                     .to_owned();
                 if is_running {
                     let hint = "fix that error, stop that server, or block it in this host's firewall";
-                    return Err(refused(format!(
-                        "the source may be writable at {address}: {why}; hint: {hint}"
-                    )));
+                    return Err(refused(
+                        Message::new(format!("the source may be writable at {address}: {why}")).with_hint(hint),
+                    ));
                 }
                 why
             }

@@ -8,6 +8,8 @@ use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use mysql_ha_core::model::message::Message;
+
 use super::{TOOL, create_private_dir, spawn_tool};
 use crate::os::files::errors::if_exists;
 use crate::os::mysqld::datadir::copy_budget;
@@ -72,7 +74,7 @@ impl<'a> Decrypted<'a> {
     ///
     /// # Errors
     /// A message if the download or `parse` fails.
-    pub fn head<T>(&self, encrypted: &Path, parse: impl Fn(&Path) -> Result<T, String>) -> Result<T, String> {
+    pub fn head<T>(&self, encrypted: &Path, parse: impl Fn(&Path) -> Result<T, Message>) -> Result<T, Message> {
         // If the header does not parse by then, it never will.
         let is_full_size = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() >= HEADER_BYTES);
         let path = self.download(encrypted, HEADER_BYTES, &|path: &Path| {
@@ -87,22 +89,22 @@ impl<'a> Decrypted<'a> {
     ///
     /// # Errors
     /// A message if the download fails.
-    pub fn file(&self, encrypted: &Path) -> Result<PathBuf, String> {
+    pub fn file(&self, encrypted: &Path) -> Result<PathBuf, Message> {
         let length = fs::metadata(encrypted).map_err(|error| error.to_string())?.len();
         self.download(encrypted, length, &|_: &Path| false)
     }
 
     /// Downloads until the tool exits or `is_enough` accepts the partial file. `length` is the space needed, in bytes.
-    fn download(&self, encrypted: &Path, length: u64, is_enough: &dyn Fn(&Path) -> bool) -> Result<PathBuf, String> {
+    fn download(&self, encrypted: &Path, length: u64, is_enough: &dyn Fn(&Path) -> bool) -> Result<PathBuf, Message> {
         let name = encrypted.file_name().ok_or("the binlog path has no file name")?;
         create_private_dir(&self.dir).map_err(|error| format!("{}: {error}", self.dir.display()))?;
         // Leave space for the agent's state files.
         if copy_budget(&self.dir) < length {
-            return Err(format!(
+            return Err(Message::new(format!(
                 "not enough disk space in {} for {} MiB",
                 self.dir.display(),
                 length >> 20
-            ));
+            )));
         }
         let path = self.dir.join(format!("{PREFIX}{}", name.display()));
         // A leftover file would be mistaken for the new output.
@@ -133,15 +135,15 @@ impl<'a> Decrypted<'a> {
     }
 
     /// The password goes through a pipe: arguments and environments can be read by others.
-    fn send_login(&self, child: &mut Child) -> Result<(), String> {
+    fn send_login(&self, child: &mut Child) -> Result<(), Message> {
         let mut input = child.stdin.take().ok_or("cannot open mysqlbinlog's stdin")?;
         input
             .write_all(self.client.login.as_bytes())
-            .map_err(|error| format!("{TOOL}: {error}"))
+            .map_err(|error| Message::new(format!("{TOOL}: {error}")))
     }
 }
 
-fn wait_for_download(child: &mut Child, output: &Path, is_enough: &dyn Fn(&Path) -> bool) -> Result<(), String> {
+fn wait_for_download(child: &mut Child, output: &Path, is_enough: &dyn Fn(&Path) -> bool) -> Result<(), Message> {
     let (mut length, mut last_progress) = (0, Instant::now());
     loop {
         if let Some(file) = fs::metadata(output).ok().filter(|file| file.len() > length) {
@@ -155,11 +157,14 @@ fn wait_for_download(child: &mut Child, output: &Path, is_enough: &dyn Fn(&Path)
                     .take()
                     .and_then(|stderr| io::read_to_string(stderr).ok())
                     .unwrap_or_default();
-                return Err(format!("{TOOL} failed with {status}: {}", stderr.trim()));
+                return Err(Message::new(format!("{TOOL} failed with {status}: {}", stderr.trim())));
             }
             None if is_enough(output) => return Ok(()),
             None if last_progress.elapsed() > STALL_TIMEOUT => {
-                return Err(format!("{TOOL} made no progress for {} s", STALL_TIMEOUT.as_secs()));
+                return Err(Message::new(format!(
+                    "{TOOL} made no progress for {} s",
+                    STALL_TIMEOUT.as_secs()
+                )));
             }
             None => sleep(POLL),
         }

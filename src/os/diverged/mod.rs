@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::files::errors::if_exists;
 use super::mysqld::datadir::{copy_budget, excerpt};
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 
 /// How many of the newest copies are kept.
 const MAX_ARCHIVES: usize = 20;
@@ -50,7 +51,7 @@ pub(crate) struct About {
     pub cut: Option<String>,
     /// Why the decoded text is missing or incomplete.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub not_decoded: Option<String>,
+    pub not_decoded: Option<Message>,
 }
 
 /// The parts of one binary log file to copy.
@@ -169,12 +170,12 @@ fn write(draft: &Path, about: &mut About, parts: &[Part], tool: &Path) -> io::Re
 ///
 /// # Errors
 /// An I/O error on the copy's file system, which fails the whole copy.
-fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
+fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<Message>> {
     // The tool holds each event in memory, beside a running mysqld.
     if fs::metadata(raw)?.len() > MAX_DECODE_BYTES {
-        return Ok(Some(format!(
-            "the copy is too large to decode automatically; hint: run {TOOL} on the copy"
-        )));
+        return Ok(Some(
+            Message::new("the copy is too large to decode automatically").with_hint(format!("run {TOOL} on the copy")),
+        ));
     }
     let mut command = Command::new(tool);
     command.args(["--no-defaults", "--verbose", "--base64-output=DECODE-ROWS"]);
@@ -193,9 +194,10 @@ fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
         Ok(child) => child,
         // Not an error: the raw copy is intact.
         Err(why) => {
-            return Ok(Some(format!(
-                "the copy was not decoded ({why}); hint: run {TOOL} on the copy"
-            )));
+            return Ok(Some(
+                why.map_text(|why| format!("the copy was not decoded ({why})"))
+                    .with_hint(format!("run {TOOL} on the copy")),
+            ));
         }
     };
     let is_complete = save_output(&mut child, text);
@@ -205,17 +207,17 @@ fn decode(raw: &Path, text: &Path, tool: &Path) -> io::Result<Option<String>> {
     }
     let status = child.wait()?;
     if !is_complete? {
-        return Ok(Some(format!(
+        return Ok(Some(Message::new(format!(
             "the decoded text is truncated after {MAX_DECODE_BYTES} bytes"
-        )));
+        ))));
     }
-    Ok((!status.success()).then(|| format!("{TOOL} failed with {status}")))
+    Ok((!status.success()).then(|| Message::new(format!("{TOOL} failed with {status}"))))
 }
 
-fn spawn_tool(command: &mut Command) -> Result<Child, String> {
+fn spawn_tool(command: &mut Command) -> Result<Child, Message> {
     command.spawn().map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => format!("{TOOL} is not on the PATH"),
-        _ => error.to_string(),
+        io::ErrorKind::NotFound => Message::new(format!("{TOOL} is not on the PATH")),
+        _ => Message::new(error.to_string()),
     })
 }
 
@@ -328,7 +330,13 @@ mod tests {
         };
         let part = part(dir.path());
         let (_, saved) = save(dir.path(), "1", about, &[part], "no-such-tool".as_ref()).unwrap();
-        assert!(saved.not_decoded.unwrap().contains("(mysqlbinlog is not on the PATH)"));
+        assert!(
+            saved
+                .not_decoded
+                .unwrap()
+                .to_string()
+                .contains("(mysqlbinlog is not on the PATH)")
+        );
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use mysql_ha_core::model::message::Message;
 use rustix::fs::OFlags;
 use rustix::process::{getegid, geteuid};
 
@@ -21,15 +22,15 @@ const WORLD_WRITE: u32 = 0o002;
 const GROUP_WRITE: u32 = 0o020;
 const STICKY: u32 = 0o1000;
 
-fn untrusted(path: &Path, what: &str, hint: &str) -> Result<(), String> {
-    Err(format!("{} {what}; hint: {hint}", path.display()))
+fn untrusted(path: &Path, what: &str, hint: &str) -> Result<(), Message> {
+    Err(Message::new(format!("{} {what}", path.display())).with_hint(hint))
 }
 
 /// Checks `dir`, its ancestors, and its entries that start with `prefix`. The directory need not exist.
 ///
 /// # Errors
 /// A message with a hint, for the first path that another user owns or could modify.
-pub(crate) fn check(dir: &Path, prefix: &str) -> Result<(), String> {
+pub(crate) fn check(dir: &Path, prefix: &str) -> Result<(), Message> {
     for ancestor in dir
         .ancestors()
         .skip(1)
@@ -79,7 +80,7 @@ pub(crate) fn foreign_parent(dir: &Path) -> Option<PathBuf> {
 }
 
 /// Checks an ancestor. A user who can rename a path component can substitute another directory.
-fn check_ancestor(path: &Path) -> Result<(), String> {
+fn check_ancestor(path: &Path) -> Result<(), Message> {
     let Ok(link_metadata) = fs::symlink_metadata(path) else {
         return Ok(());
     };
@@ -93,7 +94,7 @@ fn check_ancestor(path: &Path) -> Result<(), String> {
     Ok(())
 }
 
-fn check_owner(path: &Path, metadata: &Metadata) -> Result<(), String> {
+fn check_owner(path: &Path, metadata: &Metadata) -> Result<(), Message> {
     let euid = geteuid().as_raw();
     if metadata.uid() == 0 || metadata.uid() == euid {
         return Ok(());
@@ -110,7 +111,7 @@ fn check_owner(path: &Path, metadata: &Metadata) -> Result<(), String> {
 }
 
 /// Fails if other users may write. Root's group and this process's group are trusted.
-fn check_mode(path: &Path, metadata: &Metadata, hint: &str) -> Result<(), String> {
+fn check_mode(path: &Path, metadata: &Metadata, hint: &str) -> Result<(), Message> {
     let foreign_group = metadata.gid() != 0 && metadata.gid() != getegid().as_raw();
     let is_writable = metadata.mode() & WORLD_WRITE != 0 || (metadata.mode() & GROUP_WRITE != 0 && foreign_group);
     if is_writable {
@@ -175,14 +176,14 @@ mod tests {
         assert_eq!(fs::metadata(&state).unwrap().mode() & 0o007, 0);
         assert_eq!(check(&state, ""), Ok(()));
         mode(&state, 0o777);
-        let message = check(&state, "").unwrap_err();
+        let message = check(&state, "").unwrap_err().to_string();
         assert!(
             message.contains("state is writable by other users") && message.contains("chmod go-w"),
             "{message}"
         );
         mode(&state, 0o750);
         mode(dir.path(), 0o777);
-        let message = check(&state, "").unwrap_err();
+        let message = check(&state, "").unwrap_err().to_string();
         assert!(message.contains("world-writable parent"), "{message}");
         // As in /tmp, the sticky bit prevents renaming other users' files.
         mode(dir.path(), 0o1777);
@@ -195,7 +196,7 @@ mod tests {
         let (victim, link) = (dir.path().join("victim"), dir.path().join("orders-db1.lease"));
         fs::write(&victim, "precious").unwrap();
         symlink(&victim, &link).unwrap();
-        let message = check(dir.path(), "orders-db1.").unwrap_err();
+        let message = check(dir.path(), "orders-db1.").unwrap_err().to_string();
         assert!(
             message.contains("orders-db1.lease is a symbolic link") && message.contains("remove the link"),
             "{message}"
@@ -221,14 +222,19 @@ mod tests {
         let file = state.join("member.json");
         fs::write(&file, "{}").unwrap();
         chown(&file, Some(12_345), None).unwrap();
-        let message = check(&state, "").unwrap_err();
+        let message = check(&state, "").unwrap_err().to_string();
         assert!(
             message.contains("member.json is owned by uid 12345") && message.contains("chown"),
             "{message}"
         );
         chown(&file, Some(0), None).unwrap();
         chown(&state, Some(12_345), None).unwrap();
-        assert!(check(&state, "").unwrap_err().contains("state is owned by uid 12345"));
+        assert!(
+            check(&state, "")
+                .unwrap_err()
+                .to_string()
+                .contains("state is owned by uid 12345")
+        );
         assert_eq!(foreign_parent(&state.join("a/b")), Some(state.clone()));
         // Another user's link in a shared directory points to our directory.
         let shared = dir.path().join("shared");
@@ -239,10 +245,16 @@ mod tests {
         symlink(&state, &link).unwrap();
         assert_eq!(check(&link, ""), Ok(()), "a link owned by root is accepted");
         std::os::unix::fs::lchown(&link, Some(12_345), None).unwrap();
-        assert!(check(&link, "").unwrap_err().contains("is owned by uid 12345"));
+        assert!(
+            check(&link, "")
+                .unwrap_err()
+                .to_string()
+                .contains("is owned by uid 12345")
+        );
         assert!(
             check(&link.join("deeper"), "")
                 .unwrap_err()
+                .to_string()
                 .contains("is owned by uid 12345")
         );
     }

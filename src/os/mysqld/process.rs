@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use futures_util::FutureExt;
 use futures_util::future::select_all;
+use mysql_ha_core::model::message::Message;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{CWD, OFlags};
 use rustix::io::Errno;
@@ -33,26 +34,45 @@ const MAX_PID_FILE: u64 = 64;
 const PIDFD_THREAD: PidfdFlags = PidfdFlags::from_bits_retain(OFlags::EXCL.bits());
 
 #[derive(Debug, thiserror::Error)]
+#[error("{}", self.message())]
 pub enum FindError {
     /// The socket is missing, has no listener, or is another user's.
-    #[error(
-        "cannot connect to {socket}: {source}; hint: check that mysqld is running and mysql.socket is correct",
-        socket = socket.display()
-    )]
     NoListener { socket: PathBuf, source: io::Error },
     /// The listener cannot be identified as mysqld.
-    #[error(
-        "cannot identify the process listening on {socket}: {why}; \
-         hint: set fencing.mysqld_pid_file to mysqld's pid_file",
-        socket = socket.display()
-    )]
     Unidentified { socket: PathBuf, why: String },
     /// The listener cannot be identified now, but a retry may succeed.
-    #[error("cannot identify the process listening on {socket} right now: {why}", socket = socket.display())]
     Transient { socket: PathBuf, why: &'static str },
     /// `fencing.mysqld_pid_file` does not identify mysqld.
-    #[error("cannot find mysqld from fencing.mysqld_pid_file {path}: {why}", path = path.display())]
-    PidFile { path: PathBuf, why: String },
+    PidFile { path: PathBuf, why: Message },
+}
+
+impl FindError {
+    /// Returns the error with its hints.
+    pub fn message(&self) -> Message {
+        match self {
+            Self::NoListener { socket, source } => {
+                Message::new(format!("cannot connect to {}: {source}", socket.display()))
+                    .with_hint("check that mysqld is running and mysql.socket is correct")
+            }
+            Self::Unidentified { socket, why } => Message::new(why)
+                .context(format!("cannot identify the process listening on {}", socket.display()))
+                .with_hint("set fencing.mysqld_pid_file to mysqld's pid_file"),
+            Self::Transient { socket, why } => Message::new(format!(
+                "cannot identify the process listening on {} right now: {why}",
+                socket.display()
+            )),
+            Self::PidFile { path, why } => why.clone().context(format!(
+                "cannot find mysqld from fencing.mysqld_pid_file {}",
+                path.display()
+            )),
+        }
+    }
+}
+
+impl From<FindError> for Message {
+    fn from(error: FindError) -> Self {
+        error.message()
+    }
 }
 
 /// Identifies a mysqld process within one boot. Includes the pid because start times have a resolution of 10 ms.
@@ -145,11 +165,11 @@ impl Mysqld {
     /// # Errors
     /// [`FindError::PidFile`]: the file is unreadable or invalid, or the process is not a mysqld of the file's owner.
     fn by_pid_file(path: &Path, listener: Option<Pid>) -> Result<Self, FindError> {
-        let invalid = |why: String| FindError::PidFile {
+        let invalid = |why: Message| FindError::PidFile {
             path: path.to_owned(),
             why,
         };
-        let io_error = |error: io::Error| invalid(error.to_string());
+        let io_error = |error: io::Error| invalid(error.to_string().into());
         let file = RegularFile::find(CWD, path)
             .and_then(RegularFile::without_hard_links)
             .map_err(io_error)?;
@@ -157,16 +177,17 @@ impl Mysqld {
         // Root's file may name any process, so no other group may write to it either.
         if mode & 0o002 != 0 || (mode & 0o020 != 0 && owner == 0 && file.metadata.gid() != 0) {
             return Err(invalid(
-                "the file is writable by other users; hint: run chmod go-w on the file".into(),
+                Message::new("the file is writable by other users").with_hint("run chmod go-w on the file"),
             ));
         }
         let text = file.text(MAX_PID_FILE).map_err(io_error)?;
         let pid = text.trim().parse().ok().filter(|pid| *pid > 1).and_then(Pid::from_raw);
         let pid = pid.ok_or_else(|| invalid("the file contains no pid".into()))?;
-        let mysqld = Self::open(pid).map_err(|error| invalid(format!("pid {}: {error}", pid.as_raw_nonzero())))?;
+        let mysqld =
+            Self::open(pid).map_err(|error| invalid(format!("pid {}: {error}", pid.as_raw_nonzero()).into()))?;
         // After a crash, the pid may have been reused. Skip the name check only if the socket confirms the pid.
         if listener != Some(pid) && !is_mysqld(pid) {
-            return Err(invalid(format!("pid {} is not mysqld", pid.as_raw_nonzero())));
+            return Err(invalid(format!("pid {} is not mysqld", pid.as_raw_nonzero()).into()));
         }
         mysqld.check_owner(owner).map_err(io_error)?;
         Ok(mysqld)
@@ -265,15 +286,12 @@ impl Mysqld {
     ///
     /// # Errors
     /// Permission is denied. It is not an error if the process has already exited.
-    pub fn kill(&self) -> io::Result<()> {
+    pub fn kill(&self) -> Result<(), Message> {
         match pidfd_send_signal(self.pidfd.get_ref(), Signal::KILL) {
             Ok(()) | Err(Errno::SRCH) => Ok(()),
             Err(error) => {
-                let text = format!(
-                    "cannot send SIGKILL to mysqld (pid {}): {error}; hint: run the agent as root or as mysqld's user",
-                    self.pid()
-                );
-                Err(io::Error::new(io::Error::from(error).kind(), text))
+                let text = format!("cannot send SIGKILL to mysqld (pid {}): {error}", self.pid());
+                Err(Message::new(text).with_hint("run the agent as root or as mysqld's user"))
             }
         }
     }

@@ -7,6 +7,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use mysql_ha_core::model::message::Message;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::net::unix::pipe::Receiver;
@@ -45,7 +46,7 @@ impl Hook<'_> {
     ///
     /// # Errors
     /// A message if it cannot start, fails or times out.
-    pub(crate) async fn run(self) -> Result<(), String> {
+    pub(crate) async fn run(self) -> Result<(), Message> {
         let Self { name, limit, .. } = self;
         info!(event = "hook", hook = name, "running hooks.{name}");
         if let Err(error) = self.execute().await {
@@ -55,7 +56,7 @@ impl Hook<'_> {
                 limit_ms = limit.as_millis(),
                 "hooks.{name}: {error}"
             );
-            return Err(error.to_string());
+            return Err(Message::new(error.to_string()));
         }
         info!(event = "hook_done", hook = name, "hooks.{name} succeeded");
         Ok(())
@@ -163,6 +164,7 @@ mod tests {
         }
         .run()
         .await
+        .map_err(|error| error.to_string())
     }
 
     #[tokio::test]

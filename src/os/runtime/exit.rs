@@ -1,6 +1,9 @@
-//! Exit codes.
+//! Exit codes, and the error with which a subcommand ends.
 
+use std::fmt;
 use std::process::ExitCode;
+
+use mysql_ha_core::model::message::Message;
 
 /// The exit code of a subcommand. The numbers are stable (`docs/reference/cli.md`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -24,9 +27,6 @@ pub enum Exit {
     NotYet = 7,
 }
 
-/// An exit code and a message for stderr.
-pub(crate) type ExitMessage = (Exit, String);
-
 impl Exit {
     #[must_use]
     pub fn code(self) -> u8 {
@@ -40,14 +40,53 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Returns the result of a subcommand whose arguments, configuration or host are unusable.
-pub(crate) fn usage(why: impl Into<String>) -> ExitMessage {
-    (Exit::Usage, why.into())
+/// Why a subcommand has failed: its exit code, and a message with hints for stderr.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SubcommandError {
+    pub(crate) exit: Exit,
+    pub(crate) message: Message,
+    /// Whether to tell the operator that nothing was changed. A caller that has made changes keeps only `message`.
+    changed_nothing: bool,
 }
 
-/// Returns the result of a subcommand that a safety rule refused before any change.
-pub(crate) fn refused(why: impl Into<String>) -> (Exit, String) {
-    (Exit::Refused, format!("refused, nothing was changed: {}\n", why.into()))
+impl SubcommandError {
+    pub(crate) fn new(exit: Exit, message: impl Into<Message>) -> Self {
+        Self {
+            exit,
+            message: message.into(),
+            changed_nothing: false,
+        }
+    }
+
+    /// Returns the message as it is printed.
+    pub(crate) fn full_message(&self) -> Message {
+        if self.changed_nothing {
+            return self.message.clone().context("refused, nothing was changed");
+        }
+        self.message.clone()
+    }
+}
+
+impl fmt::Display for SubcommandError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.full_message().fmt(f)
+    }
+}
+
+impl std::error::Error for SubcommandError {}
+
+/// Returns the error of a subcommand whose arguments, configuration or host are unusable.
+pub(crate) fn usage(why: impl Into<Message>) -> SubcommandError {
+    SubcommandError::new(Exit::Usage, why)
+}
+
+/// Returns the error of a subcommand that a safety rule refused before any change.
+pub(crate) fn refused(why: impl Into<Message>) -> SubcommandError {
+    SubcommandError {
+        exit: Exit::Refused,
+        message: why.into(),
+        changed_nothing: true,
+    }
 }
 
 #[cfg(test)]

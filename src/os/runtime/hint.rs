@@ -1,13 +1,17 @@
 //! Formats messages of the form `problem; hint: fix` for terminals and logs.
 
-use mysql_ha_core::message::HINT;
-pub(crate) use mysql_ha_core::message::split_hints as split;
+use mysql_ha_core::model::message::Message;
+
+/// Splits printed text before its first hint. The log writer needs this, because `tracing` only passes it text.
+pub(crate) fn split(text: &str) -> (&str, &str) {
+    text.split_at(text.find(Message::HINT_SEPARATOR).unwrap_or(text.len()))
+}
 
 /// Moves each hint to its own line, indented like the line that it came from.
 pub(crate) fn on_own_line(text: &str) -> String {
     let expand = |line: &str| {
         let indent = &line[..line.len() - line.trim_start_matches(' ').len()];
-        line.replace(HINT, &format!("\n{indent}hint: "))
+        line.replace(Message::HINT_SEPARATOR, &format!("\n{indent}hint: "))
     };
     text.split_inclusive('\n').map(expand).collect()
 }

@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use crate::os::programs::command::run_with_output;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::unit::{Unit, property};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,7 +47,7 @@ impl Systemctl {
             .await
         {
             Ok(text) => Unit::of(&text),
-            Err(why) => Unit::Unresponsive(why),
+            Err(why) => Unit::Unresponsive(why.text().to_owned()),
         }
     }
 
@@ -55,10 +56,10 @@ impl Systemctl {
     ///
     /// # Errors
     /// Why the unit was not started, including systemd's message.
-    pub(crate) async fn start(&self, unit: &str, allowed: impl Fn(&Unit) -> bool) -> Result<(), String> {
+    pub(crate) async fn start(&self, unit: &str, allowed: impl Fn(&Unit) -> bool) -> Result<(), Message> {
         let state = self.query(unit).await;
         if !allowed(&state) {
-            return Err(format!("the unit's state has changed ({state})"));
+            return Err(Message::new(format!("the unit's state has changed ({state})")));
         }
         // Ignore errors here. `start` reports any real problem.
         let _ = self.output(&["reset-failed", unit], QUERY_TIMEOUT).await;
@@ -71,7 +72,7 @@ impl Systemctl {
     ///
     /// # Errors
     /// `systemctl` fails or prints no `LoadState`.
-    pub(crate) async fn settings(&self, unit: &str) -> Result<Settings, String> {
+    pub(crate) async fn settings(&self, unit: &str) -> Result<Settings, Message> {
         let text = self
             .output(
                 &["show", "-p", "LoadState,Restart,ExecStop,ExecStartPre", unit],
@@ -103,12 +104,12 @@ impl Systemctl {
     ///
     /// # Errors
     /// systemd's message.
-    pub(crate) async fn run(&self, arguments: &[&str]) -> Result<(), String> {
+    pub(crate) async fn run(&self, arguments: &[&str]) -> Result<(), Message> {
         self.output(arguments, START_TIMEOUT).await.map(drop)
     }
 
     /// Runs `systemctl` and returns its output.
-    async fn output(&self, arguments: &[&str], limit: Duration) -> Result<String, String> {
+    async fn output(&self, arguments: &[&str], limit: Duration) -> Result<String, Message> {
         let argv: Vec<String> = [self.0.as_str()]
             .iter()
             .chain(arguments)
@@ -118,7 +119,10 @@ impl Systemctl {
         let Err(error) = result else { return Ok(text) };
         let text = text.trim().replace('\n', " ");
         let separator = if text.is_empty() { "" } else { ": " };
-        Err(format!("systemctl {}: {error}{separator}{text}", arguments[0]))
+        Err(Message::new(format!(
+            "systemctl {}: {error}{separator}{text}",
+            arguments[0]
+        )))
     }
 }
 
@@ -194,7 +198,7 @@ mod tests {
             let result = systemctl
                 .start("mysql.service", |unit| unit.may_start(Terminator::Fence))
                 .await;
-            assert!(result.unwrap_err().contains("state has changed"), "{state}");
+            assert!(result.unwrap_err().to_string().contains("state has changed"), "{state}");
             assert_eq!(calls(dir.path()), ["show"], "{state}");
         }
     }
@@ -203,7 +207,7 @@ mod tests {
     async fn reports_systemctl_errors() {
         let dir = tempfile::tempdir().unwrap();
         let failing = systemctl(dir.path(), FAILED, "echo 'Job for mysql.service failed.' >&2; exit 1");
-        let why = failing.start("mysql.service", |_| true).await.unwrap_err();
+        let why = failing.start("mysql.service", |_| true).await.unwrap_err().to_string();
         assert_eq!(why, "systemctl start: exit status: 1: Job for mysql.service failed.");
         let missing = Systemctl("/no/such/systemctl".into());
         assert!(matches!(missing.query("mysql.service").await, Unit::Unresponsive(_)));
@@ -212,6 +216,7 @@ mod tests {
                 .settings("mysql.service")
                 .await
                 .unwrap_err()
+                .to_string()
                 .contains("could not be started")
         );
     }

@@ -99,7 +99,7 @@ fn patch_node<T: Serialize + DeserializeOwned>(node: &mut Node<T>, patch: Value)
             Duration::ZERO,
         )),
         Err(why) => Node::Unreadable {
-            why,
+            why: why.into(),
             version: world::VERSION,
         },
     };
@@ -116,7 +116,7 @@ fn patch_child<T: Serialize + DeserializeOwned>(child: Option<&mut Versioned<T>>
 fn patched<T: Serialize + DeserializeOwned>(record: Option<&T>, patch: Value) -> Result<T, String> {
     let mut value = serde_json::to_value(record).unwrap();
     merge(&mut value, patch);
-    decode(value.to_string().as_bytes())
+    decode(value.to_string().as_bytes()).map_err(|error| error.to_string())
 }
 
 fn merge(value: &mut Value, patch: Value) {

@@ -220,6 +220,7 @@ async fn in_flight_commits_are_saved_and_classified_as_unacknowledged() {
     assert!(
         found
             .text()
+            .to_string()
             .starts_with("the transactions were never acknowledged to a client; a copy is saved in"),
         "{}",
         found.text()
@@ -249,7 +250,7 @@ async fn in_flight_commits_are_saved_and_classified_as_unacknowledged() {
         })
         .await;
     assert!(
-        forced.verdict.unacknowledged.is_empty() && forced.text().contains("may have been acknowledged"),
+        forced.verdict.unacknowledged.is_empty() && forced.text().to_string().contains("may have been acknowledged"),
         "{forced:?}"
     );
 }
@@ -335,7 +336,7 @@ async fn reports_transactions_that_cannot_be_saved() {
     std::fs::write(bed.state_dir.path().join("diverged"), "").unwrap();
     let found = bed.examined(&topology()).await;
     assert!(
-        found.copy.is_none() && found.error.unwrap().contains("free disk space"),
+        found.copy.is_none() && found.error.unwrap().to_string().contains("free disk space"),
         "{:?}",
         found.verdict
     );
@@ -351,7 +352,13 @@ async fn reports_transactions_that_cannot_be_saved() {
         .await;
     let found = bed.examined(&topology()).await;
     assert!(
-        found.copy.is_some() && found.error.as_ref().unwrap().contains("not in this server's binlogs"),
+        found.copy.is_some()
+            && found
+                .error
+                .as_ref()
+                .unwrap()
+                .to_string()
+                .contains("not in this server's binlogs"),
         "{found:?}"
     );
     assert!(found.verdict.unacknowledged.is_empty());
@@ -368,7 +375,7 @@ async fn reports_transactions_that_cannot_be_saved() {
             login: "",
         },
     );
-    assert!(found.error.unwrap().contains("same host"));
+    assert!(found.error.unwrap().to_string().contains("same host"));
 }
 
 impl Bed {

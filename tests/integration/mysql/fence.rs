@@ -480,11 +480,11 @@ async fn a_frozen_server_is_ended_by_the_command_or_killed_after_it() {
         let trouble = report
             .problems
             .iter()
-            .find(|text| text.contains(expected))
+            .find(|text| text.to_string().contains(expected))
             .cloned()
             .unwrap_or_default();
         assert!(
-            trouble.contains(output) && trouble.is_empty() == output.is_empty(),
+            trouble.to_string().contains(output) && trouble.is_empty() == output.is_empty(),
             "{script}: {report:?}"
         );
     }
@@ -505,7 +505,7 @@ async fn frozen_server_with_an_unknown_process_is_not_reported_as_fenced() {
             .await;
         assert_eq!(report.fence_step == Some(FenceStep::Command), command, "{report:?}");
         assert!(
-            matches!(&report.fenced, Fenced::Failed(why) if why.contains("mysqld_pid_file")),
+            matches!(&report.fenced, Fenced::Failed(why) if why.to_string().contains("mysqld_pid_file")),
             "{report:?}"
         );
     }

@@ -124,7 +124,7 @@ async fn a_client_cannot_pose_as_the_heartbeat() {
     let _backup = session(&server.root(), &["FLUSH TABLES WITH READ LOCK"]).await;
     let outcome = outcome(&mut prober(&server), LIMIT * 2).await;
     assert!(
-        matches!(&outcome, Outcome::Blocked { by } if by.contains("global read lock")),
+        matches!(&outcome, Outcome::Blocked { by } if by.to_string().contains("global read lock")),
         "{outcome:?}"
     );
 }
@@ -144,7 +144,7 @@ async fn a_lock_on_the_process_list_is_not_a_stall() {
     let _client = session(&server.app(), &[trigger, "LOCK TABLES app.x WRITE"]).await;
     let outcome = outcome(&mut prober, LIMIT * 4).await;
     assert!(
-        matches!(&outcome, Outcome::Blocked { by } if by.contains("performance_schema")),
+        matches!(&outcome, Outcome::Blocked { by } if by.to_string().contains("performance_schema")),
         "{outcome:?}"
     );
 }

@@ -335,7 +335,7 @@ async fn probe_while_an_account_statement_waits(server: &Server) -> Outcome {
 async fn sessions_with_an_active_role_see_the_account_statement_that_waits() {
     let shown = probe_while_an_account_statement_waits(&primary().await).await;
     assert!(
-        matches!(&shown, Outcome::Blocked { by } if by.contains("prevents all logins")),
+        matches!(&shown, Outcome::Blocked { by } if by.to_string().contains("prevents all logins")),
         "{shown:?}"
     );
 }

@@ -182,7 +182,7 @@ impl Bed {
         self.server.kill();
         let length = self.length();
         let leave = self.prestart(false).expect_err("the binlog is not truncated");
-        assert!(leave.rule == rule && leave.why.contains(part), "{leave:?}");
+        assert!(leave.rule == rule && leave.why.to_string().contains(part), "{leave:?}");
         assert_eq!(self.length(), length);
     }
 
@@ -279,7 +279,7 @@ async fn paths_that_the_mysql_user_controls_are_not_followed() {
             .stopped_binlog()
             .and_then(|stopped_binlog| bed.decided(&stopped_binlog, false, false))
             .expect_err(reason);
-        assert!(leave.why.contains(reason), "{leave:?}");
+        assert!(leave.why.to_string().contains(reason), "{leave:?}");
         fs::rename(&original, path).unwrap();
     };
     refused(&binlog, &|| symlink(&victim, &binlog), "symbolic link");
@@ -489,10 +489,10 @@ async fn other_ddl_and_engines_are_not_rewound() {
     let binlog = bed.stopped_binlog().unwrap();
     for (statement, transaction) in statements.iter().zip(transactions) {
         let leave = bed.decided(&binlog, false, false).expect_err(statement);
-        let matches_host = leave.why.starts_with(&format!("{} is ", transaction.gtid));
+        let matches_host = leave.why.to_string().starts_with(&format!("{} is ", transaction.gtid));
         let why = "might not roll it back";
         assert!(
-            leave.rule == RewindRule::NotTransactional && matches_host && leave.why.contains(why),
+            leave.rule == RewindRule::NotTransactional && matches_host && leave.why.to_string().contains(why),
             "{statement}: {leave:?}"
         );
         bed.before = bed.before.union(&transaction.gtid);
@@ -669,7 +669,7 @@ async fn no_rewind_while_mysqld_runs() {
         bed.server.signal(signal);
         let leave = bed.prestart(false).unwrap_err();
         assert!(
-            leave.rule == RewindRule::StillRunning && leave.why.contains("mysqld is running"),
+            leave.rule == RewindRule::StillRunning && leave.why.to_string().contains("mysqld is running"),
             "{leave:?}"
         );
     }

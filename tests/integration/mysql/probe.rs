@@ -61,7 +61,7 @@ pub(crate) async fn outcome(prober: &mut Prober, limit: Duration) -> Outcome {
 }
 
 fn blocked_by(outcome: &Outcome, part: &str) -> bool {
-    matches!(outcome, Outcome::Blocked { by } if by.contains(part))
+    matches!(outcome, Outcome::Blocked { by } if by.to_string().contains(part))
 }
 
 async fn session(target: &Target, statements: &[&str]) -> Connection {
@@ -240,7 +240,7 @@ async fn killed_and_refused_connections_are_no_failure() {
         .await
         .outcome;
     assert!(
-        matches!(&shown, Outcome::Refused { why, login_denied: true } if why.contains("mysql.password")),
+        matches!(&shown, Outcome::Refused { why, login_denied: true } if why.to_string().contains("mysql.password")),
         "{shown:?}"
     );
     // For an unknown account MySQL still asks for a password. The authentication plugin depends on the name.
@@ -251,7 +251,7 @@ async fn killed_and_refused_connections_are_no_failure() {
             .await
             .outcome;
         assert!(
-            matches!(&shown, Outcome::Refused { why, .. } if why.contains("mysql.user")),
+            matches!(&shown, Outcome::Refused { why, .. } if why.to_string().contains("mysql.user")),
             "{number}: {shown:?}"
         );
     }
@@ -280,7 +280,7 @@ async fn killed_and_refused_connections_are_no_failure() {
     }
     let shown = outcome(&mut prober(&server), LONG).await;
     assert!(
-        matches!(&shown, Outcome::Refused { why, .. } if why.contains("mysql.admin")),
+        matches!(&shown, Outcome::Refused { why, .. } if why.to_string().contains("mysql.admin")),
         "{shown:?}"
     );
 }
@@ -443,7 +443,7 @@ async fn reads_unsupported_settings() {
     let found = async |server: &Server| {
         problems::settings(&facts_of(server).await, DurabilityMode::Lossless)
             .into_iter()
-            .map(|ineligible| ineligible.why)
+            .map(|ineligible| ineligible.why.to_string())
             .collect::<Vec<_>>()
     };
     assert_eq!(found(&server).await, Vec::<String>::new());

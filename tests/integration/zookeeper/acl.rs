@@ -31,8 +31,19 @@ pub(super) async fn primary(options: Options) -> Agent {
 
 /// Repairs the ACLs like the primary's agent. Returns the number of changed nodes.
 pub(super) async fn repair(agent: &Agent) -> Result<usize, String> {
-    let wrong = agent.writer.audit_acls().await?.wrong;
-    Ok(wrong.len() - agent.writer.repair_acls(&wrong, false).await?.len())
+    let wrong = agent
+        .writer
+        .audit_acls()
+        .await
+        .map_err(|error| error.to_string())?
+        .wrong;
+    Ok(wrong.len()
+        - agent
+            .writer
+            .repair_acls(&wrong, false)
+            .await
+            .map_err(|error| error.to_string())?
+            .len())
 }
 
 /// Connects with `user:password`, or anonymously.

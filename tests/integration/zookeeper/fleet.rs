@@ -150,7 +150,8 @@ async fn status_lists_every_cluster_worst_first() {
     add("stopped", Hidden::Nothing, |world| world.view.snapshot.agents.clear()).await;
     add("hostile", Hidden::Nothing, |world| {
         world.agent("db3").healthy = false;
-        world.view.snapshot.agents.get_mut("db3").unwrap().record.detail = format!("\x1b[2J\n{}", "é".repeat(99));
+        world.view.snapshot.agents.get_mut("db3").unwrap().record.detail =
+            format!("\x1b[2J\n{}", "é".repeat(99)).into();
     })
     .await;
     for (name, node) in [("bad-agent", "agents/db2"), ("bad-topology", "topology")] {

@@ -56,7 +56,7 @@ fn request(operation: &str) -> Record {
         timeout_ms: 1,
         at: Wall::default(),
         progress: Progress::Requested,
-        detail: String::new(),
+        detail: Default::default(),
         after_loss: false,
         force: false,
         allow_newer: false,
@@ -274,7 +274,7 @@ async fn renewal_publishes_the_observation_and_recreates_its_node() {
     a.until(|view| {
         view.agents
             .get("db1")
-            .is_some_and(|snapshot| snapshot.record.detail == "first")
+            .is_some_and(|snapshot| snapshot.record.detail.to_string() == "first")
     })
     .await;
     let version = a.now().agents["db1"].version;
@@ -291,7 +291,7 @@ async fn renewal_publishes_the_observation_and_recreates_its_node() {
     a.until(|view| {
         view.agents
             .get("db1")
-            .is_some_and(|snapshot| snapshot.record.detail == "second")
+            .is_some_and(|snapshot| snapshot.record.detail.to_string() == "second")
     })
     .await;
     assert_eq!(
@@ -752,7 +752,7 @@ async fn history_and_incidents_are_bounded() {
                 kind: Reason::MysqlDown,
                 subject: "db1".into(),
                 noticed_by: "db1".into(),
-                detail: number.to_string(),
+                detail: number.to_string().into(),
             }),
         )
     };
@@ -763,7 +763,7 @@ async fn history_and_incidents_are_bounded() {
     let retained = a.writer.incidents(usize::MAX).await.unwrap();
     let numbers: Vec<usize> = retained
         .iter()
-        .map(|incident| incident.detail.parse().unwrap())
+        .map(|incident| incident.detail.to_string().parse().unwrap())
         .collect();
     assert_eq!(
         numbers,
@@ -843,7 +843,9 @@ async fn with_authentication_others_can_only_read_published_nodes() {
     );
     let closed = misspelt.prepare().await.unwrap_err();
     assert!(
-        closed.starts_with("creating /mysql-ha/order: permission denied"),
+        closed
+            .to_string()
+            .starts_with("creating /mysql-ha/order: permission denied"),
         "{closed}"
     );
     assert!(misspelt.root_is_closed().await);
@@ -874,7 +876,8 @@ async fn unreachable_zookeeper_gives_a_hint() {
     options.hosts = vec!["127.0.0.1:1".into(), "no-such-host.invalid:2181".into()];
     let session_handle = SessionHandle::open(options.clone(), clock);
     let mut states = session_handle.changes();
-    let explained = |state: &State| matches!(state, State::Down { why, .. } if why.contains("no-such-host.invalid"));
+    let explained =
+        |state: &State| matches!(state, State::Down { why, .. } if why.to_string().contains("no-such-host.invalid"));
     timeout(PATIENCE, states.wait_for(explained)).await.unwrap().unwrap();
     assert!(session_handle.live().is_err());
     // An unresolvable name is skipped if another host responds.

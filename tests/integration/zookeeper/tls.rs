@@ -135,7 +135,7 @@ async fn assert_connect_fails(options: Options, expected: &[&str]) {
     let mut changes = session_handle.changes();
     let fits = |state: &State| match state {
         State::Up(_) => panic!("connected, but expected the error {expected:?}"),
-        State::Down { why, .. } => expected.iter().all(|part| why.contains(part)),
+        State::Down { why, .. } => expected.iter().all(|part| why.to_string().contains(part)),
     };
     let found = timeout(PATIENCE, changes.wait_for(fits)).await.is_ok();
     assert!(

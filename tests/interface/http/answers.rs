@@ -278,7 +278,7 @@ fn fresh_probe_counts_before_the_next_cycle() {
         ("the server has failed", |agent| {
             agent.server.health = Health::Failed {
                 since: NOW,
-                why: String::new(),
+                why: Default::default(),
             }
         }),
     ] {

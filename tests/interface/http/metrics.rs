@@ -425,7 +425,7 @@ fn failover_readiness_metric() {
             "unreadable",
             primary().with(|w| {
                 w.view.snapshot.topology = Node::Unreadable {
-                    why: String::new(),
+                    why: Default::default(),
                     version: 1,
                 }
             }),

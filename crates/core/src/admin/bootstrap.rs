@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use crate::eligibility::{non_sync, problems};
 use crate::findings;
 use crate::model::facts::{IoThread, ServerFacts};
+use crate::model::message::Message;
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, DurabilityMode, MemberState, Mode, ServerRecord, Topology};
@@ -34,21 +35,23 @@ pub fn first(
     snapshot: &ClusterSnapshot,
     facts: &ServerFacts,
     since: Wall,
-) -> Result<Topology, String> {
+) -> Result<Topology, Message> {
     match &snapshot.topology {
         Node::Absent => {}
         Node::Present(seen) => {
             let primary = seen.record.primary.as_deref().unwrap_or("none");
-            return Err(format!(
-                "the cluster already exists (primary: {primary}); hint: mysql-ha-agent status"
-            ));
+            return Err(Message::new(format!("the cluster already exists (primary: {primary})"))
+                .with_hint("mysql-ha-agent status"));
         }
-        Node::Unreadable { why, .. } => return Err(format!("the topology znode exists but is unreadable: {why}")),
+        Node::Unreadable { why, .. } => {
+            return Err(why.clone().context("the topology znode exists but is unreadable"));
+        }
     }
     if let Node::Unreadable { why, .. } = &snapshot.lease {
-        return Err(format!(
-            "cannot read the lease znode: {why}; hint: delete it once no server is writable"
-        ));
+        return Err(why
+            .clone()
+            .context("cannot read the lease znode")
+            .with_hint("delete it once no server is writable"));
     }
     let own = findings::agent(snapshot, &candidate.name)?;
     if own
@@ -56,39 +59,37 @@ pub fn first(
         .as_ref()
         .is_none_or(|server| server.server_uuid != facts.server_uuid)
     {
-        return Err(
-            "the agent with this name is not monitoring this server; hint: check that 'name' is unique".to_owned(),
-        );
+        return Err(Message::new("the agent with this name is not monitoring this server")
+            .with_hint("check that 'name' is unique"));
     }
     if let Some(why) = problems::dump(own) {
-        return Err(why.to_owned());
+        return Err(why.clone());
     }
     if candidate.mode == Mode::Observe {
-        return Err("failover.mode is observe, so this agent cannot promote its server".to_owned());
+        return Err("failover.mode is observe, so this agent cannot promote its server".into());
     }
     if candidate.priority == 0 || own.manually_fenced || snapshot.pause.present().is_some() {
-        return Err(
+        return Err(Message::new(
             "this server cannot be promoted: failover.priority is 0, the server is manually fenced, or failover is \
-             paused"
-                .to_owned(),
-        );
+             paused",
+        ));
     }
     if let Some(lease) = snapshot
         .lease
         .record()
         .filter(|lease| lease.writes_enabled && !lease.released && lease.name != candidate.name)
     {
-        return Err(format!(
-            "{} has not released its lease and may still be writable; \
-             hint: start the agent on {0}, or run 'bootstrap' there",
+        return Err(Message::new(format!(
+            "{} has not released its lease and may still be writable",
             lease.name
-        ));
+        ))
+        .with_hint(format!("start the agent on {}, or run 'bootstrap' there", lease.name)));
     }
     if let Some(channel) = facts.channel.as_ref().filter(|channel| channel.io == IoThread::Yes) {
-        return Err(format!(
+        return Err(Message::new(format!(
             "this server replicates from {}, which is still running",
             channel.source
-        ));
+        )));
     }
     let mut others = snapshot
         .agents
@@ -124,12 +125,12 @@ pub(crate) fn bootstrap_blocker(
     snapshot: &ClusterSnapshot,
     agent: &AgentRecord,
     facts: &ServerFacts,
-) -> Option<String> {
+) -> Option<Message> {
     let Some(server): Option<&ServerRecord> = agent.server.as_ref() else {
-        return Some(format!(
-            "the agent on {} has not reached its server yet; hint: wait, or stop that agent",
-            agent.name
-        ));
+        return Some(
+            Message::new(format!("the agent on {} has not reached its server yet", agent.name))
+                .with_hint("wait, or stop that agent"),
+        );
     };
     if let Some(source) = server.source.as_ref().filter(|source| source.io_running) {
         let ours = source.server_uuid.as_deref() == Some(facts.server_uuid.as_str());
@@ -137,40 +138,43 @@ pub(crate) fn bootstrap_blocker(
         let cascades =
             non_sync::source_uuid(snapshot, agent).is_some_and(|uuid| source.server_uuid.as_deref() == Some(uuid));
         if !ours && !cascades {
-            return Some(format!(
+            return Some(Message::new(format!(
                 "{} replicates from {}, which is still running",
                 agent.name, source.address
-            ));
+            )));
         }
     }
     if server.writable {
-        return Some(format!(
-            "{} is writable; hint: make {0} read-only, or use it as the primary",
-            agent.name
-        ));
+        return Some(
+            Message::new(format!("{} is writable", agent.name))
+                .with_hint(format!("make {} read-only, or use it as the primary", agent.name)),
+        );
     }
     let more = server.received().subtract(&facts.received());
     (!more.is_empty()).then(|| {
-        format!(
-            "{} has {} transaction(s) that this server lacks ({more}); hint: run 'bootstrap' on {0}, or rebuild {0}",
-            agent.name,
-            more.count()
-        )
+        let name = &agent.name;
+        let count = more.count();
+        Message::new(format!(
+            "{name} has {count} transaction(s) that this server lacks ({more})"
+        ))
+        .with_hint(format!("run 'bootstrap' on {name}, or rebuild {name}"))
     })
 }
 
 /// Returns an error message if this server lacks part of the last lease's watermark.
-fn left_behind(snapshot: &ClusterSnapshot, facts: &ServerFacts) -> Option<String> {
+fn left_behind(snapshot: &ClusterSnapshot, facts: &ServerFacts) -> Option<Message> {
     let lease = snapshot.lease.record()?;
     let lacking = lease.watermark.subtract(&facts.received());
     (!lacking.is_empty()).then(|| {
-        format!(
-            "this server lacks {1} transaction(s) acknowledged by the last primary, {0} ({lacking}); \
-             hint: run 'bootstrap' on a host that has them, such as {0}; if they are permanently lost, delete the \
-             cluster's lease znode and retry here",
-            lease.name,
-            lacking.count()
-        )
+        let name = &lease.name;
+        let count = lacking.count();
+        Message::new(format!(
+            "this server lacks {count} transaction(s) acknowledged by the last primary, {name} ({lacking})"
+        ))
+        .with_hint(format!(
+            "run 'bootstrap' on a host that has them, such as {name}; if they are permanently lost, delete the \
+             cluster's lease znode and retry here"
+        ))
     })
 }
 

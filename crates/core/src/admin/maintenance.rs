@@ -12,6 +12,7 @@ use crate::eligibility::{candidates, non_sync, problems, rehearsals};
 use crate::findings;
 use crate::model::action::{Op, Path, Purpose, Record};
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, IneligibleKind, Maintenance, MemberState, Mode, Role, Topology};
 use crate::model::snapshot::ClusterSnapshot;
@@ -21,15 +22,16 @@ use crate::recovery::preconditions::count_other_acknowledgers;
 use crate::verification;
 
 /// Describes a member's maintenance, with a hint.
-pub(crate) fn describe(name: &str, entry: &Maintenance) -> String {
+pub(crate) fn describe(name: &str, entry: &Maintenance) -> Message {
     if entry.restore.is_some() {
-        return findings::restore(name, entry.restore.as_ref()).into();
+        return findings::restore(name, entry.restore.as_ref());
     }
     if entry.stopping.is_some() {
         return format!(
             "out of service since its shutdown at {}; it returns when mysqld is back",
             entry.at.0
-        );
+        )
+        .into();
     }
     let until = entry
         .until
@@ -41,10 +43,11 @@ pub(crate) fn describe(name: &str, entry: &Maintenance) -> String {
     } else {
         format!(": {}", entry.reason)
     };
-    format!(
-        "in maintenance since {}{until} ({}{why}); hint: mysql-ha-agent maintenance off {name}",
+    Message::new(format!(
+        "in maintenance since {}{until} ({}{why})",
         entry.at.0, entry.by
-    )
+    ))
+    .with_hint(format!("mysql-ha-agent maintenance off {name}"))
 }
 
 /// Returns the operation that sets or removes a member's entry. It fails if any entry has changed since `snapshot`.
@@ -83,19 +86,16 @@ pub(crate) fn end(ctx: &Context<'_>, role: Role) -> Option<Outcome> {
 ///
 /// # Errors
 /// It is not, or `topology` is unusable.
-pub fn topology_with<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Result<&'a Topology, String> {
+pub fn topology_with<'a>(snapshot: &'a ClusterSnapshot, name: &str) -> Result<&'a Topology, Message> {
     let topology = snapshot
         .topology
         .record()
-        .ok_or("the topology is missing or unreadable; hint: mysql-ha-agent status")?;
+        .ok_or_else(|| Message::new("the topology is missing or unreadable").with_hint("mysql-ha-agent status"))?;
     if topology.members.contains_key(name) {
         return Ok(topology);
     }
     let members: Vec<&str> = topology.members.keys().map(String::as_str).collect();
-    Err(format!(
-        "{name} is not a member; hint: name one of {}",
-        members.join(", ")
-    ))
+    Err(Message::new(format!("{name} is not a member")).with_hint(format!("name one of {}", members.join(", "))))
 }
 
 /// What the other members must still provide during a maintenance.
@@ -113,11 +113,11 @@ pub enum Needs {
 ///
 /// # Errors
 /// They could not. The message has a hint.
-pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(), String> {
+pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(), Message> {
     let topology = topology_with(snapshot, name)?;
     let (primary, source) = (topology.primary.as_ref())
         .and_then(|primary| topology.members.get_key_value(primary))
-        .ok_or("the cluster has no primary; hint: mysql-ha-agent status")?;
+        .ok_or_else(|| Message::new("the cluster has no primary").with_hint("mysql-ha-agent status"))?;
     let observes = |name: &str| {
         snapshot
             .agents
@@ -125,7 +125,7 @@ pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(),
             .is_some_and(|agent| agent.record.mode == Mode::Observe)
     };
     if observes(name) || observes(primary) {
-        return Err("failover.mode is observe, so the agents change nothing".to_owned());
+        return Err("failover.mode is observe, so the agents change nothing".into());
     }
     if name != primary && non_sync::is_outside(snapshot, name) {
         return Ok(());
@@ -147,7 +147,7 @@ pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(),
         // A degraded primary evicts nobody, so the member's own agent must confirm that it leaves.
         return findings::agent(snapshot, name)
             .map(drop)
-            .map_err(|absent| absent.on(name).into());
+            .map_err(|absent| absent.context(name));
     }
     if lossless && !durability.is_enough(remaining) {
         let first = if may_degrade {
@@ -155,15 +155,18 @@ pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(),
         } else {
             ", which needs degrade.allow_times above 0"
         };
-        return Err(format!(
+        return Err(Message::new(format!(
             "commits would block without {name}: {remaining} of {} required replicas would remain \
-             (failover.sync_replicas); hint: add or repair a replica, end another member's maintenance, or do without \
-             semi-sync and failover by adding --allow-degraded{first}",
+             (failover.sync_replicas)",
             durability.ack_count()
-        ));
+        ))
+        .with_hint(format!(
+            "add or repair a replica, end another member's maintenance, or do without semi-sync and failover by \
+             adding --allow-degraded{first}"
+        )));
     }
     if durability.degraded {
-        return Err("durability is degraded; hint: try again when semi-sync has resumed".to_owned());
+        return Err(Message::new("durability is degraded").with_hint("try again when semi-sync has resumed"));
     }
     // A failover ignores the MySQL version of a non-sync member, and of the old primary.
     let (mut later, vacant) = (
@@ -185,45 +188,46 @@ pub fn check(snapshot: &ClusterSnapshot, name: &str, needs: Needs) -> Result<(),
     };
     let hint = "add or repair a replica, or accept that with --allow-no-failover";
     if needs == Needs::Failover {
-        Err(format!("no failover would work without {name}: {why}; hint: {hint}"))
+        Err(Message::new(format!("no failover would work without {name}: {why}")).with_hint(hint))
     } else {
         Ok(())
     }
 }
 
 /// Returns what a member in maintenance has yet to give up, if anything.
-pub fn why_not_out(snapshot: &ClusterSnapshot, name: &str) -> Option<String> {
+pub fn why_not_out(snapshot: &ClusterSnapshot, name: &str) -> Option<Message> {
     let member = snapshot
         .topology
         .record()
         .and_then(|topology| topology.members.get(name));
     let Some(member) = member.filter(|_| snapshot.is_usable()) else {
-        return Some("the topology is unavailable".to_owned());
+        return Some("the topology is unavailable".into());
     };
     let agent = snapshot.agents.get(name).map(|agent| &agent.record);
     let why = if agent.is_some_and(|agent| !agent.non_sync) {
-        "has not confirmed the request; hint: check that its agent is running and up to date"
+        Message::new("has not confirmed the request").with_hint("check that its agent is running and up to date")
     } else if member.state != MemberState::Na {
-        "is still available to clients; hint: check that the primary's agent is running and up to date"
+        Message::new("is still available to clients")
+            .with_hint("check that the primary's agent is running and up to date")
     } else if non_sync::is_listed(snapshot, name) {
-        "is still in the sync set"
+        Message::new("is still in the sync set")
     } else if agent.is_some_and(|agent| agent.server.is_some()) && !member.non_sync {
-        "has not disabled semi-sync yet"
+        Message::new("has not disabled semi-sync yet")
     } else {
         return None;
     };
-    Some(format!("{name} {why}"))
+    Some(why.map_text(|text| format!("{name} {text}")))
 }
 
 /// Returns why a member is not back in service after its maintenance. It must have executed `target`.
-pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) -> Option<String> {
+pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) -> Option<Message> {
     let topology = snapshot.topology.record().filter(|_| snapshot.is_usable());
     let Some((topology, primary)) = topology.and_then(|topology| Some((topology, topology.primary.as_ref()?))) else {
-        return Some("no primary is known".to_owned());
+        return Some("no primary is known".into());
     };
     let agent = match findings::agent(snapshot, name) {
         Ok(agent) => agent,
-        Err(absent) => return Some(absent.on(name).into()),
+        Err(absent) => return Some(absent.context(name)),
     };
     if name == primary {
         return None;
@@ -234,7 +238,7 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
         .filter(|server| server.lacks_rows)
         .flat_map(|server| &server.ineligible);
     if let Some(problem) = damage.find(|problem| problem.kind == IneligibleKind::Filters) {
-        return Some(format!("{name} is not back: {}", problem.why));
+        return Some(problem.why.clone().context(format!("{name} is not back")));
     }
     let is_readable = topology
         .members
@@ -243,7 +247,7 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
         || verification::withholds_reads(topology, name);
     let replicates = agent.reason == Reason::Replicating && topology::receives(agent);
     let Some(server) = agent.server.as_ref().filter(|_| replicates) else {
-        return Some(format!("{name} is not back yet: {}", agent.detail));
+        return Some(agent.detail.clone().context(format!("{name} is not back yet")));
     };
     let caught_up = match problems::has(agent, IneligibleKind::SourceDelay) {
         true => server.received().contains(target),
@@ -254,7 +258,7 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
             .lag_ms
             .map(|lag| format!(", lag {} s", lag / 1000))
             .unwrap_or_default();
-        return Some(format!("{name} is catching up{lag}"));
+        return Some(format!("{name} is catching up{lag}").into());
     }
     let durability = &topology.durability;
     let is_counted = if non_sync::is_listed(snapshot, name) {
@@ -277,9 +281,9 @@ pub fn why_not_back(snapshot: &ClusterSnapshot, name: &str, target: &GtidSet) ->
         agent.non_sync || (is_local && durability.sync.iter().all(is_remote) && durability.is_enough(others))
     };
     if durability.degraded && durability.is_enough(count_other_acknowledgers(snapshot, topology, primary)) {
-        return Some("semi-sync has not resumed yet".to_owned());
+        return Some("semi-sync has not resumed yet".into());
     }
-    (durability.has_sync_set() && !is_counted).then(|| format!("{name} is not in the sync set yet"))
+    (durability.has_sync_set() && !is_counted).then(|| format!("{name} is not in the sync set yet").into())
 }
 
 /// Returns whether a member's agent reports a problem that waiting is unlikely to resolve.

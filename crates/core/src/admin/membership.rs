@@ -7,6 +7,7 @@ use crate::eligibility::non_sync;
 use crate::findings;
 use crate::model::action::{Op, Path, Purpose, Write};
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::records::{Member, Topology};
 use crate::model::snapshot::{ClusterSnapshot, Versioned};
 use crate::recovery::preconditions::count_other_acknowledgers;
@@ -16,26 +17,24 @@ pub fn check_removable<'a>(
     topology: &'a Topology,
     snapshot: &ClusterSnapshot,
     name: &str,
-) -> Result<Option<&'a BTreeSet<String>>, String> {
+) -> Result<Option<&'a BTreeSet<String>>, Message> {
     if !topology.members.contains_key(name) {
         let members: Vec<&str> = topology.members.keys().map(String::as_str).collect();
-        return Err(format!("{name} is not a member (members: {})", members.join(", ")));
+        return Err(format!("{name} is not a member (members: {})", members.join(", ")).into());
     }
     if snapshot.agents.contains_key(name) {
-        return Err(format!(
-            "the agent on {name} is running; hint: stop the agent and run 'mysql-ha-agent leave' on that host"
-        ));
+        return Err(Message::new(format!("the agent on {name} is running"))
+            .with_hint("stop the agent and run 'mysql-ha-agent leave' on that host"));
     }
     let has_primary = topology.primary.is_some() && topology.handover.is_none() && snapshot.master.present().is_some();
     if !has_primary {
         return Err(
-            "the cluster has no primary, and the election may need this member's vote; \
-             hint: mysql-ha-agent status"
-                .to_owned(),
+            Message::new("the cluster has no primary, and the election may need this member's vote")
+                .with_hint("mysql-ha-agent status"),
         );
     }
     if topology.primary.as_deref() == Some(name) || topology.last_writer.as_deref() == Some(name) {
-        return Err(format!("{name} is the primary"));
+        return Err(format!("{name} is the primary").into());
     }
     let durability = &topology.durability;
     let in_sync_set = durability.sync.iter().any(|member| member == name);
@@ -44,16 +43,15 @@ pub fn check_removable<'a>(
     }
     Err(match dedicated_accounts(topology, &snapshot.agents, name) {
         Ok(users) if !in_sync_set => return Ok(Some(users)),
-        Ok(_) => format!(
-            "{name} is still in the sync set; \
-             hint: eviction needs enough other replicas that acknowledge writes, so add one if none is left; \
-             then try again"
+        Ok(_) => Message::new(format!("{name} is still in the sync set")).with_hint(
+            "eviction needs enough other replicas that acknowledge writes, so add one if none is left; then try again",
         ),
-        Err(why) => format!(
-            "{name} is in the sync set and cannot be evicted: {why}; \
-             hint: bring {name} back and run 'mysql-ha-agent leave' there, or use a separate \
-             mysql.replication.user on each host"
-        ),
+        Err(why) => why
+            .context(format!("{name} is in the sync set and cannot be evicted"))
+            .with_hint(format!(
+                "bring {name} back and run 'mysql-ha-agent leave' there, or use a separate mysql.replication.user \
+                 on each host"
+            )),
     })
 }
 
@@ -76,24 +74,22 @@ pub fn remove(topology: &Versioned<Topology>, snapshot: &ClusterSnapshot, names:
 }
 
 /// Checks that this member can leave, and returns the primary.
-pub fn may_leave<'a>(me: &str, snapshot: &'a ClusterSnapshot) -> Result<&'a Member, String> {
+pub fn may_leave<'a>(me: &str, snapshot: &'a ClusterSnapshot) -> Result<&'a Member, Message> {
     let topology = findings::topology(snapshot)?;
     let name = topology
         .primary
         .as_ref()
-        .ok_or("the cluster has no primary; hint: mysql-ha-agent status")?;
+        .ok_or_else(|| Message::new("the cluster has no primary").with_hint("mysql-ha-agent status"))?;
     if name == me || topology.last_writer.as_deref() == Some(me) {
-        return Err(
-            "this server is the primary; hint: start the agent and run 'mysql-ha-agent promote' first".to_owned(),
-        );
+        return Err(Message::new("this server is the primary")
+            .with_hint("start the agent and run 'mysql-ha-agent promote' first"));
     }
     if topology.standby().is_some() {
-        return Err(format!(
-            "this cluster is a standby; hint: stop mysqld, and run 'mysql-ha-agent remove {me}'"
-        ));
+        return Err(Message::new("this cluster is a standby")
+            .with_hint(format!("stop mysqld, and run 'mysql-ha-agent remove {me}'")));
     }
     if topology.handover.is_some() || snapshot.master.record().is_none_or(|master| master.name != *name) {
-        return Err("a role change is in progress; hint: try again when it has finished".to_owned());
+        return Err(Message::new("a role change is in progress").with_hint("try again when it has finished"));
     }
     if let Some(why) = commits_would_block(me, snapshot) {
         return Err(why);
@@ -101,22 +97,23 @@ pub fn may_leave<'a>(me: &str, snapshot: &'a ClusterSnapshot) -> Result<&'a Memb
     topology
         .members
         .get(name)
-        .ok_or_else(|| "the primary is missing from the member list".to_owned())
+        .ok_or_else(|| "the primary is missing from the member list".into())
 }
 
 /// Returns why commits would block without this member. Only members that currently acknowledge count, or writes would
 /// stall until the rollback.
-pub fn commits_would_block(me: &str, snapshot: &ClusterSnapshot) -> Option<String> {
+pub fn commits_would_block(me: &str, snapshot: &ClusterSnapshot) -> Option<Message> {
     let topology = snapshot.topology.record()?;
     let durability = &topology.durability;
     let others = count_other_acknowledgers(snapshot, topology, me);
     (durability.is_enforced() && !durability.is_enough(others)).then(|| {
-        format!(
-            "commits would block: {others} semi-sync replicas would remain, {} required \
-             (failover.sync_replicas); \
-             hint: restore or add a replica; to dissolve the cluster, set failover.durability: async on every \
-             host and reload",
+        Message::new(format!(
+            "commits would block: {others} semi-sync replicas would remain, {} required (failover.sync_replicas)",
             durability.ack_count()
+        ))
+        .with_hint(
+            "restore or add a replica; to dissolve the cluster, set failover.durability: async on every host \
+             and reload",
         )
     })
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::context::Context;
 use crate::eligibility::candidates::{only_by_name, why_not_promotable};
 use crate::eligibility::policy;
+use crate::model::message::Message;
 use crate::model::records::Topology;
 use crate::readiness::{ExpectedVotes, best_candidate};
 use crate::switchover;
@@ -31,9 +32,9 @@ pub fn can_switch_over(ctx: &Context<'_>, topology: &Topology) -> bool {
 
 /// Returns the target of a switchover, or why it is refused. Ready replicas rank before those with a transient
 /// obstacle, then lag, priority and name decide.
-pub fn switchover_target(ctx: &Context<'_>, topology: &Topology, options: Options<'_>) -> Result<String, String> {
+pub fn switchover_target(ctx: &Context<'_>, topology: &Topology, options: Options<'_>) -> Result<String, Message> {
     if options.force {
-        return Err("a switchover is possible without data loss; hint: omit --allow-data-loss".to_owned());
+        return Err(Message::new("a switchover is possible without data loss").with_hint("omit --allow-data-loss"));
     }
     let must_wait = |name: &str| match switchover::obstacle(ctx, topology, name, options.allow_newer) {
         Some(obstacle) if !obstacle.transient => Err(obstacle.why),
@@ -61,11 +62,11 @@ pub fn switchover_target(ctx: &Context<'_>, topology: &Topology, options: Option
     };
     let best = topology.members.keys().filter_map(rank).min();
     best.map(|(.., name)| name)
-        .ok_or_else(|| "no replica can be promoted".to_owned())
+        .ok_or_else(|| "no replica can be promoted".into())
 }
 
 /// Returns the only server that may lead a manual election, or why it is refused. It needs a quorum unless forced.
-pub fn failover_target(ctx: &Context<'_>, topology: &Topology, options: Options<'_>) -> Result<String, String> {
+pub fn failover_target(ctx: &Context<'_>, topology: &Topology, options: Options<'_>) -> Result<String, Message> {
     let Options {
         target,
         force,
@@ -79,19 +80,18 @@ pub fn failover_target(ctx: &Context<'_>, topology: &Topology, options: Options<
         return Err(why);
     }
     match ExpectedVotes::for_promotion(ctx, target, false).obstacle(ctx, topology) {
-        Some(why) if !force => Err(format!(
-            "promotion could lose acknowledged writes: {why}; \
-             hint: bring the missing members back, or see 'mysql-ha-agent promote --allow-data-loss --dry-run'"
-        )),
+        Some(why) if !force => Err(why
+            .context("promotion could lose acknowledged writes")
+            .with_hint("bring the missing members back, or see 'mysql-ha-agent promote --allow-data-loss --dry-run'")),
         // Under a paused lease, only force can replace a dead host: its server cannot be proven read-only.
         None if force && !policy::paused_lease(ctx) => {
-            Err("promotion is possible without data loss; hint: omit --allow-data-loss".to_owned())
+            Err(Message::new("promotion is possible without data loss").with_hint("omit --allow-data-loss"))
         }
         _ => {
             let target = target.or_else(|| best_candidate(ctx, topology, allow_newer));
             target
                 .map(str::to_owned)
-                .ok_or_else(|| "no available server can be promoted".to_owned())
+                .ok_or_else(|| "no available server can be promoted".into())
         }
     }
 }

@@ -13,8 +13,8 @@ use crate::durability::acks;
 use crate::eligibility::non_sync;
 use crate::findings;
 use crate::model::action::{Op, Path, Purpose, Record};
-use crate::model::finding::Finding;
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::{
@@ -42,7 +42,7 @@ pub(crate) fn suspend(ctx: &Context<'_>) -> Option<Outcome> {
     }
 
     let finding = findings::restore(ctx.me(), ctx.view.snapshot.restore_of(ctx.me()));
-    let outcome = Outcome::wait(Role::Replica, Reason::Restoring, finding.to_string());
+    let outcome = Outcome::wait(Role::Replica, Reason::Restoring, finding);
     Some(match quorum::withdraw_ops(ctx) {
         Some(ops) => outcome.write(Purpose::Withdraw, ops),
         None => outcome,
@@ -80,34 +80,27 @@ pub(crate) fn await_new_data(ctx: &Context<'_>) -> Option<Outcome> {
 ///
 /// # Errors
 /// What stands in the way, with a hint.
-pub fn check_replica(snapshot: &ClusterSnapshot, name: &str) -> Result<(), Finding> {
+pub fn check_replica(snapshot: &ClusterSnapshot, name: &str) -> Result<(), Message> {
     let topology = findings::topology(snapshot)?;
     if findings::primary(topology)? == name {
-        return Err(Finding::new(
-            format!("{name} is the {}", topology.title()),
-            "run this command on a replica",
-        ));
+        return Err(
+            Message::new(format!("{name} is the {}", topology.title())).with_hint("run this command on a replica")
+        );
     }
     if !topology.members.contains_key(name) {
-        return Err(Finding::new(
-            format!("{name} is not a member"),
-            "run this command on a replica",
-        ));
+        return Err(Message::new(format!("{name} is not a member")).with_hint("run this command on a replica"));
     }
 
     let own = findings::agent(snapshot, name)?;
     for (other, agent) in &snapshot.agents {
         if agent.record.agent_version != own.agent_version {
-            return Err(Finding::new(
-                format!("the agents on {name} and {other} differ in version"),
-                "upgrade them all",
-            ));
+            return Err(
+                Message::new(format!("the agents on {name} and {other} differ in version"))
+                    .with_hint("upgrade them all"),
+            );
         }
         if agent.record.mode == Mode::Observe && topology.members.contains_key(other) {
-            return Err(Finding::new(
-                format!("failover.mode is observe on {other}"),
-                "use another mode",
-            ));
+            return Err(Message::new(format!("failover.mode is observe on {other}")).with_hint("use another mode"));
         }
     }
     Ok(())
@@ -119,13 +112,9 @@ pub fn check_replica(snapshot: &ClusterSnapshot, name: &str) -> Result<(), Findi
 ///
 /// # Errors
 /// The member is not out of service.
-pub fn record(snapshot: &ClusterSnapshot, name: &str, uuid: &str, restore: Restore) -> Result<Vec<Op>, Finding> {
-    let in_service = || {
-        Finding::new(
-            format!("{name} is no longer in maintenance"),
-            "see 'mysql-ha-agent status'",
-        )
-    };
+pub fn record(snapshot: &ClusterSnapshot, name: &str, uuid: &str, restore: Restore) -> Result<Vec<Op>, Message> {
+    let in_service =
+        || Message::new(format!("{name} is no longer in maintenance")).with_hint("see 'mysql-ha-agent status'");
     let entry = snapshot.planned_maintenance(name).ok_or_else(in_service)?;
     if !non_sync::is_outside(snapshot, name) || snapshot.last_writer() == Some(name) {
         return Err(in_service());
@@ -167,7 +156,7 @@ pub fn check_promotable<'a>(
     node: &NodeConfig,
     snapshot: &'a ClusterSnapshot,
     executed: &GtidSet,
-) -> Result<Promotable<'a>, Finding> {
+) -> Result<Promotable<'a>, Message> {
     let name = &node.name;
     let agent = findings::agent(snapshot, name)?;
     let recorded = findings::topology(snapshot)?.members.get(name);
@@ -176,10 +165,9 @@ pub fn check_promotable<'a>(
         is_recorded && server.healthy && !server.writable && server.received() == *executed && !agent.login_denied
     };
     let Some(server) = agent.server.as_ref().filter(is_current) else {
-        return Err(Finding::new(
-            format!("the agent on {name} does not report the restored server"),
-            "see its log",
-        ));
+        return Err(
+            Message::new(format!("the agent on {name} does not report the restored server")).with_hint("see its log"),
+        );
     };
 
     // A detached server reports `Filters`.
@@ -193,7 +181,7 @@ pub fn check_promotable<'a>(
         .iter()
         .find(|problem| !ends_with_restore.contains(&problem.kind))
     {
-        Some(problem) => Err(Finding::new(format!("{name} cannot be promoted: {}", problem.why), "")),
+        Some(problem) => Err(problem.why.clone().context(format!("{name} cannot be promoted"))),
         None => Ok(Promotable(server)),
     }
 }
@@ -202,25 +190,22 @@ pub fn check_promotable<'a>(
 ///
 /// # Errors
 /// What stands in the way, with a hint.
-pub fn check_policy(node: &NodeConfig, snapshot: &ClusterSnapshot) -> Result<(), Finding> {
+pub fn check_policy(node: &NodeConfig, snapshot: &ClusterSnapshot) -> Result<(), Message> {
     let name = &node.name;
     if findings::topology(snapshot)?.standby().is_some() {
-        return Err(Finding::new("this cluster is a standby", "restore its source"));
+        return Err(Message::new("this cluster is a standby").with_hint("restore its source"));
     }
     if snapshot.pause.present().is_some() {
-        return Err(Finding::new("failover is paused", "mysql-ha-agent resume"));
+        return Err(Message::new("failover is paused").with_hint("mysql-ha-agent resume"));
     }
 
     let agent = findings::agent(snapshot, name)?;
     if agent.manually_fenced {
-        return Err(Finding::new(
-            format!("{name} is manually fenced"),
-            "mysql-ha-agent unfence",
-        ));
+        return Err(Message::new(format!("{name} is manually fenced")).with_hint("mysql-ha-agent unfence"));
     }
     if node.priority == 0 || node.non_sync {
         let hint = "set its failover.priority above 0 and replica.sync to true, and reload its agent";
-        return Err(Finding::new(format!("{name} cannot be promoted"), hint));
+        return Err(Message::new(format!("{name} cannot be promoted")).with_hint(hint));
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use crate::fencing::containment::{self, IfBlocked};
 use crate::fencing::replaced;
 use crate::local_state::DurableState;
 use crate::model::action::{Action, ActionId, AwaitedHook, MysqlAction, Write};
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::Mode;
 use crate::model::rejoin::RejoinResult;
@@ -65,7 +66,7 @@ pub enum Command {
     FinishRejoin(RejoinResult),
     StartUnit,
     RunHook(AwaitedHook),
-    Exit(String),
+    Exit(Message),
 }
 
 /// The output of one step.

@@ -38,10 +38,8 @@ pub(super) fn report_only(mut decision: Decision) -> Decision {
     } else {
         actions.join(", ")
     };
-    decision.outcome.detail = format!(
-        "observe mode; would do: {summary}; decision: {}",
-        decision.outcome.detail
-    );
+    let prefix = format!("observe mode; would do: {summary}; decision");
+    decision.outcome.detail = decision.outcome.detail.context(prefix);
     // No action runs, so there is no result to poll for.
     decision.outcome.urgent = false;
     Decision {

@@ -10,7 +10,7 @@ use crate::lease::MASTER_VERSION;
 use crate::local_state::LocalState;
 use crate::model::action::{Action, Op, Path, Purpose, Record};
 use crate::model::duration::lasting;
-use crate::model::finding::Finding;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{Lease, Master, Role, Topology};
 use crate::model::snapshot::{Node, Versioned};
@@ -32,7 +32,7 @@ pub(super) fn unsupported(ctx: &Context<'_>) -> Option<Outcome> {
     ctx.member().is_none().then(|| refuse(Reason::Unsupported, why))
 }
 
-fn refuse(reason: Reason, why: String) -> Outcome {
+fn refuse(reason: Reason, why: Message) -> Outcome {
     Outcome::wait(Role::Unknown, reason, why.clone()).act(Action::Refuse(why))
 }
 
@@ -50,13 +50,10 @@ pub(super) fn duplicate_uuid(ctx: &Context<'_>) -> Option<Outcome> {
             "if this server was renamed, set name: {name} in agent.yaml; otherwise {}",
             findings::NEW_UUID
         );
-        Finding::new(format!("server_uuid {uuid} is already used by {name}"), hint)
+        Message::new(format!("server_uuid {uuid} is already used by {name}")).with_hint(hint)
     });
     let duplicate = findings::duplicate_uuid(ctx.others(), uuid).or(renamed)?;
-    Some(refuse(
-        Reason::DuplicateUuid,
-        duplicate.and("nothing was changed").into(),
-    ))
+    Some(refuse(Reason::DuplicateUuid, duplicate.and("nothing was changed")))
 }
 
 /// Keeps the later rules from fencing an unexpected server until it has answered at `mysql.advertise`. Exits if it does
@@ -77,15 +74,19 @@ pub(super) fn unidentified(ctx: &Context<'_>) -> Option<Outcome> {
         Some(true) => None,
         Some(false) => Some(refuse(
             Reason::NotMember,
-            format!(
-                "{found}, and does not answer the agent at {address}; nothing was changed; hint: check mysql.socket \
-                 and mysql.advertise; if both are right, run SET PERSIST super_read_only=ON and start the agent again"
+            Message::new(format!(
+                "{found}, and does not answer the agent at {address}; nothing was changed"
+            ))
+            .with_hint(
+                "check mysql.socket and mysql.advertise; if both are right, run SET PERSIST \
+                 super_read_only=ON and start the agent again",
             ),
         )),
         None => Some(Outcome::wait(
             Role::Unknown,
             Reason::NotMember,
-            format!("{found}; waiting for an answer at {address}; hint: check mysql.socket and mysql.advertise"),
+            Message::new(format!("{found}; waiting for an answer at {address}"))
+                .with_hint("check mysql.socket and mysql.advertise"),
         )),
     }
 }
@@ -97,13 +98,15 @@ pub(super) fn writable_non_member(ctx: &Context<'_>) -> Option<Outcome> {
     if ctx.member().is_some() || !ctx.writable() || is_managed(ctx) || ctx.view.server.clone_record.is_some() {
         return None;
     }
-    let text = format!(
-        "this server is writable but not a member of cluster {} (members: {}); nothing was changed; \
-         hint: make it a read-only replica of the primary ({}), then start the agent again",
+    let text = Message::new(format!(
+        "this server is writable but not a member of cluster {} (members: {}); nothing was changed",
         topology.cluster,
-        topology.members.keys().cloned().collect::<Vec<_>>().join(", "),
-        topology.primary.as_deref().unwrap_or("currently none"),
-    );
+        topology.members.keys().cloned().collect::<Vec<_>>().join(", ")
+    ))
+    .with_hint(format!(
+        "make it a read-only replica of the primary ({}), then start the agent again",
+        topology.primary.as_deref().unwrap_or("currently none")
+    ));
     Some(refuse(Reason::NotMember, text))
 }
 
@@ -260,7 +263,9 @@ pub(super) fn unreadable_record(ctx: &Context<'_>) -> Option<Outcome> {
         _ => return None,
     };
     let role = if ctx.may_write() { Role::Primary } else { Role::Unknown };
-    let text = format!("role changes are suspended: cannot read the {path} node: {why}");
+    let text = why
+        .clone()
+        .context(format!("role changes are suspended: cannot read the {path} node"));
     Some(Outcome::wait(role, Reason::UnreadableRecord, text))
 }
 

@@ -43,8 +43,9 @@ use super::members::{
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::eligibility::{policy, stalls};
-use crate::message::{incident, join};
+use crate::message::incident;
 use crate::model::action::{MysqlAction, MysqlKind, Op, Path};
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, DurabilityMode, Role, Topology};
 use crate::model::results::AccountChange;
@@ -137,7 +138,7 @@ pub(crate) fn dedicated_accounts<'a>(
     topology: &'a Topology,
     agents: &BTreeMap<String, Versioned<AgentRecord>>,
     name: &str,
-) -> Result<&'a BTreeSet<String>, String> {
+) -> Result<&'a BTreeSet<String>, Message> {
     let durability = &topology.durability;
     let users = durability
         .accounts
@@ -162,7 +163,7 @@ pub(crate) fn dedicated_accounts<'a>(
             .collect();
         let configured = agents.get(other).map(|agent| &agent.record.replication_user);
         if durability.sync.contains(other) && other_users.is_empty() && configured.is_none() {
-            return Err(format!("the replication account of {other} is unknown"));
+            return Err(format!("the replication account of {other} is unknown").into());
         }
         if other_users.iter().chain(configured).any(|user| users.contains(user)) {
             sharing.push(other.as_str());
@@ -171,11 +172,13 @@ pub(crate) fn dedicated_accounts<'a>(
     if sharing.is_empty() {
         return Ok(users);
     }
-    Err(format!(
+
+    let text = format!(
         "the replication account {} is shared with {}",
         quote_users(users),
         sharing.join(", ")
-    ))
+    );
+    Err(text.into())
 }
 
 /// Returns whether a member has no agent, or is stalled and has been asked to stop acknowledging.
@@ -415,20 +418,17 @@ pub(crate) fn recover_locks(ctx: &Context<'_>, state: &mut Evictions) -> Option<
 }
 
 /// Describes evictions and eviction problems for the primary's status message.
-pub(crate) fn describe(ctx: &Context<'_>) -> Option<String> {
+pub(crate) fn describe(ctx: &Context<'_>) -> Option<Message> {
     let topology = as_writable_primary(ctx)?;
     let members = describe_members(&topology.record, &ctx.view.snapshot.agents);
-    members
-        .into_iter()
-        .map(|(name, text)| format!("{name}: {text}"))
-        .reduce(|all, next| join(&all, &next))
+    Message::merge(members.into_iter().map(|(name, message)| message.context(name)))
 }
 
 /// Returns a message for each member that is evicted or cannot be evicted, keyed by name.
 pub(crate) fn describe_members(
     topology: &Topology,
     agents: &BTreeMap<String, Versioned<AgentRecord>>,
-) -> BTreeMap<String, String> {
+) -> BTreeMap<String, Message> {
     let durability = &topology.durability;
     // A lock on a former primary does not affect a member that has returned.
     let locked_on_primary = |locked_on: &BTreeSet<String>| {
@@ -444,15 +444,14 @@ pub(crate) fn describe_members(
         let locked_on = locked_on.iter().cloned().collect::<Vec<_>>().join(", ");
         let text =
             format!("evicted from the sync set: its replication account is locked on {locked_on} until it recovers");
-        (name.clone(), text)
+        (name.clone(), Message::new(text))
     });
     let absent = |name: &&String| durability.has_sync_set() && !agents.contains_key(*name);
     let not_evictable = durability.retiring.iter().filter(absent).filter_map(|name| {
         let why = dedicated_accounts(topology, agents, name).err()?;
-        let text = format!(
-            "cannot be evicted from the sync set, so its missing vote may block a failover: {why}; \
-             hint: give each host its own replication account (mysql.replication.user)"
-        );
+        let text = why
+            .context("cannot be evicted from the sync set, so its missing vote may block a failover")
+            .with_hint("give each host its own replication account (mysql.replication.user)");
         Some((name.clone(), text))
     });
     locked.chain(not_evictable).collect()

@@ -17,6 +17,7 @@ use crate::eligibility::problems;
 use crate::message::incident;
 use crate::model::action::{Action, Op, Purpose};
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{Role, Topology};
 use crate::model::time::{Moment, Wall};
@@ -197,15 +198,21 @@ fn is_unlogged(ctx: &Context<'_>) -> bool {
 }
 
 /// Describes why the primary's commits cannot be replicated, if so.
-pub(crate) fn describe_primary(ctx: &Context<'_>) -> Option<&'static str> {
-    const UNLOGGED: &str = "commits are not written to the binary log, so no replica receives them; \
-         hint: fix the cause in MySQL's error log, restart mysqld, then run 'mysql-ha-agent rejoin --clone' on each \
-         replica";
-    const RESET: &str = "the GTID history was reset (RESET BINARY LOGS AND GTIDS), so no replica can acknowledge; \
-         hint: run 'mysql-ha-agent fence' here to fail over without loss, then 'rejoin --clone' and 'unfence'";
-    is_unlogged(ctx)
-        .then_some(UNLOGGED)
-        .or(ctx.is_detached().then_some(RESET))
+pub(crate) fn describe_primary(ctx: &Context<'_>) -> Option<Message> {
+    if is_unlogged(ctx) {
+        let text = "commits are not written to the binary log, so no replica receives them";
+        let hint = "fix the cause in MySQL's error log, restart mysqld, then run 'mysql-ha-agent rejoin --clone' on \
+                    each replica";
+        return Some(Message::new(text).with_hint(hint));
+    }
+
+    if ctx.is_detached() {
+        let text = "the GTID history was reset (RESET BINARY LOGS AND GTIDS), so no replica can acknowledge";
+        let hint = "run 'mysql-ha-agent fence' here to fail over without loss, then 'rejoin --clone' and 'unfence'";
+        return Some(Message::new(text).with_hint(hint));
+    }
+
+    None
 }
 
 /// Records a broken history on the primary. Its data is complete, so it keeps its role and the others are detached.
@@ -232,7 +239,7 @@ pub(crate) fn on_primary(ctx: &Context<'_>, history: &mut History, sync: &mut Sy
         history.is_broken = false;
         // Semi-sync cannot block a commit that is not logged.
         let why = describe_primary(ctx).filter(|_| lossless && ctx.view.config.degrade.times.is_none())?;
-        let outcome = Outcome::wait(Role::Primary, Reason::Blocked, format!("writes are disabled: {why}"));
+        let outcome = Outcome::wait(Role::Primary, Reason::Blocked, why.context("writes are disabled"));
         return Some(if ctx.writable() {
             outcome.act(Action::Fence(Reason::Blocked)).exclusive()
         } else {
@@ -281,7 +288,7 @@ pub(crate) fn on_replica(ctx: &Context<'_>) -> Option<Outcome> {
     let primary = &ctx.other_primary()?.name;
     let request = ctx.view.server.rejoin.as_ref().filter(|request| !request.clone);
     let text = if topology.record.is_detached(primary) {
-        format!("not replicating: the GTID history of {primary} was reset")
+        format!("not replicating: the GTID history of {primary} was reset").into()
     } else if !ctx.is_detached() {
         return None;
     // The last step of a clone has no epoch. It gets here only if the `server_uuid` could not be changed.
@@ -292,10 +299,13 @@ pub(crate) fn on_replica(ctx: &Context<'_>) -> Option<Outcome> {
         let outcome = Outcome::wait(Role::Replica, Reason::Repointing, "the data is complete again");
         return Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]));
     } else {
-        problems::describe_detached(ctx).to_owned()
+        problems::describe_detached(ctx)
     };
-    let finished = request.map(|request| clone::finish(&request.operation, Reason::ReplicationBroken, &text));
-    finished.or(Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text)))
+
+    Some(match request {
+        Some(request) => clone::finish(&request.operation, Reason::ReplicationBroken, text),
+        None => Outcome::wait(Role::Replica, Reason::ReplicationBroken, text),
+    })
 }
 
 /// Returns the detached server that an operator is promoting with `--allow-data-loss`. It is the only voter, because

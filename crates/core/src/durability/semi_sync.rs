@@ -16,6 +16,7 @@ use crate::eligibility::{rehearsals, stalls};
 use crate::message::incident;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, Role, ServerRecord, Topology};
 use crate::model::time::Moment;
@@ -277,7 +278,7 @@ pub(crate) fn restore(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Trac
 }
 
 /// Describes why this primary is degraded, if it is.
-pub(crate) fn describe(ctx: &Context<'_>) -> Option<String> {
+pub(crate) fn describe(ctx: &Context<'_>) -> Option<Message> {
     let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
     if !durability.degraded {
@@ -285,12 +286,13 @@ pub(crate) fn describe(ctx: &Context<'_>) -> Option<String> {
     }
     let count = acknowledging_members(ctx, durability).count();
     let waits = ctx.facts()?.semi_sync.waits_for(durability.ack_count());
-    Some(match (durability.is_enough(count), waits) {
+    let text = match (durability.is_enough(count), waits) {
         (false, _) => format!(
             "degraded: {count} of {} required replicas can acknowledge, so semi-sync and automatic failover are off",
             durability.ack_count()
         ),
         (true, false) => "degraded: about to enable semi-sync".to_owned(),
         (true, true) => "degraded: semi-sync is enabled, waiting for the first acknowledgement".to_owned(),
-    })
+    };
+    Some(text.into())
 }

@@ -30,6 +30,7 @@ use super::unmanaged::Tracker;
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::message::incident;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{Durability, DurabilityMode, Mode, Role, Topology};
 use crate::model::snapshot::Versioned;
@@ -61,12 +62,11 @@ pub(super) fn higher_ack_count(ctx: &Context<'_>, durability: &Durability) -> Op
 }
 
 /// Returns why `async` cannot become `lossless` yet.
-fn why_not_lossless(ctx: &Context<'_>) -> Option<String> {
+fn why_not_lossless(ctx: &Context<'_>) -> Option<Message> {
     let topology = &ctx.topology()?.record;
     if ctx.facts()?.semi_sync.source.is_none() {
-        return Some(
-            "the semi-sync plugin is not loaded yet; hint: if this persists, check the agent's log".to_owned(),
-        );
+        let why = Message::new("the semi-sync plugin is not loaded yet");
+        return Some(why.with_hint("if this persists, check the agent's log"));
     }
     let configured = Durability {
         sync_replicas: ctx.view.config.sync_replicas,
@@ -77,12 +77,12 @@ fn why_not_lossless(ctx: &Context<'_>) -> Option<String> {
         .keys()
         .filter(|name| replica_record(ctx, name).is_some_and(|agent| !agent.non_sync))
         .count();
-    (!configured.is_enough(replicating)).then(|| {
-        format!(
-            "only {replicating} of {} required replicas are replicating",
-            configured.ack_count()
-        )
-    })
+    if configured.is_enough(replicating) {
+        return None;
+    }
+
+    let required = configured.ack_count();
+    Some(format!("only {replicating} of {required} required replicas are replicating").into())
 }
 
 /// Switches between `lossless` and `async`.
@@ -199,7 +199,7 @@ fn record_with_incident(ctx: &Context<'_>, topology: &Versioned<Topology>, next:
 }
 
 /// Explains why our configured durability settings are not in effect, if they are not.
-pub(crate) fn describe(ctx: &Context<'_>) -> Option<String> {
+pub(crate) fn describe(ctx: &Context<'_>) -> Option<Message> {
     let durability = &as_writable_primary(ctx)?.record.durability;
     let configured = ctx.view.config.durability_settings();
     if durability.matches(&configured) {
@@ -209,26 +209,27 @@ pub(crate) fn describe(ctx: &Context<'_>) -> Option<String> {
         (DurabilityMode::Lossless, DurabilityMode::Async) => {
             let names: Vec<&str> = lossless_agents(ctx).collect();
             (!names.is_empty()).then(|| {
-                format!(
+                Message::new(format!(
                     "failover.durability is async on {}, but lossless stays in effect while configured on {}",
                     ctx.me(),
                     names.join(", ")
-                )
+                ))
             })
         }
         (DurabilityMode::Async, DurabilityMode::Lossless) => {
             let why = why_not_lossless(ctx)?;
-            Some(format!(
-                "failover.durability is lossless on {}, but async is in effect: {why}",
+            let subject = format!(
+                "failover.durability is lossless on {}, but async is in effect",
                 ctx.me()
-            ))
+            );
+            Some(why.context(subject))
         }
-        _ => Some(format!(
+        _ => Some(Message::new(format!(
             "failover.sync_replicas is {} on {}, but {} is in effect (acknowledging replicas: {})",
             configured.sync_replicas,
             ctx.me(),
             durability.ack_count(),
             acknowledging_members(ctx, durability).count()
-        )),
+        ))),
     }
 }

@@ -6,8 +6,9 @@ use super::stalls;
 use super::{non_sync, policy};
 use crate::context::Context;
 use crate::findings;
-use crate::message::{describe_errant, split_hints};
+use crate::message::describe_errant;
 use crate::model::backlog::FAR;
+use crate::model::message::Message;
 use crate::model::records::{AgentRecord, IneligibleKind, MemberState, Mode, ServerRecord, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::verification;
@@ -37,18 +38,21 @@ pub(crate) fn takes_part(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
 }
 
 /// Returns why `to` is not promoted unless an operator names it.
-pub fn only_by_name(snapshot: &ClusterSnapshot, to: &str) -> Option<String> {
-    (non_sync::is_configured(snapshot, to) && snapshot.maintenance_of(to).is_none())
-        .then(|| format!("{to} has replica.sync: false and is promoted only by 'promote {to}'"))
+pub fn only_by_name(snapshot: &ClusterSnapshot, to: &str) -> Option<Message> {
+    (non_sync::is_configured(snapshot, to) && snapshot.maintenance_of(to).is_none()).then(|| {
+        Message::new(format!(
+            "{to} has replica.sync: false and is promoted only by 'promote {to}'"
+        ))
+    })
 }
 
 /// Like [`why_not_promotable`], for a promotion that does not name its target.
-pub fn why_not_chosen(snapshot: &ClusterSnapshot, topology: &Topology, to: &str, allow_newer: bool) -> Option<String> {
+pub fn why_not_chosen(snapshot: &ClusterSnapshot, topology: &Topology, to: &str, allow_newer: bool) -> Option<Message> {
     why_not_promotable(snapshot, topology, to, allow_newer).or_else(|| only_by_name(snapshot, to))
 }
 
 /// Returns why `name` would yield to another candidate in an election.
-pub(crate) fn yields(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) -> Option<String> {
+pub(crate) fn yields(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) -> Option<Message> {
     yields_for_data(snapshot, topology, name, Mode::Automatic)
         .or_else(|| yields_for_backup(snapshot, topology, name))
         .or_else(|| yields_for_series(snapshot, topology, name))
@@ -61,7 +65,7 @@ pub(crate) fn yields_for_data(
     topology: &Topology,
     name: &str,
     mode: Mode,
-) -> Option<String> {
+) -> Option<Message> {
     let finding = verification::finding(topology, name)?;
     let can_finish = |server: &ServerRecord| {
         let address = topology.members.get(name).map(|member| &member.address);
@@ -80,11 +84,11 @@ pub(crate) fn yields_for_data(
             && why_not_chosen(snapshot, topology, &agent.name, false).is_none()
     };
     let is_outranked = snapshot.agents.values().any(|agent| is_preferred(&agent.record));
-    is_outranked.then(|| format!("{name} is only a last resort: {finding}"))
+    is_outranked.then(|| finding.context(format!("{name} is only a last resort")))
 }
 
 /// Returns why `name` yields if it is older than the primary, whose data and applications may need the newer series.
-pub(crate) fn yields_for_series(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) -> Option<String> {
+pub(crate) fn yields_for_series(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) -> Option<Message> {
     let why = downgrade(snapshot, name)?;
     let is_preferred = |agent: &AgentRecord| {
         snapshot.last_writer() != Some(&agent.name)
@@ -98,7 +102,7 @@ pub(crate) fn yields_for_series(snapshot: &ClusterSnapshot, topology: &Topology,
             && why_not_chosen(snapshot, topology, &agent.name, false).is_none()
     };
     let is_outranked = snapshot.agents.values().any(|agent| is_preferred(&agent.record));
-    is_outranked.then(|| format!("{name} is only a last resort: {why}"))
+    is_outranked.then(|| Message::new(format!("{name} is only a last resort: {why}")))
 }
 
 /// Describes the downgrade if `name` has an older MySQL release series than the last writer.
@@ -118,7 +122,7 @@ fn writer_version(snapshot: &ClusterSnapshot) -> Option<&str> {
 }
 
 /// Returns why `name` yields if its applier is stopped for a backup.
-fn yields_for_backup(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) -> Option<String> {
+fn yields_for_backup(snapshot: &ClusterSnapshot, topology: &Topology, name: &str) -> Option<Message> {
     let backup = |name: &str| {
         let server = snapshot.agents.get(name)?.record.server.as_ref()?;
         server.source.as_ref().filter(|source| !source.sql_running)?;
@@ -137,7 +141,7 @@ fn yields_for_backup(snapshot: &ClusterSnapshot, topology: &Topology, name: &str
         .members
         .keys()
         .any(is_preferred)
-        .then(|| format!("{name} is only a last resort: {}", problem.why))
+        .then(|| problem.why.clone().context(format!("{name} is only a last resort")))
 }
 
 /// Returns why `to` cannot lead an election. This does not require a primary.
@@ -146,59 +150,63 @@ pub fn why_not_promotable(
     topology: &Topology,
     to: &str,
     allow_newer: bool,
-) -> Option<String> {
+) -> Option<Message> {
     let Some(member) = topology.members.get(to) else {
-        return Some(format!(
+        return Some(Message::new(format!(
             "{to} is not a cluster member (members: {})",
             topology.members.keys().cloned().collect::<Vec<_>>().join(", ")
-        ));
+        )));
     };
     if let Some(restore) = snapshot.restore_of(to) {
-        return Some(findings::restore(to, Some(restore)).on(to).into());
+        return Some(findings::restore(to, Some(restore)).context(to));
     }
     if snapshot.maintenance_of(to).is_some() {
-        return Some(format!(
-            "{to} {}; hint: mysql-ha-agent maintenance off {to}",
-            non_sync::cause(snapshot, to)
-        ));
+        return Some(
+            Message::new(format!("{to} {}", non_sync::cause(snapshot, to)))
+                .with_hint(format!("mysql-ha-agent maintenance off {to}")),
+        );
     }
     let agent = match findings::agent(snapshot, to) {
         Ok(agent) => agent,
-        Err(absent) => return Some(format!("{to} cannot be promoted: {}", absent.problem)),
+        Err(absent) => return Some(Message::new(format!("{to} cannot be promoted: {}", absent.text()))),
     };
     let Some(server) = agent.server.as_ref() else {
-        return Some(format!("the agent on {to} has not reached MySQL yet"));
+        return Some(Message::new(format!("the agent on {to} has not reached MySQL yet")));
     };
     if agent.mode == Mode::Observe {
-        return Some(format!("{to} is in observe mode (failover.mode: observe)"));
+        return Some(Message::new(format!(
+            "{to} is in observe mode (failover.mode: observe)"
+        )));
     }
     if agent.manually_fenced {
-        return Some(format!(
-            "{to} was manually fenced; hint: run 'mysql-ha-agent unfence' on {to}"
-        ));
+        return Some(
+            Message::new(format!("{to} was manually fenced"))
+                .with_hint(format!("run 'mysql-ha-agent unfence' on {to}")),
+        );
     }
     if agent.priority == 0 {
-        return Some(format!("{to} has failover.priority 0 and is never promoted"));
+        return Some(Message::new(format!(
+            "{to} has failover.priority 0 and is never promoted"
+        )));
     }
     if !server.healthy {
-        let why = server
-            .blocked
-            .as_deref()
-            .map_or("no probe has finished", |why| split_hints(why).0);
-        return Some(format!("MySQL on {to} is unavailable: {why}"));
+        let why = server.blocked.as_ref().map_or("no probe has finished", Message::text);
+        return Some(Message::new(format!("MySQL on {to} is unavailable: {why}")));
     }
     if !server.errant.is_empty() {
-        return Some(format!("{to} has {}", describe_errant(&server.errant)));
+        return Some(Message::new(format!("{to} has {}", describe_errant(&server.errant))));
     }
     if server.server_uuid != member.server_uuid {
-        return Some(format!(
-            "the server_uuid of {to} has changed (now {}, recorded {}); \
-             hint: run 'mysql-ha-agent rejoin' on {to} once there is a primary",
-            server.server_uuid, member.server_uuid
-        ));
+        return Some(
+            Message::new(format!(
+                "the server_uuid of {to} has changed (now {}, recorded {})",
+                server.server_uuid, member.server_uuid
+            ))
+            .with_hint(format!("run 'mysql-ha-agent rejoin' on {to} once there is a primary")),
+        );
     }
     if let Some(problem) = server.ineligible.iter().find(|problem| !problem.is_last_resort()) {
-        return Some(format!("{to} cannot be promoted: {}", problem.why));
+        return Some(problem.why.clone().context(format!("{to} cannot be promoted")));
     }
     // An election restarts a stopped applier, but one with an error needs an operator.
     let broken = server
@@ -207,11 +215,11 @@ pub fn why_not_promotable(
         .filter(|source| !source.sql_running)
         .and_then(|source| source.error.as_ref());
     if let Some(error) = broken.filter(|_| !server.executed.contains(&server.retrieved)) {
-        return Some(format!("replication on {to} has failed: {error}"));
+        return Some(Message::new(format!("replication on {to} has failed: {error}")));
     }
     let failed_primary = topology.last_writer.as_deref();
     let newer = too_new(snapshot, topology, to, failed_primary).filter(|_| !allow_newer);
-    newer.map(|why| format!("{to} cannot be promoted: {why}"))
+    newer.map(|why| why.context(format!("{to} cannot be promoted")))
 }
 
 /// Returns whether an agent's record shows that it can vote. That does not make it promotable, and its vote may not
@@ -232,14 +240,17 @@ pub(crate) fn can_vote(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
 }
 
 /// Returns why this server votes with priority 0, or `None` if it may lead.
-pub(crate) fn deprioritized(ctx: &Context<'_>, state: &Eligibility) -> Option<String> {
+pub(crate) fn deprioritized(ctx: &Context<'_>, state: &Eligibility) -> Option<Message> {
     // The last writer may resume its role, since that changes nothing, unless it has just failed in that role.
     let has_failed = problems::write_enable_failed(ctx, state).is_some() || state.renewals.is_unstable();
     if ctx.last_writer() == Some(ctx.me()) && !has_failed {
         return None;
     }
     if non_sync::is_local(ctx) {
-        return Some(format!("it {}", non_sync::cause(&ctx.view.snapshot, ctx.me())));
+        return Some(Message::new(format!(
+            "it {}",
+            non_sync::cause(&ctx.view.snapshot, ctx.me())
+        )));
     }
     let topology = &ctx.topology()?.record;
     let mut problems = problems::local_problems(ctx, state);
@@ -268,10 +279,12 @@ pub(crate) fn deprioritized(ctx: &Context<'_>, state: &Eligibility) -> Option<St
     }
     let problem = problems.first()?;
     let better = other_eligible(ctx, topology)?;
-    Some(format!(
-        "{} is preferred over this server: {}",
-        better.name, problem.why
-    ))
+    Some(
+        problem
+            .why
+            .clone()
+            .context(format!("{} is preferred over this server", better.name)),
+    )
 }
 
 /// Returns another agent that is fully eligible for promotion.
@@ -312,7 +325,7 @@ pub(crate) fn too_new(
     topology: &Topology,
     to: &str,
     failed_primary: Option<&str>,
-) -> Option<String> {
+) -> Option<Message> {
     let series_of = |name: &str| version(snapshot, name).and_then(|text| Some((series(text)?, text)));
     let (target_series, text) = series_of(to)?;
     if writer_version(snapshot).and_then(series) >= Some(target_series) {
@@ -329,11 +342,11 @@ pub(crate) fn too_new(
         .map(|(name, (_, text))| format!("{name} ({text})"))
         .collect();
     (!older.is_empty()).then(|| {
-        format!(
-            "{} cannot replicate from the newer MySQL {text}; \
-             hint: upgrade the older members first, or run 'promote NAME --allow-newer'",
+        Message::new(format!(
+            "{} cannot replicate from the newer MySQL {text}",
             older.join(", ")
-        )
+        ))
+        .with_hint("upgrade the older members first, or run 'promote NAME --allow-newer'")
     })
 }
 

@@ -4,6 +4,7 @@ use super::{candidates, problems};
 use crate::model::records::{AgentRecord, DurabilityMode, IneligibleKind, MemberState, Topology};
 use crate::model::remote::RemoteServer;
 use crate::model::snapshot::ClusterSnapshot;
+use crate::model::unverified::UpstreamDefect;
 use crate::verification;
 
 /// Returns the replicas that could be promoted, and whose transactions survive a failover: an election fetches from
@@ -36,16 +37,16 @@ pub fn replicas(cluster: &ClusterSnapshot) -> Vec<RemoteServer> {
 }
 
 /// Returns why a member's data or binary log may not be the cluster's.
-pub(crate) fn defect(topology: &Topology, agent: &AgentRecord) -> Option<&'static str> {
+pub(crate) fn defect(topology: &Topology, agent: &AgentRecord) -> Option<UpstreamDefect> {
     let (name, server) = (&agent.name, agent.server.as_ref()?);
     if verification::rows_differ(topology, name) {
-        Some("was found to differ")
+        Some(UpstreamDefect::RowsDiffer)
     } else if server.divergence.is_some() && !server.given.contains(&server.errant) {
-        Some("had errant transactions")
+        Some(UpstreamDefect::ErrantTransactions)
     } else {
         // The members may share a filter, but the other site would lack those rows. A primary has them.
         let is_filtered = !server.filters.is_empty() || server.filtered.is_some();
         let lacks_data = (is_filtered || problems::lacks_data(agent)) && topology.writer() != Some(name);
-        (lacks_data || problems::has(agent, IneligibleKind::BinaryLog)).then_some("may have left out transactions")
+        (lacks_data || problems::has(agent, IneligibleKind::BinaryLog)).then_some(UpstreamDefect::MissingTransactions)
     }
 }

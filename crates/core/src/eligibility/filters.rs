@@ -7,7 +7,7 @@ use super::non_sync;
 use crate::context::Context;
 use crate::model::facts::ServerFacts;
 use crate::model::filtered::FilteredData;
-use crate::model::finding::Finding;
+use crate::model::message::Message;
 use crate::model::records::Topology;
 
 /// Returns the value of `Topology::filters` that the primary should record.
@@ -49,17 +49,17 @@ pub(crate) fn shared<'a>(ctx: &Context<'a>) -> &'a [String] {
 }
 
 /// Returns why the binary log filters exclude `schema`; `None` if it is logged.
-pub fn heartbeat_not_logged(filters: &[String], schema: &str) -> Option<Finding> {
+pub fn heartbeat_not_logged(filters: &[String], schema: &str) -> Option<Message> {
     database_excluded(filters, "Binlog", schema).map(|(setting, fix)| {
         let problem = format!("{setting} keeps the heartbeat schema {schema} out of the binary log");
-        Finding::new(problem, format!("{fix} in my.cnf on every member and restart mysqld"))
+        Message::new(problem).with_hint(format!("{fix} in my.cnf on every member and restart mysqld"))
     })
 }
 
 /// Returns why the replication filters drop the heartbeat table; `None` if it is applied.
 ///
 /// Source: MySQL manual, "How Servers Evaluate Replication Filtering Rules".
-pub fn heartbeat_not_applied(filters: &[String], schema: &str) -> Option<Finding> {
+pub fn heartbeat_not_applied(filters: &[String], schema: &str) -> Option<Message> {
     let rewritten = values(filters, "Replicate_Rewrite_DB").contains(&format!("({schema}").as_str());
     let rewrite = rewritten.then(|| {
         (
@@ -70,10 +70,14 @@ pub fn heartbeat_not_applied(filters: &[String], schema: &str) -> Option<Finding
     let (setting, fix) = rewrite
         .or_else(|| database_excluded(filters, "Replicate", schema))
         .or_else(|| table_excluded(filters, schema, "heartbeat"))?;
-    Some(Finding::new(
-        format!("{setting} drops {schema}.heartbeat on replicas: lag is unknown, and switchovers are refused"),
-        format!("{fix} in my.cnf on every member, restart mysqld, and copy {schema} to replicas that lack it"),
-    ))
+    Some(
+        Message::new(format!(
+            "{setting} drops {schema}.heartbeat on replicas: lag is unknown, and switchovers are refused"
+        ))
+        .with_hint(format!(
+            "{fix} in my.cnf on every member, restart mysqld, and copy {schema} to replicas that lack it"
+        )),
+    )
 }
 
 /// Returns the filter that keeps changes of `schema`, or of its `table`, from a replica's copy of it.
@@ -183,7 +187,7 @@ mod tests {
             let filters: Vec<String> = filters.split(';').map(str::to_owned).collect();
             let found = heartbeat_not_logged(&filters, "mysql_ha").or(heartbeat_not_applied(&filters, "mysql_ha"));
             assert_eq!(
-                found.as_ref().and_then(|found| found.problem.split(' ').next()),
+                found.as_ref().and_then(|found| found.text().split(' ').next()),
                 expected,
                 "{filters:?}"
             );

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::policy;
 use crate::context::Context;
-use crate::model::finding::Finding;
+use crate::model::message::Message;
 use crate::model::records::{AgentRecord, Member, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 
@@ -83,7 +83,7 @@ pub(crate) fn all_vote(snapshot: &ClusterSnapshot, target: &str, force: bool) ->
 
 /// Returns why commits would block indefinitely after a switchover to `to`, with a hint. An old primary usually takes
 /// the target's place in the sync set, but a non-sync one does not.
-pub(crate) fn why_commits_would_block(ctx: &Context<'_>, topology: &Topology, to: &str) -> Option<String> {
+pub(crate) fn why_commits_would_block(ctx: &Context<'_>, topology: &Topology, to: &str) -> Option<Message> {
     let (snapshot, durability) = (&ctx.view.snapshot, &topology.durability);
     let primary = topology
         .primary
@@ -95,11 +95,13 @@ pub(crate) fn why_commits_would_block(ctx: &Context<'_>, topology: &Topology, to
     };
     let replicas = topology.members.keys().filter(may_acknowledge).count();
     (waits && !durability.is_enough(replicas)).then(|| {
-        format!(
-            "commits on {to} would block: {replicas} of {} required replicas could acknowledge; \
-             hint: set replica.sync: true on {primary}, or degrade.allow_times above 0 on {to}, and reload",
+        Message::new(format!(
+            "commits on {to} would block: {replicas} of {} required replicas could acknowledge",
             durability.ack_count()
-        )
+        ))
+        .with_hint(format!(
+            "set replica.sync: true on {primary}, or degrade.allow_times above 0 on {to}, and reload"
+        ))
     })
 }
 
@@ -124,17 +126,14 @@ pub(crate) fn source_uuid<'a>(snapshot: &'a ClusterSnapshot, agent: &AgentRecord
 }
 
 /// Returns why the `replica.source` of `name` is invalid: it is not a member, or it closes a cycle.
-pub fn invalid_source(snapshot: &ClusterSnapshot, name: &str, source: &str) -> Option<Finding> {
+pub fn invalid_source(snapshot: &ClusterSnapshot, name: &str, source: &str) -> Option<Message> {
     if snapshot
         .topology
         .record()
         .is_some_and(|topology| !topology.members.contains_key(source))
     {
         let hint = format!("correct replica.source on {name} and reload");
-        return Some(Finding::new(
-            format!("replica.source {source} is not a cluster member"),
-            hint,
-        ));
+        return Some(Message::new(format!("replica.source {source} is not a cluster member")).with_hint(hint));
     }
     let mut chain = vec![name];
     let mut next = source;
@@ -145,6 +144,6 @@ pub fn invalid_source(snapshot: &ClusterSnapshot, name: &str, source: &str) -> O
     // A cycle further up is refused by its own members, which then replicate from the primary.
     (next == name).then(|| {
         let problem = format!("replica.source forms a cycle ({} -> {name})", chain.join(" -> "));
-        Finding::new(problem, "remove replica.source on one of these hosts and reload")
+        Message::new(problem).with_hint("remove replica.source on one of these hosts and reload")
     })
 }

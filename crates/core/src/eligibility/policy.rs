@@ -48,6 +48,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::context::Context;
 use crate::lease::PauseTerm;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{Lease, Mode, Pause, Progress, SwitchoverRequest};
 use crate::model::snapshot::Versioned;
@@ -57,7 +58,7 @@ use crate::model::time::Moment;
 pub const ENABLE_WRITES_WITHIN: Duration = Duration::from_secs(5);
 
 /// Why this agent must not promote its server now.
-pub(crate) type Blocker = (Reason, String);
+pub(crate) type Blocker = (Reason, Message);
 
 /// What this agent has seen of recent epochs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -130,7 +131,7 @@ pub(crate) fn pause_requested(ctx: &Context<'_>) -> bool {
 }
 
 /// Returns a description of the pause that is in effect, if any.
-pub(crate) fn paused(ctx: &Context<'_>) -> Option<String> {
+pub(crate) fn paused(ctx: &Context<'_>) -> Option<Message> {
     let lease = &ctx.lease_node()?.record;
     let operation = lease.paused.as_ref()?;
     let request = ctx
@@ -150,14 +151,16 @@ pub(crate) fn paused(ctx: &Context<'_>) -> Option<String> {
 }
 
 /// Describes a paused lease. `pause` is the request, or `None` if it has been withdrawn.
-pub(crate) fn describe(lease: &Lease, pause: Option<&Pause>) -> String {
+pub(crate) fn describe(lease: &Lease, pause: Option<&Pause>) -> Message {
     let Some(pause) = pause else {
-        return format!(
-            "failover was resumed, but {} has not renewed its lease since and may still be writable; \
-             hint: wait for the renewal, or run 'promote NAME' (add --allow-data-loss only if {0} is certainly \
-             powered off)",
-            lease.name
-        );
+        let holder = &lease.name;
+        return Message::new(format!(
+            "failover was resumed, but {holder} has not renewed its lease since and may still be writable"
+        ))
+        .with_hint(format!(
+            "wait for the renewal, or run 'promote NAME' (add --allow-data-loss only if {holder} is \
+             certainly powered off)"
+        ));
     };
     let why = if pause.reason.is_empty() {
         String::new()
@@ -167,10 +170,7 @@ pub(crate) fn describe(lease: &Lease, pause: Option<&Pause>) -> String {
     let end = pause
         .for_ms
         .map_or_else(String::new, |ms| format!(", for at most {} s", ms / 1000));
-    format!(
-        "failover paused since {}{why}{end}; hint: mysql-ha-agent resume",
-        pause.at.0
-    )
+    Message::new(format!("failover paused since {}{why}{end}", pause.at.0)).with_hint("mysql-ha-agent resume")
 }
 
 /// Returns what prevents an automatic promotion of this server, if anything. Manual promotions ignore it.
@@ -182,28 +182,28 @@ pub(crate) fn promotion_blocker(ctx: &Context<'_>, epochs: &Epochs) -> Option<Bl
     if ctx.view.server.manually_fenced {
         return Some((
             Reason::ManualFence,
-            "the server is manually fenced; hint: mysql-ha-agent unfence".to_owned(),
+            Message::new("the server is manually fenced").with_hint("mysql-ha-agent unfence"),
         ));
     }
     if ctx.last_writer() == Some(ctx.me()) {
         // This applies only until another member takes over and becomes the last writer.
         return (ctx.view.server.fence.completed() == Some(Reason::ManualReadOnly)).then(|| {
-            let text = format!(
-                "the server was manually set read-only and no other member took over; \
-                 hint: SET GLOBAL super_read_only=OFF, read_only=OFF, or run 'promote {}'",
-                ctx.me()
-            );
+            let text =
+                Message::new("the server was manually set read-only and no other member took over").with_hint(format!(
+                    "SET GLOBAL super_read_only=OFF, read_only=OFF, or run 'promote {}'",
+                    ctx.me()
+                ));
             (Reason::ManualReadOnly, text)
         });
     }
     if config.mode == Mode::Manual {
-        let text = "failover.mode is manual; hint: mysql-ha-agent promote NAME".to_owned();
+        let text = Message::new("failover.mode is manual").with_hint("mysql-ha-agent promote NAME");
         return Some((Reason::NotAutomatic, text));
     }
     let cooldown = describe_cooldown(cooldown_left(ctx, epochs)?);
     Some((
         Reason::NotAutomatic,
-        format!("{cooldown}; hint: run 'promote NAME' to skip the wait"),
+        Message::new(cooldown).with_hint("run 'promote NAME' to skip the wait"),
     ))
 }
 
@@ -286,9 +286,9 @@ pub(crate) fn failover_blocker(ctx: &Context<'_>) -> Option<Blocker> {
         return Some((Reason::Paused, why));
     }
     let manual = ctx.view.config.mode == Mode::Manual;
-    let text = "failover.mode is manual, so this server remains the primary; \
-         hint: wait for the server to recover, or run 'promote NAME'";
-    manual.then(|| (Reason::NotAutomatic, text.to_owned()))
+    let text = Message::new("failover.mode is manual, so this server remains the primary")
+        .with_hint("wait for the server to recover, or run 'promote NAME'");
+    manual.then_some((Reason::NotAutomatic, text))
 }
 
 /// Returns the unexpired pause from `control/pause` that our lease should record. Only a complete view changes the

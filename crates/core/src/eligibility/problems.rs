@@ -25,8 +25,8 @@ use crate::flushing;
 use crate::health::renewals::Renewals;
 use crate::message::plural;
 use crate::model::facts::{Channel, IoState, IoThread, ServerFacts};
-use crate::model::finding::Finding;
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::records::{AgentRecord, DurabilityMode, Ineligibility, IneligibleKind, IoStall};
 use crate::model::server::DiskSpace;
 use crate::model::time::Moment;
@@ -44,32 +44,42 @@ const RECEIVE_TIME: Duration = Duration::from_secs(3);
 const MAX_READING_AGE: Duration = Duration::from_secs(8);
 
 /// Describes [`IneligibleKind::ApplierUntil`].
-pub(crate) const APPLIER_UNTIL: &str = "the applier has an UNTIL condition, so the agent leaves replication as it is; \
-     hint: when you are done, run STOP REPLICA SQL_THREAD; START REPLICA SQL_THREAD";
+pub(crate) fn applier_until() -> Message {
+    Message::new("the applier has an UNTIL condition, so the agent leaves replication as it is")
+        .with_hint("when you are done, run STOP REPLICA SQL_THREAD; START REPLICA SQL_THREAD")
+}
 
 /// Describes [`IneligibleKind::UnstableLease`].
-const UNSTABLE_LEASE: &str = "the agent has kept losing its lease in the last minute, while others reached ZooKeeper; \
-     hint: check this host's network for packet loss or delay";
+fn unstable_lease() -> Message {
+    Message::new("the agent has kept losing its lease in the last minute, while others reached ZooKeeper")
+        .with_hint("check this host's network for packet loss or delay")
+}
 
 /// Describes [`IneligibleKind::Dump`].
-const REPLACED_ACCOUNTS: &str = "a dump has replaced the accounts in mysql.user, so MySQL would deny the agent after \
-     a restart; hint: run 'mysql-ha-agent init' there before any clone";
+fn replaced_accounts() -> Message {
+    Message::new("a dump has replaced the accounts in mysql.user, so MySQL would deny the agent after a restart")
+        .with_hint("run 'mysql-ha-agent init' there before any clone")
+}
 
 /// Describes a detached server ([`crate::durability::history`]).
-pub(crate) const DETACHED: &str = "this server's GTIDs no longer match the cluster's data: the GTID history was reset \
-     (RESET BINARY LOGS AND GTIDS) here or on the primary, transactions were skipped here (gtid_next, gtid_purged), \
-     a dump was loaded into the primary without logging, the primary's binary log failed, or 'restore' or \
-     'standby follow' gave up this data; \
-     hint: run 'mysql-ha-agent rejoin --clone' here (docs/guides/recovery.md#reset-or-failed-binary-logs)";
+fn detached() -> Message {
+    Message::new(
+        "this server's GTIDs no longer match the cluster's data: the GTID history was reset (RESET \
+         BINARY LOGS AND GTIDS) here or on the primary, transactions were skipped here (gtid_next, \
+         gtid_purged), a dump was loaded into the primary without logging, the primary's binary log \
+         failed, or 'restore' or 'standby follow' gave up this data",
+    )
+    .with_hint("run 'mysql-ha-agent rejoin --clone' here (docs/guides/recovery.md#reset-or-failed-binary-logs)")
+}
 
 /// Describes the local server, which is detached.
-pub(crate) fn describe_detached(ctx: &Context<'_>) -> &'static str {
+pub(crate) fn describe_detached(ctx: &Context<'_>) -> Message {
     let recorded = ctx.topology().zip(ctx.member());
     if recorded.is_some_and(|(topology, member)| topology.record.discarded.contains(&member.server_uuid)) {
-        return "the cluster has gone back in time, and the members are cloned one after another; \
-             hint: if none is cloning, run 'mysql-ha-agent rejoin --clone' here";
+        return Message::new("the cluster has gone back in time, and the members are cloned one after another")
+            .with_hint("if none is cloning, run 'mysql-ha-agent rejoin --clone' here");
     }
-    DETACHED
+    detached()
 }
 
 /// What the eligibility of the local server depends on, besides its latest reading.
@@ -78,7 +88,7 @@ pub(crate) struct Eligibility {
     pub(crate) progress: ReplicationProgress,
     pub(crate) renewals: Renewals,
     /// When and why a promotion last failed to enable writes.
-    pub(crate) write_enable_failure: Option<(Moment, String)>,
+    pub(crate) write_enable_failure: Option<(Moment, Message)>,
     /// The transactions that replication has skipped. A gap shows only while this server is ahead of the floor or the
     /// watermark, so it is remembered until it is filled.
     skipped: GtidSet,
@@ -111,13 +121,16 @@ impl Eligibility {
     }
 
     /// Describes the transactions that replication has skipped, if any.
-    pub(crate) fn skipped_transactions(&self) -> Option<String> {
+    pub(crate) fn skipped_transactions(&self) -> Option<Message> {
         (!self.skipped.is_empty()).then(|| {
-            format!(
-                "data is missing: replication has skipped {} ({}); hint: run 'mysql-ha-agent rejoin --clone', or \
-                 restore a backup with a server_id that this cluster has never used",
+            Message::new(format!(
+                "data is missing: replication has skipped {} ({})",
                 plural(self.skipped.count(), "transaction"),
                 self.skipped.first_intervals(3)
+            ))
+            .with_hint(
+                "run 'mysql-ha-agent rejoin --clone', or restore a backup with a server_id that this cluster \
+                 has never used",
             )
         })
     }
@@ -223,16 +236,16 @@ pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Ineligib
         ),
     ] {
         if is_off && requirement.applies(durability) {
-            let found = Finding::new(format!("{} is OFF", requirement.variable), requirement.hint());
-            problems.push(Ineligibility::new(kind, found.to_string()));
+            let found = Message::new(format!("{} is OFF", requirement.variable)).with_hint(requirement.hint());
+            problems.push(Ineligibility::new(kind, found));
         }
     }
     if !facts.channels.is_empty() {
-        let why = format!(
-            "the server has extra replication channels ({}); \
-             hint: run STOP REPLICA FOR CHANNEL and RESET REPLICA ALL FOR CHANNEL on each",
+        let why = Message::new(format!(
+            "the server has extra replication channels ({})",
             facts.channels.join(", ")
-        );
+        ))
+        .with_hint("run STOP REPLICA FOR CHANNEL and RESET REPLICA ALL FOR CHANNEL on each");
         problems.push(Ineligibility::new(IneligibleKind::SeveralSources, why));
     }
     problems
@@ -242,28 +255,23 @@ pub fn settings(facts: &ServerFacts, durability: DurabilityMode) -> Vec<Ineligib
 pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Ineligibility> {
     let Some(facts) = ctx.facts() else { return Vec::new() };
     let mut problems = settings(facts, ctx.view.config.durability);
-    let mut add = |kind, why: Option<String>| problems.extend(why.map(|why| Ineligibility::new(kind, why)));
+    let mut add = |kind, why: Option<Message>| problems.extend(why.map(|why| Ineligibility::new(kind, why)));
     let (server, channel) = (&ctx.view.server, facts.channel.as_ref());
     add(IneligibleKind::Filters, missing_data(ctx, state, facts));
-    add(
-        IneligibleKind::BinaryLog,
-        facts.heartbeat_not_logged.as_ref().map(Finding::to_string),
-    );
+    add(IneligibleKind::BinaryLog, facts.heartbeat_not_logged.clone());
     if let Some((kind, why)) = foreign_address(ctx, facts) {
         add(kind, Some(why));
     }
     add(IneligibleKind::SourceDelay, channel.and_then(source_delay));
     add(
         IneligibleKind::ApplierUntil,
-        channel
-            .filter(|channel| channel.until)
-            .map(|_| APPLIER_UNTIL.to_owned()),
+        channel.is_some_and(|channel| channel.until).then(applier_until),
     );
     add(IneligibleKind::SemiSync, semi_sync_unavailable(ctx, facts));
     add(IneligibleKind::CannotEnableWrites, write_enable_failed(ctx, state));
     add(
         IneligibleKind::UnstableLease,
-        state.renewals.is_unstable().then(|| UNSTABLE_LEASE.to_owned()),
+        state.renewals.is_unstable().then(unstable_lease),
     );
     add(IneligibleKind::NoProgress, no_progress(ctx, &state.progress));
     add(IneligibleKind::NoProgress, stopped_for_backup(ctx));
@@ -274,11 +282,11 @@ pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Inel
     let login = server
         .login_refused
         .as_ref()
-        .map(|why| format!("MySQL refuses new connections from the agent: {why}"));
+        .map(|why| why.clone().context("MySQL refuses new connections from the agent"));
     add(IneligibleKind::LoginRefused, login);
     add(
         IneligibleKind::Dump,
-        server.has_replaced_accounts.then(|| REPLACED_ACCOUNTS.to_owned()),
+        server.has_replaced_accounts.then(replaced_accounts),
     );
     // A standby's leader has yet to become a primary.
     let is_candidate = (ctx.last_writer() != Some(ctx.me()) || ctx.standby().is_some()) && !non_sync::is_local(ctx);
@@ -288,49 +296,59 @@ pub(crate) fn local_problems(ctx: &Context<'_>, state: &Eligibility) -> Vec<Inel
     problems
 }
 
-fn source_delay(channel: &Channel) -> Option<String> {
+fn source_delay(channel: &Channel) -> Option<Message> {
     let seconds = Some(channel.delay).filter(|delay| !delay.is_zero())?.as_secs();
-    Some(format!(
-        "replication has a delay of {seconds} s; hint: if the primary is up, run STOP REPLICA SQL_THREAD; \
-         CHANGE REPLICATION SOURCE TO SOURCE_DELAY=0; START REPLICA SQL_THREAD (without a primary this discards \
-         relay logs: see docs/guides/recovery.md#promote-a-delayed-replica)"
-    ))
+    Some(
+        Message::new(format!("replication has a delay of {seconds} s")).with_hint(
+            "if the primary is up, run STOP REPLICA SQL_THREAD; CHANGE REPLICATION SOURCE TO \
+             SOURCE_DELAY=0; START REPLICA SQL_THREAD (without a primary this discards relay logs: see \
+             docs/guides/recovery.md#promote-a-delayed-replica)",
+        ),
+    )
 }
 
 /// Returns why the last reading of a running server is no evidence. A vote needs a new one.
-fn unobserved(ctx: &Context<'_>) -> Option<String> {
+fn unobserved(ctx: &Context<'_>) -> Option<Message> {
     let config = &ctx.view.config;
     // A probe of a blocked primary takes up to four timeouts.
     let limit = (config.heartbeat_interval + config.heartbeat_timeout * 4).max(MAX_READING_AGE);
     let is_old = !ctx.exited() && ctx.now.since(ctx.facts_at()?) > limit;
     let old = || {
-        format!(
+        Message::new(format!(
             "the agent has been unable to read the server's state for more than {} s",
             limit.as_secs()
-        )
+        ))
     };
     ctx.view.server.unsupported.clone().or_else(|| is_old.then(old))
 }
 
 /// Reports that the server may lack acknowledged writes. All causes are published as one kind, on which older agents act
 /// too.
-fn missing_data(ctx: &Context<'_>, state: &Eligibility, facts: &ServerFacts) -> Option<String> {
+fn missing_data(ctx: &Context<'_>, state: &Eligibility, facts: &ServerFacts) -> Option<Message> {
     missing_rows(ctx, state).or_else(|| filters(ctx, facts))
 }
 
 /// Returns why any table may lack rows, so that the server must not be read from either.
-pub(crate) fn missing_rows(ctx: &Context<'_>, state: &Eligibility) -> Option<String> {
+pub(crate) fn missing_rows(ctx: &Context<'_>, state: &Eligibility) -> Option<Message> {
     if ctx.view.snapshot.restore_of(ctx.me()).is_some() {
-        return Some("this server is being restored".to_owned());
+        return Some("this server is being restored".into());
     }
 
-    let unflushed = "data may be missing because the host restarted while it applied a backlog without flushing; \
-         hint: run 'mysql-ha-agent rejoin --clone' (without a primary, see docs/reference/readiness.md#backlogs)";
-    let known = ctx
-        .is_detached()
-        .then(|| describe_detached(ctx))
-        .or(flushing::was_interrupted(ctx).then_some(unflushed));
-    known.map(str::to_owned).or_else(|| state.skipped_transactions())
+    if ctx.is_detached() {
+        return Some(describe_detached(ctx));
+    }
+
+    if flushing::was_interrupted(ctx) {
+        let unflushed =
+            Message::new("data may be missing because the host restarted while it applied a backlog without flushing")
+                .with_hint(
+                    "run 'mysql-ha-agent rejoin --clone' (without a primary, see \
+                     docs/reference/readiness.md#backlogs)",
+                );
+        return Some(unflushed);
+    }
+
+    state.skipped_transactions()
 }
 
 /// Returns the transactions that this replica lacks although it has received later ones.
@@ -365,7 +383,7 @@ fn find_gap(ctx: &Context<'_>) -> Option<GtidSet> {
 
 /// Reports filters that may have dropped data, including past replication filters ([`crate::model::filtered`]). Binary
 /// log filters count only if members differ, because a write that all of them exclude never gets a GTID.
-fn filters(ctx: &Context<'_>, facts: &ServerFacts) -> Option<String> {
+fn filters(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Message> {
     let shared = filters::shared(ctx);
     let replication = facts.channel.as_ref().map(|channel| channel.filters.as_slice());
     let replication = replication.filter(|filters| *filters != shared).unwrap_or_default();
@@ -389,18 +407,22 @@ fn filters(ctx: &Context<'_>, facts: &ServerFacts) -> Option<String> {
     };
     let active: BTreeSet<&str> = replication.iter().chain(log).map(String::as_str).collect();
     if let Some(recorded) = recorded.filter(|_| active.is_empty()) {
-        return Some(format!(
-            "data may be missing because of an earlier replication filter ({}); \
-             hint: run 'rejoin --clone', or 'rejoin --data-complete' if the data is known to be complete",
-            recorded.filters
-        ));
+        return Some(
+            Message::new(format!(
+                "data may be missing because of an earlier replication filter ({})",
+                recorded.filters
+            ))
+            .with_hint("run 'rejoin --clone', or 'rejoin --data-complete' if the data is known to be complete"),
+        );
     }
     (!active.is_empty()).then(|| {
         let list = active.into_iter().collect::<Vec<_>>().join(", ");
-        format!(
-            "data may be missing because of replication or binlog filters ({list}); \
-             hint: remove the filters (CHANGE REPLICATION FILTER and my.cnf), then run 'rejoin --clone', or \
-             restore a backup and run 'rejoin --data-complete'"
+        Message::new(format!(
+            "data may be missing because of replication or binlog filters ({list})"
+        ))
+        .with_hint(
+            "remove the filters (CHANGE REPLICATION FILTER and my.cnf), then run 'rejoin --clone', or \
+             restore a backup and run 'rejoin --data-complete'",
         )
     })
 }
@@ -408,7 +430,7 @@ fn filters(ctx: &Context<'_>, facts: &ServerFacts) -> Option<String> {
 /// Detects a `mysql.advertise` that belongs to another server, as in a copied configuration. A promotion would send
 /// replicas and clients there. The address is certainly wrong if it is our source's. If two replicas share it, either
 /// may be right, so both remain a last resort.
-fn foreign_address(ctx: &Context<'_>, facts: &ServerFacts) -> Option<(IneligibleKind, String)> {
+fn foreign_address(ctx: &Context<'_>, facts: &ServerFacts) -> Option<(IneligibleKind, Message)> {
     // Replicas have reached the last writer at this address, so the other configuration is the wrong one.
     if ctx.last_writer() == Some(ctx.me()) {
         return None;
@@ -419,10 +441,10 @@ fn foreign_address(ctx: &Context<'_>, facts: &ServerFacts) -> Option<(Ineligible
     let was_here = |uuid: &str| ctx.member().is_some_and(|member| member.server_uuid == uuid);
     let source = facts.channel.as_ref().filter(|channel| channel.source == *address);
     if source.is_some_and(|channel| is_other_server(&channel.source_uuid) && !was_here(&channel.source_uuid)) {
-        let why = format!(
-            "mysql.advertise {address} is the address of the server's replication source; \
-             hint: set mysql.advertise to the server's own host:port and restart the agent"
-        );
+        let why = Message::new(format!(
+            "mysql.advertise {address} is the address of the server's replication source"
+        ))
+        .with_hint("set mysql.advertise to the server's own host:port and restart the agent");
         return Some((IneligibleKind::Address, why));
     }
     let shares_address = |agent: &&AgentRecord| {
@@ -433,67 +455,70 @@ fn foreign_address(ctx: &Context<'_>, facts: &ServerFacts) -> Option<(Ineligible
                 .is_some_and(|server| is_other_server(&server.server_uuid))
     };
     let name = &ctx.others().find(shares_address)?.name;
-    let why = format!(
-        "{name} has the same mysql.advertise {address}; \
-         hint: run 'mysql-ha-agent check' on both hosts, fix the wrong address and restart that agent"
-    );
+    let why = Message::new(format!("{name} has the same mysql.advertise {address}"))
+        .with_hint("run 'mysql-ha-agent check' on both hosts, fix the wrong address and restart that agent");
     Some((IneligibleKind::SharedAddress, why))
 }
 
 /// In `lossless` mode, `MysqlAction::EnableWrites` fails without the semi-sync source plugin.
-fn semi_sync_unavailable(ctx: &Context<'_>, facts: &ServerFacts) -> Option<String> {
+fn semi_sync_unavailable(ctx: &Context<'_>, facts: &ServerFacts) -> Option<Message> {
     let lossless = ctx.topology()?.record.durability.has_sync_set();
-    (lossless && facts.semi_sync.source.is_none()).then(|| findings::semi_sync_missing().into())
+    (lossless && facts.semi_sync.source.is_none()).then(findings::semi_sync_missing)
 }
 
-pub(super) fn write_enable_failed(ctx: &Context<'_>, state: &Eligibility) -> Option<String> {
+pub(super) fn write_enable_failed(ctx: &Context<'_>, state: &Eligibility) -> Option<Message> {
     let (at, why) = state
         .write_enable_failure
         .as_ref()
         .filter(|(at, _)| ctx.now < *at + WRITE_ENABLE_PENALTY)?;
     let ago = ctx.now.since(*at).as_secs();
-    Some(format!(
-        "the server could not be made writable when promoted {ago} s ago: {why}"
-    ))
+    Some(why.clone().context(format!(
+        "the server could not be made writable when promoted {ago} s ago"
+    )))
 }
 
-fn no_progress(ctx: &Context<'_>, progress: &ReplicationProgress) -> Option<String> {
+fn no_progress(ctx: &Context<'_>, progress: &ReplicationProgress) -> Option<Message> {
     let stalled_seconds = |since: Option<Moment>| {
         let since = since?;
         (progress.read? >= since + NO_PROGRESS).then(|| ctx.now.since(since).as_secs())
     };
     if let Some(seconds) = stalled_seconds(progress.applier_stalled_since) {
         let hint = "check SHOW PROCESSLIST and the error log for long-running DDL, a lock or a full disk";
-        return Some(format!(
-            "the applier has made no progress for {seconds} s; hint: {hint}"
-        ));
+        return Some(Message::new(format!("the applier has made no progress for {seconds} s")).with_hint(hint));
     }
     let seconds = stalled_seconds(progress.receiver_stalled_since)?;
     let hint = "check the MySQL error log for a full disk";
-    Some(format!(
-        "the IO thread has received nothing for {seconds} s although the primary is ahead; hint: {hint}"
-    ))
+    Some(
+        Message::new(format!(
+            "the IO thread has received nothing for {seconds} s although the primary is ahead"
+        ))
+        .with_hint(hint),
+    )
 }
 
 /// Describes the backup for which the applier is stopped.
-pub(crate) fn stopped_for_backup(ctx: &Context<'_>) -> Option<String> {
+pub(crate) fn stopped_for_backup(ctx: &Context<'_>) -> Option<Message> {
     let backup = ctx.channel()?.backup.as_ref()?;
-    Some(format!(
-        "the applier is stopped during a backup: {backup}; hint: let it finish, or run START REPLICA"
-    ))
+    Some(
+        Message::new(format!("the applier is stopped during a backup: {backup}"))
+            .with_hint("let it finish, or run START REPLICA"),
+    )
 }
 
 /// Reports free space below both 5% and 2 GiB, or below 64 MiB.
-fn nearly_full(DiskSpace { path, free, total }: &DiskSpace) -> Option<String> {
+fn nearly_full(DiskSpace { path, free, total }: &DiskSpace) -> Option<Message> {
     let is_low = (*free < total / 20 && *free < 2 << 30) || *free < 64 << 20;
     let (free, total) = (free >> 20, total >> 20);
     is_low.then(|| {
-        format!("the disk for {path} is nearly full ({free} MiB of {total} MiB free); hint: free up disk space")
+        Message::new(format!(
+            "the disk for {path} is nearly full ({free} MiB of {total} MiB free)"
+        ))
+        .with_hint("free up disk space")
     })
 }
 
 /// Returns why this server must not vote: it may lack writes that it acknowledged.
-pub(crate) fn cannot_vote(ctx: &Context<'_>, state: &Eligibility) -> Option<String> {
+pub(crate) fn cannot_vote(ctx: &Context<'_>, state: &Eligibility) -> Option<Message> {
     // The last writer's data is authoritative, whatever its filters are.
     if ctx.last_writer() == Some(ctx.me()) && !ctx.is_detached() {
         return None;
@@ -508,7 +533,7 @@ pub(crate) fn lacks_data(agent: &AgentRecord) -> bool {
 
 /// Returns what `agent` has published about a dump in its server.
 #[must_use]
-pub fn dump(agent: &AgentRecord) -> Option<&str> {
+pub fn dump(agent: &AgentRecord) -> Option<&Message> {
     Some(
         &agent
             .server

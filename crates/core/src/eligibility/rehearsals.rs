@@ -2,6 +2,7 @@
 //! (`docs/reference/readiness.md#rehearsals`).
 
 use super::{non_sync, stalls};
+use crate::model::message::Message;
 use crate::model::records::{AgentRecord, IneligibleKind, Rehearsal, ServerRecord, Topology};
 use crate::model::snapshot::ClusterSnapshot;
 
@@ -10,7 +11,7 @@ use crate::model::snapshot::ClusterSnapshot;
 pub(crate) struct Break {
     /// The server has refused it. Otherwise evidence is missing.
     pub(crate) refused: bool,
-    pub(crate) why: String,
+    pub(crate) why: Message,
 }
 
 /// Returns why an agent could not change its own server.
@@ -18,7 +19,9 @@ pub(crate) fn local_obstacle(agent: &AgentRecord) -> Option<Break> {
     let why = agent.server.as_ref()?.rehearsals.as_ref()?.source.obstacle.as_ref()?;
     Some(Break {
         refused: true,
-        why: format!("{} could not change its role or source: {why}", agent.name),
+        why: why
+            .clone()
+            .context(format!("{} could not change its role or source", agent.name)),
     })
 }
 
@@ -40,13 +43,28 @@ pub(crate) fn between(replica: &AgentRecord, source: &str) -> Option<Break> {
                 .as_ref()?;
             (
                 false,
-                format!("{name} may be unable to replicate from {source}, because its channel fails: {error}"),
+                Message::new(format!(
+                    "{name} may be unable to replicate from {source}, because its channel fails: {error}"
+                )),
             )
         }
-        Some(Rehearsal::Refused(why)) => (true, format!("{name} could not replicate from {source}: {why}")),
-        Some(Rehearsal::Unproven(why)) => (false, format!("{name} may be unable to replicate from {source}: {why}")),
-        Some(Rehearsal::Silent) => (false, format!("the agent on {source} has stopped reporting")),
-        None => (false, format!("{name} has not tested its login on {source} yet")),
+        Some(Rehearsal::Refused(why)) => (
+            true,
+            why.clone().context(format!("{name} could not replicate from {source}")),
+        ),
+        Some(Rehearsal::Unproven(why)) => (
+            false,
+            why.clone()
+                .context(format!("{name} may be unable to replicate from {source}")),
+        ),
+        Some(Rehearsal::Silent) => (
+            false,
+            Message::new(format!("the agent on {source} has stopped reporting")),
+        ),
+        None => (
+            false,
+            Message::new(format!("{name} has not tested its login on {source} yet")),
+        ),
     };
     Some(Break { refused, why })
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use self::Need::{Advised, Always, Lossless};
-use crate::model::finding::Finding;
+use crate::model::message::Message;
 use crate::model::records::DurabilityMode;
 
 #[derive(Debug, Clone, Copy)]
@@ -59,10 +59,12 @@ impl Requirement {
     }
 
     /// Describes the unsuitable value. Does not show statements, which may hold secrets.
-    pub fn finding(&self, variables: &BTreeMap<String, String>) -> Finding {
+    pub fn finding(&self, variables: &BTreeMap<String, String>) -> Message {
         match variables.get(self.variable) {
-            Some(value) if self.fix != UNSEEN_SQL => Finding::new(format!("{}={value}", self.variable), self.hint()),
-            _ => Finding::new(format!("{} is set", self.variable), self.hint()),
+            Some(value) if self.fix != UNSEEN_SQL => {
+                Message::new(format!("{}={value}", self.variable)).with_hint(self.hint())
+            }
+            _ => Message::new(format!("{} is set", self.variable)).with_hint(self.hint()),
         }
     }
 
@@ -233,7 +235,7 @@ mod tests {
         let unmet: Vec<_> = ALL
             .iter()
             .filter(|row| row.is_unmet(&variables))
-            .map(|row| row.finding(&variables).problem)
+            .map(|row| row.finding(&variables).text().to_owned())
             .collect();
         assert_eq!(unmet, ["init_replica is set"]);
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::escalation;
 use super::tracking::{FenceProgress, FenceReport, GuardReport, Killed, LeaseId};
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::rule::GuardRule;
 use crate::model::time::Moment;
@@ -55,7 +56,7 @@ pub enum Answer {
     /// mysqld has exited or is not listening.
     Down,
     /// The server did not answer, or refused. Holds the error message.
-    Unresponsive(String),
+    Unresponsive(Message),
 }
 
 impl std::fmt::Display for Answer {
@@ -64,7 +65,7 @@ impl std::fmt::Display for Answer {
             Self::ReadOnly { uuid } => write!(f, "read-only ({uuid})"),
             Self::Writable { uuid, .. } => write!(f, "writable ({uuid})"),
             Self::Down => f.write_str("down"),
-            Self::Unresponsive(why) => f.write_str(why),
+            Self::Unresponsive(why) => write!(f, "{why}"),
         }
     }
 }
@@ -521,7 +522,11 @@ mod tests {
             "each time counts separately"
         );
         assert_eq!(
-            rule(&mut state, &inputs(None, Some(Answer::Unresponsive(String::new()))), 21),
+            rule(
+                &mut state,
+                &inputs(None, Some(Answer::Unresponsive(Message::default()))),
+                21
+            ),
             GuardRule::Unresponsive
         );
         assert!(fences(&mut state, &lifted(None), 22));
@@ -559,7 +564,7 @@ mod tests {
     #[test]
     fn unmanaged_server_is_never_fenced() {
         for lease in [None, Some(lease(None)), Some(lease(Some(10)))] {
-            for answer in [None, writable(), Some(Answer::Unresponsive(String::new()))] {
+            for answer in [None, writable(), Some(Answer::Unresponsive(Message::default()))] {
                 let absent = GuardInputs {
                     marker: Marker::Absent,
                     ..inputs(lease.clone(), answer.clone())

@@ -16,6 +16,7 @@
 
 use std::time::Duration;
 
+use crate::model::message::Message;
 use crate::model::server::{Health, Process};
 use crate::model::time::Moment;
 
@@ -41,29 +42,29 @@ pub enum Outcome {
     /// The probe completed.
     Success,
     /// The server did not answer, or its storage is full or broken.
-    Failure { why: String },
+    Failure { why: Message },
     /// The probe did not finish, but the server makes progress.
     Slow {
         /// What did not finish.
-        why: String,
+        why: Message,
     },
     /// The server answers, but the probe did not finish and there is no sign of progress.
     Stalled {
         /// What did not finish.
-        why: String,
+        why: Message,
     },
     /// mysqld has closed its listeners and still has connections.
     ShuttingDown,
     /// The server is alive, but the write waits for something external.
     Blocked {
         /// What the write waits for.
-        by: String,
+        by: Message,
     },
     /// The server answers the write with an error that is no evidence of a failure.
-    Rejected { why: String },
+    Rejected { why: Message },
     /// The server is alive but refuses the connection.
     Refused {
-        why: String,
+        why: Message,
         /// The account is at fault, rather than a limit, TLS or a privilege.
         login_denied: bool,
     },
@@ -119,13 +120,13 @@ impl FailureDetector {
             Outcome::Success => self.responded(Health::Healthy),
             // These may come without facts, so a restarted server stays `server::Process::Started`.
             Outcome::Slow { why } => self.progressed(Health::Slow { why }),
-            Outcome::Stalled { why } => self.stalled(Health::Slow { why: why.clone() }, &why, now),
+            Outcome::Stalled { why } => self.stalled(Health::Slow { why: why.clone() }, why, now),
             Outcome::ShuttingDown => {
                 self.stalled(
                     Health::Unreachable {
                         why: SHUTTING_DOWN.into(),
                     },
-                    SHUTTING_DOWN,
+                    SHUTTING_DOWN.into(),
                     now,
                 );
             }
@@ -193,24 +194,24 @@ impl FailureDetector {
         }
     }
 
-    fn stalled(&mut self, health: Health, why: &str, now: Moment) {
+    fn stalled(&mut self, health: Health, why: Message, now: Moment) {
         (self.failures, self.failing_since) = (0, None);
-        self.explain(why);
+        self.explain(why.clone());
         let since = *self.stalled_since.get_or_insert(now);
         if now.since(since) >= self.config.stall_timeout {
             self.successes = 0;
-            self.fail(since, format!("no progress within heartbeat.stall_timeout: {why}"));
+            self.fail(since, why.context("no progress within heartbeat.stall_timeout"));
         } else if !self.is_failed() {
             self.health = health;
         }
     }
 
     /// A refusal does not show that the server works, so a failed server stays failed.
-    fn refused(&mut self, why: String) {
+    fn refused(&mut self, why: Message) {
         self.answered();
         (self.failures, self.failing_since, self.stalled_since) = (0, None, None);
         self.successes = 0;
-        self.explain(&why);
+        self.explain(why.clone());
         if !self.is_failed() {
             self.health = Health::Unreachable { why };
         }
@@ -223,14 +224,14 @@ impl FailureDetector {
         }
     }
 
-    fn failed(&mut self, why: String, now: Moment) {
+    fn failed(&mut self, why: Message, now: Moment) {
         self.successes = 0;
         if self.has_exited() {
             // Do not count retries after an exit. They would cut a longer `exit_grace` short.
             self.tick(now);
             return;
         }
-        self.explain(&why);
+        self.explain(why.clone());
         let since = *self.failing_since.get_or_insert(now);
         self.failures = self.failures.saturating_add(1);
         if self.failures > self.config.retries {
@@ -248,14 +249,14 @@ impl FailureDetector {
     }
 
     /// A verdict can outlast its cause, so its explanation follows the latest observation.
-    fn explain(&mut self, observed: &str) {
+    fn explain(&mut self, observed: impl Into<Message>) {
         if let Health::Failed { why, .. } | Health::Unreachable { why } = &mut self.health {
-            observed.clone_into(why);
+            *why = observed.into();
         }
     }
 
     /// Marks the server as failed, keeping the time of the first failure and the latest reason.
-    fn fail(&mut self, since: Moment, why: String) {
+    fn fail(&mut self, since: Moment, why: Message) {
         let since = match self.health {
             Health::Failed { since: first, .. } => first,
             _ => since,
@@ -316,7 +317,7 @@ mod tests {
                     detector.observe(outcome.clone(), at(1));
                 }
                 assert!(
-                    matches!(detector.health(), Health::Failed { why, .. } if why.contains(text)),
+                    matches!(detector.health(), Health::Failed { why, .. } if why.to_string().contains(text)),
                     "{detector:?}"
                 );
             }
@@ -344,7 +345,7 @@ mod tests {
     #[test]
     fn the_stall_timeout_runs_from_the_last_progress() {
         let mut detector = healthy(CONFIG);
-        let why = || "waiting".to_owned();
+        let why = || Message::new("waiting");
         for second in 1..=130 {
             let progress = second <= 100 && second % 20 == 0;
             detector.observe(

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::context::Context;
 use crate::model::action::{AwaitedHook, Demotion};
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::results::HookRun;
 use crate::model::time::Moment;
@@ -89,7 +90,7 @@ pub(crate) fn has_succeeded(ctx: &Context<'_>, demotion: &Demotion) -> bool {
 }
 
 /// Returns why `pre_demote` failed, if it did in an attempt of this request.
-pub(crate) fn veto<'a>(ctx: &Context<'a>, operation: &str) -> Option<&'a String> {
+pub(crate) fn veto<'a>(ctx: &Context<'a>, operation: &str) -> Option<&'a Message> {
     let run = ctx.actions().pre_demote.as_ref()?;
     let (answer, _) = run.answer.as_ref()?;
     answer

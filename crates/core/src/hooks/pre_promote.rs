@@ -12,6 +12,7 @@
 use std::time::Duration;
 
 use crate::context::Context;
+use crate::model::message::Message;
 use crate::model::records::{PrePromoteRecord, Progress, Topology};
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
@@ -29,7 +30,7 @@ pub(crate) enum PrePromoteState<'a> {
     /// The hook has not finished yet.
     Pending,
     /// The hook vetoed the promotion for this reason.
-    Refused(&'a str),
+    Refused(&'a Message),
 }
 
 /// Returns the id of the promotion attempt for which the hook should run now, if any. `leading` is when the
@@ -153,7 +154,7 @@ pub(crate) fn record(ctx: &Context<'_>) -> Option<PrePromoteRecord> {
         let refused = match for_switchover(ctx, operation) {
             PrePromoteState::Pending => return None,
             PrePromoteState::Approved(_) => None,
-            PrePromoteState::Refused(why) => Some(why.to_owned()),
+            PrePromoteState::Refused(why) => Some(why.clone()),
         };
         Some(PrePromoteRecord {
             operation: operation.to_owned(),

@@ -3,6 +3,7 @@
 use super::keeper::{Attempt, Connection, Event, Keeper, Operation, ReadResult, Resolved, Step};
 use super::outcome::Outcome;
 use crate::model::action::{Op, Path, Record};
+use crate::model::message::Message;
 use crate::model::records::Lease;
 use crate::model::time::Moment;
 
@@ -27,7 +28,7 @@ pub struct Commit {
     /// The lease record and its resulting version. `None` while an earlier write is being resolved.
     sent: Option<(Lease, i32)>,
     /// Why the transaction got no response.
-    unanswered: String,
+    unanswered: Message,
 }
 
 impl Commit {
@@ -37,7 +38,7 @@ impl Commit {
             session: connection.session,
             ops,
             sent: None,
-            unanswered: String::new(),
+            unanswered: Message::default(),
         };
         if keeper.has_pending() {
             Step::Read(commit)
@@ -49,7 +50,7 @@ impl Commit {
     fn send(mut self, keeper: &mut Keeper, now: Moment) -> Step<Self> {
         let Some((record, version)) = complete_lease_write(&mut self.ops, keeper, now) else {
             return Step::Done(Outcome::NotDone {
-                why: "the lease can only be created or updated".to_owned(),
+                why: "the lease can only be created or updated".into(),
             });
         };
         let creates_master = self.ops.iter().any(|op| matches!(op, Op::Create(Path::Master, _)));
@@ -72,15 +73,15 @@ impl Commit {
         let why = match result.map(|node| keeper.resolve(node.as_ref())) {
             Ok(Resolved::Applied | Resolved::NotApplied) => return self.send(keeper, now),
             // The controller planned this write without knowing that we hold the lease.
-            Ok(Resolved::Acquired) => "an earlier transaction already acquired the lease".to_owned(),
-            Ok(Resolved::Lost(why)) => format!("the lease was already lost: {why}"),
+            Ok(Resolved::Acquired) => "an earlier transaction already acquired the lease".into(),
+            Ok(Resolved::Lost(why)) => why.context("the lease was already lost"),
             Err(why) => {
                 let write = if keeper.confirmed().is_some() {
                     "renewal"
                 } else {
                     "acquisition"
                 };
-                format!("the outcome of the last lease {write} is unknown: {why}")
+                why.context(format!("the outcome of the last lease {write} is unknown"))
             }
         };
         Step::Done(Outcome::NotDone { why })
@@ -95,7 +96,7 @@ impl Operation for Commit {
             return self.resolve_earlier_write(keeper, result, now);
         };
         let not_applied = || Outcome::NotDone {
-            why: format!("the lease update was not applied: {}", self.unanswered),
+            why: self.unanswered.clone().context("the lease update was not applied"),
         };
         let outcome = match result {
             Ok(Some(node)) if node.is(record, *version) => {
@@ -117,7 +118,7 @@ impl Operation for Commit {
             Outcome::Rejected {
                 path: Path::Lease, why, ..
             } if keeper.confirmed().is_some() => {
-                keeper.lose(&format!("lease: {why}"));
+                keeper.lose(why.message().context("lease"));
             }
             Outcome::Rejected { .. } | Outcome::NotDone { .. } => keeper.discard(),
             Outcome::Unknown { why } => {

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use super::outcome::Outcome;
 use crate::model::action::Op;
+use crate::model::message::Message;
 use crate::model::records::{Lease, Sent};
 use crate::model::time::Moment;
 use crate::model::timing::lease_length;
@@ -29,7 +30,7 @@ pub struct Connection {
 #[derive(Debug, Clone)]
 pub struct LeaseNode {
     /// The record, or why it cannot be parsed.
-    pub record: Result<Lease, String>,
+    pub record: Result<Lease, Message>,
     pub version: i32,
 }
 
@@ -41,7 +42,7 @@ impl LeaseNode {
 }
 
 /// The `lease` node, `None` if it does not exist, or why the read failed.
-pub type ReadResult = Result<Option<LeaseNode>, String>;
+pub type ReadResult = Result<Option<LeaseNode>, Message>;
 
 /// A series of ZooKeeper requests that changes a [`Keeper`].
 pub trait Operation: Sized {
@@ -69,17 +70,17 @@ pub enum Step<O: Operation> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// The lease is definitely lost, for this reason.
-    Lost(String),
+    Lost(Message),
     /// A [`super::Commit`] got no response, for this reason. The node is read back.
-    CommitUnanswered(String),
+    CommitUnanswered(Message),
     /// That read showed that the write was applied.
     CommitConfirmed,
     /// A later operation found that an unanswered write had acquired the lease.
     ClaimConfirmed,
     /// ZooKeeper rejected the agent record in a renewal, for this reason.
-    AgentRecordRejected(String),
+    AgentRecordRejected(Message),
     /// A renewal replaces a `lease` that is damaged in this way.
-    Replacing(String),
+    Replacing(Message),
 }
 
 /// A lease write that was sent.
@@ -115,7 +116,7 @@ pub(super) enum Resolved {
     /// It was not applied, and no longer can be.
     NotApplied,
     /// The lease was taken over, deleted or released.
-    Lost(String),
+    Lost(Message),
 }
 
 /// The lease of one agent process.
@@ -218,9 +219,9 @@ impl Keeper {
         self.pending = None;
     }
 
-    pub(super) fn lose(&mut self, why: &str) {
+    pub(super) fn lose(&mut self, why: Message) {
         (self.confirmed, self.pending) = (None, None);
-        self.report(Event::Lost(why.to_owned()));
+        self.report(Event::Lost(why));
     }
 
     /// Resolves the pending write from the node that was read after it.
@@ -246,7 +247,7 @@ impl Keeper {
                 if self.confirmed.is_some() {
                     return Resolved::Applied;
                 }
-                "this agent released the lease".to_owned()
+                "this agent released the lease".into()
             }
             Some(node) if node.version == confirmed.version || node.version == pending.version - 1 => {
                 self.discard();
@@ -259,17 +260,17 @@ impl Keeper {
             }
             node => describe_loss(node),
         };
-        self.lose(&why);
+        self.lose(why.clone());
         Resolved::Lost(why)
     }
 }
 
 /// Describes what happened to a lost lease.
-pub(super) fn describe_loss(node: Option<&LeaseNode>) -> String {
+pub(super) fn describe_loss(node: Option<&LeaseNode>) -> Message {
     match node.map(|node| &node.record) {
-        Some(Ok(other)) => format!("{} holds the lease in epoch {}", other.name, other.epoch),
-        Some(Err(why)) => format!("the lease node was overwritten: {why}"),
-        None => "the lease node was deleted".to_owned(),
+        Some(Ok(other)) => Message::new(format!("{} holds the lease in epoch {}", other.name, other.epoch)),
+        Some(Err(why)) => why.clone().context("the lease node was overwritten"),
+        None => "the lease node was deleted".into(),
     }
 }
 

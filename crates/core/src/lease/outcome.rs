@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::model::action::{Op, Path, Write};
+use crate::model::message::Message;
 
 /// The result of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,9 +25,9 @@ pub enum Outcome {
         why: Refusal,
     },
     /// The write may have been applied, or still may be. Call `Viewer::refresh_all` before doing anything else.
-    Unknown { why: String },
+    Unknown { why: Message },
     /// The write was never sent, or reading back showed that it was not applied.
-    NotDone { why: String },
+    NotDone { why: Message },
 }
 
 impl Outcome {
@@ -70,14 +71,27 @@ pub enum Refusal {
     Other,
 }
 
+impl Refusal {
+    /// Describes the refusal, with a hint if there is one.
+    pub fn message(&self) -> Message {
+        match self {
+            Self::NoNode => Message::new("no such node"),
+            Self::BadVersion => Message::new("version conflict with a concurrent write"),
+            Self::NodeExists => Message::new("the node already exists"),
+            Self::NoAuth => Message::new("permission denied").with_hint("check zookeeper.auth and the node's ACL"),
+            Self::Other => Message::new("refused by the server"),
+        }
+    }
+}
+
+impl From<Refusal> for Message {
+    fn from(refusal: Refusal) -> Self {
+        refusal.message()
+    }
+}
+
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NoNode => "no such node",
-            Self::BadVersion => "version conflict with a concurrent write",
-            Self::NodeExists => "the node already exists",
-            Self::NoAuth => "permission denied; hint: check zookeeper.auth and the node's ACL",
-            Self::Other => "refused by the server",
-        })
+        self.message().fmt(f)
     }
 }

@@ -8,6 +8,7 @@ use super::keeper::{
 use super::outcome::{Outcome, Refusal};
 use crate::model::action::{Op, Path, Record};
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::records::Lease;
 use crate::model::time::{Moment, milliseconds};
 
@@ -48,14 +49,14 @@ pub enum Renewal {
     /// We hold no lease. The driver must publish the agent record itself.
     NotHeld,
     /// The lease is definitely lost. [`Keeper::lease`] is now `None`.
-    Lost { why: String },
+    Lost { why: Message },
     /// An earlier session owns our `master` node. Renewals resume once a transaction recreates it and writes the lease.
     /// The lease stays valid until it expires. The driver must publish the agent record itself.
     OtherSession,
     /// No response. The lease stays valid until it expires. The next renewal first resolves this one.
-    Unknown { why: String },
+    Unknown { why: Message },
     /// Definitely not applied. The lease stays valid until it expires.
-    NotDone { why: String },
+    NotDone { why: Message },
 }
 
 /// A renewal in progress. One transaction checks that `master` exists, requires the `lease` version of our last write,
@@ -88,7 +89,7 @@ enum Reading {
     /// `master` again. Without this read, the local lease would stay stale forever.
     Takeover,
     /// This renewal got no response, for this reason.
-    OwnWrite(String),
+    OwnWrite(Message),
     /// Another client has written or deleted the node.
     Conflict,
 }
@@ -187,7 +188,7 @@ impl Renew {
             None if node.is_some() => Step::Done(Renewal::NotDone { why }),
             // The other members do not wait for a lease that they cannot see.
             None => {
-                keeper.lose(&why);
+                keeper.lose(why.clone());
                 Step::Done(Renewal::Lost { why })
             }
         }
@@ -249,7 +250,7 @@ impl Operation for Renew {
             }
             (Reading::Takeover | Reading::Conflict, Ok(node)) => {
                 let why = describe_loss(node.as_ref());
-                keeper.lose(&why);
+                keeper.lose(why.clone());
                 Renewal::Lost { why }
             }
             (Reading::OwnWrite(why), Ok(node)) => match keeper.resolve(node.as_ref()) {
@@ -257,7 +258,7 @@ impl Operation for Renew {
                     took: now.since(self.sent),
                 },
                 Resolved::NotApplied => Renewal::NotDone {
-                    why: format!("the renewal was not applied: {why}"),
+                    why: why.clone().context("the renewal was not applied"),
                 },
                 Resolved::Lost(why) => Renewal::Lost { why },
             },
@@ -278,7 +279,7 @@ impl Operation for Renew {
                 why,
                 ..
             } => {
-                keeper.report(Event::AgentRecordRejected(why.to_string()));
+                keeper.report(Event::AgentRecordRejected(why.message()));
                 self.agent_update = match (self.agent_update.take(), why) {
                     (Some(Op::Set(path, record, _)), Refusal::NoNode) => Some(Op::Create(path, record)),
                     _ => None,
@@ -298,9 +299,9 @@ impl Operation for Renew {
             }
             // No agent rewrites `master`, so another version of it is no takeover. The controller recreates it.
             Outcome::Rejected { path, why: refusal, .. } => {
-                let why = format!("{}/{path}: {refusal}", keeper.directory());
+                let why = refusal.message().context(format!("{}/{path}", keeper.directory()));
                 if refusal == Refusal::NoNode && path != Path::Topology {
-                    keeper.lose(&why);
+                    keeper.lose(why.clone());
                     Renewal::Lost { why }
                 } else {
                     keeper.discard();

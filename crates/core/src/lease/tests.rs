@@ -134,7 +134,7 @@ fn unanswered_renewal_is_resolved_by_reading_the_node() {
     for (read, expected) in [
         (Ok(Some(our_node)), Some(at(10_800))),
         (Ok(Some(before)), Some(at(9_800))),
-        (Err("timeout".to_owned()), Some(at(9_800))),
+        (Err("timeout".into()), Some(at(9_800))),
         (Ok(Some(other_node)), None),
         // An empty ensemble is no takeover, and no renewal either.
         (Ok(None), Some(at(9_800))),
@@ -203,7 +203,7 @@ fn unanswered_claim_is_resolved_only_by_a_conclusive_read() {
     };
     assert_eq!(resolve(Ok(Some(holder().1))), (done, Some(at(9_800)), true));
     assert!(matches!(resolve(other_node(0)), (Outcome::NotDone { .. }, None, false)));
-    for read in [other_node(1), other_node(2), Ok(None), Err("timeout".to_owned())] {
+    for read in [other_node(1), other_node(2), Ok(None), Err("timeout".into())] {
         assert_eq!(resolve(read), (unanswered(), None, true));
     }
 }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 pub use mysql_ha_topology::model::path::Path;
 
 use super::gtid::GtidSet;
+use super::message::Message;
 use super::reason::Reason;
 use super::records::{
     AgentRecord, HistoryRecord, Incident, Lease, Maintenance, Master, Member, Pause, SwitchoverRequest, Topology, Vote,
@@ -37,7 +38,7 @@ pub enum Action {
     /// Run a hook and record its result.
     RunHook(AwaitedHook),
     /// Exit with code 5 without changing anything.
-    Refuse(String),
+    Refuse(Message),
 }
 
 /// An executor that runs one action at a time.
@@ -375,7 +376,7 @@ pub enum ActionResult {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActionError {
     /// The error message.
-    pub why: String,
+    pub why: Message,
     /// Whether the action may have changed or blocked anything before it failed.
     pub touched: bool,
     /// Whether a statement went unanswered, and may still take effect.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::message::Message;
 use super::records::Lease;
 
 /// The units, the longest first, each with its length in milliseconds.
@@ -9,12 +10,25 @@ const UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1000), (
 
 /// An invalid duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{what}; hint: {hint}")]
+#[error("{}", self.message())]
 pub struct DurationError {
     /// What is wrong.
     pub what: String,
     /// What to write instead.
     pub hint: String,
+}
+
+impl DurationError {
+    /// Returns the problem and its hint.
+    pub fn message(&self) -> Message {
+        Message::new(&self.what).with_hint(&self.hint)
+    }
+}
+
+impl From<DurationError> for Message {
+    fn from(error: DurationError) -> Self {
+        error.message()
+    }
 }
 
 /// Reads `500ms`, `3s`, `2m` or `1h`; a bare `0` needs no unit.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::finding::Finding;
 use super::gtid::GtidSet;
+use super::message::Message;
 
 /// The result of one complete probe of the local server.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -47,7 +47,7 @@ pub struct ServerFacts {
     /// Descriptions of the binary log filters, such as `binlog_do_db`.
     pub log_filters: Vec<String>,
     /// Why `log_filters` exclude the heartbeat. `None` if heartbeats are logged.
-    pub heartbeat_not_logged: Option<Finding>,
+    pub heartbeat_not_logged: Option<Message>,
     /// The global replication filters, which a new channel inherits.
     pub global_filters: Vec<String>,
     /// UUIDs of connected replicas.
@@ -174,6 +174,8 @@ pub struct Channel {
     pub sql_error: String,
     /// `Last_SQL_Errno`, 0 for none. With several workers, the error that stopped them.
     pub sql_errno: u32,
+    /// The applier has failed because it dropped the table that records its position.
+    pub worker_table_dropped: bool,
 }
 
 impl Channel {
@@ -284,15 +286,10 @@ impl ServerFacts {
 /// `ER_KEY_NOT_FOUND` and `ER_DUP_ENTRY`.
 const DATA_CONFLICT_ERRORS: [u32; 2] = [1032, 1062];
 
-/// Ends [`Channel::sql_error`] if the applier has dropped the table that records its position.
-pub const WORKER_TABLE_DROPPED: &str =
-    "a full dump was loaded into the primary, and has dropped mysql.slave_worker_info";
-
 /// Returns true if the applier stopped on a data conflict, which only an operator can resolve.
 #[must_use]
 pub(crate) fn has_data_conflict(channel: &Channel) -> bool {
-    !channel.sql_running
-        && (DATA_CONFLICT_ERRORS.contains(&channel.sql_errno) || channel.sql_error.ends_with(WORKER_TABLE_DROPPED))
+    !channel.sql_running && (DATA_CONFLICT_ERRORS.contains(&channel.sql_errno) || channel.worker_table_dropped)
 }
 
 /// A connection that reads the binary log.

@@ -8,7 +8,6 @@ pub mod duration;
 pub mod facts;
 pub mod fence;
 pub mod filtered;
-pub mod finding;
 pub mod high_water_mark;
 pub mod node_config;
 pub mod rejoin;
@@ -22,4 +21,4 @@ pub mod unit;
 pub mod view;
 pub mod voting;
 
-pub use mysql_ha_topology::model::{gtid, link, reason, records, snapshot, time};
+pub use mysql_ha_topology::model::{gtid, link, message, reason, records, snapshot, time, unverified};

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::gtid::GtidSet;
+use super::message::Message;
 use super::time::{Moment, Wall};
 
 /// Clone attempts per request before retries become infrequent.
@@ -106,7 +107,7 @@ pub struct CloneStatus {
     /// The start time as reported by the server. `None` if there was no clone or the plugin is missing.
     pub began: Option<String>,
     /// Why it failed.
-    pub error: String,
+    pub error: Message,
     /// The statement is being executed.
     pub running: bool,
     /// The old data is being dropped, or has been.
@@ -152,7 +153,7 @@ pub struct RejoinResult {
     /// Whether it succeeded.
     pub done: bool,
     /// A human-readable description.
-    pub detail: String,
+    pub detail: Message,
 }
 
 /// Parameters of a clone attempt (`MysqlAction::Clone`).

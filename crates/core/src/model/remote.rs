@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::gtid::GtidSet;
 use super::link::Link;
+use super::message::Message;
 use super::records::{AgentRecord, Progress, SwitchoverRequest};
 use super::snapshot::{ClusterSnapshot, Versioned};
 use super::time::Moment;
@@ -15,7 +16,7 @@ pub struct RemoteView {
     /// When the last successful read was requested. The view is at least this recent.
     pub read_at: Option<Moment>,
     /// Why the last read failed, if it did.
-    pub error: Option<String>,
+    pub error: Option<Message>,
     /// The link in the other cluster's `topology`. It may lead to a third cluster.
     pub link: Option<Link>,
     /// The primary, the leader of a standby, or the outside server.
@@ -72,7 +73,7 @@ impl RemoteView {
     ///
     /// # Errors
     /// The snapshot is stale, or has no `topology`.
-    pub fn of_cluster(snapshot: &ClusterSnapshot, read_at: Moment) -> Result<Self, String> {
+    pub fn of_cluster(snapshot: &ClusterSnapshot, read_at: Moment) -> Result<Self, Message> {
         let topology = snapshot.topology.record().filter(|_| snapshot.is_usable());
         let topology = topology.ok_or("its topology is missing, or cannot be read")?;
         let head = topology.primary.as_ref().and_then(|name| snapshot.agents.get(name));

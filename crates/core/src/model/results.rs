@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::action::{ActionId, AwaitedHook, MysqlAction, MysqlKind};
+use super::message::Message;
 use super::time::Moment;
 
 /// What the agent's actions have returned. Rules read it through [`crate::retry`]. The public fields are effects that
@@ -91,7 +92,7 @@ pub struct Failure {
     /// Its kind.
     pub kind: MysqlKind,
     /// The error message.
-    pub why: String,
+    pub why: Message,
     /// When it failed.
     pub at: Moment,
     /// Whether anything may have been changed on the server before it failed.
@@ -144,4 +145,4 @@ pub struct HookRun {
 }
 
 /// The hook's result. The error is the reason for the veto.
-pub type Answer = Result<(), String>;
+pub type Answer = Result<(), Message>;

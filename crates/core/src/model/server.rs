@@ -9,6 +9,7 @@ use super::fence::FenceStatus;
 use super::filtered::FilteredData;
 use super::gtid::GtidSet;
 use super::high_water_mark::HighWaterMark;
+use super::message::Message;
 use super::records::{CertificateReport, DivergenceRecord, Rehearsals, Rotation, Stage};
 use super::rejoin::{CloneProgress, CloneRecord, RejoinRequest, RejoinResult};
 use super::remote::RemoteView;
@@ -70,7 +71,7 @@ pub struct Server {
     /// This primary has tried in vain to enable the old primary's scheduled events.
     pub events_pending: bool,
     /// Why the server refuses new logins from the agent. Existing connections may still work.
-    pub login_refused: Option<String>,
+    pub login_refused: Option<Message>,
     /// The grant tables would deny the agent after a restart.
     pub has_replaced_accounts: bool,
     /// When a session last showed a sign of writing without the binary log.
@@ -96,7 +97,7 @@ pub struct Server {
     /// `health` is still failed, but the server has started to pass its probes again.
     pub recovering: bool,
     /// Why this agent cannot manage the server (MariaDB, Group Replication, `gtid_mode` not ON).
-    pub unsupported: Option<String>,
+    pub unsupported: Option<Message>,
     /// The last heartbeat that returned, acknowledged or not.
     pub heartbeat: Option<Heartbeat>,
     /// The heartbeats before it, newest first and without GTID sets. The failsafe relies on them while the ack count
@@ -185,24 +186,24 @@ pub enum Health {
     /// Answers, but the probe does not finish in time. The server keeps its role.
     Slow {
         /// What does not finish.
-        why: String,
+        why: Message,
     },
     /// The server is alive, but an external cause blocks writes.
     Blocked {
         /// What blocks them.
-        by: String,
+        by: Message,
     },
     /// The server refuses the agent (wrong password, too many connections). This is reported but causes no failover.
     Unreachable {
         /// The error message.
-        why: String,
+        why: Message,
     },
     /// The retries are exhausted, and the server has not yet passed `recover_after` probes in a row.
     Failed {
         /// When it failed.
         since: Moment,
         /// The error message.
-        why: String,
+        why: Message,
     },
 }
 
@@ -278,7 +279,7 @@ pub struct Examined {
     /// Whether the copy contains all of the transactions.
     pub whole: bool,
     /// Why the copy is incomplete or missing, with a hint.
-    pub error: Option<String>,
+    pub error: Option<Message>,
     /// Whether all are agent heartbeats, which contain no client writes and need no copy
     /// (`core::roles::replica::heartbeats`).
     pub heartbeats: bool,
@@ -297,7 +298,7 @@ impl Examined {
         } = self.clone();
         DivergenceRecord {
             unacknowledged: verdict.unacknowledged,
-            why: verdict.why,
+            why: verdict.why.into(),
             copy,
             whole,
             error,
@@ -306,9 +307,9 @@ impl Examined {
 
     /// Returns a summary for the operator.
     #[must_use]
-    pub fn text(&self) -> String {
+    pub fn text(&self) -> Message {
         if self.heartbeats {
-            return "the transactions are agent heartbeats and contain no client writes".to_owned();
+            return Message::new("the transactions are agent heartbeats and contain no client writes");
         }
         let Verdict { unacknowledged, why } = &self.verdict;
         let class = if unacknowledged == &self.extra {
@@ -322,13 +323,14 @@ impl Examined {
             Some(path) => format!("a copy is saved in {path}"),
             None => "no copy was saved".to_owned(),
         };
+
+        let summary = format!("{class}; {copy}");
+        let Some(error) = self.error.clone() else {
+            return Message::new(summary);
+        };
+
         let separator = if self.copy.is_some() { " but" } else { ":" };
-        let error = self
-            .error
-            .as_ref()
-            .map(|error| format!("{separator} {error}"))
-            .unwrap_or_default();
-        format!("{class}; {copy}{error}")
+        error.map_text(|error| format!("{summary}{separator} {error}"))
     }
 }
 

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use super::message::Message;
 use super::records::{AgentRecord, Lease};
 use super::snapshot::{ClusterSnapshot, Versioned};
 use super::time::Moment;
@@ -172,13 +173,24 @@ impl Timing {
 
 /// The timing settings do not fit into the lease TTL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{}; hint: {}", self.what(), self.hint())]
+#[error("{}", self.message())]
 pub struct TimingError {
     /// The rejected settings.
     pub timing: Timing,
 }
 
+impl From<TimingError> for Message {
+    fn from(error: TimingError) -> Self {
+        error.message()
+    }
+}
+
 impl TimingError {
+    /// Returns the problem and its hint.
+    pub fn message(&self) -> Message {
+        Message::new(self.what()).with_hint(self.hint())
+    }
+
     /// Formats the violated inequality, term by term.
     #[must_use]
     pub fn what(&self) -> String {

@@ -4,6 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::message::Message;
 use super::time::Moment;
 
 /// Which of our operations terminated mysqld.
@@ -134,7 +135,7 @@ pub enum Start {
         /// When it returned.
         at: Moment,
         /// Success, or the error message.
-        answer: Result<(), String>,
+        answer: Result<(), Message>,
     },
 }
 

@@ -8,6 +8,7 @@ use crate::context::Context;
 use crate::decision::Outcome;
 use crate::message::{describe_errant, record_incident};
 use crate::model::action::{Action, MysqlKind};
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::model::rejoin::RejoinResult;
@@ -64,10 +65,10 @@ pub(crate) fn start(
             .as_ref()
             .is_some_and(|request| request.operation == operation)
         {
-            return give_up(operation, why);
+            return give_up(operation, why.clone());
         }
         if attempts.is_withheld() {
-            return waiting(format!("cannot clone yet: {why}"));
+            return waiting(why.clone().context("cannot clone yet"));
         }
     }
 
@@ -92,7 +93,12 @@ pub(crate) fn start(
 }
 
 /// Returns why an attempt has ended before it was persisted: the gate has refused it, or `state_dir` is broken.
-pub(crate) fn refusal<'a>(ctx: &Context<'a>, last: Option<&Attempt>, operation: &str, number: u32) -> Option<&'a str> {
+pub(crate) fn refusal<'a>(
+    ctx: &Context<'a>,
+    last: Option<&Attempt>,
+    operation: &str,
+    number: u32,
+) -> Option<&'a Message> {
     let attempt = last.filter(|attempt| attempt.number == number && attempt.operation == operation)?;
     Some(&ctx.attempts(MysqlKind::Clone).since(attempt.asked).failure()?.why)
 }
@@ -125,25 +131,26 @@ pub(crate) fn record_attempt(
 }
 
 /// Ends a clone that has dropped nothing.
-pub(crate) fn give_up(operation: &str, why: &str) -> Outcome {
+pub(crate) fn give_up(operation: &str, why: impl Into<Message>) -> Outcome {
     finish(
         operation,
         Reason::Rebuilding,
-        &format!("gave up, and this server's data is unchanged; {why}"),
+        Message::new("gave up, and this server's data is unchanged").and(why),
     )
 }
 
-pub(crate) fn waiting(text: impl Into<String>) -> Outcome {
+pub(crate) fn waiting(text: impl Into<Message>) -> Outcome {
     Outcome::wait(Role::Replica, Reason::Rebuilding, text)
 }
 
 /// Finishes a `rejoin` request. It has succeeded only if `reason` is [`Reason::Replicating`].
-pub(crate) fn finish(operation: &str, reason: Reason, detail: &str) -> Outcome {
+pub(crate) fn finish(operation: &str, reason: Reason, detail: impl Into<Message>) -> Outcome {
+    let detail = detail.into();
     let done = reason == Reason::Replicating;
     let result = RejoinResult {
         operation: operation.to_owned(),
         done,
-        detail: detail.to_owned(),
+        detail: detail.clone(),
     };
     Outcome::wait(Role::Replica, reason, detail).act(Action::Rejoined(result))
 }

@@ -45,6 +45,27 @@ pub struct Trace {
     pub suffix: GtidSet,
 }
 
+/// Why errant transactions cannot be proven to be unacknowledged.
+#[derive(Debug, Clone, Copy, thiserror::Error)]
+enum ProofError {
+    #[error("mysqld shut down cleanly, which releases commits waiting for semi-sync")]
+    CleanShutdown,
+    #[error("the agent has no record that this server was the primary at the time")]
+    NotRecordedAsPrimary,
+    #[error("durability was async or degraded when mysqld exited")]
+    NotLossless,
+    #[error("commits were not waiting for semi-sync when mysqld exited")]
+    CommitsDidNotWait,
+    #[error("an unmanaged replica was connected and may have acknowledged them")]
+    UnmanagedReplica,
+    #[error("mysqld stopped responding before it exited, so a shutdown may have released waiting commits")]
+    StoppedResponding,
+    #[error("a later promotion was forced or not proven lossless")]
+    LossyPromotion,
+    #[error("no sign of a crash during commit")]
+    NoCrash,
+}
+
 /// Classifies `errant`, which must come from reading the local GTIDs before the primary's. `former_incarnations` are
 /// the agent's records of earlier mysqld processes.
 pub fn classify(
@@ -74,7 +95,7 @@ pub fn classify(
     );
     let why = match unacknowledged == *errant {
         true => String::new(),
-        false => why.unwrap_or("no sign of a crash during commit").to_owned(),
+        false => why.unwrap_or(ProofError::NoCrash).to_string(),
     };
     Verdict { unacknowledged, why }
 }
@@ -84,32 +105,32 @@ fn check_unacknowledged(
     trace: &Trace,
     topology: Option<&Topology>,
     former_incarnations: &[FormerIncarnation],
-) -> Result<(), &'static str> {
+) -> Result<(), ProofError> {
     if trace.closed {
-        return Err("mysqld shut down cleanly, which releases commits waiting for semi-sync");
+        return Err(ProofError::CleanShutdown);
     }
     let Some(former) = former_incarnations
         .iter()
         .find(|former| trace.files.contains(&former.log))
     else {
-        return Err("the agent has no record that this server was the primary at the time");
+        return Err(ProofError::NotRecordedAsPrimary);
     };
     if !former.wrote.lossless {
-        return Err("durability was async or degraded when mysqld exited");
+        return Err(ProofError::NotLossless);
     }
     if !former.wrote.waited {
-        return Err("commits were not waiting for semi-sync when mysqld exited");
+        return Err(ProofError::CommitsDidNotWait);
     }
     if former.unmanaged_replicas {
-        return Err("an unmanaged replica was connected and may have acknowledged them");
+        return Err(ProofError::UnmanagedReplica);
     }
     if !former.answers {
-        return Err("mysqld stopped responding before it exited, so a shutdown may have released waiting commits");
+        return Err(ProofError::StoppedResponding);
     }
     let wrote = former.wrote.epoch;
     match topology.is_some_and(|topology| topology.epoch > wrote && topology.has_kept_all_since(wrote)) {
         true => Ok(()),
-        false => Err("a later promotion was forced or not proven lossless"),
+        false => Err(ProofError::LossyPromotion),
     }
 }
 

@@ -6,6 +6,7 @@ use crate::context::Context;
 use crate::decision::Outcome;
 use crate::message::record_incident;
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::server::Examined;
 use crate::model::time::Moment;
@@ -32,7 +33,7 @@ pub(crate) fn report_once(
     last: &mut Option<Diverged>,
     examined: bool,
     outcome: Outcome,
-    detail: String,
+    detail: impl Into<Message>,
 ) -> Outcome {
     let errant = &ctx.view.server.errant;
     let initial = Diverged {

@@ -8,8 +8,9 @@
 
 use std::fmt;
 
-use crate::message::{HINT, describe_errant};
+use crate::message::describe_errant;
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::records::{AgentRecord, ServerRecord, Topology};
 use crate::model::rejoin::{ClonePlan, Loss, Recipient, TableName};
 use crate::model::snapshot::ClusterSnapshot;
@@ -257,97 +258,94 @@ fn unsaved_transactions(server: &ServerRecord) -> GtidSet {
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.describe("clone"))
+        self.message().fmt(f)
+    }
+}
+
+impl From<Refusal> for Message {
+    fn from(refusal: Refusal) -> Self {
+        refusal.message()
     }
 }
 
 impl Refusal {
+    /// Describes the refusal of a clone.
+    pub fn message(&self) -> Message {
+        self.describe("clone")
+    }
+
     /// Returns the problems, and then their hints. `operation` names what would erase the server.
-    pub fn describe(&self, operation: &str) -> String {
-        let overriding = format!(
-            "add --allow-data-loss to the {operation}'s command once you have saved that data, or to lose it; \
-             afterwards, copy the saved rows that you need to the primary"
-        );
-        let (title, problems, hints): (_, Vec<String>, Vec<String>) = match self {
-            Self::CannotComplete(obstacles) => {
-                let (problems, hints) = obstacles.iter().map(describe_obstacle).unzip();
-                ("could not be completed", problems, hints)
-            }
-            Self::WouldLose(losses) => {
-                let hints = losses.iter().map(loss_hint).chain([overriding]);
-                (
-                    "would lose data",
-                    losses.iter().map(describe_loss).collect(),
-                    hints.collect(),
-                )
-            }
-        };
-        format!(
-            "the {operation} {title}: {}{HINT}{}",
-            problems.join("; "),
-            hints.join(HINT)
-        )
+    pub fn describe(&self, operation: &str) -> Message {
+        match self {
+            Self::CannotComplete(obstacles) => Message::merge(obstacles.iter().map(describe_obstacle))
+                .unwrap_or_default()
+                .context(format!("the {operation} could not be completed")),
+            Self::WouldLose(losses) => Message::merge(losses.iter().map(describe_loss_with_hints))
+                .unwrap_or_default()
+                .context(format!("the {operation} would lose data"))
+                .with_hint(format!(
+                    "add --allow-data-loss to the {operation}'s command once you have saved that data, or to lose it; \
+                     afterwards, copy the saved rows that you need to the primary"
+                )),
+        }
     }
 }
 
-/// Returns the problem and the hint.
-fn describe_obstacle(obstacle: &Obstacle) -> (String, String) {
+fn describe_obstacle(obstacle: &Obstacle) -> Message {
     const MB: u64 = 1_000_000;
     match obstacle {
-        Obstacle::CommitsBlocked => (
-            "commits on the donor do not finish, and the clone would wait for them".to_owned(),
-            "run 'mysql-ha-agent status' to see what blocks them".to_owned(),
-        ),
-        Obstacle::UnloggedSessions(ids) => (
-            format!(
-                "a dump may be loading into the donor: sql_log_bin is off in its session {}",
-                list(ids)
-            ),
-            "let it finish, or close that session".to_owned(),
-        ),
-        Obstacle::NotClonable(tables) => (
-            format!(
+        Obstacle::CommitsBlocked => {
+            Message::new("commits on the donor do not finish, and the clone would wait for them")
+                .with_hint("run 'mysql-ha-agent status' to see what blocks them")
+        }
+        Obstacle::UnloggedSessions(ids) => Message::new(format!(
+            "a dump may be loading into the donor: sql_log_bin is off in its session {}",
+            list(ids)
+        ))
+        .with_hint("let it finish, or close that session"),
+        Obstacle::NotClonable(tables) => with_conversion_hints(
+            Message::new(format!(
                 "{} would be unreadable, because a clone copies only InnoDB",
                 list(tables)
-            ),
-            convert(tables),
+            )),
+            tables,
         ),
-        Obstacle::BacktickInName(names) => (
-            format!("MySQL's clone cannot drop {}, because of the backtick", list(names)),
-            format!(
-                "run 'maintenance on' and STOP REPLICA, and then {}",
-                locally("RENAME TABLE …")
-            ),
-        ),
+        Obstacle::BacktickInName(names) => Message::new(format!(
+            "MySQL's clone cannot drop {}, because of the backtick",
+            list(names)
+        ))
+        .with_hint(format!(
+            "run 'maintenance on' and STOP REPLICA, and then {}",
+            locally("RENAME TABLE …")
+        )),
         Obstacle::FilesMissing(tables) => {
             let quoted: Vec<String> = tables.iter().map(TableName::quoted).collect();
-            (
-                format!("MySQL's clone cannot drop {}, whose files are missing", list(tables)),
-                format!(
-                    "copy any remaining files, then run {}",
-                    locally(&format!("DROP TABLE IF EXISTS {}", quoted.join(", ")))
-                ),
-            )
+            Message::new(format!(
+                "MySQL's clone cannot drop {}, whose files are missing",
+                list(tables)
+            ))
+            .with_hint(format!(
+                "copy any remaining files, then run {}",
+                locally(&format!("DROP TABLE IF EXISTS {}", quoted.join(", ")))
+            ))
         }
-        Obstacle::ReadOnlySchemas(names) => (
-            format!("MySQL's clone cannot drop the read-only schema {}", list(names)),
-            format!("run {}", locally("ALTER SCHEMA … READ ONLY=0")),
-        ),
-        Obstacle::PreparedXa => (
-            "a prepared XA transaction on the recipient would block it".to_owned(),
-            format!(
+        Obstacle::ReadOnlySchemas(names) => Message::new(format!(
+            "MySQL's clone cannot drop the read-only schema {}",
+            list(names)
+        ))
+        .with_hint(format!("run {}", locally("ALTER SCHEMA … READ ONLY=0"))),
+        Obstacle::PreparedXa => {
+            Message::new("a prepared XA transaction on the recipient would block it").with_hint(format!(
                 "try again when XA RECOVER lists none; without replication, run {}",
                 locally("XA ROLLBACK …")
-            ),
-        ),
-        Obstacle::DiskTooSmall { needed, available } => (
-            format!(
-                "the donor has {} MB, but the data directory has space for {} MB",
-                needed / MB,
-                available / MB
-            ),
-            "enlarge the disk".to_owned(),
-        ),
+            ))
+        }
+        Obstacle::DiskTooSmall { needed, available } => Message::new(format!(
+            "the donor has {} MB, but the data directory has space for {} MB",
+            needed / MB,
+            available / MB
+        ))
+        .with_hint("enlarge the disk"),
     }
 }
 
@@ -368,19 +366,20 @@ fn describe_loss(loss: &Loss) -> String {
     }
 }
 
-fn loss_hint(loss: &Loss) -> String {
+fn describe_loss_with_hints(loss: &Loss) -> Message {
+    let message = Message::new(describe_loss(loss));
     match loss {
-        Loss::NotCopied(tables) => convert(tables),
-        Loss::DonorIncomplete { .. } => "name another donor with --from".to_owned(),
-        Loss::LastCopy { member, objects } => save(member, &dump_arguments(objects)),
-        Loss::UnsavedTransactions { member, .. } => save(member, ALL_DATABASES),
+        Loss::NotCopied(tables) => with_conversion_hints(message, tables),
+        Loss::DonorIncomplete { .. } => message.with_hint("name another donor with --from"),
+        Loss::LastCopy { member, objects } => message.with_hint(save(member, &dump_arguments(objects))),
+        Loss::UnsavedTransactions { member, .. } => message.with_hint(save(member, ALL_DATABASES)),
         Loss::UnloggedWrites { member } => {
-            format!(
-                "run 'mysql-ha-agent verify'{HINT}if {member} does not replicate, {}",
-                save(member, ALL_DATABASES)
-            )
+            let save_all = save(member, ALL_DATABASES);
+            message
+                .with_hint("run 'mysql-ha-agent verify'")
+                .with_hint(format!("if {member} does not replicate, {save_all}"))
         }
-        Loss::Unknown { member } => format!("start MySQL and the agent on {member}"),
+        Loss::Unknown { member } => message.with_hint(format!("start MySQL and the agent on {member}")),
     }
 }
 
@@ -408,17 +407,17 @@ fn save(member: &str, what: &str) -> String {
     format!("to save the data, run '{dump}' on {member}")
 }
 
-fn convert(tables: &[TableName]) -> String {
+/// Adds the hints on how to convert `tables` to InnoDB.
+fn with_conversion_hints(message: Message, tables: &[TableName]) -> Message {
     let statements: Vec<String> = tables
         .iter()
         .map(|it| format!("ALTER TABLE {} ENGINE=InnoDB", it.quoted()))
         .collect();
     // After the conversion, the gate can no longer see that an earlier clone has left a table empty.
-    format!(
-        "if a member was cloned before, first run 'verify', which protects rows that it lacks{HINT}converting blocks \
-         writes to a table, and separates a MERGE table from its parts{HINT}run on the writable server: {}",
-        statements.join("; ")
-    )
+    message
+        .with_hint("if a member was cloned before, first run 'verify', which protects rows that it lacks")
+        .with_hint("converting blocks writes to a table, and separates a MERGE table from its parts")
+        .with_hint(format!("run on the writable server: {}", statements.join("; ")))
 }
 
 fn locally(statement: &str) -> String {

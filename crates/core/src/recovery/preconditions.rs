@@ -40,6 +40,7 @@ use crate::eligibility::{candidates, feeders, problems};
 use crate::fencing::replaced;
 use crate::model::action::MysqlAction;
 use crate::model::facts::{Channel, IoThread, ServerFacts};
+use crate::model::message::Message;
 use crate::model::records::{AgentRecord, Progress, RejoinProgress, RejoinRecord, SwitchoverRequest, Topology};
 use crate::model::rejoin::{CloneParams, ClonePlan, CloneRecord, CloneState, Policy};
 use crate::model::remote::RemoteServer;
@@ -162,16 +163,16 @@ pub(crate) fn is_relied_on(ctx: &Context<'_>, topology: &Topology) -> bool {
 }
 
 /// Returns why no kind of `rejoin` can start yet.
-pub fn rejoin_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<String> {
+pub fn rejoin_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<Message> {
     let Some(topology) = ctx.topology() else {
-        return Some("the cluster has no topology".to_owned());
+        return Some("the cluster has no topology".into());
     };
     let topology = &topology.record;
     if topology.primary.as_deref() == Some(ctx.me()) || ctx.own_master().is_some() {
-        return Some("this server is the primary; hint: promote another member first".to_owned());
+        return Some(Message::new("this server is the primary").with_hint("promote another member first"));
     }
     if ctx.other_primary().is_none() || topology.primary.is_none() {
-        return Some("the cluster has no primary".to_owned());
+        return Some("the cluster has no primary".into());
     }
     let switchover = ctx
         .view
@@ -181,22 +182,22 @@ pub fn rejoin_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<S
         .filter(|request| request.epoch == topology.epoch);
     let is_active = |request: &&SwitchoverRequest| matches!(request.progress, Progress::Requested | Progress::Released);
     if topology.handover.is_some() || switchover.filter(is_active).is_some() {
-        return Some("a switchover is in progress".to_owned());
+        return Some("a switchover is in progress".into());
     }
     if !pending.manual && ctx.view.snapshot.pause.present().is_some() {
-        return Some("failover is paused".to_owned());
+        return Some("failover is paused".into());
     }
     if ctx.facts().is_some_and(ServerFacts::writable) {
-        return Some("this server is writable; hint: SET GLOBAL super_read_only=ON".to_owned());
+        return Some(Message::new("this server is writable").with_hint("SET GLOBAL super_read_only=ON"));
     }
     if ctx.own_locks().next().is_some() {
-        return Some("an election is in progress".to_owned());
+        return Some("an election is in progress".into());
     }
     None
 }
 
 /// Returns why the agent does not prepare a clone yet. The server is left unchanged meanwhile.
-pub(crate) fn clone_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<String> {
+pub(crate) fn clone_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<Message> {
     let blocker = cluster_blocker(ctx, pending).or_else(|| unexamined(ctx, pending));
     // A request ends with the gate's refusal. The policy has nobody to tell, and waits.
     if blocker.is_some() || pending.manual {
@@ -206,11 +207,11 @@ pub(crate) fn clone_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Op
     let plan = clone_plan(ctx, &donor(ctx, None, None).ok()?, false);
     gate::check(&plan, gate::Inspection::default())
         .err()
-        .map(|refusal| refusal.to_string())
+        .map(|refusal| refusal.message())
 }
 
 /// Returns why the cluster cannot do without this server for a clone.
-pub fn cluster_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<String> {
+pub fn cluster_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<Message> {
     if let Some(why) = rejoin_blocker(ctx, pending) {
         return Some(why);
     }
@@ -220,11 +221,11 @@ pub fn cluster_blocker(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<
     }
     let others = count_other_acknowledgers(&ctx.view.snapshot, topology, ctx.me());
     (!topology.durability.is_enough(others)).then(|| {
-        format!(
-            "commits need {} semi-sync acknowledgement(s), but only {others} other replica(s) acknowledge; \
-             hint: add or repair another replica first",
+        Message::new(format!(
+            "commits need {} semi-sync acknowledgement(s), but only {others} other replica(s) acknowledge",
             topology.durability.ack_count()
-        )
+        ))
+        .with_hint("add or repair another replica first")
     })
 }
 
@@ -241,7 +242,7 @@ pub(crate) fn count_other_acknowledgers(snapshot: &ClusterSnapshot, topology: &T
 }
 
 /// Returns why the gate cannot know yet whether this server has unsaved errant transactions.
-fn unexamined(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<String> {
+fn unexamined(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<Message> {
     let server = &ctx.view.server;
     if server.rejoin.as_ref().is_some_and(|request| request.allow_data_loss) {
         return None;
@@ -255,7 +256,7 @@ fn unexamined(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<String> {
 
     // The errant set may be stale. A server that lacks purged transactions has usually never been compared.
     if !topology::unpublished_gtids(ctx).is_some_and(|extra| server.errant.contains(&extra)) {
-        return Some("the server has not been checked for errant transactions yet".to_owned());
+        return Some("the server has not been checked for errant transactions yet".into());
     }
     if server.errant.is_empty() {
         return None;
@@ -267,7 +268,7 @@ fn unexamined(ctx: &Context<'_>, pending: &PendingClone<'_>) -> Option<String> {
         .server_of(ctx.me())
         .is_some_and(|it| it.errant == server.errant && it.divergence == examined);
     (examined.is_none() || server.scanning_no_ops || !is_published)
-        .then(|| "the binlog scan for the errant transactions has not finished".to_owned())
+        .then(|| "the binlog scan for the errant transactions has not finished".into())
 }
 
 /// Returns what the gate needs to know about a clone of `donor`. `dropped` says that the local data is already gone.
@@ -316,7 +317,7 @@ pub(crate) fn holds_other_data(server: &Server, record: &CloneRecord) -> bool {
 ///
 /// # Errors
 /// No member qualifies. The message gives the reason for each.
-pub fn donor(ctx: &Context<'_>, from: Option<&str>, avoid: Option<&str>) -> Result<Donor, String> {
+pub fn donor(ctx: &Context<'_>, from: Option<&str>, avoid: Option<&str>) -> Result<Donor, Message> {
     let topology = &ctx.topology().ok_or("the cluster has no topology")?.record;
     if let Some(link) = topology.standby().filter(|link| link.seed.is_some()) {
         let remote = &ctx.view.server.remote;
@@ -341,7 +342,7 @@ pub fn donor(ctx: &Context<'_>, from: Option<&str>, avoid: Option<&str>) -> Resu
         }
         match check_donor(ctx, topology, name) {
             Ok(agent) => eligible.push(agent),
-            Err(why) => rejections.push(format!("{name}: {why}")),
+            Err(why) => rejections.push(why.context(name)),
         }
     }
     let key = |agent: &&AgentRecord| {
@@ -365,17 +366,19 @@ pub fn donor(ctx: &Context<'_>, from: Option<&str>, avoid: Option<&str>) -> Resu
     };
     let donor = eligible.into_iter().min_by_key(key).map(Donor::of);
     donor.ok_or_else(|| match from {
-        Some(from) if rejections.is_empty() => format!("{from} is not another member of the cluster"),
-        _ => format!("no clone donor is available ({})", rejections.join("; ")),
+        Some(from) if rejections.is_empty() => format!("{from} is not another member of the cluster").into(),
+        _ => Message::merge(rejections)
+            .unwrap_or_default()
+            .map_text(|reasons| format!("no clone donor is available ({reasons})")),
     })
 }
 
 /// Returns the member's record, or the reason it cannot be a donor.
-fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result<&'a AgentRecord, &'a str> {
+fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result<&'a AgentRecord, Message> {
     let agent = ctx.agent(name).ok_or("the agent is not registered in ZooKeeper")?;
     // MySQL would reject the address only after we had disabled `super_read_only`.
     if agent.address.starts_with('[') {
-        return Err("mysql.advertise is an IPv6 address, but CLONE needs a host name or IPv4 address");
+        return Err("mysql.advertise is an IPv6 address, but CLONE needs a host name or IPv4 address".into());
     }
     let server = agent
         .server
@@ -387,30 +390,30 @@ fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result
         .as_ref()
         .is_some_and(|rejoin| rejoin.progress == RejoinProgress::Copying || rejoin.dropped)
     {
-        return Err("the server is being rebuilt");
+        return Err("the server is being rebuilt".into());
     }
     if !server.errant.is_empty() {
-        return Err("the server has errant transactions");
+        return Err("the server has errant transactions".into());
     }
     if let Some(why) = problems::dump(agent) {
-        return Err(why);
+        return Err(why.clone());
     }
     // A clone would inherit the gap but not the record of it. The last writer's data is authoritative.
     if problems::lacks_data(agent) && topology.last_writer.as_deref() != Some(name) {
-        return Err("data may be missing because of a replication filter or a reboot during a catch-up");
+        return Err("data may be missing because of a replication filter or a reboot during a catch-up".into());
     }
     // CLONE works only within a release series. MySQL 8.0 itself enforces its stricter same-version rule.
     if ctx
         .facts()
         .is_some_and(|facts| candidates::series(&facts.version) != candidates::series(&server.version))
     {
-        return Err("the server runs a different MySQL release series");
+        return Err("the server runs a different MySQL release series".into());
     }
     if topology.primary.as_deref() == Some(name) {
         return if server.writable || topology.standby().is_some() {
             Ok(agent)
         } else {
-            Err("the primary is not writable")
+            Err("the primary is not writable".into())
         };
     }
     let primary = topology
@@ -418,7 +421,7 @@ fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result
         .as_ref()
         .and_then(|primary| topology.members.get(primary));
     if !primary.is_some_and(|primary| topology::replicates_from(agent, &primary.server_uuid)) {
-        return Err("the server does not replicate from the primary");
+        return Err("the server does not replicate from the primary".into());
     }
     let running = server
         .source
@@ -426,7 +429,7 @@ fn check_donor<'a>(ctx: &Context<'a>, topology: &Topology, name: &str) -> Result
         .is_some_and(|source| source.io_running && source.sql_running);
     match server.lag_ms {
         Some(lag) if running && lag <= DONOR_LAG_MS => Ok(agent),
-        _ => Err("replication is lagging or stopped"),
+        _ => Err("replication is lagging or stopped".into()),
     }
 }
 

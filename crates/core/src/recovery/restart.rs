@@ -38,8 +38,9 @@ use crate::context::Context;
 use crate::decision::Outcome;
 use crate::eligibility::policy;
 use crate::health::detector::SHUTTING_DOWN;
-use crate::message::{join, record_incident};
+use crate::message::record_incident;
 use crate::model::action::Action;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::model::time::Moment;
@@ -129,7 +130,7 @@ pub(crate) fn as_primary(ctx: &Context<'_>, state: &mut Option<Restart>, outcome
     let started = start(ctx, state, &down, retry::START_MYSQLD.delay, outcome.reason, FENCED);
     Outcome {
         role: outcome.role,
-        detail: join(&outcome.detail, &started.detail),
+        detail: outcome.detail.and(started.detail),
         ..started
     }
 }
@@ -139,13 +140,13 @@ const FENCED: &str = "mysqld was stopped by a fence";
 const EXITED: &str = "mysqld is not running";
 
 /// Returns a message that mysqld is down, with a hint on how to start it.
-pub(crate) fn describe_exit(ctx: &Context<'_>) -> String {
+pub(crate) fn describe_exit(ctx: &Context<'_>) -> Message {
     if ctx.view.server.lingering {
-        return SHUTTING_DOWN.to_owned();
+        return SHUTTING_DOWN.into();
     }
     // The agent will start it, and reports that separately.
     if down_by_fence(ctx).is_some() {
-        return EXITED.to_owned();
+        return EXITED.into();
     }
     let by_fence = ctx
         .view
@@ -155,7 +156,7 @@ pub(crate) fn describe_exit(ctx: &Context<'_>) -> String {
         .is_some_and(|termination| termination.terminator == Terminator::Fence);
     let cause = if by_fence { FENCED } else { EXITED };
     if let Some(unit) = &ctx.view.config.service_unit {
-        return format!("{cause}; hint: run 'systemctl start {unit}' unless systemd restarts it");
+        return Message::new(cause).with_hint(format!("run 'systemctl start {unit}' unless systemd restarts it"));
     }
     // `mysql.service_unit` would only help after a fence.
     let why = if by_fence {
@@ -163,7 +164,7 @@ pub(crate) fn describe_exit(ctx: &Context<'_>) -> String {
     } else {
         ""
     };
-    format!("{cause}; hint: start mysqld unless its service manager does{why}")
+    Message::new(cause).with_hint(format!("start mysqld unless its service manager does{why}"))
 }
 
 fn down_by_fence<'a>(ctx: &Context<'a>) -> Option<Down<'a>> {
@@ -179,7 +180,7 @@ fn start(
     reason: Reason,
     cause: &str,
 ) -> Outcome {
-    let wait = |text: String| Outcome::wait(Role::Replica, reason, format!("{cause}; {text}"));
+    let wait = |text: Message| Outcome::wait(Role::Replica, reason, Message::new(cause).and(text));
     let restart = state.get_or_insert(Restart {
         since: ctx.now,
         seen: ctx.now,
@@ -203,38 +204,40 @@ fn start(
     let outcome = wait(if tries > TRIES {
         given_up.clone()
     } else {
-        starting.clone()
+        Message::new(&starting)
     })
     .act(Action::StartUnit);
     let detail = match tries {
-        1..=TRIES => format!("{cause}; {starting}, attempt {tries} of {TRIES}{}", last_error(ctx)),
-        _ if tries == TRIES + 1 => format!("{cause}; {given_up}"),
+        1..=TRIES => with_last_error(ctx, format!("{cause}; {starting}, attempt {tries} of {TRIES}")),
+        _ if tries == TRIES + 1 => Message::new(cause).and(given_up),
         _ => return outcome,
     };
     record_incident(ctx, outcome, Reason::Repaired, detail)
 }
 
 /// Returns why the unit must not be started now.
-fn why_not_start(ctx: &Context<'_>, down: &Down<'_>) -> Option<String> {
+fn why_not_start(ctx: &Context<'_>, down: &Down<'_>) -> Option<Message> {
     let server = &ctx.view.server;
     let unit = down.unit;
     if policy::pause_requested(ctx) || policy::paused_lease(ctx) {
-        return Some(format!(
-            "not restarting during the pause; hint: run 'mysql-ha-agent resume' or 'systemctl start {unit}'"
-        ));
+        return Some(
+            Message::new("not restarting during the pause")
+                .with_hint(format!("run 'mysql-ha-agent resume' or 'systemctl start {unit}'")),
+        );
     }
     if down.termination.terminator == Terminator::Fence && ctx.view.snapshot.planned_maintenance(ctx.me()).is_some() {
-        return Some(format!(
-            "not restarting during maintenance; hint: run 'systemctl start {unit}'"
-        ));
+        return Some(
+            Message::new("not restarting during maintenance").with_hint(format!("run 'systemctl start {unit}'")),
+        );
     }
     if server.manually_fenced {
-        return Some(format!(
-            "not restarting a manually fenced server; hint: run 'mysql-ha-agent unfence' or 'systemctl start {unit}'"
-        ));
+        return Some(
+            Message::new("not restarting a manually fenced server")
+                .with_hint(format!("run 'mysql-ha-agent unfence' or 'systemctl start {unit}'")),
+        );
     }
     let answered = match &server.start {
-        Start::UnderWay => return Some(format!("systemd is starting {unit}")),
+        Start::UnderWay => return Some(format!("systemd is starting {unit}").into()),
         Start::Answered { at, .. } => Some(*at),
         Start::None => None,
     };
@@ -244,46 +247,43 @@ fn why_not_start(ctx: &Context<'_>, down: &Down<'_>) -> Option<String> {
         .as_ref()
         .filter(|status| Some(status.at) >= answered && ctx.now.since(status.at) < MAX_UNIT_STATE_AGE);
     let Some(status) = status else {
-        return Some(format!("querying systemd for the state of {unit}"));
+        return Some(format!("querying systemd for the state of {unit}").into());
     };
     if status.unit.may_start(down.termination.terminator) {
         return None;
     }
     Some(match &status.unit {
-        Unit::Unresponsive(why) => {
-            format!("cannot get the state of {unit} from systemd ({why}); hint: start mysqld manually")
-        }
-        Unit::Unusable(load) => format!(
-            "systemd cannot start {unit} ({load}); \
-             hint: fix the unit, or fix mysql.service_unit and restart the agent; then start mysqld"
-        ),
-        Unit::Busy(state) => format!("waiting for systemd ({unit} is {state})"),
-        Unit::Active => format!("{unit} is active, but mysqld is not responding; hint: systemctl status {unit}"),
-        Unit::Failed | Unit::Inactive => {
-            format!("not restarting {unit}, which has since been stopped; hint: systemctl start {unit}")
-        }
+        Unit::Unresponsive(why) => Message::new(format!("cannot get the state of {unit} from systemd ({why})"))
+            .with_hint("start mysqld manually"),
+        Unit::Unusable(load) => Message::new(format!("systemd cannot start {unit} ({load})"))
+            .with_hint("fix the unit, or fix mysql.service_unit and restart the agent; then start mysqld"),
+        Unit::Busy(state) => format!("waiting for systemd ({unit} is {state})").into(),
+        Unit::Active => Message::new(format!("{unit} is active, but mysqld is not responding"))
+            .with_hint(format!("systemctl status {unit}")),
+        Unit::Failed | Unit::Inactive => Message::new(format!("not restarting {unit}, which has since been stopped"))
+            .with_hint(format!("systemctl start {unit}")),
     })
 }
 
-fn last_error(ctx: &Context<'_>) -> String {
+/// Returns `text` with the error of the last start, if that failed.
+fn with_last_error(ctx: &Context<'_>, text: String) -> Message {
     match &ctx.view.server.start {
-        Start::Answered { answer: Err(why), .. } => format!(" (last error: {why})"),
-        _ => String::new(),
+        Start::Answered { answer: Err(why), .. } => why.clone().map_text(|why| format!("{text} (last error: {why})")),
+        _ => Message::new(text),
     }
 }
 
-fn describe_wait(ctx: &Context<'_>, unit: &str, left: Duration, next: u32) -> String {
+fn describe_wait(ctx: &Context<'_>, unit: &str, left: Duration, next: u32) -> Message {
     let left = left.as_secs_f64().ceil();
-    let last = last_error(ctx);
-    format!("starting {unit} in {left} s unless systemd restarts it (attempt {next} of {TRIES}){last}")
+    let text = format!("starting {unit} in {left} s unless systemd restarts it (attempt {next} of {TRIES})");
+    with_last_error(ctx, text)
 }
 
-fn describe_failure(ctx: &Context<'_>, unit: &str) -> String {
-    let last = last_error(ctx);
-    format!(
-        "repeated starts of {unit} failed{last}, retrying every 10 minutes; \
-         hint: check 'journalctl -u {unit}', fix the cause, then run 'systemctl start {unit}'"
-    )
+fn describe_failure(ctx: &Context<'_>, unit: &str) -> Message {
+    let hint = format!("check 'journalctl -u {unit}', fix the cause, then run 'systemctl start {unit}'");
+    with_last_error(ctx, format!("repeated starts of {unit} failed"))
+        .map_text(|text| format!("{text}, retrying every 10 minutes"))
+        .with_hint(hint)
 }
 
 /// Resets the backoff once mysqld has been healthy for a while.

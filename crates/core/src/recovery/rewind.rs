@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::facts::ServerFiles;
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::records::ServerRecord;
 use crate::model::rule::RewindRule;
 use crate::model::snapshot::ClusterSnapshot;
@@ -162,7 +163,7 @@ pub const XA_SINCE: (u16, u16, u16) = (8, 0, 30);
 pub struct NoRewind {
     pub rule: RewindRule,
     pub kind: NoRewindKind,
-    pub why: String,
+    pub why: Message,
 }
 
 /// Why no rewind took place.
@@ -181,7 +182,7 @@ pub enum NoRewindKind {
 }
 
 impl NoRewind {
-    pub fn nothing(rule: RewindRule, why: impl Into<String>) -> Self {
+    pub fn nothing(rule: RewindRule, why: impl Into<Message>) -> Self {
         Self {
             rule,
             kind: NoRewindKind::Nothing,
@@ -189,7 +190,7 @@ impl NoRewind {
         }
     }
 
-    pub fn refused(rule: RewindRule, why: impl Into<String>) -> Self {
+    pub fn refused(rule: RewindRule, why: impl Into<Message>) -> Self {
         Self {
             rule,
             kind: NoRewindKind::Refused,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::decision::{Decision, Lag, Outcome};
 use crate::model::facts::{Channel, IoThread, ServerFacts};
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Freshness, RejoinProgress, RejoinRecord, Role, ServerRecord, SourceRecord};
@@ -38,7 +39,7 @@ pub fn agent_record(
         role: outcome.map_or(Role::Unknown, |outcome| outcome.role),
         rule: decision.map_or_else(String::new, |decision| decision.rule.name().to_owned()),
         reason: outcome.map_or(Reason::Starting, |outcome| outcome.reason),
-        detail: outcome.map_or_else(String::new, |outcome| outcome.detail.clone()),
+        detail: outcome.map_or_else(Message::default, |outcome| outcome.detail.clone()),
         needs_operator: outcome.is_some_and(|outcome| outcome.needs_operator),
         proposes: config.durability_settings(),
         limits: config.limits(),
@@ -68,11 +69,11 @@ pub fn agent_record(
 
 /// Reports the unfinished clone if there is one, then a pending request, then the last result.
 fn rejoin_record(server: &Server, outcome: Option<&Outcome>) -> Option<RejoinRecord> {
-    let message = outcome.map_or("", |outcome| &outcome.detail);
-    let record = |operation: &str, progress, detail: &str| RejoinRecord {
+    let message = outcome.map_or_else(Message::default, |outcome| outcome.detail.clone());
+    let record = |operation: &str, progress, detail: Message| RejoinRecord {
         operation: operation.to_owned(),
         progress,
-        detail: detail.to_owned(),
+        detail,
         dropped: false,
         bytes: None,
         of: None,
@@ -112,7 +113,7 @@ fn rejoin_record(server: &Server, outcome: Option<&Outcome>) -> Option<RejoinRec
     } else {
         RejoinProgress::Failed
     };
-    Some(record(&result.operation, progress, &result.detail))
+    Some(record(&result.operation, progress, result.detail.clone()))
 }
 
 fn server_record(
@@ -152,7 +153,7 @@ fn server_record(
         commit_delay_us: Some(server.commit_delay.as_micros() as u64).filter(|delay| *delay > 0),
         replicas: facts.replicas.clone(),
         blocked: match &server.health {
-            Health::Slow { why } => Some(format!("the server is slow: {why}")),
+            Health::Slow { why } => Some(why.clone().context("the server is slow")),
             Health::Blocked { by } => Some(by.clone()),
             Health::Unreachable { why } | Health::Failed { why, .. } => Some(why.clone()),
             Health::Healthy | Health::Unknown => None,

@@ -5,7 +5,8 @@ use serde::Serialize;
 
 use super::display::{self, COLUMNS, Level, Messages, RoleChange};
 use super::status::{LinkStatus, MemberStatus, Status};
-use crate::message::{HINT, plural, split_hints};
+use crate::message::plural;
+use crate::model::message::Message;
 use crate::model::records::{Durability, DurabilityMode, HistoryRecord, ServerRecord, SourceRecord};
 use crate::readiness::Forecast;
 
@@ -35,12 +36,12 @@ struct Notice {
 }
 
 impl Notice {
-    fn new(level: Level, message: &str) -> Self {
-        let (text, hints) = split_hints(message);
+    fn new(level: Level, message: impl Into<Message>) -> Self {
+        let message = message.into();
         Self {
             level,
-            text: text.to_owned(),
-            hints: hints.split(HINT).skip(1).map(str::to_owned).collect(),
+            text: message.text().to_owned(),
+            hints: message.hints().to_vec(),
         }
     }
 }
@@ -92,10 +93,10 @@ impl Dashboard {
         let (problems, warnings) = (messages.condense(&status.problems), messages.condense(&status.warnings));
         let health = match (problems.len() as u64, warnings.len() as u64) {
             (0, 0) => Notice::new(Level::Good, "healthy"),
-            (0, count) => Notice::new(Level::Warning, &plural(count, "warning")),
-            (count, _) => Notice::new(Level::Problem, &plural(count, "problem")),
+            (0, count) => Notice::new(Level::Warning, plural(count, "warning")),
+            (count, _) => Notice::new(Level::Problem, plural(count, "problem")),
         };
-        let problems = problems.iter().map(|problem| Notice::new(Level::Problem, problem));
+        let problems = problems.into_iter().map(|problem| Notice::new(Level::Problem, problem));
         let durability = status
             .topology
             .as_ref()
@@ -117,7 +118,7 @@ impl Dashboard {
             .chain(status.topology.as_ref().map(|_| data_tile(&status.members)))
             .collect(),
             notices: problems
-                .chain(warnings.iter().map(|warning| Notice::new(Level::Warning, warning)))
+                .chain(warnings.into_iter().map(|warning| Notice::new(Level::Warning, warning)))
                 .collect(),
             columns: COLUMNS,
             members: status.members.iter().map(|each| member(status, each)).collect(),
@@ -150,10 +151,7 @@ fn failover_tile(forecast: &Forecast) -> Tile {
         title: "Readiness",
         level: Level::of_forecast(forecast),
         value: forecast.verdict(),
-        details: [split_hints(&forecast.text).0.to_owned()]
-            .into_iter()
-            .chain(estimate)
-            .collect(),
+        details: [forecast.text.text().to_owned()].into_iter().chain(estimate).collect(),
     }
 }
 
@@ -228,12 +226,13 @@ fn member(status: &Status, member: &MemberStatus) -> Member {
     let decision = member
         .agent
         .as_ref()
-        .map(|_| Notice::new(Level::Normal, &member.message()));
+        .map(|_| Notice::new(Level::Normal, member.message()));
     let not_promoted = status.not_promoted.get(&member.name).map(|_| {
-        let why = display::why_not_promoted(status, member)
-            .map(|why| format!(": {why}"))
-            .unwrap_or_default();
-        Notice::new(Level::Warning, &format!("not eligible for promotion{why}"))
+        let verdict = "not eligible for promotion";
+        match display::why_not_promoted(status, member) {
+            Some(why) => Notice::new(Level::Warning, why.clone().context(verdict)),
+            None => Notice::new(Level::Warning, verdict),
+        }
     });
     Member {
         level: Level::of_member(member),

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::status::{LinkStatus, MemberStatus, Status};
-use crate::message::split_hints;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{HistoryRecord, MemberState, Phases};
 use crate::readiness::Forecast;
@@ -136,7 +136,7 @@ pub fn tags(member: &MemberStatus) -> Vec<String> {
 }
 
 /// Returns why a member cannot be promoted, unless the list of problems already shows that.
-pub fn why_not_promoted<'a>(status: &'a Status, member: &MemberStatus) -> Option<&'a String> {
+pub fn why_not_promoted<'a>(status: &'a Status, member: &MemberStatus) -> Option<&'a Message> {
     let is_a_problem = member.agent.as_ref().is_none_or(|agent| {
         let diverged = agent.reason == Reason::Diverged;
         diverged || agent.manually_fenced || agent.server.as_ref().is_none_or(|server| !server.healthy)
@@ -150,7 +150,7 @@ pub fn why_not_promoted<'a>(status: &'a Status, member: &MemberStatus) -> Option
 /// Removes repetition from the messages of one page.
 pub struct Messages<'a> {
     members: &'a [MemberStatus],
-    shown: Vec<String>,
+    shown: Vec<Message>,
 }
 
 impl<'a> Messages<'a> {
@@ -162,8 +162,8 @@ impl<'a> Messages<'a> {
     }
 
     /// Returns the messages that say something new. Members with the same message share one.
-    pub fn condense(&mut self, messages: &[String]) -> Vec<String> {
-        let mut groups: Vec<(Vec<&str>, String)> = Vec::new();
+    pub fn condense(&mut self, messages: &[Message]) -> Vec<Message> {
+        let mut groups: Vec<(Vec<&str>, Message)> = Vec::new();
         for message in messages {
             if self.has_shown(message) {
                 continue;
@@ -178,27 +178,25 @@ impl<'a> Messages<'a> {
                 None => groups.push((vec![name], template)),
             }
         }
-        let fill_in = |(names, template): (Vec<&str>, String)| {
-            let template = match template.strip_prefix(&format!("{NAMES} has ")) {
-                Some(rest) if names.len() > 1 => format!("{NAMES} have {rest}"),
-                _ => template,
-            };
-            template.replace(NAMES, &names.join(", "))
-        };
-        groups.into_iter().map(fill_in).collect()
+
+        groups
+            .iter()
+            .map(|(names, template)| fill_in(template, names))
+            .collect()
     }
 
     /// Returns whether an earlier message gave the same cause for the same subject as `subject ...: cause`.
-    fn has_shown(&self, message: &str) -> bool {
-        fn subject(message: &str) -> Option<&str> {
-            message.split([' ', ':']).next()
+    fn has_shown(&self, message: &Message) -> bool {
+        fn subject(message: &Message) -> Option<&str> {
+            message.text().split([' ', ':']).next()
         }
-        let (problem, hints) = split_hints(message);
+
+        let problem = message.text();
         let cause = problem.split_once(": ").map_or(problem, |(_, cause)| cause);
-        let covers = |shown: &String| shown.contains(cause) && shown.contains(hints);
-        self.shown
-            .iter()
-            .any(|shown| subject(shown) == subject(message) && covers(shown))
+        self.shown.iter().any(|shown| {
+            let has_same_hints = message.hints().iter().all(|hint| shown.hints().contains(hint));
+            subject(shown) == subject(message) && shown.text().contains(cause) && has_same_hints
+        })
     }
 }
 
@@ -207,14 +205,35 @@ const NAMES: &str = "\0";
 
 /// If `message` is about the member `name`, replaces the name with [`NAMES`] as the subject and in a final `on NAME`.
 /// Other mentions stay, because they may be arguments of a command.
-fn template<'a>(name: &'a str, message: &str) -> Option<(&'a str, String)> {
-    let rest = message
-        .strip_prefix(name)
-        .filter(|rest| rest.starts_with(": ") || rest.starts_with(" has "))?;
-    Some(match rest.strip_suffix(&format!(" on {name}")) {
-        Some(rest) => (name, format!("{NAMES}{rest} on {NAMES}")),
-        None => (name, format!("{NAMES}{rest}")),
-    })
+fn template<'a>(name: &'a str, message: &Message) -> Option<(&'a str, Message)> {
+    let rest = message.text().strip_prefix(name)?;
+    if !rest.starts_with(": ") && !rest.starts_with(" has ") {
+        return None;
+    }
+
+    let mut text = format!("{NAMES}{rest}");
+    let mut hints = message.hints().to_vec();
+    let last_part = hints.last_mut().unwrap_or(&mut text);
+    if let Some(start) = last_part.strip_suffix(&format!(" on {name}")) {
+        *last_part = format!("{start} on {NAMES}");
+    }
+
+    Some((name, hints.into_iter().fold(Message::new(text), Message::with_hint)))
+}
+
+/// Returns `template` with `names` in place of [`NAMES`].
+fn fill_in(template: &Message, names: &[&str]) -> Message {
+    let text = match template.text().strip_prefix(&format!("{NAMES} has ")) {
+        Some(rest) if names.len() > 1 => format!("{NAMES} have {rest}"),
+        _ => template.text().to_owned(),
+    };
+
+    let names = names.join(", ");
+    let mut message = Message::new(text.replace(NAMES, &names));
+    for hint in template.hints() {
+        message = message.with_hint(hint.replace(NAMES, &names));
+    }
+    message
 }
 
 /// A history record in words.

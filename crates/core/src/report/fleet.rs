@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::status::{Status, lacks_agents, topology_problem};
+use crate::model::message::Message;
 use crate::model::records::{MemberState, Topology};
 use crate::model::snapshot::{ClusterSnapshot, Node};
 use crate::readiness::Forecast;
@@ -37,8 +38,8 @@ pub struct ClusterSummary {
     pub standby: bool,
     /// `None` if the agents' records may not be read.
     pub failover: Option<Forecast>,
-    pub problems: Vec<String>,
-    pub warnings: Vec<String>,
+    pub problems: Vec<Message>,
+    pub warnings: Vec<Message>,
 }
 
 impl ClusterSummary {
@@ -75,8 +76,8 @@ impl ClusterSummary {
         let topology = node.record();
         let members = topology.iter().flat_map(|topology| &topology.members);
         let unavailable = members.filter(|(_, member)| member.state == MemberState::Na);
-        let problems: Vec<String> = (topology.and_then(topology_problem).map(String::from).into_iter())
-            .chain(unavailable.map(|(name, _)| format!("{name} is not available to clients")))
+        let problems: Vec<Message> = (topology.and_then(topology_problem).into_iter())
+            .chain(unavailable.map(|(name, _)| format!("{name} is not available to clients").into()))
             .collect();
         let state = match topology {
             Some(topology) if topology.primary.is_none() => ClusterState::Down,
@@ -84,8 +85,9 @@ impl ClusterSummary {
             _ => ClusterState::Unknown,
         };
         let warning = match node {
-            Node::Unreadable { why, .. } => format!("cannot read the topology: {why}"),
-            _ => "cannot read the agents' reports: permission denied; hint: use this cluster's zookeeper.auth".into(),
+            Node::Unreadable { why, .. } => why.clone().context("cannot read the topology"),
+            _ => Message::new("cannot read the agents' reports: permission denied")
+                .with_hint("use this cluster's zookeeper.auth"),
         };
         Self {
             problems,

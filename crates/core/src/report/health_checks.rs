@@ -12,6 +12,7 @@ use crate::decision::Decision;
 use crate::health::detector::{SHUTTING_DOWN, STARTED};
 use crate::model::duration::written;
 use crate::model::facts::ServerFacts;
+use crate::model::message::Message;
 use crate::model::node_config::NodeConfig;
 use crate::model::reason::Reason;
 use crate::model::records::{MemberState, Role};
@@ -35,7 +36,7 @@ pub struct LoopSnapshot {
 }
 
 /// A health check result, with a message for both success and failure.
-pub type Verdict = Result<String, String>;
+pub type Verdict = Result<Message, Message>;
 
 /// A client's requirements for a server to read from.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -80,11 +81,11 @@ impl<'a> HealthCheck<'a> {
     }
 
     /// Returns the last probe's facts if they are fresh and mysqld has not exited since.
-    fn fresh_facts(&self) -> Result<&'a ServerFacts, String> {
+    fn fresh_facts(&self) -> Result<&'a ServerFacts, Message> {
         match self.server.process {
-            Process::Exited { .. } if self.server.lingering => return Err(SHUTTING_DOWN.to_owned()),
-            Process::Exited { .. } => return Err("mysqld has exited".to_owned()),
-            Process::Started => return Err(STARTED.to_owned()),
+            Process::Exited { .. } if self.server.lingering => return Err(SHUTTING_DOWN.into()),
+            Process::Exited { .. } => return Err("mysqld has exited".into()),
+            Process::Started => return Err(STARTED.into()),
             Process::Alive | Process::Unknown => {}
         }
         let (facts, read_at) = self
@@ -96,7 +97,7 @@ impl<'a> HealthCheck<'a> {
         // A slow server may delay the facts while it answers the liveness query. It must stay in the load balancer.
         let slow = matches!(self.server.health, Health::Slow { .. }) && !self.server.probe_retrying;
         if age > max_probe_age(self.config()) && !slow {
-            return Err(format!("the server was last seen {} ago", written(age)));
+            return Err(format!("the server was last seen {} ago", written(age)).into());
         }
         Ok(facts)
     }
@@ -108,10 +109,10 @@ impl<'a> HealthCheck<'a> {
     pub fn responds(&self) -> Verdict {
         self.fresh_facts()?;
         match &self.server.health {
-            Health::Healthy => Ok("MySQL is responding".to_owned()),
-            Health::Slow { why } => Ok(format!("MySQL is responding slowly: {why}")),
-            Health::Blocked { by } => Ok(format!("MySQL is responding, but writes are blocked: {by}")),
-            Health::Unknown => Err("MySQL has not responded yet".to_owned()),
+            Health::Healthy => Ok("MySQL is responding".into()),
+            Health::Slow { why } => Ok(why.clone().context("MySQL is responding slowly")),
+            Health::Blocked { by } => Ok(by.clone().context("MySQL is responding, but writes are blocked")),
+            Health::Unknown => Err("MySQL has not responded yet".into()),
             Health::Unreachable { why } | Health::Failed { why, .. } => Err(why.clone()),
         }
     }
@@ -127,11 +128,11 @@ impl<'a> HealthCheck<'a> {
         }
         // Requires the lease or the failsafe, with the fencing budget still to spare.
         if !self.context().may_write() {
-            return Err("the lease has expired or is about to expire".to_owned());
+            return Err("the lease has expired or is about to expire".into());
         }
         let facts = self.fresh_facts()?;
         if self.server.fence.is_active() {
-            return Err("the server is being fenced".to_owned());
+            return Err("the server is being fenced".into());
         }
         if let Health::Failed { why, .. } = &self.server.health {
             return Err(why.clone());
@@ -139,7 +140,7 @@ impl<'a> HealthCheck<'a> {
         if facts.accepts_writes() {
             Ok(decision.outcome.detail.clone())
         } else {
-            Err("the server is read-only".to_owned())
+            Err("the server is read-only".into())
         }
     }
 
@@ -153,7 +154,7 @@ impl<'a> HealthCheck<'a> {
         let outcome = &self.last_cycle.decision.outcome;
         // The role is unknown without ZooKeeper, but a replica can still serve reads.
         if outcome.role != Role::Replica && outcome.reason != Reason::NoZookeeper {
-            return Err(format!("the server's role is {}", outcome.role));
+            return Err(format!("the server's role is {}", outcome.role).into());
         }
         if self
             .last_cycle
@@ -162,29 +163,29 @@ impl<'a> HealthCheck<'a> {
             .maintenance_of(&self.config().name)
             .is_some()
         {
-            return Err("the server is in maintenance, or is shutting down".to_owned());
+            return Err("the server is in maintenance, or is shutting down".into());
         }
         self.responds()?;
         let facts = self.fresh_facts()?;
         if facts.writable() || facts.offline_mode {
-            return Err("the server is writable or in offline_mode".to_owned());
+            return Err("the server is writable or in offline_mode".into());
         }
         let member = self.context().member().ok_or("the server is not a cluster member")?;
         if !self.server.errant.is_empty() {
-            return Err(format!("the server has errant transactions: {}", self.server.errant));
+            return Err(format!("the server has errant transactions: {}", self.server.errant).into());
         }
         if self.last_cycle.decision.lacks_rows {
-            return Err("the server may lack rows; hint: see 'mysql-ha-agent status'".to_owned());
+            return Err(Message::new("the server may lack rows").with_hint("see 'mysql-ha-agent status'"));
         }
         let topology = self.last_cycle.view.snapshot.topology.record();
         if topology.is_some_and(|topology| verification::withholds_reads(topology, &self.config().name)) {
-            return Err("the server's data differs; hint: see 'mysql-ha-agent status'".to_owned());
+            return Err(Message::new("the server's data differs").with_hint("see 'mysql-ha-agent status'"));
         }
         let Some(channel) = &facts.channel else {
-            return Err("replication is not configured".to_owned());
+            return Err("replication is not configured".into());
         };
         if !channel.sql_running {
-            return Err("the applier is not running".to_owned());
+            return Err("the applier is not running".into());
         }
         if let Some(why) = self
             .last_cycle
@@ -192,7 +193,7 @@ impl<'a> HealthCheck<'a> {
             .freshness
             .why_no_reads(member.state != MemberState::Na)
         {
-            return Err(why.to_owned());
+            return Err(why.into());
         }
         self.matches(filter)?;
         Ok(self.last_cycle.decision.outcome.detail.clone())
@@ -216,21 +217,21 @@ impl<'a> HealthCheck<'a> {
         self.last_cycle.decision.lag.of(facts, self.now.since(*read_at))
     }
 
-    fn matches(&self, filter: &ReplicaFilter) -> Result<(), String> {
+    fn matches(&self, filter: &ReplicaFilter) -> Result<(), Message> {
         if let Some(max_lag) = filter.lag {
             match self.lag() {
-                None => return Err("replication lag is unknown".to_owned()),
-                Some(lag) if lag > max_lag => return Err(format!("replication lag is {}", written(lag))),
+                None => return Err("replication lag is unknown".into()),
+                Some(lag) if lag > max_lag => return Err(format!("replication lag is {}", written(lag)).into()),
                 Some(_) => {}
             }
         }
         self.has_tags(filter)
     }
 
-    fn has_tags(&self, filter: &ReplicaFilter) -> Result<(), String> {
+    fn has_tags(&self, filter: &ReplicaFilter) -> Result<(), Message> {
         let tags = &self.config().tags;
         let other = filter.tags.iter().find(|(name, value)| tags.get(*name) != Some(value));
-        other.map_or(Ok(()), |(name, value)| Err(format!("tag {name} is not {value}")))
+        other.map_or(Ok(()), |(name, value)| Err(format!("tag {name} is not {value}").into()))
     }
 
     /// Checks that the control loop is running.
@@ -240,9 +241,9 @@ impl<'a> HealthCheck<'a> {
     pub fn loop_is_running(&self) -> Verdict {
         let age = self.now.since(self.last_cycle.at);
         if age <= MAX_CYCLE_AGE {
-            return Ok("the control loop is running".to_owned());
+            return Ok("the control loop is running".into());
         }
-        Err(format!("the control loop has stalled for {}", written(age)))
+        Err(format!("the control loop has stalled for {}", written(age)).into())
     }
 
     /// Checks that the agent has determined its server's role.
@@ -254,7 +255,7 @@ impl<'a> HealthCheck<'a> {
         let outcome = &self.last_cycle.decision.outcome;
         match outcome.role {
             Role::Unknown => Err(outcome.detail.clone()),
-            role => Ok(format!("{role}: {}", outcome.detail)),
+            role => Ok(outcome.detail.clone().context(role)),
         }
     }
 }

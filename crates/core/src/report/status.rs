@@ -13,10 +13,9 @@ use crate::eligibility::problems::{self, why_stale};
 use crate::eligibility::{candidates, non_sync, policy, rehearsals};
 use crate::findings;
 use crate::flow_control;
-use crate::message::{split_hints, with_hint};
-use crate::model::finding::Finding;
 use crate::model::gtid::GtidSet;
 use crate::model::link::{LinkReport, Remote};
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{
     AgentRecord, HistoryRecord, IneligibleKind, Lease, Maintenance, MemberState, Mode, Progress, Role, ServerRecord,
@@ -33,9 +32,9 @@ pub struct Status {
     /// True if there are no problems.
     pub healthy: bool,
     /// Current problems, worst first.
-    pub problems: Vec<String>,
+    pub problems: Vec<Message>,
     /// Issues that need attention but cause no harm yet.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Message>,
     /// The epoch; 0 before adoption.
     pub epoch: u64,
     /// The writable server, if any.
@@ -53,7 +52,7 @@ pub struct Status {
     /// Transactions known to be lost in the promotion that began this epoch.
     pub(crate) lost: GtidSet,
     /// Members that cannot be promoted without a fix or `--allow-newer`, with the reason. Lesser issues are warnings.
-    pub not_promoted: BTreeMap<String, String>,
+    pub not_promoted: BTreeMap<String, Message>,
     /// All known servers, including those not in `topology`.
     pub members: Vec<MemberStatus>,
 }
@@ -85,7 +84,7 @@ impl LinkStatus {
             .primary
             .as_ref()
             .and_then(|name| snapshot.agents.get(name)?.record.link.clone());
-        let obstacle = Some(format!("this cluster has no {}", topology.title()));
+        let obstacle = Some(format!("this cluster has no {}", topology.title()).into());
         let report = report.unwrap_or(LinkReport {
             obstacle,
             ..LinkReport::default()
@@ -171,17 +170,20 @@ impl MemberStatus {
     }
 
     /// These are problems on the primary, and warnings on a replica.
-    fn poor_service(&self) -> Vec<String> {
+    fn poor_service(&self) -> Vec<Message> {
         let found = self.server().map(findings::poor_service).unwrap_or_default();
-        found.into_iter().map(|finding| finding.on(&self.name).into()).collect()
+        found.into_iter().map(|finding| finding.context(&self.name)).collect()
     }
 
     /// Returns the agent's status message, with its age if it is stale.
-    pub fn message(&self) -> String {
-        let detail = self.agent.as_ref().map_or("-", |agent| &agent.detail);
+    pub fn message(&self) -> Message {
+        let detail = self
+            .agent
+            .as_ref()
+            .map_or_else(|| "-".into(), |agent| agent.detail.clone());
         match self.stale_ms {
-            Some(ms) => format!("last report {:.0} s ago: {detail}", ms as f64 / 1000.0),
-            None => detail.to_owned(),
+            Some(ms) => detail.context(format!("last report {:.0} s ago", ms as f64 / 1000.0)),
+            None => detail,
         }
     }
 }
@@ -214,14 +216,13 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
     let mut problems = problems(snapshot, &others);
     let differing = rejoining
         .iter()
-        .filter_map(|it| Some(verification::finding(topology?, &it.name)?.on(&it.name)));
-    problems.extend(differing.map(String::from));
+        .filter_map(|it| Some(verification::finding(topology?, &it.name)?.context(&it.name)));
+    problems.extend(differing);
     let rejoining = rejoining.iter().map(|member| {
-        format!(
-            "{}: rejoining as a replica after the switchover: {}",
-            member.name,
-            member.message()
-        )
+        member
+            .message()
+            .context("rejoining as a replica after the switchover")
+            .context(&member.name)
     });
     let link = LinkStatus::of(snapshot);
     // The standby's own status has it as a problem. It does not affect this cluster.
@@ -231,24 +232,18 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
         .filter_map(|link| link.report.problem.as_ref());
     let warnings = overdue_renewal(snapshot, &members)
         .into_iter()
-        .chain(standby.map(|problem| format!("standby: {problem}")))
+        .chain(standby.map(|problem| problem.clone().context("standby")))
         .chain(
             old_server(snapshot)
-                .and_then(|report| report.obstacle.as_deref())
+                .and_then(|report| report.obstacle.as_ref())
                 .map(|why| {
                     let hint = "once it is retired, run 'mysql-ha-agent standby remove'";
-                    format!(
-                        "writes on the old server would go unnoticed: {}; hint: {hint}",
-                        split_hints(why).0
-                    )
+                    Message::new(format!("writes on the old server would go unnoticed: {}", why.text())).with_hint(hint)
                 }),
         )
         .chain(members.iter().filter_map(|member| {
-            Some(format!(
-                "{}: {}",
-                member.name,
-                maintenance::describe(&member.name, member.maintenance.as_ref()?)
-            ))
+            let entry = member.maintenance.as_ref()?;
+            Some(maintenance::describe(&member.name, entry).context(&member.name))
         }))
         .chain(rejoining)
         .chain(
@@ -266,7 +261,7 @@ pub fn status(cluster: &str, snapshot: &ClusterSnapshot, ages: &Ages) -> Status 
                 .iter()
                 .filter_map(|member| unapplied_replica_keys(snapshot, member)),
         )
-        .chain(unmanaged_replicas(snapshot).map(String::from))
+        .chain(unmanaged_replicas(snapshot))
         .chain(eligibility_warnings(topology, snapshot))
         .collect();
     Status {
@@ -381,9 +376,11 @@ pub(super) fn lacks_agents(snapshot: &ClusterSnapshot) -> bool {
 }
 
 /// Returns the worst problem that `topology` alone shows.
-pub(super) fn topology_problem(topology: &Topology) -> Option<Finding> {
-    let degraded = Finding::new(
+pub(super) fn topology_problem(topology: &Topology) -> Option<Message> {
+    let degraded = Message::new(
         "durability is degraded: commits do not wait for replicas, and automatic failover is disabled",
+    )
+    .with_hint(
         "semi-sync resumes once enough replicas have been healthy for degrade.check_period × degrade.allow_times \
          (20 s by default)",
     );
@@ -402,7 +399,7 @@ fn old_server(snapshot: &ClusterSnapshot) -> Option<&LinkReport> {
     snapshot.agents.get(topology.writer()?)?.record.link.as_ref()
 }
 
-fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String> {
+fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<Message> {
     let leaderless = snapshot
         .topology
         .record()
@@ -411,20 +408,16 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
     let worst = match findings::topology(snapshot) {
         Err(missing) => Some(missing),
         // `topology.primary` is stale: without an agent, the server is fenced when its lease expires.
-        Ok(_) if no_agents => Some(Finding::new(
-            "no agent is running or reaches ZooKeeper; the primary may be fenced",
-            "run 'systemctl start mysql-ha-agent' on each host",
-        )),
+        Ok(_) if no_agents => Some(
+            Message::new("no agent is running or reaches ZooKeeper; the primary may be fenced")
+                .with_hint("run 'systemctl start mysql-ha-agent' on each host"),
+        ),
         Ok(topology) => topology_problem(topology),
     };
-    let mut problems: Vec<String> = worst
-        .into_iter()
-        .chain(findings::damaged_records(snapshot))
-        .map(String::from)
-        .collect();
+    let mut problems: Vec<Message> = worst.into_iter().chain(findings::damaged_records(snapshot)).collect();
     problems.extend(old_server(snapshot).and_then(|report| report.problem.clone()));
     problems.extend(paused(snapshot));
-    problems.extend(verification::unverified::finding(snapshot).map(String::from));
+    problems.extend(verification::unverified::finding(snapshot));
     problems.extend(members.iter().filter_map(|member| certificate(member, true)));
     problems.extend(mixed_modes(snapshot));
     problems.extend(mismatched_settings(snapshot));
@@ -436,7 +429,7 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
     let evictions = evictions.unwrap_or_default();
     for member in members {
         let (name, topology) = (&member.name, snapshot.topology.record());
-        problems.extend(topology.and_then(|topology| Some(verification::finding(topology, name)?.on(name).into())));
+        problems.extend(topology.and_then(|topology| Some(verification::finding(topology, name)?.context(name))));
         let is_withheld = topology.is_some_and(|topology| verification::withholds_reads(topology, name));
         let state = if is_withheld {
             Some(MemberState::Read)
@@ -444,22 +437,25 @@ fn problems(snapshot: &ClusterSnapshot, members: &[&MemberStatus]) -> Vec<String
             member.state
         };
         problems.extend(match (findings::agent(snapshot, name), evictions.get(name)) {
-            (Ok(agent), _) => agent_problem(member, state, agent, leaderless).map(|it| format!("{name}: {it}")),
-            (Err(absent), Some(eviction)) => Some(with_hint(
-                &format!("{name}: {}; {eviction}", absent.problem),
-                &absent.hint,
-            )),
-            (Err(absent), None) => (!no_agents).then(|| absent.on(name).into()),
+            (Ok(agent), _) => agent_problem(member, state, agent, leaderless).map(|it| it.context(name)),
+            (Err(absent), Some(eviction)) => Some(with_eviction(&absent, eviction).context(name)),
+            (Err(absent), None) => (!no_agents).then(|| absent.context(name)),
         });
 
         if member.is_writable() {
             problems.extend(member.poor_service());
         }
         if let Some(stall) = member.server().and_then(|server| server.io_stall) {
-            problems.push(findings::io_stall(stall).on(name).into());
+            problems.push(findings::io_stall(stall).context(name));
         }
     }
     problems
+}
+
+/// Adds the state of a member's eviction to the message that it is absent. The hints about the eviction come first.
+fn with_eviction(absent: &Message, eviction: &Message) -> Message {
+    let message = Message::new(absent.text()).and(eviction.clone());
+    absent.hints().iter().fold(message, Message::with_hint)
 }
 
 /// Reasons that are a problem even if the server is available.
@@ -477,24 +473,24 @@ fn agent_problem(
     state: Option<MemberState>,
     agent: &AgentRecord,
     leaderless: bool,
-) -> Option<String> {
+) -> Option<Message> {
     let message = member.message();
     let is_unwell = agent
         .server
         .as_ref()
         .is_none_or(|server| !server.healthy || !server.errant.is_empty());
     match state {
-        _ if problems::dump(agent).is_some() => problems::dump(agent).map(str::to_owned),
+        _ if problems::dump(agent).is_some() => problems::dump(agent).cloned(),
         _ if NEEDS_OPERATOR.contains(&agent.reason) || agent.needs_operator => Some(message),
-        _ if agent.manually_fenced => Some(format!(
-            "manually fenced, not eligible until 'mysql-ha-agent unfence'; {message}"
-        )),
+        _ if agent.manually_fenced => {
+            Some(Message::new("manually fenced, not eligible until 'mysql-ha-agent unfence'").and(message))
+        }
         Some(MemberState::Na) | None => {
-            Some(why_stale(agent).map_or(message.clone(), |why| format!("{why}; {message}")))
+            Some(why_stale(agent).map_or(message.clone(), |why| Message::new(why).and(message)))
         }
         // Without a primary, show in full what each member is waiting for, since the table is too narrow.
         _ if is_unwell || leaderless => Some(message),
-        Some(MemberState::Read) => io_thread_problem(agent).map(|why| format!("{why}; {message}")),
+        Some(MemberState::Read) => io_thread_problem(agent).map(|why| Message::new(why).and(message)),
         _ => None,
     }
 }
@@ -523,7 +519,7 @@ fn io_thread_problem(agent: &AgentRecord) -> Option<String> {
 
 /// Warns that the primary has stopped renewing its lease. A newly connected subcommand can only compare wall clocks.
 /// This is therefore just a warning, so that clock skew pages no one.
-fn overdue_renewal(snapshot: &ClusterSnapshot, members: &[MemberStatus]) -> Option<String> {
+fn overdue_renewal(snapshot: &ClusterSnapshot, members: &[MemberStatus]) -> Option<Message> {
     let primary = snapshot.topology.record()?.primary.as_ref()?;
     // Age means nothing without ZooKeeper, and a paused lease stays valid without renewals.
     let renews = |lease: &&Lease| lease.name == *primary && !lease.released && lease.paused.is_none();
@@ -534,40 +530,37 @@ fn overdue_renewal(snapshot: &ClusterSnapshot, members: &[MemberStatus]) -> Opti
         .filter(renews)?;
     let age_ms = members.iter().find(|member| member.name == *primary)?.stale_ms?;
     let seconds = |ms: u64| Duration::from_millis(ms).as_secs_f64();
-    Some(format!(
+    Some(Message::new(format!(
         "{primary} (primary) has not renewed its lease for {:.0} s; the lease expires in {:.0} s",
         seconds(age_ms),
         seconds(lease.ttl_ms.saturating_sub(age_ms))
-    ))
+    )))
 }
 
 /// Only a warning: the cluster works without a guard, and its restart must not page anyone.
-fn missing_guard(member: &MemberStatus) -> Option<String> {
+fn missing_guard(member: &MemberStatus) -> Option<Message> {
     let name = &member.name;
-    (member.agent.as_ref()?.guard == Some(false)).then(|| findings::guard_missing(name).on(name).into())
+    (member.agent.as_ref()?.guard == Some(false)).then(|| findings::guard_missing(name).context(name))
 }
 
 /// Describes the member's certificate if it is a problem, or else if it deserves a warning.
-fn certificate(member: &MemberStatus, is_problem: bool) -> Option<String> {
+fn certificate(member: &MemberStatus, is_problem: bool) -> Option<Message> {
     let report = member.agent.as_ref()?.server.as_ref()?.certificate.as_ref()?;
-    (report.blocks_members == is_problem).then(|| format!("{}: {}", member.name, report.why))
+    (report.blocks_members == is_problem).then(|| report.why.clone().context(&member.name))
 }
 
-fn invalid_source(snapshot: &ClusterSnapshot, member: &MemberStatus) -> Option<String> {
+fn invalid_source(snapshot: &ClusterSnapshot, member: &MemberStatus) -> Option<Message> {
     let source = member.agent.as_ref()?.replica_source.as_ref()?;
-    non_sync::invalid_source(snapshot, &member.name, source).map(|invalid| invalid.on(&member.name).into())
+    non_sync::invalid_source(snapshot, &member.name, source).map(|invalid| invalid.context(&member.name))
 }
 
 /// Warns about a replica whose `replica.sync` or `replica.source` is not in effect.
-fn unapplied_replica_keys(snapshot: &ClusterSnapshot, member: &MemberStatus) -> Option<String> {
+fn unapplied_replica_keys(snapshot: &ClusterSnapshot, member: &MemberStatus) -> Option<Message> {
     let name = &member.name;
     if member.non_sync && member.in_sync_set {
         let hint = "it leaves once enough other replicas acknowledge and the primary's agent supports the setting";
         let cause = non_sync::cause(snapshot, name);
-        return Some(with_hint(
-            &format!("{name} {cause}, but is still in the sync set"),
-            hint,
-        ));
+        return Some(Message::new(format!("{name} {cause}, but is still in the sync set")).with_hint(hint));
     }
     // The warning must not clear during each attempt to return to the source.
     let agent = member
@@ -575,19 +568,19 @@ fn unapplied_replica_keys(snapshot: &ClusterSnapshot, member: &MemberStatus) -> 
         .as_ref()
         .filter(|agent| matches!(agent.reason, Reason::Replicating | Reason::Repointing))?;
     let is_bypassed = agent.replica_source.is_some() && agent.replica_source != member.source;
-    (is_bypassed && invalid_source(snapshot, member).is_none()).then(|| format!("{name}: {}", member.message()))
+    (is_bypassed && invalid_source(snapshot, member).is_none()).then(|| member.message().context(name))
 }
 
 /// Returns a finding for each server that has unmanaged semi-sync replicas.
-pub fn unmanaged_replicas(snapshot: &ClusterSnapshot) -> impl Iterator<Item = Finding> {
+pub fn unmanaged_replicas(snapshot: &ClusterSnapshot) -> impl Iterator<Item = Message> {
     snapshot.agents.iter().filter_map(|(name, agent)| {
         let report = agent.record.server.as_ref()?.unmanaged_semi_sync.as_ref()?;
-        Some(Finding::new(report.describe(), HINT).on(name))
+        Some(Message::new(report.describe()).with_hint(HINT).context(name))
     })
 }
 
 /// Returns the members that a failover would not promote, with the reason for each.
-fn not_promoted(topology: Option<&Topology>, snapshot: &ClusterSnapshot) -> BTreeMap<String, String> {
+fn not_promoted(topology: Option<&Topology>, snapshot: &ClusterSnapshot) -> BTreeMap<String, Message> {
     let Some(topology) = topology else {
         return BTreeMap::new();
     };
@@ -604,24 +597,25 @@ fn not_promoted(topology: Option<&Topology>, snapshot: &ClusterSnapshot) -> BTre
 }
 
 /// Returns warnings for eligibility problems. Deliberate exclusions (`failover.priority`, `fence`) are omitted.
-fn eligibility_warnings(topology: Option<&Topology>, snapshot: &ClusterSnapshot) -> Vec<String> {
+fn eligibility_warnings(topology: Option<&Topology>, snapshot: &ClusterSnapshot) -> Vec<Message> {
     let mut all = Vec::new();
     for (name, node) in snapshot.agents.iter().filter(|(name, _)| !is_silenced(snapshot, name)) {
         let ineligible = node.record.server.iter().flat_map(|server| &server.ineligible);
         // That one is a problem.
         let ineligible = ineligible.filter(|it| it.kind != IneligibleKind::Dump);
-        all.extend(ineligible.map(|ineligible| format!("{name} has an eligibility problem: {}", ineligible.why)));
+        let subject = format!("{name} has an eligibility problem");
+        all.extend(ineligible.map(|ineligible| ineligible.why.clone().context(&subject)));
         let primary = topology.and_then(|topology| topology.primary.as_ref());
         let newer = topology.filter(|topology| topology.members.contains_key(name) && primary != Some(name));
         let newer = newer.map(readiness::as_in_election);
         let newer =
             newer.and_then(|vacant| candidates::too_new(snapshot, &vacant, name, vacant.last_writer.as_deref()));
-        all.extend(newer.map(|why| format!("{name} has an eligibility problem: {why}")));
+        all.extend(newer.map(|why| why.context(&subject)));
         if primary.is_some_and(|primary| primary != name) && !node.record.non_sync {
             let replicas = snapshot.agents.iter().filter(|(replica, _)| primary != Some(replica));
             let breaks = replicas.filter_map(|(_, replica)| rehearsals::between(&replica.record, name));
             // A break that the candidate cannot afford is already an eligibility problem.
-            let is_new = |why: &String| !all.iter().any(|warning: &String| warning.ends_with(why));
+            let is_new = |why: &Message| !all.iter().any(|warning| repeats(warning, why));
             let refusals: Vec<_> = breaks
                 .filter(|found| found.refused)
                 .map(|found| found.why)
@@ -633,25 +627,30 @@ fn eligibility_warnings(topology: Option<&Topology>, snapshot: &ClusterSnapshot)
     all
 }
 
+/// Returns whether `warning` is `cause`, with or without some context before it.
+fn repeats(warning: &Message, cause: &Message) -> bool {
+    warning.text().ends_with(cause.text()) && warning.hints().ends_with(cause.hints())
+}
+
 /// Reports a pause as a problem, so that it is not forgotten.
-fn paused(snapshot: &ClusterSnapshot) -> Option<String> {
+fn paused(snapshot: &ClusterSnapshot) -> Option<Message> {
     let lease = snapshot.lease.record().filter(|lease| lease.paused.is_some());
     match (lease, snapshot.pause.record()) {
         (Some(lease), Some(pause)) if lease.paused.as_ref() == Some(&pause.operation) => {
             Some(policy::describe(lease, Some(pause)))
         }
-        (_, Some(pause)) => Some(format!(
+        (_, Some(pause)) => Some(Message::new(format!(
             "the pause requested at {} is NOT in effect: the primary has not acknowledged it",
             pause.at.0
-        )),
-        (Some(_), None) if snapshot.pause.is_unreadable() => Some("failover is paused".to_owned()),
+        ))),
+        (Some(_), None) if snapshot.pause.is_unreadable() => Some("failover is paused".into()),
         (Some(lease), None) if !lease.released => Some(policy::describe(lease, None)),
         _ => None,
     }
 }
 
 /// Reports agents that disagree on `failover.mode`. Each follows its own setting, so a mix is rarely intended.
-fn mixed_modes(snapshot: &ClusterSnapshot) -> Option<String> {
+fn mixed_modes(snapshot: &ClusterSnapshot) -> Option<Message> {
     let mode = |name: &String| snapshot.agents.get(name).map(|node| node.record.mode);
     let differs = snapshot
         .agents
@@ -668,11 +667,12 @@ fn mixed_modes(snapshot: &ClusterSnapshot) -> Option<String> {
             "failover.mode differs between the agents: {}",
             list().collect::<Vec<_>>().join(", ")
         )
+        .into()
     })
 }
 
 /// Reports members without `failover.fast_takeover` if others have it. That would otherwise show only in an outage.
-fn partial_fast_takeover(members: &[MemberStatus]) -> Option<String> {
+fn partial_fast_takeover(members: &[MemberStatus]) -> Option<Message> {
     let agents = members
         .iter()
         .filter(|member| !member.non_sync)
@@ -687,18 +687,18 @@ fn partial_fast_takeover(members: &[MemberStatus]) -> Option<String> {
             "failover.fast_takeover is off on {}, so a failover may wait for the lease",
             without.join(", ")
         );
-        with_hint(&problem, "use the same setting on every host, and restart those agents")
+        Message::new(problem).with_hint("use the same setting on every host, and restart those agents")
     })
 }
 
-fn mismatched_settings(snapshot: &ClusterSnapshot) -> Option<String> {
+fn mismatched_settings(snapshot: &ClusterSnapshot) -> Option<Message> {
     let agents = snapshot
         .agents
         .values()
         .map(|node| &node.record)
         .filter(|agent| agent.mode != Mode::Observe);
     let hosts = agents.map(|agent| (&agent.name, agent.proposes));
-    findings::durability_differs(&snapshot.topology.record()?.durability, hosts).map(String::from)
+    findings::durability_differs(&snapshot.topology.record()?.durability, hosts)
 }
 
 /// Describes a ZooKeeper outage that began `ago`, if that is known.
@@ -736,7 +736,7 @@ impl Status {
     #[must_use]
     pub fn with_failover(mut self, forecast: Forecast) -> Self {
         if let Some(finding) = forecast.finding().filter(|_| !forecast.is_one_of(&ALREADY_REPORTED)) {
-            self.warnings.insert(0, finding.into());
+            self.warnings.insert(0, finding);
         }
         self.failover = Some(forecast);
         self
@@ -746,7 +746,7 @@ impl Status {
     #[must_use]
     pub fn mark_stale(mut self, ago: Option<Duration>) -> Self {
         self.problems
-            .insert(0, format!("{}: showing the last known state", outage(ago)));
+            .insert(0, format!("{}: showing the last known state", outage(ago)).into());
         self.healthy = false;
         self
     }
@@ -762,13 +762,16 @@ impl Status {
         }
 
         self.lost = record.lost.clone();
-        self.warnings.push(format!(
-            "the promotion in epoch {} lost {} transactions that {} had executed: {}",
-            record.epoch,
-            record.lost.count(),
-            record.from.as_deref().unwrap_or("the old primary"),
-            record.lost
-        ));
+        self.warnings.push(
+            format!(
+                "the promotion in epoch {} lost {} transactions that {} had executed: {}",
+                record.epoch,
+                record.lost.count(),
+                record.from.as_deref().unwrap_or("the old primary"),
+                record.lost
+            )
+            .into(),
+        );
         self
     }
 }

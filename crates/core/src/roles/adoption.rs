@@ -4,8 +4,8 @@ use crate::admin::bootstrap;
 use crate::context::Context;
 use crate::decision::{Outcome, Ruling, try_rule};
 use crate::local_state::LocalState;
-use crate::message::with_hint;
 use crate::model::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose, Record};
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Role, Topology};
 use crate::model::rule::Rule;
@@ -63,23 +63,21 @@ pub(crate) fn prepare_replica(ctx: &Context<'_>) -> Option<Outcome> {
                 .as_ref()
                 .is_some_and(|it| it.server_uuid == channel.source_uuid)
     };
-    let wait = |text: String| Outcome::wait(Role::Unknown, Reason::WaitingForAdoption, text);
+    let wait = |text: Message| Outcome::wait(Role::Unknown, Reason::WaitingForAdoption, text);
     if !ctx.others().any(is_source) {
         let text = format!(
             "waiting for the agent of this replica's source, {}; nothing was changed",
             channel.source
         );
-        return Some(wait(text));
+        return Some(wait(text.into()));
     }
-    let failure = ctx
-        .attempts(MysqlKind::SetSuperReadOnly)
-        .failure()
-        .map(|failure| format!(": {}", failure.why));
-    let outcome = wait(format!(
-        "this replica has only read_only; setting super_read_only{}",
-        failure.unwrap_or_default()
-    ));
-    Some(outcome.mysql(MysqlAction::SetSuperReadOnly))
+
+    let step = "this replica has only read_only; setting super_read_only";
+    let text = match ctx.attempts(MysqlKind::SetSuperReadOnly).failure() {
+        Some(failure) => failure.why.clone().context(step),
+        None => Message::new(step),
+    };
+    Some(wait(text).mysql(MysqlAction::SetSuperReadOnly))
 }
 
 /// Delays adoption until the local server is healthy and our record is published.
@@ -88,11 +86,11 @@ fn await_first_probe(ctx: &Context<'_>) -> Option<Outcome> {
         return None;
     }
     let text = match &ctx.view.server.health {
-        Health::Failed { why, .. } | Health::Unreachable { why } => with_hint(
-            &format!("cannot use MySQL: {why}"),
-            &format!("run 'mysql-ha-agent check' on {}", ctx.me()),
-        ),
-        _ => "waiting for the first response from the local MySQL server".to_owned(),
+        Health::Failed { why, .. } | Health::Unreachable { why } => why
+            .clone()
+            .context("cannot use MySQL")
+            .with_hint(format!("run 'mysql-ha-agent check' on {}", ctx.me())),
+        _ => Message::new("waiting for the first response from the local MySQL server"),
     };
     Some(Outcome::wait(Role::Unknown, Reason::Starting, text))
 }
@@ -111,12 +109,15 @@ fn several_writable(ctx: &Context<'_>) -> Option<Outcome> {
         return None;
     }
     writable.sort_unstable();
-    let text = format!(
-        "{} servers are writable: {}; nothing was changed; hint: run SET PERSIST super_read_only=ON on all but the \
-         primary, make them its replicas, then start the agents again",
+
+    let problem = format!(
+        "{} servers are writable: {}; nothing was changed",
         writable.len(),
         writable.join(", ")
     );
+    let hint = "run SET PERSIST super_read_only=ON on all but the primary, make them its replicas, then start the \
+                agents again";
+    let text = Message::new(problem).with_hint(hint);
     let outcome = Outcome::wait(Role::Unknown, Reason::TwoWritableServers, text.clone());
     // Only the writable servers' agents exit. The others continue once the problem is fixed. Publish that we are
     // writable first, or the other writable server would not know and would adopt the set.
@@ -141,11 +142,11 @@ fn restore(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
         return None;
     }
     let role = if ctx.may_write() { Role::Primary } else { Role::Unknown };
-    let outcome = |text: &str| {
+    let outcome = |text: Message| {
         Outcome::wait(
             role,
             Reason::WaitingForAdoption,
-            format!("ZooKeeper has lost its data; {text}"),
+            Message::new("ZooKeeper has lost its data").and(text),
         )
     };
     let ops = if ctx.may_write() && ctx.writable() && ctx.view.lease.as_ref()?.epoch == lost.epoch {
@@ -155,28 +156,30 @@ fn restore(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
                 .others()
                 .any(|agent| topology::replicates_from(agent, &facts.server_uuid))
         {
-            return Some(outcome("waiting for a replica's agent"));
+            return Some(outcome("waiting for a replica's agent".into()));
         }
         adoption_ops(ctx, topology::reclaimed(lost, ctx))?
     } else {
         // The election that follows would enable writes.
         if lost.primary.is_none() && lost.reason == Reason::ManualReadOnly {
             let hint = format!("run 'mysql-ha-agent bootstrap' on {} to enable writes", ctx.me());
-            return Some(outcome(&with_hint("an operator has made this server read-only", &hint)));
+            let text = Message::new("an operator has made this server read-only").with_hint(hint);
+            return Some(outcome(text));
         }
         let has_reported = |name: &&String| ctx.server_of(name).is_some_and(|server| server.healthy);
         if let Some(name) = lost.members.keys().find(|name| !has_reported(name)) {
-            return Some(outcome(&format!(
-                "waiting for {name}, which may have later writes; hint: start its mysqld and its agent, or run \
-                 'mysql-ha-agent bootstrap' on {} if it is gone",
+            let text = format!("waiting for {name}, which may have later writes");
+            let hint = format!(
+                "start its mysqld and its agent, or run 'mysql-ha-agent bootstrap' on {} if it is gone",
                 ctx.me()
-            )));
+            );
+            return Some(outcome(Message::new(text).with_hint(hint)));
         }
         if let Some(why) = ctx
             .others()
             .find_map(|agent| bootstrap::bootstrap_blocker(snapshot, agent, facts))
         {
-            return Some(outcome(&why));
+            return Some(outcome(why));
         }
         let reason = if lost.primary.is_some() {
             Reason::LeaseLost
@@ -188,7 +191,11 @@ fn restore(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
         next.durability.floor = next.durability.floor.union(&facts.executed);
         vec![Op::Create(Path::Topology, Record::Topology(Box::new(next)))]
     };
-    Some(outcome("restoring the topology").write(Purpose::Adopt, ops).urgent())
+    Some(
+        outcome("restoring the topology".into())
+            .write(Purpose::Adopt, ops)
+            .urgent(),
+    )
 }
 
 /// Adopts the replica set if this server is writable and others replicate from it.
@@ -198,8 +205,8 @@ fn adopt(ctx: &Context<'_>, state: &mut Unadopted, local: &mut LocalState) -> Op
     }
     let facts = ctx.facts()?;
     if facts.channel.is_some() {
-        let text = "this server is writable but configured as a replica; \
-             hint: run RESET REPLICA ALL if it is the primary, otherwise SET GLOBAL super_read_only=ON";
+        let text = Message::new("this server is writable but configured as a replica")
+            .with_hint("run RESET REPLICA ALL if it is the primary, otherwise SET GLOBAL super_read_only=ON");
         return Some(Outcome::wait(Role::Unknown, Reason::TwoWritableServers, text));
     }
     // As a member it would be fenced, which disconnects its readers.
@@ -212,8 +219,8 @@ fn adopt(ctx: &Context<'_>, state: &mut Unadopted, local: &mut LocalState) -> Op
         .filter(|agent| topology::replicates_from(agent, &facts.server_uuid))
         .collect();
     if replicas.is_empty() {
-        let text = "this server is writable but has no replica with an agent; \
-             hint: start the replicas' agents, or run 'mysql-ha-agent bootstrap' for a new cluster";
+        let text = Message::new("this server is writable but has no replica with an agent")
+            .with_hint("start the replicas' agents, or run 'mysql-ha-agent bootstrap' for a new cluster");
         return Some(Outcome::wait(Role::Unknown, Reason::NoReplicas, text));
     }
     // Give the agents of connected replicas one session timeout to appear, so that the first `topology` is complete.
@@ -272,14 +279,14 @@ fn wait_for_adoption(ctx: &Context<'_>) -> Outcome {
         .as_ref()
         .and_then(|lost| lost.last_writer.as_ref())
     {
-        let text = format!(
-            "ZooKeeper has lost its data; waiting for {last} to restore the topology; hint: only if its agent has \
-             restarted or is gone, run 'mysql-ha-agent bootstrap' on the most advanced server"
-        );
+        let problem = format!("ZooKeeper has lost its data; waiting for {last} to restore the topology");
+        let hint =
+            "only if its agent has restarted or is gone, run 'mysql-ha-agent bootstrap' on the most advanced server";
+        let text = Message::new(problem).with_hint(hint);
         return Outcome::wait(Role::Unknown, Reason::NoWritableServer, text);
     }
     // Do not suggest enabling writes manually: the agent or the guard would fence a previously managed server.
-    let text = "no server with an agent is writable; nothing was changed; \
-         hint: start the primary's agent, or run 'mysql-ha-agent bootstrap' on the intended primary";
+    let text = Message::new("no server with an agent is writable; nothing was changed")
+        .with_hint("start the primary's agent, or run 'mysql-ha-agent bootstrap' on the intended primary");
     Outcome::wait(Role::Unknown, Reason::NoWritableServer, text)
 }

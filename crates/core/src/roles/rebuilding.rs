@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::context::Context;
 use crate::decision::{Outcome, Ruling, try_rule};
 use crate::local_state::LocalState;
-use crate::message::{join, with_hint};
 use crate::model::action::{MysqlAction, MysqlKind, Op, Purpose};
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::model::rejoin::{ATTEMPTS, CloneProgress, CloneRecord, CloneState};
@@ -48,7 +48,7 @@ enum Phase<'a> {
     Running(&'a CloneProgress),
     Complete,
     /// The clone failed or never started.
-    Broken(String),
+    Broken(Message),
 }
 
 fn phase<'a>(ctx: &Context<'a>, last: Option<&Attempt>, record: &CloneRecord) -> Phase<'a> {
@@ -61,9 +61,9 @@ fn phase<'a>(ctx: &Context<'a>, last: Option<&Attempt>, record: &CloneRecord) ->
         CloneState::InProgress if current.status.running && current.incarnation == record.incarnation => {
             Phase::Running(current)
         }
-        CloneState::InProgress => Phase::Broken("mysqld exited during the clone".to_owned()),
+        CloneState::InProgress => Phase::Broken("mysqld exited during the clone".into()),
         CloneState::None if current.status.error.is_empty() => {
-            Phase::Broken("this server has no record of the clone".to_owned())
+            Phase::Broken("this server has no record of the clone".into())
         }
         CloneState::Failed | CloneState::None => Phase::Broken(current.status.error.clone()),
     }
@@ -86,8 +86,8 @@ fn phase_before_start<'a>(ctx: &Context<'a>, last: Option<&Attempt>, copy: &Clon
         {
             Phase::Unknown
         }
-        Some(_) => Phase::Broken("the clone did not start".to_owned()),
-        None => Phase::Broken("the agent exited before the clone started".to_owned()),
+        Some(_) => Phase::Broken("the clone did not start".into()),
+        None => Phase::Broken("the agent exited before the clone started".into()),
     }
 }
 
@@ -112,11 +112,10 @@ fn monitor(ctx: &Context<'_>, state: &mut Rebuilding, last: &mut Option<Attempt>
             } else {
                 "; the agent will not start it"
             };
-            clone::waiting(format!(
-                "cloning from {donor}: mysqld has exited, which is normal at the end of a clone; \
-                 hint: start mysqld on {}{when}",
-                ctx.me()
-            ))
+
+            let text = format!("cloning from {donor}: mysqld has exited, which is normal at the end of a clone");
+            let hint = format!("start mysqld on {}{when}", ctx.me());
+            clone::waiting(Message::new(text).with_hint(hint))
         }
         Phase::Unknown => clone::waiting(format!(
             "cloning from {donor}: waiting for the local MySQL server to respond"
@@ -129,7 +128,7 @@ fn monitor(ctx: &Context<'_>, state: &mut Rebuilding, last: &mut Option<Attempt>
                 .mysql(MysqlAction::FinishClone { operation })
                 .urgent()
         }),
-        Phase::Broken(why) => handle_failure(ctx, state, last, record, &why),
+        Phase::Broken(why) => handle_failure(ctx, state, last, record, why),
     }
 }
 
@@ -156,7 +155,7 @@ fn inherit_verification(ctx: &Context<'_>, donor: &str) -> Option<Outcome> {
 
 /// Hands a clone that failed at `since` over to an operator. The report ([`crate::report::agent_record`]) is
 /// delayed, because a completed clone can look failed until mysqld exits.
-fn await_operator(ctx: &Context<'_>, since: Moment, text: String) -> Outcome {
+fn await_operator(ctx: &Context<'_>, since: Moment, text: Message) -> Outcome {
     let reason = if retry::CLONE.is_due(since, ctx.now) {
         Reason::WaitingForRejoin
     } else {
@@ -204,21 +203,18 @@ fn handle_failure(
     state: &mut Rebuilding,
     last: &mut Option<Attempt>,
     record: &CloneRecord,
-    why: &str,
+    why: Message,
 ) -> Outcome {
     let server = &ctx.view.server;
-    let failure_text = format!(
-        "the clone from {} failed ({}): {why}",
-        record.donor,
-        describe_attempt(record.attempt)
-    );
+    let attempt = describe_attempt(record.attempt);
+    let failure = why.context(format!("the clone from {} failed ({attempt})", record.donor));
     let since = *state.failed_at.get_or_insert(ctx.now);
     // A new manual request resets the attempt count.
     let new_request = server
         .rejoin
         .as_ref()
         .filter(|request| request.clone && request.operation != record.operation);
-    if let Some(outcome) = handle_restored_backup(ctx, record, since, &failure_text).filter(|_| new_request.is_none()) {
+    if let Some(outcome) = handle_restored_backup(ctx, record, since, &failure).filter(|_| new_request.is_none()) {
         return outcome;
     }
     let has_dropped = |progress: &CloneProgress| progress.status.began != record.before && progress.status.dropped;
@@ -232,44 +228,44 @@ fn handle_failure(
     let next = if new_request.is_some() { 1 } else { record.attempt + 1 };
     if next > ATTEMPTS {
         if !dropped {
-            return clone::give_up(operation, &failure_text);
+            return clone::give_up(operation, failure);
         }
         // If the state file is unreadable, the data may be good. Only an operator may discard it.
         let unknown = record.incarnation.is_empty();
         if unknown || !retry::CLONE_AFTER_GIVING_UP.is_due(since, ctx.now) {
             let tries = if unknown { "" } else { ", retrying every 10 minutes" };
-            let text = format!("gave up, and this server's data is gone{tries}; {failure_text}");
+            let text = Message::new(format!("gave up, and this server's data is gone{tries}")).and(failure);
             let hint = format!(
                 "fix the cause and run 'rejoin --clone' on {}, or restore a backup and run 'rejoin --data-complete'",
                 ctx.me()
             );
-            return await_operator(ctx, since, with_hint(&text, &hint));
+            return await_operator(ctx, since, text.with_hint(hint));
         }
     }
     match clone::refusal(ctx, last.as_ref(), operation, next) {
         Some(why) if !dropped && ctx.now.since(since) > REFUSAL_TIMEOUT => {
-            return clone::give_up(operation, &join(&failure_text, why));
+            return clone::give_up(operation, failure.and(why.clone()));
         }
         Some(why) if ctx.attempts(MysqlKind::Clone).is_withheld() => {
-            return clone::waiting(join(&failure_text, &format!("cannot retry yet: {why}")));
+            return clone::waiting(failure.and(why.clone().context("cannot retry yet")));
         }
         _ => {}
     }
     let avoid = clone::failed_donor(ctx, last.as_ref()).unwrap_or(&record.donor);
     let donor = match preconditions::donor(ctx, from, Some(avoid)) {
         Ok(donor) => donor,
-        Err(reason) => return clone::waiting(join(&failure_text, &format!("waiting for a donor: {reason}"))),
+        Err(reason) => return clone::waiting(failure.and(reason.context("waiting for a donor"))),
     };
     if ctx.facts().is_none_or(|facts| !facts.super_read_only) {
-        return clone::waiting(format!("cannot retry until this server is read-only; {failure_text}"));
+        return clone::waiting(Message::new("cannot retry until this server is read-only").and(failure));
     }
     if !retry::CLONE.is_due(since, ctx.now) || ctx.attempts(MysqlKind::Clone).is_withheld() {
-        return clone::waiting(format!("retrying from {} shortly; {failure_text}", donor.name));
+        return clone::waiting(Message::new(format!("retrying from {} shortly", donor.name)).and(failure));
     }
     // Attempts are numbered per request, and a new request supersedes the old one.
     clone::record_attempt(ctx, last, &donor, operation, next);
     let action = preconditions::clone_action(ctx, &donor, operation, from, next, dropped);
-    clone::waiting(format!("retrying from {}; {failure_text}", donor.name))
+    clone::waiting(Message::new(format!("retrying from {}", donor.name)).and(failure))
         .mysql(action)
         .urgent()
 }
@@ -279,23 +275,21 @@ fn handle_restored_backup(
     ctx: &Context<'_>,
     record: &CloneRecord,
     since: Moment,
-    failure_text: &str,
+    failure: &Message,
 ) -> Option<Outcome> {
     let server = &ctx.view.server;
     let declared_complete = server.rejoin.as_ref().is_some_and(|request| request.data_complete);
     // A server without any GTIDs cannot be complete, even with `--data-complete`.
     if declared_complete && ctx.facts().is_some_and(|facts| !facts.executed.is_empty()) {
-        let detail = format!("clone cancelled by --data-complete; {failure_text}");
-        return Some(clone::finish(&record.operation, Reason::Rebuilding, &detail));
+        let detail = Message::new("clone cancelled by --data-complete").and(failure.clone());
+        return Some(clone::finish(&record.operation, Reason::Rebuilding, detail));
     }
     preconditions::holds_other_data(server, record).then(|| {
-        let text = with_hint(
-            &format!("this server has data that did not come from the clone; {failure_text}"),
-            &format!(
-                "run 'rejoin --data-complete' on {} to keep a complete backup, or 'rejoin --clone' to discard it",
-                ctx.me()
-            ),
+        let text = Message::new("this server has data that did not come from the clone").and(failure.clone());
+        let hint = format!(
+            "run 'rejoin --data-complete' on {} to keep a complete backup, or 'rejoin --clone' to discard it",
+            ctx.me()
         );
-        await_operator(ctx, since, text)
+        await_operator(ctx, since, text.with_hint(hint))
     })
 }

@@ -12,6 +12,7 @@ use crate::message::describe_errant;
 use crate::model::action::{MysqlAction, MysqlKind, Op, Path, Purpose, Record};
 use crate::model::gtid::GtidSet;
 use crate::model::link::Link;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{DurabilityMode, Progress, Role, SwitchoverRequest, Topology};
 use crate::model::snapshot::Versioned;
@@ -34,44 +35,46 @@ pub(crate) fn check<'a>(ctx: &Context<'a>, term: Term<'_>, link: &Link) -> Optio
         // The source has given up its writes for good, so this wait is an outage.
         None => {
             let is_caught_up = caught_up(ctx, link, ctx.view.server.remote.offer(link)?);
-            let detail = |it: &Outcome| format!("no cluster is active; {}", it.detail);
             let outage = |it: Outcome| Outcome {
-                detail: detail(&it),
+                detail: Message::new("no cluster is active").and(it.detail),
                 needs_operator: true,
                 ..it
             };
-            is_caught_up
-                .and_then(|()| approved(ctx, |why| wait(&why)))
-                .map_err(outage)
+            is_caught_up.and_then(|()| approved(ctx, wait)).map_err(outage)
         }
     };
     Some(approved.map(|_approved| Takeover { request, _approved }))
 }
 
 /// Checks the result of `hooks.pre_promote`.
-fn approved(ctx: &Context<'_>, vetoed: impl FnOnce(String) -> Outcome) -> Checked<Approved> {
+fn approved(ctx: &Context<'_>, vetoed: impl FnOnce(Message) -> Outcome) -> Checked<Approved> {
     let me = ctx.me();
     match pre_promote::for_takeover(ctx) {
         PrePromoteState::Approved(approved) => Ok(approved),
         PrePromoteState::Pending => Err(wait("waiting for hooks.pre_promote")),
-        PrePromoteState::Refused(why) => Err(vetoed(format!(
-            "hooks.pre_promote on {me} refused the promotion: {why}"
-        ))),
+        PrePromoteState::Refused(why) => {
+            let refused = format!("hooks.pre_promote on {me} refused the promotion");
+            Err(vetoed(why.clone().context(refused)))
+        }
     }
 }
 
-fn wait(text: &str) -> Outcome {
-    Outcome::wait(Role::Replica, Reason::SiteSwitchover, format!("taking over: {text}"))
+fn wait(text: impl Into<Message>) -> Outcome {
+    Outcome::wait(
+        Role::Replica,
+        Reason::SiteSwitchover,
+        text.into().context("taking over"),
+    )
 }
 
 /// Checks a request for a forced promotion, or for the cut-over from an outside server.
 fn requested(ctx: &Context<'_>, term: Term<'_>, link: &Link, node: &Versioned<SwitchoverRequest>) -> Checked<Approved> {
     let (request, remote) = (&node.record, &ctx.view.server.remote);
-    let refuse = |detail: String| {
+    let refuse = |detail: Message| {
         let outcome = Outcome::wait(
             Role::Replica,
             Reason::SwitchoverRefused,
-            format!("not taking over: {detail}"),
+            detail.clone().context("not taking over"),
         );
         let record = Record::Switchover(SwitchoverRequest {
             progress: Progress::Refused,
@@ -84,7 +87,7 @@ fn requested(ctx: &Context<'_>, term: Term<'_>, link: &Link, node: &Versioned<Sw
     };
     // The cluster may have been active when the request was made.
     if request.epoch != term.topology.record.epoch || (link.remote.is_cluster() && !request.force) {
-        return Err(refuse("the cluster has changed since the request was made".to_owned()));
+        return Err(refuse("the cluster has changed since the request was made".into()));
     }
     // Only a later report counts, because the record of a dead primary lasts until its session expires.
     let (since, reported) = (
@@ -92,10 +95,10 @@ fn requested(ctx: &Context<'_>, term: Term<'_>, link: &Link, node: &Versioned<Sw
         remote.agent.as_ref().map(|agent| agent.first_seen).or(remote.read_at),
     );
     let caught_up = || match remote.head.as_ref().filter(|_| reported > Some(since)) {
-        Some(head) if head.writable => Err(refuse(format!("{} is writable", link.remote))),
+        Some(head) if head.writable => Err(refuse(format!("{} is writable", link.remote).into())),
         _ if request.force && !source_must_ask(ctx, link, node) => {
             let seconds = link.grace().as_secs();
-            Err(wait(&format!(
+            Err(wait(format!(
                 "waiting {seconds} s, after which {} enables no writes without asking",
                 link.remote
             )))
@@ -110,22 +113,25 @@ fn requested(ctx: &Context<'_>, term: Term<'_>, link: &Link, node: &Versioned<Sw
                 .channel()
                 .filter(|channel| has_retried && !channel.sql_error.is_empty())
             {
-                Some(channel) => refuse(format!("{}; hint: {hint}", channel.sql_error)),
+                Some(channel) => refuse(Message::new(&channel.sql_error).with_hint(hint)),
                 None => wait("applying the relay log").mysql(action).exclusive(),
             }
         }),
         Some(head) => report::problem(ctx, link)
             .or_else(|| report::ineligible(ctx))
             .map_or_else(|| caught_up(ctx, link, &head.executed), |why| Err(refuse(why))),
-        None => Err(wait(&format!("waiting for an answer from {}", link.remote))),
+        None => Err(wait(format!("waiting for an answer from {}", link.remote))),
     };
     let checked = approved(ctx, refuse).and_then(|approved| caught_up().map(|()| approved));
     if ctx.now < since + Duration::from_millis(request.timeout_ms) {
         return checked;
     }
-    Err(refuse(checked.err().map_or("timed out".to_owned(), |it| {
-        format!("timed out {}", it.detail)
-    })))
+
+    let why = match checked {
+        Ok(_) => Message::new("timed out"),
+        Err(waiting) => waiting.detail.map_text(|text| format!("timed out {text}")),
+    };
+    Err(refuse(why))
 }
 
 /// Returns whether a source that has had no writable primary since the request can enable no writes without our answer.
@@ -143,7 +149,7 @@ fn source_must_ask(ctx: &Context<'_>, link: &Link, node: &Versioned<SwitchoverRe
 fn caught_up(ctx: &Context<'_>, link: &Link, final_set: &GtidSet) -> Checked<()> {
     let errant = &ctx.view.server.errant;
     if !errant.is_empty() {
-        return Err(wait(&format!("blocked by {}", describe_errant(errant))));
+        return Err(wait(format!("blocked by {}", describe_errant(errant))));
     }
     if ctx.facts().is_some_and(|facts| facts.executed.contains(final_set)) {
         return Ok(());

@@ -4,11 +4,13 @@ use super::sides;
 use crate::message::plural;
 use crate::model::gtid::GtidSet;
 use crate::model::link::Link;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{Durability, DurabilitySettings, MemberState, ServerRecord, Topology};
 use crate::model::remote::RemoteServer;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Wall;
+use crate::model::unverified::Unverified;
 
 /// What becomes of the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,7 +31,7 @@ pub struct Sides<'a> {
     /// Whether the cluster has no schema of an application.
     pub is_empty: bool,
     /// Why the source cannot be cloned, if so.
-    pub clone: Result<(), String>,
+    pub clone: Result<(), Message>,
 }
 
 const CLONE: &str = "add --clone to REPLACE ALL DATA of this cluster";
@@ -38,7 +40,7 @@ const CLONE: &str = "add --clone to REPLACE ALL DATA of this cluster";
 ///
 /// # Errors
 /// Why the operator has to decide, or cannot have what was `asked`.
-pub fn choose(sides: &Sides<'_>, topology: &Topology, asked: Option<Data>) -> Result<Data, String> {
+pub fn choose(sides: &Sides<'_>, topology: &Topology, asked: Option<Data>) -> Result<Data, Message> {
     let servers: Vec<&ServerRecord> = sides
         .own
         .agents
@@ -84,40 +86,37 @@ pub fn choose(sides: &Sides<'_>, topology: &Topology, asked: Option<Data>) -> Re
             .is_some_and(|it| !it.errant.is_empty());
     let data = match asked {
         Some(Data::Keep) if has_diverged || is_seeding => {
-            return Err(format!(
-                "this cluster's data is not a copy of the source's; hint: {CLONE}"
-            ));
+            return Err(Message::new("this cluster's data is not a copy of the source's").with_hint(CLONE));
         }
         Some(data) => data,
         None if is_seeding => Data::Replace,
         None if link.is_some() && !has_diverged => Data::Continue,
         None if !is_complete => {
-            return Err(format!(
-                "a member is down, and may have more; hint: start it, or {CLONE}"
-            ));
+            return Err(Message::new("a member is down, and may have more").with_hint(format!("start it, or {CLONE}")));
         }
         None if has_diverged && saved.contains(&extra) => Data::Replace,
         None if has_diverged => {
-            return Err(format!(
-                "its extra transactions are not all saved; hint: wait, or {CLONE}"
-            ));
+            return Err(Message::new("its extra transactions are not all saved").with_hint(format!("wait, or {CLONE}")));
         }
         None if sides.is_empty && sides.clone.is_err() && has_logs => Data::Keep,
         None if sides.is_empty => Data::Replace,
         None => {
-            return Err(format!(
-                "this cluster has data, and {} that the source lacks; hint: check that this is the side to become the \
-                 standby; hint: {CLONE}; hint: if it began with a dump of the source and its GTIDs, add --keep-data",
+            return Err(Message::new(format!(
+                "this cluster has data, and {} that the source lacks",
                 plural(extra.count(), "transaction")
-            ));
+            ))
+            .with_hint("check that this is the side to become the standby")
+            .with_hint(CLONE)
+            .with_hint("if it began with a dump of the source and its GTIDs, add --keep-data"));
         }
     };
     match data {
         Data::Replace => sides.clone.clone().map(|()| data),
         _ if has_logs => Ok(data),
-        _ => Err(format!(
-            "the source has purged binary logs that are needed ({purged}); hint: {CLONE}, or start from a newer dump"
-        )),
+        _ => Err(
+            Message::new(format!("the source has purged binary logs that are needed ({purged})"))
+                .with_hint(format!("{CLONE}, or start from a newer dump")),
+        ),
     }
 }
 
@@ -132,7 +131,7 @@ pub fn following(topology: &Topology, mut link: Link, data: Data, seed: &str, no
     let same = before.filter(|before| before.id == link.id || before.remote == link.remote);
     match same {
         Some(same) => (link.unverified, link.feeders) = (same.unverified.clone(), same.feeders.clone()),
-        None => link.unverified = (data != Data::Replace).then(|| "it is not a clone".into()),
+        None => link.unverified = (data != Data::Replace).then_some(Unverified::NotCloned),
     }
     let verification = same.map(|_| topology.verification.clone()).unwrap_or_default();
     let topology = &Topology {
@@ -187,6 +186,6 @@ pub fn without_seed(topology: &Topology) -> Option<Topology> {
     next.detached
         .retain(|uuid| !link.discarded.contains(uuid) || is_seed(uuid));
     (link.discarded, link.local) = (Default::default(), None);
-    link.unverified = Some("its clone was given up".to_owned());
+    link.unverified = Some(Unverified::CloneAbandoned);
     Some(next)
 }

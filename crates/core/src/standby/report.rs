@@ -8,9 +8,10 @@ use crate::durability::members::acknowledging_members;
 use crate::eligibility::rehearsals;
 use crate::message::{describe_errant, plural};
 use crate::model::action::MysqlKind;
-use crate::model::facts::{Channel, IoThread};
+use crate::model::facts::{Channel, IoThread, ServerFacts};
 use crate::model::gtid::GtidSet;
 use crate::model::link::{Link, LinkReport};
+use crate::model::message::Message;
 use crate::model::records::Topology;
 use crate::model::remote::RemoteView;
 use crate::model::time::milliseconds;
@@ -53,7 +54,7 @@ pub(crate) fn of_holder(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -
 
 /// Reports what the replaced outside server has committed beyond `executed`, or that it is writable. `read_only` does
 /// not stop an administrator.
-pub fn writes_after_cut_over(topology: &Topology, executed: &GtidSet, remote: &RemoteView) -> Option<String> {
+pub fn writes_after_cut_over(topology: &Topology, executed: &GtidSet, remote: &RemoteView) -> Option<Message> {
     let (head, name, members) = (
         remote.head.as_ref()?,
         &topology.link.as_ref()?.remote,
@@ -71,10 +72,11 @@ pub fn writes_after_cut_over(topology: &Topology, executed: &GtidSet, remote: &R
             extra.first_intervals(3)
         ),
     };
-    Some(format!(
-        "the old {name} {what} after the cut-over; hint: stop whatever writes there, and repeat its writes here; hint: \
-         to stop watching it, run 'mysql-ha-agent standby remove'"
-    ))
+    Some(
+        Message::new(format!("the old {name} {what} after the cut-over"))
+            .with_hint("stop whatever writes there, and repeat its writes here")
+            .with_hint("to stop watching it, run 'mysql-ha-agent standby remove'"),
+    )
 }
 
 /// Returns the standby's report, as the active side sees it.
@@ -90,58 +92,59 @@ pub(crate) fn of_standby(ctx: &Context<'_>, link: &Link) -> LinkReport {
         remote.counterpart(link),
     ) {
         _ if !remote.is_within(MAX_REPORT_AGE, ctx.now) => LinkReport::broken(describe_silence(ctx, link)),
-        (_, None) => LinkReport::broken(format!("{} has no link to this cluster; hint: {HINT}", link.remote)),
+        (_, None) => {
+            LinkReport::broken(Message::new(format!("{} has no link to this cluster", link.remote)).with_hint(HINT))
+        }
         (Some(report), _) => report.clone(),
-        _ => LinkReport::broken(format!(
-            "{} has no working leader; hint: run 'status' there",
-            link.remote
-        )),
+        _ => LinkReport::broken(
+            Message::new(format!("{} has no working leader", link.remote)).with_hint("run 'status' there"),
+        ),
     }
 }
 
-fn describe_silence(ctx: &Context<'_>, link: &Link) -> String {
-    let why = ctx
-        .view
-        .server
-        .remote
-        .error
-        .as_deref()
-        .unwrap_or("it has not answered yet");
-    format!("cannot read {}: {why}", link.remote)
+fn describe_silence(ctx: &Context<'_>, link: &Link) -> Message {
+    let error = ctx.view.server.remote.error.clone();
+    let why = error.unwrap_or_else(|| Message::new("it has not answered yet"));
+    why.context(format!("cannot read {}", link.remote))
 }
 
 /// Returns why the leader does not replicate from the source, or could not follow a failover there.
-pub(crate) fn problem(ctx: &Context<'_>, link: &Link) -> Option<String> {
+pub(crate) fn problem(ctx: &Context<'_>, link: &Link) -> Option<Message> {
     let (server, remote, name) = (&ctx.view.server, &ctx.view.server.remote, &link.remote);
     if !server.errant.is_empty() {
-        let saved = errant::examined(ctx)
-            .map(|examined| format!("; {}", examined.text()))
-            .unwrap_or_default();
-        return Some(format!(
-            "the standby has diverged from {name}: {} on {}{saved}; hint: run 'mysql-ha-agent standby follow' on the \
-             standby, which replaces its data with a clone",
-            describe_errant(&server.errant),
-            ctx.me()
-        ));
+        let extra = describe_errant(&server.errant);
+        let mut message = Message::new(format!("the standby has diverged from {name}: {extra} on {}", ctx.me()));
+        if let Some(examined) = errant::examined(ctx) {
+            message = message.and(examined.text());
+        }
+
+        let hint = "run 'mysql-ha-agent standby follow' on the standby, which replaces its data with a clone";
+        return Some(message.with_hint(hint));
     }
     if link.final_set.is_some() && ctx.now.since(ctx.topology()?.first_seen) > MAX_REPORT_AGE {
-        return Some(format!(
-            "no cluster is active: {name} has not taken over after the site switchover; hint: it does once its leader \
-             has caught up; if it is lost, run 'mysql-ha-agent standby promote --allow-data-loss' on the former source"
-        ));
+        return Some(
+            Message::new(format!(
+                "no cluster is active: {name} has not taken over after the site switchover"
+            ))
+            .with_hint(
+                "it does once its leader has caught up; if it is lost, run 'mysql-ha-agent standby promote \
+                 --allow-data-loss' on the former source",
+            ),
+        );
     }
     if !remote.is_within(MAX_SILENCE, ctx.now) && remote.error.is_some() {
         let silence = describe_silence(ctx, link);
-        return Some(format!(
-            "{silence}; hint: if it is lost, see 'mysql-ha-agent standby promote --dry-run'"
-        ));
+        return Some(silence.with_hint("if it is lost, see 'mysql-ha-agent standby promote --dry-run'"));
     }
     let is_known = remote.counterpart(link).is_some_and(|other| other.remote.is_cluster());
     if name.is_cluster() && remote.read_at.is_some() && !is_known {
         let hint = "run 'mysql-ha-agent standby follow'";
-        return Some(format!(
-            "{name} does not know this standby, and would not ask it after an outage; hint: {hint}"
-        ));
+        return Some(
+            Message::new(format!(
+                "{name} does not know this standby, and would not ask it after an outage"
+            ))
+            .with_hint(hint),
+        );
     }
     let failure = ctx
         .attempts(MysqlKind::FollowSource)
@@ -152,11 +155,11 @@ pub(crate) fn problem(ctx: &Context<'_>, link: &Link) -> Option<String> {
         .and_then(describe_error)
         .or(failure)
         .filter(|_| !upstream::is_connected(ctx));
-    let why = why.map(|why| format!("not replicating from {name}: {why}"));
+    let why = why.map(|why| why.context(format!("not replicating from {name}")));
     upstream::shared_server_id(&ctx.view.snapshot, &remote.server_ids).or(why)
 }
 
-fn describe_error(channel: &Channel) -> Option<String> {
+fn describe_error(channel: &Channel) -> Option<Message> {
     const CLONE: &str = "run 'mysql-ha-agent standby follow --clone' on the standby, which replaces its data";
     let (error, hint) = match channel {
         _ if !channel.sql_running && !channel.sql_error.is_empty() => (
@@ -180,26 +183,27 @@ fn describe_error(channel: &Channel) -> Option<String> {
             "check the source, and the network between the sites".to_owned(),
         ),
     };
-    Some(format!("{error}; hint: {hint}"))
+    Some(Message::new(error).with_hint(hint))
 }
 
 /// Returns why the leader must not take over, although it may have every GTID.
-pub(super) fn ineligible(ctx: &Context<'_>) -> Option<String> {
+pub(super) fn ineligible(ctx: &Context<'_>) -> Option<Message> {
     let Some(server) = ctx.server_of(ctx.me()) else {
-        return Some("the leader has not reported yet".to_owned());
+        return Some("the leader has not reported yet".into());
     };
-    let filters = (!server.filters.is_empty() || server.filtered.is_some() || server.lacks_rows)
-        .then(|| "it may lack rows; hint: remove any replication filter, and run 'standby follow --clone'".to_owned());
+    let filters = (!server.filters.is_empty() || server.filtered.is_some() || server.lacks_rows).then(|| {
+        Message::new("it may lack rows").with_hint("remove any replication filter, and run 'standby follow --clone'")
+    });
     let why = filters.or(server
         .ineligible
         .first()
         .map(|it| server.blocked.as_ref().unwrap_or(&it.why).clone()));
-    why.map(|why| format!("{} cannot be promoted: {why}", ctx.me()))
+    why.map(|why| why.context(format!("{} cannot be promoted", ctx.me())))
         .or(trust::doubt(&ctx.topology()?.record, ctx.me()))
 }
 
 /// Returns why a standby whose link has no problem could not take over without a long wait.
-fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<String> {
+fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<Message> {
     let (durability, remote, name) = (
         &ctx.topology()?.record.durability,
         &ctx.view.server.remote,
@@ -207,45 +211,51 @@ fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<Str
     );
     let head = upstream::source(ctx, link).filter(|_| remote.is_within(MAX_REPORT_AGE, ctx.now));
     let Some((head, local)) = head.zip(link.local.as_ref()) else {
-        return Some(format!("{name} has no primary"));
+        return Some(format!("{name} has no primary").into());
     };
     let Some(facts) = ctx.facts().filter(|_| ctx.healthy() && upstream::is_connected(ctx)) else {
-        return Some(format!("the leader is not connected to {name}"));
+        return Some(format!("the leader is not connected to {name}").into());
     };
     let source = remote.agent.as_ref().map(|agent| &agent.record);
     let filters = source.and_then(|agent| Some(&agent.server.as_ref()?.log_filters));
     if let Some(filters) = filters.filter(|filters| !filters.is_empty() && **filters != facts.log_filters) {
-        return Some(format!(
-            "{name} does not log all writes ({}); hint: remove that filter",
-            filters.join(", ")
-        ));
+        return Some(
+            Message::new(format!("{name} does not log all writes ({})", filters.join(", ")))
+                .with_hint("remove that filter"),
+        );
     } else if let Some(found) = source.and_then(rehearsals::local_obstacle) {
         return Some(found.why);
     }
-    let applier = ", in the leader's applier; hint: look for a lock or a long statement in its SHOW PROCESSLIST";
-    let cause = if facts.executed.contains(&facts.received()) {
-        ""
-    } else {
-        applier
-    };
+
     let is_handing_over = !name.is_cluster() || remote.pending(false).is_some() || remote.offer(link).is_some();
     match lag {
-        _ if !head.writable && !is_handing_over => return Some(format!("the primary of {name} is read-only")),
+        _ if !head.writable && !is_handing_over => return Some(format!("the primary of {name} is read-only").into()),
         // A source that has disabled writes for a site switchover writes no heartbeats.
         _ if !head.writable && facts.executed.contains(&head.executed) => {}
         Some(lag) if lag <= MAX_LAG => {}
-        Some(lag) => return Some(format!("the standby is {:.1} s behind{cause}", lag.as_secs_f64())),
-        None => return Some("the standby's lag is not known yet".to_owned()),
+        Some(lag) => return Some(describe_lag(facts, lag)),
+        None => return Some("the standby's lag is not known yet".into()),
     }
     if name.is_cluster() && !head.executed.contains(local) {
-        return Some(format!(
+        return Some(Message::new(format!(
             "{name} has yet to receive the GTIDs that the standby had before the link"
-        ));
+        )));
     }
     let count = acknowledging_members(ctx, durability).count();
     let why = format!(
         "{count} of {} required replicas of the standby could acknowledge",
         durability.ack_count()
     );
-    (durability.has_sync_set() && !durability.is_enough(count)).then_some(why)
+    (durability.has_sync_set() && !durability.is_enough(count)).then(|| why.into())
+}
+
+/// Describes a lag that is too high for a site switchover.
+fn describe_lag(facts: &ServerFacts, lag: Duration) -> Message {
+    let behind = format!("the standby is {:.1} s behind", lag.as_secs_f64());
+    if facts.executed.contains(&facts.received()) {
+        return Message::new(behind);
+    }
+
+    Message::new(format!("{behind}, in the leader's applier"))
+        .with_hint("look for a lock or a long statement in its SHOW PROCESSLIST")
 }

@@ -46,20 +46,18 @@ pub(crate) fn step(ctx: &Context<'_>, attempt: &mut Option<Attempt>) -> Option<O
         next.detached.remove(&facts.server_uuid);
         (next.last_writer, next.durability.floor) = (Some(seed.clone()), facts.executed.clone());
         next.link.iter_mut().for_each(|link| link.seed = None);
-        let outcome = clone::finish(&operation, Reason::Replicating, &format!("cloned {}", link.remote));
+        let outcome = clone::finish(&operation, Reason::Replicating, format!("cloned {}", link.remote));
         return Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]));
     }
     if let Some(failed) = result {
-        let text = format!(
-            "{}; hint: fix the cause, and run 'mysql-ha-agent standby follow' again",
-            failed.detail
-        );
+        let hint = "fix the cause, and run 'mysql-ha-agent standby follow' again";
+        let text = failed.detail.clone().with_hint(hint);
         return Some(Outcome::wait(Role::Replica, Reason::WaitingForRejoin, text));
     }
     Some(
         match preconditions::donor(ctx, None, clone::failed_donor(ctx, attempt.as_ref())) {
             Ok(donor) => clone::start(ctx, attempt, &donor, &operation, None),
-            Err(why) => clone::waiting(format!("cannot clone yet: {why}")),
+            Err(why) => clone::waiting(why.context("cannot clone yet")),
         },
     )
 }

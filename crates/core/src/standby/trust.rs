@@ -7,23 +7,26 @@ use crate::context::Context;
 use crate::eligibility::feeders;
 use crate::model::action::MysqlKind;
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, MemberState, Topology};
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
+use crate::model::unverified::Unverified;
 use crate::verification::{self, unverified};
 
 /// Returns why the leader cannot vouch for the standby's data.
-pub fn doubt(topology: &Topology, leader: &str) -> Option<String> {
+pub fn doubt(topology: &Topology, leader: &str) -> Option<Message> {
     topology.standby()?;
     let why = unverified::reason(topology, leader);
     let differing = topology
         .members
         .keys()
-        .find_map(|name| Some(verification::finding(topology, name)?.on(name)));
+        .find_map(|name| Some(verification::finding(topology, name)?.context(name)));
     let hint = "run 'mysql-ha-agent verify' on the standby";
-    let unverified = why.map(|why| format!("the standby's data is not verified, and {why}; hint: {hint}"));
-    differing.map(String::from).or(unverified)
+    let unverified =
+        why.map(|why| Message::new(format!("the standby's data is not verified, and {why}")).with_hint(hint));
+    differing.or(unverified)
 }
 
 /// Returns the record of the agent, on either side, whose server has this UUID, and its cluster's `topology`.
@@ -55,8 +58,12 @@ pub(crate) fn unproven_feeder(ctx: &Context<'_>, final_set: &GtidSet) -> Option<
             .filter(|server| server.healthy)?
             .executed
             .contains(final_set);
-        let why = feeders::defect(topology, record).or(is_behind.then_some("has not reported the last transactions"));
-        Some(format!("{}, which feeds the standby, {}", record.name, why?))
+
+        let name = &record.name;
+        if let Some(defect) = feeders::defect(topology, record) {
+            return Some(format!("{name}, which feeds the standby, {defect}"));
+        }
+        is_behind.then(|| format!("{name}, which feeds the standby, has not reported the last transactions"))
     })
 }
 
@@ -105,7 +112,10 @@ pub(crate) fn tracked(ctx: &Context<'_>, topology: &Topology) -> Option<Topology
             let record = &agent.record;
             let found = feeders::defect(topology, record);
             defect = found
-                .map(|what| format!("{} {what} while it fed the standby", record.name))
+                .map(|defect| Unverified::FaultyUpstream {
+                    member: record.name.clone(),
+                    defect,
+                })
                 .or(defect.take());
             let is_later = left_at.is_some_and(|at| has_read_since(agent, at));
             return found.is_none() && !(source.is_some() && is_later && record.reason != Reason::Starting);
@@ -117,9 +127,9 @@ pub(crate) fn tracked(ctx: &Context<'_>, topology: &Topology) -> Option<Topology
         let exists = members
             .chain(remote.head.iter().map(|head| &head.server_uuid))
             .any(|known| known == uuid);
-        defect = defect
-            .take()
-            .or((!exists).then(|| "a server that fed it was replaced unchecked".to_owned()));
+        if !exists && defect.is_none() {
+            defect = Some(Unverified::UpstreamReplaced);
+        }
         exists
     });
     link.feeders.extend(
@@ -136,7 +146,7 @@ pub(crate) fn tracked(ctx: &Context<'_>, topology: &Topology) -> Option<Topology
         primary.is_some_and(|record| record.may_have_unlogged_writes)
     };
     if remote.cluster.topology.record().is_some_and(has_unlogged) {
-        defect = Some("a session on the source turned off sql_log_bin (verify the source first)".to_owned());
+        defect = Some(Unverified::UnloggedWritesOnSource);
     }
     if let Some(why) = defect {
         unverified::suspect(&mut next, why, None);

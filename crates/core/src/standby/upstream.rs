@@ -10,6 +10,7 @@ use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::facts::{Channel, IoThread, ServerFacts, has_data_conflict};
 use crate::model::gtid::GtidSet;
 use crate::model::link::Link;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Role};
 use crate::model::remote::RemoteServer;
@@ -35,12 +36,13 @@ pub(crate) fn source<'a>(ctx: &Context<'a>, link: &Link) -> Option<&'a RemoteSer
 
 /// Describes a member that has one of the other side's `server_ids`. MySQL would silently skip that server's
 /// transactions.
-pub fn shared_server_id(own: &ClusterSnapshot, server_ids: &BTreeSet<u32>) -> Option<String> {
+pub fn shared_server_id(own: &ClusterSnapshot, server_ids: &BTreeSet<u32>) -> Option<Message> {
     let is_shared = |agent: &&AgentRecord| agent.server.iter().any(|server| server_ids.contains(&server.server_id));
     let name = &own.agents.values().map(|node| &node.record).find(is_shared)?.name;
-    Some(format!(
-        "{name} has a server_id that the source uses; hint: run SET PERSIST server_id=UNUSED on {name}"
-    ))
+    Some(
+        Message::new(format!("{name} has a server_id that the source uses"))
+            .with_hint(format!("run SET PERSIST server_id=UNUSED on {name}")),
+    )
 }
 
 /// Returns whether the local server replicates from the other side.

@@ -75,17 +75,20 @@ impl Witness {
         };
         let remote = &ctx.view.server.remote;
         let why = match &remote.error {
-            Some(error) => error,
-            None if remote.pending(true).is_some() => "'standby promote' is running there",
-            None if remote.read_at.is_some() && remote.counterpart(link).is_none() => "it has no link to this cluster",
-            None => "it has not answered yet",
+            Some(error) => error.clone(),
+            None if remote.pending(true).is_some() => "'standby promote' is running there".into(),
+            None if remote.read_at.is_some() && remote.counterpart(link).is_none() => {
+                "it has no link to this cluster".into()
+            }
+            None => "it has not answered yet".into(),
         };
-        let text = format!(
-            "writes stay disabled, because {} may have been promoted while this cluster was down: {why}; \
-             hint: restore the connection; if you are sure that it was not promoted, run 'mysql-ha-agent standby \
-             override'",
+        let blocked = format!(
+            "writes stay disabled, because {} may have been promoted while this cluster was down",
             link.remote
         );
+        let hint =
+            "restore the connection; if you are sure that it was not promoted, run 'mysql-ha-agent standby override'";
+        let text = why.context(blocked).with_hint(hint);
         Err(Outcome::wait(Role::Replica, Reason::AwaitingStandby, text))
     }
 }

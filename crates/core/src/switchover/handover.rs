@@ -6,6 +6,7 @@ use crate::decision::Outcome;
 use crate::message::incident;
 use crate::model::action::{MysqlAction, Op, Path, Purpose, Record};
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{DrainRecord, Handover, Progress, Role, SwitchoverRequest};
 use crate::model::time::{Moment, milliseconds};
@@ -46,18 +47,18 @@ pub(super) fn standby_caught_up(
     ctx: &Context<'_>,
     WritesDisabled { final_set }: WritesDisabled,
     since: Moment,
-) -> Result<StandbyCaughtUp, String> {
+) -> Result<StandbyCaughtUp, Message> {
     let remote = &ctx.view.server.remote;
     let leader = remote
         .head
         .as_ref()
         .filter(|_| remote.agent.as_ref().is_some_and(|agent| agent.first_seen > since));
     if !leader.is_some_and(|leader| leader.executed.contains(&final_set)) {
-        return Err("the standby has not applied the last transactions".to_owned());
+        return Err("the standby has not applied the last transactions".into());
     }
     let obstacle = ctx.link().and_then(|link| report::of_standby(ctx, link).obstacle);
     obstacle
-        .or_else(|| trust::unproven_feeder(ctx, &final_set))
+        .or_else(|| trust::unproven_feeder(ctx, &final_set).map(Message::new))
         .map_or(Ok(StandbyCaughtUp(final_set)), Err)
 }
 

@@ -32,6 +32,7 @@ use super::durability::members::acknowledging_members;
 use super::eligibility::rehearsals;
 use super::hooks::pre_demote;
 use crate::model::action::{MysqlAction, MysqlKind, Purpose};
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{DrainRecord, Progress, Role};
 use crate::model::results::Failure;
@@ -120,7 +121,7 @@ pub(super) fn hand_over(ctx: &Context<'_>, state: &mut Switchover) -> Option<Rul
                 if let Some(failure) = failure.filter(|failure| failure.at >= since) {
                     switchover.back_off(&failure.why, failure.touched, now)
                 } else if ctx.standby().is_some() && now >= since + HANDOVER_TIMEOUT {
-                    return Some(roll_back(request, switchover, TIMED_OUT).by(Rule::HandOver));
+                    return Some(roll_back(request, switchover, TIMED_OUT.into()).by(Rule::HandOver));
                 } else {
                     let disabled = require!(Rule::DisableWrites, disable_writes(request, switchover, since));
                     switchover.deadline = switchover.deadline.min(since + HANDOVER_TIMEOUT);
@@ -272,36 +273,30 @@ fn release(
         .then(|| handover::standby_caught_up(request.ctx, disabled, since))
     {
         Some(Ok(caught_up)) if !is_late => handover::release_site(request, caught_up, drain),
-        Some(Err(why)) if !is_late => Some(request.report(&format!("writes are disabled; waiting: {why}"))),
-        Some(Err(why)) => Some(roll_back(request, switchover, &why)),
-        _ => Some(roll_back(request, switchover, TIMED_OUT)),
+        Some(Err(why)) if !is_late => Some(request.report(why.context("writes are disabled; waiting"))),
+        Some(Err(why)) => Some(roll_back(request, switchover, why)),
+        _ => Some(roll_back(request, switchover, TIMED_OUT.into())),
     }
 }
 
 /// Answers the request as undone. We still hold `master`, so `primary::read_only` will re-enable writes.
-fn roll_back(request: Request<'_>, switchover: &mut ActiveSwitchover, why: &str) -> Outcome {
+fn roll_back(request: Request<'_>, switchover: &mut ActiveSwitchover, why: Message) -> Outcome {
     // Record that writes were blocked, so that validation gives the same answer if this one is lost.
-    switchover.phase = switchover.back_off(why, true, request.ctx.now);
+    switchover.phase = switchover.back_off(&why, true, request.ctx.now);
     let outcome = Outcome::wait(
         Role::Primary,
         Reason::SwitchoverUndone,
         "switchover rolled back: timed out",
     );
     outcome
-        .write(
-            Purpose::Progress,
-            vec![request.answer(Progress::Undone, why.to_owned())],
-        )
+        .write(Purpose::Progress, vec![request.answer(Progress::Undone, why)])
         .urgent()
 }
 
 /// Recalls the replicas and releases the clients until the next attempt.
 fn await_retry(request: Request<'_>, switchover: &ActiveSwitchover) -> Outcome {
-    let why = switchover.failure.as_deref().unwrap_or_default();
-    let outcome = request.attach(
-        request.report(&format!("retrying until the timeout: {why}")),
-        Vec::new(),
-    );
+    let why = switchover.failure.clone().unwrap_or_default();
+    let outcome = request.attach(request.report(why.context("retrying until the timeout")), Vec::new());
     // If the server is still read-only, writes must be enabled first. The steady primary then releases the clients.
     if request.ctx.writable() {
         request.announce(outcome, false)

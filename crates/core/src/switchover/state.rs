@@ -3,6 +3,7 @@
 use crate::context::Context;
 use crate::decision::Outcome;
 use crate::model::action::{Demotion, Op, Path, Purpose, Record};
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{DrainRecord, Handover, Progress, Role, SwitchoverRequest, Topology};
 use crate::model::snapshot::Versioned;
@@ -152,7 +153,7 @@ pub(crate) struct ActiveSwitchover {
     pub(crate) deadline: Moment,
     pub(crate) phase: Phase,
     /// Why the last attempt failed.
-    pub(crate) failure: Option<String>,
+    pub(crate) failure: Option<Message>,
     /// The number of failed attempts that blocked writes.
     pub(crate) tries: u32,
     /// Whether replicas were ever told to attach to the target.
@@ -161,8 +162,8 @@ pub(crate) struct ActiveSwitchover {
 
 impl ActiveSwitchover {
     /// Records a failed attempt, and returns the phase that waits for the next. `touched` means that it blocked writes.
-    pub(super) fn back_off(&mut self, why: &str, touched: bool, now: Moment) -> Phase {
-        self.failure = Some(why.to_owned());
+    pub(super) fn back_off(&mut self, why: &Message, touched: bool, now: Moment) -> Phase {
+        self.failure = Some(why.clone());
         self.tries += u32::from(touched);
         let retry = if touched {
             retry::SWITCHOVER
@@ -193,17 +194,13 @@ impl<'a> Request<'a> {
     }
 
     /// Returns an outcome that reports what the switchover is doing.
-    pub(super) fn report(self, text: &str) -> Outcome {
-        Outcome::wait(
-            Role::Primary,
-            Reason::Switchover,
-            format!("switchover to {}: {text}", self.node.record.to),
-        )
-        .urgent()
+    pub(super) fn report(self, text: impl Into<Message>) -> Outcome {
+        let detail = text.into().context(format!("switchover to {}", self.node.record.to));
+        Outcome::wait(Role::Primary, Reason::Switchover, detail).urgent()
     }
 
     /// Returns the write that ends the request.
-    pub(super) fn answer(self, progress: Progress, detail: String) -> Op {
+    pub(super) fn answer(self, progress: Progress, detail: Message) -> Op {
         let record = SwitchoverRequest {
             progress,
             detail,

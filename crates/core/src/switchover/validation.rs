@@ -9,6 +9,7 @@ use crate::eligibility::{candidates, non_sync};
 use crate::hooks::pre_demote;
 use crate::message::describe_errant;
 use crate::model::action::Purpose;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Freshness, Mode, Progress, Role, ServerRecord, Topology};
 use crate::model::server::Health;
@@ -24,9 +25,9 @@ pub const TARGET_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// Why the switchover cannot proceed.
 enum Objection {
     /// Waiting will not help.
-    Permanent(String),
+    Permanent(Message),
     /// The request waits until it times out. Writes continue meanwhile.
-    Transient(String),
+    Transient(Message),
     /// The target has not reported since the request.
     NoReport,
 }
@@ -37,7 +38,7 @@ pub(super) fn refuse_or_wait(request: Request<'_>, state: &mut Switchover) -> Op
     if record.epoch != epoch || record.from != ctx.me() {
         let (asked, from, me) = (record.epoch, &record.from, ctx.me());
         let why = format!("the request is for {from} in epoch {asked}, but {me} is the primary of epoch {epoch}");
-        return Some(refuse(state, request, why));
+        return Some(refuse(state, request, why.into()));
     }
     state
         .active
@@ -55,9 +56,9 @@ pub(super) fn refuse_or_wait(request: Request<'_>, state: &mut Switchover) -> Op
     });
     let text = match check(request, switchover) {
         Ok(()) => return None,
-        Err(Objection::NoReport) => format!("switchover: waiting for a status update from {}", record.to),
+        Err(Objection::NoReport) => format!("switchover: waiting for a status update from {}", record.to).into(),
         Err(Objection::Transient(why)) if ctx.now < switchover.deadline => {
-            format!("switchover to {} is waiting: {why}", record.to)
+            why.context(format!("switchover to {} is waiting", record.to))
         }
         Err(Objection::Transient(why) | Objection::Permanent(why)) => return Some(refuse(state, request, why)),
     };
@@ -77,7 +78,7 @@ fn check(Request { ctx, node, topology }: Request<'_>, switchover: &ActiveSwitch
         let why = switchover
             .failure
             .clone()
-            .unwrap_or_else(|| format!("the primary {me} is currently read-only"));
+            .unwrap_or_else(|| format!("the primary {me} is currently read-only").into());
         return Err(Objection::Permanent(why));
     }
     if let Some(obstacle) = obstacle(ctx, &topology.record, to, record.allow_newer).filter(|_| !record.site) {
@@ -89,7 +90,8 @@ fn check(Request { ctx, node, topology }: Request<'_>, switchover: &ActiveSwitch
         return Err(objection(obstacle.why));
     }
     if let Some(why) = pre_demote::veto(ctx, &record.operation) {
-        return Err(Objection::Permanent(format!("hooks.pre_demote on {me} failed: {why}")));
+        let why = why.clone().context(format!("hooks.pre_demote on {me} failed"));
+        return Err(Objection::Permanent(why));
     }
     // Only a target that has the hook publishes a result.
     let target = if record.site {
@@ -99,31 +101,29 @@ fn check(Request { ctx, node, topology }: Request<'_>, switchover: &ActiveSwitch
     };
     if let Some(result) = target.and_then(|agent| agent.record.pre_promote.as_ref()) {
         if result.operation != record.operation {
-            return Err(Objection::Transient(format!(
-                "hooks.pre_promote on {to} has not finished"
-            )));
+            let text = format!("hooks.pre_promote on {to} has not finished");
+            return Err(Objection::Transient(text.into()));
         }
         if let Some(why) = &result.refused {
-            return Err(Objection::Permanent(format!(
-                "hooks.pre_promote on {to} refused the promotion: {why}"
-            )));
+            let subject = format!("hooks.pre_promote on {to} refused the promotion");
+            return Err(Objection::Permanent(why.clone().context(subject)));
         }
     }
     if let Some(why) = switchover.failure.as_ref().filter(|_| ctx.now >= switchover.deadline) {
-        let times = if switchover.tries > 1 {
-            format!("tried {} times: ", switchover.tries)
-        } else {
-            String::new()
-        };
-        return Err(Objection::Permanent(format!("{times}{why}")));
+        let mut why = why.clone();
+        if switchover.tries > 1 {
+            why = why.context(format!("tried {} times", switchover.tries));
+        }
+        return Err(Objection::Permanent(why));
     }
     // Check this first: if our heartbeat is blocked, the target only appears to lag.
     if let Health::Blocked { by } | Health::Slow { why: by } = &ctx.view.server.health {
-        return Err(Objection::Transient(format!("a write on {me} is blocked: {by}")));
+        let why = by.clone().context(format!("a write on {me} is blocked"));
+        return Err(Objection::Transient(why));
     }
     if record.site {
         let link = ctx.link().filter(|link| link.remote.is_cluster());
-        let link = link.ok_or_else(|| Objection::Permanent("this cluster has no standby".to_owned()))?;
+        let link = link.ok_or_else(|| Objection::Permanent("this cluster has no standby".into()))?;
         standby::report::of_standby(ctx, link)
             .obstacle
             .map_or(Ok(()), |why| Err(Objection::Transient(why)))?;
@@ -145,21 +145,19 @@ fn check(Request { ctx, node, topology }: Request<'_>, switchover: &ActiveSwitch
         .phase
         .demotion()
         .is_some_and(|demotion| !pre_demote::has_succeeded(ctx, demotion));
-    Err(Objection::Permanent(match awaits_hook {
-        true => format!(
-            "the request timed out while waiting for hooks.pre_demote on {}",
-            ctx.me()
-        ),
-        false => "the request timed out before the switchover could start".to_owned(),
-    }))
+    let why = if awaits_hook {
+        format!("the request timed out while waiting for hooks.pre_demote on {me}")
+    } else {
+        "the request timed out before the switchover could start".to_owned()
+    };
+    Err(Objection::Permanent(why.into()))
 }
 
 /// Passes if the target has caught up.
 fn check_catch_up(ctx: &Context<'_>, to: &str) -> Result<(), Objection> {
     if overdue(ctx, to) > ctx.view.config.op_timeout {
-        return Err(Objection::Transient(format!(
-            "mysqld or the agent on {to} does not respond"
-        )));
+        let text = format!("mysqld or the agent on {to} does not respond");
+        return Err(Objection::Transient(text.into()));
     }
     // In a standby, the lag includes the leader's.
     let lag_ms = |server: &ServerRecord| match ctx.standby() {
@@ -167,23 +165,21 @@ fn check_catch_up(ctx: &Context<'_>, to: &str) -> Result<(), Objection> {
         _ => server.lag_ms,
     };
     let Some(lag) = ctx.server_of(to).and_then(lag_ms).map(Duration::from_millis) else {
-        return Err(Objection::Transient(format!(
-            "{to} has not caught up: its lag is unknown"
-        )));
+        let text = format!("{to} has not caught up: its lag is unknown");
+        return Err(Objection::Transient(text.into()));
     };
     if lag > max_target_lag(ctx) {
         // Lag compares two hosts' clocks, which may disagree.
-        let hint = "hint: if that looks wrong, compare clocks with 'mysql-ha-agent check'";
+        let hint = "if that looks wrong, compare clocks with 'mysql-ha-agent check'";
         let seconds = lag.as_secs_f64();
-        return Err(Objection::Transient(format!(
-            "{to} has not caught up: {seconds:.1} s behind; {hint}"
-        )));
+        let text = format!("{to} has not caught up: {seconds:.1} s behind");
+        return Err(Objection::Transient(Message::new(text).with_hint(hint)));
     }
     Ok(())
 }
 
 /// Ends a request as refused if writes were never blocked, and otherwise as rolled back. Later rules clean up.
-fn refuse(state: &mut Switchover, request: Request<'_>, why: String) -> Outcome {
+fn refuse(state: &mut Switchover, request: Request<'_>, why: Message) -> Outcome {
     // Keep the count so that a repeated answer is the same. `clear_if_finished` clears it once the answer is visible.
     state.active.take_if(|switchover| switchover.tries == 0);
     state.end_preparation();
@@ -193,13 +189,11 @@ fn refuse(state: &mut Switchover, request: Request<'_>, why: String) -> Outcome 
         false => (Progress::Refused, Reason::SwitchoverRefused, "refused"),
         true => (Progress::Undone, Reason::SwitchoverUndone, "rolled back"),
     };
-    Outcome::wait(
-        Role::Primary,
-        reason,
-        format!("switchover to {} {verb}: {why}", request.node.record.to),
-    )
-    .write(Purpose::Progress, vec![request.answer(progress, why)])
-    .urgent()
+
+    let subject = format!("switchover to {} {verb}", request.node.record.to);
+    Outcome::wait(Role::Primary, reason, why.clone().context(subject))
+        .write(Purpose::Progress, vec![request.answer(progress, why)])
+        .urgent()
 }
 
 /// Returns when the local server last answered, if a pending switchover waits for its reports. A site switchover may
@@ -236,7 +230,7 @@ pub(super) fn overdue(ctx: &Context<'_>, to: &str) -> Duration {
 /// An obstacle to a switchover.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Obstacle {
-    pub why: String,
+    pub why: Message,
     /// The obstacle is transient, so the switchover waits for it.
     pub transient: bool,
 }
@@ -255,15 +249,15 @@ pub fn obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_newer: b
 fn unclassified_errant(ctx: &Context<'_>, to: &str) -> Option<Obstacle> {
     let extra = topology::extra_on_replica(ctx, to).filter(|extra| !extra.is_empty())?;
     Some(Obstacle {
-        why: format!("{to} has {}", describe_errant(&extra)),
+        why: format!("{to} has {}", describe_errant(&extra)).into(),
         transient: true,
     })
 }
 
 /// Returns an obstacle that waiting will not resolve.
-fn permanent_obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<String> {
+fn permanent_obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_newer: bool) -> Option<Message> {
     if topology.primary.as_deref() == Some(to) {
-        return Some(format!("{to} is already the {}", topology.title()));
+        return Some(format!("{to} is already the {}", topology.title()).into());
     }
     if let Some(why) = candidates::why_not_promotable(&ctx.view.snapshot, topology, to, allow_newer) {
         return Some(why);
@@ -273,7 +267,7 @@ fn permanent_obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_ne
     }
     let server = ctx.server_of(to)?;
     if let Some(ineligible) = server.ineligible.first() {
-        return Some(format!("{to} cannot be promoted: {}", ineligible.why));
+        return Some(ineligible.why.clone().context(format!("{to} cannot be promoted")));
     }
     if let Some(why) = non_sync::why_commits_would_block(ctx, topology, to) {
         return Some(why);
@@ -284,7 +278,7 @@ fn permanent_obstacle(ctx: &Context<'_>, topology: &Topology, to: &str, allow_ne
         .error
         .as_ref()
         .filter(|_| !is_cascading(ctx, topology, to))?;
-    Some(format!("replication on {to} has failed: {error}"))
+    Some(format!("replication on {to} has failed: {error}").into())
 }
 
 /// Returns whether `to` applies from a `replica.source` other than the primary. A connection error is then no reason to
@@ -313,8 +307,8 @@ fn not_replicating(ctx: &Context<'_>, topology: &Topology, to: &str) -> Option<O
     };
     // Quote its agent, since it may be receiving but not applying.
     let why = match needs_operator {
-        true => format!("{to}: {}", agent.detail),
-        false => format!("{to} is not replicating from the primary yet"),
+        true => agent.detail.clone().context(to),
+        false => format!("{to} is not replicating from the primary yet").into(),
     };
     Some(Obstacle {
         why,

@@ -17,7 +17,7 @@ pub use self::recording::{Compared, MAX_OBJECTS, recorded};
 pub(crate) use self::recording::{CompletedClone, cloned};
 use self::variant::relation;
 pub use self::variant::{Deviation, Kind};
-use crate::model::finding::Finding;
+use crate::model::message::Message;
 use crate::model::records::{MemberState, Topology, Variants, Verification};
 
 const GUIDE: &str = "docs/guides/verify.md#repair";
@@ -197,7 +197,7 @@ pub(crate) fn withholds_reads(topology: &Topology, name: &str) -> bool {
 }
 
 /// Describes a member whose data differs, with the repair.
-pub fn finding(topology: &Topology, name: &str) -> Option<Finding> {
+pub fn finding(topology: &Topology, name: &str) -> Option<Message> {
     let faults = faults(topology, name);
     if faults.is_empty() {
         return None;
@@ -212,20 +212,29 @@ pub fn finding(topology: &Topology, name: &str) -> Option<Finding> {
     let problem = format!("its data differs from {other} in {}", list(&faults));
     if !affects_rows(&faults) {
         let hint = "run 'mysql-ha-agent verify', which shows how to repair or accept each difference";
-        return Some(Finding::new(problem, hint).and("no row is known to differ"));
+        return Some(Message::new(problem).with_hint(hint).and("no row is known to differ"));
     }
 
-    let repair = row_repair(topology, name, primary);
-    if last_copies(topology, name).is_empty() {
-        let hint = format!("{repair}; hint: for a smaller repair, see {GUIDE}");
-        return Some(Finding::new(problem, hint));
-    }
-    let hint = format!("to keep those rows, see {GUIDE}; hint: otherwise {repair}");
-    Some(Finding::new(problem, hint).and(&format!("it may have rows that {other} lacks")))
+    let (repair, alternative) = row_repair(topology, name, primary);
+    let alternative = alternative.unwrap_or_default();
+    let message = if last_copies(topology, name).is_empty() {
+        Message::new(problem)
+            .with_hint(repair)
+            .with_hint(alternative)
+            .with_hint(format!("for a smaller repair, see {GUIDE}"))
+    } else {
+        Message::new(problem)
+            .and(format!("it may have rows that {other} lacks"))
+            .with_hint(format!("to keep those rows, see {GUIDE}"))
+            .with_hint(format!("otherwise {repair}"))
+            .with_hint(alternative)
+    };
+    Some(message)
 }
 
-/// Returns the hint for a member whose rows differ. Each clone in it must pass [`crate::recovery::gate`].
-fn row_repair(topology: &Topology, name: &str, primary: &str) -> String {
+/// Returns the repair for a member whose rows differ, and any alternative. Each clone in them must pass
+/// [`crate::recovery::gate`].
+fn row_repair(topology: &Topology, name: &str, primary: &str) -> (String, Option<String>) {
     let durability = &topology.durability;
     let others = durability.sync.iter().filter(|other| *other != name).count();
     let commits_need_it = topology.is_lossless() && !durability.degraded && !durability.is_enough(others);
@@ -236,15 +245,16 @@ fn row_repair(topology: &Topology, name: &str, primary: &str) -> String {
     };
 
     if topology.standby().is_some() && affects_rows(&faults(topology, primary)) {
-        "run 'mysql-ha-agent standby follow --clone' on the standby, which replaces its data; hint: if the source \
-         cannot be cloned, start again from a dump (docs/guides/standby.md#from-a-dump)"
-            .to_owned()
+        let repair = "run 'mysql-ha-agent standby follow --clone' on the standby, which replaces its data";
+        let alternative =
+            "if the source cannot be cloned, start again from a dump (docs/guides/standby.md#from-a-dump)";
+        (repair.to_owned(), Some(alternative.to_owned()))
     } else if name == primary {
-        format!(
-            "if the replicas are right, run 'mysql-ha-agent promote', and then {clone} on {name}; hint: if {name} is \
-             right, run 'mysql-ha-agent rejoin --clone --from {name}' on each replica"
-        )
+        let repair = format!("if the replicas are right, run 'mysql-ha-agent promote', and then {clone} on {name}");
+        let alternative =
+            format!("if {name} is right, run 'mysql-ha-agent rejoin --clone --from {name}' on each replica");
+        (repair, Some(alternative))
     } else {
-        format!("run {clone} on {name}")
+        (format!("run {clone} on {name}"), None)
     }
 }

@@ -4,10 +4,11 @@
 //! `verify` has compared it, or it is a clone of one that counts. This changes what we report, and never a role.
 
 use super::members::{entry, head, of};
-use crate::model::finding::Finding;
+use crate::model::message::Message;
 use crate::model::records::{IneligibleKind, Topology, Variants, Verification};
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Wall;
+use crate::model::unverified::Unverified;
 
 /// Returns when a member was last compared with the reference, or copied from it.
 pub(super) fn known_at(record: &Verification) -> Option<&Wall> {
@@ -19,7 +20,7 @@ fn is_known(topology: &Topology, name: &str) -> bool {
 }
 
 /// Returns why a member may not have the data of the primary, or of a standby's source.
-pub fn reason<'a>(topology: &'a Topology, name: &str) -> Option<&'a str> {
+pub fn reason<'a>(topology: &'a Topology, name: &str) -> Option<&'a Unverified> {
     let (why, is_verified) = match topology.standby() {
         Some(link) => (&link.unverified, is_known(topology, name)),
         None => {
@@ -30,11 +31,11 @@ pub fn reason<'a>(topology: &'a Topology, name: &str) -> Option<&'a str> {
             )
         }
     };
-    if is_verified { None } else { why.as_deref() }
+    if is_verified { None } else { why.as_ref() }
 }
 
 /// Describes the unverified replicas of a cluster that is not a standby.
-pub fn finding(snapshot: &ClusterSnapshot) -> Option<Finding> {
+pub fn finding(snapshot: &ClusterSnapshot) -> Option<Message> {
     let topology = snapshot
         .topology
         .record()
@@ -55,15 +56,12 @@ pub fn finding(snapshot: &ClusterSnapshot) -> Option<Finding> {
 
     let why = reason(topology, names.first()?)?;
     let problem = format!("the data on {} is unverified, because {why}", names.join(", "));
-    Some(Finding::new(
-        problem,
-        "run 'mysql-ha-agent verify' once that session has ended",
-    ))
+    Some(Message::new(problem).with_hint("run 'mysql-ha-agent verify' once that session has ended"))
 }
 
 /// Returns why the logs may lack writes since `time`. A comparison or a clone from before then shows that they do not,
 /// because a later suspicion would have voided it.
-pub fn unlogged_since<'a>(topology: &'a Topology, time: Option<&Wall>) -> Option<&'a str> {
+pub fn unlogged_since<'a>(topology: &'a Topology, time: Option<&Wall>) -> Option<&'a Unverified> {
     let mut known = topology
         .verification
         .values()
@@ -71,11 +69,11 @@ pub fn unlogged_since<'a>(topology: &'a Topology, time: Option<&Wall>) -> Option
     if known.any(|at| Some(at) <= time) {
         return None;
     }
-    topology.unverified.as_deref()
+    topology.unverified.as_ref()
 }
 
 /// Records a suspicion. It voids what was known before `since`, or everything without one.
-pub(crate) fn suspect(topology: &mut Topology, why: String, since: Option<&Wall>) {
+pub(crate) fn suspect(topology: &mut Topology, why: Unverified, since: Option<&Wall>) {
     match topology.link.as_mut().filter(|link| link.standby) {
         Some(link) => link.unverified = Some(why),
         None => topology.unverified = Some(why),
@@ -95,11 +93,8 @@ fn void(topology: &mut Topology, since: Option<&Wall>) {
 /// changes.
 pub(crate) fn after_unlogged_write(topology: &Topology, name: &str, at: &Wall) -> Option<Topology> {
     let mut next = topology.clone();
-    suspect(
-        &mut next,
-        format!("a session on {name} turned off sql_log_bin, as a dump does"),
-        Some(at),
-    );
+    let member = name.to_owned();
+    suspect(&mut next, Unverified::UnloggedWrites { member }, Some(at));
     if !is_known(&next, name) {
         mark_unreplicated(&mut next, name);
     }

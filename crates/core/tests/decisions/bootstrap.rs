@@ -24,7 +24,7 @@ fn bootstrapped(world: &mut World) -> Result<Topology, String> {
     (candidate.mode, candidate.priority) = (Mode::Automatic, 100);
     (candidate.durability, candidate.sync_replicas) = (DurabilityMode::Lossless, 1);
     let facts = world.facts().clone();
-    first(&candidate, &world.view.snapshot, &facts, Wall::default())
+    first(&candidate, &world.view.snapshot, &facts, Wall::default()).map_err(|why| why.to_string())
 }
 
 /// The agent and the guard would immediately fence a server that was made writable manually.
@@ -32,7 +32,7 @@ fn bootstrapped(world: &mut World) -> Result<Topology, String> {
 fn all_read_only_servers_get_a_bootstrap_hint() {
     let decision = lost().step();
     assert_eq!(decision.rule, Rule::AwaitAdoption);
-    let detail = decision.outcome.detail;
+    let detail = decision.outcome.detail.to_string();
     assert!(
         detail.contains("'mysql-ha-agent bootstrap'") && !detail.contains("read_only=OFF"),
         "{detail}"

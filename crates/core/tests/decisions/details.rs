@@ -419,7 +419,11 @@ fn switchover_blocks_writes_for_seconds_at_most() {
     world.now = NOW + Duration::from_secs(20);
     let decision = world.step();
     assert!(
-        decision.outcome.detail.contains("rolled back: tried 4 times: a lock"),
+        decision
+            .outcome
+            .detail
+            .to_string()
+            .contains("rolled back: tried 4 times: a lock"),
         "{}",
         decision.outcome.detail
     );
@@ -464,7 +468,7 @@ fn failed_switchover_enables_writes_again() {
         (Rule::ValidateSwitchover, Reason::SwitchoverUndone)
     );
     assert!(
-        undone.outcome.detail.contains("two-phase commits"),
+        undone.outcome.detail.to_string().contains("two-phase commits"),
         "{}",
         undone.outcome.detail
     );

@@ -107,7 +107,7 @@ fn a_switchover_waits_for_a_slow_primary() {
         })
         .step();
     assert!(
-        names(&decision).is_empty() && decision.outcome.detail.contains("a large commit"),
+        names(&decision).is_empty() && decision.outcome.detail.to_string().contains("a large commit"),
         "{decision:?}"
     );
 }

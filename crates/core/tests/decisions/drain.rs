@@ -190,7 +190,7 @@ fn failed_or_slow_pre_demote_refuses_the_switchover_and_is_undone() {
         }
         let outcome = world.step().outcome;
         assert!(
-            outcome.reason == Reason::SwitchoverRefused && outcome.detail.contains(expected),
+            outcome.reason == Reason::SwitchoverRefused && outcome.detail.to_string().contains(expected),
             "{outcome:?}"
         );
         assert!(outcome.actions.contains(&Action::RunHook(aborted)), "{outcome:?}");

@@ -138,7 +138,7 @@ fn durability_settings(case: Add<'_>) {
         "primary",
         "",
         "ack count raised, but too few members acknowledge",
-        { wants(2).with(|w| w.agent("db3").acknowledging = false) },
+        wants(2).with(|w| w.agent("db3").acknowledging = false),
     );
     case(
         Rule::EnforceSemiSync,
@@ -170,7 +170,7 @@ fn durability_settings(case: Add<'_>) {
         "primary",
         "AwaitAcknowledgements",
         "then the server",
-        { lowered().with(|w| w.topology().durability.sync_replicas = 1) },
+        lowered().with(|w| w.topology().durability.sync_replicas = 1),
     );
     case(
         Rule::ChangeAckCount,
@@ -199,7 +199,7 @@ fn durability_settings(case: Add<'_>) {
         "primary",
         "",
         "async, and the file of another asks for lossless",
-        { wants_async().with(|w| w.proposes("db3", DurabilityMode::Lossless)) },
+        wants_async().with(|w| w.proposes("db3", DurabilityMode::Lossless)),
     );
     case(
         Rule::ChangeDurability,
@@ -269,14 +269,14 @@ fn durability_settings(case: Add<'_>) {
         "primary",
         "LoadSemiSync",
         "lossless, and the plugin is not loaded",
-        { in_async().with(|w| w.facts().semi_sync.source = None) },
+        in_async().with(|w| w.facts().semi_sync.source = None),
     );
     case(
         Rule::SteadyPrimary,
         "primary",
         "",
         "lossless, with fewer replicas than the ack count",
-        { in_async().with(|w| w.view.config.sync_replicas = 3) },
+        in_async().with(|w| w.view.config.sync_replicas = 3),
     );
 }
 
@@ -303,7 +303,7 @@ fn sync_set(case: Add<'_>) {
         "degraded",
         "",
         "the same after a restart of our agent: successes are counted first",
-        { degraded().with(source_off).with(World::restart_agent) },
+        degraded().with(source_off).with(World::restart_agent),
     );
     case(
         Rule::SteadyPrimary,
@@ -335,14 +335,14 @@ fn sync_set(case: Add<'_>) {
         "degraded",
         "",
         "commits wait, and the last heartbeat is from before",
-        { degraded().with(settled).with(|w| beat(w, 0)) },
+        degraded().with(settled).with(|w| beat(w, 0)),
     );
     case(
         Rule::RestoreSemiSync,
         "primary",
         "Members",
         "commits wait, and one has been acknowledged",
-        { degraded().with(settled).with(|w| beat(w, 1)) },
+        degraded().with(settled).with(|w| beat(w, 1)),
     );
 
     // Three periods of 2 s without an acknowledgement.
@@ -433,14 +433,14 @@ fn sync_set(case: Add<'_>) {
         "primary",
         "Members",
         "its end was recorded on this topology and may land: replaced first",
-        { degraded_since().with(restore_sent) },
+        degraded_since().with(restore_sent),
     );
     case(
         Rule::Degrade,
         "degraded",
         "AwaitAcknowledgements",
         "the same, replaced",
-        { degraded_since().with(restore_sent).with(recorded) },
+        degraded_since().with(restore_sent).with(recorded),
     );
     case(
         Rule::Degrade,
@@ -619,7 +619,7 @@ fn sync_set(case: Add<'_>) {
         "primary",
         "",
         "confirmed and acknowledged, but its agent is gone again",
-        { confirmed(1).with(|w| w.view.snapshot.agents.retain(|name, _| name != "db3")) },
+        confirmed(1).with(|w| w.view.snapshot.agents.retain(|name, _| name != "db3")),
     );
 
     let silent = |w: &mut World| {
@@ -640,21 +640,21 @@ fn sync_set(case: Add<'_>) {
         "following",
         "",
         "recorded, and has not published its intent yet",
-        { replica().with(silent).with(|w| w.agent("db2").acknowledges = false) },
+        replica().with(silent).with(|w| w.agent("db2").acknowledges = false),
     );
     case(
         Rule::DisableAcks,
         "following",
         "Acknowledge",
         "not recorded: switches off",
-        { replica().with(|w| w.topology().durability.sync.retain(|name| name != "db2")) },
+        replica().with(|w| w.topology().durability.sync.retain(|name| name != "db2")),
     );
     case(
         Rule::DisableAcks,
         "following",
         "Acknowledge",
         "retiring: switches off",
-        { replica().with(|w| w.topology().durability.retiring = vec!["db2".into()]) },
+        replica().with(|w| w.topology().durability.retiring = vec!["db2".into()]),
     );
     let retiring = |w: &mut World| w.topology().durability.retiring = vec!["db2".into()];
     case(
@@ -662,7 +662,7 @@ fn sync_set(case: Add<'_>) {
         "following",
         "Acknowledge",
         "retiring, with errant transactions",
-        { replica().with(retiring).with(|w| w.view.server.errant = gtids(3)) },
+        replica().with(retiring).with(|w| w.view.server.errant = gtids(3)),
     );
     case(
         Rule::DisableAcks,
@@ -737,7 +737,7 @@ fn incarnations(case: Add<'_>) {
         "primary",
         "Members",
         "one is, and it has received all that was executed before",
-        { rebooted_member().with(|w| acknowledged(w, 1, 9)) },
+        rebooted_member().with(|w| acknowledged(w, 1, 9)),
     );
     case(
         Rule::SteadyPrimary,
@@ -792,14 +792,14 @@ fn incarnations(case: Add<'_>) {
         "primary",
         "Members",
         "a member without a recorded incarnation is accepted",
-        { primary().with(|w| drop(w.topology().durability.incarnations.remove("db3"))) },
+        primary().with(|w| drop(w.topology().durability.incarnations.remove("db3"))),
     );
     case(
         Rule::SteadyPrimary,
         "primary",
         "Members",
         "our own commits are not synced: recorded",
-        { primary().with(|w| w.facts().synced_commits = false) },
+        primary().with(|w| w.facts().synced_commits = false),
     );
 
     let another = |sequence: i64| move |w: &mut World| w.vote(sequence).incarnation = "another life".into();
@@ -840,7 +840,7 @@ fn incarnations(case: Add<'_>) {
         "mysql_down",
         "Claim",
         "the same, and the last writer votes",
-        { voted().with(another(2)).with(|w| w.lease().name = "db2".into()) },
+        voted().with(another(2)).with(|w| w.lease().name = "db2".into()),
     );
     case(
         Rule::Claim,
@@ -942,14 +942,14 @@ fn incarnations(case: Add<'_>) {
         "mysql_down",
         "Claim",
         "nothing has come back for longer than it may take",
-        { fetches().with(|w| w.now = NOW + Duration::from_secs(3)) },
+        fetches().with(|w| w.now = NOW + Duration::from_secs(3)),
     );
     case(
         Rule::Vote,
         "racing",
         "Withdraw",
         "this server's vote is from an earlier incarnation",
-        { vacant().lock(1, "db2", 9).with(another(1)) },
+        vacant().lock(1, "db2", 9).with(another(1)),
     );
     case(
         Rule::AwaitLeader,
@@ -1023,7 +1023,7 @@ fn zones(case: Add<'_>) {
         "primary",
         "",
         "the same, and the member elsewhere does not acknowledge",
-        { in_zones(primary()).with(long).with(db3_fails) },
+        in_zones(primary()).with(long).with(db3_fails),
     );
     case(
         Rule::SteadyPrimary,
@@ -1235,7 +1235,7 @@ fn zone_change_asks_before_removing_and_records_before_adding() {
 #[test]
 fn reports_configured_durability_that_is_not_in_force() {
     let detail = |change: fn(&mut World)| primary().with(change).step().outcome.detail;
-    let more = detail(|w| w.view.config.sync_replicas = 3);
+    let more = detail(|w| w.view.config.sync_replicas = 3).to_string();
     assert!(
         more.contains("failover.sync_replicas is 3") && more.contains("1 is in effect"),
         "{more}"
@@ -1244,7 +1244,7 @@ fn reports_configured_durability_that_is_not_in_force() {
         w.view.config.durability = DurabilityMode::Async;
         w.proposes("db2", DurabilityMode::Lossless);
     });
-    assert!(less.contains("configured on db2"), "{less}");
+    assert!(less.to_string().contains("configured on db2"), "{less}");
 }
 
 /// See `docs/internals/hazards.md#7-relay-log-loss`.
@@ -1269,7 +1269,8 @@ fn missing_quorum_lists_rejected_votes_and_a_hint() {
         .with(|w| w.vote(2).incarnation = "another life".into())
         .step()
         .outcome
-        .detail;
+        .detail
+        .to_string();
     for part in [
         "1 of 2",
         "not counted: db3",

@@ -148,7 +148,7 @@ fn ineligibility_is_reported_and_does_not_stop_replication() {
         let found: Vec<(IneligibleKind, bool)> = decision
             .ineligible
             .iter()
-            .map(|one| (one.kind, one.why.contains(part)))
+            .map(|one| (one.kind, one.why.to_string().contains(part)))
             .collect();
         assert_eq!(
             (decision.rule, found),
@@ -170,7 +170,7 @@ fn unsuitable_server_is_not_admitted() {
             "{}",
             decision.outcome.detail
         );
-        assert!(decision.outcome.detail.contains(part));
+        assert!(decision.outcome.detail.to_string().contains(part));
     }
 }
 
@@ -283,7 +283,11 @@ fn ineligible_candidate_still_votes() {
         "{}",
         decision.outcome.detail
     );
-    assert!(decision.outcome.detail.contains("delay"), "{}", decision.outcome.detail);
+    assert!(
+        decision.outcome.detail.to_string().contains("delay"),
+        "{}",
+        decision.outcome.detail
+    );
     // The last writer stays eligible despite these faults.
     for change in all_hard().map(|(_, change, _)| change).chain(FILTERS) {
         let last = votes(vacant().with(change)).with(|w| {
@@ -338,7 +342,7 @@ fn removed_filter_counts_until_the_data_is_replaced() {
         "rejoin --clone",
         "--data-complete",
     ] {
-        assert!(reported[0].why.contains(part), "{}", reported[0].why);
+        assert!(reported[0].why.to_string().contains(part), "{}", reported[0].why);
     }
     let decision = voted().with(add_filter).step();
     assert_eq!(
@@ -436,7 +440,7 @@ fn cluster_wide_problems_only_lower_the_priority() {
     let priority = |world: World| vote(&votes(world.with(little_disk_space)).step()).unwrap().priority;
     assert_eq!(priority(vacant()), 0);
     let ineligible = |w: &mut World| {
-        let why = "full".to_owned();
+        let why = "full".into();
         w.agent("db3").ineligible = vec![Ineligibility {
             kind: IneligibleKind::DiskNearlyFull,
             why,
@@ -491,14 +495,14 @@ fn replicas_sharing_an_address_lead_as_a_last_resort() {
         w.view.snapshot.agents.get_mut("db3").unwrap().record.address = address(name);
         w.agent("db3").ineligible = vec![Ineligibility {
             kind: IneligibleKind::SharedAddress,
-            why: String::new(),
+            why: "".into(),
         }];
     };
     let reported = replica().with(|w| shares(w, "db2")).step().ineligible;
     assert!(
         reported.len() == 1
             && reported[0].kind == IneligibleKind::SharedAddress
-            && reported[0].why.starts_with("db3 has"),
+            && reported[0].why.to_string().starts_with("db3 has"),
         "{reported:?}"
     );
     let priority = |world: World| vote(&votes(world).step()).unwrap().priority;
@@ -525,7 +529,7 @@ fn stalled_threads_are_reported_after_a_delay() {
     // The stall counts from the second probe, one second after the first.
     let reported = read(&mut world, 31);
     assert!(
-        reported[0].0 == IneligibleKind::NoProgress && reported[0].1.contains("applier"),
+        reported[0].0 == IneligibleKind::NoProgress && reported[0].1.to_string().contains("applier"),
         "{reported:?}"
     );
     world.facts().executed = gtids(6);
@@ -536,7 +540,7 @@ fn stalled_threads_are_reported_after_a_delay() {
     world.lease().watermark = gtids(12);
     let reported = (0..40).fold(Vec::new(), |_, second| read(&mut world, second));
     assert!(
-        reported[0].0 == IneligibleKind::NoProgress && reported[0].1.contains("IO thread"),
+        reported[0].0 == IneligibleKind::NoProgress && reported[0].1.to_string().contains("IO thread"),
         "{reported:?}"
     );
     // `SOURCE_DELAY` is not a stall.
@@ -566,7 +570,7 @@ fn newer_version_leads_only_with_allow_newer() {
     let (switch, election) = against(&world, false);
     for why in [switch.unwrap(), election.unwrap()] {
         assert!(
-            why.contains("db1 (9.7.0), db3 (9.7.0)") && why.contains("--allow-newer"),
+            why.to_string().contains("db1 (9.7.0), db3 (9.7.0)") && why.to_string().contains("--allow-newer"),
             "{why}"
         );
     }
@@ -606,7 +610,9 @@ fn server_with_a_different_uuid_is_not_the_member() {
     let Node::Present(topology) = &world.view.snapshot.topology else {
         panic!()
     };
-    let why = why_not_promotable(&world.view.snapshot, &topology.record, "db2", false).unwrap();
+    let why = why_not_promotable(&world.view.snapshot, &topology.record, "db2", false)
+        .unwrap()
+        .to_string();
     assert!(
         why.contains("server_uuid of db2 has changed") && why.contains(&uuid("db9")),
         "{why}"
@@ -641,7 +647,7 @@ fn diverged_server_is_reported_once_with_details() {
     assert_eq!((reported.kind, reported.subject.as_str()), (Reason::Diverged, "db2"));
     for part in ["2 errant transactions", "never acknowledged", "/state/diverged/1"] {
         assert!(
-            reported.detail.contains(part) && decision.outcome.detail.contains(part),
+            reported.detail.to_string().contains(part) && decision.outcome.detail.to_string().contains(part),
             "{reported:?}"
         );
     }
@@ -672,23 +678,29 @@ fn readiness_finds_automatic_candidates() {
     };
     let manual = |w: &mut World| w.view.snapshot.agents.get_mut("db3").unwrap().record.mode = Mode::Manual;
     assert!(
-        detail_after(|_| ()).starts_with("db2 or db3 would be promoted automatically"),
+        detail_after(|_| ())
+            .to_string()
+            .starts_with("db2 or db3 would be promoted automatically"),
         "{}",
         detail_after(|_| ())
     );
     assert!(
-        detail_after(manual).starts_with("db2 would be promoted automatically"),
+        detail_after(manual)
+            .to_string()
+            .starts_with("db2 would be promoted automatically"),
         "{}",
         detail_after(manual)
     );
     let copied = |w: &mut World| {
         w.agent("db3").ineligible = vec![Ineligibility {
             kind: IneligibleKind::Address,
-            why: String::new(),
+            why: "".into(),
         }]
     };
     assert!(
-        detail_after(copied).starts_with("db2 would be promoted automatically"),
+        detail_after(copied)
+            .to_string()
+            .starts_with("db2 would be promoted automatically"),
         "{}",
         detail_after(copied)
     );
@@ -698,7 +710,9 @@ fn readiness_finds_automatic_candidates() {
         w.agent("db3").lag_ms = Some(0);
     };
     assert!(
-        detail_after(late).starts_with("db3 would be promoted automatically"),
+        detail_after(late)
+            .to_string()
+            .starts_with("db3 would be promoted automatically"),
         "{}",
         detail_after(late)
     );
@@ -733,11 +747,11 @@ fn readiness_uses_the_limits_of_the_candidates() {
         forecast(&ctx, estimate_cooldown(&ctx, &ages, None)).text
     };
     assert_eq!(
-        text([3_600_000, 161_500]),
+        text([3_600_000, 161_500]).to_string(),
         "failover.cooldown allows the next failover in 42 s"
     );
     assert!(
-        text([3_600_000, 60_000]).contains("would be promoted"),
+        text([3_600_000, 60_000]).to_string().contains("would be promoted"),
         "one candidate's cooldown has expired"
     );
     let ready = |max_lag_ms| {
@@ -770,7 +784,7 @@ fn readiness_counts_the_loss_in_async_mode() {
     );
     assert_eq!(found.would_be_lost, Some(3), "{}", found.text);
     assert!(
-        found.text.contains("about 3 transactions would be lost"),
+        found.text.to_string().contains("about 3 transactions would be lost"),
         "{}",
         found.text
     );

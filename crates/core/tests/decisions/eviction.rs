@@ -39,28 +39,28 @@ fn account_discovery(case: Add<'_>) {
         "primary",
         "Members",
         "by which account a member replicates is not recorded",
-        { primary().with(|w| drop(w.topology().durability.accounts.remove("db3"))) },
+        primary().with(|w| drop(w.topology().durability.accounts.remove("db3"))),
     );
     case(
         Rule::RecordAccounts,
         "primary",
         "Members",
         "its channel uses another account than its file names",
-        { primary().with(|w| w.agent("db3").source.as_mut().unwrap().user = "repl".into()) },
+        primary().with(|w| w.agent("db3").source.as_mut().unwrap().user = "repl".into()),
     );
     case(
         Rule::RecordAccounts,
         "primary",
         "Members",
         "its channel names no account: the entry is removed",
-        { primary().with(|w| w.agent("db3").source.as_mut().unwrap().user.clear()) },
+        primary().with(|w| w.agent("db3").source.as_mut().unwrap().user.clear()),
     );
     case(
         Rule::SteadyPrimary,
         "primary",
         "",
         "its agent has just started and not seen its server: the entry stays",
-        { primary().with(|w| w.view.snapshot.agents.get_mut("db3").unwrap().record.server = None) },
+        primary().with(|w| w.view.snapshot.agents.get_mut("db3").unwrap().record.server = None),
     );
     case(
         Rule::SteadyPrimary,
@@ -203,7 +203,7 @@ fn eviction(case: Add<'_>) {
         "degraded",
         "AwaitAcknowledgements",
         "degraded",
-        { long_gone().with(|w| w.topology().durability.degraded = true) },
+        long_gone().with(|w| w.topology().durability.degraded = true),
     );
     let pause = || Pause {
         operation: "op".into(),
@@ -216,7 +216,7 @@ fn eviction(case: Add<'_>) {
         "primary",
         "",
         "a pause: agents may be away on purpose",
-        { long_gone().with(|w| w.view.snapshot.pause = Node::Present(seen(pause(), 0, Duration::ZERO))) },
+        long_gone().with(|w| w.view.snapshot.pause = Node::Present(seen(pause(), 0, Duration::ZERO))),
     );
     case(
         Rule::SteadyPrimary,
@@ -232,7 +232,7 @@ fn eviction(case: Add<'_>) {
         "primary",
         "Members",
         "another primary has recorded itself: we too",
-        { recorded().with(|w| w.topology().durability.evicted = [("db3".into(), one("db2"))].into()) },
+        recorded().with(|w| w.topology().durability.evicted = [("db3".into(), one("db2"))].into()),
     );
     case(
         Rule::SteadyPrimary,
@@ -267,7 +267,7 @@ fn eviction(case: Add<'_>) {
         "old_primary_unfenced",
         "",
         "the same the other way round",
-        { both_fail([MysqlKind::FenceRemote, MysqlKind::Evict]) },
+        both_fail([MysqlKind::FenceRemote, MysqlKind::Evict]),
     );
     case(
         Rule::SteadyPrimary,
@@ -281,7 +281,7 @@ fn eviction(case: Add<'_>) {
         "shut_out",
         "Evict",
         "done before it was recorded: done again",
-        { locking(7).with(|w| changed(w, evicted(one(&account("db3"))), 2_001, 500)) },
+        locking(7).with(|w| changed(w, evicted(one(&account("db3"))), 2_001, 500)),
     );
     case(
         Rule::Evict,
@@ -315,21 +315,21 @@ fn eviction(case: Add<'_>) {
         "primary",
         "",
         "done, and it is connected all the same",
-        { done(499).with(|w| w.facts().replicas.push(uuid("db3"))) },
+        done(499).with(|w| w.facts().replicas.push(uuid("db3"))),
     );
     case(
         Rule::SteadyPrimary,
         "primary",
         "",
         "done, and the server was not read since",
-        { done(499).with(|w| w.view.server.facts.as_mut().unwrap().1 = NOW - ms(500)) },
+        done(499).with(|w| w.view.server.facts.as_mut().unwrap().1 = NOW - ms(500)),
     );
     case(
         Rule::EnforceSemiSync,
         "primary",
         "AwaitAcknowledgements",
         "done, and commits do not wait any more",
-        { done(499).with(|w| w.facts().semi_sync.source.as_mut().unwrap().on = false) },
+        done(499).with(|w| w.facts().semi_sync.source.as_mut().unwrap().on = false),
     );
 }
 
@@ -368,7 +368,7 @@ fn readmission(case: Add<'_>) {
         "primary",
         "Members",
         "back, retiring and replicating: reinstated first",
-        { back().with(|w| w.topology().durability.retiring = vec!["db3".into()]) },
+        back().with(|w| w.topology().durability.retiring = vec!["db3".into()]),
     );
     case(
         Rule::SteadyPrimary,
@@ -395,7 +395,7 @@ fn readmission(case: Add<'_>) {
         "primary",
         "",
         "another primary has locked it, not we",
-        { back().with(|w| w.topology().durability.evicted = [("db3".into(), one("db2"))].into()) },
+        back().with(|w| w.topology().durability.evicted = [("db3".into(), one("db2"))].into()),
     );
     case(Rule::Readmit, "primary", "Readmit", "it has left the cluster", {
         back().with(|w| {
@@ -502,7 +502,7 @@ fn locks_taken_over(case: Add<'_>) {
         "primary",
         "",
         "locked, and may acknowledge outside the sync set",
-        { found(&["db3"]).with(|w| w.agent("db3").acknowledges = true) },
+        found(&["db3"]).with(|w| w.agent("db3").acknowledges = true),
     );
     case(
         Rule::SteadyPrimary,
@@ -531,7 +531,7 @@ fn locks_taken_over(case: Add<'_>) {
         "primary",
         "",
         "a replica is refused by another server than ours",
-        { refused().with(|w| w.agent("db3").source.as_mut().unwrap().address = address("db2")) },
+        refused().with(|w| w.agent("db3").source.as_mut().unwrap().address = address("db2")),
     );
 }
 
@@ -556,7 +556,7 @@ fn used_as_recorded(case: Add<'_>) {
         "following",
         "",
         "no account is recorded: it keeps acknowledging",
-        { replica().with(|w| w.topology().durability.accounts.clear()) },
+        replica().with(|w| w.topology().durability.accounts.clear()),
     );
     let both = || {
         replica().with(|w| {
@@ -675,10 +675,10 @@ fn status_reports_evicted_and_unevictable_members() {
     let shared = detail(long_gone().with(|w| {
         w.view.snapshot.agents.get_mut("db1").unwrap().record.replication_user = account("db3");
     }));
-    assert!(shared.contains("'repl_db3' is shared with db1"), "{shared}");
-    let out = detail(recorded().with(|w| w.topology().durability.sync = vec!["db2".into()]));
+    assert!(shared.to_string().contains("'repl_db3' is shared with db1"), "{shared}");
+    let out = detail(recorded().with(|w| w.topology().durability.sync = vec!["db2".into()])).to_string();
     assert!(out.contains("db3: evicted") && out.contains("locked on db1"), "{out}");
-    let denied = detail(recorded().with(|w| failed(w, ms(1))));
+    let denied = detail(recorded().with(|w| failed(w, ms(1)))).to_string();
     assert!(denied.contains("denied"), "{denied}");
 }
 

@@ -416,7 +416,7 @@ fn the_others(case: Add<'_>) {
         "racing",
         "StopIo",
         "the old primary could not be fenced",
-        { asked().with(|w| no_answer(w, MysqlKind::FenceRemote, NOW + ms(40))) },
+        asked().with(|w| no_answer(w, MysqlKind::FenceRemote, NOW + ms(40))),
     );
     case(
         Rule::FenceBeforeVoting,
@@ -591,7 +591,7 @@ fn the_others(case: Add<'_>) {
         "following",
         "Reach",
         "after a gap, one check is not enough",
-        { after_check(5000, true).with(broken_off) },
+        after_check(5000, true).with(broken_off),
     );
     let checked_twice = after_check(5000, true).with(broken_off).with(|w| {
         w.step();
@@ -985,7 +985,11 @@ fn probing_the_primary_is_reported_only_when_its_renewal_is_overdue() {
             rule == Rule::ProbePrimary,
             "{decision:?}"
         );
-        assert_eq!(decision.outcome.detail.contains("lease"), age > 2200, "{decision:?}");
+        assert_eq!(
+            decision.outcome.detail.to_string().contains("lease"),
+            age > 2200,
+            "{decision:?}"
+        );
     }
 }
 

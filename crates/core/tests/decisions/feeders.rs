@@ -120,7 +120,7 @@ fn settle(world: &mut World) {
 /// Returns why a site switchover is not ready, or nothing.
 fn obstacle(world: &mut World) -> String {
     settle(world);
-    world.step().link.unwrap().obstacle.unwrap_or_default()
+    world.step().link.unwrap().obstacle.unwrap_or_default().to_string()
 }
 
 /// Returns the server to which the leader changes its source.

@@ -306,7 +306,7 @@ fn back_as_a_replica(case: Add<'_>) {
         "repointing",
         "Replicate",
         "the same, mysqld was restarted",
-        { was_writable().with(|w| w.facts().incarnation = "db2/2".into()) },
+        was_writable().with(|w| w.facts().incarnation = "db2/2".into()),
     );
 }
 
@@ -358,14 +358,14 @@ fn too_far_behind(case: Add<'_>) {
         "fetching",
         "Fetch",
         "async, behind, and another candidate has more",
-        { behind(vacant().lock(1, "db2", 9).lock(2, "db3", 11).only_candidate()) },
+        behind(vacant().lock(1, "db2", 9).lock(2, "db3", 11).only_candidate()),
     );
     case(
         Rule::ApplyRelayLog,
         "catching_up",
         "WaitApplied",
         "async, behind by unapplied transactions",
-        { behind(voted()).with(|w| w.facts().executed = gtids(7)) },
+        behind(voted()).with(|w| w.facts().executed = gtids(7)),
     );
     case(
         Rule::AwaitQuorum,
@@ -386,14 +386,14 @@ fn too_far_behind(case: Add<'_>) {
         "too_far_behind",
         "",
         "async, behind, and the lease node was deleted",
-        { behind(voted()).with(|w| w.view.snapshot.lease = Node::Absent) },
+        behind(voted()).with(|w| w.view.snapshot.lease = Node::Absent),
     );
     case(
         Rule::Claim,
         "mysql_down",
         "Claim",
         "async, behind, and the last writer has voted: nothing is missing",
-        { behind(vacant().lock(1, "db2", 9).lock(2, "db1", 9).lock(3, "db3", 9)) },
+        behind(vacant().lock(1, "db2", 9).lock(2, "db1", 9).lock(3, "db3", 9)),
     );
 }
 

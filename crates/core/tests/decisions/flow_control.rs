@@ -218,7 +218,7 @@ fn the_delay_ends_at_once_with_the_role_or_at_any_sign_of_trouble() {
         ("read-only", |w| w.facts().super_read_only = true),
         ("no ZooKeeper", |w| w.view.snapshot.complete = false),
         ("a slow heartbeat", |w| {
-            w.view.server.health = Health::Slow { why: String::new() }
+            w.view.server.health = Health::Slow { why: "".into() }
         }),
         ("a failed probe", |w| w.view.server.probe_retrying = true),
         ("a missing acknowledgement", |w| {

@@ -61,7 +61,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "unstable_lease",
         "Release",
         "unstable, and read-only",
-        { unstable().with(|w| w.view.server.fence_returned(Reason::UnstableLease, w.now)) },
+        unstable().with(|w| w.view.server.fence_returned(Reason::UnstableLease, w.now)),
     );
 
     for (name, world) in [

@@ -43,7 +43,7 @@ fn veto() -> Option<Answer> {
 fn target_reports(operation: &str, refused: Option<&str>) -> impl FnOnce(&mut World) {
     let record = PrePromoteRecord {
         operation: operation.into(),
-        refused: refused.map(str::to_owned),
+        refused: refused.map(Into::into),
     };
     |world| world.view.snapshot.agents.get_mut("db2").unwrap().record.pre_promote = Some(record)
 }
@@ -151,7 +151,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "racing",
         "RunHook",
         "handed over by a primary that knows of no hooks: asked now",
-        { handed_over("db2").with(with_hook).with(released) },
+        handed_over("db2").with(with_hook).with(released),
     );
     case(
         Rule::AcceptHandover,
@@ -165,7 +165,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "mysql_down",
         "Claim",
         "handed over, and it had agreed before",
-        { handed_over("db2").with(hook_ran("op", Some(Ok(())))).with(released) },
+        handed_over("db2").with(hook_ran("op", Some(Ok(())))).with(released),
     );
     case(
         Rule::AwaitHook,

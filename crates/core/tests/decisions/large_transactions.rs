@@ -46,7 +46,11 @@ fn priority_breaks_a_tie_whichever_vote_came_first() {
     let decision = preferred(9).step();
     assert_eq!(names(&decision), ["Withdraw"]);
     assert!(
-        decision.outcome.detail.contains("db3 has a higher failover.priority"),
+        decision
+            .outcome
+            .detail
+            .to_string()
+            .contains("db3 has a higher failover.priority"),
         "{decision:?}"
     );
     assert_eq!(names(&preferred(8).step()), ["Claim"], "it has less");

@@ -167,7 +167,7 @@ fn stopped_applier_starts_as_soon_as_maintenance_ends() {
     world.view.snapshot.maintenance = Node::Absent;
     let decision = world.step();
     assert!(
-        !decision.non_sync && decision.outcome.detail.contains("restarting replication"),
+        !decision.non_sync && decision.outcome.detail.to_string().contains("restarting replication"),
         "{decision:?}"
     );
 }
@@ -202,7 +202,7 @@ fn maintenance_is_refused_if_the_others_could_not_commit_or_fail_over() {
         .err()
     };
     let refuses = |world, name, needs_failover, why: &str| {
-        let found = refusal(world, name, needs_failover).unwrap_or_default();
+        let found = refusal(world, name, needs_failover).unwrap_or_default().to_string();
         assert!(found.contains(why), "{why}: {found}");
     };
     for name in ["db1", "db2"] {
@@ -253,9 +253,17 @@ fn maintenance_is_refused_if_the_others_could_not_commit_or_fail_over() {
 fn commands_wait_for_each_step() {
     let pending = |world: World| why_not_out(&world.view.snapshot, "db3").unwrap_or_default();
     let done = || primary().with(|w| out(w, "db3"));
-    assert_eq!(pending(done()), "");
-    assert!(pending(primary().with(|w| planned(w, "db3"))).contains("has not confirmed"));
-    assert!(pending(done().with(|w| w.topology().durability.sync.push("db3".into()))).contains("in the sync set"));
+    assert_eq!(pending(done()).to_string(), "");
+    assert!(
+        pending(primary().with(|w| planned(w, "db3")))
+            .to_string()
+            .contains("has not confirmed")
+    );
+    assert!(
+        pending(done().with(|w| w.topology().durability.sync.push("db3".into())))
+            .to_string()
+            .contains("in the sync set")
+    );
 
     let back = || {
         primary().with(|w| {
@@ -264,9 +272,13 @@ fn commands_wait_for_each_step() {
         })
     };
     let missing = |world: World, target| why_not_back(&world.view.snapshot, "db3", &target).unwrap_or_default();
-    assert_eq!(missing(back(), GtidSet::new()), "");
-    assert!(missing(back(), gtids(1_000)).contains("catching up"));
-    assert!(missing(back().with(|w| w.topology().durability.forget("db3")), GtidSet::new()).contains("sync set"));
+    assert_eq!(missing(back(), GtidSet::new()).to_string(), "");
+    assert!(missing(back(), gtids(1_000)).to_string().contains("catching up"));
+    assert!(
+        missing(back().with(|w| w.topology().durability.forget("db3")), GtidSet::new())
+            .to_string()
+            .contains("sync set")
+    );
     let rebooted = back().with(|w| {
         w.topology()
             .durability
@@ -275,7 +287,7 @@ fn commands_wait_for_each_step() {
         w.agent("db3").incarnation = "boot 2".into();
     });
     assert!(
-        missing(rebooted, GtidSet::new()).contains("sync set"),
+        missing(rebooted, GtidSet::new()).to_string().contains("sync set"),
         "its vote does not count yet"
     );
 }
@@ -287,10 +299,14 @@ fn only_planned_maintenance_silences_a_member() {
         .with(|w| drop(w.view.snapshot.agents.remove("db3")));
     let status = status_of(&world);
     assert!(
-        status.healthy && status.warnings.iter().any(|warning| warning.contains("new disk")),
+        status.healthy
+            && status
+                .warnings
+                .iter()
+                .any(|warning| warning.to_string().contains("new disk")),
         "{status:?}"
     );
-    assert!(status.not_promoted["db3"].contains("maintenance off db3"));
+    assert!(status.not_promoted["db3"].to_string().contains("maintenance off db3"));
     request(
         &mut world,
         "db3",
@@ -311,7 +327,7 @@ fn replica_under_a_backup_is_not_listed_as_the_next_primary() {
             why: "a backup".into(),
         }];
     });
-    assert!(status_of(&world).not_promoted["db3"].contains("a backup"));
+    assert!(status_of(&world).not_promoted["db3"].to_string().contains("a backup"));
     let text = forecast(
         &Context {
             view: &world.view,
@@ -319,6 +335,7 @@ fn replica_under_a_backup_is_not_listed_as_the_next_primary() {
         },
         None,
     )
-    .text;
+    .text
+    .to_string();
     assert!(text.starts_with("db2 would be promoted"), "{text}");
 }

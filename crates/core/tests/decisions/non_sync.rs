@@ -256,14 +256,7 @@ pub(crate) fn scenarios(case: Add<'_>) {
 /// See `docs/internals/hazards.md#27-unsound-cascade`.
 #[test]
 fn cascade_leaves_an_unsound_source_at_once() {
-    let has = |kind| {
-        move |w: &mut World| {
-            w.agent("db3").ineligible = vec![Ineligibility {
-                kind,
-                why: String::new(),
-            }]
-        }
-    };
+    let has = |kind| move |w: &mut World| w.agent("db3").ineligible = vec![Ineligibility { kind, why: "".into() }];
     let faults: [&dyn Fn(&mut World); 8] = [
         &source_is_down,
         &cycle,
@@ -327,7 +320,7 @@ fn cascade_stays_on_the_primary_if_the_change_of_source_fails() {
             wait(&mut world, seconds);
             let outcome = world.step().outcome;
             assert_eq!(
-                outcome.detail,
+                outcome.detail.to_string(),
                 "replicating from db1; not using replica.source db3: no route to db3"
             );
             assert_eq!(outcome.actions, []);
@@ -393,7 +386,11 @@ fn member_retires_only_if_enough_sync_members_remain() {
 
     configure(&mut world, "db2");
     assert_eq!(world.step().outcome.actions, []);
-    assert!(status_of(&world).warnings[0].contains("still in the sync set"));
+    assert!(
+        status_of(&world).warnings[0]
+            .to_string()
+            .contains("still in the sync set")
+    );
 }
 
 #[test]
@@ -468,7 +465,12 @@ fn forecasts_leave_out_non_sync_replicas() {
         view: &world.view,
         now: NOW,
     };
-    assert!(forecast(&ctx, None).text.starts_with("db3 would be promoted"));
+    assert!(
+        forecast(&ctx, None)
+            .text
+            .to_string()
+            .starts_with("db3 would be promoted")
+    );
     let voters = |target, force| ExpectedVotes::for_promotion(&ctx, target, force).locks().len();
     assert_eq!(
         [voters(None, false), voters(Some("db2"), false), voters(None, true)],
@@ -498,14 +500,14 @@ fn status_shows_the_source_a_fallback_and_a_cycle() {
         (status.members[1].non_sync, status.members[1].source.as_deref()),
         (true, Some("db3"))
     );
-    assert!(status.not_promoted["db2"].contains("promote db2"));
+    assert!(status.not_promoted["db2"].to_string().contains("promote db2"));
 
     let fallback = status_of(&direct());
     assert!(fallback.healthy && fallback.warnings.len() == 1, "{fallback:?}");
 
     let cyclic = status_of(&direct().with(cycle));
     assert!(
-        cyclic.problems[0].contains("cycle (db2 -> db3 -> db2)") && cyclic.warnings.is_empty(),
+        cyclic.problems[0].to_string().contains("cycle (db2 -> db3 -> db2)") && cyclic.warnings.is_empty(),
         "{cyclic:?}"
     );
 }
@@ -525,7 +527,11 @@ fn a_forced_promotion_waits_for_the_vote_of_a_non_sync_replica() {
     promote(&mut world, "db2", true);
     let decision = world.step();
     assert!(
-        decision.outcome.detail.contains("waiting briefly for the vote of db3"),
+        decision
+            .outcome
+            .detail
+            .to_string()
+            .contains("waiting briefly for the vote of db3"),
         "{decision:?}"
     );
 }

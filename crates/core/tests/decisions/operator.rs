@@ -109,7 +109,7 @@ fn manual(case: Add<'_>) {
         "racing",
         "Vote",
         "manual, another leads: its vote is given all the same",
-        { vacant().with(manual).lock(2, "db3", 9) },
+        vacant().with(manual).lock(2, "db3", 9),
     );
     case(
         Rule::AwaitLeader,
@@ -225,7 +225,7 @@ fn manual(case: Add<'_>) {
         "primary",
         "",
         "observe: reports what a primary would do, and does nothing",
-        { primary().with(|w| w.view.config.mode = Mode::Observe) },
+        primary().with(|w| w.view.config.mode = Mode::Observe),
     );
     case(
         Rule::SteadyReplica,
@@ -368,7 +368,7 @@ fn pauses(case: Add<'_>) {
         "paused",
         "",
         "resumed, and the primary has not renewed since",
-        { paused_and_gone().with(|w| w.view.snapshot.pause = Node::Absent) },
+        paused_and_gone().with(|w| w.view.snapshot.pause = Node::Absent),
     );
     case(
         Rule::ClearPrimary,
@@ -530,7 +530,7 @@ fn fences(case: Add<'_>) {
         "fenced_by_hand",
         "Fence",
         "the marker of 'fence' was seen",
-        { primary().with(|w| w.view.server.manually_fenced = true) },
+        primary().with(|w| w.view.server.manually_fenced = true),
     );
     case(
         Rule::PrimaryManuallyFenced,
@@ -614,7 +614,7 @@ fn manually_read_only(case: Add<'_>) {
         "racing",
         "Vote",
         "the same, and another leads: its vote is given all the same",
-        { vacant().with(last_writer).with(closed).lock(2, "db3", 9) },
+        vacant().with(last_writer).with(closed).lock(2, "db3", 9),
     );
     let lapsed = || {
         primary().with(closed).with(|w| {
@@ -804,7 +804,7 @@ fn no_fetch_while_a_claim_is_pending() {
 fn cooldown_reports_its_remaining_time_and_expires() {
     let mut world = lost().with(|w| failover_seen(w, Duration::from_secs(10)));
     assert!(
-        world.step().outcome.detail.contains("in 50 s"),
+        world.step().outcome.detail.to_string().contains("in 50 s"),
         "{}",
         world.step().outcome.detail
     );
@@ -900,7 +900,7 @@ fn status_reports_a_primary_that_stopped_renewing() {
             .into_iter()
             .next()
     };
-    let detail = first(primary(), 4).unwrap_or_default();
+    let detail = first(primary(), 4).unwrap_or_default().to_string();
     assert!(
         detail.starts_with("db1 (primary) has not renewed its lease for 9 s") && detail.contains("expires in 1 s"),
         "{detail}"
@@ -926,6 +926,9 @@ fn status_reports_an_unreadable_agent_record() {
     let status = status("orders", &snapshot, &ages);
     assert_eq!(status.problems.len(), 4, "{status:?}");
     for text in status.problems.iter().chain(status.not_promoted.values()) {
-        assert!(text.contains("cannot read") && text.contains("not JSON"), "{text}");
+        assert!(
+            text.to_string().contains("cannot read") && text.to_string().contains("not JSON"),
+            "{text}"
+        );
     }
 }

@@ -58,7 +58,7 @@ fn failing_change_of_account_does_not_keep_the_plugins_from_loading() {
     world.failed(MysqlKind::Replicate, "access denied", world.now, false);
     let decision = world.step();
     assert!(
-        decision.outcome.detail.contains("access denied"),
+        decision.outcome.detail.to_string().contains("access denied"),
         "{}",
         decision.outcome.detail
     );
@@ -115,7 +115,7 @@ fn replicas_do_not_acknowledge_to_a_primary_without_plugins() {
     assert_eq!(names(&world.clone().step()), ["Acknowledge"]);
     world.agent("db1").ineligible = vec![Ineligibility {
         kind: IneligibleKind::SemiSync,
-        why: String::new(),
+        why: "".into(),
     }];
     assert_eq!(names(&world.step()), Vec::<String>::new());
 }

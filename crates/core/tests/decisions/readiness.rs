@@ -210,7 +210,8 @@ fn failover_is_ready_when_only_the_primary_runs_an_older_series() {
             },
             None,
         )
-        .text;
+        .text
+        .to_string();
         assert!(text.starts_with(expected), "{text}");
     }
 }
@@ -234,10 +235,11 @@ fn an_older_series_than_the_primary_is_a_last_resort() {
         .text
     };
     let mut world = primary().with(upgrade);
-    assert!(text(&world).starts_with("db2 would be"), "{}", text(&world));
+    assert!(text(&world).to_string().starts_with("db2 would be"), "{}", text(&world));
     world.agent("db2").version = "9.7.0".into();
     assert!(
-        text(&world).starts_with("db2 or db3 would be") && text(&world).contains("older series"),
+        text(&world).to_string().starts_with("db2 or db3 would be")
+            && text(&world).to_string().contains("older series"),
         "{}",
         text(&world)
     );
@@ -401,7 +403,7 @@ fn forecast_names_the_candidates_whose_hook_can_veto() {
             None,
         );
         assert!(
-            forecast.verdict() == "failover ready" && forecast.text.ends_with(ending),
+            forecast.verdict() == "failover ready" && forecast.text.to_string().ends_with(ending),
             "{forecast:?}"
         );
     }
@@ -412,7 +414,7 @@ fn only_a_blocked_election_hints_at_data_loss() {
     let hints = |world: &mut World| {
         let outcome = world.step().outcome;
         assert_eq!(outcome.reason, Reason::NoQuorum, "{outcome:?}");
-        outcome.detail.contains("--allow-data-loss")
+        outcome.detail.to_string().contains("--allow-data-loss")
     };
     let mut world = voted().with(|w| w.view.snapshot.locks.retain(|_, lock| lock.record.name == "db2"));
     assert!(!hints(&mut world), "db3 is about to vote");

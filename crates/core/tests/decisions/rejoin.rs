@@ -7,6 +7,7 @@ use mysql_ha_core::decision::Decision;
 use mysql_ha_core::model::action::{Action, MysqlAction, MysqlKind};
 use mysql_ha_core::model::facts::IoThread;
 use mysql_ha_core::model::gtid::GtidSet;
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::reason::Reason;
 use mysql_ha_core::model::records::{DurabilityMode, Handover, RejoinProgress};
 use mysql_ha_core::model::rejoin::{
@@ -40,7 +41,11 @@ fn rejoin_fails_with_a_reason_if_the_primary_refuses_the_login() {
     (world.channel().io, world.channel().io_error) = (IoThread::Connecting, locked.into());
     let decision = world.step();
     assert_eq!(decision.rule, Rule::Rejoin);
-    assert!(decision.outcome.detail.contains(locked), "{}", decision.outcome.detail);
+    assert!(
+        decision.outcome.detail.to_string().contains(locked),
+        "{}",
+        decision.outcome.detail
+    );
     later(&mut world, 61);
     let decision = world.step();
     let ended = decision.outcome.actions.iter().find_map(|action| match action {
@@ -48,7 +53,7 @@ fn rejoin_fails_with_a_reason_if_the_primary_refuses_the_login() {
         _ => None,
     });
     assert!(
-        ended.is_some_and(|ended| !ended.done && ended.detail.contains(locked)),
+        ended.is_some_and(|ended| !ended.done && ended.detail.to_string().contains(locked)),
         "{decision:?}"
     );
 }
@@ -68,7 +73,7 @@ fn a_member_that_receives_nothing_is_a_problem() {
         };
         status("orders", &world.view.snapshot, &ages).problems
     };
-    assert_eq!(problems(&|_| {}), Vec::<String>::new());
+    assert_eq!(problems(&|_| {}), Vec::<Message>::new());
     let stopped = |server: &mut mysql_ha_core::model::records::ServerRecord, lag: u64, error: Option<&str>| {
         server.lag_ms = Some(lag);
         let source = server.source.as_mut().unwrap();
@@ -76,21 +81,23 @@ fn a_member_that_receives_nothing_is_a_problem() {
     };
     assert_eq!(
         problems(&|server| stopped(server, 500, None)),
-        Vec::<String>::new(),
+        Vec::<Message>::new(),
         "replication is starting"
     );
     let with_backlog = problems(&|server| {
         stopped(server, 8_000, None);
         server.retrieved = gtids(1_000_000);
     });
-    assert_eq!(with_backlog, Vec::<String>::new(), "the lag comes from the applier");
+    assert_eq!(with_backlog, Vec::<Message>::new(), "the lag comes from the applier");
     for (lag, error, part) in [
         (500, Some("Account is locked"), "Account is locked"),
         (6_000, None, "IO thread is not running"),
     ] {
         let reported = problems(&|server| stopped(server, lag, error));
         assert!(
-            reported.len() == 1 && reported[0].starts_with("db2: ") && reported[0].contains(part),
+            reported.len() == 1
+                && reported[0].to_string().starts_with("db2: ")
+                && reported[0].to_string().contains(part),
             "{reported:?}"
         );
     }
@@ -154,7 +161,7 @@ fn progress_in(state: CloneState) -> CloneProgress {
             error: if state == CloneState::Failed {
                 "error 3862: donor".into()
             } else {
-                String::new()
+                "".into()
             },
             stage: "file copy".into(),
             bytes: 50,
@@ -645,7 +652,10 @@ fn only_the_override_discards_unsaved_transactions() {
     ] {
         let (begun, detail) = rebuilds(known.clone(), false, |_| {});
         assert_eq!(begun, expected, "{known:?}: {detail}");
-        assert!(begun || detail.contains("rejoin.policy cannot rebuild"), "{detail}");
+        assert!(
+            begun || detail.to_string().contains("rejoin.policy cannot rebuild"),
+            "{detail}"
+        );
         assert_eq!(rebuilds(known.clone(), true, |_| {}).0, expected);
         assert!(
             rebuilds(known, true, |w| w
@@ -662,7 +672,7 @@ fn only_the_override_discards_unsaved_transactions() {
         |world: &mut World| world.facts().executed = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap();
     let (begun, detail) = rebuilds(Some(examined(true, 0)), false, since);
     assert!(
-        !begun && detail.contains("not been checked"),
+        !begun && detail.to_string().contains("not been checked"),
         "new errant transactions must be checked first: {detail}"
     );
 }
@@ -792,7 +802,7 @@ fn restored_backup_is_not_discarded_automatically() {
         (None, Reason::WaitingForRejoin)
     );
     assert!(
-        decision.outcome.detail.contains("--data-complete"),
+        decision.outcome.detail.to_string().contains("--data-complete"),
         "{}",
         decision.outcome.detail
     );
@@ -848,11 +858,11 @@ fn clone_unknown_to_a_restarted_mysqld_is_not_awaited() {
     };
     world.view.server.cloning = silent("db2/1");
     assert!(
-        !world.step().outcome.detail.contains("failed (attempt"),
+        !world.step().outcome.detail.to_string().contains("failed (attempt"),
         "the clone status predates this attempt"
     );
     world.view.server.cloning = silent("db2/2");
-    assert!(world.step().outcome.detail.contains("failed (attempt"));
+    assert!(world.step().outcome.detail.to_string().contains("failed (attempt"));
 }
 
 /// While the action that starts CLONE runs, the agent neither retries nor fences for the missing `super_read_only`.
@@ -891,7 +901,7 @@ fn starting_clone_is_not_interrupted() {
     world.view.server.cloning = Some(earlier);
     let decision = world.step();
     assert!(
-        decision.outcome.detail.contains("access denied"),
+        decision.outcome.detail.to_string().contains("access denied"),
         "{}",
         decision.outcome.detail
     );
@@ -924,11 +934,11 @@ fn clone_reports_its_stage() {
         world.step().outcome.detail
     };
     assert!(
-        says("file copy").contains("db3 (file copy, 0 MB"),
+        says("file copy").to_string().contains("db3 (file copy, 0 MB"),
         "{}",
         says("file copy")
     );
-    assert!(says("").contains("db3 (0 MB"), "{}", says(""));
+    assert!(says("").to_string().contains("db3 (0 MB"), "{}", says(""));
 }
 
 #[test]
@@ -942,7 +952,7 @@ fn clone_waits_for_mysqld_to_restart() {
     });
     let decision = ended.clone().step();
     assert!(
-        decision.rule == Rule::MonitorClone && decision.outcome.detail.contains("start mysqld"),
+        decision.rule == Rule::MonitorClone && decision.outcome.detail.to_string().contains("start mysqld"),
         "{}",
         decision.outcome.detail
     );
@@ -1051,7 +1061,11 @@ fn failed_heartbeat_reconciliation_is_retried() {
     world.failed(MysqlKind::ReconcileHeartbeats, "no answer", NOW, true);
     let rests = world.step();
     assert_eq!((rests.rule, names(&rests)), (Rule::CopyHeartbeats, Vec::new()));
-    assert!(rests.outcome.detail.contains("no answer"), "{}", rests.outcome.detail);
+    assert!(
+        rests.outcome.detail.to_string().contains("no answer"),
+        "{}",
+        rests.outcome.detail
+    );
     let mut asked = world.clone();
     asked.view.server.rejoin = Some(request(false));
     asked.succeeded(MysqlKind::Replicate, NOW);

@@ -170,7 +170,7 @@ pub(super) fn incident_detail(decision: &Decision) -> Option<String> {
         Action::Write(write) => write.ops.iter().find_map(|op| match op {
             Op::Create(Path::NewIncident, Record::Incident(incident)) => {
                 assert_eq!((incident.kind, incident.subject.as_str()), (Reason::Repaired, "db2"));
-                Some(incident.detail.clone())
+                Some(incident.detail.to_string())
             }
             _ => None,
         }),
@@ -217,7 +217,7 @@ fn attempts_back_off_are_recorded_and_give_up() {
             && incident_detail[5].contains("repairs failed"),
         "{incident_detail:?}"
     );
-    let detail = world.step().outcome.detail;
+    let detail = world.step().outcome.detail.to_string();
     assert!(
         detail.contains("repairs failed") && detail.contains("START REPLICA"),
         "{detail}"
@@ -269,7 +269,14 @@ fn cleanly_stopped_thread_gets_a_grace_period() {
 fn a_thread_that_the_agent_is_restarting_is_no_fault() {
     let mut world = replica().with(|w| w.channel().sql_running = false);
     world.view.server.actions.running = Some(MysqlKind::Replicate);
-    assert_eq!(world.step().outcome.detail, "reconfiguring replication");
+    assert_eq!(world.step().outcome.detail.to_string(), "reconfiguring replication");
     world.view.server.actions.running = None;
-    assert!(world.step().outcome.detail.starts_with("the applier stopped"));
+    assert!(
+        world
+            .step()
+            .outcome
+            .detail
+            .to_string()
+            .starts_with("the applier stopped")
+    );
 }

@@ -188,7 +188,7 @@ fn a_primary_that_keeps_its_role_is_started() {
     };
     let (started, detail) = manual(Some(Terminator::Fence));
     assert!(
-        started && detail.contains("manual") && detail.contains("starting mysql.service"),
+        started && detail.to_string().contains("manual") && detail.to_string().contains("starting mysql.service"),
         "{detail}"
     );
     assert!(!manual(None).0, "mysqld was stopped manually or crashed");
@@ -197,7 +197,7 @@ fn a_primary_that_keeps_its_role_is_started() {
 #[test]
 fn clone_hint_says_whether_the_agent_may_start_mysqld() {
     let exited = || down(replica().with(cloning), Terminator::Clone).with(|w| w.view.server.termination = None);
-    let detail = exited().step().outcome.detail;
+    let detail = exited().step().outcome.detail.to_string();
     assert!(
         detail.ends_with("start mysqld on db2 only if it stays down"),
         "{detail}"
@@ -206,7 +206,8 @@ fn clone_hint_says_whether_the_agent_may_start_mysqld() {
         .with(|w| drop(w.topology().members.remove("db2")))
         .step()
         .outcome
-        .detail;
+        .detail
+        .to_string();
     assert!(
         detail.ends_with("start mysqld on db2 only if it stays down"),
         "{detail}"
@@ -215,7 +216,8 @@ fn clone_hint_says_whether_the_agent_may_start_mysqld() {
         .with(|w| w.view.config.service_unit = None)
         .step()
         .outcome
-        .detail;
+        .detail
+        .to_string();
     assert!(detail.ends_with("the agent will not start it"), "{detail}");
 }
 
@@ -230,7 +232,7 @@ fn each_role_reports_who_starts_mysqld() {
                 incarnation: "db2/1".into(),
             });
         });
-        world.step().outcome.detail
+        world.step().outcome.detail.to_string()
     };
     let systemd = "run 'systemctl start mysql.service' unless systemd restarts it";
     let you = "start mysqld unless its service manager does";
@@ -271,7 +273,7 @@ fn left_stopped(world: World) -> String {
         assert!(!starts(&world.step()), "{}", world.step().outcome.detail);
         later(&mut world, Duration::from_secs(10));
     }
-    world.step().outcome.detail
+    world.step().outcome.detail.to_string()
 }
 
 #[test]
@@ -284,7 +286,7 @@ fn attempts_back_off_are_recorded_and_give_up() {
         let decision = world.step();
         if starts(&decision) {
             tries.push(second);
-            let answer = Err("systemctl start: it failed".to_owned());
+            let answer = Err("systemctl start: it failed".into());
             world.view.server.start = Start::Answered { at: world.now, answer };
         }
         incidents.extend(incident_detail(&decision));
@@ -299,7 +301,7 @@ fn attempts_back_off_are_recorded_and_give_up() {
         incidents[0].contains("attempt 1 of 5") && incidents[1].contains("it failed"),
         "{incidents:?}"
     );
-    let detail = world.step().outcome.detail;
+    let detail = world.step().outcome.detail.to_string();
     assert!(
         detail.contains("repeated starts") && detail.contains("journalctl -u mysql.service"),
         "{detail}"
@@ -313,6 +315,7 @@ fn attempts_back_off_are_recorded_and_give_up() {
             .step()
             .outcome
             .detail
+            .to_string()
             .contains("repeated starts")
     };
     assert!(has_given_up(&world));
@@ -364,7 +367,7 @@ fn pending_start_is_awaited_and_rechecked() {
         later(&mut world, Duration::from_secs(10));
         let decision = world.step();
         assert!(
-            !starts(&decision) && decision.outcome.detail.contains("systemd is starting"),
+            !starts(&decision) && decision.outcome.detail.to_string().contains("systemd is starting"),
             "{}",
             decision.outcome.detail
         );

@@ -49,14 +49,14 @@ pub(crate) fn scenarios(case: Add<'_>) {
         "restoring",
         "",
         "a restore without a record does not vote",
-        { vacant().with(|w| w.view.server.has_restore_file = true) },
+        vacant().with(|w| w.view.server.has_restore_file = true),
     );
     case(
         Rule::WritableWithoutLease,
         "writable_without_lease",
         "Fence",
         "clients may not write during the load",
-        { replica().with(load).with(|w| w.facts().read_only = false) },
+        replica().with(load).with(|w| w.facts().read_only = false),
     );
 
     let asked = || primary().with(|w| stop_writes(w, Duration::ZERO));

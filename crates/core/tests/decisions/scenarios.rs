@@ -181,7 +181,7 @@ fn before_roles(case: Add<'_>) {
         "writable_without_lease",
         "Fence",
         "the same, and no answer comes",
-        { adopted(NOW - Duration::from_secs(60)) },
+        adopted(NOW - Duration::from_secs(60)),
     );
     case(
         Rule::WritableWithoutLease,
@@ -244,7 +244,7 @@ fn before_roles(case: Add<'_>) {
     let garbage = || "no JSON".to_owned();
     let unknown_lease = |w: &mut World| {
         w.view.snapshot.lease = Node::Unreadable {
-            why: garbage(),
+            why: garbage().into(),
             version: 4,
         }
     };
@@ -270,7 +270,7 @@ fn before_roles(case: Add<'_>) {
         {
             replica().with(|w| {
                 w.view.snapshot.master = Node::Unreadable {
-                    why: garbage(),
+                    why: garbage().into(),
                     version: 1,
                 }
             })
@@ -326,7 +326,7 @@ fn before_roles(case: Add<'_>) {
         "stray_master",
         "DropStrayMaster",
         "the same, and no renewal has shown it",
-        { unanswered().with(|w| w.now = NOW + Duration::from_secs(4)) },
+        unanswered().with(|w| w.now = NOW + Duration::from_secs(4)),
     );
 }
 
@@ -457,7 +457,7 @@ fn holder(case: Add<'_>) {
         "fenced_by_hand",
         "Release",
         "killed by a manual fence",
-        { primary().with(exited).with(|w| w.view.server.manually_fenced = true) },
+        primary().with(exited).with(|w| w.view.server.manually_fenced = true),
     );
     case(
         Rule::PrimaryUnresponsive,
@@ -518,7 +518,7 @@ fn holder(case: Add<'_>) {
         "waiting_old_lease",
         "FenceRemote",
         "claimed, the old lease may be in use",
-        { promoted_over_lease(Duration::from_secs(5)) },
+        promoted_over_lease(Duration::from_secs(5)),
     );
     case(
         Rule::AwaitOldLease,
@@ -920,7 +920,7 @@ fn switchover(case: Add<'_>) {
         "switchover",
         "",
         "to a server whose errant transaction is not classified yet",
-        { switching().with(written) },
+        switching().with(written),
     );
     case(
         Rule::ValidateSwitchover,
@@ -964,7 +964,7 @@ fn switchover(case: Add<'_>) {
         "switchover_refused",
         "Progress",
         "which it was not before its time was over",
-        { switching_until(NOW).with(returning(Reason::Repointing)) },
+        switching_until(NOW).with(returning(Reason::Repointing)),
     );
     for reason in [Reason::ReplicationBroken, Reason::WaitingForRejoin] {
         case(
@@ -1032,7 +1032,7 @@ fn switchover(case: Add<'_>) {
         "switchover",
         "Drain",
         "clients finish their transactions",
-        { switching().with(|w| w.topology().draining = true) },
+        switching().with(|w| w.topology().draining = true),
     );
     case(
         Rule::DisableWrites,
@@ -1118,7 +1118,7 @@ fn switchover(case: Add<'_>) {
         "switchover_undone",
         "Progress",
         "the target fails after a try",
-        { failed_before(switching(), 4000, true).with(|w| w.agent("db2").healthy = false) },
+        failed_before(switching(), 4000, true).with(|w| w.agent("db2").healthy = false),
     );
     let blocked = |w: &mut World| {
         w.view.server.health = Health::Blocked {
@@ -1147,7 +1147,7 @@ fn switchover(case: Add<'_>) {
         "switchover_refused",
         "Progress",
         "they did not until its time was over",
-        { switching_until(NOW).with(blocked) },
+        switching_until(NOW).with(blocked),
     );
     let closed = |w: &mut World| {
         w.facts().super_read_only = true;
@@ -1184,7 +1184,7 @@ fn switchover(case: Add<'_>) {
         "switchover_undone",
         "Progress",
         "the same where that answer did not get out",
-        { overdue().with(|w| drop(w.step())) },
+        overdue().with(|w| drop(w.step())),
     );
 }
 
@@ -1404,7 +1404,7 @@ fn election(case: Add<'_>) {
         "racing",
         "Vote",
         "the same, and another replica of the last primary has them too",
-        { vacant().with(foreign).with(given) },
+        vacant().with(foreign).with(given),
     );
     case(
         Rule::Abstain,
@@ -1439,21 +1439,21 @@ fn election(case: Add<'_>) {
         "racing",
         "Vote",
         "the last writer's GTIDs, after a claim that never enabled writes",
-        { distinguished(&format!("{writer}:7-9")) },
+        distinguished(&format!("{writer}:7-9")),
     );
     case(
         Rule::Abstain,
         "diverged",
         "",
         "the same, and something that the last writer did not number",
-        { distinguished(&format!("{writer}:7-9,{other}:4")) },
+        distinguished(&format!("{writer}:7-9,{other}:4")),
     );
     case(
         Rule::Abstain,
         "diverged",
         "",
         "the same, after a claim that enabled writes",
-        { distinguished(&format!("{writer}:7-9")).with(|w| w.lease().writes_enabled = true) },
+        distinguished(&format!("{writer}:7-9")).with(|w| w.lease().writes_enabled = true),
     );
     case(
         Rule::StopIoThread,
@@ -1876,7 +1876,7 @@ fn replicas(case: Add<'_>) {
         "following",
         "",
         "the same, and the primary has it",
-        { manual().with(|w| w.lease().watermark = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap()) },
+        manual().with(|w| w.lease().watermark = format!("{}:1-9,{}:1", uuid("db1"), uuid("db2")).parse().unwrap()),
     );
     case(
         Rule::SteadyReplica,
@@ -1895,7 +1895,7 @@ fn replicas(case: Add<'_>) {
         "following",
         "",
         "has received a transaction that the primary is still committing",
-        { replica().with(|w| w.facts().executed = gtids(12)) },
+        replica().with(|w| w.facts().executed = gtids(12)),
     );
     case(
         Rule::ChangeSource,
@@ -2108,7 +2108,7 @@ fn refused_login_is_reported_before_adoption() {
     };
     let decision = world.step();
     assert!(
-        decision.rule == Rule::AwaitFirstProbe && decision.outcome.detail.contains("access denied"),
+        decision.rule == Rule::AwaitFirstProbe && decision.outcome.detail.to_string().contains("access denied"),
         "{}",
         decision.outcome.detail
     );
@@ -2122,7 +2122,7 @@ fn errant_replica_reports_its_stopped_applier() {
     (channel.sql_running, channel.sql_errno) = (false, 1062);
     let decision = world.step();
     assert!(
-        decision.rule == Rule::Diverged && decision.outcome.detail.contains("error 1062"),
+        decision.rule == Rule::Diverged && decision.outcome.detail.to_string().contains("error 1062"),
         "{}",
         decision.outcome.detail
     );

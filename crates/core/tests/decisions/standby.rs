@@ -85,7 +85,7 @@ pub(crate) fn scenarios(case: &mut impl FnMut(Rule, &'static str, &'static str, 
         "standby",
         "FollowSource",
         "the source has a new primary",
-        { leader().with(|w| w.channel().source = address("db8")) },
+        leader().with(|w| w.channel().source = address("db8")),
     );
     let offer = |last| sides::offering(&link(1, false), gtids(last));
     case(
@@ -241,7 +241,7 @@ fn a_forced_promotion_is_refused_by_a_later_report_of_a_writable_source() {
     let mut world = leader().with(|w| {
         w.view.snapshot.switchover = Node::Present(seen(promotion(), 0, Duration::from_secs(70)));
     });
-    assert!(world.clone().step().outcome.detail.contains("is writable"));
+    assert!(world.clone().step().outcome.detail.to_string().contains("is writable"));
     world.view.server.remote.read_at = Some(NOW - Duration::from_secs(71));
     world.assert_step(&["StopIo"]);
 }
@@ -274,7 +274,7 @@ fn pre_promote_can_veto_every_takeover() {
         let decision = answers(Err("exit status: 1".into())).step();
         assert_eq!(names(&decision), vetoed);
         assert!(
-            decision.outcome.detail.contains("refused the promotion"),
+            decision.outcome.detail.to_string().contains("refused the promotion"),
             "{decision:?}"
         );
     }
@@ -302,7 +302,7 @@ fn an_offer_that_is_not_taken_is_a_problem() {
         NOW,
     );
     assert!(
-        record.needs_operator && record.detail.contains("no cluster is active"),
+        record.needs_operator && record.detail.to_string().contains("no cluster is active"),
         "{record:?}"
     );
 }
@@ -326,9 +326,13 @@ fn writes_on_a_replaced_server_are_reported() {
         });
         world.step().link.and_then(|report| report.problem).unwrap_or_default()
     };
-    assert_eq!(problem(gtids(10), false), "", "it replicates from us");
-    assert!(problem(gtids(9), true).contains("is writable again"));
-    assert!(problem(format!("{}:1", uuid("db9")).parse().unwrap(), false).contains("has 1 transaction"));
+    assert_eq!(problem(gtids(10), false).to_string(), "", "it replicates from us");
+    assert!(problem(gtids(9), true).to_string().contains("is writable again"));
+    assert!(
+        problem(format!("{}:1", uuid("db9")).parse().unwrap(), false)
+            .to_string()
+            .contains("has 1 transaction")
+    );
 }
 
 /// Both sides, and what each has last read of the other. A reading can be arbitrarily old.

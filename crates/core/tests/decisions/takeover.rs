@@ -247,7 +247,10 @@ fn old_primary_is_fenced_after_writes_are_enabled() {
         .with(|w| drop(w.view.snapshot.agents.remove("db3")))
         .step();
     assert_eq!(names(&decision), ["FenceRemote"]);
-    assert!(decision.outcome.detail.contains("the old primary db3"), "{decision:?}");
+    assert!(
+        decision.outcome.detail.to_string().contains("the old primary db3"),
+        "{decision:?}"
+    );
 }
 
 #[test]
@@ -266,10 +269,10 @@ fn status_warns_while_only_some_members_have_the_setting() {
         status("orders", &snapshot, &ages)
             .warnings
             .into_iter()
-            .find(|warning| warning.contains("fast_takeover"))
+            .find(|warning| warning.to_string().contains("fast_takeover"))
     };
     assert_eq!((warning(&[]), warning(&["db1", "db2", "db3"])), (None, None));
-    assert!(warning(&["db1", "db2"]).is_some_and(|warning| warning.contains("off on db3,")));
+    assert!(warning(&["db1", "db2"]).is_some_and(|warning| warning.to_string().contains("off on db3,")));
 }
 
 #[test]
@@ -282,6 +285,7 @@ fn a_deposed_primary_is_no_candidate() {
         },
         None,
     )
-    .text;
+    .text
+    .to_string();
     assert!(text.contains("would be promoted") && !text.contains("db3"), "{text}");
 }

@@ -201,10 +201,14 @@ fn the_forecast_does_not_vouch_for_a_successor_that_differs() {
         forecast.text
     };
     assert_eq!(
-        text(None),
+        text(None).to_string(),
         "db3 would be promoted automatically; no acknowledged writes would be lost"
     );
-    assert!(text(Some("b")).ends_with("that would lose db1's version of app.t, which differs on db2"));
+    assert!(
+        text(Some("b"))
+            .to_string()
+            .ends_with("that would lose db1's version of app.t, which differs on db2")
+    );
 }
 
 /// Records a complete comparison of both replicas. Members with the same object and kind differ in the same way.
@@ -243,6 +247,7 @@ fn forecast_text(world: &World) -> String {
         None,
     )
     .text
+    .to_string()
 }
 
 /// Returns whether the records let a clone of the primary erase `name`.
@@ -274,12 +279,7 @@ fn rows_outrank_any_number_of_definitions() {
 
         assert!(forecast_text(&world).starts_with(&format!("{better} would be promoted")));
         assert_eq!(next_topology(&world.step()).members[worse].state, MemberState::Na);
-        assert!(
-            finding(world.topology(), worse)
-                .unwrap()
-                .problem
-                .contains("in shop.t, ")
-        );
+        assert!(finding(world.topology(), worse).unwrap().text().contains("in shop.t, "));
     }
 }
 

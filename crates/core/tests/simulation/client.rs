@@ -56,8 +56,8 @@ impl Call {
     fn timeout(&self) -> Reply {
         let why = "no answer".to_owned();
         match self.request {
-            Request::ReadLease => Reply::Read(Err(why)),
-            Request::Write(_) => Reply::Written(Outcome::Unknown { why }),
+            Request::ReadLease => Reply::Read(Err(why.into())),
+            Request::Write(_) => Reply::Written(Outcome::Unknown { why: why.into() }),
         }
     }
 }

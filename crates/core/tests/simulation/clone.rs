@@ -26,7 +26,7 @@ pub(crate) struct CloneJob {
 
 impl CloneJob {
     fn end(&mut self, state: CloneState, error: &str) {
-        (self.status.state, self.status.running, self.status.error) = (state, false, error.to_owned());
+        (self.status.state, self.status.running, self.status.error) = (state, false, error.into());
     }
 }
 

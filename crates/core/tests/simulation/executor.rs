@@ -64,7 +64,7 @@ impl World {
             (Done::Failed(why), _) => Err(ActionError {
                 touched: true,
                 may_still_act: why == UNANSWERED,
-                why,
+                why: why.into(),
             }),
             (Done::Diverged(extra), _) => Ok(ActionResult::Diverged { extra }),
             (Done::Yes, MysqlAction::DisableWrites { .. }) => Ok(ActionResult::WritesDisabled { executed: executed() }),
@@ -79,7 +79,9 @@ impl World {
             (Done::Yes, _) => Ok(ActionResult::Done),
         };
         if action.kind() != MysqlKind::WaitApplied {
-            let text = result.as_ref().map_or_else(|error| error.why.as_str(), |_| "done");
+            let text = result
+                .as_ref()
+                .map_or_else(|error| error.why.to_string(), |_| "done".to_owned());
             self.log(i, format!("mysql {:?}: {text}", action.kind()));
         }
         let (execution, now) = (self.agents[i].action_in_progress.take().unwrap().execution, self.now(i));

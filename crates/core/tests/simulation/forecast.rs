@@ -156,7 +156,7 @@ impl World {
             "{forecast:?}, promoted host {successor:?}"
         );
         if let Some(successor) = successor {
-            let (names, _) = forecast.text.split_once(" would be promoted").unwrap();
+            let (names, _) = forecast.text.text().split_once(" would be promoted").unwrap();
             assert!(
                 names.split(" or ").any(|name| host_of(name) == successor),
                 "{forecast:?}, promoted host {successor}"

@@ -75,7 +75,7 @@ impl World {
             .as_mut()
             .filter(|run| **run == finished)
         {
-            run.answer = Some((answer, now));
+            run.answer = Some((answer.map_err(Into::into), now));
         }
         (agent.hook_exits, agent.dirty) = (None, true);
     }

@@ -585,6 +585,7 @@ impl Mysqld {
                 io_error: String::new(),
                 sql_error: String::new(),
                 sql_errno: 0,
+                worker_table_dropped: false,
             }),
             channels: vec![],
             no_binary_log: false,

@@ -1,6 +1,7 @@
 //! Simulates operator commands: `pause`, `resume`, `fence` and `promote`.
 
 use mysql_ha_core::model::action::{Op, Path, Record};
+use mysql_ha_core::model::message::Message;
 use mysql_ha_core::model::records::{Pause, Progress, SwitchoverRequest};
 use mysql_ha_core::model::time::Wall;
 
@@ -124,7 +125,7 @@ impl World {
             timeout_ms: TIMEOUT_MS,
             at: Wall::default(),
             progress: Progress::Requested,
-            detail: String::new(),
+            detail: Message::default(),
             after_loss: false,
             force: false,
             allow_newer: false,

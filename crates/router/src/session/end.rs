@@ -1,5 +1,6 @@
 //! Why a session ends (`docs/reference/sessions.md#why-a-session-was-closed`).
 
+use mysql_ha_topology::model::message::Message;
 use strum::EnumMessage;
 
 use super::wire::ErrorPacket;
@@ -21,8 +22,7 @@ pub(crate) enum Reason {
     TemporaryTable,
     /// it has changed a session tracker, `profiling` or `optimizer_trace`, or has over 8 MB of prepared statements
     Unsupported,
-    /// it may have user variables that the router has not seen, such as a stored program's; hint: grant the account
-    /// SELECT on `performance_schema.user_variables_by_thread`
+    /// it may have user variables that the router has not seen, such as a stored program's
     UserVariables,
     /// it asked for the row count or warnings of a statement on its previous server
     Diagnostics,
@@ -42,21 +42,24 @@ pub(super) enum End {
     Disconnected(#[from] std::io::Error),
     /// With a description for the log and the client.
     #[error("{1}")]
-    Unmovable(Reason, String),
+    Unmovable(Reason, Message),
 }
 
 impl Reason {
     pub(super) fn because(self, description: impl ToString) -> End {
-        End::Unmovable(self, description.to_string())
+        End::Unmovable(self, Message::new(description.to_string()))
     }
 }
 
 impl From<Reason> for End {
     fn from(reason: Reason) -> Self {
-        Self::Unmovable(
-            reason,
-            reason.get_documentation().unwrap_or_default().trim().replace('\n', " "),
-        )
+        let description = reason.get_documentation().unwrap_or_default();
+        let mut message = Message::new(description.trim().replace('\n', " "));
+
+        if reason == Reason::UserVariables {
+            message = message.with_hint("grant the account SELECT on `performance_schema.user_variables_by_thread`");
+        }
+        Self::Unmovable(reason, message)
     }
 }
 

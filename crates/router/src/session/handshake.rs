@@ -1,5 +1,6 @@
 //! The packets of the connection phase ("Connection Phase" in MySQL's source documentation). Uses no I/O.
 
+use mysql_ha_topology::model::message::Message;
 use mysql_ha_topology::model::records::SESSION_ATTRIBUTE;
 
 use super::wire::{self, BufMutExt, Capabilities, EOF, ParseBuf};
@@ -106,13 +107,13 @@ pub(super) fn asked(payload: &[u8]) -> Capabilities {
 }
 
 /// Fails if a client would wait forever for one of the `missing` features.
-pub(super) fn check_features(missing: Capabilities) -> Result<(), String> {
+pub(super) fn check_features(missing: Capabilities) -> Result<(), Message> {
     match (missing & (FRAMING | Capabilities::CLIENT_SSL)).iter_names().next() {
         None => Ok(()),
         Some(("CLIENT_SSL", _)) => {
-            Err("the server has TLS disabled; hint: enable it, or turn it off in the client".into())
+            Err(Message::new("the server has TLS disabled").with_hint("enable it, or turn it off in the client"))
         }
-        Some((name, _)) => Err(format!("{NOT_OFFERED}; hint: turn off {name} in the client")),
+        Some((name, _)) => Err(Message::new(NOT_OFFERED).with_hint(format!("turn off {name} in the client"))),
     }
 }
 

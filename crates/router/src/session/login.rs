@@ -3,6 +3,7 @@
 use std::io;
 
 use mysql_common::scramble::{scramble_native, scramble_sha256};
+use mysql_ha_topology::model::message::Message;
 use zeroize::Zeroizing;
 
 use super::handshake::{self, CACHING_SHA2, Greeting, Request};
@@ -73,8 +74,12 @@ pub(super) async fn ask_for_password(
         reply = client.receive_secret().await?;
     }
     if wants_key || !is_secure {
-        let hint = "cannot decrypt the password; hint: use TLS, or let the client request the public key";
-        reply = security.decrypt(&reply, nonce).ok_or_else(|| io::Error::other(hint))?;
+        let Some(decrypted) = security.decrypt(&reply, nonce) else {
+            let message = Message::new("cannot decrypt the password")
+                .with_hint("use TLS, or let the client request the public key");
+            return Err(io::Error::other(message));
+        };
+        reply = decrypted;
     }
     reply.pop_if(|last| *last == 0);
     Ok(reply)
@@ -96,9 +101,8 @@ pub(super) async fn log_in(to: &mut Server, request: &Request, password: &[u8], 
     let offers_tls = greeting.capabilities.contains(Capabilities::CLIENT_SSL);
     let is_verified = tls.is_some_and(Security::verifies_servers);
     if is_verified && !offers_tls {
-        return Err(io::Error::other(
-            "the server has TLS disabled; hint: enable it, or remove mysql.tls.ca_file",
-        ));
+        let message = Message::new("the server has TLS disabled").with_hint("enable it, or remove mysql.tls.ca_file");
+        return Err(io::Error::other(message));
     }
     if let Some(security) = tls.filter(|_| offers_tls) {
         server.send(&request.encode_start(true)).await?;

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, Weak};
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
+use mysql_ha_topology::model::message::Message;
 use mysql_ha_topology::model::records::ROUTER_PREFIX;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
@@ -43,8 +44,8 @@ impl Sessions {
     ///
     /// # Errors
     /// A message that names the unusable setting and has a hint.
-    pub fn new(options: &SessionOptions) -> Result<Self, String> {
-        let security = Security::new(options).map_err(|error| error.to_string())?;
+    pub fn new(options: &SessionOptions) -> Result<Self, Message> {
+        let security = Security::new(options)?;
         let (registry, idle_moves) = (Registry::default(), [IDLE_MOVES; 2].map(Semaphore::new));
         let name = format!("{ROUTER_PREFIX}{:016x}", RandomState::new().hash_one(0));
         Ok(Self {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use aws_lc_rs::encoding::AsDer;
 use aws_lc_rs::rsa::{self, OAEP_SHA1_MGF1SHA1};
+use mysql_ha_topology::model::message::Message;
 use mysql_ha_topology::tls::files::{Files, Material};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use rustls::client::UnbufferedClientConnection;
@@ -52,14 +53,15 @@ type Identity = (String, Zeroizing<String>);
 const READ_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl Security {
-    pub(super) fn new(options: &SessionOptions) -> Result<Self, Error> {
+    pub(super) fn new(options: &SessionOptions) -> Result<Self, Message> {
         set_dumpable_behavior(DumpableBehavior::NotDumpable)
             .map_err(|error| format!("cannot disable core dumps: {error}"))?;
         if options.ca_file.is_none() {
             let risk = "servers are not verified, so a host that poses as one can obtain the applications' passwords";
-            tracing::warn!(event = "servers_unverified", "{risk}; hint: set mysql.tls.ca_file");
+            let message = Message::new(risk).with_hint("set mysql.tls.ca_file");
+            tracing::warn!(event = "servers_unverified", "{message}");
         }
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+
         let identity = options
             .identity
             .as_ref()
@@ -70,21 +72,14 @@ impl Security {
         // The agent's client certificate is left out. It would satisfy REQUIRE X509 for every client.
         let ca = options.ca_file.clone().map(|file| Files::new("mysql.tls", file, None));
         ca.as_ref().map(Files::read).transpose()?;
-        let unverified = ClientConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()?
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AnyCertificate(provider)))
-            .with_no_client_auth();
-        let key = rsa::PrivateDecryptingKey::generate(rsa::KeySize::Rsa2048)?;
-        let public_key = pem::Pem::new("PUBLIC KEY", key.public_key().as_der()?.as_ref());
+
+        let unverified = unverified_client().map_err(|error| error.to_string())?;
+        let (rsa, public_key) = generate_rsa_key().map_err(|error| error.to_string())?;
         Ok(Self {
             identity: options.identity.clone(),
             for_clients: Mutex::new((identity, for_clients)),
-            rsa: rsa::OaepPrivateDecryptingKey::new(key)?,
-            public_key: pem::encode_config(
-                &public_key,
-                pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF),
-            ),
+            rsa,
+            public_key,
             ca,
             for_servers: Mutex::new((None, Arc::new(unverified))),
         })
@@ -126,7 +121,7 @@ impl Security {
             .trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let material = match &self.ca {
-            Some(files) => Some(files.current().await.map_err(io::Error::other)?),
+            Some(files) => Some(files.current().await.map_err(|bad| io::Error::other(bad.message()))?),
             None => None,
         };
         let mut cached = crate::metrics::locked(&self.for_servers);
@@ -173,8 +168,29 @@ fn xor(bytes: &[u8], nonce: &[u8]) -> Zeroizing<Vec<u8>> {
     )
 }
 
-fn unusable(error: Error) -> String {
-    format!("route.tls: {error}; hint: use a PEM certificate and its key, readable by the router")
+/// Returns a configuration that accepts any server certificate.
+fn unverified_client() -> Result<ClientConfig, rustls::Error> {
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(AnyCertificate(provider)))
+        .with_no_client_auth();
+    Ok(config)
+}
+
+/// Returns a new private key, and its public key as PEM.
+fn generate_rsa_key() -> Result<(rsa::OaepPrivateDecryptingKey, String), Error> {
+    let key = rsa::PrivateDecryptingKey::generate(rsa::KeySize::Rsa2048)?;
+    let public_key = pem::Pem::new("PUBLIC KEY", key.public_key().as_der()?.as_ref());
+    let private_key = rsa::OaepPrivateDecryptingKey::new(key)?;
+
+    let encoding = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+    Ok((private_key, pem::encode_config(&public_key, encoding)))
+}
+
+fn unusable(error: Error) -> Message {
+    Message::new(format!("route.tls: {error}")).with_hint("use a PEM certificate and its key, readable by the router")
 }
 
 fn read_identity((chain, key): &(PathBuf, PathBuf)) -> Result<Identity, Error> {

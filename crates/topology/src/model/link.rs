@@ -7,6 +7,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::gtid::GtidSet;
+use super::message::Message;
+use super::unverified::Unverified;
 
 /// The other end of a link.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,7 +84,7 @@ pub struct Link {
     pub seed: Option<String>,
     /// Why a standby's data counts as the source's only on members that `verify` has compared since.
     #[serde(default = "unrecorded")]
-    pub unverified: Option<String>,
+    pub unverified: Option<Unverified>,
     /// The `server_uuid` of each server, on either side, that has passed transactions on to a standby's members and has
     /// not reported a sound state since.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -104,8 +106,8 @@ fn grace_ms() -> u64 {
     60_000
 }
 
-fn unrecorded() -> Option<String> {
-    Some("an older agent has not recorded its origin".to_owned())
+fn unrecorded() -> Option<Unverified> {
+    Some(Unverified::OriginUnrecorded)
 }
 
 impl Link {
@@ -171,15 +173,16 @@ pub struct LinkReport {
     /// How far the standby's leader is behind the source, in milliseconds. `None` if unknown.
     pub lag_ms: Option<u64>,
     /// Why the link does not work, with a hint.
-    pub problem: Option<String>,
+    pub problem: Option<Message>,
     /// Why a site switchover would not succeed now. A problem is one too.
-    pub obstacle: Option<String>,
+    pub obstacle: Option<Message>,
 }
 
 impl LinkReport {
     /// Returns the report of a link that does not work.
     #[must_use]
-    pub fn broken(problem: String) -> Self {
+    pub fn broken(problem: impl Into<Message>) -> Self {
+        let problem = problem.into();
         Self {
             lag_ms: None,
             obstacle: Some(problem.clone()),

@@ -2,8 +2,10 @@
 
 pub mod gtid;
 pub mod link;
+pub mod message;
 pub mod path;
 pub mod reason;
 pub mod records;
 pub mod snapshot;
 pub mod time;
+pub mod unverified;

@@ -12,8 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use super::gtid::GtidSet;
 use super::link::{Link, LinkReport};
+use super::message::Message;
 use super::reason::Reason;
 use super::time::{Moment, Wall};
+use super::unverified::Unverified;
 
 /// The connection attribute of a session that a router will move in a switchover (`docs/reference/sessions.md`).
 pub const SESSION_ATTRIBUTE: &str = "mysql_ha_keep_session";
@@ -370,7 +372,7 @@ pub struct Topology {
     /// Why a replica counts as having the primary's data only if it has been compared or cloned since. A standby has
     /// [`Link::unverified`] instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unverified: Option<String>,
+    pub unverified: Option<Unverified>,
 }
 
 /// Maps an object to a token that reveals none of its data. Rows are named `schema.table` or `schema`, and anything else
@@ -690,7 +692,7 @@ pub struct AgentRecord {
     /// The decision's reason code.
     pub reason: Reason,
     /// A human-readable explanation.
-    pub detail: String,
+    pub detail: Message,
     /// An action keeps failing, as `detail` explains. This is a problem whatever the reason code.
     #[serde(default, skip_serializing_if = "is_false")]
     pub needs_operator: bool,
@@ -812,7 +814,7 @@ pub struct ServerRecord {
     pub replicas: Vec<String>,
     /// Why the server is slow, blocked, unreachable or failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub blocked: Option<String>,
+    pub blocked: Option<Message>,
     /// The commits in progress, once the heartbeat waits for an acknowledgement.
     #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
     pub unacknowledged: GtidSet,
@@ -911,7 +913,7 @@ pub enum IoStall {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateReport {
     /// The description, with a hint.
-    pub why: String,
+    pub why: Message,
     /// It has expired, and the members verify it.
     pub blocks_members: bool,
 }
@@ -933,9 +935,9 @@ pub enum Rehearsal {
     /// It could.
     Passed,
     /// It could not, with the server's error.
-    Refused(String),
+    Refused(Message),
     /// The source does not answer, with the details.
-    Unproven(String),
+    Unproven(Message),
     /// The source's agent has stopped reporting. Its record remains until its session expires.
     Silent,
 }
@@ -954,7 +956,7 @@ pub struct SourceState {
     pub requires_tls: bool,
     /// Why it could neither take over nor change its source, if so.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub obstacle: Option<String>,
+    pub obstacle: Option<Message>,
 }
 
 /// How a replica's data relates to the primary's watermark (`docs/reference/readiness.md#reads`).
@@ -1048,7 +1050,7 @@ pub struct Incident {
     /// The agent that reported it.
     pub noticed_by: String,
     /// A human-readable description.
-    pub detail: String,
+    pub detail: Message,
 }
 
 /// `history/<epoch>`: one role change.
@@ -1174,7 +1176,7 @@ pub struct SwitchoverRequest {
     pub progress: Progress,
     /// Why it was refused or rolled back.
     #[serde(default)]
-    pub detail: String,
+    pub detail: Message,
     /// Requested when no primary could hand over. Only `to` may lead the election.
     #[serde(default, skip_serializing_if = "is_false")]
     pub after_loss: bool,
@@ -1342,12 +1344,12 @@ pub struct Ineligibility {
     #[serde(rename = "fault")]
     pub kind: IneligibleKind,
     /// A description with a hint.
-    pub why: String,
+    pub why: Message,
 }
 
 impl Ineligibility {
     /// Creates a problem of this kind.
-    pub fn new(kind: IneligibleKind, why: impl Into<String>) -> Self {
+    pub fn new(kind: IneligibleKind, why: impl Into<Message>) -> Self {
         Self { kind, why: why.into() }
     }
 
@@ -1374,8 +1376,8 @@ pub struct DivergenceRecord {
     #[serde(default, skip_serializing_if = "GtidSet::is_empty")]
     pub unacknowledged: GtidSet,
     /// Why the others may have been acknowledged.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub why: String,
+    #[serde(default, skip_serializing_if = "Message::is_empty")]
+    pub why: Message,
     /// The directory of the saved copy on that host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<String>,
@@ -1384,7 +1386,7 @@ pub struct DivergenceRecord {
     pub whole: bool,
     /// Why the copy is incomplete or missing.
     #[serde(rename = "fault", default, skip_serializing_if = "Option::is_none")]
-    pub error: Option<String>,
+    pub error: Option<Message>,
 }
 
 /// The hook's result for the current switchover, as published in `agents/<name>`.
@@ -1394,7 +1396,7 @@ pub struct PrePromoteRecord {
     pub operation: String,
     /// The reason for the veto, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub refused: Option<String>,
+    pub refused: Option<Message>,
 }
 
 /// The progress of a rejoin request, published in `agents/<name>`.
@@ -1405,7 +1407,7 @@ pub struct RejoinRecord {
     /// The current state.
     pub progress: RejoinProgress,
     /// A human-readable description.
-    pub detail: String,
+    pub detail: Message,
     /// The old data has been dropped.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dropped: bool,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::message::Message;
 use super::records::{AgentRecord, Lease, Maintenance, Master, Pause, Restore, SwitchoverRequest, Topology, Vote};
 use super::time::Moment;
 
@@ -24,7 +25,7 @@ pub struct ClusterSnapshot {
     /// `agents/*` by name.
     pub agents: BTreeMap<String, Versioned<AgentRecord>>,
     /// The `agents/*` that hold no valid record, with the reason. Decisions treat these agents as absent.
-    pub unreadable_agents: BTreeMap<String, String>,
+    pub unreadable_agents: BTreeMap<String, Message>,
     /// `election/lock-*` by sequence.
     pub locks: BTreeMap<i64, Versioned<Vote>>,
     /// `control/switchover`.
@@ -35,7 +36,7 @@ pub struct ClusterSnapshot {
     pub maintenance: Node<BTreeMap<String, Maintenance>>,
     /// The other nodes, except `topology`, that hold no valid record: the reason by path. Such a node is still
     /// [`Node::Present`] if the record that was overwritten is known.
-    pub damaged: BTreeMap<String, String>,
+    pub damaged: BTreeMap<String, Message>,
 }
 
 impl ClusterSnapshot {
@@ -136,7 +137,7 @@ pub enum Node<T> {
     /// The node exists but holds no valid record.
     Unreadable {
         /// What is wrong with it.
-        why: String,
+        why: Message,
         /// Its version.
         version: i32,
     },

@@ -10,11 +10,13 @@ use std::time::Duration;
 
 use rustls::client::WantsClientCert;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
 use tokio::time::timeout;
 use tracing::warn;
+
+use crate::model::message::Message;
 
 /// Read timeout, after which the cached contents are used.
 const READ_TIMEOUT: Duration = Duration::from_millis(200);
@@ -46,7 +48,7 @@ impl Material {
     /// One of the files is invalid.
     pub fn client(&self) -> Result<ClientConfig, Unusable> {
         let mut roots = RootCertStore::empty();
-        for certificate in certificates(&self.ca).map_err(Unusable::Ca)? {
+        for certificate in certificates(&self.ca).map_err(|error| Unusable::Ca(error.to_string()))? {
             roots
                 .add(certificate)
                 .map_err(|error| Unusable::Ca(error.to_string()))?;
@@ -55,7 +57,7 @@ impl Material {
         let Some((chain, key)) = &self.identity else {
             return Ok(builder.with_no_client_auth());
         };
-        let chain = certificates(chain).map_err(Unusable::Certificate)?;
+        let chain = certificates(chain).map_err(|error| Unusable::Certificate(error.to_string()))?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
             .map_err(|error| Unusable::Key(format!("contains no PEM private key ({error})")))?;
         builder
@@ -85,24 +87,47 @@ pub enum Unusable {
     Key(String),
 }
 
+/// Why a file yields no certificates.
+#[derive(Debug, thiserror::Error)]
+enum PemError {
+    #[error("contains no PEM certificate (-----BEGIN CERTIFICATE-----)")]
+    NoCertificate,
+    #[error("is not valid PEM ({0})")]
+    Invalid(pem::Error),
+}
+
 /// Parses all certificates in `pem`. Fails if there are none.
-fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, PemError> {
     let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     match parsed {
-        Ok(parsed) if parsed.is_empty() => Err("contains no PEM certificate (-----BEGIN CERTIFICATE-----)".into()),
+        Ok(parsed) if parsed.is_empty() => Err(PemError::NoCertificate),
         Ok(parsed) => Ok(parsed),
-        Err(error) => Err(format!("is not valid PEM ({error})")),
+        Err(error) => Err(PemError::Invalid(error)),
     }
 }
 
 /// An unusable file, with its configuration key, the problem and a hint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{key}: {} {what}; hint: {hint}", file.display())]
+#[error("{}", self.message())]
 pub struct BadFile {
     key: String,
     file: PathBuf,
     what: String,
     hint: &'static str,
+}
+
+impl BadFile {
+    /// Returns the problem and its hint.
+    pub fn message(&self) -> Message {
+        let text = format!("{}: {} {}", self.key, self.file.display(), self.what);
+        Message::new(text).with_hint(self.hint)
+    }
+}
+
+impl From<BadFile> for Message {
+    fn from(error: BadFile) -> Self {
+        error.message()
+    }
 }
 
 /// TLS file paths and their cached contents. Clones are cheap and share the cache.

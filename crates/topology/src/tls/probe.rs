@@ -13,12 +13,13 @@ use tokio_rustls::TlsConnector;
 
 use super::diagnosis::{self, PLAIN_PORT};
 use super::files::{Files, trusting};
+use crate::model::message::Message;
 
 /// Tries a handshake with `address` (`host:port`). Returns the TLS problem, if one is found within `limit`.
-pub async fn find_error(address: &str, files: &Files, limit: Duration) -> Option<String> {
+pub async fn find_error(address: &str, files: &Files, limit: Duration) -> Option<Message> {
     let material = match files.current().await {
         Ok(material) => material,
-        Err(error) => return Some(error.to_string()),
+        Err(error) => return Some(error.message()),
     };
     let client = material.client().ok()?;
     let name = host(address);
@@ -33,9 +34,10 @@ pub async fn find_error(address: &str, files: &Files, limit: Duration) -> Option
     match diagnosis::of_io(&error, name, files) {
         Some(message) => Some(message),
         // A plaintext ZooKeeper port reads the first TLS bytes as a message length and disconnects.
-        None if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => Some(format!(
-            "{address} closed the connection during the TLS handshake; hint: {PLAIN_PORT}"
-        )),
+        None if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => {
+            let text = format!("{address} closed the connection during the TLS handshake");
+            Some(Message::new(text).with_hint(PLAIN_PORT))
+        }
         None => None,
     }
 }

@@ -5,6 +5,7 @@ use tracing::warn;
 use zookeeper_client::Stat;
 
 use super::tree::{Tree, decode};
+use crate::model::message::Message;
 use crate::model::path::Path;
 use crate::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use crate::model::time::Moment;
@@ -46,12 +47,12 @@ pub fn update_node<T>(
     node: &mut Node<T>,
     answer: &Answer,
     now: Moment,
-    decode: impl FnOnce(&[u8]) -> Result<T, String>,
+    decode: impl FnOnce(&[u8]) -> Result<T, Message>,
 ) {
     *node = match (std::mem::take(node), answer) {
         (_, Answer::Absent) => Node::Absent,
         (_, Answer::Denied) => Node::Unreadable {
-            why: "permission denied; hint: check zookeeper.auth and the node's ACL".to_owned(),
+            why: Message::new("permission denied").with_hint("check zookeeper.auth and the node's ACL"),
             version: -1,
         },
         (previous, Answer::Data(bytes, stat)) => match decode(bytes) {
@@ -80,9 +81,12 @@ fn decode_child<T: DeserializeOwned>(
     update_node(&mut node, answer, now, decode);
     match (&node, answer) {
         (_, Answer::Denied) => {
-            warn!(event = "not_allowed", %path, "ignoring a record: permission denied; hint: check zookeeper.auth");
+            let message = Message::new("ignoring a record: permission denied").with_hint("check zookeeper.auth");
+            warn!(event = "not_allowed", %path, "{message}");
         }
-        (Node::Unreadable { why, .. }, _) => warn!(event = "unreadable", %path, why, "ignoring an unreadable record"),
+        (Node::Unreadable { why, .. }, _) => {
+            warn!(event = "unreadable", %path, why = why.to_string(), "ignoring an unreadable record")
+        }
         _ => {}
     }
     node

@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use zookeeper_client::{Client, Error, EventType, MultiReadResult, Stat, WatchedEvent};
 
 use super::published::Answer;
+use super::session::CallError;
 use super::tree::{AGENTS, ELECTION, Tree};
 use crate::model::path::Path;
 
@@ -161,16 +162,13 @@ impl<'a> Reads<'a> {
     }
 
     /// Returns the next response. Waits forever if the queue is empty. Cancel safe.
-    pub(super) async fn next(&mut self) -> Result<Answered, String> {
+    pub(super) async fn next(&mut self) -> Result<Answered, CallError> {
         let Some(front) = self.queue.front_mut() else {
             return pending().await;
         };
         let answered = match timeout_at(front.deadline, &mut front.answer).await {
-            Ok(answered) => answered.map_err(|error| error.to_string()),
-            Err(_) => Err(format!(
-                "no response within {} ms (zookeeper.op_timeout)",
-                self.limit.as_millis()
-            )),
+            Ok(answered) => answered.map_err(CallError::Zookeeper),
+            Err(_) => Err(CallError::TimedOut(self.limit)),
         };
         self.queue.pop_front();
         answered

@@ -18,6 +18,7 @@ use zookeeper_client::{
 
 use super::Clock;
 use super::engine::{Avoided, ConnectError, Engine, accepting};
+use crate::model::message::Message;
 use crate::model::snapshot::Session;
 use crate::model::time::Moment;
 use crate::tls::files::{BadFile, Files, Material};
@@ -117,7 +118,7 @@ pub enum State {
     Down {
         /// When the outage began.
         since: Moment,
-        why: String,
+        why: Message,
     },
 }
 
@@ -138,7 +139,7 @@ impl SessionHandle {
         let logins = Arc::new(watch::Sender::new(options.logins.clone()));
         let (sender, state) = watch::channel(State::Down {
             since: clock(),
-            why: "not connected yet".to_owned(),
+            why: Message::new("not connected yet"),
         });
         let options = Arc::new(options);
         let (report, inconsistent) = watch::channel(None);
@@ -171,10 +172,9 @@ impl SessionHandle {
                 .inconsistent
                 .send_if_modified(|now| std::mem::replace(now, wanted) != wanted)
         {
-            warn!(
-                event = "zookeeper_doubted",
-                why, "ZooKeeper server disagrees with its leader; switching servers; hint: run mysql-ha-agent check"
-            );
+            let message = Message::new("ZooKeeper server disagrees with its leader; switching servers")
+                .with_hint("run mysql-ha-agent check");
+            warn!(event = "zookeeper_doubted", why, "{message}");
         }
     }
 
@@ -187,15 +187,18 @@ impl SessionHandle {
     ///
     /// # Errors
     /// ZooKeeper is disconnected.
-    pub fn live(&self) -> Result<LiveSession, String> {
+    pub fn live(&self) -> Result<LiveSession, Message> {
         match &*self.state.borrow() {
             State::Up(live) => Ok(live.clone()),
-            State::Down { why, .. } => Err(format!("ZooKeeper ({}): {why}", self.options.hosts.join(","))),
+            State::Down { why, .. } => {
+                let hosts = self.options.hosts.join(",");
+                Err(why.clone().context(format!("ZooKeeper ({hosts})")))
+            }
         }
     }
 
     /// Returns why ZooKeeper is disconnected, or `None` if it is connected.
-    pub fn why_down(&self) -> Option<String> {
+    pub fn why_down(&self) -> Option<Message> {
         match &*self.state.borrow() {
             State::Up(_) => None,
             State::Down { why, .. } => Some(why.clone()),
@@ -206,7 +209,7 @@ impl SessionHandle {
     ///
     /// # Errors
     /// ZooKeeper is still disconnected after `limit`.
-    pub async fn connected(&self, limit: Duration) -> Result<LiveSession, String> {
+    pub async fn connected(&self, limit: Duration) -> Result<LiveSession, Message> {
         let mut state = self.state.clone();
         let up = state.wait_for(|state| matches!(state, State::Up(_)));
         // Only the final state matters.
@@ -281,6 +284,12 @@ pub enum CallError {
     TimedOut(Duration),
 }
 
+impl From<CallError> for Message {
+    fn from(error: CallError) -> Self {
+        Message::new(error.to_string())
+    }
+}
+
 /// The task behind a [`SessionHandle`].
 struct SessionTask {
     options: Arc<Options>,
@@ -312,7 +321,7 @@ enum ConnectionEnd {
     Disconnected,
     /// The session is valid, but the server returned inconsistent data.
     Inconsistent,
-    SessionEnded(String),
+    SessionEnded(Message),
 }
 
 impl SessionTask {
@@ -340,7 +349,7 @@ impl SessionTask {
                 }
                 Err(ConnectFailure::SessionEnded) => {
                     session = None;
-                    self.down("session expired".to_owned());
+                    self.down(Message::new("session expired"));
                 }
                 Err(failure) => {
                     let since = *self.failing_since.get_or_insert_with(Instant::now);
@@ -414,36 +423,35 @@ impl SessionTask {
         })
     }
 
-    async fn explain(&self, failure: &ConnectFailure) -> String {
+    async fn explain(&self, failure: &ConnectFailure) -> Message {
         let (last, closed_by) = match failure {
-            ConnectFailure::SessionEnded => return "session expired".to_owned(),
-            ConnectFailure::Files(error) => return error.to_string(),
+            ConnectFailure::SessionEnded => return Message::new("session expired"),
+            ConnectFailure::Files(error) => return error.message(),
             ConnectFailure::Servers { last, closed_by } => (last, closed_by),
         };
         match last {
-            Error::AuthFailed => return AUTH_FAILED.to_owned(),
+            Error::AuthFailed => return authentication_failed(),
             Error::Timeout => {}
-            error => return format!("cannot connect: {error}"),
+            error => return Message::new(format!("cannot connect: {error}")),
         }
         for server in closed_by {
             if let Some(found) = self.tls_problem(server).await {
-                return format!("{server}: {found}");
+                return found.context(server);
             }
         }
         match self.unresolved().await {
-            names if names.is_empty() => {
-                "no server responds; hint: check that ZooKeeper is running, reachable and has a quorum".to_owned()
-            }
-            names => format!("no server responds; cannot resolve {}", names.join(", ")),
+            names if names.is_empty() => Message::new("no server responds")
+                .with_hint("check that ZooKeeper is running, reachable and has a quorum"),
+            names => Message::new(format!("no server responds; cannot resolve {}", names.join(", "))),
         }
     }
 
     /// Returns the TLS problem that made a server disconnect, if any. The crate does not report it.
-    async fn tls_problem(&self, server: &str) -> Option<String> {
+    async fn tls_problem(&self, server: &str) -> Option<Message> {
         let limit = self.options.op_timeout;
         match &self.options.tls {
             Some(files) => probe::find_error(server, files, limit).await,
-            None => probe::speaks_tls(server, limit).await.then(|| SPEAKS_TLS.to_owned()),
+            None => probe::speaks_tls(server, limit).await.then(port_requires_tls),
         }
     }
 
@@ -472,9 +480,9 @@ impl SessionTask {
         let end = loop {
             match state {
                 SessionState::SyncConnected => {}
-                SessionState::AuthFailed => break ConnectionEnd::SessionEnded(AUTH_FAILED.to_owned()),
+                SessionState::AuthFailed => break ConnectionEnd::SessionEnded(authentication_failed()),
                 SessionState::Expired | SessionState::Closed => {
-                    break ConnectionEnd::SessionEnded(format!("session {state}"));
+                    break ConnectionEnd::SessionEnded(Message::new(format!("session {state}")));
                 }
                 // We never request read-only mode, and no decision can rely on it.
                 SessionState::Disconnected | SessionState::ConnectedReadOnly => break ConnectionEnd::Disconnected,
@@ -502,14 +510,13 @@ impl SessionTask {
                 }
             };
         };
-        self.down(
-            if matches!(end, ConnectionEnd::Inconsistent) {
-                "the server returned inconsistent data"
-            } else {
-                "disconnected"
-            }
-            .to_owned(),
-        );
+
+        let why = match end {
+            ConnectionEnd::Inconsistent => "the server returned inconsistent data",
+            _ => "disconnected",
+        };
+        self.down(Message::new(why));
+
         // The new state makes watchers drop their references. After that no new watch can start.
         while let Err(guard) = Arc::try_unwrap(watched) {
             watched = guard;
@@ -524,7 +531,7 @@ impl SessionTask {
         let mut states = engine.client.state_watcher();
         self.state.send_replace(State::Down {
             since: (self.clock)(),
-            why: "closed".to_owned(),
+            why: Message::new("closed"),
         });
         let closing =
             async { while !matches!(states.changed().await, SessionState::Closed | SessionState::Expired) {} };
@@ -551,19 +558,26 @@ impl SessionTask {
         since
     }
 
-    fn down(&self, why: String) {
+    fn down(&self, why: Message) {
         let since = match &*self.state.borrow() {
             State::Up(_) => (self.clock)(),
             State::Down { why: same, .. } if *same == why => return,
             State::Down { since, .. } => *since,
         };
-        warn!(event = "disconnected", why, "no connection to ZooKeeper");
+        warn!(
+            event = "disconnected",
+            why = why.to_string(),
+            "no connection to ZooKeeper"
+        );
         self.state.send_replace(State::Down { since, why });
     }
 }
 
-const SPEAKS_TLS: &str =
-    "the port requires TLS; hint: set zookeeper.tls.ca_file, or use the plaintext port (clientPort)";
+fn port_requires_tls() -> Message {
+    Message::new("the port requires TLS").with_hint("set zookeeper.tls.ca_file, or use the plaintext port (clientPort)")
+}
 
-const AUTH_FAILED: &str =
-    "authentication failed; hint: check zookeeper.auth.user, its password, and ZooKeeper's enforce.auth.schemes";
+fn authentication_failed() -> Message {
+    Message::new("authentication failed")
+        .with_hint("check zookeeper.auth.user, its password, and ZooKeeper's enforce.auth.schemes")
+}

@@ -3,6 +3,7 @@
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use crate::model::message::Message;
 pub use crate::model::path::{AGENTS, ELECTION, HISTORY, INCIDENTS};
 use crate::model::path::{CONTROL, LOCK_PREFIX, Path};
 use crate::model::records::Topology;
@@ -87,7 +88,7 @@ impl Tree {
     ///
     /// # Errors
     /// A message for `Node::Unreadable`: invalid JSON, a newer format or another cluster.
-    pub fn topology(&self, bytes: &[u8]) -> Result<Topology, String> {
+    pub fn topology(&self, bytes: &[u8]) -> Result<Topology, Message> {
         #[derive(Deserialize)]
         struct Format {
             format: u32,
@@ -95,18 +96,20 @@ impl Tree {
         // Parse the format number first, because a newer format may have different fields.
         let Format { format } = decode(bytes)?;
         if format > Topology::FORMAT {
-            return Err(format!(
-                "format {format} is newer than the supported format ({}); hint: upgrade the agent",
+            let text = format!(
+                "format {format} is newer than the supported format ({})",
                 Topology::FORMAT
-            ));
+            );
+            return Err(Message::new(text).with_hint("upgrade the agent"));
         }
         let topology: Topology = decode(bytes)?;
         if topology.cluster != self.cluster {
-            return Err(format!(
-                "the topology belongs to cluster \"{}\", not \"{}\"; hint: check `cluster` and `zookeeper.root`",
+            let text = format!(
+                "the topology belongs to cluster \"{}\", not \"{}\"",
                 excerpt(&topology.cluster),
                 self.cluster
-            ));
+            );
+            return Err(Message::new(text).with_hint("check `cluster` and `zookeeper.root`"));
         }
         Ok(topology)
     }
@@ -116,10 +119,10 @@ impl Tree {
 ///
 /// # Errors
 /// The bytes are not JSON or not a valid `T`. The message has the line and column.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Message> {
     serde_json::from_slice(bytes).map_err(|error| {
         let kind = if error.is_data() { "invalid record" } else { "not JSON" };
-        format!("{kind}: {}", excerpt(&error.to_string()))
+        Message::new(excerpt(&error.to_string())).context(kind)
     })
 }
 
@@ -156,7 +159,7 @@ mod tests {
 
     #[test]
     fn unreadable_record_gives_a_reason() {
-        let why = |text: &str| tree().topology(text.as_bytes()).unwrap_err();
+        let why = |text: &str| tree().topology(text.as_bytes()).unwrap_err().to_string();
         assert_eq!(
             why(r#"{"format": 2, "servers": []}"#),
             "format 2 is newer than the supported format (1); hint: upgrade the agent"
@@ -180,6 +183,7 @@ mod tests {
                 tree()
                     .topology(TOPOLOGY.replace(from, to).as_bytes())
                     .unwrap_err()
+                    .to_string()
                     .len()
                     < 500,
                 "{from}"

@@ -214,7 +214,7 @@ impl Task {
                 },
                 response = reads.next() => match response {
                     Ok(response) => self.apply(&mut reads, response),
-                    Err(why) => return WatchEnd::Failed(why),
+                    Err(error) => return WatchEnd::Failed(error.to_string()),
                 },
                 command = self.commands.recv() => match command {
                     Some(Command { paths: Some(paths), reply }) => reads.paths(paths, reply),

@@ -237,7 +237,8 @@ pub(super) fn accept_handover(
         PrePromoteState::Pending => Err(wait(Reason::Electing, "switchover: waiting for hooks.pre_promote")),
         PrePromoteState::Refused(why) => Err(wait(
             Reason::HookFailed,
-            format!("switchover: hooks.pre_promote refused the promotion: {why}"),
+            why.clone()
+                .context("switchover: hooks.pre_promote refused the promotion"),
         )),
     }
 }

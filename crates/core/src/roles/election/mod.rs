@@ -21,11 +21,12 @@ use crate::eligibility::{candidates, no_ops, policy};
 use crate::fencing::failsafe;
 use crate::flushing;
 use crate::local_state::LocalState;
-use crate::message::{plural, with_hint};
+use crate::message::plural;
 use crate::model::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose, Record};
 use crate::model::backlog::Backlog;
 use crate::model::facts::{Channel, ServerFacts};
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{Member, ServerRecord, Vote};
 use crate::model::rule::Rule;
@@ -48,7 +49,7 @@ const KEEP_DELAY_FOR: Duration = Duration::from_secs(2);
 const VOTE_OVERDUE: Duration = Duration::from_secs(5);
 
 /// Only for an election that will not end without an operator.
-const BLOCKED: &str = "; hint: restore a missing member, or see 'mysql-ha-agent promote --dry-run --allow-data-loss'";
+const BLOCKED_HINT: &str = "restore a missing member, or see 'mysql-ha-agent promote --dry-run --allow-data-loss'";
 
 /// Handles the vacancies in which this member does not vote: a switchover, or a server that is unfit to.
 pub(crate) fn step_without_vote(
@@ -126,7 +127,7 @@ pub(crate) fn step(ctx: &Context<'_>, election: &mut Election, local: &LocalStat
             Phase::BehindWatermark(missing) => {
                 let text =
                     format!("failover is blocked: no candidate has received the acknowledged transactions {missing}");
-                wait(Reason::BehindWatermark, text + BLOCKED).by(Rule::AwaitQuorum)
+                wait(Reason::BehindWatermark, Message::new(text).with_hint(BLOCKED_HINT)).by(Rule::AwaitQuorum)
             }
             Phase::TooFarBehind(lag) => report_lag(ctx, lag).by(Rule::AwaitQuorum),
 
@@ -167,22 +168,19 @@ fn check<'a>(candidate: Candidate<'a>, election: &mut Election) -> Result<Won<'a
 /// Fences the holder of a paused lease, again and again until that proves it read-only.
 fn fence_paused_primary(ctx: &Context<'_>, election: &Election, fence: Option<(&Member, Moment)>) -> Outcome {
     let old = election.from.as_deref().unwrap_or("the old primary");
-    let blocked = |why: &str| {
-        let text = format!(
-            "promotion is blocked: {old} may be writable under a paused lease and cannot be fenced remotely: {why}"
-        );
-        with_hint(
-            &text,
-            "bring that host back, or use 'promote --allow-data-loss' if it is certainly powered off",
-        )
+    let blocked = |why: Message| {
+        let problem =
+            format!("promotion is blocked: {old} may be writable under a paused lease and cannot be fenced remotely");
+        why.context(problem)
+            .with_hint("bring that host back, or use 'promote --allow-data-loss' if it is certainly powered off")
     };
     let Some((member, asked)) = fence else {
-        return wait(Reason::Paused, blocked("it is not a cluster member"));
+        return wait(Reason::Paused, blocked("it is not a cluster member".into()));
     };
     let attempts = ctx.attempts(MysqlKind::FenceRemote);
     let text = match attempts.since(asked).failure() {
-        Some(failure) => blocked(&failure.why),
-        None => format!("{old} may be writable under a paused lease; fencing it before the election"),
+        Some(failure) => blocked(failure.why.clone()),
+        None => format!("{old} may be writable under a paused lease; fencing it before the election").into(),
     };
     let action = attempts
         .is_due(retry::REMOTE_FENCE)
@@ -275,7 +273,7 @@ fn await_leader(candidate: Candidate<'_>, election: &Election, leader: Option<&V
         None => match candidates::deprioritized(ctx, &local.eligibility) {
             Some(why) => wait(
                 Reason::NotTrusted,
-                format!("no eligible candidate; this server cannot be promoted: {why}"),
+                why.context("no eligible candidate; this server cannot be promoted"),
             ),
             None => wait(Reason::NeverPromoted, "no eligible candidate (failover.priority 0)"),
         },
@@ -315,14 +313,11 @@ fn await_quorum(candidate: Candidate<'_>, election: &Election, shortfall: &Short
     let expects_votes = ctx.now < election.noticed.max(topology.first_seen) + VOTE_OVERDUE
         && voters.any(|agent| !candidate.has_vote_of(&agent.name));
     let why = if expects_votes {
-        shortfall.problem()
+        Message::new(shortfall.problem())
     } else {
-        format!("{shortfall}{BLOCKED}")
+        shortfall.message().with_hint(BLOCKED_HINT)
     };
-    wait(
-        Reason::NoQuorum,
-        format!("leading the election, waiting for votes: {why}"),
-    )
+    wait(Reason::NoQuorum, why.context("leading the election, waiting for votes"))
 }
 
 fn report_lag(ctx: &Context<'_>, lag: Option<Duration>) -> Outcome {
@@ -336,8 +331,8 @@ fn report_lag(ctx: &Context<'_>, lag: Option<Duration>) -> Outcome {
 
 fn handle_setback(candidate: Candidate<'_>, election: &mut Election, setback: Setback<'_>) -> Outcome {
     match setback {
-        Setback::Outranked(reason, why) => requeue(candidate, election, reason, &why),
-        Setback::TurnOver(reason, why) => end_turn(candidate, election, reason, &why),
+        Setback::Outranked(reason, why) => requeue(candidate, election, reason, why),
+        Setback::TurnOver(reason, why) => end_turn(candidate, election, reason, why),
         Setback::ApplierStopped(error) => wait(Reason::CatchingUp, format!("restarting the stopped applier: {error}"))
             .mysql(MysqlAction::StartApplier),
         Setback::Stuck(error) => wait(
@@ -348,7 +343,7 @@ fn handle_setback(candidate: Candidate<'_>, election: &mut Election, setback: Se
 }
 
 /// Moves our vote to the back of the queue, and records that for [`yielding::can_yield`].
-fn end_turn(candidate: Candidate<'_>, election: &mut Election, reason: Reason, why: &str) -> Outcome {
+fn end_turn(candidate: Candidate<'_>, election: &mut Election, reason: Reason, why: Message) -> Outcome {
     let (at, rivals) = (candidate.ctx.now, candidate.rivals().count());
     election.requeued = candidate.own_lock().map(|lock| Requeue { lock, at, rivals });
     requeue(candidate, election, reason, why)
@@ -356,7 +351,7 @@ fn end_turn(candidate: Candidate<'_>, election: &mut Election, reason: Reason, w
 
 /// Moves our vote to the back of the queue atomically. In `async` mode, a gap would let the next leader claim without
 /// the transactions that only we have.
-fn requeue(candidate: Candidate<'_>, election: &mut Election, reason: Reason, why: &str) -> Outcome {
+fn requeue(candidate: Candidate<'_>, election: &mut Election, reason: Reason, why: Message) -> Outcome {
     let mut ops = vote_ops(candidate, election);
     ops.extend(
         candidate
@@ -365,7 +360,7 @@ fn requeue(candidate: Candidate<'_>, election: &mut Election, reason: Reason, wh
             .map(|(sequence, lock)| Op::Delete(Path::Lock(sequence), lock.version)),
     );
     election.lead = None;
-    wait(reason, format!("yielding to the next candidate: {why}")).write(Purpose::Withdraw, ops)
+    wait(reason, why.context("yielding to the next candidate")).write(Purpose::Withdraw, ops)
 }
 
 fn apply_relay_log(candidate: Candidate<'_>) -> Outcome {
@@ -434,14 +429,14 @@ fn fetch(candidate: Candidate<'_>, election: &mut Election, _: RelayLogApplied, 
 }
 
 /// Yields once after `hooks.pre_promote` has refused. If all candidates refuse, the hooks are retried.
-fn handle_veto(candidate: Candidate<'_>, election: &mut Election, why: &str) -> Outcome {
-    let why = format!("hooks.pre_promote refused the promotion: {why}");
+fn handle_veto(candidate: Candidate<'_>, election: &mut Election, why: &Message) -> Outcome {
+    let why = why.clone().context("hooks.pre_promote refused the promotion");
     if yielding::can_yield(candidate, election) {
-        return end_turn(candidate, election, Reason::HookFailed, &why);
+        return end_turn(candidate, election, Reason::HookFailed, why);
     }
     let seconds = retry::ELECTION_TURN.delay.as_secs();
     wait(
         Reason::HookFailed,
-        format!("no other candidate can take over, retrying every {seconds} s: {why}"),
+        why.context(format!("no other candidate can take over, retrying every {seconds} s")),
     )
 }

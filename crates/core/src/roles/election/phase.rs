@@ -15,6 +15,7 @@ use crate::hooks::pre_promote::{self, Approved, PrePromoteState};
 use crate::model::action::MysqlKind;
 use crate::model::facts::IoThread;
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::records::{DurabilityMode, Member, Vote};
 use crate::model::results::Enabling;
 use crate::model::snapshot::{Session, Versioned};
@@ -66,7 +67,7 @@ pub(super) enum Phase<'a> {
     /// `hooks.pre_promote` has not finished.
     AwaitingHook,
     /// `hooks.pre_promote` has refused, for this reason.
-    Vetoed(&'a str),
+    Vetoed(&'a Message),
     /// Every check has passed.
     Claiming(Won<'a>),
 }

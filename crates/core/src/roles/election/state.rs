@@ -11,6 +11,7 @@ use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::backlog::Backlog;
 use crate::model::facts::{Channel, IoThread, ServerFacts, has_data_conflict};
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{Phases, Role, Topology, Vote};
 use crate::model::snapshot::Versioned;
@@ -257,7 +258,7 @@ impl<'a> Candidate<'a> {
 }
 
 /// Returns an outcome that holds the election at the current rule.
-pub(super) fn wait(reason: Reason, text: impl Into<String>) -> Outcome {
+pub(super) fn wait(reason: Reason, text: impl Into<Message>) -> Outcome {
     Outcome::wait(Role::Replica, reason, text).urgent()
 }
 

@@ -13,6 +13,7 @@ use crate::local_state::LocalState;
 use crate::message::{describe_errant, incident};
 use crate::model::action::{MysqlKind, Op, Path, Purpose, Record};
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::model::server::Health;
@@ -166,7 +167,7 @@ pub(crate) fn await_permission(ctx: &Context<'_>, local: &LocalState) -> Option<
             // Stopping the IO thread would block the old primary's commits, and with them the fence.
             (
                 Reason::Paused,
-                format!("waiting for {to} to fence the old primary before the election"),
+                format!("waiting for {to} to fence the old primary before the election").into(),
             )
         }
         Some(_) => return None,
@@ -180,51 +181,36 @@ pub(crate) fn await_permission(ctx: &Context<'_>, local: &LocalState) -> Option<
 
 /// Keeps this server out of the election if it is not a member, is non-sync, unhealthy, diverged or untrusted.
 pub(super) fn abstain(ctx: &Context<'_>, local: &LocalState) -> Option<Outcome> {
-    let (reason, text) = if ctx.member().is_none() {
-        (
-            Reason::NotMember,
-            "not voting: this server is not a cluster member".to_owned(),
-        )
+    let (reason, why) = if ctx.member().is_none() {
+        (Reason::NotMember, Message::new("this server is not a cluster member"))
     } else if non_sync::is_local(ctx) && !non_sync::vote_is_wanted(ctx, ctx.me()) {
-        (
-            Reason::NeverPromoted,
-            format!(
-                "not voting: this server {}",
-                non_sync::cause(&ctx.view.snapshot, ctx.me())
-            ),
-        )
+        let cause = non_sync::cause(&ctx.view.snapshot, ctx.me());
+        (Reason::NeverPromoted, format!("this server {cause}").into())
     } else if ctx.exited() {
-        (
-            Reason::Unhealthy,
-            format!("not voting: {}", restart::describe_exit(ctx)),
-        )
+        (Reason::Unhealthy, restart::describe_exit(ctx))
     } else if !ctx.healthy() {
-        (
-            Reason::Unhealthy,
-            format!(
-                "not voting: the local MySQL server is unavailable: {}",
-                why_unhealthy(ctx)
-            ),
-        )
+        let why = why_unhealthy(ctx).context("the local MySQL server is unavailable");
+        (Reason::Unhealthy, why)
     } else if let Some(target) = history::forced_target(ctx) {
-        (
-            Reason::NotTrusted,
-            (target != ctx.me()).then(|| format!("not voting: {target} has another GTID history"))?,
-        )
+        if target == ctx.me() {
+            return None;
+        }
+        (Reason::NotTrusted, format!("{target} has another GTID history").into())
     } else if let Some(extra) = errant_transactions(ctx) {
-        (Reason::Diverged, format!("not voting: {}", describe_errant(&extra)))
+        (Reason::Diverged, describe_errant(&extra).into())
     } else if let Some(why) = problems::cannot_vote(ctx, &local.eligibility) {
-        (Reason::NotTrusted, format!("not voting: {why}"))
+        (Reason::NotTrusted, why)
     } else {
         return None;
     };
-    Some(with_vote_withdrawn(ctx, wait(reason, text)))
+
+    Some(with_vote_withdrawn(ctx, wait(reason, why.context("not voting"))))
 }
 
-fn why_unhealthy<'a>(ctx: &Context<'a>) -> &'a str {
+fn why_unhealthy(ctx: &Context<'_>) -> Message {
     match &ctx.view.server.health {
-        Health::Failed { why, .. } | Health::Unreachable { why } | Health::Slow { why } => why,
-        Health::Unknown | Health::Healthy | Health::Blocked { .. } => "no response yet",
+        Health::Failed { why, .. } | Health::Unreachable { why } | Health::Slow { why } => why.clone(),
+        Health::Unknown | Health::Healthy | Health::Blocked { .. } => Message::new("no response yet"),
     }
 }
 

@@ -5,6 +5,7 @@ use crate::eligibility::{no_ops, policy};
 use crate::flushing;
 use crate::model::action::MysqlKind;
 use crate::model::backlog::Backlog;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::Vote;
 use crate::model::time::Moment;
@@ -14,9 +15,9 @@ use crate::retry;
 /// Why the leader does not simply catch up.
 pub(super) enum Setback<'a> {
     /// Another candidate has everything that we have, so it should lead.
-    Outranked(Reason, String),
+    Outranked(Reason, Message),
     /// Another candidate may do better, so the others get a turn.
-    TurnOver(Reason, String),
+    TurnOver(Reason, Message),
     /// The applier has stopped with this error, and a restart is due.
     ApplierStopped(&'a str),
     /// The same, but no restart is due and no other candidate can take over.
@@ -28,7 +29,7 @@ pub(super) enum Setback<'a> {
 pub(super) fn setback<'a>(candidate: Candidate<'a>, election: &mut Election) -> Option<Setback<'a>> {
     let Candidate { ctx, facts, .. } = candidate;
     if let Some(why) = better_voter(candidate, election) {
-        return Some(Setback::Outranked(Reason::CatchingUp, why));
+        return Some(Setback::Outranked(Reason::CatchingUp, why.into()));
     }
     let may_yield = can_yield(candidate, election);
     if may_yield && !state::is_fetching(candidate, election) {
@@ -49,7 +50,10 @@ pub(super) fn setback<'a>(candidate: Candidate<'a>, election: &mut Election) -> 
         return Some(if candidate.should_restart_applier(channel, election.led()) {
             Setback::ApplierStopped(error)
         } else if may_yield {
-            Setback::TurnOver(Reason::ApplierBroken, format!("the applier has stopped: {error}"))
+            Setback::TurnOver(
+                Reason::ApplierBroken,
+                format!("the applier has stopped: {error}").into(),
+            )
         } else {
             Setback::Stuck(error)
         });
@@ -60,7 +64,7 @@ pub(super) fn setback<'a>(candidate: Candidate<'a>, election: &mut Election) -> 
     let timed_out = ctx.now.since(election.led()?.max(last_received)) > ctx.view.config.catch_up_timeout;
     let why = "this server did not catch up within failover.catch_up_timeout";
     (timed_out && may_yield && !candidate.has_unique_unapplied())
-        .then(|| Setback::TurnOver(Reason::CatchingUp, why.to_owned()))
+        .then(|| Setback::TurnOver(Reason::CatchingUp, why.into()))
 }
 
 /// Describes an eligible voter that has all our transactions, and either more of them or a higher priority. Records
@@ -105,7 +109,7 @@ fn better_voter(candidate: Candidate<'_>, election: &mut Election) -> Option<Str
 /// The rank delay is short, so a server that just returned can vote first. Its catch-up has extended outages by 40 s or
 /// more (repeated primary crashes at 500 writes/s). The other candidate must have all our transactions, or it would
 /// still wait for our applier.
-fn far_ahead(candidate: Candidate<'_>) -> Option<String> {
+fn far_ahead(candidate: Candidate<'_>) -> Option<Message> {
     let Candidate { ctx, facts, votes, .. } = candidate;
     if policy::promotion_for_us(ctx).is_some() {
         return None;
@@ -127,9 +131,8 @@ fn far_ahead(candidate: Candidate<'_>) -> Option<String> {
         .rivals()
         .find(|vote| has_everything(vote) && is_far_ahead(vote))?;
     let (behind, name) = (ours.transactions, &other.name);
-    Some(format!(
-        "this server has {behind} transactions to fetch or apply, and {name} will finish sooner"
-    ))
+    let text = format!("this server has {behind} transactions to fetch or apply, and {name} will finish sooner");
+    Some(text.into())
 }
 
 /// Yields after a failed fetch. Usually the source's binlogs are gone after a clone or purge, so retrying is futile.
@@ -143,7 +146,7 @@ fn cannot_fetch<'a>(candidate: Candidate<'a>, election: &Election) -> Option<Set
         return None;
     }
     let failure = ctx.attempts(MysqlKind::Fetch).since(election.led()?).failure()?;
-    let why = format!("cannot fetch missing transactions: {}", failure.why);
+    let why = failure.why.clone().context("cannot fetch missing transactions");
     if candidate.rivals().any(|vote| vote.received.contains(&all)) {
         return Some(Setback::Outranked(Reason::Fetching, why));
     }

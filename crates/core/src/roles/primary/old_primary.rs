@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::context::Context;
 use crate::local_state::LocalState;
 use crate::model::action::{MysqlAction, MysqlKind};
+use crate::model::message::Message;
 use crate::model::records::Member;
 use crate::model::time::Moment;
 use crate::plan::Plan;
@@ -36,11 +37,12 @@ pub(super) fn retry_fence(ctx: &Context<'_>, local: &mut LocalState, plan: &mut 
         local.unfenced = None;
         return;
     };
-    plan.report(Some(format!(
-        "the old primary {name} may still be writable, retrying the fence every {} s; \
-         hint: no action is needed if that host is powered off",
-        retry::REMOTE_FENCE.delay.as_secs()
-    )));
+
+    let seconds = retry::REMOTE_FENCE.delay.as_secs();
+    let text = format!("the old primary {name} may still be writable, retrying the fence every {seconds} s");
+    let hint = "no action is needed if that host is powered off";
+    plan.report(Some(Message::new(text).with_hint(hint)));
+
     let is_due = ctx.attempts(MysqlKind::FenceRemote).is_due(retry::REMOTE_FENCE);
     plan.mysql(is_due.then(|| MysqlAction::fence_remote(member, FENCE_TIMEOUT, false)));
 }

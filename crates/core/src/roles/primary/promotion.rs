@@ -13,6 +13,7 @@ use crate::local_state::LocalState;
 use crate::message::{incident, plural};
 use crate::model::action::{MysqlKind, Op, Path, Purpose, Record};
 use crate::model::gtid::GtidSet;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{HistoryRecord, Phases, Progress, Role, SwitchoverRequest, Topology};
 use crate::model::rule::Rule;
@@ -180,13 +181,13 @@ fn enable_writes(
                 local.eligibility.write_enable_failure = Some((now, failure.why.clone()));
                 return give_up(ctx, topology, &failure.why);
             }
-            format!(
-                "cannot enable writes, and no other candidate can take over: {}",
-                failure.why
-            )
+            failure
+                .why
+                .clone()
+                .context("cannot enable writes, and no other candidate can take over")
         }
-        Some(failure) => format!("enabling writes; the last attempt failed: {}", failure.why),
-        None => "enabling writes".to_owned(),
+        Some(failure) => failure.why.clone().context("enabling writes; the last attempt failed"),
+        None => Message::new("enabling writes"),
     };
     let outcome = writes::enable(
         ctx,
@@ -204,8 +205,8 @@ fn enable_writes(
 
 /// Yields the role because writes cannot be enabled. Our statement may still be in flight, so the lease is left to
 /// expire. The statement's deadline passes before it does (`docs/internals/hazards.md#2-early-release`).
-fn give_up(ctx: &Context<'_>, topology: &Versioned<Topology>, why: &str) -> Option<Outcome> {
-    let text = format!("cannot enable writes, giving up the primary role: {why}");
+fn give_up(ctx: &Context<'_>, topology: &Versioned<Topology>, why: &Message) -> Option<Outcome> {
+    let text = why.clone().context("cannot enable writes, giving up the primary role");
     let ops = release_ops(ctx, topology, Reason::CannotEnableWrites, false)?;
     Some(
         Outcome::wait(Role::Replica, Reason::CannotEnableWrites, text)
@@ -275,7 +276,7 @@ fn finished_request(ctx: &Context<'_>) -> Option<Op> {
     };
     let record = SwitchoverRequest {
         progress,
-        detail,
+        detail: detail.into(),
         ..request.record.clone()
     };
     Some(Op::Set(Path::Switchover, Record::Switchover(record), request.version))

@@ -7,6 +7,7 @@ use crate::decision::Outcome;
 use crate::eligibility::policy;
 use crate::local_state::LocalState;
 use crate::model::action::{Op, Purpose};
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{MemberState, Role, Topology};
 use crate::model::snapshot::Versioned;
@@ -39,13 +40,12 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
     // recorded before it starts. A remote one sets `offline_mode` in the same request as read-only.
     let fenced_by_agent = server.fence.is_active() || facts.offline_mode || for_switchover;
     if !restarted && (fenced_for_promotion || !fenced_by_agent) {
-        let text = "the primary was manually set read-only, so no server is writable; \
-             hint: SET GLOBAL super_read_only=OFF, read_only=OFF";
-        // That hint could make a second writer.
-        let text = local
-            .witness
-            .check(ctx)
-            .map_or_else(|wait| wait.detail, |_| text.to_owned());
+        let text = match local.witness.check(ctx) {
+            Ok(_) => Message::new("the primary was manually set read-only, so no server is writable")
+                .with_hint("SET GLOBAL super_read_only=OFF, read_only=OFF"),
+            // That hint could make a second writer.
+            Err(wait) => wait.detail,
+        };
         let outcome = Outcome::wait(Role::Primary, Reason::ManualReadOnly, text);
         if !writes::is_published(ctx, &topology.record) {
             return Some(outcome);
@@ -74,10 +74,10 @@ pub(super) fn handle(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> O
 fn release_for_promotion(ctx: &Context<'_>, term: Term<'_>, to: &str) -> Option<Outcome> {
     if !step_down::is_fenced(ctx) {
         let text = format!("manually set read-only; fencing this server so that {to} can be promoted");
-        return Some(step_down::fence(Reason::ManualReadOnly, &text));
+        return Some(step_down::fence(Reason::ManualReadOnly, text));
     }
     let text = format!("manually set read-only; releasing the lease so that {to} can be promoted");
-    step_down::release(ctx, term, Reason::ManualReadOnly, &text)
+    step_down::release(ctx, term, Reason::ManualReadOnly, text)
 }
 
 /// Publishes this server as the primary again after an operator clears read-only.

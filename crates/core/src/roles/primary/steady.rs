@@ -13,6 +13,7 @@ use crate::local_state::LocalState;
 use crate::message::incident;
 use crate::model::action::{Action, MysqlAction, MysqlKind, Op, Path, Purpose, Write};
 use crate::model::facts::{IoThread, ServerFacts};
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{Role, Topology};
 use crate::model::rule::Rule;
@@ -35,22 +36,23 @@ pub(super) fn status(ctx: &Context<'_>, local: &LocalState, topology: &Versioned
     let (reason, text) = match &ctx.view.server.health {
         Health::Blocked { by } => (
             Reason::Blocked,
-            format!("the primary keeps its role, but a write is blocked: {by}"),
+            by.clone().context("the primary keeps its role, but a write is blocked"),
         ),
         Health::Slow { why } => (
             Reason::Blocked,
-            format!("the primary is slow and keeps its role: {why}"),
+            why.clone().context("the primary is slow and keeps its role"),
         ),
-        Health::Unreachable { why } => (Reason::Unhealthy, format!("the primary keeps its role: {why}")),
+        Health::Unreachable { why } => (Reason::Unhealthy, why.clone().context("the primary keeps its role")),
         Health::Unknown => (
             Reason::Starting,
-            "waiting for the first response from the local MySQL server".to_owned(),
+            "waiting for the first response from the local MySQL server".into(),
         ),
-        Health::Healthy | Health::Failed { .. } => {
-            (Reason::Primary, format!("primary of epoch {}", topology.record.epoch))
-        }
+        Health::Healthy | Health::Failed { .. } => (
+            Reason::Primary,
+            format!("primary of epoch {}", topology.record.epoch).into(),
+        ),
     };
-    let (reason, text) = history::describe_primary(ctx).map_or((reason, text), |why| (Reason::Blocked, why.to_owned()));
+    let (reason, text) = history::describe_primary(ctx).map_or((reason, text), |why| (Reason::Blocked, why));
     let reason = match reason {
         Reason::Primary if semi_sync::describe(ctx).is_some() => Reason::Degraded,
         Reason::Primary if old_primary::unfenced(ctx, local).is_some() => Reason::OldPrimaryUnfenced,
@@ -66,8 +68,12 @@ pub(super) fn maintain_server(
     topology: &Versioned<Topology>,
     plan: &mut Plan<'_>,
 ) {
-    let events = "scheduled events are still disabled; hint: look for running DDL, and see the agent's log";
-    plan.report(ctx.view.server.events_pending.then(|| events.to_owned()));
+    if ctx.view.server.events_pending {
+        let finding = Message::new("scheduled events are still disabled")
+            .with_hint("look for running DDL, and see the agent's log");
+        plan.report(Some(finding));
+    }
+
     // There are no facts if the agent could never log in (see `after_restart`).
     let Some(facts) = ctx.facts().filter(|_| ctx.accepts_writes()) else {
         return;

@@ -8,8 +8,8 @@ use crate::decision::{Outcome, Ruling, try_rule};
 use crate::durability::history;
 use crate::eligibility::{policy, rehearsals};
 use crate::local_state::LocalState;
-use crate::message::join;
 use crate::model::action::{Action, MysqlAction, MysqlKind, Op, Purpose};
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{Role, Topology};
 use crate::model::rule::Rule;
@@ -51,10 +51,10 @@ fn unstable_lease(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Opti
     if !is_fenced(ctx) {
         return Some(fence(
             Reason::UnstableLease,
-            &format!("{why}; fencing it for a failover"),
+            format!("{why}; fencing it for a failover"),
         ));
     }
-    release(ctx, term, Reason::UnstableLease, &format!("{why}; giving up the role"))
+    release(ctx, term, Reason::UnstableLease, format!("{why}; giving up the role"))
 }
 
 /// Returns whether another server would be promoted at once, and would have enough replicas without this one.
@@ -102,11 +102,11 @@ fn lost_data(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) -> Option<Ou
         "mysqld has restarted without {}; releasing the lease",
         missing.first_intervals(3)
     );
-    release(ctx, term, Reason::MysqlDown, &text)
+    release(ctx, term, Reason::MysqlDown, text)
 }
 
 /// Gives up the role of a server that is read-only.
-pub(super) fn release(ctx: &Context<'_>, term: Term<'_>, reason: Reason, text: &str) -> Option<Outcome> {
+pub(super) fn release(ctx: &Context<'_>, term: Term<'_>, reason: Reason, text: impl Into<Message>) -> Option<Outcome> {
     let ops = release_ops(ctx, term.topology, reason, ctx.stays_fenced(term.lease))?;
     Some(
         Outcome::wait(Role::Replica, reason, text)
@@ -116,7 +116,7 @@ pub(super) fn release(ctx: &Context<'_>, term: Term<'_>, reason: Reason, text: &
 }
 
 /// Fences the primary, which keeps its role for now.
-pub(super) fn fence(reason: Reason, text: &str) -> Outcome {
+pub(super) fn fence(reason: Reason, text: impl Into<Message>) -> Outcome {
     Outcome::wait(Role::Primary, reason, text)
         .act(Action::Fence(reason))
         .exclusive()
@@ -180,24 +180,24 @@ fn mysqld_unresponsive(ctx: &Context<'_>, local: &LocalState, term: Term<'_>) ->
             ctx,
             term,
             Reason::MysqlSilent,
-            &format!("releasing the lease of the fenced primary: {why}"),
+            why.clone().context("releasing the lease of the fenced primary"),
         );
     }
     if let Some(reason) = reason_not_to_fence(ctx, local, *since).filter(|_| may_keep) {
-        let text = join(why, &format!("not fencing: {reason}"));
+        let text = why.clone().and(reason.context("not fencing"));
         return Some(Outcome::wait(Role::Primary, Reason::MysqlSilent, text));
     }
-    Some(fence(Reason::MysqlSilent, &format!("fencing the primary: {why}")))
+    Some(fence(Reason::MysqlSilent, why.clone().context("fencing the primary")))
 }
 
 /// Returns why a primary that has been failing `since` is left running. A stall may end, while a fence may force crash
 /// recovery.
-fn reason_not_to_fence(ctx: &Context<'_>, local: &LocalState, since: Moment) -> Option<String> {
+fn reason_not_to_fence(ctx: &Context<'_>, local: &LocalState, since: Moment) -> Option<Message> {
     if ctx.view.server.manually_fenced || policy::manual_promotion(ctx).is_some() {
         return None;
     }
     if ctx.view.server.recovering {
-        return Some("the server is answering again".to_owned());
+        return Some("the server is answering again".into());
     }
     readiness::failover_obstacle(ctx, since, policy::cooldown_left(ctx, &local.epochs))
 }
@@ -225,11 +225,11 @@ fn for_restore(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Opt
     let name = restore::stops_writes(ctx)?;
     if !is_fenced(ctx) {
         let attempts = ctx.attempts(MysqlKind::DisableWrites);
-        let why = attempts
-            .failure()
-            .map(|failure| format!(": {}", failure.why))
-            .unwrap_or_default();
-        let text = format!("disabling writes for the restore on {name}{why}");
+        let step = format!("disabling writes for the restore on {name}");
+        let text = match attempts.failure() {
+            Some(failure) => failure.why.clone().context(step),
+            None => Message::new(step),
+        };
 
         let outcome = Outcome::wait(Role::Primary, Reason::Restoring, text).urgent();
         if !attempts.is_due(retry::every(DISABLE_WRITES_TIMEOUT * 2)) {
@@ -246,16 +246,16 @@ fn for_restore(ctx: &Context<'_>, local: &mut LocalState, term: Term<'_>) -> Opt
         ctx,
         term,
         Reason::Restoring,
-        &format!("releasing the lease for the restore on {name}"),
+        format!("releasing the lease for the restore on {name}"),
     )
 }
 
 /// The primary has failed but keeps its role. If mysqld has exited, `topology` stops naming it
 /// (`docs/internals/protocol.md#guarantees`). An unresponsive server stays named, because it may accept writes at any
 /// moment.
-fn keeps_role(ctx: &Context<'_>, topology: &Versioned<Topology>, why: &str) -> Option<Outcome> {
+fn keeps_role(ctx: &Context<'_>, topology: &Versioned<Topology>, why: &Message) -> Option<Outcome> {
     let (reason, blocker) = policy::failover_blocker(ctx)?;
-    let outcome = Outcome::wait(Role::Primary, reason, join(why, &blocker));
+    let outcome = Outcome::wait(Role::Primary, reason, why.clone().and(blocker));
     if topology.record.primary.is_none() || !ctx.exited() {
         return Some(outcome);
     }

@@ -10,6 +10,7 @@ use crate::context::Context;
 use crate::eligibility::{non_sync, problems};
 use crate::model::action::MysqlKind;
 use crate::model::facts::{Channel, IoThread};
+use crate::model::message::Message;
 use crate::model::records::{IneligibleKind, Master, MemberState, Progress, Topology};
 use crate::model::time::Moment;
 use crate::records::topology;
@@ -44,9 +45,9 @@ pub(super) struct Upstream<'a> {
 #[derive(Debug, Clone)]
 pub(super) enum Bypass {
     /// The configuration is invalid.
-    Refused(String),
+    Refused(Message),
     /// The source is unusable for now.
-    Fallback(String),
+    Fallback(Message),
 }
 
 impl<'a> Upstream<'a> {
@@ -73,7 +74,7 @@ pub(super) struct Cascade {
     /// Since when the replica has been changing to the source.
     returning_since: Option<Moment>,
     /// Until when the source is not tried again, and why.
-    avoided: Option<(Moment, String)>,
+    avoided: Option<(Moment, Message)>,
 }
 
 /// Returns the server to replicate from.
@@ -90,7 +91,7 @@ pub(super) fn choose<'a>(ctx: &Context<'a>, state: &mut Cascade, primary: &'a Ma
         return direct(None);
     };
     if let Some(why) = non_sync::invalid_source(&ctx.view.snapshot, ctx.me(), name) {
-        return direct(Some(Bypass::Refused(why.into())));
+        return direct(Some(Bypass::Refused(why)));
     }
     let Some(member) = topology.record.members.get(name).filter(|_| name != primary.name) else {
         return direct(None);
@@ -101,9 +102,10 @@ pub(super) fn choose<'a>(ctx: &Context<'a>, state: &mut Cascade, primary: &'a Ma
         None => state.why_not_return(ctx, name, returning_since),
     });
     match obstacle {
-        Some(why) => direct(Some(Bypass::Fallback(format!(
-            "not using replica.source {name}: {why}"
-        )))),
+        Some(why) => {
+            let why = why.context(format!("not using replica.source {name}"));
+            direct(Some(Bypass::Fallback(why)))
+        }
         None => Upstream {
             primary,
             name,
@@ -134,7 +136,7 @@ fn switchover_target<'a>(ctx: &Context<'a>, primary: &'a Master) -> Option<Upstr
 }
 
 /// Returns what rules out the source at once.
-fn obstacle(ctx: &Context<'_>, topology: &Topology, source: &str) -> Option<String> {
+fn obstacle(ctx: &Context<'_>, topology: &Topology, source: &str) -> Option<Message> {
     let is_switchover_target = ctx.view.snapshot.switchover.record().is_some_and(|request| {
         let is_pending = request.epoch == topology.epoch && request.progress == Progress::Requested;
         is_pending && !request.after_loss && request.to == ctx.me()
@@ -164,18 +166,18 @@ fn obstacle(ctx: &Context<'_>, topology: &Topology, source: &str) -> Option<Stri
     } else {
         return None;
     };
-    Some(why.to_owned())
+    Some(why.into())
 }
 
 impl Cascade {
     /// Returns why to leave the source that `channel` uses.
-    fn why_leave(&mut self, ctx: &Context<'_>, source: &str, channel: &Channel) -> Option<String> {
+    fn why_leave(&mut self, ctx: &Context<'_>, source: &str, channel: &Channel) -> Option<Message> {
         let fault = match channel.io {
             IoThread::Yes => is_behind(ctx, source, LEAVE_LAG),
             // A deliberate stop, or a step in a change of source.
             IoThread::No if channel.io_error.is_empty() => return self.why_avoided(ctx),
-            _ if channel.io_error.is_empty() => Some("it does not accept the connection".to_owned()),
-            _ => Some(channel.io_error.clone()),
+            _ if channel.io_error.is_empty() => Some("it does not accept the connection".into()),
+            _ => Some(Message::new(&channel.io_error)),
         };
         let Some(why) = fault else {
             *self = Self::default();
@@ -190,7 +192,7 @@ impl Cascade {
     }
 
     /// Returns why not to change to the source now. `since` is when a change in progress began.
-    fn why_not_return(&mut self, ctx: &Context<'_>, source: &str, since: Option<Moment>) -> Option<String> {
+    fn why_not_return(&mut self, ctx: &Context<'_>, source: &str, since: Option<Moment>) -> Option<Message> {
         self.failing_since = None;
         // The change fails without interrupting replication if the source cannot be reached.
         if let Some(Err(failure)) = since.and_then(|since| ctx.attempts(MysqlKind::Replicate).since(since).result()) {
@@ -201,7 +203,7 @@ impl Cascade {
         why
     }
 
-    fn why_avoided(&self, ctx: &Context<'_>) -> Option<String> {
+    fn why_avoided(&self, ctx: &Context<'_>) -> Option<Message> {
         self.avoided
             .as_ref()
             .filter(|(until, _)| ctx.now < *until)
@@ -210,10 +212,10 @@ impl Cascade {
 }
 
 /// Describes a source that receives nothing, or lags by more than `limit`. An unknown lag is accepted.
-fn is_behind(ctx: &Context<'_>, source: &str, limit: Duration) -> Option<String> {
+fn is_behind(ctx: &Context<'_>, source: &str, limit: Duration) -> Option<Message> {
     if !ctx.agent(source).is_some_and(topology::receives) {
-        return Some("it is not replicating".to_owned());
+        return Some("it is not replicating".into());
     }
     let lag = Duration::from_millis(ctx.server_of(source)?.lag_ms?);
-    (lag > limit + ctx.view.config.heartbeat_interval).then(|| format!("it lags by {} s", lag.as_secs()))
+    (lag > limit + ctx.view.config.heartbeat_interval).then(|| format!("it lags by {} s", lag.as_secs()).into())
 }

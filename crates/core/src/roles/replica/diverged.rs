@@ -6,8 +6,8 @@ use super::state::{Comparison, Replica};
 use crate::decision::Outcome;
 use crate::findings;
 use crate::local_state::LocalState;
-use crate::message::{join, split_hints, with_hint};
 use crate::model::action::{MysqlAction, MysqlKind};
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::model::rejoin::Policy;
@@ -20,28 +20,28 @@ pub(super) fn report(server: Available<'_>, replica: &mut Replica, local: &mut L
     let Available { ctx, upstream, .. } = server;
     let errant = &ctx.view.server.errant;
     let examined = errant::examined(ctx);
-    let scan_result = examined
-        .map(|examined| format!("; {}", examined.text()))
-        .unwrap_or_default();
     let finding = findings::errant(errant, ctx.me(), &upstream.primary.name);
-    let summary = format!("{}{scan_result}", finding.problem);
+    let mut summary = Message::new(finding.text());
+    if let Some(examined) = examined {
+        summary = summary.and(examined.text());
+    }
+
     let blocker = preconditions::pending_clone(ctx)
         .filter(|pending| !pending.manual)
         .and_then(|pending| preconditions::clone_blocker(ctx, &pending));
     // The command in our hint gives the blocker's own hints.
     let blocker = blocker
-        .map(|why| format!("; rejoin.policy cannot rebuild it now: {}", split_hints(&why).0))
+        .map(|why| format!("; rejoin.policy cannot rebuild it now: {}", why.text()))
         .unwrap_or_default();
     let channel = ctx.channel();
     let stopped = channel.filter(|channel| !channel.sql_running && channel.sql_errno != 0);
     let applier = stopped.map(|channel| format!("the applier stopped with error {}; ", channel.sql_errno));
-    let text = with_hint(
-        &join(
-            &summary,
-            &format!("{}this server cannot be promoted{blocker}", applier.unwrap_or_default()),
-        ),
-        &finding.hint,
-    );
+    let consequence = format!("{}this server cannot be promoted{blocker}", applier.unwrap_or_default());
+    let mut text = summary.clone().and(consequence);
+    for hint in finding.hints() {
+        text = text.with_hint(hint);
+    }
+
     // A requested clone waits for a current comparison.
     let manual = ctx.view.config.rejoin == Policy::Manual && ctx.view.server.rejoin.is_none();
     let due = !manual && source::is_due(ctx, replica, upstream, retry::COMPARE);

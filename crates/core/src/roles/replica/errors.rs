@@ -5,7 +5,8 @@ use super::source;
 use super::state::Replica;
 use crate::context::Context;
 use crate::decision::Outcome;
-use crate::model::facts::{Channel, IoThread, WORKER_TABLE_DROPPED, has_data_conflict};
+use crate::model::facts::{Channel, IoThread, has_data_conflict};
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::retry;
@@ -17,10 +18,11 @@ pub(super) fn report(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstre
     let mut text = describe(channel, upstream)?;
     let durability = &ctx.topology()?.record.durability;
     if channel.io != IoThread::Yes && durability.is_locked_at(ctx.me(), upstream.name) {
-        text = format!(
-            "this replica was evicted while its agent was down or its server stalled; waiting for {} to unlock its account: {text}",
+        text = text.context(format!(
+            "this replica was evicted while its agent was down or its server stalled; waiting for {} to unlock its \
+             account",
             upstream.name
-        );
+        ));
     }
     let retry_due = source::is_due(ctx, replica, upstream, retry::RECONNECT);
     let may_help = channel.is_refused() || channel.is_purged() || waits_needlessly(ctx, channel, upstream);
@@ -45,47 +47,49 @@ fn waits_needlessly(ctx: &Context<'_>, channel: &Channel, upstream: &Upstream<'_
 }
 
 /// Describes a data conflict, purged binlog or connection error on this channel.
-pub(super) fn describe(channel: &Channel, upstream: &Upstream<'_>) -> Option<String> {
-    if has_data_conflict(channel) && channel.sql_error.ends_with(WORKER_TABLE_DROPPED) {
-        return Some(format!(
-            "the applier stopped: {}; hint: run 'mysql-ha-agent rejoin --clone'",
-            channel.sql_error
-        ));
+pub(super) fn describe(channel: &Channel, upstream: &Upstream<'_>) -> Option<Message> {
+    if has_data_conflict(channel) && channel.worker_table_dropped {
+        let text = format!("the applier stopped: {}", channel.sql_error);
+        return Some(Message::new(text).with_hint("run 'mysql-ha-agent rejoin --clone'"));
     }
     if has_data_conflict(channel) {
-        return Some(format!(
-            "the applier stopped because the data differs from the primary's: {}; \
-             hint: fix the row and run START REPLICA, or rebuild this server from a backup or clone",
+        let text = format!(
+            "the applier stopped because the data differs from the primary's: {}",
             channel.sql_error
-        ));
+        );
+        let hint = "fix the row and run START REPLICA, or rebuild this server from a backup or clone";
+        return Some(Message::new(text).with_hint(hint));
     }
     if let Some(text) = describe_purged(channel) {
         return Some(text);
     }
     if channel.io == IoThread::Connecting && !channel.io_error.is_empty() {
-        let hint = if channel.is_refused() {
-            "; hint: check the account on the primary and the user and password in mysql.replication; restart the \
-             agent after a change"
-        } else {
-            ""
-        };
         let source = if upstream.is_direct() {
             "the primary"
         } else {
             upstream.name
         };
-        return Some(format!("cannot connect to {source}: {}{hint}", channel.io_error));
+        let message = Message::new(format!("cannot connect to {source}: {}", channel.io_error));
+        if !channel.is_refused() {
+            return Some(message);
+        }
+
+        let hint = "check the account on the primary and the user and password in mysql.replication; restart the \
+                    agent after a change";
+        return Some(message.with_hint(hint));
     }
     None
 }
 
 /// Returns a message if the primary has purged binlogs that this server needs.
-pub(super) fn describe_purged(channel: &Channel) -> Option<String> {
-    channel.is_purged().then(|| {
-        format!(
-            "the primary has purged binlogs that this server needs: {}; \
-             hint: run 'mysql-ha-agent rejoin --clone', or restore a backup",
-            channel.io_error
-        )
-    })
+pub(super) fn describe_purged(channel: &Channel) -> Option<Message> {
+    if !channel.is_purged() {
+        return None;
+    }
+
+    let text = format!(
+        "the primary has purged binlogs that this server needs: {}",
+        channel.io_error
+    );
+    Some(Message::new(text).with_hint("run 'mysql-ha-agent rejoin --clone', or restore a backup"))
 }

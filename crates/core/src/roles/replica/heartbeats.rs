@@ -56,7 +56,7 @@ pub(super) fn copy_to_primary(ctx: &Context<'_>, local: &mut LocalState, primary
     );
     let attempts = ctx.attempts(MysqlKind::ReconcileHeartbeats);
     if let Some(failure) = attempts.failure().filter(|_| attempts.is_withheld()) {
-        let text = format!("cannot copy {subject}, retrying: {}", failure.why);
+        let text = failure.why.clone().context(format!("cannot copy {subject}, retrying"));
         // Let a pending `rejoin` request report the failure and finish.
         return server
             .rejoin

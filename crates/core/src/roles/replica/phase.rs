@@ -9,6 +9,7 @@ use super::{diverged, errors, heartbeats, rejoining, repair, source, stale_conne
 use crate::decision::Outcome;
 use crate::durability::{acks, history};
 use crate::local_state::LocalState;
+use crate::model::message::Message;
 use crate::model::records::Maintenance;
 use crate::model::rejoin::RejoinRequest;
 use crate::recovery::preconditions::PendingClone;
@@ -48,7 +49,7 @@ pub(super) enum Phase<'a> {
     /// Replication is stopped, and `rejoin.policy` is manual.
     AwaitingRejoin,
     /// A backup, which the text describes, has stopped the applier.
-    AwaitingBackup(String),
+    AwaitingBackup(Message),
     Repairing(Outcome),
     /// Commits from this server's time as the primary may still be waiting. A clone, maintenance and `rejoin` let
     /// it through to this phase first.

@@ -13,6 +13,7 @@ use crate::local_state::LocalState;
 use crate::message::describe_errant;
 use crate::model::action::{MysqlAction, MysqlKind};
 use crate::model::facts::{Channel, IoThread};
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::Role;
 use crate::model::rejoin::{Policy, RejoinRequest};
@@ -65,7 +66,7 @@ pub(super) fn start_clone(server: Available<'_>, local: &mut LocalState, pending
         );
     }
     match preconditions::donor(ctx, pending.from, clone::failed_donor(ctx, local.cloning.as_ref())) {
-        Err(reason) => clone::waiting(format!("cannot clone yet: {reason}")),
+        Err(reason) => clone::waiting(reason.context("cannot clone yet")),
         Ok(donor) => clone::start(ctx, &mut local.cloning, &donor, pending.operation, pending.from),
     }
 }
@@ -80,7 +81,8 @@ fn stale_request(server: Available<'_>) -> Option<&RejoinRequest> {
 }
 
 fn cancel(request: &RejoinRequest) -> Outcome {
-    let detail = "rejoin cancelled because the primary changed; hint: check 'mysql-ha-agent status', then try again";
+    let detail = Message::new("rejoin cancelled because the primary changed")
+        .with_hint("check 'mysql-ha-agent status', then try again");
     clone::finish(&request.operation, Reason::WaitingForRejoin, detail)
 }
 
@@ -119,9 +121,9 @@ pub(super) fn rejoin(
         .channel
         .as_ref()
         .filter(|channel| channel.source == upstream.address);
-    let end = |reason: Reason, detail: &str| clone::finish(&request.operation, reason, detail);
+    let end = |reason: Reason, detail: Message| clone::finish(&request.operation, reason, detail);
     if let Some(why) = channel.and_then(errors::describe_purged) {
-        return end(Reason::Diverged, &why);
+        return end(Reason::Diverged, why);
     }
     // The next probe would flag the filters again, while the operator believed the server eligible.
     let filters = facts
@@ -137,7 +139,7 @@ pub(super) fn rejoin(
         let hint = "remove the filters, then run 'mysql-ha-agent rejoin --data-complete'";
         return end(
             Reason::Diverged,
-            &format!("replication filters are still set ({filters}); hint: {hint}"),
+            Message::new(format!("replication filters are still set ({filters})")).with_hint(hint),
         );
     }
     let result = ctx.attempts(MysqlKind::Replicate).since(asked).result();
@@ -147,16 +149,19 @@ pub(super) fn rejoin(
             let hint = "run 'mysql-ha-agent rejoin --clone' to discard this server's data and rebuild it";
             return end(
                 Reason::Diverged,
-                &format!("this server stays read-only: {errant} not on {name}; hint: {hint}"),
+                Message::new(format!("this server stays read-only: {errant} not on {name}")).with_hint(hint),
             );
         }
         if let Some(why) = local.eligibility.skipped_transactions() {
-            return end(Reason::Diverged, &why);
+            return end(Reason::Diverged, why);
         }
         // Running threads do not show whether they skip transactions. A long download is not awaited.
         let is_proven = facts.received().contains(&topology.durability.floor) || ctx.now.since(asked) > PROOF_TIMEOUT;
         if is_proven && channel.is_some_and(|channel| channel.io == IoThread::Yes && channel.sql_running) {
-            return end(Reason::Replicating, &format!("replicating from {}", upstream.name));
+            return end(
+                Reason::Replicating,
+                format!("replicating from {}", upstream.name).into(),
+            );
         }
     }
     // Thread errors from before the change refer to the previous source.
@@ -166,16 +171,17 @@ pub(super) fn rejoin(
         None => None,
     };
     if result.is_some() && ctx.now.since(asked) > CONNECT_TIMEOUT {
-        let why = error.unwrap_or_else(|| "replication is not running, and MySQL reports no error".to_owned());
-        let detail = format!(
-            "not replicating from {} after {} s: {why}",
-            upstream.name,
-            CONNECT_TIMEOUT.as_secs()
-        );
-        return end(Reason::ReplicationBroken, &detail);
+        let why = error.unwrap_or_else(|| "replication is not running, and MySQL reports no error".into());
+        let seconds = CONNECT_TIMEOUT.as_secs();
+        let detail = why.context(format!("not replicating from {} after {seconds} s", upstream.name));
+        return end(Reason::ReplicationBroken, detail);
     }
-    let why = error.map(|why| format!(": {why}")).unwrap_or_default();
-    let text = format!("changing the replication source to {}{why}", upstream.name);
+
+    let step = format!("changing the replication source to {}", upstream.name);
+    let text = match error {
+        Some(why) => why.context(step),
+        None => Message::new(step),
+    };
     let due = result.is_none() || source::is_due(ctx, replica, upstream, retry::CHANGE_SOURCE);
     match due {
         true => source::change(ctx, replica, upstream, Reason::Repointing, text),
@@ -206,10 +212,8 @@ pub(super) fn needs_request(server: Available<'_>, replica: &Replica, local: &Lo
 }
 
 pub(super) fn await_request(upstream: &Upstream<'_>) -> Outcome {
-    let text = format!(
-        "replication is stopped and rejoin.policy is manual; hint: run 'mysql-ha-agent rejoin' to replicate from {}",
-        upstream.name
-    );
+    let hint = format!("run 'mysql-ha-agent rejoin' to replicate from {}", upstream.name);
+    let text = Message::new("replication is stopped and rejoin.policy is manual").with_hint(hint);
     Outcome::wait(Role::Replica, Reason::WaitingForRejoin, text)
 }
 
@@ -241,15 +245,15 @@ pub(super) fn report_non_member(server: Available<'_>) -> Outcome {
         } else {
             "the primary"
         };
-        format!("{problem}; waiting for {role} {} to add it", upstream.primary.name)
+        Message::new(problem).and(format!("waiting for {role} {} to add it", upstream.primary.name))
     } else {
-        format!(
-            "{problem}; hint: run 'mysql-ha-agent rejoin' on {} to replicate from {} ({}), or 'rejoin --clone' \
+        Message::new(problem).with_hint(format!(
+            "run 'mysql-ha-agent rejoin' on {} to replicate from {} ({}), or 'rejoin --clone' \
              if data is missing; a host that 'init' has not set up yet needs 'init --join FILE --clone'",
             ctx.me(),
             upstream.name,
             upstream.address
-        )
+        ))
     };
     Outcome::wait(Role::Replica, Reason::NotMember, text)
 }

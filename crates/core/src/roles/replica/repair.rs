@@ -30,6 +30,7 @@ use crate::local_state::LocalState;
 use crate::message::record_incident;
 use crate::model::action::MysqlKind;
 use crate::model::facts::{IoThread, has_data_conflict};
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, IneligibleKind, Maintenance, Role};
 use crate::retry::{self, Retry, TRIES};
@@ -154,12 +155,12 @@ pub(super) fn await_maintenance(
 /// Leaves alone an applier that an operator has stopped with `UNTIL`. This server may have the last copy of a dropped
 /// table. Changing the source would clear the condition too.
 pub(super) fn respect_until() -> Outcome {
-    Outcome::wait(Role::Replica, Reason::ReplicationBroken, problems::APPLIER_UNTIL)
+    Outcome::wait(Role::Replica, Reason::ReplicationBroken, problems::applier_until())
 }
 
 /// Describes the backup under which the applier stays stopped, unless commits need this replica to reconnect. Changing
 /// the source with a stopped applier would purge the relay log.
-pub(super) fn backup_hold(server: Available<'_>) -> Option<String> {
+pub(super) fn backup_hold(server: Available<'_>) -> Option<Message> {
     let Available {
         ctx,
         topology,
@@ -174,7 +175,7 @@ pub(super) fn backup_hold(server: Available<'_>) -> Option<String> {
 }
 
 /// Waits for a backup. The IO thread acknowledges meanwhile.
-pub(super) fn await_backup(server: Available<'_>, replica: &mut Replica, text: String) -> Outcome {
+pub(super) fn await_backup(server: Available<'_>, replica: &mut Replica, text: Message) -> Outcome {
     // Afterwards, the backup has the usual time to restart the applier itself.
     replica.repair = None;
     let acks = acks::reconcile(server.ctx).filter(|_| is_receiving(server));
@@ -226,12 +227,11 @@ pub(super) fn repair_replication(
             "reconfiguring replication",
         ));
     }
-    let wait = |text: String| Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text));
+    let wait = |text: Message| Some(Outcome::wait(Role::Replica, Reason::ReplicationBroken, text));
     if policy::paused_lease(ctx) && kind != ReplicationFailure::Source {
         replica.repair = None;
-        return wait(format!(
-            "{description}; not repairing during the pause; hint: run 'mysql-ha-agent resume' or START REPLICA"
-        ));
+        let text = format!("{description}; not repairing during the pause");
+        return wait(Message::new(text).with_hint("run 'mysql-ha-agent resume' or START REPLICA"));
     }
     let retry = retry_for(ctx, replica, local, kind);
     let initial = Repair {
@@ -265,7 +265,7 @@ pub(super) fn repair_replication(
     let text = if tries > TRIES {
         given_up.clone()
     } else {
-        repairing.clone()
+        Message::new(&repairing)
     };
     let outcome = source::change(ctx, replica, upstream, Reason::ReplicationBroken, text);
     // Otherwise replication would look as if it had never run, and be restarted without backoff.
@@ -273,29 +273,29 @@ pub(super) fn repair_replication(
         attempt.ran = true;
     }
     let detail = match tries {
-        1..=TRIES => format!("{repairing}, attempt {tries} of {TRIES}"),
+        1..=TRIES => format!("{repairing}, attempt {tries} of {TRIES}").into(),
         _ if tries == TRIES + 1 => given_up,
         _ => return Some(outcome),
     };
     Some(record_incident(ctx, outcome, Reason::Repaired, detail))
 }
 
-fn describe_wait(description: &str, repair: &Repair, left: Duration) -> String {
+fn describe_wait(description: &str, repair: &Repair, left: Duration) -> Message {
     if repair.tries > TRIES {
         return describe_failure(description, repair.kind);
     }
     let left = left.as_secs_f64().ceil();
-    format!(
-        "{description}; repairing in {left} s (attempt {} of {TRIES}); \
-         hint: to keep a thread stopped, run 'mysql-ha-agent maintenance on' or 'mysql-ha-agent pause'",
-        repair.tries + 1
-    )
+    let attempt = repair.tries + 1;
+    let text = format!("{description}; repairing in {left} s (attempt {attempt} of {TRIES})");
+    let hint = "to keep a thread stopped, run 'mysql-ha-agent maintenance on' or 'mysql-ha-agent pause'";
+    Message::new(text).with_hint(hint)
 }
 
-fn describe_failure(description: &str, kind: ReplicationFailure) -> String {
+fn describe_failure(description: &str, kind: ReplicationFailure) -> Message {
     let hint = match kind {
         ReplicationFailure::Source => "find out what runs CHANGE REPLICATION SOURCE on this server",
         _ => "fix the cause and run START REPLICA, or rebuild this server",
     };
-    format!("{description}; repeated repairs failed, retrying every 10 minutes; hint: {hint}")
+    let text = format!("{description}; repeated repairs failed, retrying every 10 minutes");
+    Message::new(text).with_hint(hint)
 }

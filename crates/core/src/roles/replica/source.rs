@@ -13,6 +13,7 @@ use crate::hooks::pre_promote;
 use crate::local_state::LocalState;
 use crate::model::action::{Action, MysqlAction, MysqlKind};
 use crate::model::facts::{IoThread, ServerFacts};
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{Handover, MemberState, Role};
 use crate::retry::{self, Retry};
@@ -50,11 +51,12 @@ pub(super) fn attach(server: Available<'_>, replica: &mut Replica, local: &Local
         );
         return Outcome::wait(Role::Replica, Reason::Repointing, text).urgent();
     }
-    let failed = ctx.attempts(MysqlKind::Replicate).failure();
-    let why = failed
-        .map(|failure| format!("; the last attempt failed: {}", failure.why))
-        .unwrap_or_default();
-    let text = format!("changing the replication source to {}{why}", upstream.name);
+
+    let mut text = Message::new(format!("changing the replication source to {}", upstream.name));
+    if let Some(failure) = ctx.attempts(MysqlKind::Replicate).failure() {
+        text = text.and(failure.why.clone().context("the last attempt failed"));
+    }
+
     if let Some(resubmit) = must_resubmit(ctx, replica, upstream.address, MysqlKind::Replicate) {
         let outcome = Outcome::wait(Role::Replica, Reason::Repointing, text).urgent();
         return if resubmit {
@@ -86,7 +88,7 @@ pub(super) fn change(
     replica: &mut Replica,
     upstream: &Upstream<'_>,
     reason: Reason,
-    text: String,
+    text: impl Into<Message>,
 ) -> Outcome {
     let incarnation = ctx.facts().map_or("", |facts| &facts.incarnation);
     replica.source_change = Some(SourceChange::new(upstream.address, incarnation, ctx.now));

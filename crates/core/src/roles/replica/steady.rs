@@ -12,6 +12,7 @@ use crate::fencing::replaced;
 use crate::local_state::LocalState;
 use crate::model::action::{MysqlAction, MysqlKind, Purpose};
 use crate::model::facts::IoThread;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{Progress, Role};
 use crate::model::rule::Rule;
@@ -59,7 +60,7 @@ pub(super) fn await_server(ctx: &Context<'_>, local: &mut LocalState) -> Ruling 
     let text = match &ctx.view.server.health {
         _ if ctx.exited() => restart::describe_exit(ctx),
         Health::Failed { why, .. } | Health::Unreachable { why } => why.clone(),
-        _ => "waiting for the first response from the local MySQL server".to_owned(),
+        _ => "waiting for the first response from the local MySQL server".into(),
     };
     Outcome::wait(Role::Replica, Reason::Unhealthy, text).by(Rule::ReplicaUnavailable)
 }
@@ -96,10 +97,10 @@ pub(super) fn maintain(replicating: Replicating<'_>, replica: &mut Replica, loca
 }
 
 fn status(upstream: &Upstream<'_>) -> Outcome {
-    let text = match &upstream.bypass {
-        Some(Bypass::Refused(why) | Bypass::Fallback(why)) => format!("replicating from {}; {why}", upstream.name),
-        None => format!("replicating from {}", upstream.name),
-    };
+    let mut text = Message::new(format!("replicating from {}", upstream.name));
+    if let Some(Bypass::Refused(why) | Bypass::Fallback(why)) = &upstream.bypass {
+        text = text.and(why.clone());
+    }
     Outcome::wait(Role::Replica, Reason::Replicating, text)
 }
 
@@ -135,16 +136,14 @@ fn change_account(ctx: &Context<'_>, replica: &mut Replica, upstream: &Upstream<
     if is_current || channel.io != IoThread::Yes || !channel.sql_running {
         return None;
     }
+    let status = format!("replicating from {}", upstream.name);
     let text = match failed {
-        Some(failure) => format!(
-            "replicating from {}, still as '{}': {}",
-            upstream.name, channel.user, failure.why
-        ),
-        None if is_rotating => format!("replicating from {}, reconnecting with the new secrets", upstream.name),
-        None => format!(
-            "replicating from {}, switching to account '{configured_user}'",
-            upstream.name
-        ),
+        Some(failure) => failure
+            .why
+            .clone()
+            .context(format!("{status}, still as '{}'", channel.user)),
+        None if is_rotating => format!("{status}, reconnecting with the new secrets").into(),
+        None => format!("{status}, switching to account '{configured_user}'").into(),
     };
     // Keep the executor free during a switchover to this server.
     if (failed.is_some() && !attempts.is_due(retry::CHANGE_ACCOUNT)) || is_switchover_target(ctx) {
