@@ -40,6 +40,7 @@ pub(super) enum Writers {
     Anyone,
     /// We have these identities, while other agents may not authenticate yet.
     Transitional(Vec<AuthId>),
+    /// The tree is restricted to these identities.
     Only(Vec<AuthId>),
 }
 
@@ -49,8 +50,8 @@ pub(super) struct Policy {
     /// `None` without `zookeeper.auth`.
     readers: Option<Readers>,
     logins: watch::Receiver<Vec<Auth>>,
-    /// The index in [`ALGORITHMS`] that the server has confirmed.
-    algorithm: OnceLock<usize>,
+    /// The digest algorithm that the server has confirmed.
+    algorithm: OnceLock<&'static Algorithm>,
     /// Set once the tree was seen restricted. Saves a round trip for each later create.
     restricted: AtomicBool,
 }
@@ -68,47 +69,47 @@ impl Policy {
 
     /// Returns the ACL for `node`.
     pub(super) fn acl(&self, node: &str, tree: &Tree, writers: &Writers) -> Vec<Acl> {
-        // Routers read the replication lag from `agents`.
-        let is_published = tree.base().starts_with(node)
-            || [AGENTS, HISTORY].iter().any(|name| node == tree.directory(name))
-            || matches!(
-                tree.path(node),
-                Some(Path::Topology | Path::Agent(_) | Path::History(_))
-            );
-        let readers = match self.readers.as_ref().filter(|_| is_published) {
-            None => Vec::new(),
-            Some(Readers::World) => vec![AuthId::anyone()],
-            Some(Readers::Digest(users)) => users.iter().map(|user| AuthId::new("digest", user)).collect(),
-        };
-        let owner = |id: &AuthId| Acl::new(Permission::ALL, id.clone());
-        let shared = Permission::READ | Permission::WRITE | Permission::CREATE | Permission::DELETE;
         match writers {
-            Writers::Anyone => vec![owner(&AuthId::anyone())],
-            Writers::Transitional(ids) => ids
-                .iter()
-                .map(owner)
-                .chain([Acl::new(shared, AuthId::anyone())])
-                .collect(),
-            Writers::Only(ids) => ids
-                .iter()
-                .map(owner)
-                .chain(readers.into_iter().map(|id| Acl::new(Permission::READ, id)))
-                .collect(),
+            Writers::Anyone => grant(Permission::ALL, &[AuthId::anyone()]),
+            Writers::Transitional(ids) => {
+                let all_but_admin = Permission::READ | Permission::WRITE | Permission::CREATE | Permission::DELETE;
+                let mut acl = grant(Permission::ALL, ids);
+                acl.push(Acl::new(all_but_admin, AuthId::anyone()));
+                acl
+            }
+            Writers::Only(ids) => {
+                let mut acl = grant(Permission::ALL, ids);
+                if is_published(node, tree) {
+                    acl.extend(grant(Permission::READ, &self.reader_ids()));
+                }
+                acl
+            }
         }
     }
 
+    /// Returns the identities in `zookeeper.auth.readers`.
+    fn reader_ids(&self) -> Vec<AuthId> {
+        match &self.readers {
+            None => Vec::new(),
+            Some(Readers::World) => vec![AuthId::anyone()],
+            Some(Readers::Digest(users)) => users.iter().map(|user| AuthId::new("digest", user)).collect(),
+        }
+    }
+
+    /// Returns who may write new nodes. The tree is in transition while everyone may create nodes in `agents`.
     pub(super) async fn writers(&self, live: &LiveSession, tree: &Tree) -> Result<Writers, Message> {
         let ids = self.identities(live, tree).await?;
         if ids.is_empty() {
             return Ok(Writers::Anyone);
         }
+
         if !self.restricted.load(Ordering::Relaxed)
             && let NodeAcl::Visible(acl, _) = read_acl(live, &tree.directory(AGENTS)).await?
         {
-            if acl
+            let anyone_may_create = acl
                 .iter()
-                .any(|entry| entry.scheme() == "world" && entry.permission().has(Permission::CREATE))
-            {
+                .any(|entry| entry.scheme() == "world" && entry.permission().has(Permission::CREATE));
+            if anyone_may_create {
                 return Ok(Writers::Transitional(ids));
             }
             self.restricted.store(true, Ordering::Relaxed);
@@ -123,51 +124,99 @@ impl Policy {
         let Some(first) = logins.first() else {
             return Ok(Vec::new());
         };
-        let all = |index: usize| {
-            logins
-                .iter()
-                .map(|login| identity(login, ALGORITHMS[index]))
-                .collect::<Vec<_>>()
-        };
-        if let Some(index) = self.algorithm.get() {
-            return Ok(all(*index));
-        }
-        // The trial needs a parent in which we may create nodes. The last one is `/`.
-        for parent in tree.parents().iter().rev().chain([&String::new()]) {
-            for (index, algorithm) in ALGORITHMS.into_iter().enumerate() {
-                let id = identity(first, algorithm);
-                match live
-                    .limited(try_identity(live, &format!("{parent}/identity-trial"), &id))
-                    .await
-                {
-                    Ok(Error::BadVersion) => return Ok(all(*self.algorithm.get_or_init(|| index))),
-                    Ok(Error::NoAuth) => {}
-                    Ok(_) => break,
-                    Err(error) => return Err(Message::new(format!("verifying the digest of zookeeper.auth: {error}"))),
-                }
+
+        let algorithm = match self.algorithm.get() {
+            Some(known) => *known,
+            None => {
+                let Some(confirmed) = find_algorithm(live, tree, first).await? else {
+                    return Ok(vec![AuthId::authed()]);
+                };
+                *self.algorithm.get_or_init(|| confirmed)
             }
-        }
-        Ok(vec![AuthId::authed()])
+        };
+
+        Ok(logins.iter().map(|login| identity(login, algorithm)).collect())
     }
 }
 
+/// Returns the ACL entries that give `permission` to each of `ids`.
+fn grant(permission: Permission, ids: &[AuthId]) -> Vec<Acl> {
+    ids.iter().map(|id| Acl::new(permission, id.clone())).collect()
+}
+
+/// Returns whether `zookeeper.auth.readers` may read `node`. Routers read the replication lag from `agents`.
+fn is_published(node: &str, tree: &Tree) -> bool {
+    let is_base_or_ancestor = tree.base().starts_with(node);
+    let is_published_directory = node == tree.directory(AGENTS) || node == tree.directory(HISTORY);
+    let is_published_record = matches!(
+        tree.path(node),
+        Some(Path::Topology | Path::Agent(_) | Path::History(_))
+    );
+    is_base_or_ancestor || is_published_directory || is_published_record
+}
+
+/// Finds the server's digest algorithm by trying each one on `login`. Returns `None` if the server confirms none.
+async fn find_algorithm(live: &LiveSession, tree: &Tree, login: &Auth) -> Result<Option<&'static Algorithm>, Message> {
+    // The trial needs a parent in which we may create nodes. Start with the deepest. The empty path stands for `/`.
+    let mut parents = tree.parents();
+    parents.reverse();
+    parents.push(String::new());
+
+    for parent in parents {
+        let node = format!("{parent}/identity-trial");
+        for algorithm in ALGORITHMS {
+            let id = identity(login, algorithm);
+            match live.limited(try_identity(live, &node, &id)).await {
+                Ok(Trial::Confirmed) => return Ok(Some(algorithm)),
+                Ok(Trial::WrongIdentity) => {}
+                Ok(Trial::Inconclusive) => break,
+                Err(error) => return Err(Message::new(format!("verifying the digest of zookeeper.auth: {error}"))),
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the identity that a server with this digest `algorithm` gives to `login`.
 fn identity(login: &Auth, algorithm: &'static Algorithm) -> AuthId {
     let user = login.user.split(':').next().unwrap_or_default();
     let hash = BASE64_STANDARD.encode(digest::digest(algorithm, login.credentials().as_bytes()));
     AuthId::new("digest", &format!("{user}:{hash}"))
 }
 
-/// Creates `node` for `id` and writes to it, in a transaction that always fails. Returns the write's error, which is
-/// `BadVersion` only if we are `id`, or `NoNode` if the node cannot be created.
-async fn try_identity(live: &LiveSession, node: &str, id: &AuthId) -> Result<Error, Error> {
+/// The result of [`try_identity`].
+enum Trial {
+    /// The session has the identity.
+    Confirmed,
+    /// The session does not have the identity.
+    WrongIdentity,
+    /// The trial proved nothing, usually because the node cannot be created.
+    Inconclusive,
+}
+
+/// Tests whether the session has the identity `id`, and changes nothing.
+///
+/// One transaction creates `node` for `id` alone, and then writes to it with a wrong version. That always fails, but
+/// ZooKeeper checks the permission before the version.
+async fn try_identity(live: &LiveSession, node: &str, id: &AuthId) -> Result<Trial, Error> {
+    const WRITE_INDEX: usize = 1;
+
     let mut trial = live.client.new_multi_writer();
     let acl = [Acl::new(Permission::ALL, id.clone())];
     trial.add_create(node, b"", &CreateMode::Persistent.with_acls(Acls::new(&acl)))?;
     trial.add_set_data(node, b"", Some(WRONG_VERSION))?;
+
     match trial.commit().await {
         Err(MultiWriteError::RequestFailed { source }) => Err(source),
-        Err(MultiWriteError::OperationFailed { index: 1, source }) => Ok(source),
-        _ => Ok(Error::NoNode),
+        Err(MultiWriteError::OperationFailed {
+            index: WRITE_INDEX,
+            source,
+        }) => match source {
+            Error::BadVersion => Ok(Trial::Confirmed),
+            Error::NoAuth => Ok(Trial::WrongIdentity),
+            _ => Ok(Trial::Inconclusive),
+        },
+        _ => Ok(Trial::Inconclusive),
     }
 }
 
@@ -179,7 +228,7 @@ pub(super) enum NodeAcl {
     Visible(Vec<Acl>, Stat),
 }
 
-/// Sends the request immediately.
+/// Reads the ACL of `node`. Sends the request immediately, before it is awaited.
 pub(super) fn read_acl(live: &LiveSession, node: &str) -> impl Future<Output = Result<NodeAcl, Message>> {
     let request = live.client.get_acl(node);
     async move {

@@ -30,7 +30,7 @@ pub struct WrongAcl {
 pub struct Audit {
     /// The number of nodes.
     pub nodes: u32,
-    /// `agents` is first.
+    /// The nodes whose ACL differs. The `agents` directory comes first, because it is restricted first.
     pub wrong: Vec<WrongAcl>,
 }
 
@@ -45,14 +45,20 @@ impl Writer {
         let Writers::Transitional(own) = self.policy.writers(&live, &self.tree).await? else {
             return Ok(Vec::new());
         };
+
         let mut names = BTreeSet::from_iter(children(&live, &self.tree.directory(AGENTS)).await?);
         if let Some(topology) = view.topology.record() {
             names.extend(topology.members.keys().cloned());
         }
+
         let mut blockers = Vec::new();
         for name in names {
             let acl = read_acl(&live, &self.tree.node(&Path::Agent(name.clone()))).await?;
-            if !matches!(acl, NodeAcl::Visible(acl, _) if acl.iter().any(|entry| own.contains(entry.auth_id()))) {
+            let has_our_credentials = match acl {
+                NodeAcl::Visible(acl, _) => acl.iter().any(|entry| own.contains(entry.auth_id())),
+                NodeAcl::Missing | NodeAcl::Hidden => false,
+            };
+            if !has_our_credentials {
                 blockers.push(name);
             }
         }
@@ -61,14 +67,15 @@ impl Writer {
 
     /// Returns our digest identities, without which no ACL can be compared.
     async fn digests(&self, live: &LiveSession) -> Result<Vec<AuthId>, Message> {
-        match self.policy.identities(live, &self.tree).await? {
-            ids if ids.first().is_some_and(|id| id.scheme() == "digest") => Ok(ids),
-            _ => {
-                let hint = "allow this user to create nodes, use an ASCII password, \
-                            and SHA1, SHA-256, SHA-512 or SHA3-256 as ZooKeeper's digestAlg";
-                Err(Message::new("ZooKeeper does not confirm the digest of zookeeper.auth").with_hint(hint))
-            }
+        let ids = self.policy.identities(live, &self.tree).await?;
+
+        let are_digests = ids.first().is_some_and(|id| id.scheme() == "digest");
+        if !are_digests {
+            let hint = "allow this user to create nodes, use an ASCII password, \
+                        and SHA1, SHA-256, SHA-512 or SHA3-256 as ZooKeeper's digestAlg";
+            return Err(Message::new("ZooKeeper does not confirm the digest of zookeeper.auth").with_hint(hint));
         }
+        Ok(ids)
     }
 
     /// Compares the whole ACL of `<root>/<cluster>` and of every node below it with the configuration.
@@ -78,19 +85,30 @@ impl Writer {
     pub async fn audit_acls(&self) -> Result<Audit, Message> {
         let live = self.session_handle.live()?;
         let writers = Writers::Only(self.digests(&live).await?);
-        let (mut audit, mut queue) = (Audit::default(), vec![self.tree.base().to_owned()]);
+
+        let mut audit = Audit::default();
+        let mut queue = vec![self.tree.base().to_owned()];
         while !queue.is_empty() {
+            // Send a batch of reads before waiting for the first response.
             let batch: Vec<_> = queue.drain(..queue.len().min(BATCH)).collect();
-            let reads: Vec<_> = batch.iter().map(|node| (node, read_acl(&live, node))).collect();
+            let mut reads = Vec::new();
+            for node in &batch {
+                reads.push((node, read_acl(&live, node)));
+            }
+
             for (node, read) in reads {
                 let wanted = self.policy.acl(node, &self.tree, &writers);
-                let (difference, has_children) = match read.await? {
+                let found = read.await?;
+                let difference = match &found {
                     NodeAcl::Missing => continue,
-                    NodeAcl::Hidden => (Some("denies us access".to_owned()), false),
-                    NodeAcl::Visible(actual, stat) => (difference(&actual, &wanted), stat.num_children > 0),
+                    NodeAcl::Hidden => Some("denies us access".to_owned()),
+                    NodeAcl::Visible(actual, _) => difference(actual, &wanted),
                 };
                 audit.nodes += 1;
-                if has_children {
+
+                if let NodeAcl::Visible(_, stat) = found
+                    && stat.num_children > 0
+                {
                     match children(&live, node).await {
                         Ok(names) => queue.extend(names.iter().map(|name| format!("{node}/{name}"))),
                         // The ACL may lack READ. The audit after the repair finds the children.
@@ -98,35 +116,44 @@ impl Writer {
                         Err(why) => return Err(why),
                     }
                 }
-                audit.wrong.extend(difference.map(|difference| WrongAcl {
-                    node: node.clone(),
-                    difference,
-                    wanted,
-                }));
+
+                if let Some(difference) = difference {
+                    audit.wrong.push(WrongAcl {
+                        node: node.clone(),
+                        difference,
+                        wanted,
+                    });
+                }
             }
         }
+
+        // Move `agents` to the front.
         let agents = self.tree.directory(AGENTS);
         audit.wrong.sort_by_key(|wrong| wrong.node != agents);
         Ok(audit)
     }
 
     /// Applies the configured ACLs, and returns the nodes on which we lack ADMIN. Check [`Writer::acl_blockers`]
-    /// first. A `dry_run` tries only some nodes, with a wrong version. ZooKeeper checks the permission before that.
+    /// first.
+    ///
+    /// A `dry_run` tries only some nodes, and uses a wrong version so that nothing changes. That still reveals a
+    /// missing permission, which ZooKeeper checks before the version.
     ///
     /// # Errors
     /// ZooKeeper does not answer.
     pub async fn repair_acls<'a>(&self, wrong: &'a [WrongAcl], dry_run: bool) -> Result<Vec<&'a WrongAcl>, Message> {
-        let (live, version) = (self.session_handle.live()?, dry_run.then_some(WRONG_VERSION));
+        let live = self.session_handle.live()?;
+        let version = if dry_run { Some(WRONG_VERSION) } else { None };
+        let max_nodes = if dry_run { BATCH } else { wrong.len() };
+
         let mut denied = Vec::new();
-        for each in wrong.iter().take(if dry_run { BATCH } else { usize::MAX }) {
-            match live
-                .limited(live.client.set_acl(&each.node, &each.wanted, version))
-                .await
-            {
+        for wrong_acl in wrong.iter().take(max_nodes) {
+            let request = live.client.set_acl(&wrong_acl.node, &wrong_acl.wanted, version);
+            match live.limited(request).await {
                 Ok(_) | Err(CallError::Zookeeper(Error::NoNode | Error::BadVersion)) => {}
-                Err(CallError::Zookeeper(Error::NoAuth)) => denied.push(each),
+                Err(CallError::Zookeeper(Error::NoAuth)) => denied.push(wrong_acl),
                 Err(error) => {
-                    let text = format!("setting the ACL of {}: {error}", each.node);
+                    let text = format!("setting the ACL of {}: {error}", wrong_acl.node);
                     return Err(Message::new(text).with_hint("mysql-ha-agent check"));
                 }
             }
@@ -141,22 +168,29 @@ impl Writer {
     /// ZooKeeper does not answer.
     pub async fn hand_over_ancestors(&self) -> Result<Vec<String>, Message> {
         let live = self.session_handle.live()?;
-        let (ids, mut shared, mut is_shared) = (self.digests(&live).await?, Vec::new(), false);
-        let [old, new] = &ids[..] else { return Ok(shared) };
-        for node in std::path::Path::new(self.tree.base())
-            .ancestors()
-            .skip(1)
-            .filter_map(|node| node.to_str())
-        {
+        let ids = self.digests(&live).await?;
+        let [old, new] = &ids[..] else {
+            return Ok(Vec::new());
+        };
+
+        let mut shared = Vec::new();
+        let mut is_shared = false;
+        for node in node_and_ancestors(self.tree.base()).skip(1) {
             let NodeAcl::Visible(mut acl, stat) = read_acl(&live, node).await? else {
                 break;
             };
+            // A second child may be another cluster, which then shares this node and all nodes above it.
             is_shared |= stat.num_children > 1;
+
             let Some(permission) = acl.iter().find(|entry| entry.auth_id() == old).map(Acl::permission) else {
                 continue;
             };
-            acl.retain(|entry| entry.auth_id() != new && (is_shared || entry.auth_id() != old));
+            if !is_shared {
+                acl.retain(|entry| entry.auth_id() != old);
+            }
+            acl.retain(|entry| entry.auth_id() != new);
             acl.push(Acl::new(permission, new.clone()));
+
             match live.limited(live.client.set_acl(node, &acl, Some(stat.aversion))).await {
                 Ok(_) if !is_shared => {}
                 Ok(_) | Err(CallError::Zookeeper(Error::NoAuth)) => shared.push(node.to_owned()),
@@ -170,18 +204,17 @@ impl Writer {
 
     /// Describes an ancestor whose ACL lets others create or replace `<root>/<cluster>`. ZooKeeper checks CREATE and
     /// DELETE on the parent only, and deletes only empty nodes. No ancestor can therefore harm a cluster in use.
+    /// Returns `None` if no such ancestor is found.
     ///
     /// # Errors
     /// ZooKeeper cannot be read.
     pub async fn open_ancestor(&self) -> Result<Option<String>, Message> {
         let live = self.session_handle.live()?;
         let own = self.digests(&live).await?;
-        // The permission with which others could replace the previous node.
+
+        // The permission on `node` with which others could replace its child, which the previous iteration examined.
         let mut needed = None;
-        for node in std::path::Path::new(self.tree.base())
-            .ancestors()
-            .filter_map(|node| node.to_str())
-        {
+        for node in node_and_ancestors(self.tree.base()) {
             let (acl, stat) = match read_acl(&live, node).await? {
                 NodeAcl::Missing => {
                     needed = Some(Permission::CREATE);
@@ -190,15 +223,14 @@ impl Writer {
                 NodeAcl::Hidden => break,
                 NodeAcl::Visible(acl, stat) => (acl, stat),
             };
-            let suffices = |entry: &Acl| {
-                needed.is_some_and(|needed| entry.permission() & (needed | Permission::ADMIN) != Permission::NONE)
-            };
-            if let Some(entry) = acl
-                .iter()
-                .find(|entry| !own.contains(entry.auth_id()) && suffices(entry))
+
+            if let Some(needed) = needed
+                && let Some(entry) = foreign_grant(&acl, &own, needed)
             {
                 return Ok(Some(format!("{node} grants {}", describe(entry))));
             }
+
+            // A node with children cannot be deleted, so the ACLs above it do not matter.
             if stat.num_children > 0 {
                 break;
             }
@@ -219,21 +251,43 @@ impl WrongAcl {
     }
 }
 
-fn difference(actual: &[Acl], wanted: &[Acl]) -> Option<String> {
-    let first_absent = |from: &[Acl], acl: &[Acl]| acl.iter().find(|entry| !from.contains(entry)).map(describe);
-    // Without ADMIN our own digest is masked, so prefer an entry that is certainly foreign.
-    let mut actual = actual.to_vec();
-    actual.sort_by_key(|entry| entry.scheme() == "digest");
-    (first_absent(wanted, &actual).map(|entry| format!("grants {entry}")))
-        .or_else(|| first_absent(&actual, wanted).map(|entry| format!("does not grant {entry}")))
+/// Iterates over the paths from `node` up to `/`.
+fn node_and_ancestors(node: &str) -> impl Iterator<Item = &str> {
+    std::path::Path::new(node)
+        .ancestors()
+        .filter_map(|ancestor| ancestor.to_str())
 }
 
-/// Omits a digest's hash, from which the password could be guessed.
+/// Returns the first entry that grants `permission` or ADMIN to an identity other than our `own`.
+fn foreign_grant<'a>(acl: &'a [Acl], own: &[AuthId], permission: Permission) -> Option<&'a Acl> {
+    let sufficient = permission | Permission::ADMIN;
+    acl.iter().find(|entry| {
+        let is_foreign = !own.contains(entry.auth_id());
+        let grants_any = (entry.permission() & sufficient) != Permission::NONE;
+        is_foreign && grants_any
+    })
+}
+
+/// Describes one difference between two ACLs. Returns `None` if they have the same entries.
+fn difference(actual: &[Acl], wanted: &[Acl]) -> Option<String> {
+    // Without ADMIN our own digest is masked. Sort digests last, to prefer an entry that is certainly foreign.
+    let mut actual = actual.to_vec();
+    actual.sort_by_key(|entry| entry.scheme() == "digest");
+
+    if let Some(extra) = actual.iter().find(|entry| !wanted.contains(entry)) {
+        return Some(format!("grants {}", describe(extra)));
+    }
+    if let Some(missing) = wanted.iter().find(|entry| !actual.contains(entry)) {
+        return Some(format!("does not grant {}", describe(missing)));
+    }
+    None
+}
+
+/// Describes an ACL entry. Omits a digest's hash, from which the password could be guessed.
 fn describe(entry: &Acl) -> String {
-    let id = entry
-        .id()
-        .split_once(':')
-        .filter(|_| entry.scheme() == "digest")
-        .map_or(entry.id(), |(user, _)| user);
+    let id = match entry.id().split_once(':') {
+        Some((user, _hash)) if entry.scheme() == "digest" => user,
+        _ => entry.id(),
+    };
     format!("{} to {}:{}", entry.permission(), entry.scheme(), id.escape_debug())
 }

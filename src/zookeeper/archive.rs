@@ -26,14 +26,18 @@ impl Writer {
     /// A ZooKeeper call failed. This is harmless, because the next call continues.
     pub async fn prune(&self) -> Result<usize, Message> {
         let live = self.session_handle.live()?;
+
         let mut removed = 0;
         for (directory, max_count) in [(INCIDENTS, MAX_INCIDENTS), (HISTORY, MAX_HISTORY)] {
-            let names = list_sorted(&live, &self.tree, directory).await?;
-            let excess = names.len().saturating_sub(max_count).min(PRUNE_BATCH);
-            let deletions: Vec<_> = names[..excess]
-                .iter()
-                .map(|(_, node)| (node, live.client.delete(node, None)))
-                .collect();
+            let nodes = list_sorted(&live, &self.tree, directory).await?;
+            let excess = nodes.len().saturating_sub(max_count).min(PRUNE_BATCH);
+
+            // Send all deletions before waiting for the first response.
+            let mut deletions = Vec::new();
+            for node in &nodes[..excess] {
+                deletions.push((node, live.client.delete(node, None)));
+            }
+
             for (node, deletion) in deletions {
                 match live.limited(deletion).await {
                     Ok(()) => removed += 1,
@@ -66,53 +70,70 @@ impl Writer {
     pub async fn misnamed(&self) -> Option<String> {
         let (root, cluster) = self.tree.base().rsplit_once('/')?;
         let root = if root.is_empty() { "/" } else { root };
+
         let live = self.session_handle.live().ok()?;
         let (mut names, _) = live.limited(live.client.get_children(root)).await.ok()?;
         // `/zookeeper` is a system node.
         names.retain(|name| name != "zookeeper");
         names.sort_unstable();
-        let misnamed = !names.is_empty() && names.iter().all(|name| name != cluster);
-        misnamed.then(|| format!("no cluster '{cluster}' under {root} (found: {})", names.join(", ")))
+
+        if names.is_empty() || names.iter().any(|name| name == cluster) {
+            return None;
+        }
+        Some(format!(
+            "no cluster '{cluster}' under {root} (found: {})",
+            names.join(", ")
+        ))
     }
 
+    /// Returns the newest `count` records of `directory`, oldest first.
     async fn newest<T: serde::de::DeserializeOwned>(&self, directory: &str, count: usize) -> Result<Vec<T>, Message> {
         let live = self.session_handle.live()?;
-        let names = list_sorted(&live, &self.tree, directory).await?;
-        let newest = &names[names.len().saturating_sub(count)..];
-        let requests: Vec<_> = newest
-            .iter()
-            .map(|(_, node)| (node, live.client.get_data(node)))
-            .collect();
+        let nodes = list_sorted(&live, &self.tree, directory).await?;
+        let newest = &nodes[nodes.len().saturating_sub(count)..];
+
+        // Send all reads before waiting for the first response.
+        let mut requests = Vec::new();
+        for node in newest {
+            requests.push((node, live.client.get_data(node)));
+        }
+
         let mut records = Vec::with_capacity(requests.len());
         for (node, request) in requests {
-            match live.limited(request).await {
-                Ok((bytes, _)) => match decode(&bytes) {
-                    Ok(record) => records.push(record),
-                    Err(why) => warn!(
-                        event = "left_out",
-                        node,
-                        why = why.to_string(),
-                        "skipping an unreadable record"
-                    ),
-                },
-                // Removed since it was listed.
-                Err(CallError::Zookeeper(Error::NoNode)) => {}
+            let bytes = match live.limited(request).await {
+                Ok((bytes, _)) => bytes,
+                // The record was removed after it was listed.
+                Err(CallError::Zookeeper(Error::NoNode)) => continue,
                 Err(error) => return Err(Message::new(format!("reading {node}: {error}"))),
+            };
+
+            match decode(&bytes) {
+                Ok(record) => records.push(record),
+                Err(why) => warn!(
+                    event = "left_out",
+                    node,
+                    why = why.to_string(),
+                    "skipping an unreadable record"
+                ),
             }
         }
         Ok(records)
     }
 }
 
-/// Returns the number and path of each node in `directory`, oldest first. Sorts numerically, as epochs are not padded.
-async fn list_sorted(live: &LiveSession, tree: &Tree, directory: &str) -> Result<Vec<(u64, String)>, Message> {
+/// Returns the path of each numbered node in `directory`, oldest first. Sorts numerically, as epochs are not padded.
+async fn list_sorted(live: &LiveSession, tree: &Tree, directory: &str) -> Result<Vec<String>, Message> {
     let parent = tree.directory(directory);
-    let names = super::removal::children(live, &parent).await?;
-    let numbered = |name: &String| {
-        let number = name.rsplit('-').next()?.parse().ok()?;
-        Some((number, format!("{parent}/{name}")))
-    };
-    let mut nodes: Vec<(u64, String)> = names.iter().filter_map(numbered).collect();
-    nodes.sort();
-    Ok(nodes)
+
+    let mut numbered = Vec::new();
+    for name in super::removal::children(live, &parent).await? {
+        // The name is `incident-<sequence>` or `<epoch>`.
+        let digits = name.rsplit('-').next().unwrap_or_default();
+        if let Ok(number) = digits.parse::<u64>() {
+            numbered.push((number, format!("{parent}/{name}")));
+        }
+    }
+
+    numbered.sort();
+    Ok(numbered.into_iter().map(|(_, node)| node).collect())
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use mysql_ha_topology::zookeeper::published::{Answer, apply_published, update_node};
 use serde::de::DeserializeOwned;
 use tracing::warn;
+use zookeeper_client::Stat;
 
 use super::tree::{Tree, decode};
 use mysql_ha_core::model::action::Path;
@@ -14,46 +15,20 @@ use mysql_ha_core::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use mysql_ha_core::model::time::Moment;
 use mysql_ha_core::model::timing::sent_by;
 
+/// Updates `snapshot` with the result of reading the node at `path`.
 pub(super) fn apply(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, answer: &Answer, now: Moment) {
+    let damaged = &mut snapshot.damaged;
     match path {
         Path::Topology | Path::Agent(_) => apply_published(snapshot, tree, path, answer, now),
-        Path::Master => update_or_keep(&mut snapshot.master, &mut snapshot.damaged, path, answer, now, Some),
-        Path::Lease => {
-            let previous = snapshot.lease.present().cloned();
-            // The write may have been a newer agent's renewal or claim, so the wait for the lease starts again.
-            update_or_keep(&mut snapshot.lease, &mut snapshot.damaged, path, answer, now, |last| {
-                let record = Lease {
-                    released: false,
-                    sent: None,
-                    ..last.record.clone()
-                };
-                let would_pause = last.record.released && record.paused.is_some();
-                (!would_pause).then_some(Versioned {
-                    record,
-                    first_seen: now,
-                    ..last
-                })
-            });
-            if let Node::Present(lease) = &mut snapshot.lease
-                && lease.first_seen == now
-            {
-                lease.first_seen = sent_by(previous.as_ref(), &lease.record, !snapshot.complete, now);
-            }
-        }
-        Path::Switchover => update_or_keep(&mut snapshot.switchover, &mut snapshot.damaged, path, answer, now, Some),
-        Path::Pause => update_or_keep(&mut snapshot.pause, &mut snapshot.damaged, path, answer, now, Some),
-        Path::Maintenance => update_or_keep(
-            &mut snapshot.maintenance,
-            &mut snapshot.damaged,
-            path,
-            answer,
-            now,
-            Some,
-        ),
+        Path::Lease => apply_lease(snapshot, answer, now),
+        Path::Master => update_or_keep(&mut snapshot.master, damaged, path, answer, now, keep_unchanged),
+        Path::Switchover => update_or_keep(&mut snapshot.switchover, damaged, path, answer, now, keep_unchanged),
+        Path::Pause => update_or_keep(&mut snapshot.pause, damaged, path, answer, now, keep_unchanged),
+        Path::Maintenance => update_or_keep(&mut snapshot.maintenance, damaged, path, answer, now, keep_unchanged),
         Path::Lock(sequence) => {
-            // An overwritten vote counts for nobody, so its owner votes again.
+            // An overwritten vote is not kept. It counts for nobody, so its owner votes again.
             let mut node = snapshot.locks.remove(sequence).map_or(Node::Absent, Node::Present);
-            update_or_keep(&mut node, &mut snapshot.damaged, path, answer, now, |_| None);
+            update_or_keep(&mut node, damaged, path, answer, now, |_| None);
             if let Node::Present(lock) = node {
                 snapshot.locks.insert(*sequence, lock);
             }
@@ -63,8 +38,51 @@ pub(super) fn apply(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, an
     }
 }
 
-/// Updates a node, and notes in `damaged` whether it holds no valid record. The last valid one then stays in use, as
-/// changed by `keep`, provided that we have missed no version in between. For `master`, the same owner suffices.
+/// Updates the lease. A version that is first seen after a reconnect may be backdated ([`sent_by`]).
+fn apply_lease(snapshot: &mut ClusterSnapshot, answer: &Answer, now: Moment) {
+    let previous = snapshot.lease.present().cloned();
+    update_or_keep(
+        &mut snapshot.lease,
+        &mut snapshot.damaged,
+        &Path::Lease,
+        answer,
+        now,
+        |last| keep_lease(last, now),
+    );
+
+    if let Node::Present(lease) = &mut snapshot.lease
+        && lease.first_seen == now
+    {
+        let reconnected = !snapshot.complete;
+        lease.first_seen = sent_by(previous.as_ref(), &lease.record, reconnected, now);
+    }
+}
+
+/// Returns the lease to assume after `last` was overwritten with unreadable data.
+///
+/// The write may have been a newer agent's renewal or claim, so the lease counts as held and the wait for it starts
+/// again. Returns `None` if that would bring the pause of a released lease back into effect.
+fn keep_lease(last: Versioned<Lease>, now: Moment) -> Option<Versioned<Lease>> {
+    if last.record.released && last.record.paused.is_some() {
+        return None;
+    }
+
+    let mut lease = last;
+    lease.record.released = false;
+    lease.record.sent = None;
+    lease.first_seen = now;
+    Some(lease)
+}
+
+/// The `keep` argument of [`update_or_keep`] for a record that stays in use as it was.
+fn keep_unchanged<T>(last: Versioned<T>) -> Option<Versioned<T>> {
+    Some(last)
+}
+
+/// Updates `node`, and records in `damaged` whether its data is unreadable.
+///
+/// If the data is unreadable, the last valid record may stay in use ([`fallback_record`]). `keep` adjusts that record,
+/// or returns `None` to discard it.
 fn update_or_keep<T: DeserializeOwned + Clone>(
     node: &mut Node<T>,
     damaged: &mut BTreeMap<String, Message>,
@@ -75,35 +93,61 @@ fn update_or_keep<T: DeserializeOwned + Clone>(
 ) {
     let last = node.present().cloned();
     update_node(node, answer, now, decode);
-    let (Node::Unreadable { why, .. }, Answer::Data(_, stat)) = (&*node, answer) else {
+
+    if let Answer::Data(_, stat) = answer
+        && let Node::Unreadable { why, .. } = &*node
+    {
+        record_damage(damaged, path, why);
+
+        if let Some(last) = last
+            && let Some(kept) = fallback_record(last, path, stat, keep)
+        {
+            *node = Node::Present(Versioned {
+                version: stat.version,
+                created: stat.czxid,
+                ..kept
+            });
+        }
+    } else {
         damaged.remove(&path.to_string());
-        return;
-    };
-    if damaged.insert(path.to_string(), why.clone()).is_none() {
+    }
+}
+
+/// Records why the node at `path` is unreadable. Logs a warning unless it was damaged already.
+fn record_damage(damaged: &mut BTreeMap<String, Message>, path: &Path, why: &Message) {
+    let previous = damaged.insert(path.to_string(), why.clone());
+    if previous.is_none() {
         let message = Message::new(format!("cannot read the {path} znode")).with_hint("find out what else writes it");
         warn!(event = "unreadable", %path, why = why.to_string(), "{message}");
     }
-    let kept = last.and_then(
-        |last| match (last.created == stat.czxid, stat.version.wrapping_sub(last.version)) {
-            (true, 0) => Some(last),
-            (true, 1) => keep(last),
-            _ if *path == Path::Master && last.owner == stat.ephemeral_owner => keep(last),
-            _ => None,
-        },
-    );
-    if let Some(kept) = kept {
-        *node = Node::Present(Versioned {
-            version: stat.version,
-            created: stat.czxid,
-            ..kept
-        });
+}
+
+/// Returns the record to use in place of the unreadable version that `stat` describes, if there is one.
+///
+/// The `last` valid record qualifies only if we have missed no version since. For `master`, the same owner suffices.
+fn fallback_record<T>(
+    last: Versioned<T>,
+    path: &Path,
+    stat: &Stat,
+    keep: impl FnOnce(Versioned<T>) -> Option<Versioned<T>>,
+) -> Option<Versioned<T>> {
+    let is_same_node = last.created == stat.czxid;
+    if is_same_node && stat.version == last.version {
+        // We have read this version before, so `keep` has already adjusted the record.
+        return Some(last);
+    }
+
+    let is_next_version = is_same_node && stat.version == last.version.wrapping_add(1);
+    let is_same_master = *path == Path::Master && last.owner == stat.ephemeral_owner;
+    if is_next_version || is_same_master {
+        keep(last)
+    } else {
+        None
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use zookeeper_client::Stat;
-
     use super::*;
 
     const LEASE: &str = r#"{"name": "db1", "epoch": 1, "sequence": 5, "ttl_ms": 10000, "opened": true}"#;

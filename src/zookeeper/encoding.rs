@@ -21,6 +21,7 @@ fn to_json(record: &Record) -> serde_json::Result<Vec<u8>> {
     if bytes.len() <= LARGE_RECORD {
         return Ok(bytes);
     }
+
     let mut value = serde_json::from_slice(&bytes)?;
     shrink(&mut value);
     serde_json::to_vec(&value)

@@ -32,12 +32,22 @@ const NODES: [Path; 6] = [
 #[derive(Debug)]
 pub(crate) struct ClusterRecords {
     pub name: String,
-    /// Has no votes.
+    /// The cluster's nodes, except for the votes.
     pub snapshot: ClusterSnapshot,
     /// The role change that began the current epoch.
     pub role_change: Option<HistoryRecord>,
     /// ACLs hid some nodes of `snapshot`.
     pub restricted: bool,
+}
+
+impl ClusterRecords {
+    /// Adds the result of reading one node to the snapshot.
+    fn apply(&mut self, tree: &Tree, path: &Path, answer: &Answer, clock: Clock) {
+        if matches!(answer, Answer::Denied) {
+            self.restricted = true;
+        }
+        contents::apply(&mut self.snapshot, tree, path, answer, clock());
+    }
 }
 
 #[derive(Debug)]
@@ -58,28 +68,32 @@ impl From<CallError> for FleetError {
 pub(crate) async fn read(session: &SessionHandle, root: &str, clock: Clock) -> Result<Vec<ClusterRecords>, FleetError> {
     let live = &session.live().map_err(FleetError::Unavailable)?;
     live.limited(live.client.sync("/")).await?;
+
     let names = match live.limited(live.client.list_children(root)).await {
         Err(CallError::Zookeeper(Error::NoNode)) => Vec::new(),
         Err(CallError::Zookeeper(Error::NoAuth)) => return Err(FleetError::Denied),
         names => names?,
     };
+
     let reads = stream::iter(names).map(|name| read_cluster(live, Tree::new(root, &name), clock));
     let clusters: Vec<_> = reads.buffer_unordered(CONCURRENCY).try_collect().await?;
     Ok(clusters.into_iter().flatten().collect())
 }
 
+/// Reads the records of one cluster.
+///
 /// Returns `None` for another application's node, which has neither an `agents` directory nor a valid `topology`.
 async fn read_cluster(live: &LiveSession, tree: Tree, clock: Clock) -> Result<Option<ClusterRecords>, CallError> {
     let mut reader = live.client.new_multi_reader();
-    NODES
-        .iter()
-        .try_for_each(|path| reader.add_get_data(&tree.node(path)))
-        .map_err(CallError::Zookeeper)?;
+    for path in &NODES {
+        reader.add_get_data(&tree.node(path)).map_err(CallError::Zookeeper)?;
+    }
     reader
         .add_get_children(&tree.directory(AGENTS))
         .map_err(CallError::Zookeeper)?;
+
     let mut results = live.limited(reader.commit()).await?;
-    let listing = results.pop();
+    let agents_listing = results.pop();
 
     let session = State::Up(live.clone()).session();
     let snapshot = ClusterSnapshot {
@@ -93,35 +107,50 @@ async fn read_cluster(live: &LiveSession, tree: Tree, clock: Clock) -> Result<Op
         role_change: None,
         restricted: false,
     };
-    let apply = |cluster: &mut ClusterRecords, path: &Path, answer: Answer| {
-        cluster.restricted |= matches!(answer, Answer::Denied);
-        contents::apply(&mut cluster.snapshot, &tree, path, &answer, clock());
-    };
     for (path, result) in NODES.iter().zip(results) {
-        apply(&mut cluster, path, multi_answer(result).map_err(CallError::Zookeeper)?);
+        let answer = multi_answer(result).map_err(CallError::Zookeeper)?;
+        cluster.apply(&tree, path, &answer, clock);
     }
-    let epoch = cluster.snapshot.topology.record().map(|topology| topology.epoch);
-    let agents = match listing {
-        Some(MultiReadResult::Children { children }) => children,
-        Some(MultiReadResult::Error { err: Error::NoAuth }) => {
-            return Ok(Some(ClusterRecords {
-                restricted: true,
-                ..cluster
-            }));
-        }
-        _ => return Ok(epoch.map(|_| cluster)),
-    };
 
-    // The crate sends each request before it is awaited.
-    let paths = agents.into_iter().map(Path::Agent).chain(epoch.map(Path::History));
-    let requests: Vec<_> = paths
-        .map(|path| (live.client.get_data(&tree.node(&path)), path))
-        .collect();
-    for (request, path) in requests {
-        match (&path, live.limited(async { answer(request.await) }).await?) {
-            (Path::History(_), Answer::Data(bytes, _)) => cluster.role_change = decode(&bytes).ok(),
-            (_, answer) => apply(&mut cluster, &path, answer),
+    match agents_listing {
+        Some(MultiReadResult::Children { children }) => {
+            read_agents_and_role_change(live, &tree, children, &mut cluster, clock).await?;
         }
+        Some(MultiReadResult::Error { err: Error::NoAuth }) => cluster.restricted = true,
+        _ if cluster.snapshot.topology.record().is_none() => return Ok(None),
+        _ => {}
     }
     Ok(Some(cluster))
+}
+
+/// Adds the records of `agents`, and the history record of the current epoch, to `cluster`.
+async fn read_agents_and_role_change(
+    live: &LiveSession,
+    tree: &Tree,
+    agents: Vec<String>,
+    cluster: &mut ClusterRecords,
+    clock: Clock,
+) -> Result<(), CallError> {
+    let mut paths: Vec<Path> = agents.into_iter().map(Path::Agent).collect();
+    if let Some(topology) = cluster.snapshot.topology.record() {
+        paths.push(Path::History(topology.epoch));
+    }
+
+    // `zookeeper-client` sends each request before it is awaited, so they take one round trip together.
+    let mut requests = Vec::new();
+    for path in &paths {
+        requests.push(live.client.get_data(&tree.node(path)));
+    }
+
+    for (path, request) in paths.iter().zip(requests) {
+        let answer = live.limited(async { answer(request.await) }).await?;
+        if let Path::History(_) = path
+            && let Answer::Data(bytes, _) = &answer
+        {
+            cluster.role_change = decode(bytes).ok();
+        } else {
+            cluster.apply(tree, path, &answer, clock);
+        }
+    }
+    Ok(())
 }

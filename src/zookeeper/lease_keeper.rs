@@ -1,4 +1,5 @@
-//! Runs the lease operations of [`mysql_ha_core::lease`] against ZooKeeper, and shares the local lease with other tasks.
+//! Runs the lease operations of [`mysql_ha_core::lease`] against ZooKeeper, and shares the local lease with other
+//! tasks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,7 +33,7 @@ pub struct LeaseKeeper {
 }
 
 impl LeaseKeeper {
-    /// Creates the keeper for process `instance` of agent `name`. Renewals also publish the agent record .
+    /// Creates the keeper for process `instance` of agent `name`. Renewals also publish the agent record.
     pub fn new(writer: Writer, registration: Arc<Registration>, name: String, instance: String, clock: Clock) -> Self {
         let keeper = Mutex::new(Keeper::new(name, instance, writer.tree.base().to_owned()));
         LeaseKeeper {
@@ -69,6 +70,7 @@ impl LeaseKeeper {
             Ok(live) => live,
             Err(why) => return Renewal::NotDone { why },
         };
+
         let update = self.registration.publish_op(agent, &live);
         let step = Renew::start(
             &mut keeper,
@@ -79,6 +81,7 @@ impl LeaseKeeper {
             (self.clock)(),
         );
         let renewal = self.drive(&mut keeper, &live, step).await;
+
         if renewal == Renewal::OtherSession {
             // A stale agent record would make the primary treat this replica as gone.
             let published = self.registration.publish(agent).await;
@@ -95,23 +98,28 @@ impl LeaseKeeper {
         if !writes_lease(&write.ops) {
             return self.writer.commit(write).await;
         }
+
         let mut keeper = self.keeper.lock().await;
         let live = match self.writer.session_handle.live() {
             Ok(live) => live,
             Err(why) => return Outcome::NotDone { why },
         };
+
         let step = Commit::start(&mut keeper, connection(&live), write.ops.clone(), (self.clock)());
         let outcome = self.drive(&mut keeper, &live, step).await;
         debug!(purpose = ?write.purpose, ?outcome, "ZooKeeper write finished");
         outcome
     }
 
+    /// Performs the reads and writes that an operation asks for until it is done. Publishes the local lease and logs
+    /// the events before each step.
     async fn drive<O: Operation>(&self, keeper: &mut Keeper, live: &LiveSession, mut step: Step<O>) -> O::Output {
         loop {
             self.publish(keeper.lease());
             while let Some(event) = keeper.poll_event() {
                 log(event);
             }
+
             step = match step {
                 Step::Read(operation) => {
                     let result = self.read(live).await;
@@ -126,6 +134,7 @@ impl LeaseKeeper {
         }
     }
 
+    /// Reads the `lease` node after a `sync`.
     async fn read(&self, live: &LiveSession) -> ReadResult {
         let node = live.read_back(&self.writer.tree.node(&Path::Lease)).await?;
         Ok(node.map(|(bytes, stat)| LeaseNode {
@@ -134,10 +143,12 @@ impl LeaseKeeper {
         }))
     }
 
+    /// Shares the local lease with the other tasks. Subscribers are woken only if it has changed.
     fn publish(&self, lease: Option<LocalLease>) {
         // Fencing reads this value. Store it first, so that it never lags behind the core's.
-        self.until
-            .store(lease.as_ref().map_or(0, |lease| lease.until.0), Ordering::Release);
+        let until_ns = lease.as_ref().map_or(0, |lease| lease.until.0);
+        self.until.store(until_ns, Ordering::Release);
+
         self.lease.send_if_modified(|before| {
             let changed = *before != lease;
             *before = lease;

@@ -22,6 +22,9 @@ use mysql_ha_core::model::time::Moment;
 /// Matches any version. We are the node's only writer while we own the name.
 const ANY_VERSION: i32 = -1;
 
+/// Stands for the session id while the name is not registered.
+const NO_SESSION: i64 = 0;
+
 /// Maximum retries of a write that conflicts with what was just read.
 const MAX_RETRIES: u32 = 20;
 
@@ -53,6 +56,13 @@ impl From<RegistrationError> for Message {
     }
 }
 
+/// Our first observation of another agent's node under our name.
+#[derive(Debug, Clone, Copy)]
+struct Sighting {
+    stat: Stat,
+    at: Moment,
+}
+
 /// This agent's `agents/<name>` node.
 #[derive(Debug)]
 pub struct Registration {
@@ -61,7 +71,7 @@ pub struct Registration {
     name: String,
     /// See [`Registration::after`].
     predecessor: Option<String>,
-    /// The session that registered the name, or 0.
+    /// The session that registered the name, or [`NO_SESSION`].
     session: AtomicI64,
 }
 
@@ -73,7 +83,7 @@ impl Registration {
             clock,
             name,
             predecessor: None,
-            session: AtomicI64::new(0),
+            session: AtomicI64::new(NO_SESSION),
         }
     }
 
@@ -96,85 +106,93 @@ impl Registration {
         predecessor_is_dead: bool,
         view: &mut watch::Receiver<Arc<ClusterSnapshot>>,
     ) -> Result<(), RegistrationError> {
-        let path = Path::Agent(self.name.clone());
-        let node = self.writer.tree.node(&path);
-        let mut other_owner: Option<(Stat, Moment)> = None;
-        let mut retries = 0..MAX_RETRIES;
+        let node = self.writer.tree.node(&self.path());
+        let mut first_sighting = None;
+        let mut retries = 0;
+
         loop {
             view.mark_unchanged();
             let live = self.writer.session_handle.live().map_err(RegistrationError::NoAnswer)?;
-            let found = match live.read_back(&node).await {
-                Ok(found) => found,
-                Err(CallError::Zookeeper(Error::NoAuth)) => {
-                    return Err(RegistrationError::Refused {
-                        node,
-                        why: Refusal::NoAuth,
-                    });
-                }
-                Err(error) => return Err(RegistrationError::NoAnswer(error.into())),
-            };
-            let node_record = || Record::Agent(Box::new(record.clone()));
-            let ops = match &found {
-                None => vec![Op::Create(path.clone(), node_record())],
-                Some((_, stat)) if stat.ephemeral_owner == live.id => {
-                    vec![Op::Set(path.clone(), node_record(), stat.version)]
-                }
-                Some((bytes, stat)) => match self.other_agent(record, predecessor_is_dead, bytes) {
-                    None => vec![
-                        Op::Delete(path.clone(), stat.version),
-                        Op::Create(path.clone(), node_record()),
-                    ],
-                    Some(other) => {
-                        let known = other_owner.is_some();
-                        let (first, since) = other_owner.get_or_insert((*stat, (self.clock)()));
-                        let left = (*since + session_expiry_wait(&live)).until((self.clock)());
-                        if refreshed(first, stat) || left.is_zero() {
-                            return Err(RegistrationError::Taken {
-                                name: self.name.clone(),
-                                other,
-                            });
-                        }
-                        if !known {
-                            info!(
-                                event = "name_taken",
-                                node, other, "agent name in use; waiting for the other session to expire"
-                            );
-                        }
+            let existing = read_registration(&live, &node).await?;
+
+            let ops = match &existing {
+                None => vec![self.create_op(record)],
+                Some((_, stat)) if stat.ephemeral_owner == live.id => vec![self.set_op(record, stat.version)],
+                Some((bytes, stat)) => {
+                    if let Some(other) = self.other_agent(record, predecessor_is_dead, bytes) {
+                        let wait = self.remaining_wait(&live, stat, other, &mut first_sighting)?;
                         // Read the node again after either a change or the timeout.
-                        let _ = timeout(left, view.changed()).await;
+                        let _ = timeout(wait, view.changed()).await;
                         continue;
                     }
-                },
+                    vec![Op::Delete(self.path(), stat.version), self.create_op(record)]
+                }
             };
-            match self.writer.transact(&live, &ops).await {
+
+            let why = match self.writer.transact(&live, &ops).await {
                 Outcome::Done { .. } => {
                     self.session.store(live.id, Ordering::Release);
                     return Ok(());
                 }
-                // For a create, `NoNode` means that the parent is missing.
-                Outcome::Rejected {
-                    why: Refusal::NoNode, ..
-                } if found.is_none() => {
-                    return Err(RegistrationError::Refused {
-                        node,
-                        why: Refusal::NoNode,
-                    });
-                }
-                // Either another client was faster, or our server disagrees with the leader despite the sync.
-                Outcome::Rejected {
-                    why: why @ (Refusal::NodeExists | Refusal::BadVersion | Refusal::NoNode),
-                    ..
-                } => {
-                    if retries.next().is_none() {
-                        self.writer.suspect_server(&format!("{node}: {why}"));
-                        let text = format!("{node}: ZooKeeper reads and writes are inconsistent: {why}");
-                        return Err(RegistrationError::NoAnswer(text.into()));
-                    }
-                }
-                Outcome::Rejected { why, .. } => return Err(RegistrationError::Refused { node, why }),
                 Outcome::Unknown { why } | Outcome::NotDone { why } => return Err(RegistrationError::NoAnswer(why)),
+                Outcome::Rejected { why, .. } => why,
+            };
+
+            let conflicts_with_read = match why {
+                Refusal::NodeExists | Refusal::BadVersion => true,
+                // For a create, `NoNode` means that the parent is missing.
+                Refusal::NoNode => existing.is_some(),
+                _ => false,
+            };
+            if !conflicts_with_read {
+                return Err(RegistrationError::Refused { node, why });
             }
+
+            // Either another client was faster, or our server disagrees with the leader despite the sync.
+            if retries == MAX_RETRIES {
+                self.writer.suspect_server(&format!("{node}: {why}"));
+                let text = format!("{node}: ZooKeeper reads and writes are inconsistent: {why}");
+                return Err(RegistrationError::NoAnswer(text.into()));
+            }
+            retries += 1;
         }
+    }
+
+    /// Returns how much longer to wait for the node of the `other` agent to expire. The first call starts the wait, and
+    /// records that in `first_sighting`.
+    ///
+    /// # Errors
+    /// The other agent is alive: it has refreshed its node, or the node has outlasted a dead agent's session.
+    fn remaining_wait(
+        &self,
+        live: &LiveSession,
+        stat: &Stat,
+        other: String,
+        first_sighting: &mut Option<Sighting>,
+    ) -> Result<Duration, RegistrationError> {
+        let is_first_sighting = first_sighting.is_none();
+        let first = first_sighting.get_or_insert(Sighting {
+            stat: *stat,
+            at: (self.clock)(),
+        });
+
+        let deadline = first.at + session_expiry_wait(live);
+        let remaining = deadline.until((self.clock)());
+        if refreshed(&first.stat, stat) || remaining.is_zero() {
+            return Err(RegistrationError::Taken {
+                name: self.name.clone(),
+                other,
+            });
+        }
+
+        if is_first_sighting {
+            let node = self.writer.tree.node(&self.path());
+            info!(
+                event = "name_taken",
+                node, other, "agent name in use; waiting for the other session to expire"
+            );
+        }
+        Ok(remaining)
     }
 
     /// Describes the agent that wrote `bytes`. Returns `None` for this process or its dead predecessor.
@@ -183,9 +201,15 @@ impl Registration {
             Ok(other) => other,
             Err(why) => return Some(format!("unreadable agent record: {}", why.text())),
         };
-        let known = other.instance == record.instance || self.predecessor.as_ref() == Some(&other.instance);
-        let is_former = known || (predecessor_is_dead && same_state_dir(record, &other));
-        (!is_former).then(|| format!("{}, instance {}", other.address, other.instance))
+
+        let is_this_process = other.instance == record.instance;
+        let is_named_predecessor = self.predecessor.as_ref() == Some(&other.instance);
+        let held_our_lock = predecessor_is_dead && same_state_dir(record, &other);
+        if is_this_process || is_named_predecessor || held_our_lock {
+            return None;
+        }
+
+        Some(format!("{}, instance {}", other.address, other.instance))
     }
 
     /// Publishes an observation. A lease holder publishes as part of its renewal instead.
@@ -199,38 +223,65 @@ impl Registration {
                 why: "the agent is not registered in this session yet".into(),
             };
         };
+
         match self.writer.transact(&live, &[set]).await {
             Outcome::Rejected {
                 why: Refusal::NoNode, ..
-            } if self.session.load(Ordering::Acquire) == live.id => {
+            } if self.is_registered_in(&live) => {
                 // The node was deleted manually.
-                let create = Op::Create(Path::Agent(self.name.clone()), Record::Agent(Box::new(record.clone())));
+                let create = self.create_op(record);
                 self.writer.transact(&live, &[create]).await
             }
             outcome => outcome,
         }
     }
 
-    /// Deletes the node before an orderly stop. The session outlives the process, and the vote would still be expected.
+    /// Deletes the node before an orderly stop. The session outlives the process, so an election would otherwise still
+    /// expect this agent's vote.
     pub async fn unregister(&self) {
-        let session = self.session.swap(0, Ordering::AcqRel);
-        if let Some(live) = self.writer.session_handle.live().ok().filter(|live| live.id == session) {
-            self.writer
-                .transact(&live, &[Op::Delete(Path::Agent(self.name.clone()), ANY_VERSION)])
-                .await;
+        let registered_session = self.session.swap(NO_SESSION, Ordering::AcqRel);
+        if let Ok(live) = self.writer.session_handle.live()
+            && live.id == registered_session
+        {
+            let delete = Op::Delete(self.path(), ANY_VERSION);
+            self.writer.transact(&live, &[delete]).await;
         }
     }
 
     /// Returns the operation that publishes `record`, or `None` if the name is not registered in this session.
     pub(super) fn publish_op(&self, record: &AgentRecord, live: &LiveSession) -> Option<Op> {
-        let registered = self.session.load(Ordering::Acquire) == live.id;
-        registered.then(|| {
-            Op::Set(
-                Path::Agent(self.name.clone()),
-                Record::Agent(Box::new(record.clone())),
-                ANY_VERSION,
-            )
-        })
+        if !self.is_registered_in(live) {
+            return None;
+        }
+        Some(self.set_op(record, ANY_VERSION))
+    }
+
+    fn is_registered_in(&self, live: &LiveSession) -> bool {
+        self.session.load(Ordering::Acquire) == live.id
+    }
+
+    fn create_op(&self, record: &AgentRecord) -> Op {
+        Op::Create(self.path(), Record::Agent(Box::new(record.clone())))
+    }
+
+    fn set_op(&self, record: &AgentRecord, version: i32) -> Op {
+        Op::Set(self.path(), Record::Agent(Box::new(record.clone())), version)
+    }
+
+    fn path(&self) -> Path {
+        Path::Agent(self.name.clone())
+    }
+}
+
+/// Reads an agent's node after a `sync`. Returns `None` if it does not exist.
+async fn read_registration(live: &LiveSession, node: &str) -> Result<Option<(Vec<u8>, Stat)>, RegistrationError> {
+    match live.read_back(node).await {
+        Ok(found) => Ok(found),
+        Err(CallError::Zookeeper(Error::NoAuth)) => Err(RegistrationError::Refused {
+            node: node.to_owned(),
+            why: Refusal::NoAuth,
+        }),
+        Err(error) => Err(RegistrationError::NoAnswer(error.into())),
     }
 }
 
@@ -243,7 +294,9 @@ fn same_state_dir(record: &AgentRecord, other: &AgentRecord) -> bool {
 
 /// Returns whether updates prove the owner alive. One write may have been in flight when it died, but not two.
 fn refreshed(first: &Stat, now: &Stat) -> bool {
-    now.czxid != first.czxid || now.version > first.version.saturating_add(1)
+    let was_recreated = now.czxid != first.czxid;
+    let was_written_twice = now.version > first.version.saturating_add(1);
+    was_recreated || was_written_twice
 }
 
 /// Returns how long a dead client's session can last: the timeout, rounded up to a ZooKeeper tick. Clients cannot query

@@ -7,45 +7,58 @@ use super::writer::Writer;
 use mysql_ha_core::model::message::Message;
 
 impl Writer {
-    /// Deletes `<root>/<cluster>` in one transaction. Without `topology`, nobody could tell whose the rest is.
+    /// Deletes `<root>/<cluster>` in one transaction. If a partial deletion removed `topology`, nobody could tell
+    /// whom the remaining nodes belong to.
     ///
     /// # Errors
     /// A ZooKeeper call failed.
     pub async fn remove_tree(&self) -> Result<(), Message> {
         let live = self.session_handle.live()?;
-        let mut nodes = vec![self.tree.base().to_owned()];
-        let mut at = 0;
-        while at < nodes.len() {
-            let parent = nodes[at].clone();
-            nodes.extend(
-                children(&live, &parent)
-                    .await?
-                    .into_iter()
-                    .map(|name| format!("{parent}/{name}")),
-            );
-            at += 1;
-        }
+
+        // Children must be deleted before their parents.
+        let mut nodes = list_subtree(&live, self.tree.base()).await?;
+        nodes.reverse();
+
         loop {
             let mut transaction = live.client.new_multi_writer();
-            for node in nodes.iter().rev() {
+            for node in &nodes {
                 transaction.add_delete(node, None).map_err(|error| error.to_string())?;
             }
-            match live.limited(async { Ok(transaction.commit().await) }).await? {
-                // An ephemeral node has expired, or the root's owner does not let us delete the empty directory.
+
+            let index_to_skip = match live.limited(async { Ok(transaction.commit().await) }).await? {
+                Ok(_) => return Ok(()),
+                // An ephemeral node has expired.
                 Err(MultiWriteError::OperationFailed {
                     index,
                     source: Error::NoNode,
-                }) => nodes.remove(nodes.len() - 1 - index),
+                }) => index,
+                // The root's owner does not let us delete the empty directory.
                 Err(MultiWriteError::OperationFailed {
                     index,
                     source: Error::NoAuth,
-                }) if nodes[nodes.len() - 1 - index] == self.tree.base() => nodes.remove(0),
-                result => return result.map(drop).map_err(|error| Message::new(error.to_string())),
+                }) if nodes[index] == self.tree.base() => index,
+                Err(error) => return Err(Message::new(error.to_string())),
             };
+            nodes.remove(index_to_skip);
         }
     }
 }
 
+/// Returns the paths of `top` and of all nodes below it, parents first.
+async fn list_subtree(live: &LiveSession, top: &str) -> Result<Vec<String>, Message> {
+    let mut nodes = vec![top.to_owned()];
+    let mut listed = 0;
+    while listed < nodes.len() {
+        let parent = nodes[listed].clone();
+        for name in children(live, &parent).await? {
+            nodes.push(format!("{parent}/{name}"));
+        }
+        listed += 1;
+    }
+    Ok(nodes)
+}
+
+/// Returns the names of the children of `parent`. A missing parent has none.
 pub(super) async fn children(live: &LiveSession, parent: &str) -> Result<Vec<String>, Message> {
     match live.limited(live.client.get_children(parent)).await {
         Ok((names, _)) => Ok(names),

@@ -47,24 +47,23 @@ impl Writer {
         let live = self.session_handle.live()?;
         let nodes = self.tree.parents();
         let writers = self.policy.writers(&live, &self.tree).await?;
-        let acls: Vec<_> = nodes
-            .iter()
-            .map(|node| self.policy.acl(node, &self.tree, &writers))
-            .collect();
+
         // Pipelining is safe, because a session's calls execute in order.
-        let calls: Vec<_> = (nodes.iter().zip(&acls))
-            .map(|(node, acl)| {
-                live.client
-                    .create(node, b"", &CreateMode::Persistent.with_acls(Acls::new(acl)))
-            })
-            .collect();
+        let mut calls = Vec::new();
+        for node in &nodes {
+            let acl = self.policy.acl(node, &self.tree, &writers);
+            let options = CreateMode::Persistent.with_acls(Acls::new(&acl));
+            calls.push(live.client.create(node, b"", &options));
+        }
+
         for (node, call) in nodes.iter().zip(calls) {
             match live.limited(call).await {
                 Ok(_) | Err(CallError::Zookeeper(Error::NodeExists)) => {}
                 // ZooKeeper checks the parent's ACL before it checks whether the node exists.
                 Err(CallError::Zookeeper(Error::NoAuth)) => {
                     let stat = live.limited(live.client.check_stat(node)).await;
-                    if !matches!(stat, Ok(Some(_)) | Err(CallError::Zookeeper(Error::NoAuth))) {
+                    let exists = matches!(stat, Ok(Some(_)) | Err(CallError::Zookeeper(Error::NoAuth)));
+                    if !exists {
                         let text = format!("creating {node}: permission denied");
                         return Err(Message::new(text).with_hint("check zookeeper.auth and the parent's ACL"));
                     }
@@ -77,27 +76,31 @@ impl Writer {
 
     /// Returns whether the ACL of `zookeeper.root` keeps us from creating the missing cluster. Changes nothing.
     pub async fn root_is_closed(&self) -> bool {
-        let (Ok(live), base) = (self.session_handle.live(), self.tree.base()) else {
+        const CREATE_INDEX: usize = 0;
+
+        let Ok(live) = self.session_handle.live() else {
             return false;
         };
-        if !matches!(live.limited(live.client.check_stat(base)).await, Ok(None)) {
+
+        let base = self.tree.base();
+        let stat = live.limited(live.client.check_stat(base)).await;
+        let is_missing = matches!(stat, Ok(None));
+        if !is_missing {
             return false;
         }
+
         // A new node has version 0, so this transaction always fails. The error shows how far it got.
         let mut trial = live.client.new_multi_writer();
         let options = CreateMode::Persistent.with_acls(Acls::anyone_all());
-        if trial
-            .add_create(base, b"", &options)
-            .and_then(|()| trial.add_check_version(base, 1))
-            .is_err()
-        {
+        if trial.add_create(base, b"", &options).is_err() || trial.add_check_version(base, 1).is_err() {
             return false;
         }
+
         let result = live.limited(async { Ok(trial.commit().await) }).await;
         matches!(
             result,
             Ok(Err(MultiWriteError::OperationFailed {
-                index: 0,
+                index: CREATE_INDEX,
                 source: Error::NoAuth
             }))
         )
@@ -122,33 +125,17 @@ impl Writer {
     /// Executes `ops` in the session of `live`. Recreates a deleted directory, without which nobody could vote.
     pub(super) async fn transact(&self, live: &LiveSession, ops: &[Op]) -> Outcome {
         let outcome = self.attempt(live, ops).await;
-        let Outcome::Rejected {
-            op,
-            why: Refusal::NoNode,
-            ..
-        } = outcome
-        else {
+        if !lacks_directory(ops, &outcome) {
             return outcome;
-        };
-        let lacks_directory = matches!(
-            ops[op],
-            Op::Create(
-                Path::NewLock
-                    | Path::NewIncident
-                    | Path::History(_)
-                    | Path::Pause
-                    | Path::Switchover
-                    | Path::Maintenance,
-                _
-            )
-        );
-        if lacks_directory && self.prepare().await.is_ok() {
-            self.attempt(live, ops).await
-        } else {
-            outcome
+        }
+
+        match self.prepare().await {
+            Ok(()) => self.attempt(live, ops).await,
+            Err(_) => outcome,
         }
     }
 
+    /// Sends `ops` once, as one transaction.
     async fn attempt(&self, live: &LiveSession, ops: &[Op]) -> Outcome {
         // Only a create needs an ACL.
         let mut writers = Writers::Anyone;
@@ -158,6 +145,7 @@ impl Writer {
                 Err(why) => return Outcome::NotDone { why },
             }
         }
+
         // Use a transaction even for one operation, to keep a single code path.
         let mut transaction = live.client.new_multi_writer();
         for op in ops {
@@ -167,6 +155,7 @@ impl Writer {
                 };
             }
         }
+
         match live.limited(async { Ok(transaction.commit().await) }).await {
             Ok(Ok(results)) => self.done(ops, &results),
             Ok(Err(MultiWriteError::OperationFailed { index, source })) => self.rejected(ops, index, &source),
@@ -177,6 +166,7 @@ impl Writer {
         }
     }
 
+    /// Adds `op` to `transaction`. `writers` determines the ACL of a new node.
     fn add(&self, transaction: &mut MultiWriter<'_>, op: &Op, writers: &Writers) -> Result<(), Error> {
         let node = self.tree.node(op.path());
         match op {
@@ -185,13 +175,17 @@ impl Writer {
             Op::Delete(_, version) => transaction.add_delete(&node, Some(*version)),
             Op::Create(path, record) => {
                 let acl = self.policy.acl(&node, &self.tree, writers);
-                transaction.add_create(&node, &encode(record), &mode(path).with_acls(Acls::new(&acl)))
+                let options = create_mode(path).with_acls(Acls::new(&acl));
+                transaction.add_create(&node, &encode(record), &options)
             }
         }
     }
 
+    /// Returns the outcome of a successful transaction: the nodes that it created, and the versions that it wrote.
     fn done(&self, ops: &[Op], results: &[MultiWriteResult]) -> Outcome {
-        let (mut created, mut versions) = (Vec::new(), Vec::new());
+        let mut created = Vec::new();
+        let mut versions = Vec::new();
+
         for (op, result) in ops.iter().zip(results) {
             match (op, result) {
                 // Ignore the Stat: ZooKeeper 3.8 leaves it invalid in a transaction (ZOOKEEPER-4026).
@@ -208,12 +202,14 @@ impl Writer {
         Outcome::Done { created, versions }
     }
 
+    /// Returns the outcome of a transaction whose operation at `index` failed with `error`.
     fn rejected(&self, ops: &[Op], index: usize, error: &Error) -> Outcome {
         let Some(op) = ops.get(index) else {
             return Outcome::Unknown {
                 why: Message::new(format!("response to an unknown operation: {error}")),
             };
         };
+
         let path = op.path().clone();
         let why = match error {
             Error::NoNode => Refusal::NoNode,
@@ -229,7 +225,27 @@ impl Writer {
     }
 }
 
-fn mode(path: &Path) -> CreateMode {
+/// Returns whether `ops` failed because the `election`, `incidents`, `history` or `control` directory is missing.
+fn lacks_directory(ops: &[Op], outcome: &Outcome) -> bool {
+    let Outcome::Rejected {
+        op: index,
+        why: Refusal::NoNode,
+        ..
+    } = outcome
+    else {
+        return false;
+    };
+    let Op::Create(path, _) = &ops[*index] else {
+        return false;
+    };
+
+    matches!(
+        path,
+        Path::NewLock | Path::NewIncident | Path::History(_) | Path::Pause | Path::Switchover | Path::Maintenance
+    )
+}
+
+fn create_mode(path: &Path) -> CreateMode {
     match path {
         Path::Master | Path::Agent(_) | Path::Lock(_) => CreateMode::Ephemeral,
         Path::NewLock => CreateMode::EphemeralSequential,

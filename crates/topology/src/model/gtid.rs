@@ -17,7 +17,37 @@ struct Origin {
     tag: String,
 }
 
-/// Both ends inclusive, as MySQL prints them.
+impl Origin {
+    /// Creates an origin in lowercase, because MySQL ignores the case of both parts.
+    fn new(uuid: &str, tag: &str) -> Self {
+        Self {
+            uuid: uuid.to_ascii_lowercase(),
+            tag: tag.to_ascii_lowercase(),
+        }
+    }
+
+    fn untagged(uuid: &str) -> Self {
+        Self::new(uuid, "")
+    }
+}
+
+/// Writes `uuid` or `uuid:tag`.
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.uuid)?;
+        if !self.tag.is_empty() {
+            write!(f, ":{}", self.tag)?;
+        }
+        Ok(())
+    }
+}
+
+/// The longest tag that MySQL accepts.
+const MAX_TAG_LENGTH: usize = 32;
+/// How many characters of the input a [`GtidParseError`] quotes.
+const MAX_QUOTED_CHARS: usize = 200;
+
+/// The first and last number of a range of transactions. Both ends are inclusive, as MySQL prints them.
 type Interval = (u64, u64);
 
 /// A set of GTIDs. The intervals of an origin are sorted, disjoint and not adjacent.
@@ -58,15 +88,12 @@ impl GtidSet {
     pub fn of_intervals(intervals: impl IntoIterator<Item = (String, u64, u64)>) -> Option<Self> {
         let mut set = Self::new();
         for (uuid, from, to) in intervals {
-            if !is_uuid(&uuid) || from == 0 || to < from || to == u64::MAX {
+            if !is_uuid(&uuid) || !is_valid_interval(from, to) {
                 return None;
             }
-            let origin = Origin {
-                uuid: uuid.to_ascii_lowercase(),
-                tag: String::new(),
-            };
-            set.origins.entry(origin).or_default().push((from, to));
+            set.intervals_mut(Origin::untagged(&uuid)).push((from, to));
         }
+
         set.origins.values_mut().for_each(normalise);
         Some(set)
     }
@@ -81,14 +108,11 @@ impl GtidSet {
     /// Returns whether the set contains the untagged GTID `uuid:number`.
     #[must_use]
     pub fn includes(&self, uuid: &str, number: u64) -> bool {
-        let origin = Origin {
-            uuid: uuid.to_ascii_lowercase(),
-            tag: String::new(),
-        };
-        let intervals = self.origins.get(&origin).map_or(&[][..], Vec::as_slice);
-        intervals
-            .get(intervals.partition_point(|(_, to)| *to < number))
-            .is_some_and(|(from, _)| *from <= number)
+        let intervals = self.intervals(&Origin::untagged(uuid));
+
+        // Only the first interval that does not end before `number` can contain it.
+        let index = intervals.partition_point(|(_, to)| *to < number);
+        intervals.get(index).is_some_and(|(from, _)| *from <= number)
     }
 
     /// Returns the number of transactions, at most `u64::MAX`.
@@ -103,16 +127,9 @@ impl GtidSet {
 
     /// Iterates over the individual GTIDs, formatted for `gtid_next`.
     pub fn each(&self) -> impl Iterator<Item = String> {
-        let of = |origin: &Origin| match origin.tag.as_str() {
-            "" => origin.uuid.clone(),
-            tag => format!("{}:{tag}", origin.uuid),
-        };
-        self.origins.iter().flat_map(move |(origin, intervals)| {
-            let of = of(origin);
-            intervals
-                .iter()
-                .flat_map(|(from, to)| *from..=*to)
-                .map(move |number| format!("{of}:{number}"))
+        self.origins.iter().flat_map(|(origin, intervals)| {
+            let numbers = intervals.iter().flat_map(|(from, to)| *from..=*to);
+            numbers.map(move |number| format!("{origin}:{number}"))
         })
     }
 
@@ -120,7 +137,7 @@ impl GtidSet {
     #[must_use]
     pub fn contains(&self, other: &Self) -> bool {
         other.origins.iter().all(|(origin, wanted)| {
-            let have = self.origins.get(origin).map_or(&[][..], Vec::as_slice);
+            let have = self.intervals(origin);
             subtract_intervals(wanted, have).is_empty()
         })
     }
@@ -145,7 +162,7 @@ impl GtidSet {
     pub fn subtract(&self, other: &Self) -> Self {
         let mut rest = Self::new();
         for (origin, intervals) in &self.origins {
-            let removed = other.origins.get(origin).map_or(&[][..], Vec::as_slice);
+            let removed = other.intervals(origin);
             let left = subtract_intervals(intervals, removed);
             if !left.is_empty() {
                 rest.origins.insert(origin.clone(), left);
@@ -163,52 +180,63 @@ impl GtidSet {
     /// Returns the set without this UUID's GTIDs, tagged or not.
     #[must_use]
     pub fn of_others(&self, uuid: &str) -> Self {
-        let others = self
-            .origins
-            .iter()
-            .filter(|(origin, _)| !origin.uuid.eq_ignore_ascii_case(uuid));
-        Self {
-            origins: others
-                .map(|(origin, intervals)| (origin.clone(), intervals.clone()))
-                .collect(),
-        }
+        self.filter_origins(|origin| !origin.uuid.eq_ignore_ascii_case(uuid))
     }
 
     /// Returns this UUID's GTIDs, tagged or not.
     #[must_use]
     pub fn of_server(&self, uuid: &str) -> Self {
-        let own = self
-            .origins
-            .iter()
-            .filter(|(origin, _)| origin.uuid.eq_ignore_ascii_case(uuid));
-        Self {
-            origins: own
-                .map(|(origin, intervals)| (origin.clone(), intervals.clone()))
-                .collect(),
-        }
+        self.filter_origins(|origin| origin.uuid.eq_ignore_ascii_case(uuid))
     }
 
     /// Returns every GTID up to the last one of each origin.
     #[must_use]
     pub fn without_gaps(&self) -> Self {
-        let whole =
-            |(origin, intervals): (&Origin, &Vec<Interval>)| Some((origin.clone(), vec![(1, intervals.last()?.1)]));
-        Self {
-            origins: self.origins.iter().filter_map(whole).collect(),
+        let mut filled = Self::new();
+        for (origin, intervals) in &self.origins {
+            if let Some(&(_, last)) = intervals.last() {
+                filled.origins.insert(origin.clone(), vec![(1, last)]);
+            }
         }
+        filled
     }
 
     /// Returns the subset that consists of the first `limit` intervals.
     #[must_use]
-    pub fn first_intervals(&self, mut limit: usize) -> Self {
-        let origins = self.origins.iter().map_while(|(origin, intervals)| {
-            let taken = limit.min(intervals.len());
-            limit -= taken;
-            (taken > 0).then(|| (origin.clone(), intervals[..taken].to_vec()))
-        });
-        Self {
-            origins: origins.collect(),
+    pub fn first_intervals(&self, limit: usize) -> Self {
+        let mut subset = Self::new();
+        let mut remaining = limit;
+
+        for (origin, intervals) in &self.origins {
+            let taken = remaining.min(intervals.len());
+            if taken == 0 {
+                break;
+            }
+            subset.origins.insert(origin.clone(), intervals[..taken].to_vec());
+            remaining -= taken;
         }
+        subset
+    }
+
+    /// Returns the GTIDs whose origin satisfies `keep`.
+    fn filter_origins(&self, keep: impl Fn(&Origin) -> bool) -> Self {
+        let mut subset = Self::new();
+        for (origin, intervals) in &self.origins {
+            if keep(origin) {
+                subset.origins.insert(origin.clone(), intervals.clone());
+            }
+        }
+        subset
+    }
+
+    /// Returns the intervals of `origin`, which are empty if the set has no GTID from it.
+    fn intervals(&self, origin: &Origin) -> &[Interval] {
+        self.origins.get(origin).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the intervals of `origin`, and adds the origin if necessary. The caller must [`normalise`] them.
+    fn intervals_mut(&mut self, origin: Origin) -> &mut Vec<Interval> {
+        self.origins.entry(origin).or_default()
     }
 }
 
@@ -216,10 +244,11 @@ impl GtidSet {
 fn normalise(intervals: &mut Vec<Interval>) {
     // The stable sort merges already sorted runs in linear time.
     intervals.sort();
+
     let mut merged: Vec<Interval> = Vec::with_capacity(intervals.len());
     for &(from, to) in intervals.iter() {
         match merged.last_mut() {
-            Some(last) if from <= last.1.saturating_add(1) => last.1 = last.1.max(to),
+            Some((_, last_end)) if from <= last_end.saturating_add(1) => *last_end = to.max(*last_end),
             _ => merged.push((from, to)),
         }
     }
@@ -228,27 +257,31 @@ fn normalise(intervals: &mut Vec<Interval>) {
 
 /// Subtracts one normalised list from another in a single pass over both.
 fn subtract_intervals(from: &[Interval], mut removed: &[Interval]) -> Vec<Interval> {
-    let mut left = Vec::new();
+    let mut remaining = Vec::new();
     for &(start, end) in from {
+        // The first number of this interval that has been neither kept nor removed.
         let mut next = start;
-        while let [(a, b), rest @ ..] = removed
-            && *a <= end
+
+        while let Some(&(removed_start, removed_end)) = removed.first()
+            && removed_start <= end
         {
-            if *a > next {
-                left.push((next, *a - 1));
+            if removed_start > next {
+                remaining.push((next, removed_start - 1));
             }
-            next = next.max(b.saturating_add(1));
-            if *b > end {
-                // It may overlap the next interval too.
+            next = next.max(removed_end.saturating_add(1));
+
+            if removed_end > end {
+                // This removed interval may overlap the next interval of `from` too.
                 break;
             }
-            removed = rest;
+            removed = &removed[1..];
         }
+
         if next <= end {
-            left.push((next, end));
+            remaining.push((next, end));
         }
     }
-    left
+    remaining
 }
 
 impl FromStr for GtidSet {
@@ -256,43 +289,37 @@ impl FromStr for GtidSet {
 
     fn from_str(text: &str) -> Result<Self, GtidParseError> {
         let fail = |why| GtidParseError {
-            text: text.chars().take(200).collect(),
+            text: text.chars().take(MAX_QUOTED_CHARS).collect(),
             why,
         };
+
         let mut set = Self::new();
-        for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-            let mut tokens = part.split(':').map(str::trim);
-            let uuid = tokens.next().unwrap_or_default().to_ascii_lowercase();
-            if !is_uuid(&uuid) {
+        for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
+            let mut tokens = entry.split(':').map(str::trim);
+            let uuid = tokens.next().unwrap_or_default();
+            if !is_uuid(uuid) {
                 return Err(fail("each entry must start with a UUID"));
             }
-            let mut current = set
-                .origins
-                .entry(Origin {
-                    uuid: uuid.clone(),
-                    tag: String::new(),
-                })
-                .or_default();
-            let mut intervals = 0;
+
+            // An interval belongs to the last tag before it, if there is one.
+            let mut intervals = set.intervals_mut(Origin::untagged(uuid));
+            let mut has_interval = false;
             for token in tokens {
-                if token.starts_with(|c: char| c.is_ascii_digit()) {
+                if starts_with_digit(token) {
                     let interval = parse_interval(token).ok_or_else(|| fail("expected 'n' or 'n-m' with 1 ≤ n ≤ m"))?;
-                    current.push(interval);
-                    intervals += 1;
+                    intervals.push(interval);
+                    has_interval = true;
                 } else if is_tag(token) {
-                    let origin = Origin {
-                        uuid: uuid.clone(),
-                        tag: token.to_ascii_lowercase(),
-                    };
-                    current = set.origins.entry(origin).or_default();
+                    intervals = set.intervals_mut(Origin::new(uuid, token));
                 } else {
                     return Err(fail("expected an interval or a tag"));
                 }
             }
-            if intervals == 0 {
+            if !has_interval {
                 return Err(fail("each entry needs at least one interval"));
             }
         }
+
         set.origins.retain(|_, intervals| !intervals.is_empty());
         set.origins.values_mut().for_each(normalise);
         Ok(set)
@@ -309,23 +336,31 @@ pub fn is_uuid(text: &str) -> bool {
 }
 
 fn is_tag(text: &str) -> bool {
-    (1..=32).contains(&text.len()) && text.bytes().all(|b| b == b'_' || b.is_ascii_alphanumeric())
+    (1..=MAX_TAG_LENGTH).contains(&text.len()) && text.bytes().all(|byte| byte == b'_' || byte.is_ascii_alphanumeric())
 }
 
+fn starts_with_digit(text: &str) -> bool {
+    text.starts_with(|first: char| first.is_ascii_digit())
+}
+
+/// Parses `n` or `n-m`. Returns `None` if that is not a valid interval.
 fn parse_interval(text: &str) -> Option<Interval> {
     let (from, to) = text.split_once('-').unwrap_or((text, text));
-    let (from, to) = (from.trim().parse().ok()?, to.trim().parse().ok()?);
-    (1 <= from && from <= to && to < u64::MAX).then_some((from, to))
+    let from = from.trim().parse().ok()?;
+    let to = to.trim().parse().ok()?;
+    is_valid_interval(from, to).then_some((from, to))
+}
+
+fn is_valid_interval(from: u64, to: u64) -> bool {
+    1 <= from && from <= to && to < u64::MAX
 }
 
 impl fmt::Display for GtidSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, (origin, intervals)) in self.origins.iter().enumerate() {
             let comma = if at == 0 { "" } else { "," };
-            write!(f, "{comma}{}", origin.uuid)?;
-            if !origin.tag.is_empty() {
-                write!(f, ":{}", origin.tag)?;
-            }
+            write!(f, "{comma}{origin}")?;
+
             for (from, to) in intervals {
                 if from == to {
                     write!(f, ":{from}")?;
@@ -367,17 +402,19 @@ impl GtidSet {
     /// Returns the compact text form that starts with `packed:`. Deserialization accepts it; MySQL does not.
     #[must_use]
     pub fn to_packed(&self) -> String {
-        let entry = |(origin, intervals): (&Origin, &Vec<Interval>)| {
-            let mut text = format!("{}:{}:", origin.uuid, origin.tag);
-            let mut previous = 0;
+        let mut entries = Vec::new();
+        for (origin, intervals) in &self.origins {
+            let mut entry = format!("{}:{}:", origin.uuid, origin.tag);
+            let mut previous_end = 0;
             for &(from, to) in intervals {
-                write_number(&mut text, from - previous);
-                write_number(&mut text, to - from);
-                previous = to;
+                write_number(&mut entry, from - previous_end);
+                write_number(&mut entry, to - from);
+                previous_end = to;
             }
-            text
-        };
-        PACKED_PREFIX.to_owned() + &self.origins.iter().map(entry).collect::<Vec<_>>().join(",")
+            entries.push(entry);
+        }
+
+        PACKED_PREFIX.to_owned() + &entries.join(",")
     }
 }
 
@@ -387,31 +424,30 @@ fn parse_packed(entries: &str) -> Option<GtidSet> {
     for entry in entries.split_terminator(',') {
         let (uuid, rest) = entry.split_once(':')?;
         let (tag, numbers) = rest.split_once(':')?;
-        let valid_tag = tag.is_empty() || (is_tag(tag) && !tag.starts_with(|c: char| c.is_ascii_digit()));
+        let valid_tag = tag.is_empty() || (is_tag(tag) && !starts_with_digit(tag));
         if !is_uuid(uuid) || !valid_tag || numbers.is_empty() {
             return None;
         }
-        let origin = Origin {
-            uuid: uuid.to_ascii_lowercase(),
-            tag: tag.to_ascii_lowercase(),
-        };
-        let intervals = set.origins.entry(origin).or_default();
-        let (mut numbers, mut previous) = (numbers.as_bytes(), 0);
-        while !numbers.is_empty() {
-            let from = read_number(&mut numbers)?
-                .checked_add(previous)
-                .filter(|from| *from > 0)?;
-            let to = read_number(&mut numbers)?
-                .checked_add(from)
-                .filter(|to| *to < u64::MAX)?;
+
+        let intervals = set.intervals_mut(Origin::new(uuid, tag));
+        let mut digits = numbers.as_bytes();
+        let mut previous_end = 0;
+        while !digits.is_empty() {
+            let from = read_number(&mut digits)?.checked_add(previous_end)?;
+            let to = read_number(&mut digits)?.checked_add(from)?;
+            if !is_valid_interval(from, to) {
+                return None;
+            }
             intervals.push((from, to));
-            previous = to;
+            previous_end = to;
         }
     }
+
     set.origins.values_mut().for_each(normalise);
     Some(set)
 }
 
+/// Appends `number` in the encoding that [`PACKED_PREFIX`] describes.
 fn write_number(text: &mut String, mut number: u64) {
     while number >= BASE {
         text.push(char::from(DIGITS[(BASE + number % BASE) as usize]));
@@ -420,23 +456,33 @@ fn write_number(text: &mut String, mut number: u64) {
     text.push(char::from(DIGITS[number as usize]));
 }
 
+/// Consumes one number that [`write_number`] wrote. Returns `None` if it is malformed, truncated or too large.
 fn read_number(bytes: &mut &[u8]) -> Option<u64> {
-    let (mut number, mut weight) = (0, 1);
+    let mut number = 0;
+    let mut weight = 1;
     loop {
-        let digit = u64::from(match *bytes.split_off_first()? {
-            byte @ b'0'..=b'9' => byte - b'0',
-            byte @ b'A'..=b'Z' => byte - b'A' + 10,
-            byte @ b'a'..=b'z' => byte - b'a' + 36,
-            b'+' => 62,
-            b'/' => 63,
-            _ => return None,
-        });
+        let digit = digit_value(*bytes.split_off_first()?)?;
         number = (digit % BASE).checked_mul(weight)?.checked_add(number)?;
-        if digit < BASE {
+
+        let is_last_digit = digit < BASE;
+        if is_last_digit {
             return Some(number);
         }
         weight = weight.checked_mul(BASE)?;
     }
+}
+
+/// Returns the position of `byte` in [`DIGITS`], or `None` if it is not a digit.
+fn digit_value(byte: u8) -> Option<u64> {
+    let value = match byte {
+        b'0'..=b'9' => byte - b'0',
+        b'A'..=b'Z' => byte - b'A' + 10,
+        b'a'..=b'z' => byte - b'a' + 36,
+        b'+' => 62,
+        b'/' => 63,
+        _ => return None,
+    };
+    Some(u64::from(value))
 }
 
 #[cfg(test)]

@@ -26,7 +26,8 @@ pub enum Remote {
         /// `host:port`.
         address: String,
     },
-    /// After `standby remove`. The generation still tells clients and a former source which side is active.
+    /// `standby remove` has ended the link. The generation still tells clients and a former source which side is
+    /// active.
     #[default]
     Removed,
 }
@@ -52,7 +53,7 @@ impl fmt::Display for Remote {
 /// One cluster's side of a link, in its `topology`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
-    /// The same on both sides.
+    /// Identifies the link. Both sides have the same id.
     pub id: String,
     /// The other side.
     pub remote: Remote,
@@ -63,30 +64,31 @@ pub struct Link {
     /// `Topology::primary` of a standby, in the JSON form only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) leader: Option<String>,
-    /// The last executed set of a cluster that has given up its writes in a site switchover. A leader of the other
-    /// side has applied it, and takes over `generation`.
+    /// The last executed set of a cluster that has handed over in a site switchover. The other side's standby leader
+    /// has applied it, and takes over `generation`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub final_set: Option<GtidSet>,
     /// The other side's servers as last seen, each `host:port`. They can be asked while its ZooKeeper is down.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub servers: BTreeSet<String>,
-    /// The transactions from before the link that the source lacked. They are not errant. `None` until the leader has
-    /// recorded them.
+    /// The transactions from before the link that the source lacked. They are not errant. `None` until the standby
+    /// leader has recorded them.
     pub local: Option<GtidSet>,
-    /// The `server_uuid` of each server whose data `standby follow` has given up.
+    /// The `server_uuid` of each server whose data `standby follow` has discarded.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub discarded: BTreeSet<String>,
-    /// That command had `--allow-data-loss`.
+    /// `standby follow` was run with `--allow-data-loss`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_data_loss: bool,
-    /// The member that is cloning the source. There is no leader until it has finished.
+    /// The member that is cloning the source. There is no standby leader until it has finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seed: Option<String>,
-    /// Why a standby's data counts as the source's only on members that `verify` has compared since.
+    /// Why a standby's data may differ from the source's. While this is set, a member is unverified until `verify` has
+    /// compared it.
     #[serde(default = "unrecorded")]
     pub unverified: Option<Unverified>,
     /// The `server_uuid` of each server, on either side, that has passed transactions on to a standby's members and has
-    /// not reported a sound state since.
+    /// not reported a healthy state since.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub feeders: BTreeSet<String>,
     /// `standby override`: writes may be enabled once without an answer from the standby.
@@ -100,18 +102,19 @@ pub struct Link {
     pub grace_ms: u64,
 }
 
-/// Longer than a failover during an election in ZooKeeper. It is a guess, because sites that are apart can observe
-/// nothing of each other.
+/// Returns the default of [`Link::grace`], which outlasts a failover that coincides with a ZooKeeper leader election.
+/// The value is an estimate, because partitioned sites cannot observe each other.
 fn grace_ms() -> u64 {
     60_000
 }
 
+/// Returns [`Link::unverified`] for a record from an older agent, which lacks the field.
 fn unrecorded() -> Option<Unverified> {
     Some(Unverified::OriginUnrecorded)
 }
 
 impl Link {
-    /// Returns a side that has nothing in progress.
+    /// Creates one side of a link, with no operation in progress.
     #[must_use]
     pub fn new(id: String, remote: Remote, generation: u32, standby: bool) -> Self {
         Self {
@@ -131,10 +134,12 @@ impl Link {
         Duration::from_millis(self.grace_ms)
     }
 
-    /// Returns this side with another role. What was in progress ends.
+    /// Returns this side with a new generation and role. The state of any operation in progress is dropped.
     #[must_use]
     pub fn with_role(&self, generation: u32, standby: bool) -> Self {
-        let unverified = self.unverified.clone().filter(|_| self.standby && standby);
+        let stays_standby = self.standby && standby;
+        let unverified = if stays_standby { self.unverified.clone() } else { None };
+
         let fresh = Self::new(self.id.clone(), self.remote.clone(), generation, standby);
         Self {
             servers: self.servers.clone(),
@@ -147,22 +152,31 @@ impl Link {
     /// Returns whether this side is active, and must give way to the `other`.
     #[must_use]
     pub fn is_superseded_by(&self, other: &Self) -> bool {
-        !self.standby && (other.generation, !other.standby) > (self.generation, false)
+        if self.standby {
+            return false;
+        }
+
+        let other_is_newer = other.generation > self.generation;
+        let other_is_active_in_same_generation = other.generation == self.generation && !other.standby;
+        other_is_newer || other_is_active_in_same_generation
     }
 
-    /// Returns the final set with which the `other` side offers the writes to this standby.
+    /// Returns the final executed set of the `other` side if it is handing over to this standby, and `None` otherwise.
     #[must_use]
     pub fn offer<'a>(&self, other: &'a Self) -> Option<&'a GtidSet> {
-        other
-            .final_set
-            .as_ref()
-            .filter(|_| self.standby && other.generation > self.generation)
+        if self.standby && other.generation > self.generation {
+            other.final_set.as_ref()
+        } else {
+            None
+        }
     }
 
-    /// Orders the two sides for clients. The higher one is active, or was the last to be.
+    /// Returns the key by which clients compare the two sides. The side with the higher key is active, or was last.
     #[must_use]
     pub fn rank(&self) -> (u32, bool, bool) {
-        (self.generation, !self.standby, self.final_set.is_some())
+        let is_active = !self.standby;
+        let has_handed_over = self.final_set.is_some();
+        (self.generation, is_active, has_handed_over)
     }
 }
 
@@ -174,7 +188,7 @@ pub struct LinkReport {
     pub lag_ms: Option<u64>,
     /// Why the link does not work, with a hint.
     pub problem: Option<Message>,
-    /// Why a site switchover would not succeed now. A problem is one too.
+    /// Why a site switchover would not succeed now. A `problem` is repeated here.
     pub obstacle: Option<Message>,
 }
 

@@ -68,12 +68,15 @@ impl ClusterSnapshot {
     /// simulation).
     #[must_use]
     pub fn last_writer(&self) -> Option<&str> {
-        let topology = &self.topology.present()?.record;
-        let lease = self.lease.present().map(|lease| &lease.record);
-        let writer = lease.filter(|lease| lease.writes_enabled && lease.epoch == topology.epoch);
-        writer
-            .map(|lease| lease.name.as_str())
-            .or(topology.last_writer.as_deref())
+        let topology = self.topology.record()?;
+
+        if let Some(lease) = self.lease.record()
+            && lease.writes_enabled
+            && lease.epoch == topology.epoch
+        {
+            return Some(&lease.name);
+        }
+        topology.last_writer.as_deref()
     }
 
     /// Returns a member's maintenance, which may be an orderly shutdown.

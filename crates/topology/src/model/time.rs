@@ -38,21 +38,20 @@ impl Moment {
 impl Add<Duration> for Moment {
     type Output = Moment;
     fn add(self, length: Duration) -> Moment {
-        Moment(
-            self.0
-                .saturating_add(u64::try_from(length.as_nanos()).unwrap_or(u64::MAX)),
-        )
+        Moment(self.0.saturating_add(nanoseconds(length)))
     }
 }
 
 impl Sub<Duration> for Moment {
     type Output = Moment;
     fn sub(self, length: Duration) -> Moment {
-        Moment(
-            self.0
-                .saturating_sub(u64::try_from(length.as_nanos()).unwrap_or(u64::MAX)),
-        )
+        Moment(self.0.saturating_sub(nanoseconds(length)))
     }
+}
+
+/// Converts a duration to nanoseconds, saturating.
+fn nanoseconds(length: Duration) -> u64 {
+    u64::try_from(length.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// Wall-clock time as RFC 3339 text with milliseconds, for records that people read. It is in UTC, so it sorts.

@@ -63,6 +63,7 @@ pub fn of(error: &Error, name: &str, files: &Files) -> Message {
 /// The hint for a port that does not use TLS.
 pub(super) const PLAIN_PORT: &str = "use the TLS port (ZooKeeper: secureClientPort), or remove the tls settings";
 
+/// Describes why we rejected the certificate of the server `name`.
 fn of_certificate(error: &CertificateError, name: &str, section: &str) -> Message {
     use CertificateError as CertError;
     match error {
@@ -95,9 +96,11 @@ fn of_certificate(error: &CertificateError, name: &str, section: &str) -> Messag
     }
 }
 
+/// Describes why the server aborted the handshake with `alert`.
 fn of_alert(alert: AlertDescription, files: &Files) -> Message {
     use AlertDescription as Alert;
     let section = files.section();
+
     match alert {
         Alert::CertificateRequired | Alert::BadCertificate | Alert::HandshakeFailure if !files.has_identity() => {
             Message::new(format!("the server requires a client certificate ({alert:?})")).with_hint(format!(
@@ -118,5 +121,73 @@ fn of_alert(alert: AlertDescription, files: &Files) -> Message {
         }
         other => Message::new(format!("the server aborted the TLS handshake ({other:?})"))
             .with_hint("check the server's log"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
+    use rustls::RootCertStore;
+    use rustls::client::WebPkiServerVerifier;
+    use rustls::client::danger::ServerCertVerifier;
+    use rustls::crypto::aws_lc_rs;
+    use rustls::pki_types::{ServerName, UnixTime};
+
+    use super::*;
+
+    /// Returns the error of rustls's own verifier when `db1` presents this trusted, self-signed certificate.
+    fn verification_error(params: &CertificateParams) -> Error {
+        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(certificate.der().clone()).unwrap();
+
+        let provider = aws_lc_rs::default_provider();
+        let verifier = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.into())
+            .build()
+            .unwrap();
+
+        let name = ServerName::try_from("db1").unwrap();
+        let in_2027 = UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_000));
+        verifier
+            .verify_server_cert(certificate.der(), &[], &name, &[], in_2027)
+            .unwrap_err()
+    }
+
+    fn valid_for(host: &str) -> CertificateParams {
+        CertificateParams::new([host.to_owned()]).unwrap()
+    }
+
+    #[test]
+    fn certificates_that_openssl_may_accept_are_classified() {
+        let mut ca_as_server = valid_for("db1");
+        ca_as_server.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+
+        let mut without_names = CertificateParams::default();
+        without_names.is_ca = IsCa::ExplicitNoCa;
+
+        for (params, expected) in [
+            (ca_as_server, StrictRejection::Unsupported),
+            (without_names, StrictRejection::NoAlternativeName),
+            (valid_for("db2"), StrictRejection::NameMismatch),
+        ] {
+            let error = verification_error(&params);
+            assert_eq!(StrictRejection::of(&error), Some(expected), "{error:?}");
+        }
+    }
+
+    #[test]
+    fn other_failures_are_not_strict_rejections() {
+        let mut expired = valid_for("db1");
+        expired.not_after = rcgen::date_time_ymd(2000, 1, 1);
+
+        for error in [
+            verification_error(&expired),
+            Error::InvalidCertificate(CertificateError::UnknownIssuer),
+            Error::AlertReceived(AlertDescription::BadCertificate),
+        ] {
+            assert_eq!(StrictRejection::of(&error), None, "{error:?}");
+        }
     }
 }

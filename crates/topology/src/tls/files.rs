@@ -53,10 +53,12 @@ impl Material {
                 .add(certificate)
                 .map_err(|error| Unusable::Ca(error.to_string()))?;
         }
+
         let builder = trusting(roots);
         let Some((chain, key)) = &self.identity else {
             return Ok(builder.with_no_client_auth());
         };
+
         let chain = certificates(chain).map_err(|error| Unusable::Certificate(error.to_string()))?;
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
             .map_err(|error| Unusable::Key(format!("contains no PEM private key ({error})")))?;
@@ -190,12 +192,12 @@ impl Files {
 
     /// Returns each path with its MySQL client option name.
     pub fn named(&self) -> impl Iterator<Item = (&'static str, &Path)> {
-        let identity = self
-            .paths
-            .identity
-            .iter()
-            .flat_map(|(chain, key)| [("ssl-cert", &**chain), ("ssl-key", &**key)]);
-        std::iter::once(("ssl-ca", &*self.paths.ca)).chain(identity)
+        let mut options = vec![("ssl-ca", self.paths.ca.as_path())];
+        if let Some((chain, key)) = &self.paths.identity {
+            options.push(("ssl-cert", chain.as_path()));
+            options.push(("ssl-key", key.as_path()));
+        }
+        options.into_iter()
     }
 
     /// Reads and validates the files.
@@ -204,25 +206,21 @@ impl Files {
     /// The first [`BadFile`].
     pub fn read(&self) -> Result<Material, BadFile> {
         let paths = &self.paths;
-        let text = |key: &str, file: &Path| {
-            let read = std::fs::read_to_string(file);
-            read.map_err(|error| paths.bad(key, file, format!("cannot be read: {error}"), READABLE))
-        };
         let identity = match &paths.identity {
-            Some((chain, key)) => Some((text("cert_file", chain)?, text("key_file", key)?)),
+            Some((cert_file, key_file)) => {
+                let chain = paths.read_file("cert_file", cert_file)?;
+                let key = paths.read_file("key_file", key_file)?;
+                Some((chain, key))
+            }
             None => None,
         };
-        let material = Material {
-            ca: text("ca_file", &paths.ca)?,
-            identity,
-        };
-        match (material.client(), &paths.identity) {
-            (Ok(_), _) => Ok(material),
-            (Err(Unusable::Certificate(what)), Some((chain, _))) => Err(paths.bad("cert_file", chain, what, PEM)),
-            (Err(Unusable::Key(what)), Some((_, key))) => Err(paths.bad("key_file", key, what, KEY)),
-            (Err(Unusable::Ca(what) | Unusable::Certificate(what) | Unusable::Key(what)), _) => {
-                Err(paths.bad("ca_file", &paths.ca, what, PEM))
-            }
+        let ca = paths.read_file("ca_file", &paths.ca)?;
+
+        // Building a client configuration validates the contents.
+        let material = Material { ca, identity };
+        match material.client() {
+            Ok(_) => Ok(material),
+            Err(problem) => Err(paths.unusable_file(problem)),
         }
     }
 
@@ -231,37 +229,62 @@ impl Files {
     /// # Errors
     /// The files are unusable and nothing is cached.
     pub async fn current(&self) -> Result<Arc<Material>, BadFile> {
-        let files = self.clone();
-        // A hung disk must not block the thread that renews the lease.
-        let task = tokio::task::spawn_blocking(move || files.read());
-        let unreadable = |what: String| self.paths.bad("ca_file", &self.paths.ca, what, READABLE);
-        let read = match timeout(READ_TIMEOUT, task).await {
-            Ok(Ok(read)) => read,
-            Ok(Err(error)) => Err(unreadable(format!("cannot be read: {error}"))),
-            Err(_) => Err(unreadable(format!(
-                "cannot be read within {} ms",
-                READ_TIMEOUT.as_millis()
-            ))),
-        };
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        match (read, &*last) {
-            (Ok(material), _) => Ok(last.insert(Arc::new(material)).clone()),
-            (Err(error), Some(last)) => {
-                warn!(event = "tls_files", %error,
-                    "cannot reload the TLS files; using the previous certificates");
-                Ok(last.clone())
+        let read = self.read_with_timeout().await;
+
+        let mut cache = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        match read {
+            Ok(material) => {
+                let material = Arc::new(material);
+                *cache = Some(material.clone());
+                Ok(material)
             }
-            (Err(error), None) => Err(error),
+            Err(error) => {
+                let Some(previous) = cache.clone() else {
+                    return Err(error);
+                };
+                warn!(event = "tls_files", %error, "cannot reload the TLS files; using the previous certificates");
+                Ok(previous)
+            }
         }
+    }
+
+    /// Runs [`Self::read`] on another thread. A hung disk must not block the thread that renews the lease.
+    async fn read_with_timeout(&self) -> Result<Material, BadFile> {
+        let files = self.clone();
+        let task = tokio::task::spawn_blocking(move || files.read());
+
+        let problem = match timeout(READ_TIMEOUT, task).await {
+            Ok(Ok(read)) => return read,
+            Ok(Err(error)) => format!("cannot be read: {error}"),
+            Err(_) => format!("cannot be read within {} ms", READ_TIMEOUT.as_millis()),
+        };
+        Err(self.paths.bad_file("ca_file", &self.paths.ca, problem, READABLE_HINT))
     }
 }
 
-const READABLE: &str = "check that the file exists and the agent's user can read it";
-const PEM: &str = "check the path, or convert the file to PEM";
-const KEY: &str = "use the certificate's private key, in PEM format and without a passphrase";
+const READABLE_HINT: &str = "check that the file exists and the agent's user can read it";
+const PEM_HINT: &str = "check the path, or convert the file to PEM";
+const KEY_HINT: &str = "use the certificate's private key, in PEM format and without a passphrase";
 
 impl Paths {
-    fn bad(&self, key: &str, file: &Path, what: String, hint: &'static str) -> BadFile {
+    /// Reads `file`, which is the value of the configuration key `key`.
+    fn read_file(&self, key: &str, file: &Path) -> Result<String, BadFile> {
+        std::fs::read_to_string(file)
+            .map_err(|error| self.bad_file(key, file, format!("cannot be read: {error}"), READABLE_HINT))
+    }
+
+    /// Returns the error that names the file with this `problem`.
+    fn unusable_file(&self, problem: Unusable) -> BadFile {
+        match (problem, &self.identity) {
+            (Unusable::Certificate(what), Some((chain, _))) => self.bad_file("cert_file", chain, what, PEM_HINT),
+            (Unusable::Key(what), Some((_, key))) => self.bad_file("key_file", key, what, KEY_HINT),
+            (Unusable::Ca(what) | Unusable::Certificate(what) | Unusable::Key(what), _) => {
+                self.bad_file("ca_file", &self.ca, what, PEM_HINT)
+            }
+        }
+    }
+
+    fn bad_file(&self, key: &str, file: &Path, what: String, hint: &'static str) -> BadFile {
         BadFile {
             key: format!("{}.{key}", self.section),
             file: file.to_owned(),

@@ -24,22 +24,27 @@ pub async fn find_error(address: &str, files: &Files, limit: Duration) -> Option
     let client = material.client().ok()?;
     let name = host(address);
     let server = ServerName::try_from(name.to_owned()).ok()?;
+
     let handshake = async {
         let stream = TcpStream::connect(address).await?;
         let mut stream = TlsConnector::from(Arc::new(client)).connect(server, stream).await?;
         // A TLS 1.3 server rejects a bad or missing client certificate only after the handshake.
         stream.read(&mut [0]).await.map(drop)
     };
-    let error = timeout(limit, handshake).await.ok()?.err()?;
-    match diagnosis::of_io(&error, name, files) {
-        Some(message) => Some(message),
-        // A plaintext ZooKeeper port reads the first TLS bytes as a message length and disconnects.
-        None if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => {
-            let text = format!("{address} closed the connection during the TLS handshake");
-            Some(Message::new(text).with_hint(PLAIN_PORT))
-        }
-        None => None,
+    let Ok(Err(error)) = timeout(limit, handshake).await else {
+        return None;
+    };
+
+    if let Some(message) = diagnosis::of_io(&error, name, files) {
+        return Some(message);
     }
+
+    // A plaintext ZooKeeper port reads the first TLS bytes as a message length and disconnects.
+    if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) {
+        let text = format!("{address} closed the connection during the TLS handshake");
+        return Some(Message::new(text).with_hint(PLAIN_PORT));
+    }
+    None
 }
 
 /// Returns whether `address` uses TLS. This can explain why it closed a plaintext connection.
@@ -47,6 +52,7 @@ pub async fn speaks_tls(address: &str, limit: Duration) -> bool {
     let Ok(server) = ServerName::try_from(host(address).to_owned()) else {
         return false;
     };
+
     // With no trusted CA the handshake always fails, but a certificate or an alert proves TLS.
     let client = trusting(RootCertStore::empty()).with_no_client_auth();
     let handshake = async {
@@ -59,6 +65,7 @@ pub async fn speaks_tls(address: &str, limit: Duration) -> bool {
     let Ok(Err(error)) = timeout(limit, handshake).await else {
         return false;
     };
+
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     matches!(inner, Some(Error::InvalidCertificate(_) | Error::AlertReceived(_)))
 }

@@ -69,6 +69,7 @@ impl Engine {
         let Some(runtime) = &guard.0 else {
             unreachable!("the runtime was just created")
         };
+
         let server = server.to_owned();
         let connecting = runtime.spawn(async move {
             let connector = connector.with_fail_eagerly();
@@ -78,15 +79,17 @@ impl Engine {
                 connector.connect(&server).await
             }
         });
-        match timeout(limit, connecting).await {
-            Ok(Ok(Ok(client))) => Ok(Self {
-                runtime: guard.0.take(),
-                client,
-            }),
-            Ok(Ok(Err(error))) => Err(ConnectError::Client(error)),
-            Ok(Err(error)) => Err(ConnectError::System(std::io::Error::other(error))),
-            Err(_) => Err(ConnectError::Unresponsive),
-        }
+
+        let Ok(joined) = timeout(limit, connecting).await else {
+            return Err(ConnectError::Unresponsive);
+        };
+        let connected = joined.map_err(|error| ConnectError::System(std::io::Error::other(error)))?;
+        let client = connected.map_err(ConnectError::Client)?;
+
+        Ok(Self {
+            runtime: guard.0.take(),
+            client,
+        })
     }
 
     /// Stops the client but keeps the session. The crate panics if a task still waits on one of its watches.
@@ -122,7 +125,7 @@ impl Avoided {
         self.avoid(server, AVOID_INCONSISTENT);
     }
 
-    /// Keeps the later deadline.
+    /// Avoids `server` for `length`, unless it is already avoided for longer.
     fn avoid(&mut self, server: &str, length: Duration) {
         let until = Instant::now() + length;
         let known = self.0.entry(server.to_owned()).or_insert(until);
@@ -138,17 +141,20 @@ impl Avoided {
 /// Skips names that do not resolve.
 pub(super) async fn accepting(servers: &[String], avoided: &Avoided, limit: Duration) -> Vec<String> {
     // Among equally near servers the order of the probes decides. Shuffle it, or a whole fleet would choose one server.
-    let (mut servers, random) = (servers.to_vec(), RandomState::new());
+    let random = RandomState::new();
+    let mut servers = servers.to_vec();
     servers.sort_by_key(|server| random.hash_one(server));
+
     let mut probes = JoinSet::new();
     for server in servers {
         probes.spawn(async move {
-            let accepted = timeout(limit, TcpStream::connect(server.as_str()))
-                .await
-                .is_ok_and(|it| it.is_ok());
-            accepted.then_some(server)
+            match timeout(limit, TcpStream::connect(server.as_str())).await {
+                Ok(Ok(_)) => Some(server),
+                Ok(Err(_)) | Err(_) => None,
+            }
         });
     }
+
     collect_fastest(probes, avoided, limit).await
 }
 
@@ -158,18 +164,23 @@ async fn collect_fastest(mut probes: JoinSet<Option<String>>, avoided: &Avoided,
     let total = probes.len();
     let mut accepted: Vec<String> = Vec::new();
     let mut wait = limit;
-    while let Ok(Some(answer)) = timeout(wait, probes.join_next()).await {
-        if let Ok(Some(server)) = answer {
-            accepted.push(server);
-            // Every majority contains a quorum member, so there is no need to wait for a dead host.
-            let enough = accepted.len() * 2 > total || accepted.iter().any(|server| !avoided.contains(server));
-            wait = if enough {
-                GRACE_PERIOD
-            } else {
-                limit / AVOIDED_WAIT_DIVISOR
-            };
-        }
+
+    while let Ok(Some(probe)) = timeout(wait, probes.join_next()).await {
+        let Ok(Some(server)) = probe else {
+            continue;
+        };
+        accepted.push(server);
+
+        // Every majority contains a quorum member, so there is no need to wait for a dead host.
+        let has_majority = accepted.len() * 2 > total;
+        let is_enough = has_majority || accepted.iter().any(|server| !avoided.contains(server));
+        wait = if is_enough {
+            GRACE_PERIOD
+        } else {
+            limit / AVOIDED_WAIT_DIVISOR
+        };
     }
+
     accepted.sort_by_key(|server| avoided.contains(server));
     accepted
 }

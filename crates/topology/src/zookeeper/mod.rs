@@ -2,7 +2,7 @@
 //!
 //! Three rules apply here and to the agent's writes:
 //!
-//! - Every call has a timeout, because the crate queues calls indefinitely while disconnected.
+//! - Every call has a timeout, because `zookeeper-client` queues calls indefinitely while disconnected.
 //! - A write without a response is *unknown*, never failed.
 //! - Every read-back follows a `sync`, because a different server may answer it.
 

@@ -23,18 +23,23 @@ pub enum Answer {
 pub fn apply_published(snapshot: &mut ClusterSnapshot, tree: &Tree, path: &Path, answer: &Answer, now: Moment) {
     match path {
         Path::Topology => {
-            snapshot.lost_topology = snapshot
-                .last_topology()
-                .filter(|_| matches!(answer, Answer::Absent))
-                .cloned();
+            snapshot.lost_topology = match answer {
+                Answer::Absent => snapshot.last_topology().cloned(),
+                Answer::Data(..) | Answer::Denied => None,
+            };
             update_node(&mut snapshot.topology, answer, now, |bytes| tree.topology(bytes));
         }
         Path::Agent(name) => {
             let previous = snapshot.agents.remove(name);
             snapshot.unreadable_agents.remove(name);
+
             match decode_child(previous, path, answer, now) {
-                Node::Present(agent) => drop(snapshot.agents.insert(name.clone(), agent)),
-                Node::Unreadable { why, .. } => drop(snapshot.unreadable_agents.insert(name.clone(), why)),
+                Node::Present(agent) => {
+                    snapshot.agents.insert(name.clone(), agent);
+                }
+                Node::Unreadable { why, .. } => {
+                    snapshot.unreadable_agents.insert(name.clone(), why);
+                }
                 Node::Absent => {}
             }
         }
@@ -49,20 +54,14 @@ pub fn update_node<T>(
     now: Moment,
     decode: impl FnOnce(&[u8]) -> Result<T, Message>,
 ) {
-    *node = match (std::mem::take(node), answer) {
-        (_, Answer::Absent) => Node::Absent,
-        (_, Answer::Denied) => Node::Unreadable {
+    *node = match answer {
+        Answer::Absent => Node::Absent,
+        Answer::Denied => Node::Unreadable {
             why: Message::new("permission denied").with_hint("check zookeeper.auth and the node's ACL"),
             version: -1,
         },
-        (previous, Answer::Data(bytes, stat)) => match decode(bytes) {
-            Ok(record) => {
-                let previous = match previous {
-                    Node::Present(versioned) => Some(versioned),
-                    _ => None,
-                };
-                Node::Present(versioned(previous, record, stat, now))
-            }
+        Answer::Data(bytes, stat) => match decode(bytes) {
+            Ok(record) => Node::Present(versioned(node.present(), record, stat, now)),
             Err(why) => Node::Unreadable {
                 why,
                 version: stat.version,
@@ -71,6 +70,7 @@ pub fn update_node<T>(
     };
 }
 
+/// Returns the node that `answer` describes, and logs a warning if its record cannot be read.
 fn decode_child<T: DeserializeOwned>(
     previous: Option<Versioned<T>>,
     path: &Path,
@@ -79,25 +79,26 @@ fn decode_child<T: DeserializeOwned>(
 ) -> Node<T> {
     let mut node = previous.map_or(Node::Absent, Node::Present);
     update_node(&mut node, answer, now, decode);
-    match (&node, answer) {
-        (_, Answer::Denied) => {
-            let message = Message::new("ignoring a record: permission denied").with_hint("check zookeeper.auth");
-            warn!(event = "not_allowed", %path, "{message}");
-        }
-        (Node::Unreadable { why, .. }, _) => {
-            warn!(event = "unreadable", %path, why = why.to_string(), "ignoring an unreadable record")
-        }
-        _ => {}
+
+    if matches!(answer, Answer::Denied) {
+        let message = Message::new("ignoring a record: permission denied").with_hint("check zookeeper.auth");
+        warn!(event = "not_allowed", %path, "{message}");
+    } else if let Node::Unreadable { why, .. } = &node {
+        warn!(event = "unreadable", %path, why = why.to_string(), "ignoring an unreadable record");
     }
     node
 }
 
+/// Combines `record` with its node's metadata.
+///
 /// Keeps `first_seen` while the node and its version are unchanged. The wait for a lease starts at that time, and a
 /// reconnect must not restart it.
-fn versioned<T>(previous: Option<Versioned<T>>, record: T, stat: &Stat, now: Moment) -> Versioned<T> {
-    let first_seen = previous
-        .filter(|previous| (previous.created, previous.version) == (stat.czxid, stat.version))
-        .map_or(now, |previous| previous.first_seen);
+fn versioned<T>(previous: Option<&Versioned<T>>, record: T, stat: &Stat, now: Moment) -> Versioned<T> {
+    let first_seen = match previous {
+        Some(previous) if previous.created == stat.czxid && previous.version == stat.version => previous.first_seen,
+        _ => now,
+    };
+
     Versioned {
         record,
         version: stat.version,

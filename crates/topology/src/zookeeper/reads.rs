@@ -37,6 +37,7 @@ pub(super) enum Answered {
     Synced,
     /// All earlier requests are answered.
     End {
+        /// Those requests have read the whole snapshot.
         complete: bool,
         reply: Option<oneshot::Sender<()>>,
     },
@@ -68,46 +69,62 @@ impl<'a> Reads<'a> {
         if ROLES.contains(&path) {
             return self.roles();
         }
+
         let request = self.client.get_data(&self.tree.node(&path));
-        self.enqueue(async move { Ok(Answered::Nodes(vec![(path, answer(request.await)?)])) });
+        self.enqueue(async move {
+            let answer = answer(request.await)?;
+            Ok(Answered::Nodes(vec![(path, answer)]))
+        });
     }
 
+    /// Reads all [`ROLES`] in one request.
     fn roles(&mut self) {
         let mut reader = self.client.new_multi_reader();
         let added = ROLES
             .iter()
             .try_for_each(|path| reader.add_get_data(&self.tree.node(path)));
         let request = reader.commit();
+
         self.enqueue(async move {
             added?;
-            let answers: Result<Vec<Answer>, Error> = request.await?.into_iter().map(multi_answer).collect();
-            Ok(Answered::Nodes(ROLES.into_iter().zip(answers?).collect()))
+            let results = request.await?;
+
+            let mut nodes = Vec::new();
+            for (path, result) in ROLES.into_iter().zip(results) {
+                nodes.push((path, multi_answer(result)?));
+            }
+            Ok(Answered::Nodes(nodes))
         });
     }
 
     /// Syncs with the leader and reads the whole snapshot. The caller must pass the reply in [`Answered::Locks`] to
-    /// [`Reads::end`].
+    /// [`Reads::end_full_read`].
     pub(super) fn all(&mut self, reply: Option<oneshot::Sender<()>>) {
         self.synced_roles();
         self.node(Path::Pause);
         self.node(Path::Maintenance);
+
         let agents = self.names(AGENTS);
         self.enqueue(async move { agents.await.map(Answered::Agents) });
-        let (locks, tree) = (self.names(ELECTION), self.tree);
+
+        let locks = self.names(ELECTION);
+        let tree = self.tree;
         self.enqueue(async move {
-            let names = locks.await?;
-            let sequence = |name: &String| match tree.path(&format!("{}/{name}", tree.directory(ELECTION))) {
-                Some(Path::Lock(sequence)) => Some(sequence),
-                _ => None,
-            };
-            Ok(Answered::Locks(names.iter().filter_map(sequence).collect(), reply))
+            let mut sequences = Vec::new();
+            for name in locks.await? {
+                let node = format!("{}/{name}", tree.directory(ELECTION));
+                if let Some(Path::Lock(sequence)) = tree.path(&node) {
+                    sequences.push(sequence);
+                }
+            }
+            Ok(Answered::Locks(sequences, reply))
         });
     }
 
     /// Syncs with the leader and reads only [`ROLES`], which include `topology`.
     pub(super) fn topology(&mut self, reply: Option<oneshot::Sender<()>>) {
         self.synced_roles();
-        self.end(true, reply);
+        self.end_full_read(reply);
     }
 
     fn synced_roles(&mut self) {
@@ -116,6 +133,7 @@ impl<'a> Reads<'a> {
         self.roles();
     }
 
+    /// Lists the children of `directory`. A missing or forbidden directory counts as empty.
     fn names(&self, directory: &str) -> impl Future<Output = Result<Vec<String>, Error>> + Send + use<> {
         let request = self.client.get_children(&self.tree.directory(directory));
         async move {
@@ -137,12 +155,17 @@ impl<'a> Reads<'a> {
         for path in paths.into_iter().filter(|path| !ROLES.contains(path)) {
             self.node(path);
         }
-        self.end(false, Some(reply));
+
+        let end = Answered::End {
+            complete: false,
+            reply: Some(reply),
+        };
+        self.enqueue(ready(Ok(end)));
     }
 
-    /// Queues a marker behind all requests so far.
-    pub(super) fn end(&mut self, complete: bool, reply: Option<oneshot::Sender<()>>) {
-        self.enqueue(ready(Ok(Answered::End { complete, reply })));
+    /// Queues a marker behind all requests so far. The snapshot is complete once the marker is reached.
+    pub(super) fn end_full_read(&mut self, reply: Option<oneshot::Sender<()>>) {
+        self.enqueue(ready(Ok(Answered::End { complete: true, reply })));
     }
 
     /// Reads the node that `event` reports as changed. Returns false if the session has ended.
@@ -150,6 +173,7 @@ impl<'a> Reads<'a> {
         if event.event_type == EventType::Session {
             return !event.session_state.is_terminated();
         }
+
         if let Some(path) = self.tree.path(&event.path) {
             if event.event_type == EventType::NodeDeleted && !ROLES.contains(&path) {
                 // No read is needed. Queue the deletion, because an older response may still be pending.
@@ -166,6 +190,7 @@ impl<'a> Reads<'a> {
         let Some(front) = self.queue.front_mut() else {
             return pending().await;
         };
+
         let answered = match timeout_at(front.deadline, &mut front.answer).await {
             Ok(answered) => answered.map_err(CallError::Zookeeper),
             Err(_) => Err(CallError::TimedOut(self.limit)),

@@ -68,7 +68,7 @@ pub enum Readers {
 }
 
 impl Auth {
-    /// Returns what the `digest` scheme takes.
+    /// Returns `user:password`, as the `digest` scheme expects it.
     pub fn credentials(&self) -> String {
         format!("{}:{}", self.user, self.password)
     }
@@ -143,6 +143,7 @@ impl SessionHandle {
         });
         let options = Arc::new(options);
         let (report, inconsistent) = watch::channel(None);
+
         let task = SessionTask {
             options: options.clone(),
             clock,
@@ -153,6 +154,7 @@ impl SessionHandle {
             failing_since: None,
         };
         tokio::spawn(task.run());
+
         SessionHandle {
             state,
             inconsistent: report.into(),
@@ -166,12 +168,17 @@ impl SessionHandle {
     /// the leader validates the writes.
     pub fn report_inconsistency(&self, why: &str) {
         let Ok(live) = self.live() else { return };
-        let wanted = Some(live.since);
-        if self.options.hosts.len() > 1
-            && self
-                .inconsistent
-                .send_if_modified(|now| std::mem::replace(now, wanted) != wanted)
-        {
+        if self.options.hosts.len() <= 1 {
+            return;
+        }
+
+        let connection = Some(live.since);
+        let is_first_report = self.inconsistent.send_if_modified(|reported| {
+            let changed = *reported != connection;
+            *reported = connection;
+            changed
+        });
+        if is_first_report {
             let message = Message::new("ZooKeeper server disagrees with its leader; switching servers")
                 .with_hint("run mysql-ha-agent check");
             warn!(event = "zookeeper_doubted", why, "{message}");
@@ -247,23 +254,29 @@ impl LiveSession {
 
     /// Watches `node` recursively. Sends the request immediately, before it is awaited.
     pub(super) fn watch<'a>(&'a self, node: &'a str) -> impl Future<Output = Result<Events, Error>> + Send + 'a {
-        let guard = self.watched.upgrade();
-        let watching = guard
-            .is_some()
-            .then(|| self.client.watch(node, AddWatchMode::PersistentRecursive));
+        let request = match self.watched.upgrade() {
+            Some(guard) => Ok((guard, self.client.watch(node, AddWatchMode::PersistentRecursive))),
+            // The client is being stopped.
+            None => Err(Error::ConnectionLoss),
+        };
+
         async move {
-            let (Some(_watched), Some(watching)) = (guard, watching) else {
-                return Err(Error::ConnectionLoss);
-            };
-            watching.await.map(|watcher| Events { watcher, _watched })
+            let (guard, watching) = request?;
+            let watcher = watching.await?;
+            Ok(Events {
+                watcher,
+                _watched: guard,
+            })
         }
     }
 
     /// Reads `node` after a `sync`. This sees any applied write, even one that was sent through another server.
+    /// Returns `None` if the node does not exist.
     pub async fn read_back(&self, node: &str) -> Result<Option<(Vec<u8>, Stat)>, CallError> {
         // Pipelining is safe, because the server answers a session's calls in order.
         let sync = self.client.sync(node);
         let read = self.client.get_data(node);
+
         let both = async {
             sync.await?;
             match read.await {
@@ -316,6 +329,7 @@ enum ConnectFailure {
     },
 }
 
+/// Why an established connection has ended.
 enum ConnectionEnd {
     /// The session may still be valid.
     Disconnected,
@@ -324,8 +338,25 @@ enum ConnectionEnd {
     SessionEnded(Message),
 }
 
+impl ConnectionEnd {
+    /// Interprets the client's state. Returns `None` while the connection is usable.
+    fn of_state(state: SessionState) -> Option<Self> {
+        match state {
+            SessionState::SyncConnected => None,
+            SessionState::AuthFailed => Some(Self::SessionEnded(authentication_failed())),
+            SessionState::Expired | SessionState::Closed => {
+                Some(Self::SessionEnded(Message::new(format!("session {state}"))))
+            }
+            // We never request read-only mode, and no decision can rely on it.
+            SessionState::Disconnected | SessionState::ConnectedReadOnly => Some(Self::Disconnected),
+        }
+    }
+}
+
 impl SessionTask {
+    /// Connects, and reconnects whenever the connection ends, until all handles are dropped.
     async fn run(mut self) {
+        // The session to resume. With `None`, the next connection opens a new one.
         let mut session: Option<SessionInfo> = None;
         loop {
             let publisher = self.state.clone();
@@ -333,33 +364,38 @@ impl SessionTask {
                 found = self.connect(session.clone()) => found,
                 () = publisher.closed() => return,
             };
+
             match found {
                 Ok((engine, server)) => {
                     self.failing_since = None;
                     session = Some(engine.client.session().clone());
+
                     match self.monitor(engine).await {
                         Some(ConnectionEnd::Disconnected) => {}
                         Some(ConnectionEnd::Inconsistent) => self.avoided.mark_inconsistent(&server),
                         Some(ConnectionEnd::SessionEnded(why)) => {
                             session = None;
-                            self.down(why);
+                            self.publish_down(why);
                         }
                         None => return,
                     }
                 }
                 Err(ConnectFailure::SessionEnded) => {
                     session = None;
-                    self.down(Message::new("session expired"));
+                    self.publish_down(Message::new("session expired"));
                 }
                 Err(failure) => {
                     let since = *self.failing_since.get_or_insert_with(Instant::now);
                     let fast_retry = since.elapsed() < FAST_RETRY_PERIOD;
+
                     // Diagnosis is slow, so skip it for a brief disconnect.
                     if !fast_retry || session.is_none() {
                         let why = self.explain(&failure).await;
-                        self.down(why);
+                        self.publish_down(why);
                     }
-                    sleep(if fast_retry { RETRY_DELAY } else { SLOW_RETRY_DELAY }).await;
+
+                    let delay = if fast_retry { RETRY_DELAY } else { SLOW_RETRY_DELAY };
+                    sleep(delay).await;
                 }
             }
         }
@@ -372,12 +408,15 @@ impl SessionTask {
             Some(files) => Some(files.current().await.map_err(ConnectFailure::Files)?),
             None => None,
         };
-        let (mut last, mut closed_by) = (Error::Timeout, Vec::new());
+
+        let mut last = Error::Timeout;
+        let mut closed_by = Vec::new();
         for server in accepting(&self.options.hosts, &self.avoided, limit).await {
             let started = match self.connector(session.clone(), material.as_deref()) {
                 Ok(connector) => Engine::start(connector, &server, material.is_some(), limit).await,
                 Err(error) => Err(ConnectError::Client(error)),
             };
+
             match started {
                 Ok(engine) => return Ok((engine, server)),
                 Err(ConnectError::Unresponsive) => self.avoided.mark_unresponsive(&server),
@@ -393,9 +432,11 @@ impl SessionTask {
                 Err(ConnectError::System(error)) => last = Error::UnexpectedError(error.to_string()),
             }
         }
+
         Err(ConnectFailure::Servers { last, closed_by })
     }
 
+    /// Returns the settings for a new client, which resumes `session` if given.
     fn connector(&self, session: Option<SessionInfo>, tls: Option<&Material>) -> Result<Connector, Error> {
         let options = &self.options;
         let mut connector = Client::connector()
@@ -403,47 +444,52 @@ impl SessionTask {
             // The crate's default is 0.4 × the session timeout. With that, a powered-off ZooKeeper host would cost a
             // healthy primary its lease.
             .with_connection_timeout(options.op_timeout);
+
         if let Some(material) = tls {
-            let trusted = TlsOptions::new().with_pem_ca(&material.ca)?;
-            connector = connector.with_tls(match &material.identity {
-                Some((chain, key)) => trusted.with_pem_identity(chain, key)?,
-                None => trusted,
-            });
+            let mut tls_options = TlsOptions::new().with_pem_ca(&material.ca)?;
+            if let Some((chain, key)) = &material.identity {
+                tls_options = tls_options.with_pem_identity(chain, key)?;
+            }
+            connector = connector.with_tls(tls_options);
         }
+
         for login in self.logins.borrow().iter() {
             connector = connector.with_auth("digest", login.credentials().as_bytes());
         }
         if let Some(session) = session {
             connector = connector.with_session(session);
         }
-        Ok(if options.keep_session {
-            connector.with_detached()
-        } else {
-            connector
-        })
+        if options.keep_session {
+            connector = connector.with_detached();
+        }
+        Ok(connector)
     }
 
+    /// Diagnoses a failure to connect. This can be slow, because it tries TLS handshakes and DNS lookups.
     async fn explain(&self, failure: &ConnectFailure) -> Message {
         let (last, closed_by) = match failure {
             ConnectFailure::SessionEnded => return Message::new("session expired"),
             ConnectFailure::Files(error) => return error.message(),
             ConnectFailure::Servers { last, closed_by } => (last, closed_by),
         };
+
         match last {
             Error::AuthFailed => return authentication_failed(),
             Error::Timeout => {}
             error => return Message::new(format!("cannot connect: {error}")),
         }
+
         for server in closed_by {
             if let Some(found) = self.tls_problem(server).await {
                 return found.context(server);
             }
         }
-        match self.unresolved().await {
-            names if names.is_empty() => Message::new("no server responds")
-                .with_hint("check that ZooKeeper is running, reachable and has a quorum"),
-            names => Message::new(format!("no server responds; cannot resolve {}", names.join(", "))),
+
+        let unresolved = self.unresolved().await;
+        if !unresolved.is_empty() {
+            return Message::new(format!("no server responds; cannot resolve {}", unresolved.join(", ")));
         }
+        Message::new("no server responds").with_hint("check that ZooKeeper is running, reachable and has a quorum")
     }
 
     /// Returns the TLS problem that made a server disconnect, if any. The crate does not report it.
@@ -455,6 +501,7 @@ impl SessionTask {
         }
     }
 
+    /// Returns each host whose name does not resolve, with the reason.
     async fn unresolved(&self) -> Vec<String> {
         let mut names = Vec::new();
         for host in &self.options.hosts {
@@ -473,20 +520,17 @@ impl SessionTask {
         // Subscribe before publishing the client, so that no change is missed.
         let mut states = engine.client.state_watcher();
         let mut state = states.state();
-        let since = self.up(&engine.client, &watched);
+        let since = self.publish_up(&engine.client, &watched);
+
         let mut inconsistent = self.inconsistent.clone();
         // The original is never marked as seen, so the clone also reports a change that raced with connecting.
         let mut logins = self.logins.clone();
+
         let end = loop {
-            match state {
-                SessionState::SyncConnected => {}
-                SessionState::AuthFailed => break ConnectionEnd::SessionEnded(authentication_failed()),
-                SessionState::Expired | SessionState::Closed => {
-                    break ConnectionEnd::SessionEnded(Message::new(format!("session {state}")));
-                }
-                // We never request read-only mode, and no decision can rely on it.
-                SessionState::Disconnected | SessionState::ConnectedReadOnly => break ConnectionEnd::Disconnected,
+            if let Some(end) = ConnectionEnd::of_state(state) {
+                break end;
             }
+
             state = tokio::select! {
                 state = states.changed() => match state {
                     // The crate reconnected before we noticed, and lost the recursive watches.
@@ -515,7 +559,7 @@ impl SessionTask {
             ConnectionEnd::Inconsistent => "the server returned inconsistent data",
             _ => "disconnected",
         };
-        self.down(Message::new(why));
+        self.publish_down(Message::new(why));
 
         // The new state makes watchers drop their references. After that no new watch can start.
         while let Err(guard) = Arc::try_unwrap(watched) {
@@ -533,17 +577,24 @@ impl SessionTask {
             since: (self.clock)(),
             why: Message::new("closed"),
         });
-        let closing =
-            async { while !matches!(states.changed().await, SessionState::Closed | SessionState::Expired) {} };
+
         // Dropping the client closes the session, unless it is detached.
         drop(engine);
         if !self.options.keep_session {
-            let _ = timeout(CLOSE_TIMEOUT, closing).await;
+            let session_ended = async {
+                loop {
+                    let state = states.changed().await;
+                    if matches!(state, SessionState::Closed | SessionState::Expired) {
+                        break;
+                    }
+                }
+            };
+            let _ = timeout(CLOSE_TIMEOUT, session_ended).await;
         }
     }
 
     /// Publishes the connection and returns its start time.
-    fn up(&self, client: &Client, watched: &Arc<()>) -> Moment {
+    fn publish_up(&self, client: &Client, watched: &Arc<()>) -> Moment {
         let live = LiveSession {
             client: client.clone(),
             since: (self.clock)(),
@@ -552,18 +603,26 @@ impl SessionTask {
             limit: self.options.op_timeout,
             watched: Arc::downgrade(watched),
         };
-        info!(event = "connected", session = %client.session_id(), granted_ms = live.granted.as_millis() as u64, "connected to ZooKeeper");
+        info!(
+            event = "connected",
+            session = %client.session_id(),
+            granted_ms = live.granted.as_millis() as u64,
+            "connected to ZooKeeper"
+        );
+
         let since = live.since;
         self.state.send_replace(State::Up(live));
         since
     }
 
-    fn down(&self, why: Message) {
+    /// Publishes and logs why there is no connection, unless that is known. An ongoing outage keeps its start time.
+    fn publish_down(&self, why: Message) {
         let since = match &*self.state.borrow() {
             State::Up(_) => (self.clock)(),
-            State::Down { why: same, .. } if *same == why => return,
+            State::Down { why: published, .. } if *published == why => return,
             State::Down { since, .. } => *since,
         };
+
         warn!(
             event = "disconnected",
             why = why.to_string(),

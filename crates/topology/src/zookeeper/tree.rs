@@ -8,6 +8,9 @@ pub use crate::model::path::{AGENTS, ELECTION, HISTORY, INCIDENTS};
 use crate::model::path::{CONTROL, LOCK_PREFIX, Path};
 use crate::model::records::Topology;
 
+/// The length to which [`excerpt`] shortens a text.
+const MAX_EXCERPT_CHARS: usize = 300;
+
 /// The tree of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tree {
@@ -54,31 +57,24 @@ impl Tree {
             "control/switchover" => Some(Path::Switchover),
             "control/pause" => Some(Path::Pause),
             "control/maintenance" => Some(Path::Maintenance),
-            _ => {
-                if let Some(sequence) = below.strip_prefix(LOCK_PREFIX) {
-                    return sequence.parse().ok().map(Path::Lock);
-                }
-                match below.split_once('/')? {
-                    (AGENTS, name) if !name.contains('/') => Some(Path::Agent(name.to_owned())),
-                    (HISTORY, epoch) => epoch.parse().ok().map(Path::History),
-                    _ => None,
-                }
-            }
+            _ => parse_directory_entry(below),
         }
     }
 
+    /// Returns the absolute path of a directory, such as [`AGENTS`].
     pub fn directory(&self, name: &str) -> String {
         format!("{}/{name}", self.base)
     }
 
     /// Returns the nodes that must exist before any record is written, parents first.
     pub fn parents(&self) -> Vec<String> {
-        let mut nodes: Vec<String> = self
-            .base
-            .match_indices('/')
-            .skip(1)
-            .map(|(end, _)| self.base[..end].to_owned())
-            .collect();
+        let mut nodes = Vec::new();
+
+        // Every slash but the leading one ends the path of an ancestor.
+        for (end, _) in self.base.match_indices('/').skip(1) {
+            nodes.push(self.base[..end].to_owned());
+        }
+
         nodes.push(self.base.clone());
         nodes.extend([AGENTS, ELECTION, INCIDENTS, HISTORY, CONTROL].map(|name| self.directory(name)));
         nodes
@@ -93,6 +89,7 @@ impl Tree {
         struct Format {
             format: u32,
         }
+
         // Parse the format number first, because a newer format may have different fields.
         let Format { format } = decode(bytes)?;
         if format > Topology::FORMAT {
@@ -102,6 +99,7 @@ impl Tree {
             );
             return Err(Message::new(text).with_hint("upgrade the agent"));
         }
+
         let topology: Topology = decode(bytes)?;
         if topology.cluster != self.cluster {
             let text = format!(
@@ -112,6 +110,19 @@ impl Tree {
             return Err(Message::new(text).with_hint("check `cluster` and `zookeeper.root`"));
         }
         Ok(topology)
+    }
+}
+
+/// Parses the relative path of a lock, an agent record or a history record. Returns `None` for any other path.
+fn parse_directory_entry(relative: &str) -> Option<Path> {
+    if let Some(sequence) = relative.strip_prefix(LOCK_PREFIX) {
+        return sequence.parse().ok().map(Path::Lock);
+    }
+
+    match relative.split_once('/')? {
+        (AGENTS, name) if !name.contains('/') => Some(Path::Agent(name.to_owned())),
+        (HISTORY, epoch) => epoch.parse().ok().map(Path::History),
+        _ => None,
     }
 }
 
@@ -131,7 +142,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Message> {
 fn excerpt(text: &str) -> String {
     text.chars()
         .filter(|character| !character.is_control())
-        .take(300)
+        .take(MAX_EXCERPT_CHARS)
         .collect()
 }
 

@@ -56,27 +56,28 @@ struct Command {
 impl Viewer {
     /// Watches all of `tree` on the current tokio runtime. `update` interprets the nodes.
     pub fn of_all(session_handle: &SessionHandle, tree: Tree, clock: Clock, update: Update) -> Viewer {
-        Self::watch_tree(session_handle, tree, clock, Extent::All, update)
+        Self::spawn(session_handle, tree, clock, Extent::All, update)
     }
 
     /// Watches only `topology`, so that thousands of clients cause no reads between its changes. The other nodes stay
     /// empty.
     pub fn of_topology(session_handle: &SessionHandle, tree: Tree, clock: Clock) -> Viewer {
-        Self::watch_tree(session_handle, tree, clock, Extent::Topology, apply_published)
+        Self::spawn(session_handle, tree, clock, Extent::Topology, apply_published)
     }
 
     /// Watches `topology` and `agents`. The other nodes stay empty.
     pub fn of_published(session_handle: &SessionHandle, tree: Tree, clock: Clock) -> Viewer {
-        Self::watch_tree(session_handle, tree, clock, Extent::Published, apply_published)
+        Self::spawn(session_handle, tree, clock, Extent::Published, apply_published)
     }
 
-    fn watch_tree(session_handle: &SessionHandle, tree: Tree, clock: Clock, extent: Extent, update: Update) -> Viewer {
+    /// Starts the task that maintains the snapshot.
+    fn spawn(session_handle: &SessionHandle, tree: Tree, clock: Clock, extent: Extent, update: Update) -> Viewer {
         let (publish, view) = watch::channel(Arc::default());
         let (sender, commands) = mpsc::unbounded_channel();
         let limit = session_handle.options().op_timeout;
-        let session_handle = session_handle.changes();
+
         let task = Task {
-            session_handle,
+            session_state: session_handle.changes(),
             tree,
             extent,
             update,
@@ -87,9 +88,11 @@ impl Viewer {
             commands,
         };
         tokio::spawn(task.run());
+
         Viewer { view, commands: sender }
     }
 
+    /// Subscribes to the snapshot.
     pub fn view(&self) -> watch::Receiver<Arc<ClusterSnapshot>> {
         self.view.clone()
     }
@@ -114,7 +117,7 @@ impl Viewer {
 
 /// The task behind a [`Viewer`].
 struct Task {
-    session_handle: watch::Receiver<State>,
+    session_state: watch::Receiver<State>,
     tree: Tree,
     extent: Extent,
     update: Update,
@@ -125,6 +128,7 @@ struct Task {
     commands: mpsc::UnboundedReceiver<Command>,
 }
 
+/// Why the task has stopped watching or waiting.
 enum WatchEnd {
     /// The connection was lost or replaced.
     SessionChanged,
@@ -134,24 +138,39 @@ enum WatchEnd {
     Closed,
 }
 
+impl WatchEnd {
+    /// Interprets the result of waiting for the session's state. That fails once the session's task has ended.
+    fn of_session_change(changed: Result<(), watch::error::RecvError>) -> Self {
+        match changed {
+            Ok(()) => Self::SessionChanged,
+            Err(_) => Self::Closed,
+        }
+    }
+}
+
 impl Task {
+    /// Watches the tree on one connection after another, until all handles are dropped.
     async fn run(mut self) {
         loop {
-            let state = self.session_handle.borrow_and_update().clone();
+            let state = self.session_state.borrow_and_update().clone();
             self.snapshot.session = state.session();
             self.mark_incomplete();
+
             let mut end = match state {
                 State::Up(live) => self.watch_tree(&live).await,
                 State::Down { .. } => self.wait(None).await,
             };
+
             if let WatchEnd::Failed(why) = end {
                 warn!(
                     event = "reads_anew",
                     why, "cannot read from ZooKeeper; reloading the cluster state"
                 );
                 self.mark_incomplete();
-                end = self.wait(Some(self.limit / 4)).await;
+                let retry_delay = self.limit / 4;
+                end = self.wait(Some(retry_delay)).await;
             }
+
             if matches!(end, WatchEnd::Closed) {
                 return;
             }
@@ -177,9 +196,10 @@ impl Task {
             }
         };
         tokio::pin!(pause);
+
         loop {
             tokio::select! {
-                changed = self.session_handle.changed() => return if changed.is_ok() { WatchEnd::SessionChanged } else { WatchEnd::Closed },
+                changed = self.session_state.changed() => return WatchEnd::of_session_change(changed),
                 () = &mut pause => return WatchEnd::SessionChanged,
                 command = self.commands.recv() => if command.is_none() { return WatchEnd::Closed },
             }
@@ -189,6 +209,7 @@ impl Task {
     /// Reads everything and then tracks changes, for the lifetime of one connection.
     async fn watch_tree(&mut self, live: &LiveSession) -> WatchEnd {
         let tree = self.tree.clone();
+
         // Send the watch request before the first read, so that no change is missed.
         let node = match self.extent {
             Extent::All | Extent::Published => tree.base().to_owned(),
@@ -197,21 +218,29 @@ impl Task {
         let watching = live.watch(&node);
         let mut reads = Reads::new(&live.client, &tree, self.limit);
         self.read_all(&mut reads, None);
+
         let mut events = match timeout(self.limit, watching).await {
             Ok(Ok(events)) => events,
             Ok(Err(error)) => return WatchEnd::Failed(format!("watching {node}: {error}")),
             Err(_) => return WatchEnd::Failed(format!("watching {node}: timed out")),
         };
+
         loop {
             // Handle events first. A write's events arrive before its response, so its deletions are queued ahead of
             // the refresh that follows it.
             tokio::select! {
                 biased;
-                changed = self.session_handle.changed() => return if changed.is_ok() { WatchEnd::SessionChanged } else { WatchEnd::Closed },
-                event = events.changed() => if !self.ignores(&event.path) && !reads.event(&event) {
-                    // The session has ended, and the watcher must not be polled again.
-                    return self.wait(None).await;
-                },
+                changed = self.session_state.changed() => return WatchEnd::of_session_change(changed),
+                event = events.changed() => {
+                    if self.ignores(&event.path) {
+                        continue;
+                    }
+                    let session_is_alive = reads.event(&event);
+                    if !session_is_alive {
+                        // The watcher must not be polled again.
+                        return self.wait(None).await;
+                    }
+                }
                 response = reads.next() => match response {
                     Ok(response) => self.apply(&mut reads, response),
                     Err(error) => return WatchEnd::Failed(error.to_string()),
@@ -225,12 +254,16 @@ impl Task {
         }
     }
 
+    /// Returns whether a change of `node` is ignored, because this viewer watches only the published nodes.
     fn ignores(&self, node: &str) -> bool {
-        self.extent == Extent::Published
-            && self
-                .tree
-                .path(node)
-                .is_some_and(|path| !matches!(path, Path::Topology | Path::Agent(_)))
+        if self.extent != Extent::Published {
+            return false;
+        }
+
+        match self.tree.path(node) {
+            None | Some(Path::Topology | Path::Agent(_)) => false,
+            Some(_) => true,
+        }
     }
 
     fn read_all(&self, reads: &mut Reads<'_>, reply: Option<oneshot::Sender<()>>) {
@@ -240,12 +273,14 @@ impl Task {
         }
     }
 
+    /// Applies a response to the snapshot. For a directory listing, it queues a read of each child.
     fn apply(&mut self, reads: &mut Reads<'_>, response: Answered) {
         match response {
             Answered::Nodes(nodes) => {
                 for (path, answer) in nodes {
                     (self.update)(&mut self.snapshot, &self.tree, &path, &answer, (self.clock)());
                 }
+
                 // Do not publish a partly loaded snapshot.
                 if self.snapshot.complete {
                     self.publish();
@@ -254,16 +289,20 @@ impl Task {
             Answered::Agents(names) => {
                 self.snapshot.agents.retain(|name, _| names.contains(name));
                 self.snapshot.unreadable_agents.retain(|name, _| names.contains(name));
-                names.into_iter().for_each(|name| reads.node(Path::Agent(name)));
+
+                for name in names {
+                    reads.node(Path::Agent(name));
+                }
             }
             Answered::Locks(sequences, reply) => {
                 self.snapshot.locks.retain(|sequence, _| sequences.contains(sequence));
-                // Those that still exist are read again.
+                // The damaged locks that still exist are read again.
                 self.snapshot.damaged.retain(|path, _| !path.starts_with(ELECTION));
-                sequences
-                    .into_iter()
-                    .for_each(|sequence| reads.node(Path::Lock(sequence)));
-                reads.end(true, reply);
+
+                for sequence in sequences {
+                    reads.node(Path::Lock(sequence));
+                }
+                reads.end_full_read(reply);
             }
             Answered::End { complete, reply } => {
                 self.snapshot.complete |= complete;
