@@ -31,36 +31,38 @@ pub struct BinlogDsSelector {
 }
 
 impl BinlogDsSelector {
-    /// `watcher` must be that of the group. Create one for each connection: a lagging replica is selected once it has
-    /// applied what the primary has now.
+    /// Creates a selector for a group that uses the same `watcher`. Create one for each connection: a lagging replica
+    /// is selected once it has applied what the primary has now.
     #[must_use]
     pub fn new(watcher: &ZkWatcher) -> Self {
-        let primary = watcher
-            .snapshot()
-            .borrow()
-            .last
-            .as_ref()
-            .and_then(|last| last.topology.primary.clone());
+        let snapshot = watcher.snapshot().borrow().clone();
+        let primary = snapshot.last.as_ref().and_then(|last| last.topology.primary.as_ref());
         Self {
             watcher: watcher.clone(),
-            target: primary.and_then(|name| watcher.executed(&name)),
+            target: primary.and_then(|name| watcher.executed(name)),
         }
+    }
+
+    /// Whether `server` is known to have caught up far enough for a new connection.
+    fn is_ready(&self, snapshot: &Snapshot, server: &dyn StateDataSource) -> bool {
+        let Some(executed) = self.watcher.executed(server.name()) else {
+            return false;
+        };
+        has_caught_up(snapshot, &executed, server.lag(), self.target.as_ref())
     }
 }
 
 impl DsSelector for BinlogDsSelector {
     fn select<'a>(&self, among: &[&'a dyn StateDataSource]) -> Option<&'a dyn StateDataSource> {
         let snapshot = self.watcher.snapshot().borrow().clone();
-        let is_ready = |server: &&dyn StateDataSource| {
-            let executed = self.watcher.executed(server.name());
-            executed.is_some_and(|executed| has_caught_up(&snapshot, &executed, server.lag(), self.target.as_ref()))
-        };
         let ready = among
             .iter()
             .copied()
             .filter(|server| qualifies(&snapshot, server.name()))
-            .filter(is_ready);
-        // A client's connections then share a server, and avoid a recent clone, which has no older binary logs.
+            .filter(|server| self.is_ready(&snapshot, *server));
+
+        // Take the server that has been available longest. A client's connections then share a server, and avoid a
+        // recent clone, which has no older binary logs.
         ready.min_by_key(|server| snapshot.servers[server.name()].available_since)
     }
 
@@ -69,28 +71,44 @@ impl DsSelector for BinlogDsSelector {
     }
 }
 
+/// Whether the role of `name` lets clients read its binary log, by the rules of [`BinlogDsSelector`].
 fn qualifies(snapshot: &Snapshot, name: &str) -> bool {
     let Some(topology) = snapshot.last.as_ref().map(|last| &last.topology) else {
         return false;
     };
     let is_replica = |name: &String| snapshot.state(name).is_readable() && topology.writer() != Some(name);
-    let (name, durability) = (name.to_owned(), &topology.durability);
+    let name = name.to_owned();
+
+    let durability = &topology.durability;
     if durability.is_enforced() {
-        is_replica(&name) && durability.sync.contains(&name) && !durability.retiring.contains(&name)
-    } else {
-        is_replica(&name) || (snapshot.state(&name).is_readable() && !topology.members.keys().any(is_replica))
+        let acknowledges = durability.sync.contains(&name) && !durability.retiring.contains(&name);
+        return is_replica(&name) && acknowledges;
     }
+    if is_replica(&name) {
+        return true;
+    }
+
+    // The primary is the last resort.
+    let has_replica = topology.members.keys().any(is_replica);
+    snapshot.state(&name).is_readable() && !has_replica
 }
 
-/// Returns whether a server has what a client can have read elsewhere before it reconnected. Debezium stops for good
-/// otherwise. The floor covers a former replica's promotion. A lag of zero spares each connection the wait for the next
-/// report, and is enough for a client that has paused for a few seconds.
+/// Returns whether a server has every transaction that a reconnecting client may have read from another server.
+/// Debezium stops permanently otherwise. `target` is what the primary had executed when the client connected.
 fn has_caught_up(snapshot: &Snapshot, executed: &GtidSet, lag: Option<Duration>, target: Option<&GtidSet>) -> bool {
-    snapshot
-        .last
-        .as_ref()
-        .is_some_and(|last| executed.contains(&last.topology.durability.floor))
-        && (lag == Some(Duration::ZERO) || target.is_some_and(|target| executed.contains(target)))
+    let Some(last) = &snapshot.last else { return false };
+
+    // The floor covers what the client has read from a replica that was promoted since.
+    if !executed.contains(&last.topology.durability.floor) {
+        return false;
+    }
+
+    // Accepting a lag of zero spares each connection the wait for the agent's next report. It is enough for a client
+    // that has paused for a few seconds.
+    if lag == Some(Duration::ZERO) {
+        return true;
+    }
+    target.is_some_and(|target| executed.contains(target))
 }
 
 #[cfg(test)]

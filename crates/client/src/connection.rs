@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::future::Future;
-use std::io;
 use std::ops::{Deref, DerefMut};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,10 +14,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::driver::contained;
 use super::error::is_read_only;
+use super::origin::Origin;
 use super::reading::ReadOnlyScope;
-use super::scope::Route;
-use super::server::ZkStateDataSource;
-use super::snapshot::Snapshot;
+use super::scope::{MASTER, Route};
 use super::statement::{StatementClass, classify, is_single_write};
 
 /// The timeout for a graceful disconnect.
@@ -75,14 +73,14 @@ pub struct Connection {
 type Reopen = Arc<dyn Fn() -> Pin<Box<dyn Future<Output = Option<Opened>> + Send>> + Send + Sync>;
 
 enum Inner {
-    Own(Opened),
+    Unpooled(Opened),
     Pooled(Box<dyn Checkout>),
 }
 
 impl Inner {
     fn opened(&mut self) -> &mut Opened {
         match self {
-            Self::Own(opened) => opened,
+            Self::Unpooled(opened) => opened,
             Self::Pooled(object) => object,
         }
     }
@@ -106,34 +104,6 @@ pub(super) struct Opened {
     pub(super) since: Instant,
 }
 
-/// Identifies a connection's server and tracks whether it is still suitable. Returned by
-/// [`GroupDataSource::open`](super::GroupDataSource::open).
-///
-/// ```
-/// # use mysql_ha_client::*;
-/// # #[tokio::main]
-/// # async fn main() {
-/// #     // An unreachable address.
-/// #     let watcher = ZkWatcher::start(WatchOptions::new("orders", "127.0.0.1:1"));
-/// #     let primary = GroupDataSource::new(&watcher, Default::default(), ActiveDsSelector)
-/// #         .waiting_up_to(std::time::Duration::ZERO);
-/// #     assert!(matches!(example(&primary).await, Err(Error::NoneInTime { .. })));
-/// # }
-/// # async fn example(primary: &GroupDataSource) -> Result<(), Error> {
-/// let (_stream, origin) = primary.open(tokio::net::TcpStream::connect).await?;
-/// origin.lost().await;
-/// println!("{} is {} now", origin.server().name(), origin.server().state());
-/// # Ok(()) }
-/// ```
-#[derive(Debug)]
-pub struct Origin {
-    pub(super) source: ZkStateDataSource,
-    /// The number of the snapshot under which it was opened.
-    pub(super) opened: u64,
-    /// Whether it was opened for writes.
-    pub(super) writes: bool,
-}
-
 impl Opened {
     pub(super) fn server(&self) -> Option<&str> {
         self.origin.as_ref().map(|origin| origin.source.member())
@@ -147,21 +117,38 @@ impl Opened {
         }
     }
 
+    /// Whether the connection is open and may start new work.
     pub(super) fn is_good(&self) -> bool {
         !self.conn.is_disconnected() && self.origin.as_ref().is_none_or(Origin::is_good)
     }
 
     /// Connects to the next primary if this one is draining or was demoted. Returns whether it did.
     async fn follow_switchover(&mut self, reopen: &Reopen) -> bool {
-        let has_left =
-            |origin: &Origin| origin.writes && !origin.is_good() && origin.source.member_state().is_available();
-        if !self.origin.as_ref().is_some_and(has_left) {
+        let Some(origin) = &self.origin else {
+            return false;
+        };
+
+        let has_stepped_down = origin.writes && !origin.is_good() && origin.source.member_state().is_available();
+        if !has_stepped_down {
             return false;
         }
-        reopen()
-            .await
-            .map(|new| close(std::mem::replace(self, new).conn))
-            .is_some()
+
+        let Some(new) = reopen().await else {
+            return false;
+        };
+        self.replace_with(new);
+        true
+    }
+
+    /// Closes this connection, and puts `new` in its place.
+    pub(super) fn replace_with(&mut self, new: Opened) {
+        let old = std::mem::replace(self, new);
+        close(old.conn);
+    }
+
+    /// Whether the connection was opened for writes. `false` if a custom data source opened it.
+    fn is_for_writes(&self) -> bool {
+        self.origin.as_ref().is_some_and(|origin| origin.writes)
     }
 
     /// Waits up to `limit` until the server takes no new work.
@@ -173,155 +160,33 @@ impl Opened {
     }
 }
 
-/// What the topology says about a connection's server.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Phase {
-    /// The connection may start new work.
-    Serving,
-    /// The primary drains for a switchover. It serves again if that is aborted.
-    Draining,
-    /// The connection is [`lost`](Origin::lost) or [`outgrown`](Origin::outgrown).
-    Ended,
-}
-
-impl Origin {
-    /// Returns the current phase.
-    #[must_use]
-    pub fn phase(&self) -> Phase {
-        self.phase_in(&self.source.watcher().snapshot().borrow())
-    }
-
-    /// Waits until the phase differs from `phase`.
-    pub async fn leaves(&self, phase: Phase) {
-        self.wait_for(|now| self.phase_in(now) != phase).await;
-    }
-
-    /// Waits for [`Phase::Ended`].
-    pub async fn ended(&self) {
-        self.wait_for(|now| self.phase_in(now) == Phase::Ended).await;
-    }
-
-    fn phase_in(&self, now: &Snapshot) -> Phase {
-        let Self { source, opened, writes } = self;
-        if !now.still_valid(source.member(), *opened, *writes) || (!writes && now.outgrown(source.member(), *opened)) {
-            Phase::Ended
-        } else if now.still_good(source.member(), *opened, *writes) {
-            Phase::Serving
-        } else {
-            Phase::Draining
-        }
-    }
-
-    async fn wait_for(&self, holds: impl Fn(&Snapshot) -> bool) {
-        // Cannot fail, because our own source keeps the watcher alive.
-        let _ = self
-            .source
-            .watcher()
-            .snapshot()
-            .wait_for(|now| holds(now))
-            .await
-            .map(drop);
-    }
-
-    /// The server.
-    #[must_use]
-    pub fn server(&self) -> &ZkStateDataSource {
-        &self.source
-    }
-
-    /// Whether the connection may start new work. The server must have stayed available since it was opened. For a
-    /// write connection, it must also have stayed the primary, and must not be draining for a switchover.
-    #[must_use]
-    pub fn is_good(&self) -> bool {
-        let snapshots = self.source.watcher().snapshot();
-        snapshots
-            .borrow()
-            .still_good(self.source.member(), self.opened, self.writes)
-    }
-
-    /// Waits until `is_good` becomes false.
-    pub(super) async fn unusable(&self) {
-        self.wait_for(|now| !now.still_good(self.source.member(), self.opened, self.writes))
-            .await;
-    }
-
-    /// Waits until the connection should be closed: the server is unavailable or, for a write connection, no longer
-    /// the primary. A drain does not count, because open transactions may finish during it.
-    pub async fn lost(&self) {
-        self.wait_for(|now| !now.still_valid(self.source.member(), self.opened, self.writes))
-            .await;
-    }
-
-    /// Waits until the server becomes unavailable, so that pending statements may never be answered. Unlike `lost`, it
-    /// ignores a change to read-only, and maintenance of a server that still answers.
-    pub async fn gone(&self) {
-        let name = self.source.member();
-        self.wait_for(|now| !now.still_valid(name, self.opened, false) && !now.is_drained_for_maintenance(name))
-            .await;
-    }
-
-    /// Waits until the connection's session must not continue on another server. For a write connection, the server has
-    /// lost its role other than by a switchover, so its last commits may be lost. For a read connection, it is
-    /// [`gone`](Self::gone).
-    pub async fn failed(&self) {
-        if !self.writes {
-            return self.gone().await;
-        }
-        self.wait_for(|now| now.failed_as_primary(self.source.member(), self.opened))
-            .await;
-    }
-
-    /// Waits until a read connection should move from the primary to a replica. Either its server was promoted, or it
-    /// fell back to the primary and a replica has appeared. Readers that never move accumulate on the primary with each
-    /// failure. Never returns for a write connection.
-    pub async fn outgrown(&self) {
-        self.wait_for(|now| !self.writes && now.outgrown(self.source.member(), self.opened))
-            .await;
-    }
-
-    /// Runs `call`, and fails as soon as the server becomes unavailable. `mysql_async` closes a connection whose call
-    /// was cancelled, so a late response cannot be mistaken for the next one.
-    ///
-    /// A change to read-only, as in a switchover, does not cancel the call. The server still answers and may commit.
-    async fn cancel_if_gone<T>(&self, call: impl Future<Output = mysql_async::Result<T>>) -> mysql_async::Result<T> {
-        tokio::select! {
-            biased;
-            result = call => result,
-            () = self.gone() => {
-                let why = format!("{} became unavailable; statement outcome unknown", self.source.member());
-                Err(io::Error::new(io::ErrorKind::ConnectionAborted, why).into())
-            }
-        }
-    }
-}
-
 impl Connection {
     pub(super) fn new(conn: Conn, origin: Option<Origin>) -> Self {
-        Self::of(
-            Inner::Own(Opened {
-                conn,
-                origin,
-                since: Instant::now(),
-            }),
-            false,
-        )
+        let opened = Opened {
+            conn,
+            origin,
+            since: Instant::now(),
+        };
+        Self::of(Inner::Unpooled(opened))
     }
 
     pub(super) fn of_pool(object: impl Checkout + 'static, ends_when_lost: bool) -> Self {
-        Self::of(Inner::Pooled(Box::new(object)), ends_when_lost)
+        let mut connection = Self::of(Inner::Pooled(Box::new(object)));
+        connection.ends_when_lost = ends_when_lost;
+        connection
     }
 
-    fn of(inner: Inner, ends_when_lost: bool) -> Self {
+    fn of(inner: Inner) -> Self {
         Self {
             inner: Some(inner),
-            ends_when_lost,
+            ends_when_lost: false,
             reading: None,
             route: None,
             reopen: None,
         }
     }
 
-    /// Lets the first call follow a switchover, on a connection from `open`.
+    /// Lets the first call follow a switchover. `open` then provides the connection to the next primary.
     pub(super) fn reopening_with<F>(mut self, open: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = Option<Opened>> + Send + 'static,
@@ -330,10 +195,11 @@ impl Connection {
         self
     }
 
-    /// Marks the connection as obtained from `route`. `reading` is the key of the read-only scope, if any.
-    pub(super) fn routed(mut self, route: &Route, reading: Option<Arc<str>>) -> Self {
+    /// Marks the connection as obtained from `route` under `key`. Every key but `master` makes it read-only.
+    pub(super) fn routed(mut self, route: &Route, key: Arc<str>) -> Self {
+        let is_read_only_key = &*key != MASTER;
         self.route = Some(route.clone());
-        self.reading = reading.map(ReadOnlyScope::new);
+        self.reading = is_read_only_key.then(|| ReadOnlyScope::new(key));
         self
     }
 
@@ -341,14 +207,17 @@ impl Connection {
         self.route.as_ref()
     }
 
-    /// Starts a transaction on this session.
+    /// Starts a transaction on this session, without following a switchover.
     pub(super) async fn begin(&mut self) -> mysql_async::Result<()> {
         self.reopen = None;
-        let statement = match &self.opened().origin {
-            _ if self.reading.is_some() => "START TRANSACTION READ ONLY",
+
+        let statement = if self.reading.is_some() {
+            "START TRANSACTION READ ONLY"
+        } else if self.opened().is_for_writes() {
             // A read-only server rejects this, so the work does not start there.
-            Some(origin) if origin.writes => "START TRANSACTION READ WRITE",
-            _ => "START TRANSACTION",
+            "START TRANSACTION READ WRITE"
+        } else {
+            "START TRANSACTION"
         };
         self.query_drop(statement).await
     }
@@ -361,14 +230,14 @@ impl Connection {
     /// Unwraps the connection for a pool, detaching it from any other pool.
     pub(super) fn into_opened(mut self) -> Opened {
         match self.inner.take().expect(INNER_PRESENT) {
-            Inner::Own(opened) => opened,
+            Inner::Unpooled(opened) => opened,
             Inner::Pooled(object) => object.detach(),
         }
     }
 
     fn opened(&self) -> &Opened {
         match self.inner.as_ref().expect(INNER_PRESENT) {
-            Inner::Own(opened) => opened,
+            Inner::Unpooled(opened) => opened,
             Inner::Pooled(object) => object,
         }
     }
@@ -393,7 +262,7 @@ impl Connection {
         self
     }
 
-    /// Classifies a statement. Only read-only scopes need that.
+    /// Classifies a statement in a read-only scope. Elsewhere the class is ignored, so the text is not examined.
     fn classify(&self, statement: &[u8]) -> StatementClass {
         if self.reading.is_some() {
             classify(statement)
@@ -411,29 +280,36 @@ impl Connection {
     where
         F: Future<Output = mysql_async::Result<T>> + Send + 's,
     {
-        let (ends, reading, reopen) = (self.ends_when_lost, self.reading.as_mut(), self.reopen.take());
+        let ends_when_lost = self.ends_when_lost;
+        let read_only_scope = self.reading.as_mut();
+        let reopen = self.reopen.take();
         let opened = self.inner.as_mut().expect(INNER_PRESENT).opened();
+
         Box::pin(async move {
+            // Only the first call may move to another server.
             if let Some(reopen) = reopen {
                 opened.follow_switchover(&reopen).await;
             }
-            let Opened { conn, origin, .. } = opened;
-            let origin = origin.as_ref();
-            let call = async move {
-                let Some(reading) = reading else {
+
+            let conn = &mut opened.conn;
+            let origin = opened.origin.as_ref();
+            let checked_call = contained(async move {
+                let Some(scope) = read_only_scope else {
                     return call(conn).await;
                 };
-                let writable = origin.is_none_or(|origin| origin.source.member_state().is_writable());
-                reading.admit(class, writable, conn).await?;
-                call(conn).await.map_err(|error| reading.explain(error))
-            };
-            let call = contained(call);
+                let may_be_writable = origin.is_none_or(|origin| origin.source.member_state().is_writable());
+                scope.admit(class, may_be_writable, conn).await?;
+                call(conn).await.map_err(|error| scope.explain(error))
+            });
+
             let result = match origin {
-                Some(origin) if ends => origin.cancel_if_gone(call).await,
-                _ => call.await,
+                Some(origin) if ends_when_lost => origin.cancel_if_gone(checked_call).await,
+                _ => checked_call.await,
             };
-            if let (Some(origin), Err(error)) = (origin, &result)
-                && is_read_only(error)
+
+            // A rejected write suggests that the known `topology` is stale.
+            if let Some(origin) = origin
+                && result.as_ref().is_err_and(is_read_only)
             {
                 origin.source.watcher().look_again();
             }
@@ -445,6 +321,7 @@ impl Connection {
 const INNER_PRESENT: &str = "a connection is held until it is dropped";
 
 type Call<'a, T> = Pin<Box<dyn Future<Output = mysql_async::Result<T>> + Send + 'a>>;
+
 impl Queryable for Connection {
     fn ping(&mut self) -> Call<'_, ()> {
         self.call(StatementClass::Read, Conn::ping)
@@ -493,20 +370,28 @@ impl Queryable for Connection {
     {
         Box::pin(async move {
             let statement = &*query.as_query();
-            let (class, reopen) = (self.classify(statement), self.reopen.clone());
+            let class = self.classify(statement);
+            let reopen = self.reopen.clone();
             let result = self.call(class, |conn| conn.query_drop(statement)).await;
-            // The statement overtook the announcement of a switchover. The rejection proves that it had no effect.
-            let is_rejected = result.as_ref().is_err_and(is_read_only) && is_single_write(statement);
-            if let Some(reopen) = reopen.filter(|_| is_rejected) {
-                let opened = self.inner.as_mut().expect(INNER_PRESENT).opened();
-                if opened.origin.as_ref().is_some_and(|origin| origin.writes) {
-                    opened.wait_until_unusable(ANNOUNCEMENT_TIMEOUT).await;
-                }
-                if opened.follow_switchover(&reopen).await {
-                    return self.call(class, |conn| conn.query_drop(statement)).await;
-                }
+
+            // Only the connection's first call may be repeated, and only if a rejection proves that it had no effect.
+            let Some(reopen) = reopen else { return result };
+            let had_no_effect = result.as_ref().is_err_and(is_read_only) && is_single_write(statement);
+            if !had_no_effect {
+                return result;
             }
-            result
+
+            // The statement may have overtaken the announcement of a switchover.
+            let opened = self.inner.as_mut().expect(INNER_PRESENT).opened();
+            if opened.is_for_writes() {
+                opened.wait_until_unusable(ANNOUNCEMENT_TIMEOUT).await;
+            }
+
+            let has_reconnected = opened.follow_switchover(&reopen).await;
+            if !has_reconnected {
+                return result;
+            }
+            self.call(class, |conn| conn.query_drop(statement)).await
         })
     }
 
@@ -598,7 +483,7 @@ impl Deref for Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         match self.inner.take() {
-            Some(Inner::Own(opened)) => close(opened.conn),
+            Some(Inner::Unpooled(opened)) => close(opened.conn),
             Some(Inner::Pooled(object)) => object.check_in(),
             None => {}
         }
@@ -608,10 +493,18 @@ impl Drop for Connection {
 /// Disconnects gracefully if possible, and always closes the socket. A plain drop would make `mysql_async` roll back
 /// first, which hangs on a stalled server.
 pub(super) fn close(conn: Conn) {
-    // Spawn nothing during a panic. The socket is simply closed.
-    if let Some(runtime) = Handle::try_current().ok().filter(|_| !std::thread::panicking()) {
+    // Without a runtime, the socket is simply closed.
+    if let Some(runtime) = cleanup_runtime() {
         runtime.spawn(timeout(CLOSE_TIMEOUT, contained(conn.disconnect())));
     }
+}
+
+/// Returns the runtime on which a dropped connection may spawn a task. `None` outside a runtime and during a panic.
+pub(super) fn cleanup_runtime() -> Option<Handle> {
+    if std::thread::panicking() {
+        return None;
+    }
+    Handle::try_current().ok()
 }
 
 impl fmt::Debug for Connection {

@@ -1,6 +1,7 @@
-//! Makes sense of what `mysql_async` returns, and turns its panics into errors. It panics on some malformed replies,
+//! Interprets what `mysql_async` returns, and turns its panics into errors. It panics on some malformed replies,
 //! such as an invalid public key.
 
+use std::any::Any;
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
@@ -11,14 +12,22 @@ use std::task::Poll;
 use mysql_async::{Conn, Error, Opts, Result};
 use mysql_ha_topology::model::message::Message;
 
+const ER_OPTION_PREVENTS_STATEMENT: u16 = 1290;
+const ER_READ_ONLY_MODE: u16 = 1836;
+
 thread_local! {
+    /// Whether this thread is polling a call inside `catch_panic`.
     static CATCHING: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Whether a server's error says that the server is read-only.
 pub fn is_read_only(code: u16, message: &str) -> bool {
-    // Error 1290 covers every option that forbids a statement, not just read-only.
-    code == 1836 || (code == 1290 && (message.contains("read-only") || message.contains("read_only")))
+    match code {
+        ER_READ_ONLY_MODE => true,
+        // This error covers every option that forbids a statement, not just read-only.
+        ER_OPTION_PREVENTS_STATEMENT => message.contains("read-only") || message.contains("read_only"),
+        _ => false,
+    }
 }
 
 /// Tells a panic hook whether this thread's panic will be returned as an error.
@@ -40,24 +49,30 @@ pub async fn contained<T>(call: impl Future<Output = Result<T>>) -> Result<T> {
         .unwrap_or_else(|why| Err(Error::Other(why.into())))
 }
 
+/// Awaits `call`. Returns an error if it panics.
 async fn catch_panic<T>(call: impl Future<Output = T>) -> std::result::Result<T, Message> {
     let mut call = pin!(call);
-    // Unwind safety: the driver marks a connection as disconnected until a command has completed.
     poll_fn(|context| {
-        let outer = CATCHING.replace(true);
+        let was_catching = CATCHING.replace(true);
+        // Unwind safety: the driver marks a connection as disconnected until a command has completed.
         let polled = catch_unwind(AssertUnwindSafe(|| call.as_mut().poll(context)));
-        CATCHING.set(outer);
+        CATCHING.set(was_catching);
+
         match polled {
             Ok(poll) => poll.map(Ok),
-            Err(panic) => {
-                let message = panic.downcast_ref::<String>().map(String::as_str);
-                let message = message
-                    .or_else(|| panic.downcast_ref::<&str>().copied())
-                    .unwrap_or("panic");
+            Err(payload) => {
+                let message = panic_message(&*payload);
                 let text = format!("cannot process the server's reply: {message:.200}");
                 Poll::Ready(Err(Message::new(text)))
             }
         }
     })
     .await
+}
+
+fn panic_message(payload: &(dyn Any + Send)) -> &str {
+    if let Some(message) = payload.downcast_ref::<String>() {
+        return message;
+    }
+    payload.downcast_ref::<&str>().copied().unwrap_or("panic")
 }

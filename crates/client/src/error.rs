@@ -7,6 +7,26 @@ use mysql_ha_topology::model::message::Message;
 
 use super::driver;
 
+/// The MySQL errors that a role change or server loss can cause, apart from those about read-only.
+const TRANSIENT_CODES: &[u16] = &[
+    1040, // Too many connections.
+    1053, // Shutdown in progress.
+    1077, // Normal shutdown.
+    1079, // Shutdown complete.
+    3032, // The server is in `offline_mode`.
+    3169, // The session was killed.
+];
+
+/// The MySQL errors with which every server would refuse the same login.
+const ACCOUNT_CODES: &[u16] = &[
+    1044, // No access to the database.
+    1045, // Wrong password.
+    1049, // No such database.
+    1698, // No password.
+    1862, // The password has expired.
+    3118, // The account is locked.
+];
+
 /// A failure to obtain or use a connection.
 ///
 /// ```
@@ -100,19 +120,14 @@ pub(super) fn is_transient(error: &Mysql) -> bool {
     match error {
         Mysql::Io(_) => true,
         Mysql::Driver(error) => matches!(error, DriverError::ConnectionClosed | DriverError::PoolDisconnected),
-        // Too many connections, shutting down, shut down while connecting, offline_mode, session killed.
-        Mysql::Server(server) => matches!(server.code, 1040 | 1053 | 1077 | 1079 | 3032 | 3169) || is_read_only(error),
+        Mysql::Server(server) => TRANSIENT_CODES.contains(&server.code) || is_read_only(error),
         Mysql::Other(_) | Mysql::Url(_) => false,
     }
 }
 
 /// Whether every server would reject this account. Any other error may be specific to one server.
 pub(super) fn is_account_error(error: &Mysql) -> bool {
-    match error {
-        // No access to the database, wrong password, no such database, no password, password expired, account locked.
-        Mysql::Server(server) => matches!(server.code, 1044 | 1045 | 1049 | 1698 | 1862 | 3118),
-        _ => false,
-    }
+    matches!(error, Mysql::Server(server) if ACCOUNT_CODES.contains(&server.code))
 }
 
 #[cfg(test)]

@@ -11,10 +11,11 @@ use std::time::Duration;
 use mysql_async::{Opts, OptsBuilder};
 use tokio::runtime::Handle;
 
-use super::connection::{Connection, Origin};
+use super::connection::Connection;
 use super::driver;
 use super::error::Error;
 use super::listener::{DsChangeEvent, DsListener, Listeners, locked};
+use super::origin::Origin;
 use super::search::Search;
 use super::selector::DsSelector;
 use super::server::ZkStateDataSource;
@@ -79,6 +80,7 @@ impl GroupDataSource {
         });
         let sink: Weak<Group> = Arc::downgrade(&group);
         watcher.subscribe(sink);
+
         Self {
             group,
             max_wait: DEFAULT_TIMEOUT,
@@ -140,13 +142,18 @@ impl GroupDataSource {
         }))
     }
 
+    /// Logs in as `account`, and lets the new connection follow a switchover until its first call.
     fn connect(&self, account: Opts) -> Connecting<'_> {
         Box::pin(async move {
-            let (connection, group) = (self.log_in(&account).await?, self.clone());
-            Ok(connection.reopening_with(move || {
-                let (group, account) = (group.clone(), account.clone());
+            let connection = self.log_in(&account).await?;
+
+            let group = self.clone();
+            let reopen = move || {
+                let group = group.clone();
+                let account = account.clone();
                 async move { group.log_in(&account).await.ok().map(Connection::into_opened) }
-            }))
+            };
+            Ok(connection.reopening_with(reopen))
         })
     }
 
@@ -157,59 +164,72 @@ impl GroupDataSource {
         Ok(Connection::new(conn, Some(origin)))
     }
 
+    /// Calls `open` with the address of the selected server, and retries for up to `max_wait`.
     async fn find<T, F>(&self, open: impl Fn(String) -> F) -> Result<(T, Origin), Error>
     where
         F: Future<Output = mysql_async::Result<T>>,
     {
-        let Group {
-            watcher,
-            selector,
-            suspects,
-            ..
-        } = &*self.group;
+        let group = &*self.group;
         let search = Search {
-            watcher,
-            writes: selector.writes(),
+            watcher: &group.watcher,
+            writes: group.selector.writes(),
             max_wait: self.max_wait,
-            suspects,
+            suspects: &group.suspects,
         };
-        let wanted = || {
-            let what = if selector.writes() {
-                "a writable server"
-            } else {
-                "a server matching the selector"
-            };
-            format!("{what} in cluster {}", watcher.cluster())
-        };
-        search.run(wanted, || self.group.select(), open).await
+        search.run(|| group.describe_wanted(), || group.select(), open).await
     }
 }
 
 impl Group {
+    /// Returns a data source for each server in `topology`, and creates those that do not exist yet.
     fn servers(&self) -> Vec<ZkStateDataSource> {
-        let snapshots = self.watcher.snapshot();
-        let names: Vec<String> = snapshots.borrow().servers.keys().cloned().collect();
-        let mut servers = locked(&self.servers);
-        let server = |name: String| {
-            let new = || ZkStateDataSource::in_group(&self.watcher, &name, self.account.clone());
-            servers.entry(name.clone()).or_insert_with(new).clone()
-        };
-        names.into_iter().map(server).collect()
+        let names = self.watcher.members();
+        let mut created = locked(&self.servers);
+
+        let mut servers = Vec::with_capacity(names.len());
+        for name in names {
+            let server = created
+                .entry(name)
+                .or_insert_with_key(|name| ZkStateDataSource::in_group(&self.watcher, name, self.account.clone()));
+            servers.push(server.clone());
+        }
+        servers
     }
 
+    /// Returns the server for the next connection, or `None` if the selector accepts none.
     fn select(&self) -> Option<ZkStateDataSource> {
         let servers = self.servers();
-        let all = as_dyn(&servers);
-        // Prefer servers without a recent connection failure.
-        let others: Vec<_> = all
-            .iter()
-            .copied()
-            .filter(|server| !self.suspects.should_avoid(server.name()))
-            .collect();
-        let try_others = others.len() < all.len() && self.selector.takes_another();
-        let other = try_others.then(|| self.selector.select(&others)).flatten();
-        let name = other.or_else(|| self.selector.select(&all))?.name();
+        let name = self.select_avoiding_suspects(&as_dyn(&servers))?.name();
         servers.iter().find(|server| server.name() == name).cloned()
+    }
+
+    /// Offers the selector the servers without a recent connection failure first, and then all of them.
+    fn select_avoiding_suspects<'a>(&self, all: &[&'a dyn StateDataSource]) -> Option<&'a dyn StateDataSource> {
+        let mut preferred = Vec::new();
+        for &server in all {
+            if !self.suspects.should_avoid(server.name()) {
+                preferred.push(server);
+            }
+        }
+
+        let has_suspects = preferred.len() < all.len();
+        if has_suspects
+            && self.selector.takes_another()
+            && let Some(server) = self.selector.select(&preferred)
+        {
+            return Some(server);
+        }
+        self.selector.select(all)
+    }
+
+    /// Describes the server that callers wait for, for a timeout error.
+    fn describe_wanted(&self) -> String {
+        let what = if self.selector.writes() {
+            "a writable server"
+        } else {
+            "a server matching the selector"
+        };
+        format!("{what} in cluster {}", self.watcher.cluster())
     }
 }
 
@@ -238,14 +258,15 @@ impl DataSource for GroupDataSource {
         let Some(server) = all.iter().copied().find(|other| other.name() == server) else {
             return false;
         };
+
         // Also check without the suspect servers, as `select` does. Otherwise a reader that fell back to the primary
         // because a replica is unreachable would reconnect every time.
-        let others: Vec<_> = all
+        let without_suspects: Vec<_> = all
             .iter()
             .copied()
             .filter(|other| !suspects.is_suspect(other.name()))
             .collect();
-        selector.keeps(server, &all) || selector.takes_another() && selector.keeps(server, &others)
+        selector.keeps(server, &all) || (selector.takes_another() && selector.keeps(server, &without_suspects))
     }
 }
 
@@ -262,6 +283,7 @@ impl Sink for Group {
         if change.new.is_available() {
             self.suspects.forget(&change.name);
         }
+
         // A server whose data source was never created has no listeners.
         if let Some(server) = locked(&self.servers).get(&change.name) {
             server.notify_listeners(change);

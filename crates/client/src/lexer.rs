@@ -29,7 +29,7 @@ pub enum Token {
 pub struct Lexer<'a> {
     rest: &'a [u8],
     /// The quotes within which a backslash escapes.
-    escaping: &'static [u8],
+    escaping_quotes: &'static [u8],
     is_in_executable: bool,
     has_seen_word: bool,
 }
@@ -42,15 +42,18 @@ impl<'a> Lexer<'a> {
 
     /// Reads `text` under a session's `sql_mode`.
     pub fn with_mode(text: &'a [u8], sql_mode: &str) -> Self {
-        let strings: &[u8] = if sql_mode.contains("ANSI_QUOTES") { b"'" } else { b"'\"" };
-        let escaping = if sql_mode.contains("NO_BACKSLASH_ESCAPES") {
+        let escaping_quotes: &[u8] = if sql_mode.contains("NO_BACKSLASH_ESCAPES") {
             b""
+        } else if sql_mode.contains("ANSI_QUOTES") {
+            // Double quotes then enclose identifiers, which have no escapes.
+            b"'"
         } else {
-            strings
+            b"'\""
         };
+
         Self {
             rest: text,
-            escaping,
+            escaping_quotes,
             is_in_executable: false,
             has_seen_word: false,
         }
@@ -61,51 +64,61 @@ impl<'a> Lexer<'a> {
         self.rest
     }
 
-    /// Returns the next token and its length, or `None` if it is never closed.
-    fn measure(&self) -> Option<(Token, usize)> {
+    /// Returns the next token and its length, or `None` if it is a quote or comment that is never closed.
+    fn peek_token(&self) -> Option<(Token, usize)> {
         let text = self.rest;
-        let span = |from: usize, belongs: fn(&u8) -> bool| {
-            text[from..]
-                .iter()
-                .position(|byte| !belongs(byte))
-                .map_or(text.len(), |length| from + length)
-        };
         Some(match text {
-            [first, ..] if is_word(first) => (Token::Word, span(1, is_word)),
-            [first, ..] if is_space(first) => (Token::Blank, span(1, is_space)),
+            [first, ..] if is_word(first) => (Token::Word, self.scan_while(1, is_word)),
+            [first, ..] if is_space(first) => (Token::Blank, self.scan_while(1, is_space)),
             [b'\'' | b'"' | b'`', ..] => (Token::Quoted, self.quoted_length(text)?),
             [b'@', b'@', ..] => (Token::Symbol, 2),
             [b'@', b'\'' | b'"' | b'`', ..] => (Token::UserVariable, 1 + self.quoted_length(&text[1..])?),
-            [b'@', next, ..] if is_name(next) => (Token::UserVariable, span(1, is_name)),
-            [b'/', b'*', b'!', ..] => (Token::ExecutableStart, span(3, u8::is_ascii_digit)),
+            [b'@', next, ..] if is_name(next) => (Token::UserVariable, self.scan_while(1, is_name)),
+            [b'/', b'*', b'!', ..] => (Token::ExecutableStart, self.scan_while(3, u8::is_ascii_digit)),
             [b'*', b'/', ..] if self.is_in_executable => (Token::ExecutableEnd, 2),
-            [b'/', b'*', inner @ ..] => (Token::Blank, 4 + inner.windows(2).position(|pair| pair == b"*/")?),
-            _ if self.is_at_line_comment() => (Token::Blank, span(1, |byte| *byte != b'\n')),
+            [b'/', b'*', inner @ ..] => {
+                let inner_length = inner.windows(2).position(|pair| pair == b"*/")?;
+                (Token::Blank, "/*".len() + inner_length + "*/".len())
+            }
+            _ if self.is_at_line_comment() => (Token::Blank, self.scan_while(1, |byte| *byte != b'\n')),
             _ => (Token::Symbol, 1),
         })
+    }
+
+    /// Returns the length of a token that consists of a prefix and all following bytes that satisfy `belongs`.
+    fn scan_while(&self, prefix_length: usize, belongs: fn(&u8) -> bool) -> usize {
+        match self.rest[prefix_length..].iter().position(|byte| !belongs(byte)) {
+            Some(length) => prefix_length + length,
+            None => self.rest.len(),
+        }
     }
 
     fn is_at_line_comment(&self) -> bool {
         match self.rest {
             [b'#', ..] | [b'-', b'-'] => true,
-            // Some character sets have further spaces, but no statement begins with a minus sign.
+            // `--` starts a comment only before a space, and some character sets have further spaces. No statement
+            // begins with a minus sign, so any byte counts as a space before the first word.
             [b'-', b'-', next, ..] => *next == b' ' || next.is_ascii_control() || !self.has_seen_word,
             _ => false,
         }
     }
 
+    /// Returns the length of the quoted token at the start of `text`, with its quotes. `None` if it is never closed.
     fn quoted_length(&self, text: &[u8]) -> Option<usize> {
-        let (quote, mut at) = (text[0], 1);
-        let escapes = self.escaping.contains(&quote);
+        let quote = text[0];
+        let backslash_escapes = self.escaping_quotes.contains(&quote);
+        let is_quote_or_escape = |byte: &u8| *byte == quote || (backslash_escapes && *byte == b'\\');
+
+        let mut at = 1;
         loop {
-            at += text
-                .get(at..)?
-                .iter()
-                .position(|byte| *byte == quote || (escapes && *byte == b'\\'))?;
-            // A doubled quote stands for itself.
-            if text[at] == quote && text.get(at + 1) != Some(&quote) {
+            at += text.get(at..)?.iter().position(is_quote_or_escape)?;
+
+            let is_closing_quote = text[at] == quote && text.get(at + 1) != Some(&quote);
+            if is_closing_quote {
                 return Some(at + 1);
             }
+
+            // Skip an escape sequence, or a doubled quote, which stands for itself.
             at += 2;
         }
     }
@@ -115,12 +128,15 @@ impl<'a> Iterator for Lexer<'a> {
     type Item = (Token, &'a [u8]);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (token, length) = self.measure().unwrap_or((Token::Unclosed, self.rest.len()));
+        let (token, length) = self.peek_token().unwrap_or((Token::Unclosed, self.rest.len()));
+        // Every token has at least one byte, so this ends the iteration when no text is left.
         let (text, rest) = self.rest.split_at_checked(length)?;
         self.rest = rest;
+
         match token {
             Token::Word => self.has_seen_word = true,
-            Token::ExecutableStart | Token::ExecutableEnd => self.is_in_executable = token == Token::ExecutableStart,
+            Token::ExecutableStart => self.is_in_executable = true,
+            Token::ExecutableEnd => self.is_in_executable = false,
             _ => {}
         }
         Some((token, text))
@@ -131,6 +147,7 @@ fn is_word(byte: &u8) -> bool {
     byte.is_ascii_alphanumeric() || *byte == b'_'
 }
 
+/// Whether `byte` may be part of the unquoted name of a user variable.
 fn is_name(byte: &u8) -> bool {
     is_word(byte) || matches!(byte, b'$' | b'.' | 0x80..)
 }
@@ -142,18 +159,18 @@ fn is_space(byte: &u8) -> bool {
 /// Returns the one or two words with which a statement begins, in upper case. `None` if it has none, or if an
 /// executable comment or unclosed text may hide them.
 pub fn keywords(statement: &[u8]) -> Option<Vec<String>> {
+    let tokens = Lexer::new(statement).filter(|(token, _)| *token != Token::Blank);
+
     let mut words = Vec::new();
-    for (token, text) in Lexer::new(statement)
-        .filter(|(token, _)| *token != Token::Blank)
-        .take(2)
-    {
+    for (token, text) in tokens.take(2) {
         match token {
             Token::Word => words.push(String::from_utf8_lossy(text).to_ascii_uppercase()),
             Token::ExecutableStart | Token::Unclosed => return None,
             _ => break,
         }
     }
-    (!words.is_empty()).then_some(words)
+
+    if words.is_empty() { None } else { Some(words) }
 }
 
 #[cfg(test)]

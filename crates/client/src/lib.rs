@@ -87,10 +87,12 @@ mod connection;
 pub mod driver;
 mod error;
 mod group;
+mod lag;
 // Shared with the router and the agent.
 #[doc(hidden)]
 pub mod lexer;
 mod listener;
+mod origin;
 mod pool;
 mod reading;
 mod routing;
@@ -107,13 +109,15 @@ mod statement;
 mod suspects;
 #[cfg(test)]
 mod test_server;
+mod watch_options;
 mod watcher;
 
 pub use binlog_selector::BinlogDsSelector;
-pub use connection::{Connection, Origin, Phase};
+pub use connection::Connection;
 pub use error::Error;
 pub use group::{GroupDataSource, Opening};
 pub use listener::{DsChangeEvent, DsListener};
+pub use origin::{Origin, Phase};
 pub use pool::{ConnectionPool, PoolListener, PoolOptions};
 pub use routing::RoutingDataSource;
 pub use run::{Transaction, Work, run};
@@ -122,7 +126,8 @@ pub use server::ZkStateDataSource;
 pub use snapshot::LastTopology;
 pub use source::{Connecting, DataSource, NamedDataSource, StateDataSource};
 pub use state::DsState;
-pub use watcher::{WatchOptions, ZkWatcher};
+pub use watch_options::WatchOptions;
+pub use watcher::ZkWatcher;
 
 // Compiles the README's Rust example. Every other code block on that page must name its language.
 #[cfg(doctest)]

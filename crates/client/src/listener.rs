@@ -97,7 +97,9 @@ impl Listeners {
         for subscription in locked(&self.0).iter() {
             let mut queue = locked(&subscription.queue);
             queue.changes.push_back(change.clone());
-            if !std::mem::replace(&mut queue.draining, true) {
+
+            if !queue.draining {
+                queue.draining = true;
                 let subscription = Arc::clone(subscription);
                 runtime.spawn_blocking(move || subscription.drain());
             }
@@ -106,20 +108,23 @@ impl Listeners {
 }
 
 impl Subscription {
+    /// Delivers the queued changes until none is left.
     fn drain(&self) {
-        loop {
-            let change = {
-                let mut queue = locked(&self.queue);
-                let next = queue.changes.pop_front();
-                queue.draining = next.is_some();
-                next
-            };
-            let Some(change) = change else { return };
+        while let Some(change) = self.next_change() {
             let result = catch_unwind(AssertUnwindSafe(|| self.listener.on_change(change.clone())));
             if result.is_err() {
                 error!(?change, "a data source listener panicked and stays registered");
             }
         }
+    }
+
+    /// Takes the oldest change. If there is none, clears `draining` under the same lock, so that the next change starts
+    /// a new thread.
+    fn next_change(&self) -> Option<DsChangeEvent> {
+        let mut queue = locked(&self.queue);
+        let next = queue.changes.pop_front();
+        queue.draining = next.is_some();
+        next
     }
 }
 

@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
 
-use super::connection::{Checkout, Connection, Opened, close};
+use super::connection::{Checkout, Connection, Opened, cleanup_runtime, close};
 use super::driver::contained;
 use super::error::Error;
 use super::listener::{DsChangeEvent, DsListener};
@@ -31,6 +31,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection is due for replacement at between one and two times this age.
 const MIN_LIFETIME: Duration = Duration::from_secs(300);
+/// The number of different lifetimes in that range.
+const LIFETIME_STEPS: u32 = 64;
 
 /// A pool's size, timeout and behaviour on server loss.
 ///
@@ -130,6 +132,7 @@ pub struct ConnectionPool {
     max_wait: Duration,
 }
 
+/// What all handles to a pool share.
 struct Pooled {
     pool: Pool<PoolManager>,
     options: PoolOptions,
@@ -156,7 +159,8 @@ struct Pooled {
 /// impl DataSource for Custom {
 ///     fn get_connection(&self) -> Connecting<'_> {
 ///         self.calls.send(()).expect("the receiver exists");
-///         let (wanted, seen) = ("db2".to_owned(), "no such server".to_owned());
+///         let wanted = "db2".to_owned();
+///         let seen = "no such server".to_owned();
 ///         Box::pin(async { Err(Error::NoneInTime { wanted, waited: Duration::ZERO, seen }) })
 ///     }
 ///
@@ -172,7 +176,8 @@ struct Pooled {
 /// # #[tokio::main]
 /// # async fn main() {
 /// # let timeout = Duration::from_secs(30);
-/// let ((listeners, registered), (calls, called)) = (mpsc::channel(), mpsc::channel());
+/// let (listeners, registered) = mpsc::channel();
+/// let (calls, called) = mpsc::channel();
 /// let pool = ConnectionPool::new(Custom { listeners, calls }, PoolOptions::default().min(1));
 /// called.recv_timeout(timeout).expect("filled on creation");
 ///
@@ -195,11 +200,14 @@ impl DsListener for PoolListener {
 }
 
 /// Creates and validates a pool's connections.
-struct PoolManager(Arc<dyn DataSource>);
+struct PoolManager {
+    source: Arc<dyn DataSource>,
+}
 
 impl PoolManager {
+    /// Whether the connection may start new work, and the data source would still choose its server.
     fn is_reusable(&self, opened: &Opened) -> bool {
-        opened.is_good() && opened.server().is_none_or(|server| self.0.still_gives(server))
+        opened.is_good() && opened.server().is_none_or(|server| self.source.still_gives(server))
     }
 }
 
@@ -209,19 +217,26 @@ impl Manager for PoolManager {
 
     async fn create(&self) -> Result<Opened, Error> {
         // The caller may be in a read-only scope, but other callers will reuse this connection.
-        Ok(outside(self.0.get_connection()).await?.into_opened())
+        Ok(outside(self.source.get_connection()).await?.into_opened())
     }
 
     async fn recycle(&self, opened: &mut Opened, metrics: &Metrics) -> RecycleResult<Error> {
-        let fresh = metrics.last_used() < SKIP_PING_WITHIN;
-        // Check again after the ping: the server may have been lost meanwhile.
-        let alive = self.is_reusable(opened)
-            && (fresh || matches!(timeout(PING_TIMEOUT, opened.ping()).await, Ok(Ok(()))) && self.is_reusable(opened));
-        if alive {
-            Ok(())
-        } else {
-            Err(RecycleError::message("the connection is no longer usable"))
+        let unusable = || RecycleError::message("the connection is no longer usable");
+
+        let was_used_recently = metrics.last_used() < SKIP_PING_WITHIN;
+        if !self.is_reusable(opened) {
+            return Err(unusable());
         }
+        if was_used_recently {
+            return Ok(());
+        }
+
+        let answers_ping = matches!(timeout(PING_TIMEOUT, opened.ping()).await, Ok(Ok(())));
+        // Check again after the ping: the server may have been lost meanwhile.
+        if !answers_ping || !self.is_reusable(opened) {
+            return Err(unusable());
+        }
+        Ok(())
     }
 }
 
@@ -233,20 +248,25 @@ impl ConnectionPool {
     #[must_use]
     pub fn new(source: impl DataSource + 'static, options: PoolOptions) -> Self {
         let source: Arc<dyn DataSource> = Arc::new(source);
-        let pool = Pool::builder(PoolManager(Arc::clone(&source)))
+        let manager = PoolManager {
+            source: Arc::clone(&source),
+        };
+        let pool = Pool::builder(manager)
             .max_size(options.max)
             .queue_mode(QueueMode::Fifo)
-            .build();
-        let pool = pool.expect("a pool without timeouts needs no runtime");
+            .build()
+            .expect("a pool without timeouts needs no runtime");
         let pooled = Arc::new(Pooled {
             pool,
             options,
             runtime: Handle::current(),
             filling: Mutex::default(),
         });
+
         // Register before the first fill, so that no change is missed.
         source.add_listener(Arc::new(PoolListener(Arc::downgrade(&pooled))));
         pooled.fill();
+
         Self {
             pooled,
             max_wait: options.max_wait,
@@ -268,66 +288,88 @@ impl ConnectionPool {
         F: Future<Output = Result<T, PoolError<Error>>>,
     {
         let started = Instant::now();
-        let mut last = None;
-        let result = timeout(self.max_wait, async {
+        let mut last_timeout = None;
+        let attempts = async {
             loop {
                 match acquire().await {
                     // The data source timed out, but the caller has not.
-                    Err(PoolError::Backend(error @ Error::NoneInTime { .. })) => last = Some(error),
+                    Err(PoolError::Backend(error @ Error::NoneInTime { .. })) => last_timeout = Some(error),
                     other => return other,
                 }
                 sleep(RETRY_DELAY).await;
             }
-        });
-        match result.await {
+        };
+
+        match timeout(self.max_wait, attempts).await {
             Ok(Ok(value)) => Ok(value),
             Ok(Err(PoolError::Backend(error))) => Err(error),
             // With this pool configuration, only the timeout can get here.
-            Ok(Err(_)) | Err(_) => Err(last.unwrap_or_else(|| Error::NoneInTime {
+            Ok(Err(_)) | Err(_) => Err(last_timeout.unwrap_or_else(|| Error::NoneInTime {
                 wanted: "a pooled connection".to_owned(),
                 waited: started.elapsed(),
                 seen: format!("{self:?}"),
             })),
         }
     }
+
+    /// Opens a connection that takes over the slot of a checked-out one. Returns `None` on an error or timeout.
+    async fn open_replacement(self) -> Option<Opened> {
+        let manager = self.pooled.pool.manager();
+        let created = timeout(self.max_wait, manager.create()).await.ok()?;
+        created.ok()
+    }
 }
 
 impl Pooled {
-    /// Fills the pool to `min` in the background. Holds the connections meanwhile, or the pool would just reuse them.
+    /// Fills the pool to `min` in the background.
     fn fill(self: &Arc<Self>) {
         if self.options.min == 0 {
             return;
         }
-        let pooled = Arc::clone(self);
-        self.runtime.spawn(async move {
-            let _one_at_a_time = pooled.filling.lock().await;
-            let mut opening = JoinSet::new();
-            for _ in 0..pooled.options.min.min(pooled.options.max) {
-                let pool = pooled.pool.clone();
-                // Callers have priority. If every slot is taken, there is nothing to fill.
-                let at_once = Timeouts {
-                    wait: Some(Duration::ZERO),
-                    ..Timeouts::default()
-                };
-                opening.spawn(async move { pool.timeout_get(&at_once).await });
-            }
-            // Do not withhold open connections for long. The rest may be waiting for a full server.
-            let mut all: Vec<_> = opening.join_next().await.into_iter().collect();
-            let deadline = Instant::now() + PING_TIMEOUT;
-            while let Ok(Some(one)) = timeout_at(deadline, opening.join_next()).await {
-                all.push(one);
-            }
-            debug!(open = all.iter().flatten().flatten().count(), "connection pool filled");
-            drop(all);
-            close_invalid(&pooled.pool);
-        });
+        self.runtime.spawn(Arc::clone(self).open_min_connections());
+    }
+
+    /// Checks out `min` connections and returns them together. If each were returned at once, the pool would just reuse
+    /// it instead of opening the next.
+    async fn open_min_connections(self: Arc<Self>) {
+        let _one_at_a_time = self.filling.lock().await;
+
+        // Callers have priority. If every slot is taken, there is nothing to fill.
+        let without_waiting = Timeouts {
+            wait: Some(Duration::ZERO),
+            ..Timeouts::default()
+        };
+        let count = self.options.min.min(self.options.max);
+        let mut checkouts = JoinSet::new();
+        for _ in 0..count {
+            let pool = self.pool.clone();
+            checkouts.spawn(async move { pool.timeout_get(&without_waiting).await });
+        }
+
+        let mut results = Vec::new();
+        if let Some(first) = checkouts.join_next().await {
+            results.push(first);
+        }
+
+        // Do not withhold open connections for long. The rest may be waiting for a full server.
+        let deadline = Instant::now() + PING_TIMEOUT;
+        while let Ok(Some(result)) = timeout_at(deadline, checkouts.join_next()).await {
+            results.push(result);
+        }
+
+        let open = results.iter().filter(|result| matches!(result, Ok(Ok(_)))).count();
+        debug!(open, "connection pool filled");
+        drop(results);
+        close_invalid(&self.pool);
     }
 }
 
 /// Closes idle connections that are no longer valid.
 fn close_invalid(pool: &Pool<PoolManager>) {
     let invalid = pool.retain(|opened, _| pool.manager().is_reusable(opened)).removed;
-    invalid.into_iter().for_each(|opened| close(opened.conn));
+    for opened in invalid {
+        close(opened.conn);
+    }
 }
 
 impl Checkout for Object<PoolManager> {
@@ -340,49 +382,62 @@ impl Checkout for Object<PoolManager> {
     }
 }
 
-/// Returns a dropped connection to its pool.
+/// Returns a dropped connection to its pool in the background, or closes it if it cannot be reused.
 fn return_to_pool(object: Object<PoolManager>) {
-    let runtime = Handle::try_current().ok().filter(|_| !std::thread::panicking());
-    let Some(runtime) = runtime.filter(|_| object.is_good()) else {
-        return close(Object::take(object).conn);
-    };
-    let mut returning = Returning(Some(object));
-    runtime.spawn(async move {
-        let Some(object) = &mut returning.0 else { return };
-        // `change_user` rolls back now, which releases locks before the next checkout. Unlike a reset, it also restores
-        // the default database and character set.
-        let reset = contained(object.conn.change_user(ChangeUserOpts::default()));
-        let clean = matches!(timeout(PING_TIMEOUT, reset).await, Ok(Ok(())));
-        if let Some(pool) = Object::pool(object).filter(|_| clean) {
-            if object.since.elapsed() >= lifetime(object.conn.id()) {
-                replace(object, &pool).await;
-            }
-            drop(returning.0.take());
-            // The server may have been lost while this connection was being reset.
-            close_invalid(&pool);
-        }
-    });
+    if let Some(runtime) = cleanup_runtime()
+        && object.is_good()
+    {
+        runtime.spawn(reset_and_return(CloseOnDrop(Some(object))));
+    } else {
+        close(Object::take(object).conn);
+    }
+}
+
+/// Resets the session, and makes the connection available again. On every early return, `guard` closes it instead.
+async fn reset_and_return(mut guard: CloseOnDrop) {
+    let Some(object) = &mut guard.0 else { return };
+
+    // `change_user` rolls back now, which releases locks before the next checkout. Unlike `Conn::reset`, it also
+    // restores the default database and character set.
+    let reset = contained(object.conn.change_user(ChangeUserOpts::default()));
+    let is_reset = matches!(timeout(PING_TIMEOUT, reset).await, Ok(Ok(())));
+    if !is_reset {
+        return;
+    }
+
+    let Some(pool) = Object::pool(object) else { return };
+    if object.since.elapsed() >= lifetime(object.conn.id()) {
+        replace(object, &pool).await;
+    }
+
+    // Dropping the object without its guard puts it back into the pool.
+    drop(guard.0.take());
+
+    // The server may have been lost while this connection was being reset.
+    close_invalid(&pool);
 }
 
 /// Returns the lifetime for a connection id. The jitter keeps a pool's connections from expiring together.
-fn lifetime(number: u32) -> Duration {
-    MIN_LIFETIME + MIN_LIFETIME * (number % 64) / 64
+fn lifetime(connection_id: u32) -> Duration {
+    let jitter = MIN_LIFETIME * (connection_id % LIFETIME_STEPS) / LIFETIME_STEPS;
+    MIN_LIFETIME + jitter
 }
 
 /// Replaces the connection with a new one from the data source. Keeps it on an error or timeout.
 async fn replace(object: &mut Object<PoolManager>, pool: &Pool<PoolManager>) {
     // Restart its lifetime even on failure. Otherwise every return would wait in vain on a full server.
     object.since = Instant::now();
+
     if let Ok(Ok(new)) = timeout(PING_TIMEOUT, pool.manager().create()).await {
-        close(std::mem::replace(&mut **object, new).conn);
+        object.replace_with(new);
     }
 }
 
 /// Closes the connection on drop unless it was taken out. However the reset task ends, even by runtime shutdown, no
 /// caller inherits an open transaction.
-struct Returning(Option<Object<PoolManager>>);
+struct CloseOnDrop(Option<Object<PoolManager>>);
 
-impl Drop for Returning {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         if let Some(object) = self.0.take() {
             close(Object::take(object).conn);
@@ -394,26 +449,17 @@ impl DataSource for ConnectionPool {
     fn get_connection(&self) -> Connecting<'_> {
         Box::pin(async move {
             let object = self.with_retries(|| self.pooled.pool.get()).await?;
+            let connection = Connection::of_pool(object, self.pooled.options.ends_when_lost);
+
             let pool = self.clone();
-            Ok(
-                Connection::of_pool(object, self.pooled.options.ends_when_lost).reopening_with(move || {
-                    let pool = pool.clone();
-                    // The new connection takes the old one's slot.
-                    async move {
-                        timeout(pool.max_wait, pool.pooled.pool.manager().create())
-                            .await
-                            .ok()?
-                            .ok()
-                    }
-                }),
-            )
+            Ok(connection.reopening_with(move || pool.clone().open_replacement()))
         })
     }
 
     /// Opens an unpooled connection. The pool's timeout and `ending_when_lost` option still apply.
     fn get_connection_as<'a>(&'a self, user: &'a str, password: &'a str) -> Connecting<'a> {
         Box::pin(async move {
-            let source = &self.pooled.pool.manager().0;
+            let source = &self.pooled.pool.manager().source;
             let acquire = || async {
                 source
                     .get_connection_as(user, password)
@@ -421,27 +467,27 @@ impl DataSource for ConnectionPool {
                     .map_err(PoolError::Backend)
             };
             let connection = self.with_retries(acquire).await?;
-            Ok(if self.pooled.options.ends_when_lost {
-                connection.ending_when_lost()
-            } else {
-                connection
-            })
+
+            if self.pooled.options.ends_when_lost {
+                return Ok(connection.ending_when_lost());
+            }
+            Ok(connection)
         })
     }
 
     fn add_listener(&self, listener: Arc<dyn DsListener>) {
-        self.pooled.pool.manager().0.add_listener(listener);
+        self.pooled.pool.manager().source.add_listener(listener);
     }
 
     fn still_gives(&self, server: &str) -> bool {
-        self.pooled.pool.manager().0.still_gives(server)
+        self.pooled.pool.manager().source.still_gives(server)
     }
 }
 
 impl fmt::Debug for ConnectionPool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let status = self.pooled.pool.status();
-        let source = &self.pooled.pool.manager().0;
+        let source = &self.pooled.pool.manager().source;
         write!(
             f,
             "{} of {} connections open, {} waiting, source {source:?}",

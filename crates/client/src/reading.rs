@@ -8,6 +8,8 @@ use mysql_async::{Conn, Error as Mysql};
 use super::error::{Error, is_read_only};
 use super::statement::StatementClass;
 
+const ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION: u16 = 1792;
+
 /// The scope's key, and whether the MySQL session has been set read-only.
 pub(super) struct ReadOnlyScope {
     key: Arc<str>,
@@ -31,24 +33,25 @@ impl ReadOnlyScope {
         writable: bool,
         conn: &mut Conn,
     ) -> mysql_async::Result<()> {
-        match class {
-            StatementClass::Write(keyword) => Err(self.write_error(format!("{keyword} was not sent"))),
-            StatementClass::Hidden | StatementClass::Read
-                if !self.session_read_only && (writable || class == StatementClass::Hidden) =>
-            {
-                conn.query_drop("SET SESSION TRANSACTION READ ONLY").await?;
-                self.session_read_only = true;
-                Ok(())
-            }
-            StatementClass::Hidden | StatementClass::Read => Ok(()),
+        let may_write = match class {
+            StatementClass::Write(keyword) => return Err(self.write_error(format!("{keyword} was not sent"))),
+            StatementClass::Hidden => true,
+            StatementClass::Read => writable,
+        };
+
+        if may_write && !self.session_read_only {
+            conn.query_drop("SET SESSION TRANSACTION READ ONLY").await?;
+            self.session_read_only = true;
         }
+        Ok(())
     }
 
     /// Converts the server's rejection of a write into `Error::WriteWhileReading`.
     pub(super) fn explain(&self, error: Mysql) -> Mysql {
         match &error {
-            // Cannot execute statement in a READ ONLY transaction.
-            Mysql::Server(server) if server.code == 1792 || is_read_only(&error) => {
+            Mysql::Server(server)
+                if server.code == ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION || is_read_only(&error) =>
+            {
                 self.write_error(format!("rejected by the server: {}", server.message))
             }
             _ => error,

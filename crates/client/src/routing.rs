@@ -61,6 +61,7 @@ struct Routes {
     cluster: Option<Cluster>,
 }
 
+/// Creates the pools for the servers of a cluster.
 struct Cluster {
     watcher: ZkWatcher,
     account: OptsBuilder,
@@ -90,9 +91,10 @@ impl RoutingDataSource {
             options,
             servers: Mutex::default(),
         };
+
         let master = cluster.pool(ActiveDsSelector);
-        let any = cluster.pool(ReadingDsSelector::default().or_primary());
-        Self::of(Some(cluster)).with(MASTER, master).with(SLAVE, any)
+        let any_replica = cluster.pool(ReadingDsSelector::default().or_primary());
+        Self::of(Some(cluster)).with(MASTER, master).with(SLAVE, any_replica)
     }
 
     fn of(cluster: Option<Cluster>) -> Self {
@@ -116,17 +118,23 @@ impl RoutingDataSource {
     /// [`Error::UnknownKey`], [`Error::NoneInTime`] if the members are not known in time, or [`Error::Bound`] inside a
     /// transaction on another key. `work` is not started in these cases.
     pub async fn scope<T>(&self, key: &str, work: impl Future<Output = T>) -> Result<T, Error> {
+        // Reject an unknown key before the work starts.
         self.wait_for_members(key).await?;
         self.source(key)?;
-        let bound = self.0.route.current().filter(|scope| scope.bound);
-        if let Some(scope) = bound.as_ref().filter(|scope| *scope.key != *key) {
+
+        let transaction_scope = self.0.route.current().filter(|scope| scope.bound);
+        if let Some(scope) = &transaction_scope
+            && *scope.key != *key
+        {
             return Err(Error::Bound {
                 key: key.to_owned(),
                 to: scope.key.to_string(),
             });
         }
+
         // A transaction pins nested scopes too.
-        Ok(self.0.route.enter(key, bound.is_some(), work).await)
+        let is_in_transaction = transaction_scope.is_some();
+        Ok(self.0.route.enter(key, is_in_transaction, work).await)
     }
 
     /// Like `scope`, but an unknown key falls back to `master`.
@@ -135,64 +143,69 @@ impl RoutingDataSource {
     /// [`Error::NoneInTime`] or [`Error::Bound`], as for `scope`.
     pub async fn scope_or_master<T>(&self, key: &str, work: impl Future<Output = T>) -> Result<T, Error> {
         self.wait_for_members(key).await?;
-        self.scope(if self.source(key).is_ok() { key } else { MASTER }, work)
-            .await
+
+        let key = if self.source(key).is_ok() { key } else { MASTER };
+        self.scope(key, work).await
     }
 
     /// Waits for the first `topology` if `key` might refer to a member.
     async fn wait_for_members(&self, key: &str) -> Result<(), Error> {
-        let Some(cluster) = self
-            .0
-            .cluster
-            .as_ref()
-            .filter(|_| !locked(&self.0.sources).contains_key(key))
-        else {
+        let Some(cluster) = &self.0.cluster else {
             return Ok(());
         };
-        let (watcher, max_wait) = (&cluster.watcher, cluster.options.max_wait());
-        let mut snapshots = watcher.snapshot();
-        let known = snapshots.wait_for(|snapshot| !snapshot.servers.is_empty());
-        timeout(max_wait, known).await.map(drop).map_err(|_| Error::NoneInTime {
-            wanted: format!("the members of cluster {} (to resolve `{key}`)", watcher.cluster()),
-            waited: max_wait,
-            seen: watcher.describe(),
-        })
+        if locked(&self.0.sources).contains_key(key) {
+            return Ok(());
+        }
+
+        let watcher = &cluster.watcher;
+        let max_wait = cluster.options.max_wait();
+        match timeout(max_wait, watcher.wait_for_members()).await {
+            Ok(()) => Ok(()),
+            Err(_elapsed) => Err(Error::NoneInTime {
+                wanted: format!("the members of cluster {} (to resolve `{key}`)", watcher.cluster()),
+                waited: max_wait,
+                seen: watcher.describe(),
+            }),
+        }
     }
 
+    /// Returns the data source that is registered under `key`, or else the pool for the server that `key` names.
     fn source(&self, key: &str) -> Result<Arc<dyn DataSource>, Error> {
         let sources = locked(&self.0.sources);
         if let Some(source) = sources.get(key) {
             return Ok(Arc::clone(source));
         }
-        let cluster = self.0.cluster.as_ref();
-        let members = cluster.map(|cluster| cluster.watcher.members()).unwrap_or_default();
+
         // Resolve every time, so that a removed member fails at once instead of timing out.
-        let server = cluster.and_then(|cluster| Some(cluster.server(SingleServer::of(key, &members)?)));
-        server.ok_or_else(|| {
-            let known = sources.keys().chain(&members).cloned().collect::<Vec<_>>().join(", ");
-            Error::UnknownKey {
-                key: key.to_owned(),
-                known,
+        let mut members = Vec::new();
+        if let Some(cluster) = &self.0.cluster {
+            members = cluster.watcher.members();
+            if let Some(server) = SingleServer::of(key, &members) {
+                return Ok(cluster.single_server_pool(server));
             }
+        }
+
+        let known_keys: Vec<String> = sources.keys().cloned().chain(members).collect();
+        Err(Error::UnknownKey {
+            key: key.to_owned(),
+            known: known_keys.join(", "),
         })
     }
 }
 
 impl Cluster {
     fn pool(&self, selector: impl DsSelector + 'static) -> ConnectionPool {
-        ConnectionPool::new(
-            GroupDataSource::new(&self.watcher, self.account.clone(), selector),
-            self.options,
-        )
+        let group = GroupDataSource::new(&self.watcher, self.account.clone(), selector);
+        ConnectionPool::new(group, self.options)
     }
 
-    fn server(&self, single: SingleServer) -> Arc<dyn DataSource> {
-        let mut servers = locked(&self.servers);
-        Arc::clone(
-            servers
-                .entry(single.clone())
-                .or_insert_with(|| Arc::new(self.pool(single))),
-        )
+    /// Returns the pool for `server`, and creates it on first use.
+    fn single_server_pool(&self, server: SingleServer) -> Arc<dyn DataSource> {
+        let mut pools = locked(&self.servers);
+        let pool = pools
+            .entry(server.clone())
+            .or_insert_with(|| Arc::new(self.pool(server)));
+        Arc::clone(pool)
     }
 }
 
@@ -206,14 +219,20 @@ enum SingleServer {
 }
 
 impl SingleServer {
-    /// Resolves `key`. A member's name takes precedence, even if it is `slave1`.
+    /// Returns the server that `key` names, if any. A member's name takes precedence, even if it is `slave1`.
     fn of(key: &str, members: &[String]) -> Option<Self> {
         if members.iter().any(|member| member == key) {
             return Some(Self::Named(key.to_owned()));
         }
-        // Accept only the canonical spelling of the number.
+
         let number: usize = key.strip_prefix(SLAVE)?.parse().ok()?;
-        ((1..members.len()).contains(&number) && format!("{SLAVE}{number}") == key).then_some(Self::Replica(number))
+        let is_canonical_spelling = format!("{SLAVE}{number}") == key;
+        // One of the members is the primary, which has no number.
+        let is_in_range = (1..members.len()).contains(&number);
+        if !is_canonical_spelling || !is_in_range {
+            return None;
+        }
+        Some(Self::Replica(number))
     }
 }
 
@@ -241,7 +260,7 @@ impl DataSource for RoutingDataSource {
         Box::pin(async move {
             let key = self.0.route.key();
             let connection = self.source(&key)?.get_connection().await?;
-            Ok(connection.routed(&self.0.route, (*key != *MASTER).then_some(key)))
+            Ok(connection.routed(&self.0.route, key))
         })
     }
 
@@ -249,7 +268,7 @@ impl DataSource for RoutingDataSource {
         Box::pin(async move {
             let key = self.0.route.key();
             let connection = self.source(&key)?.get_connection_as(user, password).await?;
-            Ok(connection.routed(&self.0.route, (*key != *MASTER).then_some(key)))
+            Ok(connection.routed(&self.0.route, key))
         })
     }
 

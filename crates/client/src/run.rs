@@ -19,7 +19,8 @@ use super::source::DataSource;
 /// use std::time::Duration;
 /// use mysql_ha_client::Work;
 ///
-/// let (order, visit) = (Work::idempotent().within(Duration::from_secs(10)), Work::once());
+/// let order = Work::idempotent().within(Duration::from_secs(10));
+/// let visit = Work::once();
 /// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Work {
@@ -56,18 +57,25 @@ impl Work {
 
     /// Whether to retry after `failure`. `elapsed` is the time since `run` was called.
     fn should_retry(self, failure: &Failure, elapsed: Duration) -> bool {
-        let safe = !failure.started || self.idempotent;
-        let from_application = matches!(failure.error, Mysql::Other(_));
-        safe && elapsed < self.limit && (failure.lost && !from_application || is_transient(&failure.error))
+        let is_safe_to_repeat = !failure.started || self.idempotent;
+        if !is_safe_to_repeat || elapsed >= self.limit {
+            return false;
+        }
+
+        let is_application_error = matches!(failure.error, Mysql::Other(_));
+        let is_due_to_lost_server = failure.lost && !is_application_error;
+        is_due_to_lost_server || is_transient(&failure.error)
     }
 }
 
+/// Why one attempt at a transaction failed.
 struct Failure {
     error: Mysql,
     /// The work may have been partly executed.
     started: bool,
     /// The server was lost. The error may not show that: a killed statement is only "interrupted".
     lost: bool,
+    /// The server's name.
     at: String,
 }
 
@@ -124,7 +132,9 @@ const LENT: &str = "a transaction holds its connection until it is dropped";
 /// Returns the connection to `run`. If that has ended, the connection is dropped, which rolls back.
 impl Drop for Transaction {
     fn drop(&mut self) {
-        if let (Some(connection), Some(return_to)) = (self.connection.take(), self.return_to.take()) {
+        if let Some(connection) = self.connection.take()
+            && let Some(return_to) = self.return_to.take()
+        {
             drop(return_to.send(connection));
         }
     }
@@ -172,23 +182,26 @@ where
     let start = Instant::now();
     let mut connection = source.get_connection().await?;
     loop {
-        let (failure, used) = match attempt(connection.ending_when_lost(), &mut work).await {
+        let (failure, old_connection) = match attempt(connection.ending_when_lost(), &mut work).await {
             Ok(done) => return Ok(done),
             Err(failed) => failed,
         };
+
         let elapsed = start.elapsed();
         if !kind.should_retry(&failure, elapsed) {
             return Err(failure.into());
         }
-        let next = async {
+
+        let reconnect = async {
             // Avoid a busy loop against a read-only server that `topology` still lists as the primary.
-            if let Some(used) = used {
-                used.wait_before_retry().await;
+            if let Some(old_connection) = old_connection {
+                old_connection.wait_before_retry().await;
             }
             source.get_connection().await
         };
-        // Whichever timeout expires first, report the failed attempt.
-        connection = match timeout(kind.limit.saturating_sub(elapsed), next).await {
+        let time_left = kind.limit.saturating_sub(elapsed);
+        connection = match timeout(time_left, reconnect).await {
+            // Whether the retry limit or the data source's timeout expires first, report the failed attempt.
             Err(_) | Ok(Err(Error::NoneInTime { .. })) => return Err(failure.into()),
             Ok(result) => result?,
         };
@@ -203,19 +216,18 @@ async fn attempt<T, F>(
 where
     F: Future<Output = mysql_async::Result<T>>,
 {
-    let at = connection.server().unwrap_or(UNNAMED).to_owned();
+    let server = connection.server().unwrap_or(UNNAMED).to_owned();
     if let Err(error) = connection.begin().await {
-        let lost = !connection.is_good();
-        return Err((
-            Failure {
-                error,
-                started: false,
-                lost,
-                at,
-            },
-            Some(connection),
-        ));
+        let failure = Failure {
+            error,
+            started: false,
+            lost: !connection.is_good(),
+            at: server,
+        };
+        return Err((failure, Some(connection)));
     }
+
+    // Lend the connection to the closure. It comes back through the channel when the `Transaction` is dropped.
     let route = connection.route().cloned();
     let (return_to, mut returned) = oneshot::channel();
     let work = work(Transaction {
@@ -226,39 +238,39 @@ where
         Some(route) => route.bind(work).await,
         None => work.await,
     };
+
     let Ok(mut connection) = returned.try_recv() else {
-        let error = result
-            .err()
-            .unwrap_or_else(|| Mysql::Other("the closure returned without dropping its Transaction".into()));
-        return Err((
-            Failure {
-                error,
-                started: true,
-                lost: false,
-                at,
-            },
-            None,
-        ));
+        let error = match result {
+            Ok(_) => Mysql::Other("the closure returned without dropping its Transaction".into()),
+            Err(error) => error,
+        };
+        let failure = Failure {
+            error,
+            started: true,
+            lost: false,
+            at: server,
+        };
+        return Err((failure, None));
     };
+
     let error = match result {
-        Ok(done) => match connection.query_drop("COMMIT").await {
-            Ok(()) => return Ok(done),
+        Ok(value) => match connection.query_drop("COMMIT").await {
+            Ok(()) => return Ok(value),
             Err(error) => error,
         },
         Err(error) => error,
     };
+
     // Roll back now to release locks. If that fails, the connection was killed, usually by a fence that `topology` does
     // not show yet. The original error would only say "interrupted".
-    let lost = !connection.is_good() || connection.query_drop("ROLLBACK").await.is_err();
-    Err((
-        Failure {
-            error,
-            started: true,
-            lost,
-            at,
-        },
-        Some(connection),
-    ))
+    let is_rolled_back = connection.is_good() && connection.query_drop("ROLLBACK").await.is_ok();
+    let failure = Failure {
+        error,
+        started: true,
+        lost: !is_rolled_back,
+        at: server,
+    };
+    Err((failure, Some(connection)))
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ tokio::task_local! {
     static INNERMOST: Option<Arc<Scope>>;
 }
 
+/// Returns the innermost scope of any routing data source, or `None` outside all scopes.
 fn innermost() -> Option<Arc<Scope>> {
     INNERMOST.try_with(Clone::clone).ok().flatten()
 }
@@ -40,6 +41,7 @@ impl Route {
         self.enter(&key, true, work).await
     }
 
+    /// Runs `work` in a new scope with `key`. `bound` says whether a transaction pins that key.
     pub(super) async fn enter<T>(&self, key: &str, bound: bool, work: impl Future<Output = T>) -> T {
         let scope = Scope {
             route: self.clone(),
@@ -50,7 +52,7 @@ impl Route {
         INNERMOST.scope(Some(Arc::new(scope)), work).await
     }
 
-    /// The innermost scope of this data source.
+    /// Returns the innermost scope of this data source, or `None` outside all its scopes.
     pub(super) fn current(&self) -> Option<Arc<Scope>> {
         let mut scope = innermost()?;
         while !Arc::ptr_eq(&scope.route.0, &self.0) {
@@ -59,8 +61,11 @@ impl Route {
         Some(scope)
     }
 
+    /// Returns the key of the current scope, or `master` outside any scope.
     pub(super) fn key(&self) -> Arc<str> {
-        self.current()
-            .map_or_else(|| MASTER.into(), |scope| Arc::clone(&scope.key))
+        match self.current() {
+            Some(scope) => Arc::clone(&scope.key),
+            None => MASTER.into(),
+        }
     }
 }

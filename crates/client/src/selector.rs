@@ -104,18 +104,22 @@ impl ReadingDsSelector {
 
     /// Returns the qualifying replicas, or the primary if there are none and fallback is enabled.
     fn candidates<'a>(&self, among: &[&'a dyn StateDataSource]) -> Vec<&'a dyn StateDataSource> {
-        let near = |server: &dyn StateDataSource| {
-            self.bound
-                .is_none_or(|bound| server.lag().is_some_and(|lag| lag <= bound))
-        };
-        let readable = || among.iter().copied().filter(|server| server.is_readable());
-        let replicas: Vec<_> = readable()
-            .filter(|server| !is_primary(*server) && near(*server))
+        let readable = among.iter().copied().filter(|server| server.is_readable());
+        let replicas: Vec<_> = readable
+            .clone()
+            .filter(|server| !is_primary(*server) && self.is_within_bound(*server))
             .collect();
-        if !replicas.is_empty() || !self.or_primary {
-            return replicas;
+
+        if replicas.is_empty() && self.or_primary {
+            return readable.filter(|server| is_primary(*server)).collect();
         }
-        readable().filter(|server| is_primary(*server)).collect()
+        replicas
+    }
+
+    /// Whether the lag of `server` is acceptable. Unknown lag exceeds any bound.
+    fn is_within_bound(&self, server: &dyn StateDataSource) -> bool {
+        let Some(bound) = self.bound else { return true };
+        server.lag().is_some_and(|lag| lag <= bound)
     }
 }
 
@@ -123,17 +127,20 @@ impl DsSelector for ReadingDsSelector {
     fn select<'a>(&self, among: &[&'a dyn StateDataSource]) -> Option<&'a dyn StateDataSource> {
         let candidates = self.candidates(among);
         let next_index = self.next_index.fetch_add(1, Ordering::Relaxed);
-        candidates.get(next_index.checked_rem(candidates.len())?).copied()
+        if candidates.is_empty() {
+            return None;
+        }
+        Some(candidates[next_index % candidates.len()])
     }
 
     fn keeps(&self, server: &dyn StateDataSource, among: &[&dyn StateDataSource]) -> bool {
         self.candidates(among)
             .iter()
-            .any(|candidates| candidates.name() == server.name())
+            .any(|candidate| candidate.name() == server.name())
     }
 }
 
-/// A primary that is draining for a switchover still counts.
+/// Whether `server` is the primary. A primary that is draining for a switchover still counts.
 pub(super) fn is_primary(server: &dyn StateDataSource) -> bool {
     server.is_writable() || server.is_draining()
 }

@@ -66,14 +66,12 @@ impl ZkStateDataSource {
 
     /// Creates a data source that receives changes through its group.
     pub(super) fn in_group(watcher: &ZkWatcher, name: &str, account: Opts) -> Self {
-        let watcher = watcher.clone();
-        let (listeners, suspects) = (Listeners::default(), Suspects::default());
         let server = Server {
             name: name.to_owned(),
-            watcher,
+            watcher: watcher.clone(),
             account,
-            listeners,
-            suspects,
+            listeners: Listeners::default(),
+            suspects: Suspects::default(),
         };
         Self {
             server: Arc::new(server),
@@ -95,7 +93,7 @@ impl ZkStateDataSource {
         self.server.listeners.notify(self.server.watcher.runtime(), change);
     }
 
-    /// The name in `topology`.
+    /// Returns the server's name in `topology`.
     pub(super) fn member(&self) -> &str {
         &self.server.name
     }

@@ -2,33 +2,63 @@
 //!
 //! A site is an index: 0 for the watcher's own cluster, and 1 for the other.
 
+use std::collections::BTreeMap;
+
+use mysql_ha_topology::model::link::Link;
 use mysql_ha_topology::model::reason::Reason;
 use mysql_ha_topology::model::records::{Member, MemberState, Topology};
 
-/// Returns the site that is active, or was the last to be. `sites` has the last known `topology` of each.
+/// The site of the watcher's own cluster.
+pub(super) const OWN: usize = 0;
+/// The site of the cluster that `WatchOptions::standby` names.
+const OTHER: usize = 1;
+
+/// How strongly clients prefer a site. The fields are compared in order, and the greater value wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Preference {
+    /// The site's [`Link::rank`]. `None` unless both sites have the same link: one is then unknown or was rebuilt.
+    rank: Option<(u32, bool, bool)>,
+    /// The site is not a standby.
+    is_active: bool,
+    /// Decides between two active sites. The rebuilt one has never taken over, and has none of the data.
+    has_taken_over: bool,
+    is_current: bool,
+    is_own: bool,
+}
+
+/// Returns the site that is active, or was the last to be. `None` if no usable site is known. `current` is the site in
+/// use, and `sites` has the last known `topology` of each.
 pub(super) fn choose(current: Option<usize>, sites: &[Option<&Topology>]) -> Option<usize> {
-    let link = |site: usize| sites.get(site).copied().flatten()?.link.as_ref();
-    let is_paired = link(0).zip(link(1)).is_some_and(|(one, other)| one.id == other.id);
-    // A cluster that has yet to become the standby is writable, but has other data.
-    let is_eligible = |site: &usize| sites[*site].is_some() && (*site == 0 || link(*site).is_some());
-    (0..sites.len()).filter(is_eligible).max_by_key(|site| {
-        let rank = link(*site).filter(|_| is_paired).map(|link| link.rank());
-        // Without a pair, one site is unknown or was rebuilt. Prefer one that is no standby. Of two, the rebuilt one has
-        // never taken over, and has none of the data.
-        let has_taken_over = link(*site).is_some_and(|link| link.generation > 1);
-        (
-            rank,
-            link(*site).is_none_or(|link| !link.standby),
-            has_taken_over,
-            current == Some(*site),
-            *site == 0,
-        )
+    let link_of = |site: usize| topology_of(site, sites)?.link.as_ref();
+    let is_paired = link_of(OWN)
+        .zip(link_of(OTHER))
+        .is_some_and(|(own, other)| own.id == other.id);
+
+    // The other site needs a link. A cluster that has yet to become the standby is writable, but has other data.
+    let eligible = (0..sites.len())
+        .filter(|&site| sites[site].is_some())
+        .filter(|&site| site == OWN || link_of(site).is_some());
+
+    eligible.max_by_key(|&site| {
+        let link = link_of(site);
+        Preference {
+            rank: if is_paired { link.map(Link::rank) } else { None },
+            is_active: link.is_none_or(|link| !link.standby),
+            has_taken_over: link.is_some_and(|link| link.generation > 1),
+            is_current: current == Some(site),
+            is_own: site == OWN,
+        }
     })
+}
+
+/// Returns the `topology` of `site`, or `None` if the site is not watched or not known yet.
+fn topology_of<'a>(site: usize, sites: &[Option<&'a Topology>]) -> Option<&'a Topology> {
+    sites.get(site).copied().flatten()
 }
 
 /// Returns the name under which clients know a member. The two clusters may use the same names.
 pub(super) fn member_name(site: usize, cluster: &str, name: &str) -> String {
-    if site == 0 {
+    if site == OWN {
         name.to_owned()
     } else {
         format!("{cluster}/{name}")
@@ -38,34 +68,34 @@ pub(super) fn member_name(site: usize, cluster: &str, name: &str) -> String {
 /// Returns the `topology` of the `chosen` site as clients use it. After a site switchover, the other site's members
 /// take no new work, but may finish what is running.
 pub(super) fn merged(chosen: usize, topology: &Topology, sites: &[Option<&Topology>]) -> Topology {
-    let name = |name: &String| member_name(chosen, &topology.cluster, name);
-    let members = topology
-        .members
-        .iter()
-        .map(|(key, member)| (name(key), member.clone()))
-        .collect();
-    let mut merged = Topology {
-        primary: topology.primary.as_ref().map(name),
+    let mut members = BTreeMap::new();
+    for (name, member) in &topology.members {
+        members.insert(member_name(chosen, &topology.cluster, name), member.clone());
+    }
+
+    let inactive_site = if chosen == OWN { OTHER } else { OWN };
+    if topology.reason == Reason::SiteSwitchover
+        && let Some(inactive) = topology_of(inactive_site, sites)
+    {
+        for (name, member) in &inactive.members {
+            let drained = Member {
+                state: MemberState::Na,
+                draining: true,
+                ..member.clone()
+            };
+            members.insert(member_name(inactive_site, &inactive.cluster, name), drained);
+        }
+    }
+
+    let primary = topology
+        .primary
+        .as_ref()
+        .map(|name| member_name(chosen, &topology.cluster, name));
+    Topology {
+        primary,
         members,
         ..topology.clone()
-    };
-    let other = sites
-        .get(1 - chosen)
-        .copied()
-        .flatten()
-        .filter(|_| topology.reason == Reason::SiteSwitchover);
-    for (cluster, (name, member)) in other
-        .iter()
-        .flat_map(|it| it.members.iter().map(|member| (&it.cluster, member)))
-    {
-        let drained = Member {
-            state: MemberState::Na,
-            draining: true,
-            ..member.clone()
-        };
-        merged.members.insert(member_name(1 - chosen, cluster, name), drained);
     }
-    merged
 }
 
 #[cfg(test)]

@@ -6,8 +6,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use mysql_ha_topology::model::reason::Reason;
-use mysql_ha_topology::model::records::{Member, ServerRecord, Topology};
-use mysql_ha_topology::model::time::Moment;
+use mysql_ha_topology::model::records::{Member, Topology};
 use serde::{Deserialize, Serialize};
 
 use super::listener::DsChangeEvent;
@@ -72,9 +71,11 @@ pub(super) fn compare_versions(in_use: Option<Stamp>, read: Stamp, rejected: Opt
     if read == in_use {
         return Verdict::Known;
     }
-    let newer = (read.created, read.version) > (in_use.created, in_use.version) && read.epoch >= in_use.epoch;
-    let settled = rejected.is_some_and(|(stamp, since)| stamp == read && since >= SETTLE_TIME);
-    if newer || settled {
+
+    let was_written_later = (read.created, read.version) > (in_use.created, in_use.version);
+    let is_newer = was_written_later && read.epoch >= in_use.epoch;
+    let has_settled = rejected.is_some_and(|(stamp, age)| stamp == read && age >= SETTLE_TIME);
+    if is_newer || has_settled {
         Verdict::Accept
     } else {
         Verdict::Reread
@@ -102,8 +103,24 @@ pub(super) struct Server {
     pub(super) available_since: u64,
     /// The snapshot since which it has been the primary. A drain does not interrupt that. `None` for other servers.
     primary_since: Option<u64>,
-    /// The snapshots of its last term as the primary that a switchover ended.
+    /// The snapshots during which it was the primary before its last switchover. Empty if it has had none.
     handed_over: Range<u64>,
+}
+
+impl Server {
+    /// Creates a server without history, as if it first appeared in snapshot `number`.
+    fn new(member: &Member, state: DsState, number: u64) -> Self {
+        // Unlike `state`, the member's own state stays writable during a drain.
+        let is_primary = DsState::of(member.state).is_writable();
+        Self {
+            address: member.address.clone(),
+            uuid: member.server_uuid.clone(),
+            state,
+            available_since: number,
+            primary_since: is_primary.then_some(number),
+            handed_over: 0..0,
+        }
+    }
 }
 
 impl Snapshot {
@@ -137,127 +154,157 @@ impl Snapshot {
     /// A server passes through `Na`, which invalidates its connections, if its address or UUID changed. So does one
     /// that is writable in both epochs: it was lost and promoted again, and the updates were coalesced.
     pub(super) fn next(&self, stamp: Stamp, topology: &Topology) -> (Snapshot, Vec<DsChangeEvent>) {
-        let number = self.number + 1;
+        let transition = Transition {
+            number: self.number + 1,
+            is_new_epoch: stamp.epoch != self.epoch(),
+            is_switchover: self.is_switchover_to(stamp, topology),
+        };
+        let event = |name: &str, old, new| DsChangeEvent::new(name, old, new, stamp.epoch);
+
         let mut events = Vec::new();
-        let mut change = |name: &str, old: DsState, new: DsState| {
-            if old != new {
-                events.push(DsChangeEvent {
-                    name: name.to_owned(),
-                    old,
-                    new,
-                    epoch: stamp.epoch,
-                });
+        for (name, server) in &self.servers {
+            if !topology.members.contains_key(name) {
+                events.push(event(name, server.state, DsState::Na));
             }
-        };
-        for (name, _) in self
-            .servers
-            .iter()
-            .filter(|(name, _)| !topology.members.contains_key(*name))
-        {
-            change(name, self.state(name), DsState::Na);
         }
-        // An epoch that was skipped may have begun with a failover.
-        let is_planned = match &self.last {
-            Some(last) if last.stamp.site != stamp.site => {
-                topology.reason == Reason::SiteSwitchover && last.topology.draining
-            }
-            _ => {
-                matches!(topology.reason, Reason::Switchover | Reason::SwitchoverUndone)
-                    && stamp.epoch <= self.epoch() + u64::from(topology.handover.is_none())
-            }
-        };
+
         let mut servers = BTreeMap::new();
         for (name, member) in &topology.members {
-            let state = state(topology, name, member);
-            let before = self.servers.get(name);
-            let promoted = stamp.epoch != self.epoch() && state.is_writable();
-            let same = before.filter(|it| {
-                (&it.address, &it.uuid) == (&member.address, &member.server_uuid)
-                    && !(promoted && it.state.is_writable())
-            });
-            if before.is_some() && same.is_none() {
-                change(name, self.state(name), DsState::Na);
+            let mut server = Server::new(member, client_state(topology, name, member), transition.number);
+            let mut old_state = DsState::Na;
+            if let Some(before) = self.servers.get(name) {
+                if transition.interrupts(before, &server) {
+                    events.push(event(name, before.state, DsState::Na));
+                } else {
+                    old_state = before.state;
+                    transition.carry_over(before, &mut server);
+                }
+                server.handed_over = transition.handed_over(before, &server);
             }
-            change(name, same.map_or(DsState::Na, |it| it.state), state);
-            let available = same.filter(|it| it.state.is_available());
-            let primary_since = same
-                .filter(|_| stamp.epoch == self.epoch())
-                .and_then(|it| it.primary_since);
-            let is_primary = DsState::of(member.state).is_writable();
-            let ended = before
-                .and_then(|it| it.primary_since)
-                .filter(|_| !is_primary || primary_since.is_none());
-            let handed_over = match ended {
-                Some(since) if is_planned => since..number,
-                _ => before.map_or(0..0, |it| it.handed_over.clone()),
-            };
-            servers.insert(
-                name.clone(),
-                Server {
-                    address: member.address.clone(),
-                    uuid: member.server_uuid.clone(),
-                    state,
-                    available_since: available.map_or(number, |it| it.available_since),
-                    primary_since: is_primary.then_some(primary_since.unwrap_or(number)),
-                    handed_over,
-                },
-            );
+
+            events.push(event(name, old_state, server.state));
+            servers.insert(name.clone(), server);
         }
+
+        events.retain(|event| event.old != event.new);
         // Report the loss of the old primary before the new primary.
         events.sort_by_key(|event| event.new.is_writable());
-        let last = LastTopology {
-            stamp,
-            topology: topology.clone(),
+
+        let snapshot = Snapshot {
+            number: transition.number,
+            last: Some(LastTopology {
+                stamp,
+                topology: topology.clone(),
+            }),
+            servers,
         };
-        (
-            Snapshot {
-                number,
-                last: Some(last),
-                servers,
-            },
-            events,
-        )
+        (snapshot, events)
+    }
+
+    /// Whether a switchover, and no failover, has led from this snapshot to `topology`.
+    fn is_switchover_to(&self, stamp: Stamp, topology: &Topology) -> bool {
+        if let Some(last) = &self.last
+            && last.stamp.site != stamp.site
+        {
+            return topology.reason == Reason::SiteSwitchover && last.topology.draining;
+        }
+        if !matches!(topology.reason, Reason::Switchover | Reason::SwitchoverUndone) {
+            return false;
+        }
+
+        // A switchover raises the epoch by one when it ends. An epoch that was skipped may have begun with a failover.
+        let is_in_progress = topology.handover.is_some();
+        let expected_epoch = if is_in_progress { self.epoch() } else { self.epoch() + 1 };
+        stamp.epoch <= expected_epoch
     }
 
     /// Whether a connection to `name` from snapshot `opened` is still valid, for writing if `writes` is set. Any loss
     /// in between invalidates it, because the server was fenced or dead. It stays valid during a drain.
     pub(super) fn still_valid(&self, name: &str, opened: u64, writes: bool) -> bool {
-        self.servers.get(name).is_some_and(|server| {
-            server.state.is_available()
-                && server.available_since <= opened
-                && (!writes || server.primary_since.is_some_and(|since| since <= opened))
-        })
+        let Some(server) = self.servers.get(name) else {
+            return false;
+        };
+
+        let stayed_available = server.state.is_available() && server.available_since <= opened;
+        let stayed_primary = server.primary_since.is_some_and(|since| since <= opened);
+        stayed_available && (stayed_primary || !writes)
     }
 
     /// Whether `name` has lost the role that it had in snapshot `opened`, other than by a switchover.
     pub(super) fn failed_as_primary(&self, name: &str, opened: u64) -> bool {
-        !self.still_valid(name, opened, true)
-            && self
-                .servers
-                .get(name)
-                .is_none_or(|it| !it.handed_over.contains(&opened))
-    }
-
-    /// Whether that connection is valid and may start new work.
-    pub(super) fn still_good(&self, name: &str, opened: u64, writes: bool) -> bool {
-        self.still_valid(name, opened, writes) && !(writes && self.is_draining(name))
-    }
-
-    /// Whether `name` is the primary, a readable replica exists, and either is new since snapshot `opened`. If neither
-    /// is new, the reader already passed over that replica, perhaps for lag or refused logins.
-    pub(super) fn outgrown(&self, name: &str, opened: u64) -> bool {
-        let primary = self.servers.get(name).and_then(|server| server.primary_since);
-        let mut replicas = self
+        let is_still_primary = self.still_valid(name, opened, true);
+        let has_handed_over = self
             .servers
+            .get(name)
+            .is_some_and(|server| server.handed_over.contains(&opened));
+        !is_still_primary && !has_handed_over
+    }
+
+    /// Whether a connection to `name` from snapshot `opened` is valid and may start new work.
+    pub(super) fn still_good(&self, name: &str, opened: u64, writes: bool) -> bool {
+        if writes && self.is_draining(name) {
+            return false;
+        }
+        self.still_valid(name, opened, writes)
+    }
+
+    /// Whether a read connection to `name` should move to a replica: `name` is the primary, a readable replica exists,
+    /// and either is new since snapshot `opened`. If neither is new, the reader already passed over that replica,
+    /// perhaps for lag or refused logins.
+    pub(super) fn outgrown(&self, name: &str, opened: u64) -> bool {
+        let Some(primary_since) = self.servers.get(name).and_then(|server| server.primary_since) else {
+            return false;
+        };
+
+        let was_promoted = primary_since > opened;
+        self.servers
             .values()
-            .filter(|it| it.state.is_readable() && it.primary_since.is_none());
-        primary.is_some_and(|since| replicas.any(|it| since.max(it.available_since) > opened))
+            .filter(|server| server.state.is_readable() && server.primary_since.is_none())
+            .any(|replica| was_promoted || replica.available_since > opened)
     }
 }
 
-/// Returns a member's state for clients. A draining primary counts as `Read`. It stays writable so that running work can
-/// finish, but new work might be rejected.
-fn state(topology: &Topology, name: &str, member: &Member) -> DsState {
+/// The step from one snapshot to the next. Its methods compare a server `before` and `after` the step.
+struct Transition {
+    /// The number of the new snapshot.
+    number: u64,
+    is_new_epoch: bool,
+    is_switchover: bool,
+}
+
+impl Transition {
+    /// Whether the server must have been lost between the two snapshots, even if neither shows it as `Na`.
+    fn interrupts(&self, before: &Server, after: &Server) -> bool {
+        let was_replaced = before.address != after.address || before.uuid != after.uuid;
+        let was_promoted_again = self.is_new_epoch && before.state.is_writable() && after.state.is_writable();
+        was_replaced || was_promoted_again
+    }
+
+    /// Copies since when an uninterrupted server has been available and the primary, so its connections stay valid.
+    fn carry_over(&self, before: &Server, after: &mut Server) {
+        if before.state.is_available() {
+            after.available_since = before.available_since;
+        }
+
+        let stays_primary = before.primary_since.is_some() && after.primary_since.is_some();
+        if stays_primary && !self.is_new_epoch {
+            after.primary_since = before.primary_since;
+        }
+    }
+
+    /// Returns the new [`Server::handed_over`]. It changes only if a switchover ends the server's term as the primary.
+    fn handed_over(&self, before: &Server, after: &Server) -> Range<u64> {
+        let is_same_term = after.primary_since == before.primary_since;
+        match before.primary_since {
+            Some(since) if self.is_switchover && !is_same_term => since..self.number,
+            _ => before.handed_over.clone(),
+        }
+    }
+}
+
+/// Returns a member's state for clients. A draining primary counts as `Read`. It stays writable so that running work
+/// can finish, but new work might be rejected.
+fn client_state(topology: &Topology, name: &str, member: &Member) -> DsState {
     if is_draining(topology, name) {
         DsState::Read
     } else {
@@ -274,28 +321,12 @@ impl fmt::Display for Snapshot {
         let Some(stamp) = self.stamp() else {
             return f.write_str("`topology` has not been read yet");
         };
+
         write!(f, "epoch {}", stamp.epoch)?;
-        self.servers
-            .iter()
-            .try_for_each(|(name, server)| write!(f, ", {name} {}", server.state))
-    }
-}
-
-/// A replica's published lag, and when it was seen.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Lag {
-    pub(super) published: Duration,
-    pub(super) observed_at: Moment,
-}
-
-impl Lag {
-    /// Returns the lag plus the age of the report, since a stopped agent cannot report that its replica falls behind.
-    pub(super) fn at(self, now: Moment) -> Duration {
-        let age = now.since(self.observed_at);
-        if self.published.is_zero() && age <= ServerRecord::ZERO_LAG_LIFETIME {
-            return Duration::ZERO;
+        for (name, server) in &self.servers {
+            write!(f, ", {name} {}", server.state)?;
         }
-        self.published + age
+        Ok(())
     }
 }
 
@@ -304,18 +335,6 @@ mod tests {
     use mysql_ha_topology::zookeeper::tree::Tree;
 
     use super::*;
-
-    #[test]
-    fn only_a_recent_report_proves_zero_lag() {
-        let at = |published, age| {
-            let lag = Lag {
-                published: Duration::from_millis(published),
-                observed_at: Moment(0),
-            };
-            lag.at(Moment(0) + Duration::from_millis(age)).as_millis()
-        };
-        assert_eq!([at(0, 2_000), at(0, 2_001), at(300, 1_000)], [0, 2_001, 1_300]);
-    }
 
     fn stamp(created: i64, version: i32, epoch: u64) -> Stamp {
         Stamp {

@@ -23,6 +23,7 @@ pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The default TCP keepalive time. `mysql_async` sets none. A partition between client and server does not change
 /// `topology`, so a statement would otherwise wait forever.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
+const DEFAULT_PORT: u16 = 3306;
 
 /// A future that yields a connection.
 pub type Connecting<'a> = Pin<Box<dyn Future<Output = Result<Connection, Error>> + Send + 'a>>;
@@ -132,40 +133,38 @@ pub trait StateDataSource: NamedDataSource {
 }
 
 impl ZkStateDataSource {
+    /// Logs in to this server as `account`. Waits up to `max_wait` for the server to become available.
     fn connect(&self, account: Opts) -> Connecting<'_> {
         Box::pin(async move {
-            // Just after startup, `topology` has not been read yet.
-            let (started, mut snapshots) = (Instant::now(), self.watcher().snapshot());
-            let limit = if self.max_wait.is_zero() {
-                DEFAULT_TIMEOUT
-            } else {
-                self.max_wait
-            };
-            let _ = timeout(limit, snapshots.wait_for(|snapshot| !snapshot.servers.is_empty()))
-                .await
-                .map(drop);
-            let max_wait = self.max_wait.saturating_sub(started.elapsed());
+            let started = Instant::now();
+            self.wait_for_first_topology().await;
+
             let search = Search {
                 watcher: self.watcher(),
                 writes: false,
-                max_wait,
+                max_wait: self.max_wait.saturating_sub(started.elapsed()),
                 suspects: self.suspects(),
             };
-            let wanted = || {
-                format!(
-                    "a connection to {} in cluster {}",
-                    self.name(),
-                    self.watcher().cluster()
-                )
-            };
+            let cluster = self.watcher().cluster();
+            let wanted = || format!("a connection to {} in cluster {}", self.name(), cluster);
             let pick = || self.is_available().then(|| self.clone());
-            let (conn, origin) = search
-                .run(wanted, pick, |address| {
-                    driver::connect(with_address(&account, &address))
-                })
-                .await?;
+            let log_in = |address: String| driver::connect(with_address(&account, &address));
+
+            let (conn, origin) = search.run(wanted, pick, log_in).await?;
             Ok(Connection::new(conn, Some(origin)))
         })
+    }
+
+    /// Waits until `topology` has been read after startup, even if the caller does not wait for an unavailable server.
+    async fn wait_for_first_topology(&self) {
+        let limit = if self.max_wait.is_zero() {
+            DEFAULT_TIMEOUT
+        } else {
+            self.max_wait
+        };
+
+        // After a timeout, the search reports the error.
+        let _ = timeout(limit, self.watcher().wait_for_members()).await;
     }
 }
 
@@ -203,7 +202,7 @@ impl StateDataSource for ZkStateDataSource {
     }
 }
 
-/// The same account options for another user.
+/// Returns the same account options for another user.
 pub(super) fn with_user(account: &Opts, user: &str, password: &str) -> Opts {
     OptsBuilder::from_opts(account.clone())
         .user(Some(user))
@@ -216,7 +215,7 @@ pub(super) fn with_address(account: &Opts, address: &str) -> Opts {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     OptsBuilder::from_opts(account.clone())
         .ip_or_hostname(host.trim_matches(['[', ']']))
-        .tcp_port(port.parse().unwrap_or(3306))
+        .tcp_port(port.parse().unwrap_or(DEFAULT_PORT))
         // `mysql_async` would prefer either of these to the host name.
         .socket(None::<String>)
         .resolved_ips(None::<Vec<IpAddr>>)

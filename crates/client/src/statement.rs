@@ -42,16 +42,17 @@ pub(super) fn classify(statement: &[u8]) -> StatementClass {
     let Some((Token::Word, keyword)) = first else {
         return StatementClass::Hidden;
     };
-    let among = |keywords: &[&'static str]| {
-        keywords
-            .iter()
-            .copied()
-            .find(|known| keyword.eq_ignore_ascii_case(known.as_bytes()))
-    };
-    match among(WRITES) {
-        Some(keyword) => StatementClass::Write(keyword),
-        None if among(READS).is_some() && !may_be_multiple(tokens.rest()) => StatementClass::Read,
-        None => StatementClass::Hidden,
+
+    let is_keyword = |known: &str| keyword.eq_ignore_ascii_case(known.as_bytes());
+    if let Some(write) = WRITES.iter().find(|known| is_keyword(known)) {
+        return StatementClass::Write(write);
+    }
+
+    let starts_with_read = READS.iter().any(|known| is_keyword(known));
+    if starts_with_read && !may_be_multiple(tokens.rest()) {
+        StatementClass::Read
+    } else {
+        StatementClass::Hidden
     }
 }
 
@@ -64,9 +65,11 @@ pub(super) fn is_single_write(statement: &[u8]) -> bool {
     changes_rows && !may_be_multiple(statement)
 }
 
-/// An inner semicolon may separate statements or be part of a string. Only the session's `sql_mode` could tell which.
+/// Whether `text` may hold several statements. An inner semicolon may separate statements or be part of a string. Only
+/// the session's `sql_mode` could tell which.
 fn may_be_multiple(text: &[u8]) -> bool {
-    text.trim_ascii_end().strip_suffix(b";").unwrap_or(text).contains(&b';')
+    let without_terminator = text.trim_ascii_end().strip_suffix(b";").unwrap_or(text);
+    without_terminator.contains(&b';')
 }
 
 #[cfg(test)]

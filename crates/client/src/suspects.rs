@@ -35,15 +35,17 @@ impl Suspicion {
 impl Suspects {
     /// Whether to prefer another server. Once per `SUSPECT_TIME`, one caller gets `false` and can try this one again.
     pub(super) fn should_avoid(&self, name: &str) -> bool {
-        let mut all = locked(&self.0);
-        match all.get_mut(name) {
-            Some(suspicion) if suspicion.is_recent() => true,
-            Some(suspicion) => {
-                suspicion.since = Instant::now();
-                false
-            }
-            None => false,
+        let mut suspects = locked(&self.0);
+        let Some(suspicion) = suspects.get_mut(name) else {
+            return false;
+        };
+        if suspicion.is_recent() {
+            return true;
         }
+
+        // This caller gets the retry. The others avoid the server for another period.
+        suspicion.since = Instant::now();
+        false
     }
 
     /// Whether the server is suspect, without using up the periodic retry. This does not expire: time alone proves no
@@ -59,18 +61,17 @@ impl Suspects {
 
     /// Records an attempt's result. An account error proves that the server is up, and must not divert other callers.
     pub(super) fn record_attempt(&self, name: &str, failure: Option<&Mysql>) {
-        let mut all = locked(&self.0);
-        match failure.filter(|error| !is_account_error(error)) {
-            None => drop(all.remove(name)),
-            Some(error) => {
-                all.insert(
-                    name.to_owned(),
-                    Suspicion {
-                        since: Instant::now(),
-                        why: error.to_string(),
-                    },
-                );
-            }
+        let mut suspects = locked(&self.0);
+        if let Some(error) = failure
+            && !is_account_error(error)
+        {
+            let suspicion = Suspicion {
+                since: Instant::now(),
+                why: error.to_string(),
+            };
+            suspects.insert(name.to_owned(), suspicion);
+        } else {
+            suspects.remove(name);
         }
     }
 }
@@ -79,9 +80,12 @@ impl Suspects {
 /// search ends and reports them.
 impl fmt::Display for Suspects {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let all = locked(&self.0);
-        let mut recent = all.iter().filter(|(_, suspicion)| suspicion.is_recent());
-        recent.try_for_each(|(name, suspicion)| write!(f, "; {name}: {}", suspicion.why))
+        for (name, suspicion) in locked(&self.0).iter() {
+            if suspicion.is_recent() {
+                write!(f, "; {name}: {}", suspicion.why)?;
+            }
+        }
+        Ok(())
     }
 }
 

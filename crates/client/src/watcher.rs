@@ -2,18 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::PathBuf;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, select_all};
 use mysql_ha_topology::model::gtid::GtidSet;
 use mysql_ha_topology::model::message::Message;
-use mysql_ha_topology::model::records::{AgentRecord, Topology};
+use mysql_ha_topology::model::records::Topology;
 use mysql_ha_topology::model::snapshot::{ClusterSnapshot, Node, Versioned};
 use mysql_ha_topology::model::time::Moment;
-use mysql_ha_topology::tls::files::Files;
-use mysql_ha_topology::zookeeper::session::{Auth, Options, Readers, SessionHandle};
+use mysql_ha_topology::zookeeper::session::SessionHandle;
 use mysql_ha_topology::zookeeper::tree::Tree;
 use mysql_ha_topology::zookeeper::viewer::Viewer;
 use tokio::runtime::Handle;
@@ -22,134 +20,16 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, sleep_until};
 use tracing::{info, warn};
 
+use super::lag::Lag;
 use super::listener::{DsChangeEvent, locked};
 use super::sites;
-use super::snapshot::{Lag, LastTopology, Snapshot, Stamp, Verdict, compare_versions};
+use super::snapshot::{LastTopology, Snapshot, Stamp, Verdict, compare_versions};
+use super::watch_options::WatchOptions;
 
 /// The minimum time between refreshes, so that a burst of rejected writes is coalesced.
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for ZooKeeper at startup before using the cached topology, which may name an old primary.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// Which cluster to watch, and how to connect to ZooKeeper.
-///
-/// ```
-/// use mysql_ha_client::WatchOptions;
-///
-/// let options = WatchOptions::new("orders", "zk1:2181,zk2:2181,zk3:2181").root("/mysql-ha").user("reader", "secret");
-/// ```
-#[derive(Debug, Clone)]
-pub struct WatchOptions {
-    tree: Tree,
-    session: Options,
-    /// The name and the ZooKeeper hosts of the cluster at the other site.
-    standby: Option<(String, Vec<String>)>,
-    lag: bool,
-    cached: Option<(LastTopology, Duration)>,
-}
-
-impl WatchOptions {
-    /// Takes the agents' `cluster` name and the ZooKeeper hosts as `host:port,…`.
-    #[must_use]
-    pub fn new(cluster: &str, hosts: &str) -> Self {
-        let session = Options {
-            hosts: split_hosts(hosts),
-            session_timeout: Duration::from_secs(10),
-            op_timeout: Duration::from_millis(1200),
-            logins: Vec::new(),
-            tls: None,
-            keep_session: false,
-        };
-        Self {
-            tree: Tree::new("/mysql-ha", cluster),
-            session,
-            standby: None,
-            lag: false,
-            cached: None,
-        }
-    }
-
-    /// Sets the agents' `zookeeper.root`. The default is `/mysql-ha`.
-    #[must_use]
-    pub fn root(self, root: &str) -> Self {
-        Self {
-            tree: Tree::new(root, self.tree.cluster()),
-            ..self
-        }
-    }
-
-    /// Also watches the cluster at the other site, and uses whichever is active. It has the same root, credentials and
-    /// TLS files. Its members are named `cluster/member`.
-    #[must_use]
-    pub fn standby(self, cluster: &str, hosts: &str) -> Self {
-        Self {
-            standby: Some((cluster.to_owned(), split_hosts(hosts))),
-            ..self
-        }
-    }
-
-    /// Sets digest credentials for one of `zookeeper.auth.readers`. Needed if `topology` is not world-readable.
-    #[must_use]
-    pub fn user(mut self, user: &str, password: &str) -> Self {
-        self.session.logins = vec![Auth {
-            user: user.into(),
-            password: password.into(),
-            readers: Readers::World,
-        }];
-        self
-    }
-
-    /// Sets the timeout for one call and for leaving a silent member, like `zookeeper.op_timeout`. The default is 1.2
-    /// s.
-    #[must_use]
-    pub fn op_timeout(mut self, limit: Duration) -> Self {
-        self.session.op_timeout = limit;
-        self
-    }
-
-    /// Enables TLS to ZooKeeper. Takes PEM files: the trusted CAs, and optionally a client certificate and key.
-    #[must_use]
-    pub fn tls(mut self, ca: PathBuf, identity: Option<(PathBuf, PathBuf)>) -> Self {
-        self.session.tls = Some(Files::new("zookeeper.tls", ca, identity));
-        self
-    }
-
-    /// Also tracks replica lag, for selectors with a lag limit. This costs a few reads per second, because `agents`
-    /// changes with every heartbeat.
-    #[must_use]
-    pub fn with_lag(self) -> Self {
-        Self { lag: true, ..self }
-    }
-
-    /// Sets a cached topology to start with if ZooKeeper does not answer within 3 s or has no readable `topology`.
-    /// `age` is the time since it was last known to be current, and is included in [`ZkWatcher::age`]. A topology of
-    /// another cluster is ignored.
-    #[must_use]
-    pub fn beginning_with(self, last: LastTopology, age: Duration) -> Self {
-        Self {
-            cached: Some((last, age)),
-            ..self
-        }
-    }
-
-    /// Returns the tree and the session options of each site.
-    fn sites(&self) -> impl Iterator<Item = (Tree, Options)> {
-        let other = self.standby.iter().map(|(cluster, hosts)| {
-            (
-                self.tree.sibling(cluster),
-                Options {
-                    hosts: hosts.clone(),
-                    ..self.session.clone()
-                },
-            )
-        });
-        std::iter::once((self.tree.clone(), self.session.clone())).chain(other)
-    }
-}
-
-fn split_hosts(hosts: &str) -> Vec<String> {
-    hosts.split(',').map(|host| host.trim().to_owned()).collect()
-}
 
 /// Watches one cluster's `topology` for all data sources created from it. Cheap to clone. The ZooKeeper session ends
 /// when the last clone and data source are dropped.
@@ -170,12 +50,13 @@ fn split_hosts(hosts: &str) -> Vec<String> {
 #[derive(Clone)]
 pub struct ZkWatcher(Arc<Shared>);
 
+/// What all clones of a watcher share.
 struct Shared {
     cluster: String,
-    /// One for each site.
+    /// The ZooKeeper session of each site.
     sessions: Vec<SessionHandle>,
     /// Whether replica lag is tracked.
-    lag: bool,
+    tracks_lag: bool,
     snapshot: watch::Receiver<Arc<Snapshot>>,
     connectivity: Arc<RwLock<Connectivity>>,
     sinks: Arc<Sinks>,
@@ -202,7 +83,7 @@ struct Connectivity {
 
 /// A data source that forwards changes to its listeners.
 pub(super) trait Sink: Send + Sync {
-    /// Some server's state has changed.
+    /// Handles a state change of any server of the cluster.
     fn process(&self, runtime: &Handle, change: &DsChangeEvent);
 }
 
@@ -226,58 +107,37 @@ impl ZkWatcher {
     /// Outside a tokio runtime.
     #[must_use]
     pub fn start(options: WatchOptions) -> Self {
-        let follow = if options.lag {
-            Viewer::of_published
-        } else {
-            Viewer::of_topology
-        };
-        let (mut sessions, mut sites) = (Vec::new(), Vec::new());
-        for (site, (tree, session)) in options.sites().enumerate() {
-            let is_ours = |last: &LastTopology| last.stamp.site == site && last.topology.cluster == tree.cluster();
-            let (session, start) = (SessionHandle::open(session, now), Some(now()));
-            let state = Connectivity {
-                site,
-                last: None,
-                stale_since: start,
-                disconnected_since: start,
-                unreadable: None,
-                lags: BTreeMap::new(),
-                executed: BTreeMap::new(),
-            };
-            let cached = options.cached.clone().filter(|(last, _)| is_ours(last));
-            let (cluster, viewer) = (tree.cluster().to_owned(), follow(&session, tree, now));
-            sites.push(Site {
-                cluster,
-                view: viewer.view(),
-                viewer,
-                state,
-                cached,
-                rejected: None,
-            });
+        let mut sessions = Vec::new();
+        let mut sites = Vec::new();
+        for (index, (tree, session_options)) in options.sites().into_iter().enumerate() {
+            let session = SessionHandle::open(session_options, now);
+            sites.push(Site::watch(index, &session, tree, &options));
             sessions.push(session);
         }
-        let (publish, snapshot) = watch::channel(Arc::default());
-        let connectivity = Arc::new(RwLock::new(sites[0].state.clone()));
-        let (sinks, refresh_requested) = (Arc::<Sinks>::default(), Arc::<Notify>::default());
+
+        let (snapshot_sender, snapshot) = watch::channel(Arc::default());
+        let connectivity = Arc::new(RwLock::new(sites[sites::OWN].state.clone()));
+        let sinks = Arc::new(Sinks::default());
+        let refresh_requested = Arc::new(Notify::new());
+
         let task = WatchTask {
             sites,
-            snapshot: publish,
+            snapshot: snapshot_sender,
             connectivity: Arc::clone(&connectivity),
             sinks: Arc::clone(&sinks),
             refresh_requested: Arc::clone(&refresh_requested),
         };
         tokio::spawn(task.run());
-        let cluster = options.tree.cluster().to_owned();
-        let (lag, runtime) = (options.lag, Handle::current());
+
         Self(Arc::new(Shared {
-            cluster,
+            cluster: options.tree.cluster().to_owned(),
             sessions,
-            lag,
+            tracks_lag: options.lag,
             snapshot,
             connectivity,
             sinks,
             refresh_requested,
-            runtime,
+            runtime: Handle::current(),
         }))
     }
 
@@ -296,18 +156,17 @@ impl ZkWatcher {
     /// Returns how long `topology` changes may have been missed. Zero while ZooKeeper is connected and it is readable.
     #[must_use]
     pub fn age(&self) -> Duration {
-        self.connectivity(|connectivity| {
-            connectivity
-                .stale_since
-                .map_or(Duration::ZERO, |stale_since| now().since(stale_since))
-        })
+        match self.connectivity().stale_since {
+            Some(stale_since) => now().since(stale_since),
+            None => Duration::ZERO,
+        }
     }
 
     /// Returns the `topology` in use, if any, to persist for [`WatchOptions::beginning_with`].
     #[must_use]
     pub fn last_topology(&self) -> Option<LastTopology> {
-        self.connectivity(|connectivity| connectivity.last.clone())
-            .map(LastTopology::without_drain)
+        let last = self.connectivity().last.clone()?;
+        Some(last.without_drain())
     }
 
     /// Requests a refresh from ZooKeeper. Call it when a rejected write suggests that the topology is stale.
@@ -320,7 +179,8 @@ impl ZkWatcher {
         self.0.snapshot.clone()
     }
 
-    /// Calls `read` until it has seen a single `topology`. Also returns a future that completes at the next change.
+    /// Returns the result of `read`, and a future that completes at the next change of `topology`. If `topology`
+    /// changes while `read` runs, `read` is called again.
     pub fn observe<T>(&self, read: impl Fn() -> T) -> (T, impl Future<Output = ()>) {
         let mut snapshots = self.snapshot();
         loop {
@@ -333,43 +193,55 @@ impl ZkWatcher {
         }
     }
 
-    /// The names of all servers.
+    /// Waits until a `topology` with at least one member is known.
+    pub(super) async fn wait_for_members(&self) {
+        let mut snapshots = self.snapshot();
+        // Cannot fail while this watcher is alive.
+        let _ = snapshots.wait_for(|snapshot| !snapshot.servers.is_empty()).await;
+    }
+
+    /// Returns the names of all servers.
     pub(super) fn members(&self) -> Vec<String> {
         self.0.snapshot.borrow().servers.keys().cloned().collect()
     }
 
     /// Whether replica lag is tracked. Lag changes without a new snapshot.
     pub(super) fn tracks_lag(&self) -> bool {
-        self.0.lag
+        self.0.tracks_lag
     }
 
+    /// Returns the replication lag of `name`, or `None` if it is unknown or not tracked.
     pub(super) fn lag(&self, name: &str) -> Option<Duration> {
+        let connectivity = self.connectivity();
+        let lag = connectivity.lags.get(name)?;
+
         // Stop ageing the lag while ZooKeeper is unreachable, since no update could lower it.
-        self.connectivity(|connectivity| {
-            connectivity
-                .lags
-                .get(name)
-                .map(|lag| lag.at(connectivity.disconnected_since.unwrap_or_else(now)))
-        })
+        let as_of = connectivity.disconnected_since.unwrap_or_else(now);
+        Some(lag.at(as_of))
     }
 
+    /// Returns the GTIDs that `name` has applied, or `None` if they are unknown or lag is not tracked.
     pub(super) fn executed(&self, name: &str) -> Option<GtidSet> {
-        self.connectivity(|connectivity| connectivity.executed.get(name).cloned())
+        self.connectivity().executed.get(name).cloned()
     }
 
     /// Describes the known state for an error message.
     pub(super) fn describe(&self) -> String {
-        let mut text = self.0.snapshot.borrow().to_string();
-        let trouble = match self.0.sessions[self.connectivity(|connectivity| connectivity.site)].why_down() {
-            Some(why) => Some(("ZooKeeper unreachable", why)),
-            None => self
-                .connectivity(|connectivity| connectivity.unreadable.clone())
-                .map(|why| ("`topology` unreadable", why)),
-        };
-        if let Some((what, why)) = trouble {
-            text.push_str(&format!("; {what} for {:.1} s: {why}", self.age().as_secs_f64()));
+        let snapshot = self.0.snapshot.borrow().to_string();
+
+        let site = self.connectivity().site;
+        if let Some(why) = self.0.sessions[site].why_down() {
+            let age = self.age().as_secs_f64();
+            return format!("{snapshot}; ZooKeeper unreachable for {age:.1} s: {why}");
         }
-        text
+
+        let unreadable = self.connectivity().unreadable.clone();
+        if let Some(why) = unreadable {
+            let age = self.age().as_secs_f64();
+            return format!("{snapshot}; `topology` unreadable for {age:.1} s: {why}");
+        }
+
+        snapshot
     }
 
     pub(super) fn runtime(&self) -> &Handle {
@@ -381,8 +253,9 @@ impl ZkWatcher {
         self.0.sinks.live().push(sink);
     }
 
-    fn connectivity<T>(&self, read: impl FnOnce(&Connectivity) -> T) -> T {
-        read(&self.0.connectivity.read().unwrap_or_else(PoisonError::into_inner))
+    /// Locks the connectivity of the site in use for reading.
+    fn connectivity(&self) -> RwLockReadGuard<'_, Connectivity> {
+        self.0.connectivity.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -398,35 +271,47 @@ fn now() -> Moment {
     Moment(u64::MAX / 2) + START.elapsed()
 }
 
+/// The background task that turns what it reads from ZooKeeper into snapshots and events.
 struct WatchTask {
     sites: Vec<Site>,
     snapshot: watch::Sender<Arc<Snapshot>>,
-    /// That of the site in use.
+    /// The connectivity of the site in use.
     connectivity: Arc<RwLock<Connectivity>>,
     sinks: Arc<Sinks>,
     refresh_requested: Arc<Notify>,
 }
 
 impl WatchTask {
+    /// Applies and publishes changes until the last watcher is dropped. At most one refresh runs at a time.
     async fn run(mut self) {
         let mut refresh: Option<JoinHandle<()>> = None;
         let startup_deadline = tokio::time::Instant::now() + STARTUP_TIMEOUT;
+
         loop {
-            let idle = refresh.as_ref().is_none_or(JoinHandle::is_finished);
+            let is_refreshing = refresh.as_ref().is_some_and(|task| !task.is_finished());
             let has_cached = self.sites.iter().any(|site| site.cached.is_some());
-            let has_rejected = self.sites.iter().any(|site| site.rejected.is_some());
+            let needs_reread = self.sites.iter().any(|site| site.rejected.is_some());
+
             tokio::select! {
                 () = self.snapshot.closed() => return,
                 changed = next_change(&mut self.sites) => match changed {
                     Some(site) => self.sites[site].process(),
                     None => return,
                 },
-                () = sleep_until(startup_deadline), if has_cached => self.sites.iter_mut().for_each(Site::use_cached),
-                () = self.refresh_requested.notified(), if idle => refresh = Some(self.spawn_refresh()),
-                () = sleep(MIN_REFRESH_INTERVAL), if !idle || has_rejected => {
-                    if idle { refresh = Some(self.spawn_refresh()) }
+                () = sleep_until(startup_deadline), if has_cached => {
+                    for site in &mut self.sites {
+                        site.use_cached();
+                    }
+                }
+                () = self.refresh_requested.notified(), if !is_refreshing => refresh = Some(self.spawn_refresh()),
+                // Wake up to see whether the refresh has finished, or to read a rejected `topology` again.
+                () = sleep(MIN_REFRESH_INTERVAL), if is_refreshing || needs_reread => {
+                    if !is_refreshing {
+                        refresh = Some(self.spawn_refresh());
+                    }
                 }
             }
+
             self.publish();
         }
     }
@@ -444,37 +329,50 @@ impl WatchTask {
     /// Publishes a new snapshot if the `topology` to use has changed. That wakes waiting callers. Then notifies the
     /// listeners.
     fn publish(&self) {
-        let known: Vec<_> = self.sites.iter().map(Site::topology).collect();
-        let in_use = self.snapshot.borrow().stamp().map(|stamp| stamp.site);
-        let cached = self.sites.iter().position(|site| site.cached.is_some());
-        let site = &self.sites[sites::choose(in_use.or(cached), &known).unwrap_or(0)].state;
+        let topologies: Vec<_> = self.sites.iter().map(Site::topology).collect();
+        let chosen = sites::choose(self.current_site(), &topologies).unwrap_or(sites::OWN);
+        let state = &self.sites[chosen].state;
+
         // Do this first: a listener that persists the new `topology` checks its age.
-        *self.connectivity.write().unwrap_or_else(PoisonError::into_inner) = site.clone();
-        let Some(LastTopology { stamp, topology }) = &site.last else {
+        *self.connectivity.write().unwrap_or_else(PoisonError::into_inner) = state.clone();
+
+        let Some(LastTopology { stamp, topology }) = &state.last else {
             return;
         };
-        let last = LastTopology {
+        let merged = LastTopology {
             stamp: *stamp,
-            topology: sites::merged(site.site, topology, &known),
+            topology: sites::merged(chosen, topology, &topologies),
         };
-        if self.snapshot.borrow().last.as_ref() == Some(&last) {
+        let is_unchanged = self.snapshot.borrow().last.as_ref() == Some(&merged);
+        if is_unchanged {
             return;
         }
-        let (snapshot, changes) = self.snapshot.borrow().next(last.stamp, &last.topology);
+
+        let (snapshot, changes) = self.snapshot.borrow().next(merged.stamp, &merged.topology);
         info!(cluster = topology.cluster, topology = %snapshot, "the topology has changed");
         self.snapshot.send_replace(Arc::new(snapshot));
+
         for sink in self.sinks.live().iter().filter_map(Weak::upgrade) {
-            changes
-                .iter()
-                .for_each(|change| sink.process(&Handle::current(), change));
+            for change in &changes {
+                sink.process(&Handle::current(), change);
+            }
+        }
+    }
+
+    /// Returns the site in use. Before the first snapshot, that is the site of the cached topology, if there is one.
+    fn current_site(&self) -> Option<usize> {
+        match self.snapshot.borrow().stamp() {
+            Some(stamp) => Some(stamp.site),
+            None => self.sites.iter().position(|site| site.cached.is_some()),
         }
     }
 }
 
 /// Waits until a site has a new snapshot, and returns its index. `None` if its viewer has ended.
 async fn next_change(sites: &mut [Site]) -> Option<usize> {
-    let (changed, site, _) = select_all(sites.iter_mut().map(|site| Box::pin(site.view.changed()))).await;
-    changed.ok().map(|()| site)
+    let changes = sites.iter_mut().map(|site| Box::pin(site.view.changed()));
+    let (changed, index, _) = select_all(changes).await;
+    changed.is_ok().then_some(index)
 }
 
 /// One watched cluster.
@@ -485,38 +383,86 @@ struct Site {
     state: Connectivity,
     /// The cached topology and its age. Cleared once it is used or `topology` has been read.
     cached: Option<(LastTopology, Duration)>,
-    /// An apparently older `topology`, and since when every read has returned it.
-    rejected: Option<(Stamp, Moment)>,
+    rejected: Option<Rejected>,
+}
+
+/// A `topology` that was not accepted, because it appears older than the one in use.
+#[derive(Clone, Copy)]
+struct Rejected {
+    stamp: Stamp,
+    /// Since when every read has returned it.
+    since: Moment,
 }
 
 impl Site {
-    /// Returns the last known `topology`. A cached one keeps an outdated site from being used before this one answers.
-    fn topology(&self) -> Option<&Topology> {
-        self.state
-            .last
-            .as_ref()
-            .or(self.cached.as_ref().map(|(last, _)| last))
-            .map(|last| &last.topology)
+    /// Starts watching the cluster in `tree` as site `index`. It counts as disconnected until the first read.
+    fn watch(index: usize, session: &SessionHandle, tree: Tree, options: &WatchOptions) -> Self {
+        let started = now();
+        let state = Connectivity {
+            site: index,
+            last: None,
+            stale_since: Some(started),
+            disconnected_since: Some(started),
+            unreadable: None,
+            lags: BTreeMap::new(),
+            executed: BTreeMap::new(),
+        };
+
+        let cluster = tree.cluster().to_owned();
+        let is_of_this_site = |last: &LastTopology| last.stamp.site == index && last.topology.cluster == cluster;
+        let cached = options.cached.clone().filter(|(last, _age)| is_of_this_site(last));
+
+        let viewer = if options.lag {
+            Viewer::of_published(session, tree, now)
+        } else {
+            Viewer::of_topology(session, tree, now)
+        };
+        Self {
+            cluster,
+            view: viewer.view(),
+            viewer,
+            state,
+            cached,
+            rejected: None,
+        }
     }
 
+    /// Returns the last accepted `topology`, or else the cached one. Counting the cached one keeps clients from using
+    /// the other, outdated site just because it answers first.
+    fn topology(&self) -> Option<&Topology> {
+        if let Some(last) = &self.state.last {
+            return Some(&last.topology);
+        }
+
+        let (cached, _age) = self.cached.as_ref()?;
+        Some(&cached.topology)
+    }
+
+    /// Starts using the cached topology, if there still is one.
     fn use_cached(&mut self) {
         let Some((last, age)) = self.cached.take() else { return };
         warn!(
             ?age,
             "cannot read `topology` from ZooKeeper; starting with the cached topology"
         );
-        (self.state.last, self.state.stale_since) = (Some(last), Some(now() - age));
+
+        self.state.last = Some(last);
+        self.state.stale_since = Some(now() - age);
     }
 
     /// Applies a new ZooKeeper snapshot.
     fn process(&mut self) {
         let cluster = Arc::clone(&self.view.borrow_and_update());
         self.update_connectivity(&cluster);
+        self.update_replication_progress(&cluster);
+
         if !cluster.is_usable() {
-            // The primary may stay writable throughout the outage, and clients would have no server for writes.
+            // End any drain. The primary may stay writable throughout the outage, and clients would otherwise have no
+            // server for writes.
             self.state.last = self.state.last.take().map(LastTopology::without_drain);
             return;
         }
+
         match &cluster.topology {
             Node::Present(read) => {
                 self.cached = None;
@@ -527,29 +473,25 @@ impl Site {
         }
     }
 
+    /// Records whether ZooKeeper is connected and `topology` is readable. Warns when it is unreadable for a new reason.
     fn update_connectivity(&mut self, cluster: &ClusterSnapshot) {
-        let unreadable = if cluster.is_usable() {
-            why_unreadable(&cluster.topology)
-        } else {
-            None
-        };
         let state = &mut self.state;
-        let since = |before: Option<Moment>, over: bool| if over { None } else { before.or_else(|| Some(now())) };
-        state.disconnected_since = since(state.disconnected_since, cluster.is_usable());
-        state.stale_since = since(state.stale_since, cluster.is_usable() && unreadable.is_none());
-        let name = |name| sites::member_name(state.site, &self.cluster, name);
-        state.lags = cluster
-            .agents
-            .iter()
-            .filter_map(|(key, it)| Some((name(key), published_lag(it)?)))
-            .collect();
-        let servers = cluster
-            .agents
-            .iter()
-            .filter_map(|(key, it)| Some((name(key), it.record.server.as_ref()?)));
-        state.executed = servers.map(|(name, server)| (name, server.executed.clone())).collect();
-        let before = std::mem::replace(&mut state.unreadable, unreadable.clone());
-        if let Some(why) = unreadable.as_ref().filter(|_| unreadable != before) {
+        if !cluster.is_usable() {
+            state.disconnected_since.get_or_insert_with(now);
+            state.stale_since.get_or_insert_with(now);
+            state.unreadable = None;
+            return;
+        }
+        state.disconnected_since = None;
+
+        let Some(why) = why_unreadable(&cluster.topology) else {
+            state.stale_since = None;
+            state.unreadable = None;
+            return;
+        };
+        state.stale_since.get_or_insert_with(now);
+
+        if state.unreadable.as_ref() != Some(&why) {
             let meanwhile = if state.last.is_some() {
                 "using the last known topology"
             } else {
@@ -557,38 +499,57 @@ impl Site {
             };
             warn!(why = why.to_string(), "cannot read `topology`; {meanwhile}");
         }
+        state.unreadable = Some(why);
     }
 
+    /// Records the lag and the executed GTIDs that each agent has published.
+    fn update_replication_progress(&mut self, cluster: &ClusterSnapshot) {
+        let state = &mut self.state;
+        state.lags.clear();
+        state.executed.clear();
+
+        for (name, agent) in &cluster.agents {
+            let name = sites::member_name(state.site, &self.cluster, name);
+            if let Some(lag) = Lag::published_by(agent) {
+                state.lags.insert(name.clone(), lag);
+            }
+            if let Some(server) = &agent.record.server {
+                state.executed.insert(name, server.executed.clone());
+            }
+        }
+    }
+
+    /// Starts using `read` if [`compare_versions`] accepts it. An older version is remembered in `rejected`, which
+    /// causes a reread.
     fn accept_if_newer(&mut self, read: &Versioned<Topology>) {
-        let (created, version, site) = (read.created, read.version, self.state.site);
         let stamp = Stamp {
-            created,
-            version,
+            created: read.created,
+            version: read.version,
             epoch: read.record.epoch,
-            site,
+            site: self.state.site,
         };
-        let before = self.rejected.take();
-        let rejected = before.map(|(stamp, since)| (stamp, now().since(since)));
         let in_use = self.state.last.as_ref().map(|last| last.stamp);
-        match compare_versions(in_use, stamp, rejected) {
+
+        let rejected = self.rejected.take();
+        let rejected_with_age = rejected.map(|rejected| (rejected.stamp, now().since(rejected.since)));
+        let was_rejected_before = rejected.is_some_and(|rejected| rejected.stamp == stamp);
+
+        match compare_versions(in_use, stamp, rejected_with_age) {
             Verdict::Known => {}
             Verdict::Accept => {
-                self.state.last = Some(LastTopology {
-                    stamp,
-                    topology: read.record.clone(),
-                })
+                let topology = read.record.clone();
+                self.state.last = Some(LastTopology { stamp, topology });
             }
+            Verdict::Reread if was_rejected_before => self.rejected = rejected,
             Verdict::Reread => {
-                let same = before.filter(|(rejected, _)| *rejected == stamp);
-                if same.is_none() {
-                    warn!(?in_use, read = ?stamp, "ZooKeeper returned an older `topology`; reading it again");
-                }
-                self.rejected = same.or_else(|| Some((stamp, now())));
+                warn!(?in_use, read = ?stamp, "ZooKeeper returned an older `topology`; reading it again");
+                self.rejected = Some(Rejected { stamp, since: now() });
             }
         }
     }
 }
 
+/// Returns why the `topology` node cannot be used, or `None` if it can.
 fn why_unreadable(topology: &Node<Topology>) -> Option<Message> {
     match topology {
         Node::Present(_) => None,
@@ -598,15 +559,6 @@ fn why_unreadable(topology: &Node<Topology>) -> Option<Message> {
         ),
         Node::Unreadable { why, .. } => Some(why.clone()),
     }
-}
-
-/// Returns `None` if the server is unhealthy or its lag is unknown.
-fn published_lag(agent: &Versioned<AgentRecord>) -> Option<Lag> {
-    let server = agent.record.server.as_ref().filter(|server| server.healthy)?;
-    Some(Lag {
-        published: Duration::from_millis(server.lag_ms?),
-        observed_at: agent.first_seen,
-    })
 }
 
 #[cfg(test)]
