@@ -13,19 +13,32 @@ const ARCHIVED_COMMIT: &str = "$Format:%h$";
 /// Expands to the calling package's version and commit, such as `"0.4.0 (1a2b3c4)"`. An unknown commit is left out.
 #[proc_macro]
 pub fn version_with_commit(_: TokenStream) -> TokenStream {
-    let archived = (!ARCHIVED_COMMIT.starts_with('$')).then(|| ARCHIVED_COMMIT.to_owned());
-    let commit = git(&["rev-parse", "--short", "HEAD"]).or(archived);
-    let suffix = commit.map(|commit| format!(" ({commit})")).unwrap_or_default();
+    let suffix = commit().map(|commit| format!(" ({commit})")).unwrap_or_default();
+
     // Cargo recompiles the caller when a file that it includes changes.
     let includes: Vec<String> = head_files()
         .iter()
         .map(|file| format!("const _: &[u8] = include_bytes!({file:?});"))
         .collect();
+
     let code = format!(
         "{{ {} concat!(env!(\"CARGO_PKG_VERSION\"), {suffix:?}) }}",
         includes.concat()
     );
     code.parse().expect("the expansion is valid Rust")
+}
+
+/// Returns the abbreviated commit from git, or else from `git archive`. `None` if neither provides it.
+fn commit() -> Option<String> {
+    if let Some(commit) = git(&["rev-parse", "--short", "HEAD"]) {
+        return Some(commit);
+    }
+
+    let is_placeholder = ARCHIVED_COMMIT.starts_with('$');
+    if is_placeholder {
+        return None;
+    }
+    Some(ARCHIVED_COMMIT.to_owned())
 }
 
 /// Returns the files that change when `HEAD` moves. The reflog covers a branch that is packed and has no file.
@@ -46,8 +59,9 @@ fn git(args: &[&str]) -> Option<String> {
         .args(args)
         .output()
         .ok()?;
-    output
-        .status
-        .success()
-        .then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+
+    if !output.status.success() {
+        return None;
+    }
+    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

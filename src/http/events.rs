@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::stream::{BoxStream, StreamExt, unfold};
@@ -25,18 +25,24 @@ pub(super) enum Body {
 pub(super) fn event_stream(mut values: watch::Receiver<String>, slot: OwnedSemaphorePermit) -> hyper::Response<Body> {
     values.mark_changed();
     let events = unfold((values, slot), |(mut values, slot)| async move {
-        let chunk = match timeout(KEEP_ALIVE_INTERVAL, values.changed()).await {
-            Ok(Ok(())) => format!("data: {}\n\n", *values.borrow_and_update()),
-            Ok(Err(_)) => return None,
-            Err(_) => ": keep-alive\n\n".to_owned(),
-        };
+        let chunk = next_chunk(&mut values).await?;
         Some((chunk, (values, slot)))
     });
+
     let mut response = hyper::Response::new(Body::Events(events.boxed()));
     response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
     response
+}
+
+/// Waits for the next event, or returns a keep-alive comment if none comes in time. `None` ends the stream.
+async fn next_chunk(values: &mut watch::Receiver<String>) -> Option<String> {
+    match timeout(KEEP_ALIVE_INTERVAL, values.changed()).await {
+        Ok(Ok(())) => Some(format!("data: {}\n\n", *values.borrow_and_update())),
+        Ok(Err(_sender_dropped)) => None,
+        Err(_elapsed) => Some(": keep-alive\n\n".to_owned()),
+    }
 }
 
 impl hyper::body::Body for Body {
@@ -46,9 +52,10 @@ impl hyper::body::Body for Body {
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         match self.get_mut() {
             Self::Page(page) => Pin::new(page).poll_frame(context),
-            Self::Events(events) => events
-                .poll_next_unpin(context)
-                .map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk.into())))),
+            Self::Events(events) => {
+                let next = ready!(events.poll_next_unpin(context));
+                Poll::Ready(next.map(|chunk| Ok(Frame::data(chunk.into()))))
+            }
         }
     }
 

@@ -18,29 +18,29 @@ pub(super) struct PublicStatus;
 
 /// Returns whether `header` is in `allowed`, or is a name that nobody can register in the public DNS.
 pub(super) fn is_allowed(header: &HeaderValue, allowed: &[String]) -> bool {
-    let Some(name) = name(header.as_bytes()) else {
+    let Some(name) = host_name(header.as_bytes()) else {
         return header.is_empty();
     };
-    !name.contains('.')
-        || name.ends_with(".localhost")
-        || name.parse::<IpAddr>().is_ok()
-        || allowed
-            .iter()
-            .any(|allowed| self::name(allowed.as_bytes()).as_ref() == Some(&name))
+
+    let is_outside_public_dns = !name.contains('.') || name.ends_with(".localhost") || name.parse::<IpAddr>().is_ok();
+    if is_outside_public_dns {
+        return true;
+    }
+
+    allowed
+        .iter()
+        .filter_map(|entry| host_name(entry.as_bytes()))
+        .any(|allowed_name| allowed_name == name)
 }
 
-/// Returns the host in lower case, without a port, brackets or a trailing dot.
-fn name(authority: &[u8]) -> Option<String> {
-    Some(
-        Authority::try_from(authority)
-            .ok()?
-            .host()
-            .trim_matches(['[', ']', '.'])
-            .to_ascii_lowercase(),
-    )
+/// Returns the host in lower case, without a port, brackets or a trailing dot. `None` if `authority` is malformed.
+fn host_name(authority: &[u8]) -> Option<String> {
+    let authority = Authority::try_from(authority).ok()?;
+    let host = authority.host().trim_matches(['[', ']', '.']);
+    Some(host.to_ascii_lowercase())
 }
 
-/// Returns what a request with another `Host` gets instead of `response`.
+/// Returns what a request gets instead of `response` if its `Host` is not allowed.
 pub(super) fn refusal<B>(response: &hyper::Response<B>) -> Response {
     let is_public = response.extensions().get::<PublicStatus>().is_some();
     let status = if is_public {

@@ -1,7 +1,7 @@
 //! The agent's HTTP API (`docs/reference/http.md`), and the parts that [`crate::route`] shares.
 //!
-//! Health decisions belong in [`mysql_ha_core::report::health_checks`]. Handlers must not change state or wait for MySQL
-//! or ZooKeeper. The rest of the agent never waits for this module.
+//! Health decisions belong in [`mysql_ha_core::report::health_checks`]. Handlers must not change state or wait for
+//! MySQL or ZooKeeper. The rest of the agent never waits for this module.
 
 mod events;
 mod host;

@@ -9,38 +9,46 @@ use mysql_ha_core::report::health_checks::ReplicaFilter;
 /// # Errors
 /// A parameter is invalid, repeated or unknown. Ignoring a typo such as `lga=5s` would send reads to a lagging replica.
 pub(super) fn replica_filter(query: &str) -> Result<ReplicaFilter, Message> {
-    // `form_urlencoded` never fails: it keeps malformed escapes and replaces invalid UTF-8.
-    let pairs = form_urlencoded::parse(query.as_bytes());
-    let malformed = query
-        .split('%')
-        .skip(1)
-        .any(|rest| rest.bytes().take_while(u8::is_ascii_hexdigit).count() < 2);
-    if malformed
-        || pairs
-            .flat_map(<[_; 2]>::from)
-            .any(|text| text.contains(char::REPLACEMENT_CHARACTER))
-    {
+    if !is_validly_encoded(query) {
         let text = format!("invalid percent-encoding in `{query}`");
         return Err(Message::new(text).with_hint("use UTF-8, with two hexadecimal digits after each %"));
     }
+
     let mut filter = ReplicaFilter::default();
-    for (key, value) in pairs {
-        let repeated = match key.strip_prefix("tag_") {
-            Some(tag) if !tag.is_empty() => filter.tags.insert(tag.to_owned(), value.into_owned()).is_some(),
-            _ if key == "lag" => {
-                let lag = duration::parse(&value).map_err(|error| error.message().context("lag"))?;
-                filter.lag.replace(lag).is_some()
-            }
-            _ => {
-                let text = format!("unknown parameter `{key}`");
-                return Err(Message::new(text).with_hint("use lag=5s or tag_<name>=<value>"));
-            }
+    for (key, value) in form_urlencoded::parse(query.as_bytes()) {
+        let is_repeated = if key == "lag" {
+            let lag = duration::parse(&value).map_err(|error| error.message().context("lag"))?;
+            let previous = filter.lag.replace(lag);
+            previous.is_some()
+        } else if let Some(tag) = key.strip_prefix("tag_")
+            && !tag.is_empty()
+        {
+            let previous = filter.tags.insert(tag.to_owned(), value.into_owned());
+            previous.is_some()
+        } else {
+            let text = format!("unknown parameter `{key}`");
+            return Err(Message::new(text).with_hint("use lag=5s or tag_<name>=<value>"));
         };
-        if repeated {
+
+        if is_repeated {
             return Err(Message::new(format!("parameter `{key}` is given twice")));
         }
     }
     Ok(filter)
+}
+
+/// Whether `query` is percent-encoded UTF-8. `form_urlencoded` never fails: it keeps malformed escapes and replaces
+/// invalid UTF-8.
+fn is_validly_encoded(query: &str) -> bool {
+    for after_percent in query.split('%').skip(1) {
+        let hex_digits = after_percent.bytes().take_while(u8::is_ascii_hexdigit).count();
+        if hex_digits < 2 {
+            return false;
+        }
+    }
+
+    let was_utf8 = |decoded: &str| !decoded.contains(char::REPLACEMENT_CHARACTER);
+    form_urlencoded::parse(query.as_bytes()).all(|(key, value)| was_utf8(&key) && was_utf8(&value))
 }
 
 #[cfg(test)]

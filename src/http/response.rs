@@ -12,6 +12,7 @@ pub fn text(status: StatusCode, body: impl AsRef<str>) -> Response {
     with_content_type(status, "text/plain; charset=utf-8", body.as_ref())
 }
 
+/// Returns `value` as a JSON response, or 500 if it cannot be encoded.
 pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response {
     match serde_json::to_string_pretty(value) {
         Ok(body) => with_content_type(status, "application/json", &body),
@@ -42,6 +43,7 @@ pub fn read_only(method: &Method, page: impl FnOnce() -> Response) -> Response {
             "the HTTP API is read-only: only GET, HEAD and OPTIONS are allowed",
         ),
     };
+
     response
         .headers_mut()
         .insert(ALLOW, HeaderValue::from_static("GET, HEAD, OPTIONS"));

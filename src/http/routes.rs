@@ -73,10 +73,12 @@ pub fn route(method: &Method, uri: &Uri, state: &AgentState<'_>) -> Response {
 
 /// Runs a health check and returns 200 or 503 with the reason.
 fn health_check(state: &AgentState<'_>, check: impl Fn(&HealthCheck<'_>) -> Verdict) -> Response {
-    let mut response = match state
-        .health_input()
-        .map_or_else(|| Err(STARTING.into()), |health| check(&health))
-    {
+    let verdict = match state.health_input() {
+        Some(health) => check(&health),
+        None => Err(STARTING.into()),
+    };
+
+    let mut response = match verdict {
         Ok(reason) => text(StatusCode::OK, reason.to_string()),
         Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason.to_string()),
     };
@@ -87,9 +89,12 @@ fn health_check(state: &AgentState<'_>, check: impl Fn(&HealthCheck<'_>) -> Verd
 /// Returns 429 while flow control delays the primary's commits, and until the agent has started. Otherwise returns 200.
 fn throttle(state: &AgentState<'_>) -> Response {
     let mut response = health_check(state, |health| {
-        let delay = flow_control::describe(&health.last_cycle.view.snapshot);
-        delay.map_or_else(|| Ok("flow control is not delaying commits".into()), Err)
+        match flow_control::describe(&health.last_cycle.view.snapshot) {
+            Some(delay) => Err(delay),
+            None => Ok("flow control is not delaying commits".into()),
+        }
     });
+
     if response.status() != StatusCode::OK {
         *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
     }
@@ -113,24 +118,18 @@ fn cluster_status(state: &AgentState<'_>) -> Response {
     let Some(health) = state.health_input() else {
         return unavailable(STARTING);
     };
-    let usable = health.last_cycle.view.snapshot.is_usable();
-    json(
-        if usable {
-            StatusCode::OK
-        } else {
-            StatusCode::SERVICE_UNAVAILABLE
-        },
-        &status_of(state, &health),
-    )
+
+    let code = if health.last_cycle.view.snapshot.is_usable() {
+        StatusCode::OK
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
+    };
+    json(code, &status_of(state, &health))
 }
 
 fn status_of(state: &AgentState<'_>, health: &HealthCheck<'_>) -> Status {
-    Status::of(
-        &health.context(),
-        state.ages,
-        state.history.and_then(<[_]>::last),
-        health.cooldown_left(),
-    )
+    let last_role_change = state.history.and_then(|history| history.last());
+    Status::of(&health.context(), state.ages, last_role_change, health.cooldown_left())
 }
 
 /// Returns the dashboard's content. Stale content has status 200 too, because a proxy may replace the body of a 503.
@@ -138,13 +137,24 @@ fn dashboard(state: &AgentState<'_>) -> Response {
     let Some(health) = state.health_input() else {
         return unavailable(STARTING);
     };
-    let view = &health.last_cycle.view;
-    let outage = (!view.snapshot.is_usable()).then(|| status::outage(view.snapshot.lost_for(state.now)));
-    let stale = health.loop_is_running().err().map(|why| why.to_string()).or(outage);
-    json(
-        StatusCode::OK,
-        &Dashboard::new(&status_of(state, &health), state.history, &view.config.name, stale),
-    )
+
+    let status = status_of(state, &health);
+    let own_name = &health.last_cycle.view.config.name;
+    let dashboard = Dashboard::new(&status, state.history, own_name, why_stale(&health));
+    json(StatusCode::OK, &dashboard)
+}
+
+/// Returns why the dashboard's content is stale, or `None` if it is current.
+fn why_stale(health: &HealthCheck<'_>) -> Option<String> {
+    if let Err(why) = health.loop_is_running() {
+        return Some(why.to_string());
+    }
+
+    let snapshot = &health.last_cycle.view.snapshot;
+    if !snapshot.is_usable() {
+        return Some(status::outage(snapshot.lost_for(health.now)));
+    }
+    None
 }
 
 /// Returns the current `topology`. Never serves a stale copy during an outage, because clients would route by it.
@@ -152,13 +162,17 @@ fn topology(state: &AgentState<'_>) -> Response {
     let Some(LoopSnapshot { view, .. }) = state.last_cycle else {
         return unavailable(STARTING);
     };
+    if !view.snapshot.complete {
+        return unavailable("ZooKeeper is unavailable");
+    }
+
     match view.snapshot.topology.record() {
-        _ if !view.snapshot.complete => unavailable("ZooKeeper is unavailable"),
         Some(topology) => json(StatusCode::OK, topology),
         None => unavailable(Message::new("the topology is missing or unreadable").with_hint("mysql-ha-agent status")),
     }
 }
 
+/// Returns a 503 response with `error` as JSON.
 fn unavailable(error: impl Into<Message>) -> Response {
     let error: Message = error.into();
     json(StatusCode::SERVICE_UNAVAILABLE, &serde_json::json!({ "error": error }))

@@ -15,7 +15,7 @@ pub(super) const VALID: &str = "invariant: metric definitions are valid constant
 pub(crate) struct Scrape(Registry);
 
 impl Scrape {
-    /// Starts with `build_info`.
+    /// Creates a scrape that contains only `build_info`.
     pub(crate) fn new() -> Self {
         let scrape = Self(Registry::new_custom(Some("mysql_ha".to_owned()), None).expect(VALID));
         let build = scrape.gauge_vec("build_info", "Build information; always 1.", &["version"]);
@@ -29,12 +29,13 @@ impl Scrape {
 
     /// Adds a gauge without labels, unless `value` is `None`.
     pub(crate) fn gauge(&self, name: &str, help: &str, value: Option<impl Into<f64>>) {
-        if let Some(value) = value {
-            self.register(&prometheus::Gauge::new(name, help).expect(VALID))
-                .set(value.into());
-        }
+        let Some(value) = value else { return };
+
+        let gauge = prometheus::Gauge::new(name, help).expect(VALID);
+        self.register(&gauge).set(value.into());
     }
 
+    /// Adds a gauge with `labels`, and returns a handle for setting its values.
     pub(crate) fn gauge_vec(&self, name: &str, help: &str, labels: &[&str]) -> GaugeVec {
         self.register(&GaugeVec::new(Opts::new(name, help), labels).expect(VALID))
     }

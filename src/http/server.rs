@@ -18,7 +18,8 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hyper::header::{CACHE_CONTROL, HOST, HeaderValue, SERVER};
@@ -39,6 +40,7 @@ use super::host;
 use super::response::{Response, text};
 use mysql_ha_core::model::message::Message;
 
+/// Bounds the resources that clients can hold.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// Maximum number of open connections, without streams.
@@ -79,6 +81,7 @@ const MAX_HEADERS: usize = 64;
 /// How long to discard remaining input after the response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maps a request to a reply. Must not block.
 pub type Handler = Arc<dyn Fn(&Method, &Uri) -> Reply + Send + Sync>;
@@ -86,6 +89,7 @@ pub type Handler = Arc<dyn Fn(&Method, &Uri) -> Reply + Send + Sync>;
 /// What all connections share.
 struct Service {
     handler: Handler,
+    /// The value of the `Server` header.
     name: HeaderValue,
     limits: Limits,
     /// Free slots for streams.
@@ -93,7 +97,8 @@ struct Service {
 }
 
 impl Service {
-    fn respond(&self, method: &Method, uri: &Uri, is_allowed: bool) -> hyper::Response<Body> {
+    /// Returns the handler's response, or a refusal if the request's `Host` is not allowed.
+    fn respond(&self, method: &Method, uri: &Uri, is_host_allowed: bool) -> hyper::Response<Body> {
         let mut response = match (self.handler)(method, uri) {
             Reply::Page(page) => page.map(Body::Page),
             Reply::Events(values) => match self.streams.clone().try_acquire_owned() {
@@ -104,11 +109,13 @@ impl Service {
                 }
             },
         };
-        if is_allowed {
+
+        if is_host_allowed {
             response.headers_mut().insert(SERVER, self.name.clone());
         } else {
             response = host::refusal(&response).map(Body::Page);
         }
+
         response
             .headers_mut()
             .insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -116,8 +123,32 @@ impl Service {
     }
 }
 
-/// Set once a connection has become a stream.
-type Streaming = Arc<OnceLock<()>>;
+/// How far a connection has come.
+#[derive(Default)]
+struct Progress {
+    /// Notified when the request's headers have arrived.
+    request_received: Notify,
+    /// Set once the connection has become an event stream.
+    streaming: AtomicBool,
+}
+
+impl Progress {
+    fn is_streaming(&self) -> bool {
+        self.streaming.load(Ordering::Acquire)
+    }
+}
+
+/// A connection that counts towards [`Limits::connections`].
+struct OpenConnection {
+    task: JoinHandle<()>,
+    progress: Arc<Progress>,
+}
+
+/// What a client was too slow for.
+enum TimedOut {
+    SendingRequest,
+    ReadingResponse,
+}
 
 /// Serves on the endpoint in `listen`, if any, and rebinds when it changes. Returns when the sender is dropped. `name`
 /// is the `Server` header, by which `check` recognizes an agent.
@@ -129,6 +160,7 @@ pub async fn serve(mut listen: watch::Receiver<Option<Endpoint>>, name: String, 
         limits,
         streams: Arc::new(Semaphore::new(limits.streams)),
     });
+
     loop {
         let endpoint = listen.borrow_and_update().clone();
         // The listener is dropped before the next bind, which may use the same port.
@@ -139,7 +171,7 @@ pub async fn serve(mut listen: watch::Receiver<Option<Endpoint>>, name: String, 
     }
 }
 
-/// Retries without limit, and therefore warns only once.
+/// Returns a listener on `address`. Retries without limit, and therefore warns only once.
 async fn bind(address: &str) -> TcpListener {
     let mut warned = false;
     loop {
@@ -155,101 +187,128 @@ async fn bind(address: &str) -> TcpListener {
                 warn!(event = "http_failed", address, %error, "{}", Message::new(text).with_hint(hint));
             }
         }
+
         warned = true;
         sleep(BIND_RETRY_INTERVAL).await;
     }
 }
 
-/// Never returns.
+/// Listens on `endpoint`, if any, and serves each connection in a task of its own. Never returns.
 async fn accept(endpoint: Option<Endpoint>, service: &Arc<Service>) {
     let Some(Endpoint { address, hosts }) = endpoint else {
         return std::future::pending().await;
     };
+
     let listener = bind(&address).await;
     info!(event = "http", address, "listening for HTTP");
     let hosts: Arc<[String]> = hosts.into_iter().chain([address]).collect();
-    // Oldest first.
-    let mut open: VecDeque<(JoinHandle<()>, Streaming)> = VecDeque::new();
+
+    // The oldest connection comes first.
+    let mut open: VecDeque<OpenConnection> = VecDeque::new();
     loop {
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                open.retain(|(task, streaming)| !task.is_finished() && streaming.get().is_none());
-                if open.len() >= service.limits.connections
-                    && let Some((oldest, _)) = open.pop_front()
-                {
-                    oldest.abort();
-                }
-                let streaming = Streaming::default();
-                let connection = serve_connection(stream, service.clone(), hosts.clone(), streaming.clone());
-                open.push_back((tokio::spawn(connection), streaming));
-            }
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
             // Usually the process is out of file descriptors.
             Err(error) => {
                 warn!(event = "http_failed", %error, "cannot accept a connection");
-                sleep(Duration::from_millis(100)).await;
+                sleep(ACCEPT_RETRY_INTERVAL).await;
+                continue;
             }
+        };
+
+        // At the limit, close the oldest connection. Event streams have a separate limit.
+        open.retain(|connection| !connection.task.is_finished() && !connection.progress.is_streaming());
+        if open.len() >= service.limits.connections
+            && let Some(oldest) = open.pop_front()
+        {
+            oldest.task.abort();
         }
+
+        let progress = Arc::new(Progress::default());
+        let connection = serve_connection(stream, service.clone(), hosts.clone(), progress.clone());
+        let task = tokio::spawn(connection);
+        open.push_back(OpenConnection { task, progress });
     }
 }
 
-async fn serve_connection(mut stream: TcpStream, service: Arc<Service>, hosts: Arc<[String]>, streaming: Streaming) {
-    let (received, limit) = (Notify::new(), service.limits.timeout);
-    // Both are for streams: an event must not wait for an acknowledgement, and a dead client must free its slot.
+/// Answers one request within the timeouts, and closes the connection.
+async fn serve_connection(mut stream: TcpStream, service: Arc<Service>, hosts: Arc<[String]>, progress: Arc<Progress>) {
+    let limit = service.limits.timeout;
+
+    // Both options are for streams: an event must not wait for an acknowledgement, and a dead client must free its
+    // slot.
     let _ = stream.set_nodelay(true);
     let _ = sockopt::set_tcp_user_timeout(&stream, u32::try_from(limit.as_millis()).unwrap_or(u32::MAX));
-    // This is the connection's address, because a tunnel also reaches a wildcard listener on loopback.
+
+    let rejection = tokio::select! {
+        biased;
+        result = answer_request(&mut stream, &service, &hosts, &progress) => match result {
+            Err(error) if error.is_parse_version_h2() => Some(StatusCode::HTTP_VERSION_NOT_SUPPORTED),
+            // Connection errors are not logged: HAProxy ends every health check with a reset.
+            Ok(()) | Err(_) => None,
+        },
+        timed_out = wait_for_timeout(limit, &progress) => match timed_out {
+            TimedOut::SendingRequest => Some(StatusCode::REQUEST_TIMEOUT),
+            TimedOut::ReadingResponse => return,
+        },
+    };
+
+    let _ = timeout(DRAIN_TIMEOUT, close(stream, rejection)).await;
+}
+
+/// Reads one request and writes its response. On loopback, the `Host` header is checked against `hosts`.
+async fn answer_request(
+    stream: &mut TcpStream,
+    service: &Service,
+    hosts: &[String],
+    progress: &Progress,
+) -> hyper::Result<()> {
+    // Use the connection's address, not the listener's: a tunnel also reaches a wildcard listener on loopback.
     let is_remote = stream
         .local_addr()
         .is_ok_and(|local| !local.ip().to_canonical().is_loopback());
-    let service = service_fn(|request| {
-        received.notify_one();
-        let is_allowed = is_remote
-            || request
-                .headers()
-                .get_all(HOST)
-                .iter()
-                .all(|name| host::is_allowed(name, &hosts));
-        let response = service.respond(request.method(), request.uri(), is_allowed);
+
+    let respond = service_fn(|request| {
+        progress.request_received.notify_one();
+
+        let host_headers = request.headers().get_all(HOST);
+        let is_host_allowed = is_remote || host_headers.iter().all(|header| host::is_allowed(header, hosts));
+        let response = service.respond(request.method(), request.uri(), is_host_allowed);
+
         if matches!(response.body(), Body::Events(_)) {
-            let _ = streaming.set(());
+            progress.streaming.store(true, Ordering::Release);
         }
         std::future::ready(Ok::<_, Infallible>(response))
     });
-    let exchange = async {
-        // hyper allocates 16 KB of buffers, which an idle client does not need.
-        let _ = stream.readable().await;
-        let connection = http1::Builder::new()
-            .keep_alive(false)
-            // Some health checkers close their sending side right after the request.
-            .half_close(true)
-            // `check` matches `Server:` case-sensitively.
-            .title_case_headers(true)
-            .max_buf_size(MAX_HEADER_BYTES)
-            .max_headers(MAX_HEADERS)
-            .serve_connection(TokioIo::new(&mut stream), service);
-        connection.await
-    };
-    // hyper has no write timeout, and its header timeout sends no response.
-    let deadline = async {
-        timeout(limit, received.notified()).await?;
-        sleep(limit).await;
-        if streaming.get().is_some() {
-            std::future::pending::<()>().await;
-        }
-        Ok::<_, tokio::time::error::Elapsed>(())
-    };
-    // Connection errors are not logged: HAProxy ends every health check with a reset.
-    let rejection = tokio::select! {
-        biased;
-        result = exchange => {
-            result.is_err_and(|error| error.is_parse_version_h2()).then_some(StatusCode::HTTP_VERSION_NOT_SUPPORTED)
-        }
-        request = deadline => match request {
-            Ok(()) => return,
-            Err(_) => Some(StatusCode::REQUEST_TIMEOUT),
-        },
-    };
-    let _ = timeout(DRAIN_TIMEOUT, close(stream, rejection)).await;
+
+    // Wait for input first: hyper allocates 16 KB of buffers, which an idle client does not need.
+    let _ = stream.readable().await;
+
+    let connection = http1::Builder::new()
+        .keep_alive(false)
+        // Some health checkers close their sending side right after the request.
+        .half_close(true)
+        // `check` matches `Server:` case-sensitively.
+        .title_case_headers(true)
+        .max_buf_size(MAX_HEADER_BYTES)
+        .max_headers(MAX_HEADERS)
+        .serve_connection(TokioIo::new(stream), respond);
+    connection.await
+}
+
+/// Returns once the request, or after it the response, has taken longer than `limit`. An event stream never times out.
+///
+/// hyper has no write timeout, and its header timeout sends no response.
+async fn wait_for_timeout(limit: Duration, progress: &Progress) -> TimedOut {
+    if timeout(limit, progress.request_received.notified()).await.is_err() {
+        return TimedOut::SendingRequest;
+    }
+
+    sleep(limit).await;
+    if progress.is_streaming() {
+        return std::future::pending().await;
+    }
+    TimedOut::ReadingResponse
 }
 
 /// Sends `rejection`, if any, and discards remaining input. Closing with unread input resets the connection, which
