@@ -25,16 +25,19 @@ pub(super) async fn serve(router: Router, endpoint: Endpoint) {
         env!("CARGO_PKG_VERSION"),
         router.status().cluster
     );
-    let (_sender, listen) = watch::channel(Some(endpoint));
-    let (sender, states) = watch::channel(String::new());
-    let source = router.clone();
+    // The router does not reload its configuration, so the endpoint never changes.
+    let (_endpoint_sender, listen) = watch::channel(Some(endpoint));
+
+    let (event_sender, events) = watch::channel(String::new());
+    let handler_router = router.clone();
     let handler: Handler = Arc::new(move |method, uri| match (method, uri.path()) {
-        (&Method::GET, "/events") => Reply::Events(states.clone()),
-        _ => read_only(method, || page(&source, uri)).into(),
+        (&Method::GET, "/events") => Reply::Events(events.clone()),
+        _ => read_only(method, || page(&handler_router, uri)).into(),
     });
+
     // The first state is published before the first request is accepted.
     tokio::join!(
-        router.publish_events(&sender),
+        router.publish_events(&event_sender),
         server::serve(listen, name, LIMITS, handler)
     );
 }

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use super::pages::{self, LIMITS};
-use crate::config::sections::{Listen, Route, RouteStandby};
+use crate::config::sections::{Listen, Route};
 use crate::config::{Config, HostPort};
 use crate::http::server::Endpoint;
 use crate::os::clock;
@@ -37,14 +37,19 @@ pub(crate) async fn run(config: Config) -> Result<(), SubcommandError> {
 
     let options = router_options(route);
     raise_file_limit(route.max_connections);
-    let unusable = |why: &Message| {
-        warn!(
-            event = "not_kept",
-            "the topology is not cached, so a restarted router must wait for ZooKeeper: \
-             route.state_dir is unusable: {why}"
-        );
+
+    let (_state_dir_lock, cache) = match open_cache(&route.state_dir) {
+        Ok((lock, cache)) => (Some(lock), Some(cache)),
+        Err(why) => {
+            warn!(
+                event = "not_kept",
+                "the topology is not cached, so a restarted router must wait for ZooKeeper: \
+                 route.state_dir is unusable: {why}"
+            );
+            (None, None)
+        }
     };
-    let (_lock, cache) = open_cache(&route.state_dir).inspect_err(unusable).ok().unzip();
+
     let mut tasks = JoinSet::new();
     tasks.spawn(ignore_hangups());
     let router = match Router::start(watch_options(&config), cache, &options, keep_sessions, &mut tasks).await {
@@ -52,18 +57,21 @@ pub(crate) async fn run(config: Config) -> Result<(), SubcommandError> {
         // The address may become available soon, so use an exit code that restarts the service.
         Err(error) => return Err(SubcommandError::new(Exit::No, error)),
     };
+
     if let Some(address) = &route.http {
-        let hosts = [&config.http.allowed_hosts[..], std::slice::from_ref(&config.name)].concat();
-        tasks.spawn(pages::serve(
-            router,
-            Endpoint {
-                address: address.to_string(),
-                hosts,
-            },
-        ));
+        let mut hosts = config.http.allowed_hosts.clone();
+        hosts.push(config.name.clone());
+        let endpoint = Endpoint {
+            address: address.to_string(),
+            hosts,
+        };
+        tasks.spawn(pages::serve(router, endpoint));
     }
+
+    // The first completed cycle tells systemd that the service is ready.
     Notifier::default().cycle_completed(clock::now());
     notify::stop_signal().await;
+
     notify::stopping();
     info!(event = "stopped", "stopping the router and closing its connections");
     Ok(())
@@ -74,8 +82,10 @@ fn open_cache(dir: &Path) -> Result<(StateDir, TopologyCache), Message> {
     // Check only our files. Other routers may have subdirectories here, owned by other users.
     private::check(dir, "topology")?;
     let lock = StateDir::take(dir)?;
+
     let file = store::topology_cache::<LastTopology>(dir);
-    let (path, read) = (file.path().to_owned(), file.try_read().map_err(io::Error::other));
+    let path = file.path().to_owned();
+    let read = file.try_read().map_err(io::Error::other);
     let write = move |last: &LastTopology| file.write(last).map_err(io::Error::other);
     Ok((lock, TopologyCache::new(path, read, Box::new(write))))
 }
@@ -136,18 +146,21 @@ fn router_options(route: &Route) -> Options {
 
 fn watch_options(config: &Config) -> WatchOptions {
     let zookeeper = &config.zookeeper;
-    let list = |hosts: &[HostPort]| hosts.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-    let options = WatchOptions::new(&config.cluster, &list(&zookeeper.hosts)).root(&zookeeper.root);
+    let options = WatchOptions::new(&config.cluster, &connect_string(&zookeeper.hosts)).root(&zookeeper.root);
     // Ignore `session_timeout`: it is the lease TTL, and the router owns no ephemeral nodes. Such a short session would
     // expire whenever this host stalls, and each expiry costs a ZooKeeper transaction.
     let mut options = options.op_timeout(zookeeper.op_timeout);
-    let RouteStandby {
-        cluster,
-        zookeeper: hosts,
-    } = &config.route.standby;
-    if !hosts.is_empty() {
-        options = options.standby(if cluster.is_empty() { &config.cluster } else { cluster }, &list(hosts));
+
+    let standby = &config.route.standby;
+    if !standby.zookeeper.is_empty() {
+        let cluster = if standby.cluster.is_empty() {
+            &config.cluster
+        } else {
+            &standby.cluster
+        };
+        options = options.standby(cluster, &connect_string(&standby.zookeeper));
     }
+
     if let Some(auth) = zookeeper.auth() {
         options = options.user(&auth.user, auth.password.reveal());
     }
@@ -155,6 +168,11 @@ fn watch_options(config: &Config) -> WatchOptions {
         options = options.tls(tls.ca_file.clone(), tls.identity.files());
     }
     options
+}
+
+/// Returns `hosts` as the comma-separated list that a ZooKeeper client takes.
+fn connect_string(hosts: &[HostPort]) -> String {
+    hosts.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]

@@ -22,12 +22,15 @@ impl DsSelector for LeastConnections {
             .copied()
             .filter(|server| self.reading.keeps(*server, among))
             .collect();
+
         // Break ties round-robin. Connections count only once established, so a burst would all go to one server.
-        let first = self
-            .next_index
-            .fetch_add(1, Ordering::Relaxed)
-            .checked_rem(candidates.len())?;
+        let rotation = self.next_index.fetch_add(1, Ordering::Relaxed);
+        if candidates.is_empty() {
+            return None;
+        }
+        let first = rotation % candidates.len();
         candidates.rotate_left(first);
+
         candidates
             .into_iter()
             .min_by_key(|server| self.open.with(server.name(), |open| open.get()))

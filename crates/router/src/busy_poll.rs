@@ -21,7 +21,7 @@ static REQUESTS: AtomicU64 = AtomicU64::new(0);
 #[derive(Debug, Default)]
 pub(super) struct BusyPoll {
     /// The number that its next request gets if no other connection is active.
-    next: u64,
+    next_request: u64,
     /// Consecutive failures.
     failures: u32,
     /// Requests to skip before polling again.
@@ -31,9 +31,11 @@ pub(super) struct BusyPoll {
 impl BusyPoll {
     /// Call after forwarding a request. Returns when either socket has data, or when the caller should sleep instead.
     pub(super) fn wait(&mut self, client: &Socket, server: &Socket) {
-        if !self.should_poll(REQUESTS.fetch_add(1, Ordering::Relaxed)) {
+        let request = REQUESTS.fetch_add(1, Ordering::Relaxed);
+        if !self.should_poll(request) {
             return;
         }
+
         let since = Instant::now();
         let mut readable = false;
         while !readable && since.elapsed() < MAX_POLL_TIME {
@@ -42,19 +44,27 @@ impl BusyPoll {
             // Poll the client too. The request may be incomplete or have no response.
             readable = Socket::any_readable([client, server]);
         }
-        self.record_result(readable && since.elapsed() < MAX_POLL_TIME);
+
+        let in_time = readable && since.elapsed() < MAX_POLL_TIME;
+        self.record_result(in_time);
     }
 
+    /// Advances the backoff, and returns whether to poll after the request with this number in [`REQUESTS`].
     fn should_poll(&mut self, request: u64) -> bool {
-        // Another connection has been active.
-        if std::mem::replace(&mut self.next, request + 1) != request {
+        let other_connection_was_active = request != self.next_request;
+        self.next_request = request + 1;
+        if other_connection_was_active {
             self.record_result(false);
         }
-        let skips_left = self.skips_left > 0;
-        self.skips_left = self.skips_left.saturating_sub(1);
-        !skips_left
+
+        if self.skips_left > 0 {
+            self.skips_left -= 1;
+            return false;
+        }
+        true
     }
 
+    /// Resets the backoff after a response that came in time, and doubles it otherwise.
     fn record_result(&mut self, in_time: bool) {
         self.failures = if in_time {
             0

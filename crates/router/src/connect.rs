@@ -37,23 +37,40 @@ fn with_keepalive(stream: TcpStream) -> io::Result<OwnedFd> {
     with_nodelay(stream)
 }
 
-/// Connects, sends the PROXY `header` and waits for the handshake. A stalled, starting or stopping server accepts but
-/// stays silent. With `can_skip`, a rejection (server full, host blocked) is a failure, so that another
-/// server can be tried.
-pub(super) async fn connect_until_handshake(address: String, header: &[u8], can_skip: bool) -> io::Result<Connected> {
-    let server = Socket::new(with_keepalive(TcpStream::connect(&address).await?)?)?;
-    server.write_all(header).await?;
-    match server.wait_for_data().await? {
-        true if can_skip && server.sent_error_packet() => Err(io::Error::new(
-            io::ErrorKind::ConnectionRefused,
-            "the server rejects new connections",
-        )),
-        true => Ok((server, address)),
-        false => Err(io::Error::new(
+/// What to do if a server sends an error instead of its handshake, because it is full or has blocked this host.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnRejection {
+    /// Return the connection, from which the error can be read.
+    KeepConnection,
+    /// Fail, so that another server can be tried.
+    Fail,
+}
+
+/// Connects, sends `proxy_header`, and waits for the handshake without consuming it. A stalled, starting or stopping
+/// server accepts connections but stays silent.
+pub(super) async fn connect_until_handshake(
+    address: String,
+    proxy_header: &[u8],
+    on_rejection: OnRejection,
+) -> io::Result<Connected> {
+    let stream = TcpStream::connect(&address).await?;
+    let server = Socket::new(with_keepalive(stream)?)?;
+    server.write_all(proxy_header).await?;
+
+    let has_answered = server.wait_for_data().await?;
+    if !has_answered {
+        return Err(io::Error::new(
             io::ErrorKind::ConnectionAborted,
             "the server disconnected before the handshake",
-        )),
+        ));
     }
+    if on_rejection == OnRejection::Fail && server.sent_error_packet() {
+        return Err(io::Error::new(
+            io::ErrorKind::ConnectionRefused,
+            "the server rejects new connections",
+        ));
+    }
+    Ok((server, address))
 }
 
 #[cfg(test)]

@@ -27,21 +27,33 @@ impl Router {
     /// Sends the ports' destinations as JSON whenever they change. Never returns. The ports route by the same
     /// `topology`, so the router already does what an event says.
     pub async fn publish_events(&self, events: &watch::Sender<String>) {
-        let Self { watcher, ports } = self;
         loop {
-            let (event, changed) = watcher.observe(|| {
-                let mut servers = ports.iter().flat_map(|port| port.group.servers());
-                Event {
-                    epoch: watcher.epoch(),
-                    draining: servers
-                        .find(StateDataSource::is_draining)
-                        .map(|server| server.name().to_owned()),
-                    ports: ports.iter().map(|port| (port.name, port.destinations())).collect(),
-                }
+            let (event, changed) = self.watcher.observe(|| self.current_event());
+            let json = serde_json::to_string(&event).expect("an event has only string keys");
+            events.send_if_modified(|published| {
+                let is_modified = *published != json;
+                *published = json;
+                is_modified
             });
-            let event = serde_json::to_string(&event).expect("an event has only string keys");
-            events.send_if_modified(|last| std::mem::replace(last, event.clone()) != event);
+
             let _ = timeout(POLL_INTERVAL, changed).await;
         }
+    }
+
+    fn current_event(&self) -> Event {
+        let epoch = self.watcher.epoch();
+        let draining = self
+            .ports
+            .iter()
+            .flat_map(|port| port.group.servers())
+            .find(StateDataSource::is_draining)
+            .map(|server| server.name().to_owned());
+        let ports = self
+            .ports
+            .iter()
+            .map(|port| (port.kind.name(), port.destinations()))
+            .collect();
+
+        Event { epoch, draining, ports }
     }
 }

@@ -65,10 +65,17 @@ impl Listener {
         }
     }
 
+    /// Waits for the next client.
     pub(super) async fn accept(&self) -> io::Result<Socket> {
         match self {
-            Self::Tcp(listener) => Socket::new(with_nodelay(listener.accept().await?.0)?),
-            Self::Unix(listener) => Socket::new(listener.accept().await?.0.into_std()?),
+            Self::Tcp(listener) => {
+                let (stream, _peer) = listener.accept().await?;
+                Socket::new(with_nodelay(stream)?)
+            }
+            Self::Unix(listener) => {
+                let (stream, _peer) = listener.accept().await?;
+                Socket::new(stream.into_std()?)
+            }
         }
     }
 }
@@ -82,13 +89,31 @@ async fn remove_stale_socket(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Routes each client to a server of `group`.
+/// Which clients a port serves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PortKind {
+    /// Clients that need the primary.
+    Writes,
+    /// Read-only clients, which go to a replica if there is one.
+    Reads,
+    /// Clients that read the binary log.
+    Changes,
+}
+
+impl PortKind {
+    /// Returns the port's name in the configuration, the status and the metrics.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Writes => "writes",
+            Self::Reads => "reads",
+            Self::Changes => "changes",
+        }
+    }
+}
+
+/// A listening port, which routes each client to a server of `group`.
 pub(super) struct Port {
-    /// `writes`, `reads` or `changes`.
-    pub(super) name: &'static str,
-    pub(super) writes: bool,
-    /// Whether it is the port for binary log clients.
-    pub(super) streams: bool,
+    pub(super) kind: PortKind,
     pub(super) watcher: ZkWatcher,
     pub(super) listen: Listen,
     pub(super) group: GroupDataSource,
@@ -99,16 +124,24 @@ pub(super) struct Port {
 }
 
 impl Port {
+    pub(super) fn is_for_writes(&self) -> bool {
+        self.kind == PortKind::Writes
+    }
+
     /// Returns the servers that may get new connections. If there are none, new connections wait.
     pub(super) fn destinations(&self) -> Vec<String> {
         let names = self.group.servers().into_iter().map(|server| server.name().to_owned());
         names.filter(|name| self.group.still_gives(name)).collect()
     }
 
-    /// Waits until a new `topology` rules out `server`.
-    pub(super) async fn withdraws(&self, server: &str) {
-        while let (true, changed) = self.watcher.observe(|| self.group.still_gives(server)) {
-            changed.await;
+    /// Waits until a new `topology` removes `server` from this port's destinations.
+    pub(super) async fn stops_routing_to(&self, server: &str) {
+        loop {
+            let (is_destination, topology_changed) = self.watcher.observe(|| self.group.still_gives(server));
+            if !is_destination {
+                return;
+            }
+            topology_changed.await;
         }
     }
 }

@@ -8,21 +8,27 @@ const PROXY: u8 = 0x21;
 /// Version 2, connection to be treated as the router's own.
 const LOCAL: u8 = 0x20;
 
+// The values of the byte that gives the address family and the transport protocol.
+const UNSPECIFIED: u8 = 0x00;
+const TCP_OVER_IPV4: u8 = 0x11;
+const TCP_OVER_IPV6: u8 = 0x21;
+
 /// Returns the header that starts a connection. `endpoints` is the client's source and destination address, or `None`
 /// for a Unix socket.
 pub(super) fn header(endpoints: Option<(SocketAddr, SocketAddr)>) -> Vec<u8> {
-    let (command, family, addresses) = match endpoints {
-        None => (LOCAL, 0x00, Vec::new()),
-        Some((SocketAddr::V4(from), SocketAddr::V4(to))) => {
-            (PROXY, 0x11, [from.ip().octets(), to.ip().octets()].concat())
-        }
-        Some((from, to)) => (PROXY, 0x21, [from, to].map(|endpoint| as_v6(endpoint.ip())).concat()),
+    let Some((source, destination)) = endpoints else {
+        return [SIGNATURE, &[LOCAL, UNSPECIFIED, 0, 0]].concat();
     };
-    let ports = endpoints
-        .map(|(from, to)| [from, to].map(|endpoint| endpoint.port().to_be_bytes()).concat())
-        .unwrap_or_default();
+
+    let (family, addresses) = match (source.ip(), destination.ip()) {
+        (IpAddr::V4(from), IpAddr::V4(to)) => (TCP_OVER_IPV4, [from.octets(), to.octets()].concat()),
+        (from, to) => (TCP_OVER_IPV6, [as_v6(from), as_v6(to)].concat()),
+    };
+    let ports = [source.port().to_be_bytes(), destination.port().to_be_bytes()].concat();
+
+    // The length field has two bytes, of which the high one is always 0.
     let length = u8::try_from(addresses.len() + ports.len()).unwrap_or(u8::MAX);
-    [SIGNATURE, &[command, family, 0, length], &addresses, &ports].concat()
+    [SIGNATURE, &[PROXY, family, 0, length], &addresses, &ports].concat()
 }
 
 fn as_v6(address: IpAddr) -> [u8; 16] {

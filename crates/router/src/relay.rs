@@ -20,28 +20,27 @@ pub(super) async fn relay(client: &Socket, server: &Socket, origin: &Origin, dra
     let mut busy_poll = BusyPoll::default();
     let requests = async {
         let after_request = || busy_poll.wait(client, server);
-        if client
-            .forward(server, &metrics.bytes_to_servers, after_request)
-            .await
-            .is_ok()
-        {
+        let result = client.forward(server, &metrics.bytes_to_servers, after_request).await;
+        if result.is_ok() {
             // The client half-closed. Keep forwarding the server's response.
             server.shutdown_write();
             pending::<()>().await;
         }
     };
     // The connection still works, so a pool that follows `/events` gets time to replace it.
-    let outgrown = async {
+    let replica_available = async {
         origin.outgrown().await;
         sleep(drain).await;
     };
+
     tokio::select! {
         _ = &mut responses => return,
         () = requests => return,
         () = origin.lost() => {}
-        () = outgrown => {}
+        () = replica_available => {}
     }
-    // On EOF, mysqld answers the running statement and then ends the session.
+
+    // Drain the connection. On EOF, mysqld answers the running statement and then ends the session.
     server.shutdown_write();
     tokio::select! {
         biased;
@@ -52,19 +51,20 @@ pub(super) async fn relay(client: &Socket, server: &Socket, origin: &Origin, dra
     client.reset_on_close(true);
 }
 
-/// Forwards both ways for a binary log client, and stops at once if `port` no longer leads to the server.
-pub(super) async fn stream(client: &Socket, server: &Socket, origin: &Origin, port: &Port) {
-    // This also covers the end of the router's process.
+/// Forwards both ways for a binary log client, and stops at once if `port` no longer routes to the server.
+pub(super) async fn relay_binlog(client: &Socket, server: &Socket, origin: &Origin, port: &Port) {
+    // Set this first, so that the client also gets a reset if the router's process ends.
     client.reset_on_close(true);
+
     let responses = async {
         let _ = server.forward(client, &port.metrics.bytes_to_clients, || {}).await;
-        // A reset discards what has not been sent. A client that has got its last packet closes first.
+        // A reset discards unsent data, so give the client time to read its last packet and close first.
         sleep(port.options.drain).await;
     };
     tokio::select! {
         biased;
         () = origin.lost() => {}
-        () = port.withdraws(origin.server().name()) => {}
+        () = port.stops_routing_to(origin.server().name()) => {}
         _ = client.forward(server, &port.metrics.bytes_to_servers, || {}) => {}
         () = responses => {}
     }

@@ -16,10 +16,10 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::balance::LeastConnections;
-use super::connect::connect_until_handshake;
+use super::connect::{OnRejection, connect_until_handshake};
 use super::metrics::PortMetrics;
-use super::port::{Listen, Listener, Options, Port};
-use super::session::{self, Reason, Route, Sessions, frame};
+use super::port::{Listen, Listener, Options, Port, PortKind};
+use super::session::{self, ERR, Reason, Route, Sessions, error_code, frame};
 use super::socket::Socket;
 use super::topology_cache::TopologyCache;
 use super::{proxied, relay};
@@ -35,6 +35,14 @@ const STREAM_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
 /// The longest message, in bytes, that clients show in full.
 const MAX_MESSAGE_BYTES: usize = 500;
 
+/// Why the router refuses a client. The names are the values of the metric's `reason` label.
+#[derive(Clone, Copy, strum::IntoStaticStr, strum::VariantNames)]
+#[strum(serialize_all = "snake_case")]
+enum RefusalReason {
+    MaxConnections,
+    NoServer,
+}
+
 /// A port cannot listen.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", self.message())]
@@ -46,6 +54,20 @@ pub struct BindError {
 }
 
 impl BindError {
+    fn new(kind: PortKind, listen: &Listen, error: io::Error) -> Self {
+        let hint = if error.kind() == io::ErrorKind::NotFound {
+            "create the socket's directory"
+        } else {
+            "free the address"
+        };
+        Self {
+            port: kind.name(),
+            listen: listen.clone(),
+            error,
+            hint,
+        }
+    }
+
     /// Returns the problem and its hint.
     pub fn message(&self) -> Message {
         Message::new(format!("cannot listen on {}: {}", self.listen, self.error))
@@ -68,7 +90,7 @@ pub struct Router {
 
 impl Router {
     /// Watches `topology` and opens the ports. They accept connections until `tasks` is dropped. With
-    /// `sessions`, those move in a switchover.
+    /// `sessions`, client sessions move to the new server in a switchover.
     pub async fn start(
         mut watching: WatchOptions,
         cache: Option<TopologyCache>,
@@ -82,76 +104,69 @@ impl Router {
         if let Some(cache) = &cache {
             watching = cache.seed(watching);
         }
-        let watcher = &ZkWatcher::start(watching);
+        let watcher = ZkWatcher::start(watching);
+
         let slots = Arc::new(Semaphore::new(options.max_connections));
         let mut ports = Vec::new();
-        for (name, listen) in [
-            ("writes", &options.writes),
-            ("reads", &options.reads),
-            ("changes", &options.changes),
+        for (kind, listen) in [
+            (PortKind::Writes, &options.writes),
+            (PortKind::Reads, &options.reads),
+            (PortKind::Changes, &options.changes),
         ] {
-            let (writes, streams) = (name == "writes", name == "changes");
-            // A binary log stream cannot move.
-            let sessions = sessions.clone().filter(|_| !streams);
-            let Some(listen) = listen.clone() else { continue };
-            let listener = Listener::bind(&listen).await.map_err(|error| {
-                let hint = if error.kind() == io::ErrorKind::NotFound {
-                    "create the socket's directory"
-                } else {
-                    "free the address"
-                };
-                BindError {
-                    port: name,
-                    listen: listen.clone(),
-                    error,
-                    hint,
-                }
-            })?;
+            let Some(listen) = listen else { continue };
+            let listener = Listener::bind(listen)
+                .await
+                .map_err(|error| BindError::new(kind, listen, error))?;
+            let name = kind.name();
             info!(
                 event = "listening",
                 cluster = watcher.cluster(),
                 "listening for {name} on {listen}"
             );
-            let moved = sessions.as_ref().map(|_| 0.into());
-            let metrics = PortMetrics {
-                sessions_moved: moved,
-                ..PortMetrics::default()
+
+            let sessions = match kind {
+                PortKind::Writes | PortKind::Reads => sessions.clone(),
+                // A binary log stream cannot move.
+                PortKind::Changes => None,
             };
-            // A scraper sees the first increase only of a counter that exists.
-            ["max_connections", "no_server"]
-                .iter()
-                .for_each(|reason| metrics.refused.with(reason, |_| ()));
-            let reasons = Reason::VARIANTS.iter().filter(|_| sessions.is_some());
-            reasons.for_each(|reason| metrics.sessions_closed.with(reason, |_| ()));
-            let group = match (writes, streams) {
-                (true, _) => primary(watcher),
-                (_, true) => binlog_sources(watcher),
-                _ => replicas(watcher, options.max_lag, &metrics),
+            let metrics = initial_metrics(sessions.as_deref());
+            let group = match kind {
+                PortKind::Writes => primary(&watcher),
+                PortKind::Reads => replicas(&watcher, options.max_lag, &metrics),
+                PortKind::Changes => binlog_sources(&watcher),
             };
-            let (group, slots) = (group.waiting_up_to(options.wait), Arc::clone(&slots));
-            let (watcher, options) = (watcher.clone(), options.clone());
+
             let port = Arc::new(Port {
-                name,
-                writes,
-                streams,
-                watcher,
-                listen,
-                group,
-                slots,
-                options,
+                kind,
+                watcher: watcher.clone(),
+                listen: listen.clone(),
+                group: group.waiting_up_to(options.wait),
+                slots: Arc::clone(&slots),
+                options: options.clone(),
                 metrics,
             });
             tasks.spawn(Arc::clone(&port).serve(listener, sessions));
             ports.push(port);
         }
+
         if let Some(cache) = cache {
-            tasks.spawn(cache.keep_updated(watcher.clone(), primary(watcher)));
+            tasks.spawn(cache.keep_updated(watcher.clone(), primary(&watcher)));
         }
-        Ok(Self {
-            watcher: watcher.clone(),
-            ports,
-        })
+        Ok(Self { watcher, ports })
     }
+}
+
+/// Returns a port's metrics with every counter at zero. A scraper misses the first increase of a counter that did not
+/// exist before.
+fn initial_metrics(sessions: Option<&Sessions>) -> PortMetrics {
+    let mut metrics = PortMetrics::default();
+    metrics.refused.initialize(RefusalReason::VARIANTS);
+
+    if sessions.is_some() {
+        metrics.sessions_moved = Some(0.into());
+        metrics.sessions_closed.initialize(Reason::VARIANTS);
+    }
+    metrics
 }
 
 // The account options are unused, because clients authenticate themselves.
@@ -165,9 +180,11 @@ fn binlog_sources(watcher: &ZkWatcher) -> GroupDataSource {
 }
 
 fn replicas(watcher: &ZkWatcher, max_lag: Option<Duration>, metrics: &PortMetrics) -> GroupDataSource {
-    let reading = max_lag
-        .into_iter()
-        .fold(ReadingDsSelector::default().or_primary(), ReadingDsSelector::within);
+    let mut reading = ReadingDsSelector::default().or_primary();
+    if let Some(max_lag) = max_lag {
+        reading = reading.within(max_lag);
+    }
+
     let selector = LeastConnections {
         reading,
         open: Arc::clone(&metrics.open),
@@ -177,10 +194,13 @@ fn replicas(watcher: &ZkWatcher, max_lag: Option<Duration>, metrics: &PortMetric
 }
 
 impl Port {
+    /// Accepts clients, and routes each one in its own task. Never returns.
     async fn serve(self: Arc<Self>, listener: Listener, sessions: Option<Arc<Sessions>>) {
         loop {
             match listener.accept().await {
-                Ok(client) => drop(tokio::spawn(Arc::clone(&self).route(client, sessions.clone()))),
+                Ok(client) => {
+                    tokio::spawn(Arc::clone(&self).route(client, sessions.clone()));
+                }
                 Err(error) => {
                     warn!(event = "accept_failed", %error, "cannot accept a connection");
                     sleep(ACCEPT_RETRY_DELAY).await;
@@ -189,57 +209,73 @@ impl Port {
         }
     }
 
+    /// Connects `client` to a server, and serves it until the connection ends.
     async fn route(self: Arc<Self>, client: Socket, sessions: Option<Arc<Sessions>>) {
         let Self {
-            writes,
-            group,
-            options,
-            metrics,
-            ..
+            kind, options, metrics, ..
         } = &*self;
         let Ok(_slot) = self.slots.try_acquire() else {
             let limit = options.max_connections;
             let text = format!("Too many connections through this router: route.max_connections is {limit}");
-            return self.refuse(&client, "max_connections", 1040, &text).await;
+            return self.refuse(&client, RefusalReason::MaxConnections, &text).await;
         };
-        let proxy_header = &if options.proxy_protocol {
+
+        let proxy_header = if options.proxy_protocol {
             proxied::header(client.addresses())
         } else {
             Vec::new()
         };
-        let own_group = self.streams.then(|| binlog_sources(&self.watcher));
+        let on_rejection = match kind {
+            PortKind::Writes => OnRejection::KeepConnection,
+            PortKind::Reads | PortKind::Changes => OnRejection::Fail,
+        };
+        let group = match kind {
+            PortKind::Writes | PortKind::Reads => &self.group,
+            // Each binary log client has its own group, which waits up to `STREAM_WAIT`.
+            PortKind::Changes => &binlog_sources(&self.watcher),
+        };
+
         let waiting = metrics.waiting.count();
-        let connect = |address| connect_until_handshake(address, proxy_header, !writes);
+        let connect = |address| connect_until_handshake(address, &proxy_header, on_rejection);
         let result = tokio::select! {
-            result = own_group.as_ref().unwrap_or(group).open(connect) => result,
-            // A client that sends data before the handshake is left for the server to reject.
+            result = group.open(connect) => result,
+            // The client has disconnected. One that sends data before the handshake is left for the server to reject.
             Ok(false) | Err(_) = client.wait_for_data() => return,
         };
         drop(waiting);
+
         let (server, origin) = match result {
             Ok(opened) => opened,
-            Err(error) => return self.refuse(&client, "no_server", 2003, &error.to_string()).await,
+            Err(error) => return self.refuse(&client, RefusalReason::NoServer, &error.to_string()).await,
         };
         metrics.forwarded.fetch_add(1, Ordering::Relaxed);
+
         if let Some(sessions) = &sessions {
             let route = Route {
                 sessions,
                 port: &self,
-                proxy_header,
+                proxy_header: &proxy_header,
             };
             return Box::pin(session::serve(&route, client, server, origin)).await;
         }
-        let _counted = metrics.open.with(origin.server().name(), |open| open.count());
-        match self.streams {
-            true => relay::stream(&client, &server.0, &origin, &self).await,
-            false => relay::relay(&client, &server.0, &origin, options.drain, metrics).await,
+
+        let _counted = metrics.count_connection(origin.server().name());
+        let (server, _address) = &server;
+        match kind {
+            PortKind::Writes | PortKind::Reads => relay::relay(&client, server, &origin, options.drain, metrics).await,
+            PortKind::Changes => relay::relay_binlog(&client, server, &origin, &self).await,
         }
     }
 
     /// Sends an error instead of the handshake, best effort. MySQL rejects connections this way, so all clients show
     /// it.
-    async fn refuse(&self, client: &Socket, reason: &str, code: u16, text: &str) {
-        self.metrics.refused.with(reason, |count| *count += 1);
+    async fn refuse(&self, client: &Socket, reason: RefusalReason, text: &str) {
+        self.metrics.refused.with(reason.into(), |count| *count += 1);
+
+        let code = match reason {
+            RefusalReason::MaxConnections => error_code::TOO_MANY_CONNECTIONS,
+            RefusalReason::NoServer => error_code::CANNOT_CONNECT,
+        };
         let _ = timeout(REFUSE_TIMEOUT, client.write_all(&refusal(code, text))).await;
     }
 }
@@ -249,7 +285,11 @@ fn refusal(code: u16, text: &str) -> Vec<u8> {
     let end = (0..=MAX_MESSAGE_BYTES)
         .rfind(|end| text.is_char_boundary(*end))
         .unwrap_or(0);
-    frame(0, &[&[0xff][..], &code.to_le_bytes(), &text.as_bytes()[..end]].concat()).0
+    let truncated = &text.as_bytes()[..end];
+
+    let payload = [&[ERR][..], &code.to_le_bytes(), truncated].concat();
+    let (packet, _next_sequence) = frame(0, &payload);
+    packet
 }
 
 #[cfg(test)]

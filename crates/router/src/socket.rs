@@ -10,7 +10,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{RecvFlags, Shutdown};
 use tokio::io::unix::AsyncFd;
 
-/// About the most that is read at once.
+/// The buffer space that is reserved for one read.
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// A connected stream, TCP or Unix.
@@ -65,6 +65,7 @@ impl Socket {
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
                 read => read?,
             }
+
             bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed);
             to.write_all(&chunk).await?;
             forwarded();
@@ -75,20 +76,28 @@ impl Socket {
     pub(super) async fn read_into(&self, buffer: &mut Vec<u8>) -> io::Result<()> {
         // A continuous transfer would otherwise starve the other tasks.
         tokio::task::consume_budget().await;
+
         loop {
             let mut ready = self.0.readable().await?;
             buffer.reserve(BUFFER_BYTES);
             let read = ready.try_io(|fd| Ok(rustix::io::read(fd, rustix::buffer::spare_capacity(buffer))?));
             if buffer.is_empty() {
+                // Nothing has arrived, so release the reserved memory.
                 *buffer = Vec::new();
             }
-            match read.ok().transpose()? {
-                None => continue,
-                Some(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                // A short read drained the socket, so skip the empty read that would follow. This is safe: epoll
-                // reports each later arrival, and EOF readiness is never cleared.
-                Some(..BUFFER_BYTES) => ready.clear_ready(),
-                Some(_) => {}
+
+            let length = match read {
+                Ok(result) => result?,
+                Err(_would_block) => continue,
+            };
+            if length == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+
+            // A short read drained the socket, so skip the empty read that would follow. This is safe: epoll
+            // reports each later arrival, and EOF readiness is never cleared.
+            if length < BUFFER_BYTES {
+                ready.clear_ready();
             }
             return Ok(());
         }
@@ -104,8 +113,8 @@ impl Socket {
         Ok(())
     }
 
-    /// Makes closing the socket a TCP reset, or an orderly end again. A binary log client such as Debezium takes an
-    /// orderly end for no error, and reconnects only at its next keepalive.
+    /// Sets whether closing the socket sends a TCP reset. A binary log client such as Debezium does not treat an
+    /// orderly close as an error, and reconnects only at its next keepalive.
     pub(super) fn reset_on_close(&self, resets: bool) {
         let _ = rustix::net::sockopt::set_socket_linger(&self.0, resets.then_some(Duration::ZERO));
     }

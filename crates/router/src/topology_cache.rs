@@ -25,26 +25,30 @@ pub struct TopologyCache {
 }
 
 impl TopologyCache {
-    /// Takes the result of reading the file at `path`. The caller must keep other processes away from it.
+    /// Creates the cache from the result of reading the file at `path`. The caller must keep other processes away from
+    /// the file.
     pub fn new(path: PathBuf, read: io::Result<Option<LastTopology>>, write: WriteTopology) -> Self {
-        let read =
-            read.inspect_err(|error| warn!(event = "not_kept", %error, "ignoring the unreadable topology cache"));
-        Self {
-            path,
-            contents: read.ok().flatten(),
-            write,
-        }
+        let contents = match read {
+            Ok(contents) => contents,
+            Err(error) => {
+                warn!(event = "not_kept", %error, "ignoring the unreadable topology cache");
+                None
+            }
+        };
+        Self { path, contents, write }
     }
 
     /// Makes a watcher begin with the cached topology, if there is one.
     pub(super) fn seed(&self, options: WatchOptions) -> WatchOptions {
-        match (
-            &self.contents,
-            fs::metadata(&self.path).and_then(|file| file.modified()),
-        ) {
-            (Some(last), Ok(at)) => options.beginning_with(last.clone(), at.elapsed().unwrap_or_default()),
-            _ => options,
-        }
+        let Ok(modified) = fs::metadata(&self.path).and_then(|file| file.modified()) else {
+            return options;
+        };
+        let Some(topology) = &self.contents else {
+            return options;
+        };
+
+        let age = modified.elapsed().unwrap_or_default();
+        options.beginning_with(topology.clone(), age)
     }
 
     /// Saves the topology from `watcher` whenever `group` reports a change. Never returns.
@@ -52,28 +56,37 @@ impl TopologyCache {
         let changed = Arc::<Notify>::default();
         let notify = Arc::clone(&changed);
         group.add_listener(Arc::new(move |_: DsChangeEvent| notify.notify_one()));
+
         let mut warned = false;
         loop {
             // Do not refresh the timestamp while ZooKeeper is unavailable.
-            if let Some(last) = watcher.last_topology().filter(|_| watcher.age().is_zero()) {
+            if let Some(last) = watcher.last_topology()
+                && watcher.age().is_zero()
+            {
                 let written = tokio::task::block_in_place(|| self.confirm(last));
-                if let (Err(error), false) = (&written, warned) {
+                if let Err(error) = &written
+                    && !warned
+                {
                     warn!(event = "not_kept", %error, "{NOT_CACHED}: cannot write {}", self.path.display());
                 }
                 warned = written.is_err();
             }
+
             let _ = timeout(REFRESH_INTERVAL, changed.notified()).await;
         }
     }
 
+    /// Records that `last` is current. If the file already contains it, only the modification time changes.
     fn confirm(&mut self, last: LastTopology) -> io::Result<()> {
         if self.contents.as_ref() == Some(&last) {
             match File::options().write(true).open(&self.path) {
                 // Recreate a deleted file.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                file => return file?.set_modified(SystemTime::now()),
+                Err(error) => return Err(error),
+                Ok(file) => return file.set_modified(SystemTime::now()),
             }
         }
+
         (self.write)(&last)?;
         self.contents = Some(last);
         Ok(())

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::end::{End, Reason};
+use super::error_code::TABLE_EXISTS;
 use super::sql::Kind;
 use super::values::Rows;
 use super::wire::Outcome;
@@ -33,99 +34,119 @@ const CHECKED: [(Kind, &str); 4] = [
 const RUNTIME_ERRORS: [u16; 19] = [
     1052, 1054, 1146, 1142, 1143, 1227, 1055, 1140, 1205, 1213, 3572, 1231, 1242, 1298, 1690, 3141, 1290, 1317, 3024,
 ];
-const TABLE_EXISTS: u16 = 1050;
+/// The name under which all statements that are not [`CHECKED`] are counted together.
+const OTHER: &str = "other";
 
 /// The statements that the router has seen on the current server connection, by counter.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Seen(BTreeMap<&'static str, u64>);
+pub(super) struct StatementCounts(BTreeMap<&'static str, u64>);
 
-impl Seen {
-    /// Adds to a counter. `other` stands for all that are not [`CHECKED`].
+impl StatementCounts {
     fn add(&mut self, counter: &'static str, count: u64) {
         *self.0.entry(counter).or_default() += count;
     }
 
     /// Counts the statements of a command that has been answered.
-    pub(super) fn ran(&mut self, kinds: &[Kind], Outcome { completed, error, .. }: Outcome, is_prepared: bool) {
-        let is_counted = match (kinds.get(completed), error) {
+    pub(super) fn record(&mut self, kinds: &[Kind], outcome: Outcome, is_prepared: bool) {
+        // The server has counted the completed statements and, after some errors, the one that failed.
+        let is_failure_counted = match (kinds.get(outcome.completed), outcome.error) {
             (Some(Kind::Select | Kind::Set), Some(code)) => RUNTIME_ERRORS.contains(&code),
-            (kind, error) => (kind, error) == (Some(&Kind::CreateTable), Some(TABLE_EXISTS)),
+            (Some(Kind::CreateTable), Some(code)) => code == TABLE_EXISTS,
+            _ => false,
         };
-        let counted = &kinds[..kinds.len().min(completed + usize::from(is_counted))];
-        for kind in counted {
-            self.add(
-                CHECKED
-                    .iter()
-                    .find(|(it, _)| it == kind)
-                    .map_or("other", |(_, name)| name),
-                1,
-            );
+        let counted = kinds.len().min(outcome.completed + usize::from(is_failure_counted));
+
+        for &kind in &kinds[..counted] {
+            self.add(counter_name(kind), 1);
         }
-        self.add("stmt_execute", u64::from(is_prepared && !counted.is_empty()));
-        self.add("Questions", counted.len().max(1) as u64);
+        self.add("stmt_execute", u64::from(is_prepared && counted > 0));
+        self.add("Questions", counted.max(1) as u64);
     }
 
-    /// Accepts what `init_connect` has run, as far as that can only have set variables.
+    /// Counts the `SELECT` and `SET` statements of `init_connect` as seen, because they can only have set variables.
+    /// `counters` is the result of [`QUERY`] in a new session.
     pub(super) fn add_initial(&mut self, counters: &Rows) {
         let counters = parse(counters);
-        CHECKED[..2]
-            .iter()
-            .for_each(|(_, name)| self.add(name, counters.get(*name).copied().unwrap_or(0)));
+        for kind in [Kind::Select, Kind::Set] {
+            let name = counter_name(kind);
+            self.add(name, counters.get(name).copied().unwrap_or(0));
+        }
     }
 
-    /// Checks the result of [`QUERY`]. Returns whether only the client's own statements can have set user variables.
+    /// Compares the result of [`QUERY`] with these counts. Returns whether only the client's own statements can have
+    /// set user variables. Fails if the session may have state that cannot move.
     pub(super) fn check(&self, counters: &Rows, is_autocommit: bool) -> Result<bool, End> {
         let mut counters = parse(counters);
-        let is_command = |name: &str| name.starts_with("stmt_") || ["admin_commands", "Questions"].contains(&name);
-        let mut other = 0;
-        for (name, count) in counters
-            .iter()
-            .filter(|(name, _)| !is_command(name) && CHECKED.iter().all(|it| it.1 != *name))
-        {
-            if !HARMLESS.split(' ').any(|harmless| name.starts_with(harmless)) {
-                let reason = if name == "flush" || name == "lock_instance" {
-                    Reason::Lock
-                } else {
-                    Reason::Unsupported
-                };
-                return Err(reason.because(format!(
-                    "it has run a statement that can leave state behind (Com_{name})"
-                )));
-            }
-            other += count;
-        }
-        counters.insert("other".to_owned(), other);
+        let other = sum_other_statements(&counters)?;
+        counters.insert(OTHER.to_owned(), other);
+
+        let on_server = |name: &str| counters.get(name).copied().unwrap_or(0);
         let unseen = |name: &str| {
-            counters
-                .get(name)
-                .unwrap_or(&0)
-                .checked_sub(*self.0.get(name).unwrap_or(&0))
+            let seen = self.0.get(name).copied().unwrap_or(0);
+            on_server(name).saturating_sub(seen)
         };
-        if unseen("create_table") > Some(0) {
+
+        if unseen("create_table") > 0 {
             return Err(Reason::TemporaryTable.into());
         }
-        if !counters.contains_key("Questions") || self.0.keys().any(|name| unseen(name).is_none()) {
+
+        let server_counted_fewer = self.0.iter().any(|(name, seen)| on_server(name) < *seen);
+        if !counters.contains_key("Questions") || server_counted_fewer {
             return Err(Reason::Failed.because("its status counters are incomplete, as after FLUSH STATUS"));
         }
-        let unseen = |name| unseen(name).unwrap_or(0);
+
         // Without autocommit, a savepoint can precede the status flag of its transaction.
         if unseen("savepoint") > 0 && !is_autocommit {
             return Err(Reason::Transaction.because("it may have a savepoint of a stored program"));
         }
+
         // The server runs a prepared statement again, and counts it again, if its tables have changed.
-        let repeated_selects = unseen("stmt_execute").saturating_sub(unseen("other"));
-        let others = ["set_option", "get_diagnostics", "call_procedure"];
-        Ok(unseen("select") <= repeated_selects && others.into_iter().all(|name| unseen(name) == 0))
+        let repeated_selects = unseen("stmt_execute").saturating_sub(unseen(OTHER));
+        let saw_all_selects = unseen("select") <= repeated_selects;
+        let saw_all_assignments = ["set_option", "get_diagnostics", "call_procedure"]
+            .into_iter()
+            .all(|name| unseen(name) == 0);
+        Ok(saw_all_selects && saw_all_assignments)
     }
 }
 
+/// Returns the name of the counter for statements of this kind.
+fn counter_name(kind: Kind) -> &'static str {
+    CHECKED
+        .iter()
+        .find(|(checked, _)| *checked == kind)
+        .map_or(OTHER, |(_, name)| name)
+}
+
+/// Returns the number of statements that are not [`CHECKED`]. Fails if one of them is not [`HARMLESS`].
+fn sum_other_statements(counters: &BTreeMap<String, u64>) -> Result<u64, End> {
+    let mut sum = 0;
+    for (name, count) in counters {
+        let counts_protocol_commands = name.starts_with("stmt_") || name == "admin_commands" || name == "Questions";
+        let is_checked = CHECKED.iter().any(|(_, checked)| checked == name);
+        if counts_protocol_commands || is_checked {
+            continue;
+        }
+
+        let is_harmless = HARMLESS.split(' ').any(|prefix| name.starts_with(prefix));
+        if !is_harmless {
+            let reason = match name.as_str() {
+                "flush" | "lock_instance" => Reason::Lock,
+                _ => Reason::Unsupported,
+            };
+            let why = format!("it has run a statement that can leave state behind (Com_{name})");
+            return Err(reason.because(why));
+        }
+        sum += count;
+    }
+    Ok(sum)
+}
+
+/// Returns the result of [`QUERY`] by counter name, without `Com_`. An unreadable count is taken to be very high.
 fn parse(counters: &Rows) -> BTreeMap<String, u64> {
     let names = counters.texts(0).map(|name| name.trim_start_matches("Com_").to_owned());
-    names
-        .zip(
-            counters
-                .texts(1)
-                .map(|count| count.parse().unwrap_or(u64::from(u32::MAX))),
-        )
-        .collect()
+    let counts = counters
+        .texts(1)
+        .map(|count| count.parse().unwrap_or(u64::from(u32::MAX)));
+    names.zip(counts).collect()
 }

@@ -1,77 +1,125 @@
-//! Serves one client: logs it in, forwards its commands one at a time, and decides when its session moves.
+//! Serves one client: forwards its commands one at a time, and decides when its session moves.
 
+use std::future::pending;
 use std::io;
-use std::mem::replace;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mysql_ha_client::{NamedDataSource, Origin, Phase};
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::{OwnedSemaphorePermit, SemaphorePermit, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, warn};
 
+use super::accept::{LoggedIn, change_user, log_in_client};
 use super::end::{End, Reason};
-use super::handshake::Request;
-use super::link::{IS_READ_ONLY, Link, Login, Route, in_time};
-use super::login;
-use super::reports::Reports;
-use super::response::{Expect, Response};
+use super::error_code::{PACKET_TOO_LARGE, SERVER_SHUTDOWN, UNKNOWN_COMMAND};
+use super::forward::{forward_response, while_idle};
+use super::link::{Link, Reconnect, Route, Trackers, with_step_timeout};
 use super::server::Server;
-use super::stream::Stream;
+use super::stream::{LAST_PACKET_TIMEOUT, Stream};
 use super::tracker::{Command, Tracker};
 use super::values::COLLATION;
-use super::wire::{self, Capabilities, ErrorPacket, MAX_PAYLOAD, com};
+use super::wire::{self, Capabilities, ErrorPacket, MAX_PAYLOAD, Outcome, com};
 use crate::busy_poll::BusyPoll;
 use crate::connect::Connected;
-use crate::port::{Options, Port};
+use crate::port::Port;
 use crate::socket::Socket;
 
-/// The time for a last packet to a peer that may not read.
-const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a session is left alone after its last statement or its server's demotion. It may still ask about that
 /// statement, and the busy sessions move first.
 const GRACE: Duration = Duration::from_millis(300);
-/// How long a new session on a read-only primary waits for the topology to say why. It may only want to read.
-const LOGIN_PATIENCE: Duration = Duration::from_secs(1);
-/// How often a read-only primary is asked again.
+/// How often the router checks whether a read-only primary is writable again.
 const READ_ONLY_POLL: Duration = Duration::from_millis(100);
-/// Commands above this size take turns ([`super::registry::Account::large_commands`]), and are not kept once sent.
+/// Commands above this size need a permit ([`super::registry::Account::large_commands`]), and are not kept once sent.
 const LARGE_COMMAND: usize = 1 << 20;
-/// Closes a statement that does not exist, which has no response.
-const PROBE: [u8; 9] = [5, 0, 0, 0, com::CLOSE, 0, 0, 0, 0];
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The argument of `COM_SET_OPTION` that allows several statements in one query.
+const MULTI_STATEMENTS_ON: u8 = 0;
 
 struct Session<'a> {
     route: &'a Route<'a>,
     client: Stream,
-    /// The nonce of the client's greeting.
+    /// The nonce of the greeting that the client got.
     nonce: Vec<u8>,
     link: Link<'a>,
     /// A command that has been received, and has had no effect on any server.
     held: Option<Command>,
-    /// Present while that command is large.
-    turn: Option<OwnedSemaphorePermit>,
+    /// Present while the held command is large.
+    large_command_permit: Option<OwnedSemaphorePermit>,
     /// Present while a drain must wait for this session.
-    busy: Option<watch::Receiver<()>>,
+    drain_blocker: Option<watch::Receiver<()>>,
     /// Counts the commands for [`super::SessionOptions::move_every`].
     commands: u32,
     busy_poll: BusyPoll,
 }
 
-/// Serves `client`.
+/// The phase of a session's server as the session last saw it, and the session's grace period on that server.
+struct ServerState {
+    phase: Phase,
+    /// When [`GRACE`] began: at the session's last activity or, in [`Phase::Ended`], when it saw the demotion.
+    grace_start: Instant,
+}
+
+impl ServerState {
+    /// Records the server's phase, and returns whether it has changed. [`Phase::Ended`] is final.
+    fn update(&mut self, phase: Phase) -> bool {
+        if phase == self.phase || self.has_ended() {
+            return false;
+        }
+
+        self.phase = phase;
+        if self.has_ended() {
+            self.grace_start = Instant::now();
+        }
+        true
+    }
+
+    /// Restarts the grace period. After a demotion, activity no longer extends it.
+    fn record_activity(&mut self) {
+        if !self.has_ended() {
+            self.grace_start = Instant::now();
+        }
+    }
+
+    fn requires_move(&self) -> bool {
+        self.phase != Phase::Serving
+    }
+
+    fn has_ended(&self) -> bool {
+        self.phase == Phase::Ended
+    }
+
+    fn is_move_overdue(&self) -> bool {
+        self.has_ended() && self.grace_start.elapsed() >= GRACE
+    }
+}
+
+/// What ends the wait of an idle session.
+enum Wakeup<'a> {
+    /// The client has begun to send a command.
+    Command,
+    PhaseChanged,
+    /// The session may move, and must keep the permit until it has.
+    TurnToMove(Option<SemaphorePermit<'a>>),
+}
+
+/// The result of forwarding one command.
+struct Forwarded {
+    outcome: Outcome,
+    /// The error of a read-only primary, which has not been sent to the client.
+    refusal: Option<Vec<u8>>,
+}
+
+/// Logs `client` in, and serves its session on one server after another until it ends.
 pub(crate) async fn serve(route: &Route<'_>, client: Socket, server: Connected, mut origin: Origin) {
     // The futures that are rarely needed are boxed, which keeps an idle session small.
     let Some(mut session) = Box::pin(Session::start(route, client, server, &origin)).await else {
         return;
     };
+
     let end = loop {
-        let _counted = route
-            .port
-            .metrics
-            .open
-            .with(origin.server().name(), |open| open.count());
+        let _counted = route.port.metrics.count_connection(origin.server().name());
         let result = tokio::select! {
             biased;
             () = origin.failed() => Err(io::Error::other("the server has failed").into()),
@@ -82,412 +130,440 @@ pub(crate) async fn serve(route: &Route<'_>, client: Socket, server: Connected, 
             Err(end) => break end,
         }
     };
-    Box::pin(timeout(FAREWELL_TIMEOUT, session.close(end)))
-        .await
-        .unwrap_or_default();
+
+    let _ = Box::pin(timeout(LAST_PACKET_TIMEOUT, session.close(end))).await;
 }
 
 impl<'a> Session<'a> {
+    /// Returns the session of a new client, or `None` if its login fails.
     async fn start(route: &'a Route<'a>, client: Socket, server: Connected, origin: &Origin) -> Option<Self> {
-        let (security, registry) = (&route.sessions.security, &route.sessions.registry);
-        let is_local = client
-            .addresses()
-            .is_none_or(|(peer, own)| peer.ip().is_loopback() || peer.ip() == own.ip());
-        let mut client = Stream::new(client);
-        let mut server = match in_time(Server::greeted(server)).await.ok()? {
-            Ok(server) => server,
-            Err(error) => return client.send(&error.0).await.ok().and(None),
-        };
-        let registration = registry.register((server.address.clone(), server.greeting.connection_id));
-        let greeting = server.greeting.for_client(registration.id);
-        let (request, password) = match in_time(login::accept(&mut client, &greeting, security)).await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                let placeholder = Login {
-                    route,
-                    request: Request::placeholder(),
-                    tls: false,
-                };
-                let error = ErrorPacket::new(1043, "08S01", &format!("Bad handshake: {error}"));
-                let both = async { tokio::join!(client.send(&error.0), placeholder.on(&mut server, &[])) };
-                return timeout(FAREWELL_TIMEOUT, both).await.ok().and(None);
-            }
-        };
-        // mysqld must see clear text from another host as such, so that it can enforce REQUIRE SSL.
-        let tls = client.is_encrypted() || (is_local && security.verifies_servers());
-        let mut login = Login { route, request, tls };
-        login
-            .request
-            .router
-            .extend(route.port.writes.then_some(&*route.sessions.name));
-        let verdict = tokio::select! {
-            verdict = in_time(login.on(&mut server, &password)) => verdict,
-            () = origin.failed() => return None,
-        };
-        let verdict = verdict.unwrap_or_else(|error| {
-            let text = format!("the router cannot log in to {}: {error}", origin.server().name());
-            warn!(event = "login_failed", "{text}");
-            Err(ErrorPacket::new(1043, "08S01", &text))
-        });
-        let tracker = conclude_login(&mut client, verdict, &mut login.request).await.ok()?;
-        let account = registry.account(&login.request.user, password);
-        let mut link = Link {
-            login,
-            account,
-            registration,
-            server,
-            tracker,
-        };
-        if in_time(link.track(true)).await.ok()? && route.port.writes {
-            let _ = timeout(LOGIN_PATIENCE, origin.leaves(Phase::Serving)).await;
-        }
-        let (nonce, busy_poll) = (greeting.nonce, BusyPoll::default());
+        let LoggedIn { client, nonce, link } = log_in_client(route, client, server, origin).await?;
         Some(Self {
             route,
             client,
             nonce,
             link,
             held: None,
-            turn: None,
-            busy: None,
+            large_command_permit: None,
+            drain_blocker: None,
             commands: 0,
-            busy_poll,
+            busy_poll: BusyPoll::default(),
         })
     }
 
-    /// Serves the session on one server. Returns its next origin.
+    /// Serves the session on one server until it moves, and returns its next origin. Each iteration either receives a
+    /// command or runs the held one, so the session can move before and after every command.
     async fn serve_on(&mut self, origin: &Origin) -> Result<Origin, End> {
-        let Route {
-            sessions,
-            port:
-                &Port {
-                    writes,
-                    options: Options { drain, .. },
-                    ..
-                },
-            ..
-        } = *self.route;
-        // `since` is when the session was last active, or else when its server was demoted.
-        let (mut phase, mut since) = (Phase::Serving, Instant::now());
-        let mut changed = pin!(origin.leaves(phase));
-        let mut overdue = pin!(async {
+        let Route { sessions, port, .. } = *self.route;
+        let mut server = ServerState {
+            phase: Phase::Serving,
+            grace_start: Instant::now(),
+        };
+        let mut phase_changed = pin!(origin.leaves(server.phase));
+        let mut drain_expired = pin!(async {
             origin.ended().await;
-            sleep(drain).await;
+            sleep(port.options.drain).await;
         });
+
         loop {
-            // This precedes the look at the phase, so a drain waits for every session that has not seen it.
-            if writes && self.held.is_some() {
-                self.busy.get_or_insert_with(|| sessions.busy.subscribe());
+            // Do this before reading the phase, so that a drain waits for every session that has not seen it.
+            if port.is_for_writes() && self.held.is_some() && self.drain_blocker.is_none() {
+                self.drain_blocker = Some(sessions.drain_blockers.subscribe());
             }
-            if let Some(next) = Some(origin.phase()).filter(|next| *next != phase && phase != Phase::Ended) {
-                (phase, since) = (next, if next == Phase::Ended { Instant::now() } else { since });
-                changed.set(origin.leaves(phase));
+            if server.update(origin.phase()) {
+                phase_changed.set(origin.leaves(server.phase));
             }
-            let (must_move, has_ended) = (phase != Phase::Serving, phase == Phase::Ended);
-            let is_test = self.held.is_some() && sessions.move_every > 0 && self.commands >= sessions.move_every;
-            let can_hold = |command| self.link.tracker.can_hold(command) || (has_ended && since.elapsed() >= GRACE);
-            let is_due = (must_move || is_test) && self.held.as_ref().is_none_or(can_hold);
-            if is_due && self.link.tracker.is_stale {
-                // Gets the status flags and reports that the last response did not have.
-                Box::pin(in_time(self.link.run(vec![vec![com::PING]]))).await?;
-            }
-            let unfinished = self.link.tracker.unfinished();
-            // A demoted primary cannot commit. A read may finish within the drain.
-            if let Some(reason) = unfinished.filter(|_| is_due && has_ended && writes) {
-                return Err(reason.into());
-            }
-            let (can_move, why) = (
-                is_due && unfinished.is_none(),
-                unfinished.unwrap_or(Reason::RunningStatement),
-            );
+
+            let can_move = self.is_move_due(&server) && self.is_ready_to_move(&server).await?;
+
             if self.held.is_none() {
-                self.busy.take_if(|_| unfinished.is_none());
-                // During a drain, the first idle sessions are held too, so that one of them acknowledges it.
-                let turn = async {
-                    sleep_until(since + GRACE).await;
-                    sessions.idle_moves[usize::from(writes)].acquire().await
-                };
-                tokio::select! {
-                    biased;
-                    result = while_idle(&mut self.link.server.stream, self.client.header()) => drop(result?),
-                    () = &mut changed, if !has_ended => changed.set(origin.leaves(phase)),
-                    _turn = turn, if can_move => return Box::pin(self.hold(origin)).await,
-                    () = &mut overdue, if unfinished.is_some() => return Err(why.into()),
+                match self
+                    .wait_idle(&server, can_move, &mut phase_changed, &mut drain_expired)
+                    .await?
+                {
+                    Wakeup::Command => {}
+                    Wakeup::PhaseChanged => phase_changed.set(origin.leaves(server.phase)),
+                    Wakeup::TurnToMove(_permit) => return Box::pin(self.hold_and_move(origin)).await,
                 }
-                if wire::header(&self.client.input).is_none() {
+                let command_has_begun = wire::header(&self.client.input).is_some();
+                if !command_has_begun {
                     continue;
                 }
+
                 // A client that is slow to send its command must not stay behind.
-                if can_move && has_ended && since.elapsed() >= GRACE {
-                    return Box::pin(self.hold(origin)).await;
+                if can_move && server.is_move_overdue() {
+                    return Box::pin(self.hold_and_move(origin)).await;
                 }
                 tokio::select! {
                     biased;
                     result = self.receive() => result?,
-                    () = &mut overdue => return Err(Reason::RunningStatement.into()),
+                    () = &mut drain_expired => return Err(Reason::RunningStatement.into()),
                 }
                 continue;
             }
-            if can_move && must_move {
-                return Box::pin(self.hold(origin)).await;
+
+            if can_move && server.requires_move() {
+                return Box::pin(self.hold_and_move(origin)).await;
             }
+            let expiry_reason = self.link.tracker.unfinished().unwrap_or(Reason::RunningStatement);
+
+            // Only `move_every` asks for this move, so a session that cannot move stays open.
             if can_move
                 && !self.link.tracker.took_user_lock
                 && let Ok(state) = Box::pin(self.link.capture()).await
             {
                 self.commands = 0;
-                return Box::pin(self.link.follow(Ok(state), true)).await;
+                return Box::pin(self.link.move_to_destination(Ok(state), Reconnect::Always)).await;
             }
+
             tokio::select! {
                 biased;
                 result = self.execute(origin) => result?,
-                () = &mut overdue => return Err(why.into()),
+                () = &mut drain_expired => return Err(expiry_reason.into()),
             }
-            since = if has_ended { since } else { Instant::now() };
+            server.record_activity();
+        }
+    }
+
+    /// Returns whether the session should move before it runs another command.
+    fn is_move_due(&self, server: &ServerState) -> bool {
+        let Some(command) = &self.held else {
+            return server.requires_move();
+        };
+
+        let move_every = self.route.sessions.move_every;
+        let is_test_move = move_every > 0 && self.commands >= move_every;
+        if !server.requires_move() && !is_test_move {
+            return false;
+        }
+        self.link.tracker.can_hold(command) || server.is_move_overdue()
+    }
+
+    /// Returns whether the session is at a transaction boundary. Fails if it can no longer reach one.
+    async fn is_ready_to_move(&mut self, server: &ServerState) -> Result<bool, End> {
+        if self.link.tracker.is_stale {
+            // A ping gets the status flags and reports that the last response did not have.
+            Box::pin(with_step_timeout(self.link.run(vec![vec![com::PING]]))).await?;
+        }
+
+        let Some(reason) = self.link.tracker.unfinished() else {
+            return Ok(true);
+        };
+
+        // A demoted primary cannot commit. A read may finish within the drain.
+        if server.has_ended() && self.route.port.is_for_writes() {
+            return Err(reason.into());
+        }
+        Ok(false)
+    }
+
+    /// Waits until a session without a command has something to do. Fails if either side disconnects, or if the drain
+    /// expires while the session is not at a transaction boundary.
+    async fn wait_idle(
+        &mut self,
+        server: &ServerState,
+        can_move: bool,
+        phase_changed: impl Future<Output = ()>,
+        drain_expired: impl Future<Output = ()>,
+    ) -> Result<Wakeup<'a>, End> {
+        let unfinished = self.link.tracker.unfinished();
+        if unfinished.is_none() {
+            self.drain_blocker = None;
+        }
+
+        // During a drain, the first idle sessions are held too, so that one of them acknowledges it.
+        let idle_moves = self.route.sessions.idle_moves(self.route.port);
+        let turn_to_move = async {
+            sleep_until(server.grace_start + GRACE).await;
+            idle_moves.acquire().await.ok()
+        };
+
+        tokio::select! {
+            biased;
+            header = while_idle(&mut self.link.server.stream, self.client.header()) => {
+                header?;
+                Ok(Wakeup::Command)
+            }
+            () = phase_changed, if !server.has_ended() => Ok(Wakeup::PhaseChanged),
+            permit = turn_to_move, if can_move => Ok(Wakeup::TurnToMove(permit)),
+            () = drain_expired, if unfinished.is_some() => Err(unfinished.unwrap_or(Reason::RunningStatement).into()),
         }
     }
 
     /// Receives a whole command, and holds it.
     async fn receive(&mut self) -> io::Result<()> {
-        let Self { client, turn, link, .. } = self;
-        let payload = while_idle(&mut link.server.stream, async {
-            match client.header().await? {
-                (..=LARGE_COMMAND, 0) => {}
-                (_, 0) => *turn = Arc::clone(&link.account.large_commands).acquire_owned().await.ok(),
-                _ => return Err(wire::malformed("sequence id")),
+        let Self {
+            client,
+            large_command_permit,
+            link,
+            ..
+        } = self;
+        let received = while_idle(&mut link.server.stream, async {
+            let (length, sequence) = client.header().await?;
+            if sequence != 0 {
+                return Err(wire::malformed("sequence id"));
+            }
+            if length > LARGE_COMMAND {
+                *large_command_permit = Arc::clone(&link.account.large_commands).acquire_owned().await.ok();
             }
             client.receive(link.tracker.max_allowed_packet + MAX_PAYLOAD).await
-        });
-        let payload = payload.await;
-        if payload
-            .as_ref()
-            .is_err_and(|error| error.kind() == io::ErrorKind::FileTooLarge)
+        })
+        .await;
+
+        if let Err(error) = &received
+            && error.kind() == io::ErrorKind::FileTooLarge
         {
-            let error = ErrorPacket::new(1153, "08S01", "Got a packet bigger than 'max_allowed_packet' bytes");
-            in_time(client.send(&error.0)).await?;
+            let text = "Got a packet bigger than 'max_allowed_packet' bytes";
+            let too_large = ErrorPacket::connection_error(PACKET_TOO_LARGE, text);
+            with_step_timeout(client.send(&too_large.0)).await?;
         }
-        self.held = Some(link.tracker.read(payload?, link.capabilities()));
+        let payload = received?;
+
+        self.held = Some(link.tracker.read(payload, link.capabilities()));
         self.commands = self.commands.saturating_add(1);
         Ok(())
     }
 
-    /// Holds the session until the port leads somewhere. It acknowledges a drain once no session is in a transaction.
-    async fn hold(&mut self, origin: &Origin) -> Result<Origin, End> {
-        (self.busy, self.turn) = (None, None);
+    /// Holds the session until its port has a destination, and moves it there. Returns its new origin.
+    async fn hold_and_move(&mut self, origin: &Origin) -> Result<Origin, End> {
+        self.drain_blocker = None;
+        self.large_command_permit = None;
         let Self {
-            route: Route { sessions, port, .. },
+            route,
             client,
             link,
             held,
             ..
         } = self;
-        // An idle session does not wait until its client sends something.
-        let waiting = async {
-            let _counted = (held.is_some() || client.header().await.is_ok()).then(|| port.metrics.waiting.count());
-            std::future::pending().await
+
+        // An idle session counts as waiting only once its client sends something.
+        let count_as_waiting = async {
+            let is_client_waiting = held.is_some() || client.header().await.is_ok();
+            let _counted = is_client_waiting.then(|| route.port.metrics.waiting.count());
+            pending().await
         };
         let moving = async {
-            let is_drained = tokio::select! {
-                biased;
-                () = origin.leaves(Phase::Draining) => false,
-                drained = timeout(port.options.wait, sessions.busy.closed()) => drained.is_ok(),
-            };
-            // The primary's agent waits for this lock (`docs/internals/protocol.md#draining`).
-            if is_drained {
-                in_time(link.queries([&format!("DO GET_LOCK('{}', 0)", sessions.name)]))
-                    .await
-                    .map(drop)?;
-            }
-            let state = in_time(async { Ok(link.capture().await) }).await?;
-            link.follow(state, false).await
+            link.acknowledge_drain(origin).await?;
+            // A session whose state cannot be captured survives if it stays on this server.
+            let captured = with_step_timeout(async { Ok(link.capture().await) }).await?;
+            link.move_to_destination(captured, Reconnect::IfServerChanged).await
         };
         let result = tokio::select! {
-            result = waiting => result,
+            never = count_as_waiting => never,
             result = moving => result,
         };
-        let Err(End::Disconnected(error)) = result else {
-            return result;
-        };
-        Err(Reason::Failed.because(format!("its connection to the old or the new server failed: {error}")))
+
+        if let Err(End::Disconnected(error)) = result {
+            return Err(Reason::Failed.because(format!("its connection to the old or the new server failed: {error}")));
+        }
+        result
     }
 
     /// Runs the held command. It is still held afterwards if a read-only server has refused it.
     async fn execute(&mut self, origin: &Origin) -> Result<(), End> {
-        let Some(command) = &self.held else { return Ok(()) };
-        let (kind, kills) = (command.kind(), command.effects.kills);
-        let (link, registry) = (&mut self.link, &self.route.sessions.registry);
-        let is_known = !link.tracker.reports.context.get(COLLATION).is_empty() || link.tracker.reports.are_incomplete;
-        if !is_known && command.effects.reads == 0 && link.tracker.can_hold(command) {
-            Box::pin(link.complete_context()).await?;
-        }
-        if let Some(id) = command
-            .statement
-            .filter(|_| !matches!(kind, Some(com::CLOSE | com::RESET)))
-            && link
-                .tracker
-                .statements
-                .get(&id)
-                .is_some_and(|statement| statement.server_id.is_none())
-            && let Some(error) = Box::pin(link.prepare_again(id)).await?
-        {
-            // The statement would have failed in the same way, for example because its table was dropped.
-            if kind == Some(com::SEND_LONG_DATA) {
-                return Err(error.into());
-            }
-            return Ok(Box::pin(self.answer(&error)).await?);
-        }
-        if link.tracker.lacks_diagnostics_for(command) {
-            return Err(Reason::Diagnostics.into());
-        }
-        // Later commands, such as that of the clone plugin, switch to protocols of their own.
-        if kind > Some(com::RESET_CONNECTION) {
-            return Ok(Box::pin(self.answer(&ErrorPacket::new(1047, "08S01", "Unknown command"))).await?);
+        if let Some(error) = self.set_up_for_held_command().await? {
+            return Ok(Box::pin(self.answer_with_error(&error)).await?);
         }
         let Some(mut command) = self.held.take() else {
             return Ok(());
         };
-        if kind == Some(com::CHANGE_USER) {
-            return Ok(Box::pin(in_time(self.change_user(&command.payload))).await?);
+
+        if command.kind() == Some(com::CHANGE_USER) {
+            let Self {
+                client, nonce, link, ..
+            } = self;
+            return Ok(Box::pin(with_step_timeout(change_user(client, nonce, link, &command.payload))).await?);
         }
-        let (capabilities, mut elsewhere) = (link.capabilities(), None);
-        if let Some((is_query, id)) = kills.filter(|_| matches!(kind, Some(com::QUERY | com::PROCESS_KILL)))
-            && let Some((address, id)) = registry.locate(id)
+
+        // Killing a session on another server takes a temporary connection to that server.
+        let mut other_server = None;
+        if let Some(address) = self.translate_kill(&mut command)
+            && address != self.link.server.address
         {
-            let sql = format!("KILL {} {id}", if is_query { "QUERY" } else { "CONNECTION" });
-            command.payload = wire::query(capabilities, &sql);
-            if address != link.server.address {
-                match Box::pin(in_time(link.login.at(&address, &link.account.password))).await? {
-                    Ok((server, _)) => elsewhere = Some(Box::new(server)),
-                    Err(error) => return Ok(Box::pin(self.answer(&error)).await?),
-                }
+            let Link { login, account, .. } = &self.link;
+            match Box::pin(with_step_timeout(login.connect(&address, &account.password))).await? {
+                Ok((server, _ok_packet)) => other_server = Some(Box::new(server)),
+                Err(error) => return Ok(Box::pin(self.answer_with_error(&error)).await?),
             }
         }
-        let is_large = command.payload.len() > LARGE_COMMAND && kind != Some(com::PREPARE);
-        let can_repeat = !is_large && link.tracker.can_repeat(&command);
-        let is_stream = matches!(kind, Some(com::BINLOG_DUMP | com::BINLOG_DUMP_GTID));
-        self.busy
-            .take_if(|_| is_stream || (can_repeat && link.tracker.needs_no_drain(&command)));
-        if is_stream {
-            self.client.socket.reset_on_close(true);
+
+        let can_repeat = !is_too_large_to_keep(&command) && self.link.tracker.can_repeat(&command);
+        if command.is_binlog_dump() || (can_repeat && self.link.tracker.needs_no_drain(&command)) {
+            self.drain_blocker = None;
         }
-        let mut response = link.tracker.send(&mut command, capabilities);
-        let server = &mut elsewhere.as_deref_mut().unwrap_or(&mut link.server).stream;
-        server.sequence = 0;
-        // If this fails, the server may still have sent the reason.
-        let _ = server.send(&command.payload).await;
-        self.route
-            .port
-            .metrics
-            .bytes_to_servers
-            .fetch_add(command.payload.len() as u64, Ordering::Relaxed);
-        if is_large {
-            command.payload = command.payload[..2].to_vec();
+
+        let Forwarded { outcome, refusal } = self.forward_command(&mut command, other_server.as_deref_mut()).await?;
+        if let Some(mut server) = other_server {
+            return Ok(server.quit().await?);
         }
-        self.turn = None;
-        response.sequence_shift = self.client.sequence.wrapping_sub(server.sequence);
-        if !response.is_paused() {
-            self.busy_poll.wait(&self.client.socket, &server.socket);
-        }
-        let refusal = forward(
-            &mut response,
-            server,
-            &mut self.client,
-            &mut link.tracker.reports,
-            self.route,
-        )
-        .await?;
-        if is_stream {
-            self.client.socket.reset_on_close(false);
-        }
-        let succeeded = response.outcome.error.is_none();
-        match (elsewhere, &command.payload[..]) {
-            (Some(mut server), _) => return Ok(server.quit().await?),
-            (None, [com::QUIT, ..]) => return Err(io::Error::other("the client has quit").into()),
-            (None, [com::SET_OPTION, off, ..]) if succeeded => {
-                link.login
-                    .request
-                    .capabilities
-                    .set(Capabilities::CLIENT_MULTI_STATEMENTS, *off == 0);
-            }
-            _ => {}
-        }
-        link.tracker.finish(&mut command, response.outcome);
-        let is_new = kind == Some(com::RESET_CONNECTION);
-        if succeeded && (is_new || link.tracker.reports.is_expected) {
-            Box::pin(link.track(is_new)).await?;
-        }
+        self.finish_command(&mut command, outcome).await?;
+
         let Some(refusal) = refusal else { return Ok(()) };
-        if Box::pin(link.query(IS_READ_ONLY)).await?.rows.is_empty() {
-            return Ok(in_time(self.client.write(&refusal)).await?);
+        if !Box::pin(self.link.is_read_only()).await? {
+            // No agent has disabled writes, so the client gets the error.
+            return Ok(with_step_timeout(self.client.write(&refusal)).await?);
         }
+
         self.held = Some(command);
-        if !can_repeat || link.tracker.unfinished().is_some() {
+        if !can_repeat || self.link.tracker.unfinished().is_some() {
             return Err(Reason::Transaction.because("the primary became read-only during its transaction or procedure"));
         }
         Box::pin(self.await_topology(origin)).await
     }
 
-    /// Answers the held command with an error.
-    async fn answer(&mut self, error: &ErrorPacket) -> io::Result<()> {
-        (self.held, self.turn) = (None, None);
-        in_time(self.client.send(&error.0)).await
+    /// Runs the router's statements that must precede the held command, and checks that the command can be forwarded.
+    /// Returns the error for the client if it cannot.
+    async fn set_up_for_held_command(&mut self) -> Result<Option<ErrorPacket>, End> {
+        let Some(command) = &self.held else { return Ok(None) };
+        let link = &mut self.link;
+
+        if should_read_collation(&link.tracker, command) {
+            Box::pin(link.complete_context()).await?;
+        }
+
+        if let Some(id) = link.tracker.statement_to_prepare(command)
+            && let Some(error) = Box::pin(link.prepare_again(id)).await?
+        {
+            // This command has no response that could carry the error.
+            if command.kind() == Some(com::SEND_LONG_DATA) {
+                return Err(error.into());
+            }
+            // The statement would have failed in the same way, for example because its table was dropped.
+            return Ok(Some(error));
+        }
+
+        if link.tracker.lacks_diagnostics_for(command) {
+            return Err(Reason::Diagnostics.into());
+        }
+
+        // Commands with higher numbers, such as that of the clone plugin, switch to protocols of their own.
+        if command.kind().is_some_and(|kind| kind > com::RESET_CONNECTION) {
+            return Ok(Some(ErrorPacket::connection_error(UNKNOWN_COMMAND, "Unknown command")));
+        }
+        Ok(None)
     }
 
-    /// Waits until the topology explains why the primary is read-only, or until it is writable again.
-    async fn await_topology(&mut self, origin: &Origin) -> Result<(), End> {
-        self.busy = None;
-        let Port { options, metrics, .. } = self.route.port;
-        let (deadline, _waiting) = (Instant::now() + options.wait, metrics.waiting.count());
-        while timeout(READ_ONLY_POLL, origin.leaves(Phase::Serving)).await.is_err()
-            && !self.link.query(IS_READ_ONLY).await?.rows.is_empty()
-        {
-            if Instant::now() >= deadline {
-                return Err(Reason::NoServer.because("the primary is read-only"));
+    /// Rewrites a command that kills a session of this router, so that it has the server's connection id. Returns that
+    /// server's address, or `None` for any other command.
+    fn translate_kill(&self, command: &mut Command) -> Option<String> {
+        if !matches!(command.kind(), Some(com::QUERY | com::PROCESS_KILL)) {
+            return None;
+        }
+        let (is_kill_query, router_id) = command.effects.kills?;
+        let target = self.route.sessions.registry.locate(router_id)?;
+
+        let scope = if is_kill_query { "QUERY" } else { "CONNECTION" };
+        let sql = format!("KILL {scope} {}", target.connection_id);
+        command.payload = wire::query(self.link.capabilities(), &sql);
+        Some(target.address)
+    }
+
+    /// Sends `command` to `other_server` or else to the session's server, and streams the response to the client.
+    async fn forward_command(
+        &mut self,
+        command: &mut Command,
+        other_server: Option<&mut Server>,
+    ) -> io::Result<Forwarded> {
+        let Self { client, link, .. } = self;
+        let port = self.route.port;
+        let is_large = is_too_large_to_keep(command);
+        let is_binlog_dump = command.is_binlog_dump();
+        if is_binlog_dump {
+            client.socket.reset_on_close(true);
+        }
+
+        let mut response = link.tracker.send(command, link.capabilities());
+        let server = &mut other_server.unwrap_or(&mut link.server).stream;
+        server.sequence = 0;
+        // If this fails, the server may still have sent the reason.
+        let _ = server.send(&command.payload).await;
+        port.metrics
+            .bytes_to_servers
+            .fetch_add(command.payload.len() as u64, Ordering::Relaxed);
+
+        if is_large {
+            // Free the memory. Only the first two bytes are read from here on.
+            command.payload = command.payload[..2].to_vec();
+        }
+        self.large_command_permit = None;
+
+        response.sequence_shift = client.sequence.wrapping_sub(server.sequence);
+        if !response.is_paused() {
+            self.busy_poll.wait(&client.socket, &server.socket);
+        }
+        let refusal = forward_response(&mut response, server, client, &mut link.tracker.reports, port).await?;
+
+        if is_binlog_dump {
+            client.socket.reset_on_close(false);
+        }
+        Ok(Forwarded {
+            outcome: response.outcome,
+            refusal,
+        })
+    }
+
+    /// Records what an answered command has done to the session, and enables the trackers that it may have turned off.
+    /// Fails if the client has quit.
+    async fn finish_command(&mut self, command: &mut Command, outcome: Outcome) -> io::Result<()> {
+        let link = &mut self.link;
+        let succeeded = outcome.error.is_none();
+        let is_reset = command.kind() == Some(com::RESET_CONNECTION);
+
+        match command.payload[..] {
+            [com::QUIT, ..] => return Err(io::Error::other("the client has quit")),
+            [com::SET_OPTION, option, ..] if succeeded => {
+                let capabilities = &mut link.login.request.capabilities;
+                capabilities.set(Capabilities::CLIENT_MULTI_STATEMENTS, option == MULTI_STATEMENTS_ON);
             }
+            _ => {}
+        }
+        link.tracker.finish(command, outcome);
+
+        if succeeded && is_reset {
+            Box::pin(link.enable_trackers(Trackers::All)).await?;
+        } else if succeeded && link.tracker.reports.expects_tracking_change {
+            Box::pin(link.enable_trackers(Trackers::SystemVariables)).await?;
         }
         Ok(())
     }
 
-    /// Replaces the session by a new one on the same server. As in mysqld, a failure closes the connection.
-    async fn change_user(&mut self, command: &[u8]) -> io::Result<()> {
-        let (link, sessions) = (&mut self.link, self.route.sessions);
-        link.login.request = link
-            .login
-            .request
-            .change_user(command)
-            .ok_or_else(|| wire::malformed("COM_CHANGE_USER"))?;
-        let password = login::ask_for_password(&mut self.client, &self.nonce, None, &sessions.security).await?;
-        link.server.quit().await?;
-        while link.server.stream.fill().await.is_ok() {}
-        let verdict = link
-            .login
-            .at(&link.server.address, &password)
-            .await?
-            .map(|(server, ok)| {
-                link.server = server;
-                ok
-            });
-        link.registration
-            .relocate((link.server.address.clone(), link.server.greeting.connection_id));
-        link.tracker = conclude_login(&mut self.client, verdict, &mut link.login.request).await?;
-        link.account = sessions.registry.account(&link.login.request.user, password);
-        link.track(true).await.map(drop)
+    /// Discards the held command, and sends `error` as its response.
+    async fn answer_with_error(&mut self, error: &ErrorPacket) -> io::Result<()> {
+        self.held = None;
+        self.large_command_permit = None;
+        with_step_timeout(self.client.send(&error.0)).await
     }
 
+    /// Waits until the topology explains why the primary is read-only, or until it is writable again. Fails after
+    /// `route.wait`.
+    async fn await_topology(&mut self, origin: &Origin) -> Result<(), End> {
+        self.drain_blocker = None;
+        let Port { options, metrics, .. } = self.route.port;
+        let deadline = Instant::now() + options.wait;
+        let _counted = metrics.waiting.count();
+
+        loop {
+            let phase_has_changed = timeout(READ_ONLY_POLL, origin.leaves(Phase::Serving)).await.is_ok();
+            if phase_has_changed || !self.link.is_read_only().await? {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                return Err(Reason::NoServer.because("the primary is read-only"));
+            }
+        }
+    }
+
+    /// Logs why the session ends, and tells the client if possible.
     async fn close(mut self, end: End) {
         let End::Unmovable(reason, why) = end else {
             debug!(%end, "a session has ended");
-            return self
-                .client
-                .write(&self.link.server.stream.input)
-                .await
-                .unwrap_or_default();
+            // The server may have sent the reason why it disconnected.
+            let _ = self.client.write(&self.link.server.stream.input).await;
+            return;
         };
-        self.route
-            .port
-            .metrics
-            .sessions_closed
-            .with(reason.into(), |count| *count += 1);
+
+        let metrics = &self.route.port.metrics;
+        metrics.sessions_closed.with(reason.into(), |count| *count += 1);
         let user = String::from_utf8_lossy(&self.link.login.request.user).into_owned();
         warn!(
             event = "session_closed",
@@ -495,114 +571,23 @@ impl<'a> Session<'a> {
             ?user,
             "closing a session that cannot move: {why}"
         );
+
         if self.held.is_some() {
             let text = format!("The router closed this session, which cannot move to another server: {why}");
-            let _ = self.client.send(&ErrorPacket::new(1053, "08S01", &text).0).await;
+            let error = ErrorPacket::connection_error(SERVER_SHUTDOWN, &text);
+            let _ = self.client.send(&error.0).await;
         }
     }
 }
 
-/// Passes the server's verdict to the client, and fails if it is a refusal.
-async fn conclude_login(client: &mut Stream, mut verdict: login::Answer, request: &mut Request) -> io::Result<Tracker> {
-    let mut tracker = Tracker::default();
-    tracker.reports.are_wanted = request.capabilities.contains(Capabilities::CLIENT_SESSION_TRACK);
-    let (Ok(payload) | Err(ErrorPacket(payload))) = &mut verdict;
-    Response::to(&[], request.capabilities).next(payload, &mut tracker.reports);
-    client.send(payload).await?;
-    // A move selects the schema that is current by then.
-    request.schema = Vec::new();
-    verdict
-        .map(|_| tracker)
-        .map_err(|_| io::ErrorKind::PermissionDenied.into())
+/// Returns whether the session's collation is unknown, and the router can ask for it without `command` noticing.
+fn should_read_collation(tracker: &Tracker, command: &Command) -> bool {
+    let is_unknown = tracker.reports.context.get(COLLATION).is_empty();
+    let reads_diagnostics = command.effects.reads != 0;
+    is_unknown && !tracker.reports.are_incomplete && !reads_diagnostics && tracker.can_hold(command)
 }
 
-/// Does `work` for as long as `server` stays silent. An idle server speaks only to say why it disconnects.
-async fn while_idle<T>(server: &mut Stream, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let mut work = pin!(work);
-    while server.input.is_empty() {
-        tokio::select! {
-            biased;
-            result = &mut work => return result,
-            result = server.fill() => result?,
-        }
-    }
-    Err(io::ErrorKind::ConnectionAborted.into())
-}
-
-/// Streams a response to the client, and a file that the server asks for to the server. If the response is a read-only
-/// primary's refusal, it is returned instead.
-async fn forward(
-    response: &mut Response,
-    server: &mut Stream,
-    client: &mut Stream,
-    reports: &mut Reports,
-    route: &Route<'_>,
-) -> io::Result<Option<Vec<u8>>> {
-    let mut is_client_open = true;
-    loop {
-        let length = response.scan(&mut server.input, reports)?;
-        if length > 0 {
-            let rest = server.input.split_off(length);
-            let part = replace(&mut server.input, rest);
-            if route.port.writes && response.outcome.is_refusal {
-                return Ok(Some(part));
-            }
-            // If the client does not read, the end of the server's connection is queued behind the result. Writing to
-            // it gets a reset instead. That defers `wait_timeout`, so the router applies `net_write_timeout` itself.
-            let limit = Duration::from_secs(reports.write_timeout.unwrap_or(60));
-            let mut write = pin!(timeout(limit, client.write(&part)));
-            while timeout(PROBE_INTERVAL, &mut write)
-                .await
-                .ok()
-                .transpose()?
-                .transpose()?
-                .is_none()
-            {
-                server.write(&PROBE).await?;
-            }
-            route
-                .port
-                .metrics
-                .bytes_to_clients
-                .fetch_add(length as u64, Ordering::Relaxed);
-        }
-        if response.is_paused() && response.expect == Expect::Nothing {
-            return Ok(None);
-        }
-        if response.is_paused() {
-            Box::pin(upload(client, server)).await?;
-            response.expect = Expect::Result;
-        }
-        tokio::select! {
-            biased;
-            result = server.fill() => result?,
-            // Some statements, such as a wait for a lock, end when their client disconnects.
-            result = client.fill(), if is_client_open && client.input.is_empty() => if result.is_err() {
-                is_client_open = false;
-                server.socket.shutdown_write();
-            },
-        }
-    }
-}
-
-/// Forwards the packets of `LOAD DATA LOCAL`, up to the empty one that ends them.
-async fn upload(client: &mut Stream, server: &mut Stream) -> io::Result<()> {
-    let mut is_continued = false;
-    loop {
-        let (length, _) = while_idle(server, client.header()).await?;
-        let mut remaining = wire::HEADER + length;
-        while remaining > 0 {
-            if client.input.is_empty() {
-                while_idle(server, client.fill()).await?;
-            }
-            let part = remaining.min(client.input.len());
-            server.write(&client.input[..part]).await?;
-            client.consume(part);
-            remaining -= part;
-        }
-        if length == 0 && !is_continued {
-            return Ok(());
-        }
-        is_continued = length == MAX_PAYLOAD;
-    }
+/// Returns whether the payload of `command` is dropped once sent. A statement's text is needed to prepare it again.
+fn is_too_large_to_keep(command: &Command) -> bool {
+    command.payload.len() > LARGE_COMMAND && command.kind() != Some(com::PREPARE)
 }

@@ -40,12 +40,13 @@ pub(super) enum End {
     /// Either side disconnected or broke the protocol, or the server is gone.
     #[error(transparent)]
     Disconnected(#[from] std::io::Error),
-    /// With a description for the log and the client.
+    /// The session cannot move. The message is for the log and the client.
     #[error("{1}")]
     Unmovable(Reason, Message),
 }
 
 impl Reason {
+    /// Returns the end of a session for this reason, with `description` in place of the default one.
     pub(super) fn because(self, description: impl ToString) -> End {
         End::Unmovable(self, Message::new(description.to_string()))
     }

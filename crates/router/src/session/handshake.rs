@@ -7,6 +7,15 @@ use super::wire::{self, BufMutExt, Capabilities, EOF, ParseBuf};
 
 pub(super) const CACHING_SHA2: &[u8] = b"caching_sha2_password";
 
+const PROTOCOL_VERSION: u8 = 10;
+pub(super) const NONCE_BYTES: usize = 20;
+/// A greeting has its nonce in two parts. This is the length of the first.
+const NONCE_START_BYTES: usize = 8;
+const GREETING_RESERVED_BYTES: usize = 10;
+const REQUEST_RESERVED_BYTES: usize = 23;
+/// The id of the collation `utf8mb4_0900_ai_ci`.
+const DEFAULT_COLLATION: u8 = 255;
+
 /// Features that the router does not offer, because they change the framing or the login.
 const WITHHELD: Capabilities = FRAMING
     .union(Capabilities::MULTI_FACTOR_AUTHENTICATION)
@@ -35,19 +44,27 @@ pub(super) struct Greeting {
 }
 
 impl Greeting {
+    /// Parses a greeting. Returns `None` if it is truncated, or has another protocol version.
     pub(super) fn parse(payload: &[u8]) -> Option<Self> {
-        let mut buf = ParseBuf(payload.strip_prefix(&[10])?);
-        let (version, connection_id) = (wire::c_string(&mut buf)?.to_vec(), buf.checked_eat_u32_le()?);
-        let nonce = &buf.checked_eat(9)?[..8];
-        let (low, defaults) = (buf.checked_eat_u16_le()?, buf.checked_eat(3)?.try_into().ok()?);
-        let capabilities =
-            Capabilities::from_bits_truncate(u32::from(low) | u32::from(buf.checked_eat_u16_le()?) << 16);
-        let nonce = [nonce, &buf.checked_eat(11 + 12)?[11..]].concat();
+        let mut buf = ParseBuf(payload.strip_prefix(&[PROTOCOL_VERSION])?);
+        let version = wire::c_string(&mut buf)?.to_vec();
+        let connection_id = buf.checked_eat_u32_le()?;
+        let nonce_start = buf.checked_eat(NONCE_START_BYTES)?;
+        let _filler = buf.checked_eat_u8()?;
+
+        let low_flags = u32::from(buf.checked_eat_u16_le()?);
+        let defaults = buf.checked_eat(3)?.try_into().ok()?;
+        let high_flags = u32::from(buf.checked_eat_u16_le()?);
+
+        let _nonce_length = buf.checked_eat_u8()?;
+        let _reserved = buf.checked_eat(GREETING_RESERVED_BYTES)?;
+        let nonce_end = buf.checked_eat(NONCE_BYTES - NONCE_START_BYTES)?;
+
         Some(Self {
             version,
             connection_id,
-            nonce,
-            capabilities,
+            nonce: [nonce_start, nonce_end].concat(),
+            capabilities: Capabilities::from_bits_truncate(low_flags | (high_flags << 16)),
             defaults,
         })
     }
@@ -62,29 +79,31 @@ impl Greeting {
         }
     }
 
+    /// Encodes the greeting, with `caching_sha2_password` as its authentication plugin.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let (flags, id) = (self.capabilities.bits().to_le_bytes(), self.connection_id.to_le_bytes());
-        let start: [&[u8]; 9] = [
-            &[10],
+        let flags = self.capabilities.bits().to_le_bytes();
+        let (low_flags, high_flags) = flags.split_at(2);
+        let (nonce_start, nonce_end) = self.nonce.split_at(NONCE_START_BYTES);
+        let terminated_nonce_length = NONCE_BYTES as u8 + 1;
+
+        let fields: &[&[u8]] = &[
+            &[PROTOCOL_VERSION],
             &self.version,
             &[0],
-            &id,
-            &self.nonce[..8],
+            &self.connection_id.to_le_bytes(),
+            nonce_start,
             &[0],
-            &flags[..2],
+            low_flags,
             &self.defaults,
-            &flags[2..],
-        ];
-        [
-            &start.concat()[..],
-            &[21],
-            &[0; 10],
-            &self.nonce[8..],
+            high_flags,
+            &[terminated_nonce_length],
+            &[0; GREETING_RESERVED_BYTES],
+            nonce_end,
             &[0],
             CACHING_SHA2,
             &[0],
-        ]
-        .concat()
+        ];
+        fields.concat()
     }
 }
 
@@ -102,70 +121,79 @@ pub(super) struct Request {
 }
 
 /// Returns the features that a client's first packet asks for.
-pub(super) fn asked(payload: &[u8]) -> Capabilities {
+pub(super) fn requested_capabilities(payload: &[u8]) -> Capabilities {
     Capabilities::from_bits_truncate(ParseBuf(payload).checked_eat_u32_le().unwrap_or(0))
 }
 
 /// Fails if a client would wait forever for one of the `missing` features.
 pub(super) fn check_features(missing: Capabilities) -> Result<(), Message> {
-    match (missing & (FRAMING | Capabilities::CLIENT_SSL)).iter_names().next() {
-        None => Ok(()),
-        Some(("CLIENT_SSL", _)) => {
-            Err(Message::new("the server has TLS disabled").with_hint("enable it, or turn it off in the client"))
-        }
-        Some((name, _)) => Err(Message::new(NOT_OFFERED).with_hint(format!("turn off {name} in the client"))),
+    let essential = missing & (FRAMING | Capabilities::CLIENT_SSL);
+    let Some((name, feature)) = essential.iter_names().next() else {
+        return Ok(());
+    };
+
+    if feature == Capabilities::CLIENT_SSL {
+        return Err(Message::new("the server has TLS disabled").with_hint("enable it, or turn it off in the client"));
     }
+    Err(Message::new(NOT_OFFERED).with_hint(format!("turn off {name} in the client")))
 }
 
 impl Request {
-    /// Parses a handshake response. Also returns its `caching_sha2_password` scramble, if it has one.
+    /// Parses a handshake response. Also returns its `caching_sha2_password` scramble, if it has one. Returns `None` if
+    /// it is malformed, or if the client lacks protocol 4.1 or authentication plugins.
     pub(super) fn parse(payload: &[u8], offered: Capabilities) -> Option<(Self, Option<&[u8]>)> {
         let mut buf = ParseBuf(payload);
         let capabilities = Capabilities::from_bits_truncate(buf.checked_eat_u32_le()?) & offered;
-        let has = |flag| capabilities.contains(flag);
-        if !has(Capabilities::CLIENT_PROTOCOL_41 | Capabilities::CLIENT_PLUGIN_AUTH) {
+        if !capabilities.contains(Capabilities::CLIENT_PROTOCOL_41 | Capabilities::CLIENT_PLUGIN_AUTH) {
             return None;
         }
-        let (max_packet, collation) = (buf.checked_eat_u32_le()?, buf.checked_eat(24)?[0]);
+
+        let max_packet = buf.checked_eat_u32_le()?;
+        let collation = buf.checked_eat_u8()?;
+        let _reserved = buf.checked_eat(REQUEST_RESERVED_BYTES)?;
+
         let user = wire::c_string(&mut buf)?.to_vec();
-        let scramble = match has(Capabilities::CLIENT_PLUGIN_AUTH_LENENC_CLIENT_DATA) {
-            true => buf.checked_eat_lenenc_str()?,
-            false => buf.checked_eat_u8_str()?,
-        };
-        let schema = if has(Capabilities::CLIENT_CONNECT_WITH_DB) {
-            wire::c_string(&mut buf)?
+        let scramble = if capabilities.contains(Capabilities::CLIENT_PLUGIN_AUTH_LENENC_CLIENT_DATA) {
+            buf.checked_eat_lenenc_str()?
         } else {
-            &[]
-        }
-        .to_vec();
-        let scramble = (wire::c_string(&mut buf) == Some(CACHING_SHA2)).then_some(scramble);
+            buf.checked_eat_u8_str()?
+        };
+        let schema = if capabilities.contains(Capabilities::CLIENT_CONNECT_WITH_DB) {
+            wire::c_string(&mut buf)?.to_vec()
+        } else {
+            Vec::new()
+        };
+        let plugin = wire::c_string(&mut buf);
         let attributes = buf.checked_eat_lenenc_str().unwrap_or_default().to_vec();
-        Some((
-            Self {
-                capabilities,
-                user,
-                schema,
-                max_packet,
-                collation,
-                attributes,
-                router: String::new(),
-            },
-            scramble,
-        ))
+
+        let request = Self {
+            capabilities,
+            user,
+            schema,
+            max_packet,
+            collation,
+            attributes,
+            router: String::new(),
+        };
+        let uses_caching_sha2 = plugin == Some(CACHING_SHA2);
+        Some((request, uses_caching_sha2.then_some(scramble)))
     }
 
-    /// Returns the request after a `COM_CHANGE_USER`.
+    /// Returns this request as a `COM_CHANGE_USER` changes it, or `None` if the command is malformed.
     pub(super) fn change_user(&self, command: &[u8]) -> Option<Self> {
         let mut buf = ParseBuf(command.get(1..)?);
         let user = wire::c_string(&mut buf)?.to_vec();
-        buf.checked_eat_u8_str()?;
+        let _scramble = buf.checked_eat_u8_str()?;
         let schema = wire::c_string(&mut buf)?.to_vec();
+
+        // The remaining fields are optional, and default to those of this request.
         let collation = buf
             .checked_eat_u16_le()
             .and_then(|id| u8::try_from(id).ok())
             .filter(|id| *id != 0);
-        let attributes = wire::c_string(&mut buf).and_then(|_| buf.checked_eat_lenenc_str());
+        let attributes = wire::c_string(&mut buf).and_then(|_plugin| buf.checked_eat_lenenc_str());
         let attributes = attributes.unwrap_or(&self.attributes).to_vec();
+
         Some(Self {
             user,
             schema,
@@ -177,14 +205,13 @@ impl Request {
 
     /// A request that mysqld denies. Unlike an abandoned handshake, it does not count towards `max_connect_errors`.
     pub(super) fn placeholder() -> Self {
-        let (user, schema, attributes) = (SESSION_ATTRIBUTE.into(), Vec::new(), Vec::new());
         Self {
             capabilities: LOGIN,
-            user,
-            schema,
+            user: SESSION_ATTRIBUTE.into(),
+            schema: Vec::new(),
             max_packet: 1024,
-            collation: 255,
-            attributes,
+            collation: DEFAULT_COLLATION,
+            attributes: Vec::new(),
             router: String::new(),
         }
     }
@@ -196,20 +223,22 @@ impl Request {
             .contains(self.capabilities - Capabilities::CLIENT_SSL)
     }
 
-    /// Encodes the part that is also the request for TLS.
+    /// Encodes the fixed-length start of the handshake response. Sent alone, it is the request for TLS.
     pub(super) fn encode_start(&self, tls: bool) -> Vec<u8> {
         let mut capabilities = self.capabilities | LOGIN | Capabilities::CLIENT_SESSION_TRACK;
         capabilities.set(Capabilities::CLIENT_SSL, tls);
         capabilities.set(Capabilities::CLIENT_CONNECT_WITH_DB, !self.schema.is_empty());
+
         [
             &capabilities.bits().to_le_bytes()[..],
             &self.max_packet.to_le_bytes(),
             &[self.collation],
-            &[0; 23],
+            &[0; REQUEST_RESERVED_BYTES],
         ]
         .concat()
     }
 
+    /// Encodes the handshake response that the router sends to a server.
     pub(super) fn encode(&self, tls: bool, scramble: &[u8]) -> Vec<u8> {
         let mut payload = [&self.encode_start(tls)[..], &self.user, &[0]].concat();
         payload.put_lenenc_str(scramble);
@@ -217,7 +246,8 @@ impl Request {
             payload.extend([&self.schema[..], &[0]].concat());
         }
         payload.extend([CACHING_SHA2, &[0]].concat());
-        // Ours comes first, because the server truncates the list.
+
+        // The router's attribute comes first, because the server truncates the list.
         let mut attributes = Vec::new();
         attributes.put_lenenc_str(SESSION_ATTRIBUTE.as_bytes());
         attributes.put_lenenc_str(self.router.as_bytes());

@@ -2,7 +2,7 @@
 //!
 //! | Without I/O | Purpose |
 //! | --- | --- |
-//! | `wire`, `handshake`, `tls` | Packets. |
+//! | `wire`, `error_code`, `handshake`, `tls` | Packets. |
 //! | `response` | Finds the end of a response. |
 //! | `reports`, `sql`, `tracker` | Follow what the client does to its session. |
 //! | `counters`, `state`, `values`, `end` | Decide whether it can move, and how. |
@@ -12,13 +12,18 @@
 //! | `stream`, `server` | Connections. |
 //! | `security`, `login`, `registry` | Keys, logins and connection ids. |
 //! | `link` | A session's server connection: reads its state and moves it. |
+//! | `accept` | Starts a session: logs a client in to its server. |
+//! | `forward` | Streams a response to the client. |
 //! | `driver` | Forwards commands, and decides when to move. |
 //!
 //! **Invariant:** a command that may have had an effect is never sent again. A session moves only between two commands.
 
+mod accept;
 mod counters;
 mod driver;
 mod end;
+pub(crate) mod error_code;
+mod forward;
 mod handshake;
 mod link;
 mod login;
@@ -42,4 +47,4 @@ pub(crate) use end::Reason;
 pub(crate) use link::Route;
 pub use registry::Sessions;
 pub use security::SessionOptions;
-pub(crate) use wire::frame;
+pub(crate) use wire::{ERR, frame};

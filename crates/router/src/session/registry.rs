@@ -13,11 +13,13 @@ use tokio::time::Instant;
 
 use super::login::Password;
 use super::security::{Security, SessionOptions};
+use super::server::Location;
 use super::wire::ErrorPacket;
 use crate::metrics::locked;
+use crate::port::Port;
 
-/// The ids that clients are told. A server's own would name another session after a move. mysqld counts up from 1, and
-/// some drivers read the id as a signed number.
+/// The connection ids that clients get. A server's id would name another session after a move. The range avoids
+/// mysqld's ids, which count up from 1, and stays positive for drivers that read the id as a signed number.
 const IDS: Range<u32> = 1 << 30..1 << 31;
 
 /// How many large commands of one account the router receives at a time.
@@ -30,12 +32,12 @@ const IDLE_MOVES: usize = 2;
 pub struct Sessions {
     pub(super) security: Security,
     pub(super) registry: Registry,
-    /// For the read port and the write port.
-    pub(super) idle_moves: [Semaphore; 2],
+    idle_read_moves: Semaphore,
+    idle_write_moves: Semaphore,
     /// Names this router to the primary's agent, and is the name of the lock that acknowledges a drain.
     pub(super) name: String,
     /// Has a receiver for each session of the write port that a drain must wait for.
-    pub(super) busy: watch::Sender<()>,
+    pub(super) drain_blockers: watch::Sender<()>,
     pub(super) move_every: u32,
 }
 
@@ -46,21 +48,33 @@ impl Sessions {
     /// A message that names the unusable setting and has a hint.
     pub fn new(options: &SessionOptions) -> Result<Self, Message> {
         let security = Security::new(options)?;
-        let (registry, idle_moves) = (Registry::default(), [IDLE_MOVES; 2].map(Semaphore::new));
-        let name = format!("{ROUTER_PREFIX}{:016x}", RandomState::new().hash_one(0));
+        let name = format!("{ROUTER_PREFIX}{:016x}", random());
+
         Ok(Self {
             security,
-            registry,
-            idle_moves,
+            registry: Registry::default(),
+            idle_read_moves: Semaphore::new(IDLE_MOVES),
+            idle_write_moves: Semaphore::new(IDLE_MOVES),
             name,
-            busy: watch::Sender::new(()),
+            drain_blockers: watch::Sender::new(()),
             move_every: options.move_every,
         })
     }
+
+    /// Returns the semaphore that limits how many idle sessions of `port` move at the same time.
+    pub(super) fn idle_moves(&self, port: &Port) -> &Semaphore {
+        if port.is_for_writes() {
+            &self.idle_write_moves
+        } else {
+            &self.idle_read_moves
+        }
+    }
 }
 
-/// A server's address, and a connection id on it.
-pub(super) type Location = (String, u32);
+/// Returns a random number. Each `RandomState` hashes with different keys.
+fn random() -> u64 {
+    RandomState::new().hash_one(0)
+}
 
 /// A user and password that a server has accepted. It lives as long as a session uses it.
 pub(super) struct Account {
@@ -92,17 +106,22 @@ pub(super) struct Registration<'a> {
 }
 
 impl Registry {
-    /// Ids are random, so that a `KILL` that reaches another router finds nothing.
+    /// Gives the session at `location` an unused id. Ids are random, so that a `KILL` that reaches another router
+    /// finds nothing.
     pub(super) fn register(&self, location: Location) -> Registration<'_> {
         let mut locations = locked(&self.locations);
-        let mut ids = std::iter::repeat_with(|| IDS.start + RandomState::new().hash_one(0) as u32 % IDS.len() as u32);
-        let id = ids
-            .find(|id| !locations.contains_key(id))
-            .expect("invariant: the sequence is endless");
+        let id = loop {
+            let candidate = IDS.start + random() as u32 % IDS.len() as u32;
+            if !locations.contains_key(&candidate) {
+                break candidate;
+            }
+        };
+
         locations.insert(id, location);
         Registration { registry: self, id }
     }
 
+    /// Returns where the session `id` is now, or `None` if this router has no such session.
     pub(super) fn locate(&self, id: u32) -> Option<Location> {
         locked(&self.locations).get(&id).cloned()
     }
@@ -111,19 +130,24 @@ impl Registry {
     pub(super) fn account(&self, user: &[u8], password: Password) -> Arc<Account> {
         let mut accounts = locked(&self.accounts);
         accounts.retain(|account| account.strong_count() > 0);
-        let is_same = |it: &Arc<Account>| it.user == user && verify_slices_are_equal(&it.password, &password).is_ok();
-        if let Some(known) = accounts.iter().filter_map(Weak::upgrade).find(is_same) {
-            if let Ok(mut last) = known.last_login.try_lock() {
-                last.take_if(|last| last.denial.is_some());
+
+        let known = accounts
+            .iter()
+            .filter_map(Weak::upgrade)
+            .find(|account| account.user == user && verify_slices_are_equal(&account.password, &password).is_ok());
+        if let Some(account) = known {
+            // The password has just worked, so forget an earlier denial.
+            if let Ok(mut last_login) = account.last_login.try_lock() {
+                last_login.take_if(|login| login.denial.is_some());
             }
-            return known;
+            return account;
         }
-        let (last_login, large_commands) = (Default::default(), Arc::new(Semaphore::new(LARGE_COMMANDS)));
+
         let account = Arc::new(Account {
             user: user.to_vec(),
             password,
-            last_login,
-            large_commands,
+            last_login: Default::default(),
+            large_commands: Arc::new(Semaphore::new(LARGE_COMMANDS)),
         });
         accounts.push(Arc::downgrade(&account));
         account
@@ -131,6 +155,7 @@ impl Registry {
 }
 
 impl Registration<'_> {
+    /// Records that the session has a new server connection.
     pub(super) fn relocate(&self, location: Location) {
         locked(&self.registry.locations).insert(self.id, location);
     }

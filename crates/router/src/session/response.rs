@@ -2,6 +2,7 @@
 
 use std::io;
 
+use super::error_code::OPTION_PREVENTS_STATEMENT;
 use super::reports::Reports;
 use super::wire::StatusFlags;
 use super::wire::{self, BufMutExt, Capabilities, EOF, ERR, HEADER, MAX_PAYLOAD, OK, Outcome, ParseBuf, com};
@@ -47,6 +48,7 @@ pub(super) struct Response {
 }
 
 impl Response {
+    /// Returns the state before the first packet of the response to `command`.
     pub(super) fn to(command: &[u8], capabilities: Capabilities) -> Self {
         let expect = match command.first().copied() {
             Some(com::QUIT | com::SEND_LONG_DATA | com::CLOSE) => Expect::Nothing,
@@ -55,16 +57,13 @@ impl Response {
             Some(com::PREPARE) => Expect::Prepared,
             _ => Expect::Result,
         };
-        let (outcome, deprecate_eof) = (
-            Outcome::default(),
-            capabilities.contains(Capabilities::CLIENT_DEPRECATE_EOF),
-        );
+
         Self {
             expect,
-            outcome,
+            outcome: Outcome::default(),
             statement_id: 0,
             sequence_shift: 0,
-            deprecate_eof,
+            deprecate_eof: capabilities.contains(Capabilities::CLIENT_DEPRECATE_EOF),
             remaining: 0,
             continued: false,
         }
@@ -78,127 +77,192 @@ impl Response {
     /// Examines and rewrites the next `bytes` from the server. Returns how many of them may be forwarded. The others
     /// must be passed again.
     pub(super) fn scan(&mut self, bytes: &mut Vec<u8>, reports: &mut Reports) -> io::Result<usize> {
-        let mut at = 0;
+        let mut scanned = 0;
         loop {
-            let passed = self.remaining.min(bytes.len() - at);
-            (at, self.remaining) = (at + passed, self.remaining - passed);
-            let Some((mut length, sequence)) = wire::header(&bytes[at..]).filter(|_| !self.is_paused()) else {
-                return Ok(at);
+            // Skip as much of the current packet as has arrived.
+            let skipped = self.remaining.min(bytes.len() - scanned);
+            scanned += skipped;
+            self.remaining -= skipped;
+
+            if self.is_paused() {
+                return Ok(scanned);
+            }
+            let Some((mut length, sequence)) = wire::header(&bytes[scanned..]) else {
+                return Ok(scanned);
             };
-            let start = at + HEADER;
-            // A row is streamed. It begins with the byte of an EOF packet only if it has 16 MB or more.
-            let is_row = self.expect == Expect::Rows
-                && bytes
-                    .get(start)
-                    .is_some_and(|first| length > 0 && (*first < EOF || length == MAX_PAYLOAD));
-            if !self.continued && !is_row {
-                let Some(mut payload) = bytes.get(start..start + length).map(Vec::from) else {
-                    return Ok(at);
+            let payload_start = scanned + HEADER;
+
+            // Rows are streamed. Any other packet must be complete, because it is parsed and may be rewritten.
+            let is_streamed = self.continued || self.is_row(length, &bytes[payload_start..]);
+            if !is_streamed {
+                let payload_end = payload_start + length;
+                let Some(mut payload) = bytes.get(payload_start..payload_end).map(Vec::from) else {
+                    return Ok(scanned);
                 };
                 self.expect = self
-                    .next(&mut payload, reports)
+                    .process_packet(&mut payload, reports)
                     .ok_or_else(|| wire::malformed("response"))?;
-                let old = start..start + std::mem::replace(&mut length, payload.len());
-                bytes.splice(old, payload);
+                length = payload.len();
+                bytes.splice(payload_start..payload_end, payload);
             }
-            bytes[at..start].copy_from_slice(&wire::encode_header(length, sequence.wrapping_add(self.sequence_shift)));
-            (self.remaining, self.continued) = (HEADER + length, length == MAX_PAYLOAD);
+
+            let header = wire::encode_header(length, sequence.wrapping_add(self.sequence_shift));
+            bytes[scanned..payload_start].copy_from_slice(&header);
+            self.remaining = HEADER + length;
+            self.continued = length == MAX_PAYLOAD;
         }
     }
 
-    /// Takes a payload and rewrites it for the client. Returns what follows it.
-    pub(super) fn next(&mut self, payload: &mut Vec<u8>, reports: &mut Reports) -> Option<Expect> {
-        let mut buf = ParseBuf(payload);
-        Some(match (self.expect, buf.checked_eat_u8()?) {
-            (expected, ERR) => {
-                self.outcome.error = Some(buf.checked_eat_u16_le()?);
-                // Other options give this error too. Each language's message names the option.
-                self.outcome.is_refusal = (expected, self.outcome.completed, self.outcome.error)
-                    == (Expect::Result, 0, Some(1290))
-                    && buf.0.windows(10).any(|text| text == b"-read-only");
-                Expect::Nothing
-            }
-            (Expect::Result, OK) => self.end_result(payload, Some(reports))?,
-            (Expect::Result, LOCAL_INFILE) => Expect::Upload,
-            (Expect::Result | Expect::Rows, EOF) => self.end_result(payload, self.deprecate_eof.then_some(reports))?,
-            (Expect::Result, _) => Expect::Columns(ParseBuf(payload).checked_eat_lenenc_int()?),
-            (Expect::Columns(1), _) if !self.deprecate_eof => Expect::ColumnsEnd,
-            (Expect::Columns(1) | Expect::Rows, _) => Expect::Rows,
-            (Expect::Columns(count), _) => Expect::Columns(count.checked_sub(1)?),
-            (Expect::ColumnsEnd, EOF) => {
-                let status = StatusFlags::from_bits_truncate(buf.checked_eat_u16_le().and(buf.checked_eat_u16_le())?);
-                let has_cursor = status.contains(StatusFlags::SERVER_STATUS_CURSOR_EXISTS);
-                if has_cursor {
-                    self.end_result(payload, None)?
-                } else {
-                    Expect::Rows
-                }
-            }
-            (Expect::Prepared, OK) => {
-                let id = buf.checked_eat_u32_le()?;
-                let (columns, parameters) = (buf.checked_eat_u16_le()?, buf.checked_eat_u16_le()?);
-                self.outcome.prepared = Some((id, parameters));
-                self.outcome.warnings = buf.checked_eat_u8().and_then(|_| buf.checked_eat_u16_le()).unwrap_or(0);
-                payload[1..5].copy_from_slice(&self.statement_id.to_le_bytes());
-                let packets = |count: u16| u32::from(count) + u32::from(count > 0 && !self.deprecate_eof);
-                last(packets(columns) + packets(parameters))
-            }
-            (Expect::Last(count), _) => last(count - 1),
-            (Expect::ColumnsEnd | Expect::Prepared | Expect::Upload | Expect::Nothing, _) => return None,
-        })
+    /// Returns whether a payload of `length` bytes is known to be a row. `received` has the bytes after its header.
+    fn is_row(&self, length: usize, received: &[u8]) -> bool {
+        if self.expect != Expect::Rows || length == 0 {
+            return false;
+        }
+        // A row begins with the byte of an EOF packet only if it has 16 MB or more.
+        received
+            .first()
+            .is_some_and(|first| *first < EOF || length == MAX_PAYLOAD)
     }
 
-    /// Takes an OK packet, or without `reports` an EOF packet.
-    fn end_result(&mut self, payload: &mut Vec<u8>, reports: Option<&mut Reports>) -> Option<Expect> {
+    /// Records a packet in the outcome, and rewrites it for the client. Returns what follows it, or `None` if it is
+    /// malformed or unexpected.
+    pub(super) fn process_packet(&mut self, payload: &mut Vec<u8>, reports: &mut Reports) -> Option<Expect> {
+        let marker = *payload.first()?;
+        match (self.expect, marker) {
+            (_, ERR) => self.process_error(payload),
+
+            (Expect::Result, OK) => self.process_ok(payload, reports),
+            (Expect::Result, LOCAL_INFILE) => Some(Expect::Upload),
+            // With `CLIENT_DEPRECATE_EOF`, this marker begins an OK packet.
+            (Expect::Result | Expect::Rows, EOF) if self.deprecate_eof => self.process_ok(payload, reports),
+            (Expect::Result | Expect::Rows, EOF) => self.process_eof(payload),
+            (Expect::Result, _) => ParseBuf(payload).checked_eat_lenenc_int().map(Expect::Columns),
+
+            (Expect::Columns(1), _) if !self.deprecate_eof => Some(Expect::ColumnsEnd),
+            (Expect::Columns(1) | Expect::Rows, _) => Some(Expect::Rows),
+            (Expect::Columns(count), _) => count.checked_sub(1).map(Expect::Columns),
+            (Expect::ColumnsEnd, EOF) => self.process_columns_end(payload),
+
+            (Expect::Prepared, OK) => self.process_prepared(payload),
+            (Expect::Last(count), _) => Some(expect_last(count - 1)),
+            (Expect::ColumnsEnd | Expect::Prepared | Expect::Upload | Expect::Nothing, _) => None,
+        }
+    }
+
+    /// Processes an error packet, which ends the response.
+    fn process_error(&mut self, payload: &[u8]) -> Option<Expect> {
+        const READ_ONLY_OPTION: &[u8] = b"-read-only";
+
         let mut buf = ParseBuf(&payload[1..]);
-        if reports.is_some() {
-            buf.checked_eat_lenenc_int().and(buf.checked_eat_lenenc_int())?;
-        }
-        let flags_at = payload.len() - buf.len();
+        let code = buf.checked_eat_u16_le()?;
+        let message = buf.0;
+        self.outcome.error = Some(code);
+
+        // Other options give this error too. Each language's message names the option.
+        let is_read_only_error = code == OPTION_PREVENTS_STATEMENT
+            && message
+                .windows(READ_ONLY_OPTION.len())
+                .any(|text| text == READ_ONLY_OPTION);
+        let is_whole_response = self.expect == Expect::Result && self.outcome.completed == 0;
+        self.outcome.is_refusal = is_read_only_error && is_whole_response;
+        Some(Expect::Nothing)
+    }
+
+    /// Processes an OK packet, which ends a result. Removes the reports that the client has not asked for.
+    fn process_ok(&mut self, payload: &mut Vec<u8>, reports: &mut Reports) -> Option<Expect> {
+        let mut buf = ParseBuf(&payload[1..]);
+        let _affected_rows = buf.checked_eat_lenenc_int()?;
+        let _last_insert_id = buf.checked_eat_lenenc_int()?;
+
+        let status_offset = payload.len() - buf.len();
+        let status_bits = buf.checked_eat_u16_le()?;
         // A stored program's handler ends a result with a short packet (observed on 9.7).
-        let (first, second) = (buf.checked_eat_u16_le()?, buf.checked_eat_u16_le().unwrap_or(0));
-        let (bits, warnings) = if reports.is_some() {
-            (first, second)
-        } else {
-            (second, first)
-        };
-        let (status, changed) = (
-            StatusFlags::from_bits_truncate(bits),
-            StatusFlags::SERVER_SESSION_STATE_CHANGED,
-        );
-        if let Some(reports) = reports.filter(|_| status.contains(changed)) {
-            let (message, passed) = (
-                buf.checked_eat_lenenc_str()?,
-                reports.take(buf.checked_eat_lenenc_str()?)?,
-            );
-            let bits = if passed.is_empty() {
-                bits & !changed.bits()
-            } else {
-                bits
-            };
-            let mut rest = [bits.to_le_bytes(), warnings.to_le_bytes()].concat();
-            let count = if passed.is_empty() {
-                usize::from(!message.is_empty())
-            } else {
-                2
-            };
-            [message, &passed]
-                .into_iter()
-                .take(count)
-                .for_each(|field| rest.put_lenenc_str(field));
-            payload.splice(flags_at.., rest);
+        let warnings = buf.checked_eat_u16_le().unwrap_or(0);
+
+        let status = StatusFlags::from_bits_truncate(status_bits);
+        if status.contains(StatusFlags::SERVER_SESSION_STATE_CHANGED) {
+            let message = buf.checked_eat_lenenc_str()?;
+            let client_reports = reports.record(buf.checked_eat_lenenc_str()?)?;
+            let tail = encode_ok_tail(status_bits, warnings, message, &client_reports);
+            payload.splice(status_offset.., tail);
         }
-        (self.outcome.status, self.outcome.warnings) = (Some(status), warnings);
+        Some(self.end_result(status, warnings))
+    }
+
+    /// Processes an EOF packet that ends a result. Like an OK packet, it may be short.
+    fn process_eof(&mut self, payload: &[u8]) -> Option<Expect> {
+        let mut buf = ParseBuf(&payload[1..]);
+        let warnings = buf.checked_eat_u16_le()?;
+        let status = StatusFlags::from_bits_truncate(buf.checked_eat_u16_le().unwrap_or(0));
+        Some(self.end_result(status, warnings))
+    }
+
+    /// Processes the EOF packet after the columns. With a cursor it ends the result, and the client fetches the rows.
+    fn process_columns_end(&mut self, payload: &[u8]) -> Option<Expect> {
+        let mut buf = ParseBuf(&payload[1..]);
+        let warnings = buf.checked_eat_u16_le()?;
+        let status = StatusFlags::from_bits_truncate(buf.checked_eat_u16_le()?);
+
+        if status.contains(StatusFlags::SERVER_STATUS_CURSOR_EXISTS) {
+            return Some(self.end_result(status, warnings));
+        }
+        Some(Expect::Rows)
+    }
+
+    /// Processes the reply to `COM_STMT_PREPARE`, and replaces the server's statement id by the router's.
+    fn process_prepared(&mut self, payload: &mut [u8]) -> Option<Expect> {
+        let mut buf = ParseBuf(&payload[1..]);
+        let server_id = buf.checked_eat_u32_le()?;
+        let columns = buf.checked_eat_u16_le()?;
+        let parameters = buf.checked_eat_u16_le()?;
+        let _filler = buf.checked_eat_u8();
+
+        self.outcome.warnings = buf.checked_eat_u16_le().unwrap_or(0);
+        self.outcome.prepared = Some((server_id, parameters));
+        payload[wire::STATEMENT_ID].copy_from_slice(&self.statement_id.to_le_bytes());
+
+        let packets = self.definition_packets(columns) + self.definition_packets(parameters);
+        Some(expect_last(packets))
+    }
+
+    /// Returns the number of packets that define `count` columns or parameters.
+    fn definition_packets(&self, count: u16) -> u32 {
+        let ends_with_eof = count > 0 && !self.deprecate_eof;
+        u32::from(count) + u32::from(ends_with_eof)
+    }
+
+    /// Records a result that has ended without an error. Returns what follows it.
+    fn end_result(&mut self, status: StatusFlags, warnings: u16) -> Expect {
+        self.outcome.status = Some(status);
+        self.outcome.warnings = warnings;
         self.outcome.completed += 1;
-        Some(if status.contains(StatusFlags::SERVER_MORE_RESULTS_EXISTS) {
+
+        if status.contains(StatusFlags::SERVER_MORE_RESULTS_EXISTS) {
             Expect::Result
         } else {
             Expect::Nothing
-        })
+        }
     }
 }
 
-fn last(packets: u32) -> Expect {
+/// Encodes an OK packet from its status flags onward. Empty fields at its end are omitted.
+fn encode_ok_tail(mut status_bits: u16, warnings: u16, message: &[u8], reports: &[u8]) -> Vec<u8> {
+    if reports.is_empty() {
+        status_bits &= !StatusFlags::SERVER_SESSION_STATE_CHANGED.bits();
+    }
+
+    let mut tail = [status_bits.to_le_bytes(), warnings.to_le_bytes()].concat();
+    if !reports.is_empty() {
+        tail.put_lenenc_str(message);
+        tail.put_lenenc_str(reports);
+    } else if !message.is_empty() {
+        tail.put_lenenc_str(message);
+    }
+    tail
+}
+
+/// Returns the state of a response that ends after this many more packets.
+fn expect_last(packets: u32) -> Expect {
     if packets == 0 {
         Expect::Nothing
     } else {

@@ -34,25 +34,37 @@ pub struct SessionOptions {
 
 pub(super) struct Security {
     identity: Option<(PathBuf, PathBuf)>,
-    /// The configuration for clients, and the contents of the files that were last tried for it.
-    for_clients: Mutex<(Option<Identity>, Arc<ServerConfig>)>,
+    /// The configuration for clients. Its source is the identity that was last tried, even if that was unusable.
+    for_clients: Mutex<CachedConfig<Identity, ServerConfig>>,
     rsa: rsa::OaepPrivateDecryptingKey,
     /// The RSA public key, as PEM.
     pub(super) public_key: String,
     ca: Option<Files>,
-    /// The configuration for servers, and the contents of the CA file that it was built from.
-    for_servers: Mutex<(Option<Arc<Material>>, Arc<ClientConfig>)>,
+    /// The configuration for servers. Its source is the CA file.
+    for_servers: Mutex<CachedConfig<Arc<Material>, ClientConfig>>,
 }
 
 type Error = Box<dyn std::error::Error>;
 
+/// A TLS configuration, which is rebuilt when its files change.
+struct CachedConfig<Source, Config> {
+    /// The contents of the files, or `None` if none have been read.
+    source: Option<Source>,
+    config: Arc<Config>,
+}
+
 /// A certificate chain and its key, as PEM.
-type Identity = (String, Zeroizing<String>);
+#[derive(PartialEq)]
+struct Identity {
+    chain: String,
+    key: Zeroizing<String>,
+}
 
 /// A hung disk must not keep clients from logging in.
 const READ_TIMEOUT: Duration = Duration::from_millis(200);
 
 impl Security {
+    /// Disables core dumps, loads the configured certificates, and generates the RSA key for passwords.
     pub(super) fn new(options: &SessionOptions) -> Result<Self, Message> {
         set_dumpable_behavior(DumpableBehavior::NotDumpable)
             .map_err(|error| format!("cannot disable core dumps: {error}"))?;
@@ -62,26 +74,34 @@ impl Security {
             tracing::warn!(event = "servers_unverified", "{message}");
         }
 
-        let identity = options
-            .identity
-            .as_ref()
-            .map(read_identity)
-            .transpose()
-            .map_err(unusable)?;
-        let for_clients = for_clients(identity.as_ref()).map_err(unusable)?;
+        let identity = match &options.identity {
+            Some(paths) => Some(read_identity(paths).map_err(unusable_identity)?),
+            None => None,
+        };
+        let for_clients = config_for_clients(identity.as_ref()).map_err(unusable_identity)?;
+
         // The agent's client certificate is left out. It would satisfy REQUIRE X509 for every client.
         let ca = options.ca_file.clone().map(|file| Files::new("mysql.tls", file, None));
-        ca.as_ref().map(Files::read).transpose()?;
+        if let Some(files) = &ca {
+            // Report an unusable file at startup.
+            files.read()?;
+        }
 
         let unverified = unverified_client().map_err(|error| error.to_string())?;
         let (rsa, public_key) = generate_rsa_key().map_err(|error| error.to_string())?;
         Ok(Self {
             identity: options.identity.clone(),
-            for_clients: Mutex::new((identity, for_clients)),
+            for_clients: Mutex::new(CachedConfig {
+                source: identity,
+                config: for_clients,
+            }),
             rsa,
             public_key,
             ca,
-            for_servers: Mutex::new((None, Arc::new(unverified))),
+            for_servers: Mutex::new(CachedConfig {
+                source: None,
+                config: Arc::new(unverified),
+            }),
         })
     }
 
@@ -89,75 +109,88 @@ impl Security {
         self.ca.is_some()
     }
 
-    /// The certificate is read again, so that a renewal needs no restart.
+    /// Returns the TLS state for a new client. The certificate is read again, so that a renewal needs no restart.
     pub(super) async fn accept(&self) -> io::Result<Side> {
-        let mut identity = None;
-        if let Some(paths) = self.identity.clone() {
-            let read = tokio::task::spawn_blocking(move || read_identity(&paths).ok());
-            identity = tokio::time::timeout(READ_TIMEOUT, read)
-                .await
-                .ok()
-                .and_then(Result::ok)
-                .flatten();
-        }
+        let identity = self.reread_identity().await;
+
         let mut cached = crate::metrics::locked(&self.for_clients);
-        if identity.is_some() && identity != cached.0 {
-            match for_clients(identity.as_ref()).map_err(unusable) {
-                Ok(config) => cached.1 = config,
+        if identity.is_some() && identity != cached.source {
+            match config_for_clients(identity.as_ref()).map_err(unusable_identity) {
+                Ok(config) => cached.config = config,
                 Err(why) => tracing::warn!(event = "tls_files", "keeping the previous certificate: {why}"),
             }
-            cached.0 = identity;
+            cached.source = identity;
         }
-        UnbufferedServerConnection::new(Arc::clone(&cached.1))
+
+        UnbufferedServerConnection::new(Arc::clone(&cached.config))
             .map(Side::Server)
             .map_err(io::Error::other)
     }
 
-    /// `address` is `host:port`. The CA file is read again, so that a rotation needs no restart.
+    /// Reads the certificate and its key. Returns `None` if none is configured, or if reading fails or times out.
+    async fn reread_identity(&self) -> Option<Identity> {
+        let paths = self.identity.clone()?;
+        let reading = tokio::task::spawn_blocking(move || read_identity(&paths).ok());
+        match tokio::time::timeout(READ_TIMEOUT, reading).await {
+            Ok(Ok(identity)) => identity,
+            _ => None,
+        }
+    }
+
+    /// Returns the TLS state for a new connection to `address`, which is `host:port`. The CA file is read again, so
+    /// that a rotation needs no restart.
     pub(super) async fn connect(&self, address: &str) -> io::Result<Side> {
         let host = address
             .rsplit_once(':')
             .map_or(address, |(host, _)| host)
             .trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+
         let material = match &self.ca {
             Some(files) => Some(files.current().await.map_err(|bad| io::Error::other(bad.message()))?),
             None => None,
         };
         let mut cached = crate::metrics::locked(&self.for_servers);
-        if let Some(material) = material.filter(|material| cached.0.as_ref() != Some(material)) {
+        if let Some(material) = material
+            && cached.source.as_ref() != Some(&material)
+        {
             let config = material
                 .client()
                 .map_err(|error| io::Error::other(format!("{error:?}")))?;
-            *cached = (Some(material), Arc::new(config));
+            cached.source = Some(material);
+            cached.config = Arc::new(config);
         }
-        UnbufferedClientConnection::new(Arc::clone(&cached.1), name)
+
+        UnbufferedClientConnection::new(Arc::clone(&cached.config), name)
             .map(Side::Client)
             .map_err(io::Error::other)
     }
 
-    /// Decrypts the NUL-terminated password that a client has encrypted with [`Self::public_key`].
+    /// Decrypts a client's NUL-terminated password. Returns `None` if it was not encrypted with [`Self::public_key`].
     pub(super) fn decrypt(&self, encrypted: &[u8], nonce: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
-        let mut plain = Zeroizing::new(vec![0; self.rsa.min_output_size()]);
-        Some(xor(
-            self.rsa
-                .decrypt(&OAEP_SHA1_MGF1SHA1, encrypted, &mut plain, None)
-                .ok()?,
-            nonce,
-        ))
+        let mut buffer = Zeroizing::new(vec![0; self.rsa.min_output_size()]);
+        let masked = self
+            .rsa
+            .decrypt(&OAEP_SHA1_MGF1SHA1, encrypted, &mut buffer, None)
+            .ok()?;
+        Some(xor(masked, nonce))
     }
 }
 
-/// Encrypts a NUL-terminated password with a server's PEM key.
-pub(super) fn encrypt(password: &[u8], nonce: &[u8], key: &[u8]) -> Option<Vec<u8>> {
-    let key = rsa::PublicEncryptingKey::from_der(&SubjectPublicKeyInfoDer::from_pem_slice(key).ok()?).ok()?;
-    let key = rsa::OaepPublicEncryptingKey::new(key).ok()?;
-    let mut encrypted = vec![0; key.ciphertext_size()];
-    key.encrypt(&OAEP_SHA1_MGF1SHA1, &xor(password, nonce), &mut encrypted, None)
-        .ok()
-        .map(|bytes| bytes.to_vec())
+/// Encrypts a NUL-terminated password with a server's public key. Returns `None` if the key is invalid, or too short
+/// for the password.
+pub(super) fn encrypt(password: &[u8], nonce: &[u8], pem_key: &[u8]) -> Option<Vec<u8>> {
+    let der_key = SubjectPublicKeyInfoDer::from_pem_slice(pem_key).ok()?;
+    let rsa_key = rsa::PublicEncryptingKey::from_der(&der_key).ok()?;
+    let key = rsa::OaepPublicEncryptingKey::new(rsa_key).ok()?;
+
+    let masked = xor(password, nonce);
+    let mut buffer = vec![0; key.ciphertext_size()];
+    let encrypted = key.encrypt(&OAEP_SHA1_MGF1SHA1, &masked, &mut buffer, None).ok()?;
+    Some(encrypted.to_vec())
 }
 
+/// Masks or unmasks `bytes` with the repeated `nonce`.
 fn xor(bytes: &[u8], nonce: &[u8]) -> Zeroizing<Vec<u8>> {
     Zeroizing::new(
         bytes
@@ -189,29 +222,34 @@ fn generate_rsa_key() -> Result<(rsa::OaepPrivateDecryptingKey, String), Error> 
     Ok((private_key, pem::encode_config(&public_key, encoding)))
 }
 
-fn unusable(error: Error) -> Message {
+fn unusable_identity(error: Error) -> Message {
     Message::new(format!("route.tls: {error}")).with_hint("use a PEM certificate and its key, readable by the router")
 }
 
 fn read_identity((chain, key): &(PathBuf, PathBuf)) -> Result<Identity, Error> {
     let read = |path: &PathBuf| std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()));
-    Ok((read(chain)?, Zeroizing::new(read(key)?)))
+    Ok(Identity {
+        chain: read(chain)?,
+        key: Zeroizing::new(read(key)?),
+    })
 }
 
-fn for_clients(identity: Option<&Identity>) -> Result<Arc<ServerConfig>, Error> {
+/// Builds the TLS configuration that serves clients. Without an `identity`, it has a new self-signed certificate.
+fn config_for_clients(identity: Option<&Identity>) -> Result<Arc<ServerConfig>, Error> {
     let (chain, key) = match identity {
-        Some((chain, key)) => (
-            CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<_, _>>()?,
-            PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| format!("key_file: {error}"))?,
-        ),
+        Some(Identity { chain, key }) => {
+            let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<_, _>>()?;
+            let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| format!("key_file: {error}"))?;
+            (chain, key)
+        }
         None => {
             let signed = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
-            (
-                vec![signed.cert.der().clone()],
-                PrivateKeyDer::Pkcs8(signed.signing_key.serialize_der().into()),
-            )
+            let chain = vec![signed.cert.der().clone()];
+            let key = PrivateKeyDer::Pkcs8(signed.signing_key.serialize_der().into());
+            (chain, key)
         }
     };
+
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     Ok(Arc::new(builder.with_no_client_auth().with_single_cert(chain, key)?))

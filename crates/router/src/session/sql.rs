@@ -33,7 +33,7 @@ pub(super) enum Kind {
     Select,
     Write,
     Set,
-    /// Not of a temporary table.
+    /// `CREATE TABLE`, but not `CREATE TEMPORARY TABLE`.
     CreateTable,
     Savepoint,
     /// It ends the transaction.
@@ -93,7 +93,7 @@ const PATTERNS: [(&str, Mark); 19] = [
         r"^\s*set\b.*\bsession_track_system_variables\s*:?=",
         Mark::ChangesTracking,
     ),
-    // The end of no comment, a dollar-quoted string, or a statement in a string.
+    // A `*/` outside a comment, a dollar-quoted string, or a statement in a string.
     (r#"\*/|[^\w$]\$|^\s*prepare\b"#, Mark::Opaque),
 ];
 
@@ -101,131 +101,193 @@ const VALID: &str = "invariant: the patterns are valid constants";
 static MARKS: LazyLock<RegexSet> =
     LazyLock::new(|| RegexSet::new(PATTERNS.map(|(pattern, _)| format!("(?is-u){pattern}"))).expect(VALID));
 /// Finds a question about diagnostics, however the text is quoted.
-static MENTION: LazyLock<Regex> =
+static DIAGNOSTICS_MENTION: LazyLock<Regex> =
     LazyLock::new(|| Regex::new("(?i-u)(row_count|found_rows)\\W*\\(|@@.*_count").expect(VALID));
 static ASSIGNMENT: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"(?-u)(\w{1,64})\s*:?=").expect(VALID));
 
 /// What the text of one command says.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Effects {
-    /// Its first statements, for as long as each one has one result.
+    /// The kinds of its statements, up to the first call or definition. After that, results no longer match statements.
     pub(super) kinds: Vec<Kind>,
     pub(super) user_variables: BTreeSet<String>,
     /// The server may read the text differently, so `user_variables` may be incomplete. `kinds` is then empty.
     pub(super) is_opaque: bool,
     /// If it sets `session_track_system_variables`, all variables that it may set.
     pub(super) untracked: Vec<String>,
-    /// [`ROW_COUNT`], [`FOUND_ROWS`] and [`WARNINGS`] of an earlier command.
+    /// The diagnostics of an earlier command that it reads: [`ROW_COUNT`], [`FOUND_ROWS`] and [`WARNINGS`].
     pub(super) reads: u8,
     pub(super) takes_user_lock: bool,
-    /// Whether it is `KILL QUERY`, and the connection id.
+    /// If the command is a single `KILL`: whether it is `KILL QUERY`, and the connection id.
     pub(super) kills: Option<(bool, u32)>,
 }
 
 impl Effects {
+    /// Analyzes the SQL `text` of a command, as the server would read it in `context`.
     pub(super) fn of(text: &[u8], context: &Context) -> Self {
-        let (mode, charset) = (context.get("sql_mode"), context.get("character_set_client"));
+        let sql_mode = context.get("sql_mode");
+        let charset = context.get("character_set_client");
         let mut effects = Self {
             is_opaque: AMBIGUOUS_CHARSETS.contains(&charset) && !text.is_ascii(),
             ..Self::default()
         };
-        let stripped = effects.strip(Lexer::with_mode(text, mode), charset);
-        // `earlier` has the diagnostics that still describe an earlier command.
-        let (mut earlier, mut changes_mode) = (DIAGNOSTICS, false);
-        for statement in stripped.split(|byte| *byte == b';') {
-            let mut kind = None;
-            for index in MARKS.matches(statement) {
-                match PATTERNS[index].1 {
-                    Mark::Is(matched) => kind = kind.or(Some(matched)),
-                    Mark::Reads(bit) => effects.reads |= bit & earlier,
-                    Mark::TakesUserLock => effects.takes_user_lock = true,
-                    Mark::Kills => effects.kills = kill(&String::from_utf8_lossy(statement).to_ascii_lowercase()),
-                    Mark::ChangesMode => changes_mode = true,
-                    Mark::ChangesTracking => effects.untracked = assigned(statement),
-                    Mark::Opaque => effects.is_opaque = true,
-                }
-            }
-            if !matches!(effects.kinds.last(), Some(Kind::Call | Kind::Definition)) {
-                effects.kinds.extend(kind);
-            }
-            earlier &= if kind == Some(Kind::Select) { 0 } else { FOUND_ROWS };
-        }
-        if effects.kinds.len() > 1 {
+
+        let stripped = effects.strip(Lexer::with_mode(text, sql_mode), charset);
+        let changes_mode = effects.record_statements(&stripped);
+
+        let has_several_statements = effects.kinds.len() > 1;
+        if has_several_statements {
             effects.kills = None;
-            effects.is_opaque |= changes_mode && (!text.is_ascii() || text.contains(&b'\\'));
+            // The new character set or SQL mode can change the meaning of these bytes.
+            if changes_mode && (!text.is_ascii() || text.contains(&b'\\')) {
+                effects.is_opaque = true;
+            }
         }
+
         if effects.is_opaque {
-            effects.reads |= if MENTION.is_match(text) { DIAGNOSTICS } else { 0 };
             effects.kinds.clear();
+            if DIAGNOSTICS_MENTION.is_match(text) {
+                effects.reads |= DIAGNOSTICS;
+            }
         }
         effects
     }
 
-    /// Returns the text without its strings and comments, and records its user variables.
+    /// Records what the [`PATTERNS`] say about each statement. Returns whether one of them may change the SQL mode or
+    /// the character set.
+    fn record_statements(&mut self, stripped: &[u8]) -> bool {
+        // The diagnostics that still describe an earlier command.
+        let mut earlier_diagnostics = DIAGNOSTICS;
+        let mut changes_mode = false;
+
+        for statement in stripped.split(|byte| *byte == b';') {
+            let mut kind = None;
+            for index in MARKS.matches(statement) {
+                let (_pattern, mark) = PATTERNS[index];
+                match mark {
+                    Mark::Is(matched) => kind = kind.or(Some(matched)),
+                    Mark::Reads(diagnostic) => self.reads |= diagnostic & earlier_diagnostics,
+                    Mark::TakesUserLock => self.takes_user_lock = true,
+                    Mark::Kills => self.kills = parse_kill(statement),
+                    Mark::ChangesMode => changes_mode = true,
+                    Mark::ChangesTracking => self.untracked = assigned_names(statement),
+                    Mark::Opaque => self.is_opaque = true,
+                }
+            }
+
+            let follows_call_or_definition = matches!(self.kinds.last(), Some(Kind::Call | Kind::Definition));
+            if let Some(kind) = kind
+                && !follows_call_or_definition
+            {
+                self.kinds.push(kind);
+            }
+
+            // A `SELECT` replaces all diagnostics. Any other statement leaves only `FOUND_ROWS()`.
+            if kind == Some(Kind::Select) {
+                earlier_diagnostics = 0;
+            } else {
+                earlier_diagnostics &= FOUND_ROWS;
+            }
+        }
+        changes_mode
+    }
+
+    /// Returns the text with a space for each comment, and a `?` for each string and user variable. Records the user
+    /// variables, and whether the server may read the text differently.
     fn strip(&mut self, tokens: Lexer<'_>, charset: &str) -> Vec<u8> {
-        let (mut stripped, mut is_in_executable, mut follows_into) = (Vec::new(), false, false);
+        let mut stripped = Vec::new();
+        let mut in_executable_comment = false;
+        let mut follows_into = false;
+
         for (token, text) in tokens {
             // A server that skips an executable comment may see its end elsewhere.
-            self.is_opaque |= is_in_executable
-                && token != Token::ExecutableEnd
-                && text.windows(2).any(|pair| pair == b"/*" || pair == b"*/");
-            match (token, text) {
-                (Token::Unclosed, _) => self.is_opaque = true,
-                (Token::Blank, _) => stripped.push(b' '),
-                (Token::ExecutableStart | Token::ExecutableEnd, _) => {
-                    let version = text.strip_prefix(b"/*!").unwrap_or_default();
-                    self.is_opaque |= !version.is_empty() && (version.len() != 5 || version > OLDEST_VERSION);
-                    is_in_executable = token == Token::ExecutableStart;
+            if in_executable_comment && token != Token::ExecutableEnd && has_comment_delimiter(text) {
+                self.is_opaque = true;
+            }
+
+            match token {
+                Token::Unclosed => self.is_opaque = true,
+                Token::Blank => stripped.push(b' '),
+                Token::ExecutableStart | Token::ExecutableEnd => {
+                    self.is_opaque |= depends_on_server_version(text);
+                    in_executable_comment = token == Token::ExecutableStart;
                     stripped.push(b' ');
                 }
-                (Token::UserVariable, _) => {
-                    self.note(&text[1..], charset);
+                Token::UserVariable => {
+                    self.record_user_variable(&text[1..], charset);
                     stripped.extend(b" ?");
                 }
                 // The table of an `INSERT` may have the name of a function.
-                (Token::Word, _) if follows_into => stripped.push(b'?'),
-                (Token::Word | Token::Symbol, _) => stripped.extend(text),
-                // The names in the patterns have an underscore, and the keywords have none.
-                (Token::Quoted, [b'`' | b'"', name @ .., _])
-                    if name.contains(&b'_') && name.iter().all(|it| it.is_ascii_alphabetic() || *it == b'_') =>
-                {
-                    stripped.extend([b" ", name].concat());
-                }
-                (Token::Quoted, _) => stripped.extend(b" ?"),
+                Token::Word if follows_into => stripped.push(b'?'),
+                Token::Word | Token::Symbol => stripped.extend(text),
+                Token::Quoted => match text {
+                    [b'`' | b'"', name @ .., _] if may_be_name_in_patterns(name) => {
+                        stripped.push(b' ');
+                        stripped.extend(name);
+                    }
+                    _ => stripped.extend(b" ?"),
+                },
             }
+
             if token != Token::Blank {
                 follows_into = text.eq_ignore_ascii_case(b"into");
             }
         }
-        self.is_opaque |= is_in_executable;
+
+        self.is_opaque |= in_executable_comment;
         stripped
     }
 
-    /// Records the name of a user variable, which may be quoted.
-    fn note(&mut self, written: &[u8], charset: &str) {
-        let (name, is_plain) = match written {
-            [quote @ (b'\'' | b'"' | b'`'), name @ .., _] => (name, !name.contains(quote) && !name.contains(&b'\\')),
-            name => (name, true),
+    /// Records the name of a user variable, which may be quoted. A name that cannot be recorded makes the text opaque.
+    fn record_user_variable(&mut self, written: &[u8], charset: &str) {
+        let (name, has_escapes) = match written {
+            [quote @ (b'\'' | b'"' | b'`'), name @ .., _] => (name, name.contains(quote) || name.contains(&b'\\')),
+            name => (name, false),
         };
-        let fits = name.len() <= MAX_NAME_BYTES && self.user_variables.len() <= MAX_NAMES;
-        match str::from_utf8(name)
-            .ok()
-            .filter(|name| name.is_ascii() || charset.starts_with("utf8"))
+        let is_within_limits = name.len() <= MAX_NAME_BYTES && self.user_variables.len() <= MAX_NAMES;
+        let is_utf8 = name.is_ascii() || charset.starts_with("utf8");
+
+        if !has_escapes
+            && is_within_limits
+            && is_utf8
+            && let Ok(name) = str::from_utf8(name)
         {
-            Some(name) if is_plain && fits => drop(self.user_variables.insert(name.to_owned())),
-            _ => self.is_opaque = true,
+            self.user_variables.insert(name.to_owned());
+        } else {
+            self.is_opaque = true;
         }
     }
 }
 
-fn kill(statement: &str) -> Option<(bool, u32)> {
-    Some((
-        statement.contains("query"),
-        statement.split_whitespace().last()?.parse().ok()?,
-    ))
+fn has_comment_delimiter(text: &[u8]) -> bool {
+    text.windows(2).any(|pair| pair == b"/*" || pair == b"*/")
 }
 
-fn assigned(statement: &[u8]) -> Vec<String> {
+/// Returns whether `delimiter` begins a versioned comment that some supported server may skip.
+fn depends_on_server_version(delimiter: &[u8]) -> bool {
+    let version = delimiter.strip_prefix(b"/*!").unwrap_or_default();
+    if version.is_empty() {
+        return false;
+    }
+    version.len() != OLDEST_VERSION.len() || version > OLDEST_VERSION
+}
+
+/// Returns whether a quoted identifier could be a function or variable of the [`PATTERNS`]. Those have an underscore,
+/// and the keywords have none.
+fn may_be_name_in_patterns(name: &[u8]) -> bool {
+    name.contains(&b'_') && name.iter().all(|byte| byte.is_ascii_alphabetic() || *byte == b'_')
+}
+
+/// Returns whether a `KILL` statement is `KILL QUERY`, and its connection id. Returns `None` if the id is invalid.
+fn parse_kill(statement: &[u8]) -> Option<(bool, u32)> {
+    let statement = String::from_utf8_lossy(statement).to_ascii_lowercase();
+    let is_kill_query = statement.contains("query");
+    let connection_id = statement.split_whitespace().last()?.parse().ok()?;
+    Some((is_kill_query, connection_id))
+}
+
+/// Returns the names that a `SET` statement may assign, in lower case. Stops once there are more than [`MAX_NAMES`].
+fn assigned_names(statement: &[u8]) -> Vec<String> {
     let names = ASSIGNMENT.captures_iter(statement).take(MAX_NAMES + 1);
     names
         .map(|found| String::from_utf8_lossy(&found[1]).to_ascii_lowercase())

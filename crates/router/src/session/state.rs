@@ -41,125 +41,183 @@ pub(super) struct SessionState {
     values: Vec<Literal>,
 }
 
+/// The statements that raise `sql_select_limit`, and that set it back.
+pub(super) struct SelectLimit {
+    pub(super) lift: String,
+    pub(super) restore: String,
+}
+
 impl SessionState {
-    /// Chooses what to read. `differences` is the result of [`LIST_DIFFERENCES`].
-    pub(super) fn new(reports: &Reports, user: &BTreeSet<String>, differences: &Rows) -> Result<Self, End> {
-        let (mut state, mut system) = (Self::default(), reports.variables.clone());
-        system.extend(
-            PARSING
-                .into_iter()
-                .chain(ALWAYS.split(' '))
-                .chain(TRACKING.map(|(name, _)| name))
-                .map(str::to_owned),
-        );
-        for (name, has_default) in differences.texts(0).zip(differences.texts(1)) {
-            match (system.contains(&name), has_default == "1") {
-                // A variable without a default, such as `timestamp` or `rand_seed1`, does not read as it was set.
-                (true, false) => return Err(Reason::Unsupported.because(format!("it has set {name}"))),
-                // Its collation always moves, and setting it would reset that.
-                (false, true) if name != "character_set_connection" => state.defaults.push(system_variable(&name)),
-                _ => {}
-            }
-        }
+    /// Chooses the values to read. `differences` is the result of [`LIST_DIFFERENCES`]. Fails if the session has a
+    /// variable that cannot move.
+    pub(super) fn new(reports: &Reports, user_names: &BTreeSet<String>, differences: &Rows) -> Result<Self, End> {
+        let mut system_names = reports.variables.clone();
+        system_names.extend(PARSING.map(str::to_owned));
+        system_names.extend(ALWAYS.split(' ').map(str::to_owned));
+        system_names.extend(TRACKING.map(|(name, _)| name.to_owned()));
+        let defaults = changed_defaults(&system_names, differences)?;
+
         let is_utf8 = reports.context.get("character_set_client").starts_with("utf8");
-        if user.len() > MAX_NAMES || !(is_utf8 || user.iter().all(|name| name.is_ascii())) {
+        let can_write_names = is_utf8 || user_names.iter().all(|name| name.is_ascii());
+        if user_names.len() > MAX_NAMES || !can_write_names {
             let why = format!("it has over {MAX_NAMES} user variables, or one whose name needs UTF-8");
             return Err(Reason::UserVariables.because(why));
         }
-        let user = user.iter().map(|name| format!("@`{}`", name.replace('`', "``")));
-        let size: String = user
-            .clone()
+
+        let user_variables: Vec<_> = user_names
+            .iter()
+            .map(|name| format!("@`{}`", name.replace('`', "``")))
+            .collect();
+        let size: String = user_variables
+            .iter()
             .map(|name| format!(" + IFNULL(LENGTH({name}), 0)"))
             .collect();
-        state.condition = format!("0{size} <= {MAX_USER_BYTES}");
-        state.required.extend(FIXED.map(str::to_owned).into_iter().chain(user));
-        // In this order `collation_connection` follows its character set, and `sql_big_selects` `max_join_size`.
-        state.required.extend(system.iter().map(|name| system_variable(name)));
-        Ok(state)
+        let condition = format!("0{size} <= {MAX_USER_BYTES}");
+
+        let mut required = Vec::from(FIXED.map(str::to_owned));
+        required.extend(user_variables);
+        // In alphabetical order, `collation_connection` follows its character set, and `sql_big_selects` follows
+        // `max_join_size`.
+        required.extend(system_names.iter().map(|name| system_variable(name)));
+
+        Ok(Self {
+            required,
+            defaults,
+            condition,
+            values: Vec::new(),
+        })
     }
 
+    /// Builds the query that reads all values. It returns no row if the user variables are too large.
     pub(super) fn query(&self) -> String {
         select(self.required.iter().chain(&self.defaults), &self.condition)
     }
 
-    /// Takes the result of [`Self::query`].
+    /// Stores the result of [`Self::query`]. Fails if it is incomplete, or shows that a tracker was changed.
     pub(super) fn read(&mut self, result: &Rows) -> Result<(), End> {
         if result.rows.is_empty() {
             return Err(Reason::UserVariables.because("its user variables hold more than 1 MB"));
         }
+
         let count = self.required.len() + self.defaults.len();
         self.values = literals(result)
             .filter(|values| values.len() == count)
             .ok_or(Reason::Failed)?;
-        // The variable has a collation, which only a result's columns show.
-        let results = self
-            .required
-            .iter()
-            .zip(&mut self.values)
-            .find(|(name, _)| *name == "@@character_set_results");
-        if let Some((_, results)) = results.filter(|(_, value)| value.bytes.is_some()) {
-            results.steps = vec![result.columns[0].0.to_string()];
+
+        // This variable has a collation, which only a result's columns show.
+        if let Some(index) = self.index_of("character_set_results")
+            && self.values[index].bytes.is_some()
+        {
+            self.values[index].steps = vec![result.columns[0].collation_id.to_string()];
         }
-        let is_on = |(name, value): &(&str, &str)| [*value, "1"].contains(&&*self.value(name));
-        if TRACKING.iter().all(is_on) {
-            Ok(())
-        } else {
-            Err(Reason::Unsupported.into())
+
+        for (tracker, required_value) in TRACKING {
+            let value = self.value(tracker);
+            // A boolean variable that is ON reads as 1.
+            if value != required_value && value != "1" {
+                return Err(Reason::Unsupported.into());
+            }
         }
+        Ok(())
     }
 
+    /// Returns the index of a required system variable in `values`.
+    fn index_of(&self, variable: &str) -> Option<usize> {
+        let expression = system_variable(variable);
+        self.required.iter().position(|required| *required == expression)
+    }
+
+    /// Returns the value of a required system variable, or the empty string for any other.
     fn value(&self, variable: &str) -> String {
-        let position = self.required.iter().position(|name| *name == system_variable(variable));
-        position.map(|at| self.values[at].text()).unwrap_or_default()
+        self.index_of(variable)
+            .map(|index| self.values[index].text())
+            .unwrap_or_default()
     }
 
-    /// Returns the statements around a `SHOW` that keep `sql_select_limit` from cutting its result.
-    pub(super) fn lift_limit(&self) -> Option<[String; 2]> {
-        let limit: u8 = self.value("sql_select_limit").parse().ok()?;
-        Some([u8::MAX, limit].map(|limit| format!("SET SESSION sql_select_limit = {limit}")))
+    /// Returns the statements that keep `sql_select_limit` from cutting the result of a `SHOW`, or `None` if the limit
+    /// is already above 255.
+    pub(super) fn lift_limit(&self) -> Option<SelectLimit> {
+        let current: u8 = self.value("sql_select_limit").parse().ok()?;
+        let set_limit = |limit: u8| format!("SET SESSION sql_select_limit = {limit}");
+        Some(SelectLimit {
+            lift: set_limit(u8::MAX),
+            restore: set_limit(current),
+        })
     }
 
-    /// Returns the commands that give a new session this state. They may fail: the last one is for [`Self::verify`].
+    /// Returns the commands that give a new session this state. Their errors can be ignored, because the last command
+    /// reads the values back for [`Self::verify`].
     pub(super) fn restore(&self, capabilities: Capabilities) -> Vec<Vec<u8>> {
         let query = |sql: &str| wire::query(capabilities, sql);
-        let [schema, roles, last_insert_id] = [0, 1, 2].map(|at| &self.values[at]);
+        // The values begin with those of `FIXED`.
+        let schema = &self.values[0];
+        let roles = &self.values[1];
+        let last_insert_id = &self.values[2];
+
         // Names are in UTF-8. Roles come first, because the other commands may need their privileges. Only a change
         // of `autocommit` updates its status flag.
         let mut commands = vec![
             query("SET NAMES utf8mb4, autocommit = 1"),
             query(&format!("SET ROLE {}", roles.text())),
         ];
-        commands.extend(schema.bytes.as_deref().map(use_schema));
-        commands.push(query(&format!("DO LAST_INSERT_ID({})", last_insert_id.steps.concat())));
-        for (name, value) in self
-            .required
-            .iter()
-            .chain(&self.defaults)
-            .zip(&self.values)
-            .skip(FIXED.len())
-        {
-            // Without a scope, a transaction's characteristics would apply only to the next one.
-            // A number takes the connection's collation. The system variables come later, and restore that.
-            let user = format!("collation_connection = '{}', {name}", value.collation);
-            let target = name.strip_prefix("@@").map_or(user, |name| format!("@@SESSION.{name}"));
-            commands.extend(value.steps.iter().map(|sql| query(&format!("SET {target} = {sql}"))));
+        if let Some(schema) = &schema.bytes {
+            commands.push(use_schema(schema));
         }
+        commands.push(query(&format!("DO LAST_INSERT_ID({})", last_insert_id.steps.concat())));
+
+        let names = self.required.iter().chain(&self.defaults);
+        for (name, value) in names.zip(&self.values).skip(FIXED.len()) {
+            let target = match name.strip_prefix("@@") {
+                // Without a scope, a transaction's characteristics would apply only to the next one.
+                Some(name) => format!("@@SESSION.{name}"),
+                // A number in a user variable takes the connection's collation. The system variables come later, and
+                // restore that collation.
+                None => format!("collation_connection = '{}', {name}", value.collation),
+            };
+            for sql in &value.steps {
+                commands.push(query(&format!("SET {target} = {sql}")));
+            }
+        }
+
         commands.push(query(&select(&self.required, "TRUE")));
         commands
     }
 
-    /// Checks that the new session reads as the old one did.
+    /// Checks that every required value is the same in the new session as in the old one.
     pub(super) fn verify(&self, restored: &Rows) -> Result<(), End> {
-        let mut restored = literals(restored).unwrap_or_default().into_iter();
-        let mut old = self.required.iter().zip(&self.values);
-        match old.find(|(_, old)| restored.next().is_none_or(|new| new.bytes != old.bytes)) {
-            Some((name, _)) => Err(Reason::Failed.because(format!("{name} cannot be restored on the new server"))),
-            None => Ok(()),
+        let mut new_values = literals(restored).unwrap_or_default().into_iter();
+        for (name, old) in self.required.iter().zip(&self.values) {
+            let is_restored = new_values.next().is_some_and(|new| new.bytes == old.bytes);
+            if !is_restored {
+                return Err(Reason::Failed.because(format!("{name} cannot be restored on the new server")));
+            }
         }
+        Ok(())
     }
 }
 
-/// Has no scope, because a global variable that changes during [`LIST_DIFFERENCES`] is listed too.
+/// Returns the variables that differ from their global default, apart from the `required` ones. Fails if a required
+/// variable has no default.
+fn changed_defaults(required: &BTreeSet<String>, differences: &Rows) -> Result<Vec<String>, End> {
+    let mut changed = Vec::new();
+    for (name, has_default) in differences.texts(0).zip(differences.texts(1)) {
+        let has_default = has_default == "1";
+        let is_required = required.contains(&name);
+
+        // A variable without a default, such as `timestamp` or `rand_seed1`, does not read as it was set.
+        if is_required && !has_default {
+            return Err(Reason::Unsupported.because(format!("it has set {name}")));
+        }
+        // The connection's collation always moves, and setting its character set would reset it.
+        if !is_required && has_default && name != "character_set_connection" {
+            changed.push(system_variable(&name));
+        }
+    }
+    Ok(changed)
+}
+
+/// Returns the expression that reads a system variable. It has no scope, because a global variable that changes during
+/// [`LIST_DIFFERENCES`] is listed too.
 fn system_variable(name: &str) -> String {
     format!("@@{name}")
 }

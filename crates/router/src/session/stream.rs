@@ -18,6 +18,9 @@ const MAX_LOGIN_PACKET: usize = 128 * 1024;
 /// How long a peer may pause within a message. It is the default `net_read_timeout` of mysqld.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The timeout for sending a last packet to a peer that may not be reading.
+pub(super) const LAST_PACKET_TIMEOUT: Duration = Duration::from_secs(1);
+
 pub(super) struct Stream {
     pub(super) socket: Socket,
     tls: Option<Box<Tls>>,
@@ -45,6 +48,7 @@ impl Stream {
     pub(super) async fn start_tls(&mut self, side: Side) -> io::Result<()> {
         let tls = self.tls.insert(Box::new(Tls::new(side)));
         tls.incoming = take(&mut self.input);
+
         loop {
             tls.process(&mut self.input, &[])?;
             self.socket.write_all(&take(&mut tls.outgoing)).await?;
@@ -64,15 +68,17 @@ impl Stream {
         tls.process(&mut self.input, &[])
     }
 
-    /// Also releases the buffer, which a large packet has grown.
+    /// Removes the first `length` bytes from `input`. Copying the rest frees a buffer that a large packet has grown.
     pub(super) fn consume(&mut self, length: usize) {
         self.input = self.input[length..].to_vec();
     }
 
+    /// Sends bytes that are already framed as packets, encrypting them if TLS is on.
     pub(super) async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         let Some(tls) = &mut self.tls else {
             return self.socket.write_all(bytes).await;
         };
+
         for chunk in bytes.chunks(CHUNK) {
             tls.process(&mut self.input, chunk)?;
             self.socket.write_all(&take(&mut tls.outgoing)).await?;
@@ -82,8 +88,8 @@ impl Stream {
 
     /// Sends the next message of the current exchange. Its copy is wiped, because it may hold a password.
     pub(super) async fn send(&mut self, payload: &[u8]) -> io::Result<()> {
-        let packets;
-        (packets, self.sequence) = wire::frame(self.sequence, payload);
+        let (packets, next_sequence) = wire::frame(self.sequence, payload);
+        self.sequence = next_sequence;
         self.write(&Zeroizing::new(packets)).await
     }
 

@@ -44,35 +44,55 @@ impl Tls {
             side,
             incoming,
             outgoing,
-            is_established,
+            ..
         } = self;
-        loop {
-            let (discard, blocked) = match side {
-                Side::Client(side) => step(side.process_tls_records(incoming), received, message, outgoing),
-                Side::Server(side) => step(side.process_tls_records(incoming), received, message, outgoing),
-            }?;
-            incoming.drain(..discard);
-            let Some(can_send) = blocked else { continue };
-            *is_established = can_send;
-            incoming.shrink_to_fit();
-            let is_valid = incoming.len() <= MAX_INCOMPLETE && (can_send || message.is_empty());
-            return is_valid.then_some(()).ok_or_else(|| malformed("TLS record"));
+        self.is_established = loop {
+            let (consumed, progress) = match side {
+                Side::Client(side) => step(side.process_tls_records(incoming), received, message, outgoing)?,
+                Side::Server(side) => step(side.process_tls_records(incoming), received, message, outgoing)?,
+            };
+            incoming.drain(..consumed);
+
+            match progress {
+                Progress::Continue => {}
+                Progress::AwaitingHandshake => break false,
+                Progress::Established => break true,
+            }
+        };
+        incoming.shrink_to_fit();
+
+        let is_message_unsent = !self.is_established && !message.is_empty();
+        if incoming.len() > MAX_INCOMPLETE || is_message_unsent {
+            return Err(malformed("TLS record"));
         }
+        Ok(())
     }
 }
 
-/// Returns how many incoming bytes were used. If it now needs more, also returns whether it can send.
+/// The state of a connection after one [`step`].
+enum Progress {
+    /// Another step is possible without new input.
+    Continue,
+    /// The handshake needs more bytes from the peer.
+    AwaitingHandshake,
+    /// All complete records have been processed, and the message has been encrypted.
+    Established,
+}
+
+/// Does what rustls asks for next. Returns how many incoming bytes were consumed, and how to go on.
 fn step<Data>(
     UnbufferedStatus { mut discard, state }: UnbufferedStatus<'_, '_, Data>,
     received: &mut Vec<u8>,
     message: &[u8],
     outgoing: &mut Vec<u8>,
-) -> io::Result<(usize, Option<bool>)> {
+) -> io::Result<(usize, Progress)> {
     let end = outgoing.len();
-    // A call without a buffer tells the required size.
+
+    // `encode` and `encrypt` are first called with an empty buffer, to learn the required size.
     match state.map_err(io::Error::other)? {
         ConnectionState::ReadTraffic(mut state) => {
-            while let Some(record) = state.next_record().transpose().map_err(io::Error::other)? {
+            while let Some(record) = state.next_record() {
+                let record = record.map_err(io::Error::other)?;
                 received.extend(record.payload);
                 discard += record.discard;
             }
@@ -87,18 +107,18 @@ fn step<Data>(
             match state.encrypt(message, &mut []) {
                 Err(EncryptError::InsufficientSize(size)) => {
                     outgoing.resize(end + size.required_size, 0);
-                    state.encrypt(message, &mut outgoing[end..])
+                    state.encrypt(message, &mut outgoing[end..]).map_err(io::Error::other)?;
                 }
-                other => other,
+                Err(error) => return Err(io::Error::other(error)),
+                Ok(_) => {}
             }
-            .map_err(io::Error::other)?;
-            return Ok((discard, Some(true)));
+            return Ok((discard, Progress::Established));
         }
         ConnectionState::TransmitTlsData(state) => state.done(),
-        ConnectionState::BlockedHandshake => return Ok((discard, Some(false))),
+        ConnectionState::BlockedHandshake => return Ok((discard, Progress::AwaitingHandshake)),
         // The socket's EOF follows.
         ConnectionState::PeerClosed => {}
         _ => return Err(io::ErrorKind::UnexpectedEof.into()),
     }
-    Ok((discard, None))
+    Ok((discard, Progress::Continue))
 }

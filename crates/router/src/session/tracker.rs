@@ -4,14 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::sync::Arc;
 
-use super::counters::Seen;
+use super::counters::StatementCounts;
 use super::end::Reason;
+use super::error_code::SYNTAX_ERROR;
 use super::reports::{Reports, TRANSACTIONS};
 use super::response::Response;
 use super::sql::{Effects, FOUND_ROWS, Kind, MAX_NAMES, ROW_COUNT, WARNINGS};
 use super::values::Context;
 use super::wire::{self, Capabilities, Outcome, ParseBuf, StatusFlags, com};
 
+/// The offsets of the flags and of the parameters in a `COM_STMT_EXECUTE`.
+const EXECUTE_FLAGS_OFFSET: usize = 5;
+const EXECUTE_PARAMETERS_OFFSET: usize = 10;
 /// The flag of `COM_STMT_EXECUTE` that announces a parameter count for a statement without parameters.
 const PARAMETER_COUNT_AVAILABLE: u8 = 8;
 /// The limit for what is kept of a session's prepared statements. Beyond it the session cannot move.
@@ -42,20 +46,25 @@ pub(super) struct Command {
 }
 
 impl Command {
+    /// Returns the command's [`com`] byte, or `None` if it is empty.
     pub(super) fn kind(&self) -> Option<u8> {
         self.payload.first().copied()
     }
 
-    fn runs(&self) -> bool {
+    pub(super) fn is_binlog_dump(&self) -> bool {
+        matches!(self.kind(), Some(com::BINLOG_DUMP | com::BINLOG_DUMP_GTID))
+    }
+
+    fn runs_sql(&self) -> bool {
         matches!(self.kind(), Some(com::QUERY | com::EXECUTE))
     }
 }
 
-/// One session.
+/// What the router knows about one session.
 #[derive(Debug, Default)]
 pub(super) struct Tracker {
     pub(super) reports: Reports,
-    pub(super) seen: Seen,
+    pub(super) seen: StatementCounts,
     pub(super) statements: BTreeMap<u32, Statement>,
     pub(super) user_variables: BTreeSet<String>,
     /// The client may have named other user variables too.
@@ -64,7 +73,7 @@ pub(super) struct Tracker {
     /// The last response had no OK packet, so the end or the beginning of a transaction may not have been reported.
     pub(super) is_stale: bool,
     /// The diagnostics that a statement of the router has replaced.
-    pub(super) lost: u8,
+    pub(super) lost_diagnostics: u8,
     pub(super) max_allowed_packet: usize,
     /// The statements with an open cursor, or with long data for their next execution.
     in_use: BTreeSet<u32>,
@@ -78,33 +87,71 @@ pub(super) struct Tracker {
 }
 
 impl Tracker {
-    fn has(&self, flag: StatusFlags) -> bool {
-        self.status & flag.bits() != 0
+    /// Returns whether the server's last status flags showed an open transaction.
+    fn has_transaction_flag(&self) -> bool {
+        self.status & StatusFlags::SERVER_STATUS_IN_TRANS.bits() != 0
     }
 
-    /// Returns why the session may not be at a transaction boundary. The client must go on to reach one.
+    /// Returns what the client must finish before its session can move, or `None` at a transaction boundary.
     pub(super) fn unfinished(&self) -> Option<Reason> {
-        let in_transaction = self.has(StatusFlags::SERVER_STATUS_IN_TRANS) || self.reports.has_characteristics;
+        let in_transaction = self.has_transaction_flag() || self.reports.has_characteristics;
         if in_transaction || self.has_savepoint || self.is_stale {
             Some(Reason::Transaction)
         } else if self.reports.locks_tables {
             Some(Reason::Lock)
+        } else if !self.in_use.is_empty() {
+            Some(Reason::Cursor)
         } else {
-            (!self.in_use.is_empty()).then_some(Reason::Cursor)
+            None
         }
     }
 
-    /// Whether the session can be held before `command`. Only a statement makes the previous one's diagnostics
-    /// obsolete, and nothing else can fail on a read-only server.
+    /// Fails if the session is not at a transaction boundary, or has state that the router does not know.
+    pub(super) fn check_movable(&self) -> Result<(), Reason> {
+        if let Some(reason) = self.unfinished() {
+            return Err(reason);
+        }
+        if self.reports.are_incomplete {
+            return Err(Reason::Unsupported);
+        }
+        Ok(())
+    }
+
+    /// Returns whether `command` can wait for a move: it is a statement that needs no diagnostics of the previous one.
     pub(super) fn can_hold(&self, command: &Command) -> bool {
-        let present = ROW_COUNT | FOUND_ROWS | if self.has_warnings { WARNINGS } else { 0 };
-        (command.runs() || matches!(command.kind(), Some(com::PREPARE | com::SEND_LONG_DATA)))
-            && (command.effects.reads | self.prepared_reads) & (present | self.lost) == 0
+        // Only a statement makes the previous one's diagnostics obsolete, and nothing else can fail on a read-only
+        // server.
+        let is_statement = command.runs_sql() || matches!(command.kind(), Some(com::PREPARE | com::SEND_LONG_DATA));
+        if !is_statement {
+            return false;
+        }
+
+        let mut lost_after_move = ROW_COUNT | FOUND_ROWS | self.lost_diagnostics;
+        if self.has_warnings {
+            lost_after_move |= WARNINGS;
+        }
+        !self.may_read(command, lost_after_move)
     }
 
     /// Whether `command` would get an answer about one of the router's statements.
     pub(super) fn lacks_diagnostics_for(&self, command: &Command) -> bool {
-        command.runs() && (command.effects.reads | self.prepared_reads) & self.lost != 0
+        command.runs_sql() && self.may_read(command, self.lost_diagnostics)
+    }
+
+    /// Returns whether `command` may read any of these `diagnostics` of an earlier command.
+    fn may_read(&self, command: &Command, diagnostics: u8) -> bool {
+        (command.effects.reads | self.prepared_reads) & diagnostics != 0
+    }
+
+    /// Returns the id of the statement that `command` needs, if it has not been prepared on the current server yet.
+    pub(super) fn statement_to_prepare(&self, command: &Command) -> Option<u32> {
+        if matches!(command.kind(), Some(com::CLOSE | com::RESET)) {
+            return None;
+        }
+
+        let id = command.statement?;
+        let statement = self.statements.get(&id)?;
+        statement.server_id.is_none().then_some(id)
     }
 
     /// Whether `command` has had no effect if a read-only server refuses it. The server does that before a statement
@@ -120,35 +167,41 @@ impl Tracker {
 
     /// Whether `command` is a whole transaction that needs no drain, because it either commits or can be repeated.
     pub(super) fn needs_no_drain(&self, command: &Command) -> bool {
-        let is_one = matches!(command.effects.kinds[..], [Kind::Select | Kind::Write]);
-        is_one && command.runs() && self.reports.is_autocommit && self.unfinished().is_none()
+        let is_single_statement = matches!(command.effects.kinds[..], [Kind::Select | Kind::Write]);
+        is_single_statement && command.runs_sql() && self.reports.is_autocommit && self.unfinished().is_none()
     }
 
     /// Reads a command. A malformed one has no effects, and is left for the server to reject.
     pub(super) fn read(&self, payload: Vec<u8>, capabilities: Capabilities) -> Command {
-        let lex = |text| Arc::new(Effects::of(text, &self.reports.context));
+        let kind = payload.first().copied();
+        // A statement id or a connection id, in the commands that have one.
         let id = payload
             .get(1..)
-            .and_then(<[u8]>::first_chunk)
-            .map(|id| u32::from_le_bytes(*id));
-        let (effects, statement) = match payload.first().copied() {
-            Some(com::QUERY) => (wire::query_text(capabilities, &payload).map(lex), None),
-            Some(com::PREPARE) => (Some(lex(&payload[1..])), None),
-            Some(com::EXECUTE) => (
-                id.and_then(|id| self.statements.get(&id))
-                    .map(|it| Arc::clone(&it.effects)),
-                id,
-            ),
-            Some(com::SEND_LONG_DATA | com::CLOSE | com::RESET | com::FETCH) => (None, id),
-            Some(com::PROCESS_KILL) => (
-                Some(Arc::new(Effects {
-                    kills: id.map(|id| (false, id)),
-                    ..Effects::default()
-                })),
-                None,
-            ),
-            _ => (None, None),
+            .and_then(|arguments| ParseBuf(arguments).checked_eat_u32_le());
+
+        let statement = match kind {
+            Some(com::EXECUTE | com::SEND_LONG_DATA | com::CLOSE | com::RESET | com::FETCH) => id,
+            _ => None,
         };
+
+        let analyze = |text| Arc::new(Effects::of(text, &self.reports.context));
+        let effects = match kind {
+            Some(com::QUERY) => wire::query_text(capabilities, &payload).map(analyze),
+            Some(com::PREPARE) => Some(analyze(&payload[1..])),
+            Some(com::EXECUTE) => {
+                let prepared = id.and_then(|id| self.statements.get(&id));
+                prepared.map(|prepared| Arc::clone(&prepared.effects))
+            }
+            Some(com::PROCESS_KILL) => {
+                let is_kill_query = false;
+                Some(Arc::new(Effects {
+                    kills: id.map(|id| (is_kill_query, id)),
+                    ..Effects::default()
+                }))
+            }
+            _ => None,
+        };
+
         Command {
             effects: effects.unwrap_or_default(),
             statement,
@@ -159,197 +212,301 @@ impl Tracker {
     /// Rewrites `command` for the current server, and returns the state machine for its response.
     pub(super) fn send(&mut self, command: &mut Command, capabilities: Capabilities) -> Response {
         if let Some(id) = command.statement {
-            let statement = self.statements.get_mut(&id);
-            // No statement has the id 0. The client's own id could name another statement on this server.
-            let server_id = statement
-                .as_ref()
-                .and_then(|statement| statement.server_id)
-                .unwrap_or(0);
-            command.payload[1..5].copy_from_slice(&server_id.to_le_bytes());
-            match (statement, command.kind()) {
-                (Some(statement), Some(com::EXECUTE)) => {
-                    statement.bind_types(&mut command.payload, capabilities);
-                    // A parameter needs three bytes. Only the names of query attributes can take more.
-                    if statement.types.len() > 2 * statement.command.len() + size_of::<Statement>() {
-                        (statement.types, self.reports.are_incomplete) = (Vec::new(), true);
-                    }
-                }
-                // There is nothing to reset yet, and preparing could fail.
-                (Some(_), Some(com::RESET)) if server_id == 0 => command.payload = vec![com::PING],
-                _ => {}
-            }
+            self.rewrite_statement_command(id, command, capabilities);
         }
-        self.reports.is_expected = command.runs() && !command.effects.untracked.is_empty();
+        self.reports.expects_tracking_change = command.runs_sql() && !command.effects.untracked.is_empty();
+
         let mut response = Response::to(&command.payload, capabilities);
         response.statement_id = self.last_id.wrapping_add(1);
         response
     }
 
-    /// Records a client's command that has been answered.
-    pub(super) fn finish(&mut self, command: &mut Command, outcome: Outcome) {
-        let (kind, succeeded, effects) = (command.kind(), outcome.error.is_none(), &Arc::clone(&command.effects));
-        let has_cursor = succeeded
-            && outcome.status.is_some_and(|status| {
-                status.contains(StatusFlags::SERVER_STATUS_CURSOR_EXISTS)
-                    && !status.contains(StatusFlags::SERVER_STATUS_LAST_ROW_SENT)
-            });
-        match command.statement.filter(|id| self.statements.contains_key(id)) {
-            Some(id) if has_cursor || kind == Some(com::SEND_LONG_DATA) => self.in_use.insert(id),
-            // Long data survives some errors.
-            id => succeeded && id.is_some_and(|id| self.in_use.remove(&id)),
-        };
-        self.count(command, outcome);
-        self.is_stale |=
-            !succeeded || (self.reports.has_characteristics && !self.has(StatusFlags::SERVER_STATUS_IN_TRANS));
-        if command.runs() {
-            // The `mysql` client probes for dollar quoting with a syntax error.
-            if (outcome.completed, outcome.error) != (0, Some(1064)) {
-                self.note_names(effects);
+    /// Gives a command for the prepared statement `id` the server's statement id, and any missing parameter types.
+    fn rewrite_statement_command(&mut self, id: u32, command: &mut Command, capabilities: Capabilities) {
+        // No statement has this id. The client's own id could name another statement on this server.
+        const NOT_PREPARED: u32 = 0;
+
+        let statement = self.statements.get_mut(&id);
+        let server_id = statement
+            .as_ref()
+            .and_then(|statement| statement.server_id)
+            .unwrap_or(NOT_PREPARED);
+        command.payload[wire::STATEMENT_ID].copy_from_slice(&server_id.to_le_bytes());
+
+        let Some(statement) = statement else { return };
+        match command.kind() {
+            Some(com::EXECUTE) => {
+                statement.bind_types(&mut command.payload, capabilities);
+
+                // A parameter needs three bytes. Only the names of query attributes can take more.
+                let max_type_bytes = 2 * statement.command.len() + size_of::<Statement>();
+                if statement.types.len() > max_type_bytes {
+                    statement.types = Vec::new();
+                    self.reports.are_incomplete = true;
+                }
             }
-            self.prepared_reads |= if effects.is_opaque { effects.reads } else { 0 };
-            self.took_user_lock |= effects.takes_user_lock;
-            let has_selected = effects
-                .kinds
-                .iter()
-                .take(outcome.completed)
-                .any(|kind| *kind == Kind::Select);
-            self.lost &= if has_selected { 0 } else { FOUND_ROWS };
-        }
-        if self.reports.is_expected {
-            // The trackers may have missed the other assignments of this statement.
-            self.reports.are_incomplete |=
-                effects.kinds != [Kind::Set] || effects.untracked.iter().any(|name| name == TRANSACTIONS);
-            let room = (MAX_NAMES + 1).saturating_sub(self.reports.variables.len());
-            self.reports
-                .variables
-                .extend(effects.untracked.iter().filter(|_| succeeded).take(room).cloned());
-        }
-        // A diagnostic statement keeps the warnings that it shows.
-        let keeps_warnings = effects.reads & WARNINGS != 0 || !(command.runs() || kind == Some(com::PREPARE));
-        self.has_warnings = !succeeded || outcome.warnings > 0 || (self.has_warnings && keeps_warnings);
-        self.lost &= if kind == Some(com::PREPARE) { !WARNINGS } else { u8::MAX };
-        match (kind, command.statement, outcome.prepared) {
-            (Some(com::CLOSE), Some(id), _) => drop(self.statements.remove(&id)),
-            (Some(com::RESET_CONNECTION), ..) if succeeded => {
-                let Reports {
-                    context, are_wanted, ..
-                } = take(&mut self.reports);
-                let reports = Reports {
-                    context,
-                    are_wanted,
-                    ..Reports::default()
-                };
-                *self = Self {
-                    reports,
-                    last_id: self.last_id,
-                    ..Self::default()
-                };
-            }
-            (.., Some((id, parameters))) => {
-                let kept: usize = self
-                    .statements
-                    .values()
-                    .map(|it| size_of::<Statement>() + it.command.len())
-                    .sum();
-                self.reports.are_incomplete |= kept + command.payload.len() > MAX_STATEMENT_BYTES;
-                let command = if self.reports.are_incomplete {
-                    Vec::new()
-                } else {
-                    take(&mut command.payload)
-                };
-                let (effects, context, server_id) = (Arc::clone(effects), Arc::clone(&self.reports.context), Some(id));
-                let statement = Statement {
-                    command,
-                    context,
-                    server_id,
-                    effects,
-                    parameters,
-                    ..Statement::default()
-                };
-                self.last_id = self.last_id.wrapping_add(1);
-                self.statements.insert(self.last_id, statement);
-            }
+            // There is nothing to reset yet, and preparing could fail.
+            Some(com::RESET) if server_id == NOT_PREPARED => command.payload = vec![com::PING],
             _ => {}
         }
     }
 
-    pub(super) fn note_names(&mut self, effects: &Effects) {
-        let is_full = self.user_variables.len() > MAX_NAMES;
-        self.user_variables
-            .extend(effects.user_variables.iter().filter(|_| !is_full).cloned());
+    /// Records a client's command that has been answered.
+    pub(super) fn finish(&mut self, command: &mut Command, outcome: Outcome) {
+        let succeeded = outcome.error.is_none();
+        self.record_statement_use(command, outcome);
+        self.record_status(outcome);
+        self.count_statements(command, outcome);
+
+        let is_transaction_uncertain = self.reports.has_characteristics && !self.has_transaction_flag();
+        if !succeeded || is_transaction_uncertain {
+            self.is_stale = true;
+        }
+
+        if command.runs_sql() {
+            self.record_effects(&command.effects, outcome);
+        }
+        if self.reports.expects_tracking_change {
+            self.record_tracking_change(&command.effects, outcome);
+        }
+        self.record_diagnostics(command, outcome);
+
+        if command.kind() == Some(com::CLOSE)
+            && let Some(id) = command.statement
+        {
+            self.statements.remove(&id);
+        } else if command.kind() == Some(com::RESET_CONNECTION) && succeeded {
+            self.reset();
+        } else if let Some((server_id, parameters)) = outcome.prepared {
+            self.add_statement(command, server_id, parameters);
+        }
+    }
+
+    /// Records whether the prepared statement of `command` now has an open cursor or pending long data.
+    fn record_statement_use(&mut self, command: &Command, outcome: Outcome) {
+        let Some(id) = command.statement else { return };
+        if !self.statements.contains_key(&id) {
+            return;
+        }
+
+        let succeeded = outcome.error.is_none();
+        let has_open_cursor = outcome.status.is_some_and(|status| {
+            status.contains(StatusFlags::SERVER_STATUS_CURSOR_EXISTS)
+                && !status.contains(StatusFlags::SERVER_STATUS_LAST_ROW_SENT)
+        });
+
+        if (succeeded && has_open_cursor) || command.kind() == Some(com::SEND_LONG_DATA) {
+            self.in_use.insert(id);
+        } else if succeeded {
+            // Only a success frees the statement, because long data survives some errors.
+            self.in_use.remove(&id);
+        }
+    }
+
+    /// Records what the SQL of a command may have left in the session.
+    fn record_effects(&mut self, effects: &Effects, outcome: Outcome) {
+        // The `mysql` client probes for dollar quoting with a syntax error.
+        let failed_to_parse = outcome.completed == 0 && outcome.error == Some(SYNTAX_ERROR);
+        if !failed_to_parse {
+            self.record_user_variables(effects);
+        }
+
+        if effects.is_opaque {
+            self.prepared_reads |= effects.reads;
+        }
+        self.took_user_lock |= effects.takes_user_lock;
+    }
+
+    /// Records a command that sets `session_track_system_variables`. The trackers may have missed its other
+    /// assignments, so their names are taken from its text.
+    fn record_tracking_change(&mut self, effects: &Effects, outcome: Outcome) {
+        let is_single_set = effects.kinds == [Kind::Set];
+        let changes_transaction_tracker = effects.untracked.iter().any(|name| name == TRANSACTIONS);
+        if !is_single_set || changes_transaction_tracker {
+            self.reports.are_incomplete = true;
+        }
+
+        if outcome.error.is_none() {
+            let variables = &mut self.reports.variables;
+            let capacity_left = (MAX_NAMES + 1).saturating_sub(variables.len());
+            variables.extend(effects.untracked.iter().take(capacity_left).cloned());
+        }
+    }
+
+    /// Records which diagnostics a client's command has replaced, so that they no longer count as lost, and whether
+    /// the session has warnings.
+    fn record_diagnostics(&mut self, command: &Command, outcome: Outcome) {
+        let is_prepare = command.kind() == Some(com::PREPARE);
+        if command.runs_sql() {
+            // A `SELECT` replaces all diagnostics. Any other statement leaves only `FOUND_ROWS()`.
+            let mut completed = command.effects.kinds.iter().take(outcome.completed);
+            if completed.any(|kind| *kind == Kind::Select) {
+                self.lost_diagnostics = 0;
+            } else {
+                self.lost_diagnostics &= FOUND_ROWS;
+            }
+        } else if is_prepare {
+            self.lost_diagnostics &= !WARNINGS;
+        }
+
+        // A diagnostic statement keeps the warnings that it shows.
+        let shows_warnings = command.effects.reads & WARNINGS != 0;
+        let clears_warnings = (command.runs_sql() || is_prepare) && !shows_warnings;
+        if outcome.error.is_some() || outcome.warnings > 0 {
+            self.has_warnings = true;
+        } else if clears_warnings {
+            self.has_warnings = false;
+        }
+    }
+
+    /// Forgets the state that `COM_RESET_CONNECTION` has discarded.
+    fn reset(&mut self) {
+        let reports = Reports {
+            context: Arc::clone(&self.reports.context),
+            are_wanted: self.reports.are_wanted,
+            ..Reports::default()
+        };
+        *self = Self {
+            reports,
+            last_id: self.last_id,
+            ..Self::default()
+        };
+    }
+
+    /// Stores a newly prepared statement under the next id. Takes the payload of `prepare` if the session can move.
+    fn add_statement(&mut self, prepare: &mut Command, server_id: u32, parameters: u16) {
+        let stored_bytes: usize = self
+            .statements
+            .values()
+            .map(|statement| size_of::<Statement>() + statement.command.len())
+            .sum();
+        if stored_bytes + prepare.payload.len() > MAX_STATEMENT_BYTES {
+            self.reports.are_incomplete = true;
+        }
+
+        let command = if self.reports.are_incomplete {
+            Vec::new()
+        } else {
+            take(&mut prepare.payload)
+        };
+        let statement = Statement {
+            command,
+            context: Arc::clone(&self.reports.context),
+            server_id: Some(server_id),
+            effects: Arc::clone(&prepare.effects),
+            parameters,
+            types: Vec::new(),
+        };
+
+        self.last_id = self.last_id.wrapping_add(1);
+        self.statements.insert(self.last_id, statement);
+    }
+
+    /// Remembers the user variables that a command names, unless there are already too many.
+    pub(super) fn record_user_variables(&mut self, effects: &Effects) {
+        if self.user_variables.len() <= MAX_NAMES {
+            self.user_variables.extend(effects.user_variables.iter().cloned());
+        }
         self.has_unread_names |= effects.is_opaque;
     }
 
-    /// Records a command of the router.
-    pub(super) fn interrupt(&mut self, command: &Command, outcome: Outcome) {
-        self.count(command, outcome);
-        let keeps_found_rows = !command.runs() || command.effects.kinds == [Kind::Set];
-        self.lost |= if command.kind() == Some(com::PREPARE) {
-            0
+    /// Records a command of the router, and which of the client's diagnostics it has overwritten.
+    pub(super) fn record_router_command(&mut self, command: &Command, outcome: Outcome) {
+        self.record_status(outcome);
+        self.count_statements(command, outcome);
+
+        if command.kind() != Some(com::PREPARE) {
+            self.lost_diagnostics |= ROW_COUNT;
+        }
+        if command.runs_sql() && command.effects.kinds != [Kind::Set] {
+            self.lost_diagnostics |= FOUND_ROWS;
+        }
+
+        // A ping keeps the warnings. After any other command they are right only if there were none, and are none.
+        if command.kind() == Some(com::PING) {
+            return;
+        }
+        if self.has_warnings || outcome.warnings > 0 {
+            self.lost_diagnostics |= WARNINGS;
         } else {
-            ROW_COUNT
-        };
-        self.lost |= if keeps_found_rows { 0 } else { FOUND_ROWS };
-        if command.kind() != Some(com::PING) {
-            self.lost = self.lost & !WARNINGS
-                | if self.has_warnings || outcome.warnings > 0 {
-                    WARNINGS
-                } else {
-                    0
-                };
+            self.lost_diagnostics &= !WARNINGS;
         }
     }
 
-    /// Records what the server has counted, and its status flags.
-    fn count(&mut self, command: &Command, outcome: Outcome) {
-        if let Some(status) = outcome.status {
-            let was_in_transaction = self.has(StatusFlags::SERVER_STATUS_IN_TRANS);
-            (self.status, self.is_stale) = (status.bits(), false);
-            self.has_savepoint &= !was_in_transaction || self.has(StatusFlags::SERVER_STATUS_IN_TRANS);
+    /// Records the server's status flags, if the response had any.
+    fn record_status(&mut self, outcome: Outcome) {
+        let Some(status) = outcome.status else { return };
+
+        let was_in_transaction = self.has_transaction_flag();
+        self.status = status.bits();
+        self.is_stale = false;
+
+        if was_in_transaction && !self.has_transaction_flag() {
+            self.has_savepoint = false;
         }
+    }
+
+    /// Counts the statements of `command` as the server does, and records whether they leave a savepoint.
+    fn count_statements(&mut self, command: &Command, outcome: Outcome) {
         let kinds = match command.kind() {
             Some(com::QUERY | com::EXECUTE) => &command.effects.kinds[..],
             Some(com::SET_OPTION) => &[Kind::Set],
             Some(com::INIT_DB) => &[Kind::Other],
             _ => return,
         };
-        self.seen.ran(kinds, outcome, command.kind() == Some(com::EXECUTE));
-        let last = kinds
-            .iter()
-            .take(outcome.completed)
-            .rfind(|kind| matches!(kind, Kind::Savepoint | Kind::End));
-        self.has_savepoint =
-            !self.reports.is_autocommit && last.map_or(self.has_savepoint, |kind| *kind == Kind::Savepoint);
+        let is_prepared = command.kind() == Some(com::EXECUTE);
+        self.seen.record(kinds, outcome, is_prepared);
+
+        if self.reports.is_autocommit {
+            self.has_savepoint = false;
+            return;
+        }
+        for kind in kinds.iter().take(outcome.completed) {
+            match kind {
+                Kind::Savepoint => self.has_savepoint = true,
+                Kind::End => self.has_savepoint = false,
+                _ => {}
+            }
+        }
     }
 
     /// Forgets what belonged to the previous server connection.
     pub(super) fn moved(&mut self) {
-        self.seen = Seen::default();
-        self.statements
-            .values_mut()
-            .for_each(|statement| statement.server_id = None);
+        self.seen = StatementCounts::default();
+        for statement in self.statements.values_mut() {
+            statement.server_id = None;
+        }
     }
 }
 
 impl Statement {
-    /// Records the parameter types of a `COM_STMT_EXECUTE`, or inserts the last ones, which this server may not have
-    /// seen.
+    /// Records the parameter types of a `COM_STMT_EXECUTE`. If it has none, inserts the last ones, which this server
+    /// may not have seen. Returns `None` if the command is malformed or has no parameters.
     fn bind_types(&mut self, execute: &mut Vec<u8>, capabilities: Capabilities) -> Option<()> {
-        let named = capabilities.contains(Capabilities::CLIENT_QUERY_ATTRIBUTES);
-        let mut buf = ParseBuf(execute.get(10..)?);
-        let mut count = usize::from(self.parameters);
-        if named && (count > 0 || execute[5] & PARAMETER_COUNT_AVAILABLE != 0) {
-            count = usize::try_from(buf.checked_eat_lenenc_int()?).ok()?;
+        let mut buf = ParseBuf(execute.get(EXECUTE_PARAMETERS_OFFSET..)?);
+        let announces_count = execute[EXECUTE_FLAGS_OFFSET] & PARAMETER_COUNT_AVAILABLE != 0;
+        let has_attributes = capabilities.contains(Capabilities::CLIENT_QUERY_ATTRIBUTES);
+        let count = if has_attributes && (self.parameters > 0 || announces_count) {
+            usize::try_from(buf.checked_eat_lenenc_int()?).ok()?
+        } else {
+            usize::from(self.parameters)
+        };
+        if count == 0 {
+            return None;
         }
-        buf.checked_eat(count.div_ceil(8)).filter(|_| count > 0)?;
+
+        let _null_bitmap = buf.checked_eat(count.div_ceil(8))?;
+        let has_types_offset = execute.len() - buf.len();
         let has_types = buf.checked_eat_u8()? != 0;
-        let start = execute.len() - buf.len();
+        let types_start = has_types_offset + 1;
+
         if has_types {
-            wire::parameter_types(&mut buf, count, named)?;
-            self.types = execute[start..execute.len() - buf.len()].to_vec();
+            wire::parameter_types(&mut buf, count, capabilities)?;
+            let types_end = execute.len() - buf.len();
+            self.types = execute[types_start..types_end].to_vec();
         } else if !self.types.is_empty() {
-            execute[start - 1] = 1;
-            execute.splice(start..start, self.types.iter().copied());
+            execute[has_types_offset] = 1;
+            execute.splice(types_start..types_start, self.types.iter().copied());
         }
         Some(())
     }

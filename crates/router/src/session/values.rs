@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::wire::field_type::{DECIMAL, DOUBLE, FLOAT, INT24, LONG, LONGLONG, NEWDECIMAL, SHORT, TINY, VAR_STRING};
 use super::wire::{self, Capabilities, Outcome, com};
 
 pub(super) const COLLATION: &str = "collation_connection";
@@ -17,11 +18,23 @@ pub(super) const PARSING: [&str; 8] = [
     "time_zone",
 ];
 
+/// [`select`] reads each expression as three columns, which give its type, its bytes and its collation.
+const COLUMNS_PER_VALUE: usize = 3;
+const UNSIGNED_FLAG: u8 = 32;
+const BINARY_COLLATION_ID: u16 = 63;
+
 /// A value of a text result. `None` is NULL.
 type Value = Option<Vec<u8>>;
 pub(super) type Row = Vec<Value>;
-/// A column's collation, type and low byte of flags.
-pub(super) type Column = (u16, u8, u8);
+
+/// The parts of a column definition that the router uses.
+#[derive(Debug)]
+pub(super) struct Column {
+    pub(super) collation_id: u16,
+    pub(super) field_type: u8,
+    /// The low byte of the flags.
+    pub(super) flags: u8,
+}
 
 /// The result of one of the router's commands.
 #[derive(Debug, Default)]
@@ -34,20 +47,21 @@ pub(super) struct Rows {
 impl Rows {
     /// Returns the text in the given column of each row, with NULL as the empty string.
     pub(super) fn texts(&self, column: usize) -> impl Iterator<Item = String> {
-        let text = move |row: &Row| row.get(column).cloned().flatten().unwrap_or_default();
-        self.rows
-            .iter()
-            .map(move |row| String::from_utf8_lossy(&text(row)).into_owned())
+        self.rows.iter().map(move |row| match row.get(column) {
+            Some(Some(bytes)) => String::from_utf8_lossy(bytes).into_owned(),
+            _ => String::new(),
+        })
     }
 }
 
 /// Builds a query whose result [`literals`] can read, whatever the session's settings.
 pub(super) fn select<'a>(expressions: impl IntoIterator<Item = &'a String>, condition: &str) -> String {
-    let columns = |it| format!("{it} AS v, CAST({it} AS BINARY) AS b, CAST(COLLATION(CONCAT({it})) AS BINARY) AS c, ");
-    format!(
-        "SELECT {}0 FROM DUAL WHERE {condition} LIMIT 1",
-        expressions.into_iter().map(columns).collect::<String>()
-    )
+    let columns: String = expressions
+        .into_iter()
+        .map(|sql| format!("{sql} AS v, CAST({sql} AS BINARY) AS b, CAST(COLLATION(CONCAT({sql})) AS BINARY) AS c, "))
+        .collect();
+    // The `0` ends the list after its trailing comma.
+    format!("SELECT {columns}0 FROM DUAL WHERE {condition} LIMIT 1")
 }
 
 /// A value as its bytes, and as SQL of the same type and collation.
@@ -64,52 +78,77 @@ impl Literal {
     }
 }
 
+/// Returns the values in the result of a [`select`]. Returns `None` if it has no row, or if a value cannot be written
+/// as SQL.
 pub(super) fn literals(result: &Rows) -> Option<Vec<Literal>> {
-    const UNSIGNED: u8 = 32;
-    let literal = |(column, values): (&[Column], &[Value])| {
-        let (&(id, kind, flags), bytes) = (&column[0], values[1].clone());
-        let word = |value: &Value| {
-            let bytes = value.as_deref().unwrap_or(b"NULL");
-            let is_plain = bytes
-                .iter()
-                .all(|byte| byte.is_ascii_alphanumeric() || b"_.+-".contains(byte));
-            is_plain.then(|| String::from_utf8_lossy(bytes).into_owned())
-        };
-        let (number, collation) = (word(&bytes), word(&values[2])?);
-        let hex: String = bytes.iter().flatten().map(|byte| format!("{byte:02x}")).collect();
-        let string = format!("_{} x'{hex}' COLLATE `{collation}`", collation.split('_').next()?);
-        // Integers, floating point numbers, decimals, a user variable that was never set (binary), and strings.
-        let typed = match kind {
-            1..=3 | 8 | 9 if flags & UNSIGNED != 0 => Some(format!("CAST({} AS UNSIGNED)", number?)),
-            1..=3 | 8 | 9 => Some(format!("CAST({} AS SIGNED)", number?)),
-            4 | 5 if bytes.as_ref().is_some_and(|text| !text.contains(&b'e')) => Some(format!("{}e0", number?)),
-            4 | 5 => Some(format!("CAST({} AS DOUBLE)", number?)),
-            0 | 246 if number.as_ref()?.contains('.') => number,
-            0 | 246 => Some(format!("CAST({} AS DECIMAL(65))", number?)),
-            253 if bytes.is_none() && id == 63 => {
-                return Some(Literal {
-                    bytes,
-                    collation,
-                    steps: Vec::new(),
-                });
-            }
-            _ => number.filter(|_| bytes.is_none()),
-        };
-        let first = Some(string).filter(|_| bytes.is_none() || typed.is_none());
-        Some(Literal {
+    let column_groups = result.columns.chunks_exact(COLUMNS_PER_VALUE);
+    let value_groups = result.rows.first()?.chunks_exact(COLUMNS_PER_VALUE);
+
+    let mut literals = Vec::new();
+    for (columns, values) in column_groups.zip(value_groups) {
+        let bytes = values[1].clone();
+        let collation = unquoted_sql(&values[2])?;
+        let steps = assignment_steps(&columns[0], &bytes, &collation)?;
+        literals.push(Literal {
             bytes,
             collation,
-            steps: first.into_iter().chain(typed).collect(),
-        })
-    };
-    result
-        .columns
-        .chunks_exact(3)
-        .zip(result.rows.first()?.chunks_exact(3))
-        .map(literal)
-        .collect()
+            steps,
+        });
+    }
+    Some(literals)
 }
 
+/// Returns the [`Literal::steps`] that give a variable `value`, with the type of `column`. Returns `None` for a
+/// malformed number.
+fn assignment_steps(column: &Column, value: &Value, collation: &str) -> Option<Vec<String>> {
+    let is_null = value.is_none();
+    let is_unset_variable = is_null && column.field_type == VAR_STRING && column.collation_id == BINARY_COLLATION_ID;
+    if is_unset_variable {
+        return Some(Vec::new());
+    }
+
+    let bytes = value.as_deref().unwrap_or_default();
+    let is_unsigned = column.flags & UNSIGNED_FLAG != 0;
+    let number = unquoted_sql(value);
+    let expression = match column.field_type {
+        TINY | SHORT | INT24 | LONG | LONGLONG if is_unsigned => format!("CAST({} AS UNSIGNED)", number?),
+        TINY | SHORT | INT24 | LONG | LONGLONG => format!("CAST({} AS SIGNED)", number?),
+        // In SQL, an exponent makes a number a double, and a decimal point alone makes it a decimal.
+        FLOAT | DOUBLE if !is_null && !bytes.contains(&b'e') => format!("{}e0", number?),
+        FLOAT | DOUBLE => format!("CAST({} AS DOUBLE)", number?),
+        DECIMAL | NEWDECIMAL if bytes.contains(&b'.') => number?,
+        DECIMAL | NEWDECIMAL => format!("CAST({} AS DECIMAL(65))", number?),
+        _ if is_null => "NULL".to_owned(),
+        _ => string_sql(bytes, collation),
+    };
+
+    if is_null {
+        // A NULL keeps the variable's previous collation, so assign an empty string first.
+        return Some(vec![string_sql(&[], collation), expression]);
+    }
+    Some(vec![expression])
+}
+
+/// Returns a number, a name or NULL as SQL. Returns `None` if it has a character that is unsafe without quotes.
+fn unquoted_sql(value: &Value) -> Option<String> {
+    let bytes = value.as_deref().unwrap_or(b"NULL");
+    let is_safe = bytes
+        .iter()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"_.+-".contains(byte));
+    if !is_safe {
+        return None;
+    }
+    Some(String::from_utf8_lossy(bytes).into_owned())
+}
+
+/// Returns a hexadecimal string literal with the given collation, whose name begins with that of its character set.
+fn string_sql(bytes: &[u8], collation: &str) -> String {
+    let charset = collation.split('_').next().unwrap_or(collation);
+    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("_{charset} x'{hex}' COLLATE `{collation}`")
+}
+
+/// Builds the command that selects `schema`.
 pub(super) fn use_schema(schema: &[u8]) -> Vec<u8> {
     [&[com::INIT_DB], schema].concat()
 }
@@ -124,20 +163,26 @@ pub(super) struct Context {
 }
 
 impl Context {
+    /// Returns the value of the variable `name`, or the empty string if it is unknown.
     pub(super) fn get(&self, name: &str) -> &str {
         self.values.get(name).map_or("", String::as_str)
     }
 
-    /// Returns the commands that enter this context.
+    /// Returns the commands that give a session this schema and these settings.
     pub(super) fn enter(&self, capabilities: Capabilities) -> Vec<Vec<u8>> {
-        let assignment = |(name, value): (_, &String)| match value.parse::<u64>() {
-            Ok(number) => format!("{name} = {number}"),
-            Err(_) => format!("{name} = '{}'", value.replace('\'', "''")),
-        };
         // The schema's name is in UTF-8.
         let mut commands = vec![wire::query(capabilities, "SET character_set_client = utf8mb4")];
-        commands.extend((!self.schema.is_empty()).then(|| use_schema(&self.schema)));
-        let assignments: Vec<_> = self.values.iter().map(assignment).collect();
+        if !self.schema.is_empty() {
+            commands.push(use_schema(&self.schema));
+        }
+
+        let mut assignments = Vec::new();
+        for (name, value) in &self.values {
+            assignments.push(match value.parse::<u64>() {
+                Ok(number) => format!("{name} = {number}"),
+                Err(_) => format!("{name} = '{}'", value.replace('\'', "''")),
+            });
+        }
         commands.push(wire::query(capabilities, &format!("SET {}", assignments.join(", "))));
         commands
     }

@@ -17,7 +17,7 @@ use super::super::server::Server;
 use super::super::state::SessionState;
 use super::super::stream::Stream;
 use super::super::tracker::Tracker;
-use super::super::values::Rows;
+use super::super::values::{Column, Rows};
 use super::super::wire::{self, Capabilities, ERR, ErrorPacket, OK, Outcome, com};
 use super::{CLASSIC, COLUMN, DEADLOCK, MODERN, framed, ok, reporting, result_set};
 use crate::socket::Socket;
@@ -146,6 +146,11 @@ fn capabilities() -> impl Strategy<Value = Capabilities> {
 fn rows() -> impl Strategy<Value = Rows> {
     let value = proptest::option::of(damaged(vec![b"1".to_vec(), b"1.5".to_vec(), b"utf8mb4_bin".to_vec()]));
     let column = (any::<u16>(), select(&[0, 3, 5, 8, 246, 253][..]), any::<u8>());
+    let column = column.prop_map(|(collation_id, field_type, flags)| Column {
+        collation_id,
+        field_type,
+        flags,
+    });
     (vec(column, 58..64), vec(vec(value, 58..64), 0..2)).prop_map(|(columns, rows)| Rows {
         columns,
         rows,

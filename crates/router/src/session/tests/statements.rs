@@ -289,7 +289,7 @@ fn diagnostics_are_asked_for_before_a_move_or_not_at_all() {
             (!depends, false),
             "{sql}"
         );
-        tracker.interrupt(&query(&tracker, "SELECT 1"), succeeded());
+        tracker.record_router_command(&query(&tracker, "SELECT 1"), succeeded());
         assert_eq!(tracker.lacks_diagnostics_for(&command), depends, "{sql}");
     }
 }
