@@ -24,33 +24,38 @@ pub(super) fn enforced_since(
     let Some((facts, read_at)) = &ctx.view.server.facts else {
         return Err(None);
     };
+
+    // Continue the change in progress, unless it is for another count.
     let count = unmanaged.ack_count(count);
-    let asked = state.setting.filter(|setting| setting.count == count);
-    let setting = state.setting.insert(asked.unwrap_or(AckCountChange {
+    state.ack_count_change.take_if(|change| change.count != count);
+    let change = state.ack_count_change.get_or_insert(AckCountChange {
         count,
         asked: ctx.now,
-        since: None,
-    }));
-    let source = facts.semi_sync.source;
-    let matches_request = match count {
-        0 => source.is_none_or(|source| !source.on),
+        confirmed_at: None,
+    });
+
+    let attempts = ctx.attempts(MysqlKind::AwaitAcknowledgements).since(change.asked);
+    let set_at = attempts.succeeded_at();
+    let was_read_after_set = set_at.is_some_and(|set_at| *read_at > set_at);
+    let reading_matches = match count {
+        0 => facts.semi_sync.source.is_none_or(|source| !source.on),
         _ => facts.semi_sync.waits_for_exactly(count),
     };
 
-    let came_back = ctx
-        .attempts(MysqlKind::AwaitAcknowledgements)
-        .since(setting.asked)
-        .succeeded_at();
-    let read_since = came_back.is_some_and(|at| *read_at > at);
-    setting.since = setting
-        .since
-        .or(read_since.then_some(*read_at))
-        .filter(|_| matches_request);
-    match setting.since {
-        Some(since) => Ok(since),
-        None if came_back.is_some() && !read_since => Err(None),
-        None => Err(Some(MysqlAction::AwaitAcknowledgements { count })),
+    if !reading_matches {
+        change.confirmed_at = None;
+    } else if was_read_after_set {
+        change.confirmed_at.get_or_insert(*read_at);
     }
+    if let Some(confirmed_at) = change.confirmed_at {
+        return Ok(confirmed_at);
+    }
+
+    let awaits_reading = set_at.is_some() && !was_read_after_set;
+    if awaits_reading {
+        return Err(None);
+    }
+    Err(Some(MysqlAction::AwaitAcknowledgements { count }))
 }
 
 /// Rewrites the degraded `topology` before semi-sync is disabled. Returns `None` once that is done.
@@ -59,15 +64,14 @@ pub(super) fn enforced_since(
 /// version makes that write fail.
 pub(super) fn confirm_degraded(state: &mut SyncState, topology: &Versioned<Topology>) -> Option<Outcome> {
     let version = topology.version;
-    if state.degraded_over.is_some_and(|replaced| replaced < version) && state.restored_over < Some(version) {
+    let is_rewritten = state.degraded_over.is_some_and(|replaced| replaced < version);
+    let restore_may_apply = state.restored_over.is_some_and(|targeted| targeted >= version);
+    if is_rewritten && !restore_may_apply {
         return None;
     }
+
     state.degraded_over = Some(version);
+    let unchanged = topology.record.durability.clone();
     let text = "degraded: recording the state in ZooKeeper before disabling semi-sync".to_owned();
-    Some(record_durability(
-        topology,
-        topology.record.durability.clone(),
-        Vec::new(),
-        text,
-    ))
+    Some(record_durability(topology, unchanged, Vec::new(), text))
 }

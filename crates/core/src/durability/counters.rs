@@ -21,7 +21,7 @@ pub struct Counters {
     /// Set by [`Counters::never_failed`], and cleared by the first failure.
     never_failed: bool,
     /// When the current period began.
-    since: Option<Moment>,
+    period_start: Option<Moment>,
     /// The send time of the last heartbeat acknowledged before this period. Any later one counts as a success.
     last_counted: Option<Moment>,
     /// The executed set at the end of recent periods, oldest first. Replicas are compared with the first.
@@ -35,6 +35,7 @@ pub(crate) struct AckState<'a> {
     pub(crate) acknowledged: Option<Moment>,
     /// The send time of the heartbeat that is still waiting, if any.
     pub(crate) missing: Option<Moment>,
+    /// The primary's executed set.
     pub(crate) executed: &'a GtidSet,
     /// The maximum age of the received set in a healthy replica's report.
     pub(crate) report_age: Duration,
@@ -59,43 +60,53 @@ impl Counters {
         received: impl Fn(&GtidSet) -> bool,
         now: Moment,
     ) {
-        let since = *self.since.get_or_insert(now);
-        // An acknowledgement resets the failures immediately, even if its heartbeat was sent in an earlier period.
+        // An acknowledgement resets the failures immediately, even if its heartbeat was sent in an earlier period. So
+        // does a client's commit, because the heartbeat may be failing.
         let was_acknowledged = acks.acknowledged > self.last_counted;
-        // So does a client's commit, because the heartbeat may be failing.
         let has_committed = self
             .executed
             .back()
-            .is_some_and(|(_, set)| acks.executed.count() > set.count());
-        if !degraded && (was_acknowledged || (has_committed && acks.missing.is_none())) {
+            .is_some_and(|(_, earlier)| acks.executed.count() > earlier.count());
+        let commits_succeed = was_acknowledged || (has_committed && acks.missing.is_none());
+        if !degraded && commits_succeed {
             self.failures = 0;
         }
-        if now.since(since) < policy.period {
+
+        let period_start = *self.period_start.get_or_insert(now);
+        if now.since(period_start) < policy.period {
             return;
         }
-        let failed = acks.missing.is_some_and(|sent| now.since(sent) >= policy.period);
-        // Compare with an older set. Reports always trail a busy primary, which would otherwise stay degraded forever.
-        while self
-            .executed
-            .get(1)
-            .is_some_and(|(at, _)| now.since(*at) >= acks.report_age)
-        {
-            self.executed.pop_front();
-        }
+
+        // The period is over. It counts as a failure, as a success, or not at all.
+        self.drop_old_sets(acks.report_age, now);
         let succeeded = if degraded {
             self.executed.front().is_none_or(|(_, set)| received(set))
         } else {
             was_acknowledged
         };
-        if failed || (degraded && !succeeded) {
+        let heartbeat_is_overdue = acks.missing.is_some_and(|sent| now.since(sent) >= policy.period);
+        if heartbeat_is_overdue || (degraded && !succeeded) {
             self.failures = self.failures.saturating_add(1);
-            (self.successes, self.never_failed) = (0, false);
+            self.successes = 0;
+            self.never_failed = false;
         } else if succeeded {
             self.failures = 0;
             self.successes = self.successes.saturating_add(1);
         }
-        (self.since, self.last_counted) = (Some(now), acks.acknowledged);
+
+        self.period_start = Some(now);
+        self.last_counted = acks.acknowledged;
         self.executed.push_back((now, acks.executed.clone()));
+    }
+
+    /// Drops the executed sets before the newest one that is at least `report_age` old. Replicas are compared with that
+    /// one, because their reports always trail a busy primary, which would otherwise stay degraded forever.
+    fn drop_old_sets(&mut self, report_age: Duration, now: Moment) {
+        while let Some((second_oldest_at, _)) = self.executed.get(1)
+            && now.since(*second_oldest_at) >= report_age
+        {
+            self.executed.pop_front();
+        }
     }
 
     /// Returns whether there were enough consecutive failures to degrade.

@@ -48,7 +48,6 @@ use crate::model::action::{MysqlAction, MysqlKind, Op, Path};
 use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, DurabilityMode, Role, Topology};
-use crate::model::results::AccountChange;
 use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 use crate::retry;
@@ -59,8 +58,15 @@ pub(crate) struct Evictions {
     /// Sync set members that do not confirm their removal, and since when.
     silent: BTreeMap<String, Moment>,
     eviction: Option<Eviction>,
-    /// The epoch and start time of the search for evictions that `topology` does not record.
-    lock_search: Option<(u64, Moment)>,
+    lock_search: Option<LockSearch>,
+}
+
+/// A search for accounts locked by evictions that `topology` does not record.
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct LockSearch {
+    epoch: u64,
+    /// When the search was first requested.
+    asked: Moment,
 }
 
 /// An eviction in progress. Steps completed in an earlier epoch do not count.
@@ -74,13 +80,16 @@ pub(crate) struct Eviction {
 
 /// Returns a server's configured and current replication users, or `None` if one of them is unknown.
 pub(crate) fn reported_users(agent: &AgentRecord) -> Option<BTreeSet<String>> {
-    let channel_user = agent.server.as_ref()?.source.as_ref().map(|source| &source.user);
-    let users: BTreeSet<String> = channel_user
-        .into_iter()
-        .chain([&agent.replication_user])
-        .cloned()
-        .collect();
-    Some(users).filter(|users| !users.contains(""))
+    let server = agent.server.as_ref()?;
+    let mut users = BTreeSet::from([agent.replication_user.clone()]);
+    if let Some(source) = &server.source {
+        users.insert(source.user.clone());
+    }
+
+    if users.contains("") {
+        return None;
+    }
+    Some(users)
 }
 
 /// Returns true if our recorded accounts, if any, include both the configured user and the channel's.
@@ -96,30 +105,34 @@ pub(super) fn accounts_are_recorded(ctx: &Context<'_>, durability: &Durability) 
 pub(crate) fn record_accounts(ctx: &Context<'_>) -> Option<Outcome> {
     let topology = as_lossless_leader(ctx)?;
     let durability = &topology.record.durability;
-    let (name, version, users) = durability.sync.iter().find_map(|name| {
-        let agent = ctx
-            .view
-            .snapshot
-            .agents
-            .get(name)
-            .filter(|agent| agent.record.server.is_some())?;
+
+    for name in &durability.sync {
+        let Some(agent) = ctx.view.snapshot.agents.get(name) else {
+            continue;
+        };
         let users = reported_users(&agent.record);
-        (durability.accounts.get(name) != users.as_ref()).then_some((name, agent.version, users))
-    })?;
-    let mut next = durability.clone();
-    let text = match users {
-        Some(users) => {
-            let text = format!("recording that {name} replicates as {}", quote_users(&users));
-            next.accounts.insert(name.clone(), users);
-            text
+        let is_recorded = durability.accounts.get(name) == users.as_ref();
+        if agent.record.server.is_none() || is_recorded {
+            continue;
         }
-        None => {
-            next.accounts.remove(name);
-            format!("recording that the replication account of {name} is unknown")
-        }
-    };
-    let checks = vec![Op::Check(Path::Agent(name.clone()), version)];
-    Some(record_durability(topology, next, checks, text))
+
+        let mut next = durability.clone();
+        let text = match users {
+            Some(users) => {
+                let text = format!("recording that {name} replicates as {}", quote_users(&users));
+                next.accounts.insert(name.clone(), users);
+                text
+            }
+            None => {
+                next.accounts.remove(name);
+                format!("recording that the replication account of {name} is unknown")
+            }
+        };
+
+        let checks = vec![Op::Check(Path::Agent(name.clone()), agent.version)];
+        return Some(record_durability(topology, next, checks, text));
+    }
+    None
 }
 
 fn quote_users<'a>(users: impl IntoIterator<Item = &'a String>) -> String {
@@ -140,35 +153,29 @@ pub(crate) fn dedicated_accounts<'a>(
     name: &str,
 ) -> Result<&'a BTreeSet<String>, Message> {
     let durability = &topology.durability;
-    let users = durability
-        .accounts
-        .get(name)
-        .ok_or("the member's replication account was never recorded")?;
-    let reported = |member: &str| agents.get(member).and_then(|agent| reported_users(&agent.record));
-    let others: BTreeSet<&String> = topology
-        .members
-        .keys()
-        .chain(agents.keys())
-        .filter(|member| *member != name)
-        .collect();
+    let Some(users) = durability.accounts.get(name) else {
+        return Err("the member's replication account was never recorded".into());
+    };
+
+    let known_names = topology.members.keys().chain(agents.keys());
+    let others: BTreeSet<&String> = known_names.filter(|other| *other != name).collect();
     let mut sharing = Vec::new();
     for other in others {
-        let other_users: BTreeSet<String> = durability
-            .accounts
-            .get(other)
-            .cloned()
-            .into_iter()
-            .chain(reported(other))
-            .flatten()
-            .collect();
-        let configured = agents.get(other).map(|agent| &agent.record.replication_user);
-        if durability.sync.contains(other) && other_users.is_empty() && configured.is_none() {
+        // The other member may use any account that is recorded for it, or that its agent reports.
+        let mut other_users = durability.accounts.get(other).cloned().unwrap_or_default();
+        if let Some(agent) = agents.get(other) {
+            other_users.insert(agent.record.replication_user.clone());
+            other_users.extend(reported_users(&agent.record).unwrap_or_default());
+        }
+
+        if durability.sync.contains(other) && other_users.is_empty() {
             return Err(format!("the replication account of {other} is unknown").into());
         }
-        if other_users.iter().chain(configured).any(|user| users.contains(user)) {
+        if !other_users.is_disjoint(users) {
             sharing.push(other.as_str());
         }
     }
+
     if sharing.is_empty() {
         return Ok(users);
     }
@@ -181,50 +188,6 @@ pub(crate) fn dedicated_accounts<'a>(
     Err(text.into())
 }
 
-/// Returns whether a member has no agent, or is stalled and has been asked to stop acknowledging.
-fn is_silent(ctx: &Context<'_>, durability: &Durability, name: &String) -> bool {
-    ctx.agent(name)
-        .is_none_or(|agent| stalls::is_stalled(agent) && durability.retiring.contains(name))
-}
-
-/// Returns a retiring member to evict, and its dedicated accounts. It must have been silent for a lease TTL, and
-/// enough others must acknowledge.
-fn member_to_evict<'a>(
-    ctx: &Context<'a>,
-    state: &mut Evictions,
-    topology: &'a Topology,
-) -> Option<(&'a String, &'a BTreeSet<String>)> {
-    let (_, session_timeout) = ctx.connected()?;
-    let durability = &topology.durability;
-    let agents = &ctx.view.snapshot.agents;
-    ctx.track(
-        &mut state.silent,
-        durability.sync.iter().filter(|name| is_silent(ctx, durability, name)),
-    );
-    if !durability.is_enforced() || policy::paused_lease(ctx) || ctx.view.snapshot.pause.present().is_some() {
-        return None;
-    }
-    let silent_too_long = |name: &&String| {
-        state
-            .silent
-            .get(*name)
-            .is_some_and(|since| ctx.now.since(*since) > session_timeout)
-    };
-    let enough_without = |name: &&String| {
-        durability.is_enough(
-            acknowledging_members(ctx, durability)
-                .filter(|other| other != name)
-                .count(),
-        )
-    };
-    let mut retiring = durability
-        .retiring
-        .iter()
-        .filter(silent_too_long)
-        .filter(enough_without);
-    retiring.find_map(|name| Some((name, dedicated_accounts(topology, agents, name).ok()?)))
-}
-
 /// Evicts a member: records the intent, locks its accounts, awaits an acknowledged heartbeat, then shrinks the sync
 /// set.
 pub(crate) fn evict(ctx: &Context<'_>, state: &mut Evictions) -> Option<Outcome> {
@@ -234,39 +197,88 @@ pub(crate) fn evict(ctx: &Context<'_>, state: &mut Evictions) -> Option<Outcome>
         state.eviction = None;
         return None;
     };
+
     if !durability.is_locked_at(name, ctx.me()) {
-        let mut next = durability.clone();
-        next.evicted
-            .entry(name.clone())
-            .or_default()
-            .insert(ctx.me().to_owned());
+        let next = with_lock_recorded(durability, name, ctx.me());
         let text = format!("recording the eviction of {name} before locking its account");
         return Some(record_durability(topology, next, Vec::new(), text));
     }
+
     let epoch = topology.record.epoch;
-    let begun = state
-        .eviction
-        .take()
-        .filter(|begun| begun.member == *name && begun.epoch == epoch);
-    let asked = begun.map_or(ctx.now, |begun| begun.asked);
+    let asked = match &state.eviction {
+        Some(eviction) if eviction.member == *name && eviction.epoch == epoch => eviction.asked,
+        _ => ctx.now,
+    };
     state.eviction = Some(Eviction {
         member: name.clone(),
         epoch,
         asked,
     });
-    let action = MysqlAction::Evict {
+
+    // Only a lock from this eviction counts, because an earlier one may have been removed.
+    let lock = MysqlAction::Evict {
         member: name.clone(),
         users: users.clone(),
     };
-    let of_this_term = |change: &&AccountChange| change.action == action && change.begun >= asked;
-    if let Some(change) = ctx.actions().accounts.as_ref().filter(of_this_term) {
-        return remove_evicted(ctx, state, topology, name, users, change.ended);
+    if let Some(last_change) = &ctx.actions().accounts
+        && last_change.action == lock
+        && last_change.begun >= asked
+    {
+        return remove_evicted(ctx, state, topology, name, users, last_change.ended);
     }
+
     let text = format!(
         "evicting {name}, which does not confirm its removal: locking account {} and closing its connections",
         quote_users(users)
     );
-    Some(Outcome::wait(Role::Primary, Reason::Evicted, text).mysql(action))
+    Some(Outcome::wait(Role::Primary, Reason::Evicted, text).mysql(lock))
+}
+
+/// Updates which members are silent, and returns a retiring member to evict with its dedicated accounts. It must have
+/// been silent for a lease TTL, and enough others must acknowledge.
+fn member_to_evict<'a>(
+    ctx: &Context<'a>,
+    state: &mut Evictions,
+    topology: &'a Topology,
+) -> Option<(&'a String, &'a BTreeSet<String>)> {
+    let (_, lease_ttl) = ctx.connected()?;
+    let durability = &topology.durability;
+    let silent = durability.sync.iter().filter(|name| is_silent(ctx, durability, name));
+    ctx.track(&mut state.silent, silent);
+
+    let is_paused = policy::paused_lease(ctx) || ctx.view.snapshot.pause.present().is_some();
+    if !durability.is_enforced() || is_paused {
+        return None;
+    }
+
+    for name in &durability.retiring {
+        let Some(silent_since) = state.silent.get(name) else {
+            continue;
+        };
+        let other_acknowledgers = acknowledging_members(ctx, durability).filter(|other| *other != name);
+
+        if ctx.now.since(*silent_since) > lease_ttl
+            && durability.is_enough(other_acknowledgers.count())
+            && let Ok(users) = dedicated_accounts(topology, &ctx.view.snapshot.agents, name)
+        {
+            return Some((name, users));
+        }
+    }
+    None
+}
+
+/// Returns whether a member has no agent, or is stalled and has been asked to stop acknowledging.
+fn is_silent(ctx: &Context<'_>, durability: &Durability, name: &String) -> bool {
+    ctx.agent(name)
+        .is_none_or(|agent| stalls::is_stalled(agent) && durability.retiring.contains(name))
+}
+
+/// Returns `durability` with a record that the accounts of `member` are locked on `server`.
+fn with_lock_recorded(durability: &Durability, member: &str, server: &str) -> Durability {
+    let mut next = durability.clone();
+    let locked_on = next.evicted.entry(member.to_owned()).or_default();
+    locked_on.insert(server.to_owned());
+    next
 }
 
 /// Removes a member locked out at `since` from the sync set, once the others have acknowledged a later heartbeat.
@@ -281,26 +293,29 @@ fn remove_evicted(
     let durability = &topology.record.durability;
     let (facts, read_at) = ctx.view.server.facts.as_ref()?;
     let uuid = &topology.record.members.get(name)?.server_uuid;
-    // If it is still connected, it uses an unrecorded account.
-    if facts
-        .replicas
-        .iter()
-        .any(|connected| connected.eq_ignore_ascii_case(uuid))
-    {
-        state.eviction.take_if(|_| retry::EVICT_AGAIN.is_due(since, ctx.now));
+
+    // A member that is still connected uses an unrecorded account. Start the eviction again after a delay.
+    let is_connected = facts.replicas.iter().any(|replica| replica.eq_ignore_ascii_case(uuid));
+    if is_connected {
+        if retry::EVICT_AGAIN.is_due(since, ctx.now) {
+            state.eviction = None;
+        }
         return None;
     }
-    let watermark = acknowledged_since(ctx, since, durability.ack_count())?;
+
     // The heartbeat counts only if semi-sync was enforced throughout
     // (`docs/internals/hazards.md#9-semi-sync-fallback`).
     if *read_at <= since || !facts.semi_sync.waits_for(durability.ack_count()) {
         return None;
     }
+    let watermark = acknowledged_since(ctx, since, durability.ack_count())?;
+
+    // The member's accounts stay recorded, because the next primary must evict it too.
     let mut next = durability.clone();
     next.sync.retain(|member| member != name);
     next.retiring.retain(|member| member != name);
-    // Keep its accounts, because the next primary must evict it too.
     next.floor = watermark.clone();
+
     let text = format!(
         "{name} was evicted from the sync set: its replication account {} is locked on {} until that member is back",
         quote_users(users),
@@ -317,15 +332,20 @@ fn may_connect(ctx: &Context<'_>, topology: &Topology, name: &str) -> bool {
     !topology.members.contains_key(name) || is_safe_to_readmit(ctx, &topology.durability, name)
 }
 
-/// Like `may_connect`, but does not exempt non-members. Absence from a recreated `topology` proves nothing.
+/// Returns whether a member's agent is back, and unlocking it cannot let it acknowledge from outside the sync set.
+/// Unlike [`may_connect`], this does not exempt non-members: absence from a recreated `topology` proves nothing.
 fn is_safe_to_readmit(ctx: &Context<'_>, durability: &Durability, name: &str) -> bool {
     let Some(agent) = ctx.agent(name) else { return false };
-    let confirmed_off = agent.server.as_ref().is_some_and(|server| !server.acknowledges);
-    match durability.mode {
-        DurabilityMode::Async => true, // commits do not wait
-        _ if durability.sync.iter().any(|member| member == name) => durability.counts_on(name),
-        _ => confirmed_off,
+
+    // No commit waits for an acknowledgement.
+    if durability.mode == DurabilityMode::Async {
+        return true;
     }
+
+    if durability.sync.iter().any(|member| member == name) {
+        return durability.counts_on(name);
+    }
+    agent.server.as_ref().is_some_and(|server| !server.acknowledges)
 }
 
 /// Unlocks the accounts of a returning member that this server evicted in any epoch. Commits may be waiting for it, so
@@ -333,48 +353,48 @@ fn is_safe_to_readmit(ctx: &Context<'_>, durability: &Durability, name: &str) ->
 pub(crate) fn readmit(ctx: &Context<'_>) -> Option<Outcome> {
     let topology = as_writable_primary(ctx)?;
     let durability = &topology.record.durability;
-    let locked_by_us = |(_, locked_on): &(&String, &BTreeSet<String>)| locked_on.contains(ctx.me());
-    let mut evicted = durability.evicted.iter().filter(locked_by_us).map(|(name, _)| name);
-    let name = evicted.find(|name| may_connect(ctx, &topology.record, name))?;
-    let action = MysqlAction::Readmit { member: name.clone() };
-    // Readmission clears this entry. If it is back, a clone brought the lock with it.
-    let locked = ctx
-        .actions()
+    let (name, _) = durability
+        .evicted
+        .iter()
+        .find(|(name, locked_on)| locked_on.contains(ctx.me()) && may_connect(ctx, &topology.record, name))?;
+
+    let results = ctx.actions();
+    let unlock = MysqlAction::Readmit { member: name.clone() };
+    let has_unlocked = results.accounts.as_ref().is_some_and(|change| change.action == unlock);
+    // Unlocking removes the member from `locked`. If it is listed again, a clone has brought the lock back.
+    let is_found_locked = results
         .locked
         .as_ref()
         .is_some_and(|locked| locked.members.contains(name));
-    if locked
-        || ctx
-            .actions()
-            .accounts
-            .as_ref()
-            .is_none_or(|change| change.action != action)
-    {
+    if !has_unlocked || is_found_locked {
         let text = format!("readmitting {name}: unlocking its replication account");
-        return Some(Outcome::wait(Role::Primary, Reason::Primary, text).mysql(action));
+        return Some(Outcome::wait(Role::Primary, Reason::Primary, text).mysql(unlock));
     }
+
     let mut next = durability.clone();
     next.evicted.entry(name.clone()).or_default().remove(ctx.me());
     next.evicted.retain(|_, locked_on| !locked_on.is_empty());
-    Some(record_durability(
-        topology,
-        next,
-        Vec::new(),
-        format!("{name} was readmitted"),
-    ))
+
+    let text = format!("{name} was readmitted");
+    Some(record_durability(topology, next, Vec::new(), text))
 }
 
 /// Ends the delayed login of an evicted member whose agent is back. `STOP REPLICA` waits for that login, so the agent
 /// could not disable semi-sync, which its readmission needs.
 pub(crate) fn end_login_delays(ctx: &Context<'_>) -> Option<MysqlAction> {
     let topology = &as_writable_primary(ctx)?.record;
-    let is_waiting = |agent: &AgentRecord| {
+    if !ctx.attempts(MysqlKind::EndLoginDelays).is_due(retry::END_LOGIN_DELAYS) {
+        return None;
+    }
+
+    for agent in ctx.others() {
         let is_up = agent.server.as_ref().is_some_and(|server| server.healthy);
         let is_locked = topology.durability.is_locked_at(&agent.name, ctx.me());
-        is_up && is_locked && is_refused(ctx, agent) && !may_connect(ctx, topology, &agent.name)
-    };
-    let is_due = ctx.attempts(MysqlKind::EndLoginDelays).is_due(retry::END_LOGIN_DELAYS);
-    (is_due && ctx.others().any(is_waiting)).then_some(MysqlAction::EndLoginDelays)
+        if is_up && is_locked && is_refused(ctx, agent) && !may_connect(ctx, topology, &agent.name) {
+            return Some(MysqlAction::EndLoginDelays);
+        }
+    }
+    None
 }
 
 /// Returns true if this agent's server is failing to replicate from ours.
@@ -382,10 +402,12 @@ fn is_refused(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
     let Some(source) = agent.server.as_ref().and_then(|server| server.source.as_ref()) else {
         return false;
     };
-    let own_uuid = ctx.facts().map(|facts| facts.server_uuid.as_str());
-    let is_our_replica = source.address == ctx.view.config.address
-        || (source.server_uuid.is_some() && source.server_uuid.as_deref() == own_uuid);
-    is_our_replica && !source.io_running && source.error.is_some()
+
+    let has_our_address = source.address == ctx.view.config.address;
+    let has_our_uuid = ctx
+        .facts()
+        .is_some_and(|facts| source.server_uuid.as_ref() == Some(&facts.server_uuid));
+    (has_our_address || has_our_uuid) && !source.io_running && source.error.is_some()
 }
 
 /// Records eviction locks that a recreated `topology` does not know about, so that normal readmission removes them.
@@ -394,25 +416,32 @@ fn is_refused(ctx: &Context<'_>, agent: &AgentRecord) -> bool {
 /// is recorded only when readmission is safe, because a non-member would be readmitted immediately.
 pub(crate) fn recover_locks(ctx: &Context<'_>, state: &mut Evictions) -> Option<Outcome> {
     let topology = as_writable_primary(ctx)?;
-    let (durability, epoch) = (&topology.record.durability, topology.record.epoch);
+    let durability = &topology.record.durability;
     let refused = ctx.others().find(|agent| is_refused(ctx, agent))?;
-    let current_search = state.lock_search.filter(|(searched_epoch, _)| *searched_epoch == epoch);
-    let (_, since) = *state.lock_search.insert(current_search.unwrap_or((epoch, ctx.now)));
-    let Some(locked) = ctx.actions().locked.as_ref().filter(|locked| locked.begun >= since) else {
+
+    let epoch = topology.record.epoch;
+    let search = match state.lock_search {
+        Some(search) if search.epoch == epoch => search,
+        _ => LockSearch { epoch, asked: ctx.now },
+    };
+    state.lock_search = Some(search);
+
+    let last_result = ctx.actions().locked.as_ref();
+    let Some(locked) = last_result.filter(|result| result.begun >= search.asked) else {
         let text = format!(
             "{} cannot replicate; checking for accounts locked by an earlier eviction",
             refused.name
         );
         return Some(Outcome::wait(Role::Primary, Reason::Primary, text).mysql(MysqlAction::FindLocked));
     };
-    let is_unrecorded =
-        |name: &&String| !durability.is_locked_at(name, ctx.me()) && is_safe_to_readmit(ctx, durability, name);
-    let name = locked.members.iter().find(is_unrecorded)?;
-    let mut next = durability.clone();
-    next.evicted
-        .entry(name.clone())
-        .or_default()
-        .insert(ctx.me().to_owned());
+
+    let mut unrecorded = locked
+        .members
+        .iter()
+        .filter(|name| !durability.is_locked_at(name, ctx.me()));
+    let name = unrecorded.find(|name| is_safe_to_readmit(ctx, durability, name))?;
+
+    let next = with_lock_recorded(durability, name, ctx.me());
     let text = format!("the account of {name} is locked by an unrecorded eviction; preparing to readmit it");
     Some(record_durability(topology, next, Vec::new(), text))
 }
@@ -430,29 +459,31 @@ pub(crate) fn describe_members(
     agents: &BTreeMap<String, Versioned<AgentRecord>>,
 ) -> BTreeMap<String, Message> {
     let durability = &topology.durability;
-    // A lock on a former primary does not affect a member that has returned.
-    let locked_on_primary = |locked_on: &BTreeSet<String>| {
-        topology
-            .primary
-            .as_ref()
-            .is_some_and(|primary| locked_on.contains(primary))
-    };
-    let is_evicted = |(name, locked_on): &(&String, &BTreeSet<String>)| {
-        !durability.sync.contains(*name) && (locked_on_primary(locked_on) || !agents.contains_key(*name))
-    };
-    let locked = durability.evicted.iter().filter(is_evicted).map(|(name, locked_on)| {
+    let primary = topology.primary.as_ref();
+    let mut messages = BTreeMap::new();
+
+    for (name, locked_on) in &durability.evicted {
+        // A lock on a former primary does not affect a member that has returned.
+        let is_locked_on_primary = primary.is_some_and(|primary| locked_on.contains(primary));
+        let has_returned = agents.contains_key(name) && !is_locked_on_primary;
+        if durability.sync.contains(name) || has_returned {
+            continue;
+        }
+
         let locked_on = locked_on.iter().cloned().collect::<Vec<_>>().join(", ");
         let text =
             format!("evicted from the sync set: its replication account is locked on {locked_on} until it recovers");
-        (name.clone(), Message::new(text))
-    });
-    let absent = |name: &&String| durability.has_sync_set() && !agents.contains_key(*name);
-    let not_evictable = durability.retiring.iter().filter(absent).filter_map(|name| {
-        let why = dedicated_accounts(topology, agents, name).err()?;
-        let text = why
-            .context("cannot be evicted from the sync set, so its missing vote may block a failover")
-            .with_hint("give each host its own replication account (mysql.replication.user)");
-        Some((name.clone(), text))
-    });
-    locked.chain(not_evictable).collect()
+        messages.insert(name.clone(), Message::new(text));
+    }
+
+    for name in &durability.retiring {
+        let needs_eviction = durability.has_sync_set() && !agents.contains_key(name);
+        if needs_eviction && let Err(why) = dedicated_accounts(topology, agents, name) {
+            let message = why
+                .context("cannot be evicted from the sync set, so its missing vote may block a failover")
+                .with_hint("give each host its own replication account (mysql.replication.user)");
+            messages.insert(name.clone(), message);
+        }
+    }
+    messages
 }

@@ -12,10 +12,10 @@ use crate::records::topology;
 
 /// Returns `topology` if this server is the healthy, writable primary with a valid lease.
 pub(super) fn as_writable_primary<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<Topology>> {
-    ctx.own_master()?;
-    let topology = ctx.topology()?;
-    let is_published = topology.record.primary.as_deref() == Some(ctx.me());
-    (is_published && ctx.leased() && ctx.writable() && ctx.healthy()).then_some(topology)
+    if !ctx.writable() {
+        return None;
+    }
+    as_published_holder(ctx)
 }
 
 /// Like [`as_writable_primary`], but only in `lossless` mode.
@@ -23,15 +23,25 @@ pub(super) fn as_lossless_primary<'a>(ctx: &Context<'a>) -> Option<&'a Versioned
     as_writable_primary(ctx).filter(|topology| topology.record.durability.mode == DurabilityMode::Lossless)
 }
 
-/// Like [`as_lossless_primary`], but also for the leader of a standby, which keeps a sync set ready.
+/// Like [`as_lossless_primary`], but also for a standby leader, which keeps a sync set ready.
 pub(super) fn as_lossless_leader<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<Topology>> {
-    let leads = |node: &&Versioned<Topology>| {
-        node.record.primary.as_deref() == Some(ctx.me()) && node.record.durability.mode == DurabilityMode::Standby
-    };
-    let standby = ctx.own_master().and(ctx.topology()).filter(leads);
-    standby
-        .filter(|_| ctx.leased() && ctx.healthy())
-        .or_else(|| as_lossless_primary(ctx))
+    if ctx.topology()?.record.durability.mode == DurabilityMode::Standby {
+        as_published_holder(ctx)
+    } else {
+        as_lossless_primary(ctx)
+    }
+}
+
+/// Returns `topology` if it names this server as the primary or standby leader, and the server is healthy and holds
+/// `master` and a valid lease.
+fn as_published_holder<'a>(ctx: &Context<'a>) -> Option<&'a Versioned<Topology>> {
+    let topology = ctx.topology()?;
+    let is_published = topology.record.primary.as_deref() == Some(ctx.me());
+    let holds_role = ctx.own_master().is_some() && ctx.leased();
+    if !is_published || !holds_role || !ctx.healthy() {
+        return None;
+    }
+    Some(topology)
 }
 
 /// Returns a member's record if it replicates from this server.
@@ -43,7 +53,7 @@ pub(super) fn replica_record<'a>(ctx: &Context<'a>, name: &str) -> Option<&'a Ag
 
 /// Returns true if a member replicates from this server and reports that it acknowledges.
 pub(super) fn is_acknowledging(ctx: &Context<'_>, name: &str) -> bool {
-    // It is about to stop, whatever its last report says.
+    // A detached member is about to stop acknowledging, whatever its last report says.
     if ctx.topology().is_some_and(|topology| topology.record.is_detached(name)) {
         return false;
     }
@@ -62,15 +72,26 @@ pub(crate) fn acknowledging_members<'a>(
     durability.sync.iter().filter(|name| is_acknowledging(ctx, name))
 }
 
-/// Returns a sync set member that commits need, and whose maintenance allows degrading instead.
+/// Returns the sync set member for whose maintenance the cluster degrades. `None` if no member's maintenance allows
+/// degrading, or if enough members outside maintenance acknowledge.
 pub(super) fn degrades_for<'a>(ctx: &Context<'_>, durability: &'a Durability) -> Option<&'a String> {
-    let entry = |name: &str| ctx.view.snapshot.maintenance_of(name);
+    let snapshot = &ctx.view.snapshot;
     let name = durability
         .sync
         .iter()
-        .find(|name| entry(name).is_some_and(|entry| entry.degrades))?;
-    let staying = acknowledging_members(ctx, durability).filter(|name| entry(name).is_none());
-    (!durability.is_enough(staying.count())).then_some(name)
+        .find(|name| maintenance_allows_degrading(ctx, name))?;
+
+    let staying = acknowledging_members(ctx, durability).filter(|member| snapshot.maintenance_of(member).is_none());
+    if durability.is_enough(staying.count()) {
+        return None;
+    }
+    Some(name)
+}
+
+/// Returns whether a member is in a maintenance for which the cluster may degrade.
+pub(super) fn maintenance_allows_degrading(ctx: &Context<'_>, name: &str) -> bool {
+    let maintenance = ctx.view.snapshot.maintenance_of(name);
+    maintenance.is_some_and(|maintenance| maintenance.degrades)
 }
 
 /// Returns the set executed before the last heartbeat, if that was sent after `since` and at least `count` members
@@ -78,21 +99,24 @@ pub(super) fn degrades_for<'a>(ctx: &Context<'_>, durability: &'a Durability) ->
 /// it on (`docs/internals/hazards.md#9-semi-sync-fallback`).
 pub(super) fn acknowledged_since<'a>(ctx: &Context<'a>, since: Moment, count: u32) -> Option<&'a GtidSet> {
     let heartbeat = ctx.view.server.heartbeat.as_ref()?;
-    let acknowledged = member_acks(&ctx.topology()?.record, heartbeat) >= count;
-    (heartbeat.sent > since && acknowledged).then_some(&heartbeat.executed)
+    let acks = member_acks(&ctx.topology()?.record, heartbeat);
+    if heartbeat.sent <= since || acks < count {
+        return None;
+    }
+    Some(&heartbeat.executed)
 }
 
-/// Writes `durability` to `topology`, in one transaction with `checks`.
+/// Writes `durability` to `topology`, in one transaction with `ops`.
 pub(super) fn record_durability(
     topology: &Versioned<Topology>,
     durability: Durability,
-    mut checks: Vec<Op>,
+    mut ops: Vec<Op>,
     text: String,
 ) -> Outcome {
     let next = Topology {
         durability,
         ..topology.record.clone()
     };
-    checks.push(Op::set_topology(next, topology.version));
-    Outcome::wait(Role::Primary, Reason::Primary, text).write(Purpose::Members, checks)
+    ops.push(Op::set_topology(next, topology.version));
+    Outcome::wait(Role::Primary, Reason::Primary, text).write(Purpose::Members, ops)
 }

@@ -36,6 +36,7 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct Loading {
     /// When the current attempt was requested. `None` between attempts.
     pub(crate) asked: Option<Moment>,
+    /// The number of attempts that count towards the backoff.
     tries: u32,
     /// When the next attempt is due.
     due: Moment,
@@ -49,19 +50,23 @@ pub(crate) fn load(
     progress: &ReplicationProgress,
     lift: bool,
 ) -> Option<MysqlAction> {
-    let semi_sync = ctx
-        .facts()
-        .filter(|_| ctx.healthy() && !ctx.view.server.manually_fenced)?
-        .semi_sync;
-    let lossless =
-        ctx.topology()?.record.durability.has_sync_set() || ctx.view.config.durability == DurabilityMode::Lossless;
-    if !lossless || (semi_sync.source.is_some() && semi_sync.replica.is_some()) {
+    if !ctx.healthy() || ctx.view.server.manually_fenced {
+        return None;
+    }
+
+    let semi_sync = ctx.facts()?.semi_sync;
+    let durability = &ctx.topology()?.record.durability;
+    let are_needed = durability.has_sync_set() || ctx.view.config.durability == DurabilityMode::Lossless;
+    let are_loaded = semi_sync.source.is_some() && semi_sync.replica.is_some();
+    if !are_needed || are_loaded {
         *state = None;
         return None;
     }
+
     if lift && progress.is_stalled(LONG_TRANSACTION) {
         return None;
     }
+
     let loading = state.get_or_insert(Loading {
         asked: None,
         tries: 0,
@@ -70,27 +75,27 @@ pub(crate) fn load(
     if ctx.now < loading.due {
         return None;
     }
-    // Repeat until it completes, since a busy executor drops actions. Refresh a timestamp too old for `is_loading`.
-    let asked = loading
-        .asked
-        .filter(|asked| ctx.now.since(*asked) < LOAD_TIMEOUT)
-        .unwrap_or(ctx.now);
+
+    // Refresh a timestamp that is too old for `is_loading`.
+    let asked = match loading.asked {
+        Some(asked) if ctx.now.since(asked) < LOAD_TIMEOUT => asked,
+        _ => ctx.now,
+    };
     loading.asked = Some(asked);
+
+    // Repeat the action until it returns, because a busy executor drops actions.
     let attempts = ctx.attempts(MysqlKind::LoadSemiSync);
-    if attempts.returned_at() >= Some(asked) {
-        let tries = if attempts.failure().is_some_and(|failure| !failure.touched) {
-            0
-        } else {
-            loading.tries + 1
-        };
-        *loading = Loading {
-            asked: None,
-            tries,
-            due: retry::LOAD_PLUGINS.after(tries).due_at(ctx.now),
-        };
-        return None;
+    let has_returned = attempts.returned_at() >= Some(asked);
+    if !has_returned {
+        return Some(MysqlAction::LoadSemiSync { lift });
     }
-    Some(MysqlAction::LoadSemiSync { lift })
+
+    // The plugins are not seen yet, so schedule another attempt.
+    let changed_nothing = attempts.failure().is_some_and(|failure| !failure.touched);
+    loading.tries = if changed_nothing { 0 } else { loading.tries + 1 };
+    loading.due = retry::LOAD_PLUGINS.after(loading.tries).due_at(ctx.now);
+    loading.asked = None;
+    None
 }
 
 /// Returns true if loading may be in progress, with `super_read_only` disabled.
@@ -98,5 +103,7 @@ pub(crate) fn is_loading(ctx: &Context<'_>, state: Option<&Loading>) -> bool {
     let Some(asked) = state.and_then(|loading| loading.asked) else {
         return false;
     };
-    ctx.now.since(asked) < LOAD_TIMEOUT && ctx.attempts(MysqlKind::LoadSemiSync).returned_at() < Some(asked)
+
+    let has_returned = ctx.attempts(MysqlKind::LoadSemiSync).returned_at() >= Some(asked);
+    !has_returned && ctx.now.since(asked) < LOAD_TIMEOUT
 }

@@ -19,6 +19,7 @@ use crate::model::gtid::GtidSet;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{AgentRecord, Durability, Role, ServerRecord, Topology};
+use crate::model::snapshot::Versioned;
 use crate::model::time::Moment;
 use crate::model::timing;
 use crate::retry;
@@ -26,78 +27,88 @@ use crate::retry;
 /// How long after a promotion a replica that reports a problem may still attach. It retries every second.
 const ATTACH_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// Updates the counters. `missed` carries their failures over to this server's next term.
-pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState, missed: &mut Option<Counters>) {
-    let (Some(topology), Some(facts)) = (as_lossless_primary(ctx), ctx.facts()) else {
+/// Counts successful and missing acknowledgements. While any are missing, `carried_over` holds a copy of the counters,
+/// so that this server's next term continues from them.
+pub(crate) fn count_acks(ctx: &Context<'_>, state: &mut SyncState, carried_over: &mut Option<Counters>) {
+    let Some(topology) = as_lossless_primary(ctx) else {
         return;
     };
+    let Some(facts) = ctx.facts() else { return };
     let durability = &topology.record.durability;
     let server = &ctx.view.server;
-    let executed = &facts.executed;
-    if server
-        .heartbeat
-        .as_ref()
-        .is_some_and(|heartbeat| heartbeat.epoch == topology.record.epoch)
-    {
+
+    let heartbeat = server.heartbeat.as_ref();
+    if heartbeat.is_some_and(|heartbeat| heartbeat.epoch == topology.record.epoch) {
         state.promoted_at = None;
     }
-    let acknowledged = server.heartbeat.as_ref().map(|heartbeat| heartbeat.sent);
-    let report_age = timing::report_age(&ctx.view.snapshot);
-    let acks = AckState {
-        acknowledged,
-        missing: server.unacknowledged,
-        executed,
-        report_age,
-    };
-    let received = |set: &GtidSet| {
-        let has_received = |name: &&String| {
-            let record = ctx.server_of(name);
-            record.is_some_and(|record| record.received().contains(set))
-        };
-        durability.is_enough(acknowledging_members(ctx, durability).filter(has_received).count())
-    };
 
-    if let Some(earlier) = missed.take() {
+    if let Some(earlier) = carried_over.take() {
         state.degrade = earlier;
     }
+
+    let policy = ctx.view.config.degrade;
+    let acks = AckState {
+        acknowledged: heartbeat.map(|heartbeat| heartbeat.sent),
+        missing: server.unacknowledged,
+        executed: &facts.executed,
+        report_age: timing::report_age(&ctx.view.snapshot),
+    };
+    let received = |set: &GtidSet| enough_have_received(ctx, durability, set);
     state
         .degrade
-        .observe(ctx.view.config.degrade, durability.degraded, acks, received, ctx.now);
+        .observe(policy, durability.degraded, acks, received, ctx.now);
 
     let (failures, _) = state.degrade.consecutive();
-    if (failures > 0 || server.unacknowledged.is_some()) && !durability.degraded {
-        *missed = Some(state.degrade.clone());
+    let acks_are_missing = failures > 0 || server.unacknowledged.is_some();
+    if acks_are_missing && !durability.degraded {
+        *carried_over = Some(state.degrade.clone());
     }
+}
+
+/// Returns whether enough acknowledging members for the ack count report that they have received `set`.
+fn enough_have_received(ctx: &Context<'_>, durability: &Durability, set: &GtidSet) -> bool {
+    let receivers = acknowledging_members(ctx, durability)
+        .filter_map(|name| ctx.server_of(name))
+        .filter(|server| server.received().contains(set));
+    durability.is_enough(receivers.count())
 }
 
 /// Degrades after too many consecutive missed acknowledgements, or at once if a promotion or a maintenance leaves too
 /// few replicas to acknowledge. Records that before disabling semi-sync.
 pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
     let topology = as_lossless_primary(ctx)?;
+    let semi_sync_is_on = ctx.facts()?.semi_sync.source.is_some_and(|source| source.on);
+    if !semi_sync_is_on {
+        return None;
+    }
+
+    if topology.record.durability.degraded {
+        disable_while_degraded(ctx, state, topology)
+    } else {
+        record_degraded_if_needed(ctx, state, topology)
+    }
+}
+
+/// Records `degraded` with an incident. `None` if there is no cause, or the configuration forbids degrading.
+fn record_degraded_if_needed(
+    ctx: &Context<'_>,
+    state: &mut SyncState,
+    topology: &Versioned<Topology>,
+) -> Option<Outcome> {
     let durability = &topology.record.durability;
     let policy = ctx.view.config.degrade;
-    let on = ctx.facts()?.semi_sync.source.is_some_and(|source| source.on);
-    let planned = degrades_for(ctx, durability);
-    if durability.degraded {
-        if !on
-            || (state.degrade.may_restore(policy) && planned.is_none() && !replicas_are_detached(ctx, &topology.record))
-        {
-            return None;
-        }
-        if let Some(outcome) = ack_count::confirm_degraded(state, topology) {
-            return Some(outcome);
-        }
-        let text = "degraded: disabling semi-sync";
-        let action = MysqlAction::AwaitAcknowledgements { count: 0 };
-        return Some(Outcome::wait(Role::Primary, Reason::Degraded, text).mysql(action));
-    }
-    let times = policy.times.filter(|_| on)?;
-    let running = state.promoted_at.map(|at| running_replicas(ctx, &topology.record, at));
-    let cause = if let Some(running) = running.filter(|running| !durability.is_enough(*running)) {
+    let times = policy.times?;
+
+    let attachable_after_promotion = state
+        .promoted_at
+        .map(|promoted_at| count_attachable(ctx, &topology.record, promoted_at));
+    let cause = if let Some(running) = attachable_after_promotion
+        && !durability.is_enough(running)
+    {
         // Semi-sync returns only after the usual number of successes.
         state.degrade = Counters::default();
         format!("{running} of {} required replicas can attach", durability.ack_count())
-    } else if let Some(name) = planned {
+    } else if let Some(name) = degrades_for(ctx, durability) {
         format!("{name} is in maintenance")
     } else if state.degrade.too_many_failures(policy) {
         format!(
@@ -107,18 +118,39 @@ pub(crate) fn degrade(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcom
     } else {
         return None;
     };
+
     state.degraded_over = Some(topology.version);
-    let text = format!(
-        "{cause}; degrading to asynchronous replication: new commits may exist only on the primary, and automatic \
-         failover is off"
-    );
     let next = Durability {
         degraded: true,
         ..durability.clone()
     };
+    let text = format!(
+        "{cause}; degrading to asynchronous replication: new commits may exist only on the primary, and automatic \
+         failover is off"
+    );
+
+    // Write the record and the incident atomically. The counters persist until that succeeds, so a failed write is
+    // retried at once.
     let incident_op = incident(ctx, Reason::Degraded, ctx.me(), text.clone());
-    // Write both atomically. The counters persist until that succeeds, so a failed write is retried at once.
     Some(record_durability(topology, next, vec![incident_op], text))
+}
+
+/// Disables semi-sync on a primary that is recorded as degraded. `None` if it stays on so that [`restore`] can proceed.
+fn disable_while_degraded(ctx: &Context<'_>, state: &mut SyncState, topology: &Versioned<Topology>) -> Option<Outcome> {
+    let may_restore = state.degrade.may_restore(ctx.view.config.degrade)
+        && degrades_for(ctx, &topology.record.durability).is_none()
+        && !replicas_are_detached(ctx, &topology.record);
+    if may_restore {
+        return None;
+    }
+
+    if let Some(outcome) = ack_count::confirm_degraded(state, topology) {
+        return Some(outcome);
+    }
+
+    let text = "degraded: disabling semi-sync";
+    let action = MysqlAction::AwaitAcknowledgements { count: 0 };
+    Some(Outcome::wait(Role::Primary, Reason::Degraded, text).mysql(action))
 }
 
 /// Returns whether no replica can acknowledge until it has been cloned. A clone needs commits to finish.
@@ -130,28 +162,45 @@ fn replicas_are_detached(ctx: &Context<'_>, topology: &Topology) -> bool {
             .all(|name| name == ctx.me() || topology.is_detached(name))
 }
 
-/// Counts the other members that may still attach and acknowledge. A member without an agent cannot, because nothing
-/// would change its source to this server. Neither can a deposed primary, whose last record outlasts it.
-fn running_replicas(ctx: &Context<'_>, topology: &Topology, promoted_at: Moment) -> usize {
-    let is_deposed = |server: &ServerRecord| topology.reason == Reason::FastTakeover && server.writable;
-    let is_late = ctx.now.since(promoted_at) > ATTACH_TIMEOUT;
-    let is_refused = |agent: &AgentRecord, server: &ServerRecord| {
-        let source = server
-            .source
-            .as_ref()
-            .filter(|source| source.address == ctx.view.config.address);
-        source.is_none_or(|source| !source.io_running)
-            && (source.is_some_and(|source| source.error.is_some())
-                || rehearsals::between(agent, ctx.me()).is_some_and(|found| found.refused))
-    };
-    let is_lost = |agent: &AgentRecord, server: &ServerRecord| {
-        let is_stuck = rehearsals::has_diverged(server) || is_refused(agent, server) || stalls::cannot_attach(agent);
-        !server.healthy || is_deposed(server) || rehearsals::is_excluded(topology, agent) || (is_late && is_stuck)
-    };
-    let agents = rehearsals::allowed_replicas(&ctx.view.snapshot, ctx.me()).into_iter();
-    agents
-        .filter(|agent| agent.server.as_ref().is_none_or(|server| !is_lost(agent, server)))
+/// Counts the other members that may still attach and acknowledge after a promotion. A member without an agent cannot,
+/// because nothing would change its source to this server.
+fn count_attachable(ctx: &Context<'_>, topology: &Topology, promoted_at: Moment) -> usize {
+    rehearsals::allowed_replicas(&ctx.view.snapshot, ctx.me())
+        .into_iter()
+        .filter(|agent| may_attach(ctx, topology, agent, promoted_at))
         .count()
+}
+
+/// Returns whether this agent's server may still attach to ours. That is assumed if it has not reported on its server.
+fn may_attach(ctx: &Context<'_>, topology: &Topology, agent: &AgentRecord, promoted_at: Moment) -> bool {
+    let Some(server) = &agent.server else { return true };
+
+    // The last record of a deposed primary outlasts it.
+    let is_deposed = topology.reason == Reason::FastTakeover && server.writable;
+    if !server.healthy || is_deposed || rehearsals::is_excluded(topology, agent) {
+        return false;
+    }
+
+    let has_problem =
+        rehearsals::has_diverged(server) || is_refused(ctx, agent, server) || stalls::cannot_attach(agent);
+    let has_time_to_retry = ctx.now.since(promoted_at) <= ATTACH_TIMEOUT;
+    !has_problem || has_time_to_retry
+}
+
+/// Returns whether a member cannot connect to our server, according to its channel or else to its last trial login.
+fn is_refused(ctx: &Context<'_>, agent: &AgentRecord, server: &ServerRecord) -> bool {
+    if let Some(source) = &server.source
+        && source.address == ctx.view.config.address
+    {
+        if source.io_running {
+            return false;
+        }
+        if source.error.is_some() {
+            return true;
+        }
+    }
+
+    rehearsals::between(agent, ctx.me()).is_some_and(|rehearsal| rehearsal.refused)
 }
 
 /// Commits a marker if commits are blocked and a member has since enabled semi-sync
@@ -161,80 +210,92 @@ pub(crate) fn write_marker(ctx: &Context<'_>, state: &mut SyncState) -> Option<O
     let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
     state
-        .marked
+        .markers
         .retain(|name, _| durability.sync.contains(name) && is_acknowledging(ctx, name));
     if durability.degraded {
         return None;
     }
-    if ctx.view.server.unacknowledged.is_none() {
-        // Any later commit acts as a marker.
-        for name in acknowledging_members(ctx, durability) {
-            let joined = state.marked.get(name).map_or(Some(ctx.now), |marker| marker.joined);
-            state.marked.insert(
-                name.clone(),
-                Marker {
-                    at: ctx.now,
-                    sent: true,
-                    retries: 0,
-                    joined,
-                },
-            );
-        }
+
+    let Some(blocked_since) = ctx.view.server.unacknowledged else {
+        note_no_marker_needed(ctx, state, durability);
         return None;
-    }
-    // A heartbeat is reported only after its timeout, so it may have been waiting already when a member joined.
-    state
-        .marked
-        .retain(|_, marker| marker.joined <= ctx.view.server.unacknowledged);
-    let is_overdue = |marker: &Marker| retry::MARKER.after(marker.retries).is_due(marker.at, ctx.now);
-    // With too few replicas, each marker would block a session until the connections ran out.
-    let enough = durability.is_enough(acknowledging_members(ctx, durability).count());
-    let due = |name: &&String| {
-        state
-            .marked
-            .get(*name)
-            .is_none_or(|marker| !marker.sent || (enough && is_overdue(marker)))
     };
-    let name = acknowledging_members(ctx, durability).find(due)?;
-    let marker = state.marked.entry(name.clone()).or_insert(Marker {
-        at: ctx.now,
-        sent: false,
-        retries: 0,
-        joined: None,
-    });
-    if marker.sent {
-        *marker = Marker {
-            at: ctx.now,
-            sent: false,
-            retries: marker.retries + 1,
-            joined: None,
-        };
+
+    // A heartbeat is reported only after its timeout, so it may have been waiting already when a member joined. Such a
+    // member needs a marker after all.
+    state
+        .markers
+        .retain(|_, marker| marker.joined.is_none_or(|joined| joined <= blocked_since));
+
+    let name = member_needing_marker(ctx, state, durability)?;
+    let request = match state.markers.get(name) {
+        None => Marker::requested(ctx.now, 0),
+        Some(ineffective) if ineffective.sent => Marker::requested(ctx.now, ineffective.retries + 1),
+        Some(pending) => *pending,
+    };
+    state.markers.insert(name.clone(), request);
+
+    if !ctx.attempts(MysqlKind::CommitMarker).since(request.at).has_returned() {
+        let text = format!("commits are blocked; writing a marker, which releases them if {name} acknowledges it");
+        return Some(Outcome::wait(Role::Primary, Reason::Blocked, text).mysql(MysqlAction::CommitMarker));
     }
-    let asked = *marker;
-    if ctx.attempts(MysqlKind::CommitMarker).since(asked.at).has_returned() {
-        // One marker covers every member that was acknowledging when it was requested.
-        let sent = Marker {
+
+    // One marker covers every member that was acknowledging when it was requested.
+    for marker in state.markers.values_mut() {
+        if marker.at <= request.at {
+            *marker = Marker {
+                at: ctx.now,
+                sent: true,
+                ..request
+            };
+        }
+    }
+    None
+}
+
+/// Notes that the acknowledging members need no marker. No commit is waiting, and any later commit acts as one.
+fn note_no_marker_needed(ctx: &Context<'_>, state: &mut SyncState, durability: &Durability) {
+    for name in acknowledging_members(ctx, durability) {
+        let joined = match state.markers.get(name) {
+            Some(marker) => marker.joined,
+            None => Some(ctx.now),
+        };
+        let marker = Marker {
             at: ctx.now,
             sent: true,
-            ..asked
+            retries: 0,
+            joined,
         };
-        let served = |name: &&String| state.marked.get(*name).is_some_and(|marker| marker.at <= asked.at);
-        let served: Vec<String> = acknowledging_members(ctx, durability).filter(served).cloned().collect();
-        state.marked.extend(served.into_iter().map(|name| (name, sent)));
-        return None;
+        state.markers.insert(name.clone(), marker);
     }
-    let text = format!("commits are blocked; writing a marker, which releases them if {name} acknowledges it");
-    Some(Outcome::wait(Role::Primary, Reason::Blocked, text).mysql(MysqlAction::CommitMarker))
+}
+
+/// Returns an acknowledging member whose marker has not been sent yet, or is due to be repeated.
+fn member_needing_marker<'a>(
+    ctx: &'a Context<'_>,
+    state: &SyncState,
+    durability: &'a Durability,
+) -> Option<&'a String> {
+    // With too few replicas, each repeated marker would block a session until the connections ran out.
+    let may_repeat = durability.is_enough(acknowledging_members(ctx, durability).count());
+
+    acknowledging_members(ctx, durability).find(|name| match state.markers.get(*name) {
+        Some(marker) if marker.sent => may_repeat && retry::MARKER.after(marker.retries).is_due(marker.at, ctx.now),
+        _ => true,
+    })
 }
 
 /// Reconfigures semi-sync if it does not match the recorded ack count, or a pending increase.
 pub(crate) fn enforce(ctx: &Context<'_>, unmanaged: &Tracker) -> Option<Outcome> {
     let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
-    let count = unmanaged.ack_count(settings::higher_ack_count(ctx, durability).unwrap_or(durability.ack_count()));
+
+    let member_acks = settings::higher_ack_count(ctx, durability).unwrap_or(durability.ack_count());
+    let count = unmanaged.ack_count(member_acks);
     if durability.degraded || ctx.facts()?.semi_sync.waits_for_exactly(count) {
         return None;
     }
+
     let text = format!("configuring semi-sync with ack count {count}");
     Some(Outcome::wait(Role::Primary, Reason::Primary, text).mysql(MysqlAction::AwaitAcknowledgements { count }))
 }
@@ -246,11 +307,14 @@ pub(crate) fn restore(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Trac
     if !durability.degraded || settings::is_leaving_lossless(ctx, durability) {
         return None;
     }
-    let enough = durability.is_enough(acknowledging_members(ctx, durability).count());
-    if !enough || degrades_for(ctx, durability).is_some() || !state.degrade.may_restore(ctx.view.config.degrade) {
-        state.setting = None;
+
+    let enough_acknowledge = durability.is_enough(acknowledging_members(ctx, durability).count());
+    let degrades_for_maintenance = degrades_for(ctx, durability).is_some();
+    if !enough_acknowledge || degrades_for_maintenance || !state.degrade.may_restore(ctx.view.config.degrade) {
+        state.ack_count_change = None;
         return None;
     }
+
     let since = match ack_count::enforced_since(ctx, state, unmanaged, durability.ack_count()) {
         Ok(since) => since,
         Err(action) => {
@@ -258,23 +322,18 @@ pub(crate) fn restore(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Trac
             return action.map(|action| Outcome::wait(Role::Primary, Reason::Degraded, text).mysql(action));
         }
     };
+
     let watermark = acknowledged_since(ctx, since, durability.ack_count())?;
-    state.setting = None;
+    state.ack_count_change = None;
     state.restored_over = Some(topology.version);
+
     let next = Durability {
         degraded: false,
         floor: watermark.clone(),
         ..durability.clone()
     };
-    Some(
-        record_durability(
-            topology,
-            next,
-            Vec::new(),
-            "semi-sync is working; no longer degraded".to_owned(),
-        )
-        .urgent(),
-    )
+    let text = "semi-sync is working; no longer degraded".to_owned();
+    Some(record_durability(topology, next, Vec::new(), text).urgent())
 }
 
 /// Describes why this primary is degraded, if it is.
@@ -284,15 +343,18 @@ pub(crate) fn describe(ctx: &Context<'_>) -> Option<Message> {
     if !durability.degraded {
         return None;
     }
+
     let count = acknowledging_members(ctx, durability).count();
-    let waits = ctx.facts()?.semi_sync.waits_for(durability.ack_count());
-    let text = match (durability.is_enough(count), waits) {
-        (false, _) => format!(
+    let commits_wait = ctx.facts()?.semi_sync.waits_for(durability.ack_count());
+    let text = if !durability.is_enough(count) {
+        format!(
             "degraded: {count} of {} required replicas can acknowledge, so semi-sync and automatic failover are off",
             durability.ack_count()
-        ),
-        (true, false) => "degraded: about to enable semi-sync".to_owned(),
-        (true, true) => "degraded: semi-sync is enabled, waiting for the first acknowledgement".to_owned(),
+        )
+    } else if commits_wait {
+        "degraded: semi-sync is enabled, waiting for the first acknowledgement".to_owned()
+    } else {
+        "degraded: about to enable semi-sync".to_owned()
     };
     Some(text.into())
 }

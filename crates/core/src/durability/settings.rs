@@ -52,13 +52,23 @@ fn lossless_agents<'a>(ctx: &Context<'a>) -> impl Iterator<Item = &'a str> {
 
 /// Returns our configured ack count if it exceeds the recorded one and enough members acknowledge.
 pub(super) fn higher_ack_count(ctx: &Context<'_>, durability: &Durability) -> Option<u32> {
-    let configured = Durability {
+    let configured = with_configured_ack_count(ctx, durability);
+    if configured.ack_count() <= durability.ack_count() {
+        return None;
+    }
+
+    let acknowledging = acknowledging_members(ctx, durability).count();
+    if !configured.is_enough(acknowledging) {
+        return None;
+    }
+    Some(configured.ack_count())
+}
+
+fn with_configured_ack_count(ctx: &Context<'_>, durability: &Durability) -> Durability {
+    Durability {
         sync_replicas: ctx.view.config.sync_replicas,
         ..durability.clone()
-    };
-    (configured.ack_count() > durability.ack_count()
-        && configured.is_enough(acknowledging_members(ctx, durability).count()))
-    .then(|| configured.ack_count())
+    }
 }
 
 /// Returns why `async` cannot become `lossless` yet.
@@ -68,10 +78,8 @@ fn why_not_lossless(ctx: &Context<'_>) -> Option<Message> {
         let why = Message::new("the semi-sync plugin is not loaded yet");
         return Some(why.with_hint("if this persists, check the agent's log"));
     }
-    let configured = Durability {
-        sync_replicas: ctx.view.config.sync_replicas,
-        ..topology.durability.clone()
-    };
+
+    let configured = with_configured_ack_count(ctx, &topology.durability);
     let replicating = topology
         .members
         .keys()
@@ -85,38 +93,46 @@ fn why_not_lossless(ctx: &Context<'_>) -> Option<Message> {
     Some(format!("only {replicating} of {required} required replicas are replicating").into())
 }
 
-/// Switches between `lossless` and `async`.
+/// Switches between `lossless` and `async`, if our configuration asks for that and the cluster is ready.
 pub(crate) fn change_mode(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {
     let topology = as_writable_primary(ctx)?;
     let durability = &topology.record.durability;
-    match (durability.mode, ctx.view.config.durability) {
-        (DurabilityMode::Lossless, DurabilityMode::Async) if is_leaving_lossless(ctx, durability) => {
-            leave_lossless(ctx, state, unmanaged, topology)
-        }
-        (DurabilityMode::Async, DurabilityMode::Lossless) if why_not_lossless(ctx).is_none() => {
-            state.degrade = Counters::never_failed();
-            state.setting = None;
-            let members = &topology.record.members;
-            let sync = members
-                .keys()
-                .filter(|name| *name != ctx.me() && !members[*name].non_sync)
-                .cloned()
-                .collect();
-            let accounts = durability.accounts.clone();
-            let mut next = Durability {
-                degraded: true,
-                sync,
-                accounts,
-                ..as_configured(ctx, durability)
-            };
-            topology::record_incarnations(&mut next, ctx);
-            let text = "failover.durability is now lossless; automatic failover is off until semi-sync is working";
-            Some(record_with_incident(ctx, topology, next, text.to_owned()))
-        }
-        _ => None,
+    if is_leaving_lossless(ctx, durability) {
+        return leave_lossless(ctx, state, unmanaged, topology);
     }
+
+    let wants_lossless = ctx.view.config.durability == DurabilityMode::Lossless;
+    if durability.mode == DurabilityMode::Async && wants_lossless && why_not_lossless(ctx).is_none() {
+        return Some(enter_lossless(ctx, state, topology));
+    }
+    None
 }
 
+/// Records `lossless`, at first as degraded, with all replicas in the sync set except the non-sync ones.
+fn enter_lossless(ctx: &Context<'_>, state: &mut SyncState, topology: &Versioned<Topology>) -> Outcome {
+    state.degrade = Counters::never_failed();
+    state.ack_count_change = None;
+
+    let durability = &topology.record.durability;
+    let members = topology.record.members.iter();
+    let sync = members
+        .filter(|(name, member)| *name != ctx.me() && !member.non_sync)
+        .map(|(name, _)| name.clone())
+        .collect();
+    let mut next = Durability {
+        degraded: true,
+        sync,
+        accounts: durability.accounts.clone(),
+        ..as_configured(ctx, durability)
+    };
+    topology::record_incarnations(&mut next, ctx);
+
+    let text = "failover.durability is now lossless; automatic failover is off until semi-sync is working";
+    record_with_incident(ctx, topology, next, text.to_owned())
+}
+
+/// Takes the next step towards `async`: records `degraded`, disables semi-sync, and then records the new mode. `None`
+/// while waiting for a reading that confirms that semi-sync is off.
 fn leave_lossless(
     ctx: &Context<'_>,
     state: &mut SyncState,
@@ -125,8 +141,9 @@ fn leave_lossless(
 ) -> Option<Outcome> {
     let durability = &topology.record.durability;
     if !durability.degraded {
-        state.setting = None;
+        state.ack_count_change = None;
         state.degraded_over = Some(topology.version);
+
         let next = Durability {
             degraded: true,
             ..durability.clone()
@@ -134,21 +151,20 @@ fn leave_lossless(
         let text = "failover.durability is changing to async; semi-sync will be disabled";
         return Some(record_with_incident(ctx, topology, next, text.to_owned()));
     }
+
     if let Some(outcome) = ack_count::confirm_degraded(state, topology) {
         return Some(outcome);
     }
+
     if let Err(action) = ack_count::enforced_since(ctx, state, unmanaged, 0) {
         let text = "failover.durability is async; disabling semi-sync";
         return action.map(|action| Outcome::wait(Role::Primary, Reason::DurabilityChanged, text).mysql(action));
     }
-    state.setting = None;
+    state.ack_count_change = None;
+
+    let next = as_configured(ctx, durability);
     let text = "semi-sync is disabled; recording async durability".to_owned();
-    Some(record_durability(
-        topology,
-        as_configured(ctx, durability),
-        Vec::new(),
-        text,
-    ))
+    Some(record_durability(topology, next, Vec::new(), text))
 }
 
 /// Returns a record with our configured settings and no sync set. The floor and the account locks outlast the change.
@@ -161,25 +177,28 @@ fn as_configured(ctx: &Context<'_>, old: &Durability) -> Durability {
     }
 }
 
+/// Applies a changed `failover.sync_replicas`. A lower count is recorded at once. A higher one is first set in MySQL,
+/// and recorded once that many members have acknowledged a heartbeat.
 pub(crate) fn change_ack_count(ctx: &Context<'_>, state: &mut SyncState, unmanaged: &Tracker) -> Option<Outcome> {
     let topology = as_lossless_primary(ctx)?;
     let durability = &topology.record.durability;
-    let next = Durability {
-        sync_replicas: ctx.view.config.sync_replicas,
-        ..durability.clone()
-    };
-    let (from, to) = (durability.ack_count(), next.ack_count());
+    let mut next = with_configured_ack_count(ctx, durability);
+
+    let from = durability.ack_count();
+    let to = next.ack_count();
     let text = format!("failover.sync_replicas changed from {from} to {to}");
     if to < from {
         return Some(record_with_incident(ctx, topology, next, text));
     }
+
     if durability.degraded {
         return None;
     }
     if higher_ack_count(ctx, durability).is_none() {
-        state.setting = None;
+        state.ack_count_change = None;
         return None;
     }
+
     let since = match ack_count::enforced_since(ctx, state, unmanaged, to) {
         Ok(since) => since,
         Err(action) => {
@@ -187,9 +206,10 @@ pub(crate) fn change_ack_count(ctx: &Context<'_>, state: &mut SyncState, unmanag
             return action.map(|action| Outcome::wait(Role::Primary, Reason::DurabilityChanged, text).mysql(action));
         }
     };
-    let floor = acknowledged_since(ctx, since, to)?.clone();
-    state.setting = None;
-    Some(record_with_incident(ctx, topology, Durability { floor, ..next }, text))
+
+    next.floor = acknowledged_since(ctx, since, to)?.clone();
+    state.ack_count_change = None;
+    Some(record_with_incident(ctx, topology, next, text))
 }
 
 /// Writes the new settings and an incident atomically, since the rule repeats until the write succeeds.
@@ -205,16 +225,19 @@ pub(crate) fn describe(ctx: &Context<'_>) -> Option<Message> {
     if durability.matches(&configured) {
         return None;
     }
+
     match (durability.mode, configured.durability) {
         (DurabilityMode::Lossless, DurabilityMode::Async) => {
             let names: Vec<&str> = lossless_agents(ctx).collect();
-            (!names.is_empty()).then(|| {
-                Message::new(format!(
-                    "failover.durability is async on {}, but lossless stays in effect while configured on {}",
-                    ctx.me(),
-                    names.join(", ")
-                ))
-            })
+            if names.is_empty() {
+                return None;
+            }
+
+            Some(Message::new(format!(
+                "failover.durability is async on {}, but lossless stays in effect while configured on {}",
+                ctx.me(),
+                names.join(", ")
+            )))
         }
         (DurabilityMode::Async, DurabilityMode::Lossless) => {
             let why = why_not_lossless(ctx)?;

@@ -14,17 +14,17 @@ pub(crate) struct SyncState {
     /// When this server's promotion was published. Cleared once a heartbeat has returned.
     pub(super) promoted_at: Option<Moment>,
     /// The state of the marker commit for each acknowledging sync set member.
-    pub(super) marked: BTreeMap<String, Marker>,
+    pub(super) markers: BTreeMap<String, Marker>,
     /// When each unreliable sync set member was first seen as such.
     pub(super) missed: BTreeMap<String, Moment>,
     /// Since when enough sync set members in other zones have been acknowledging.
     pub(super) remote_since: Option<Moment>,
-    /// The member that confirmed that it stopped acknowledging, and when we learned of it.
-    pub(super) confirmed: Option<(String, Moment)>,
+    /// The confirmation of the member that is being removed.
+    pub(super) confirmed: Option<Confirmation>,
     /// Sync set members with a new incarnation, until their votes count again.
     pub(super) new_incarnations: BTreeMap<String, NewIncarnation>,
     /// A change of the ack count that is not recorded in `topology` yet.
-    pub(super) setting: Option<AckCountChange>,
+    pub(super) ack_count_change: Option<AckCountChange>,
     /// The `topology` version that we last replaced to record `degraded`. None of our earlier writes can succeed after
     /// that.
     pub(crate) degraded_over: Option<i32>,
@@ -33,6 +33,7 @@ pub(crate) struct SyncState {
 }
 
 impl SyncState {
+    /// Returns the state at the start of a term, in which no acknowledgement has been missed yet.
     pub(crate) fn new_term(promoted_at: Option<Moment>) -> Self {
         Self {
             degrade: Counters::never_failed(),
@@ -56,6 +57,26 @@ pub(crate) struct Marker {
     pub(super) joined: Option<Moment>,
 }
 
+impl Marker {
+    /// Returns a marker that is requested `at` this time, and has not been sent yet.
+    pub(super) fn requested(at: Moment, retries: u32) -> Self {
+        Self {
+            at,
+            sent: false,
+            retries,
+            joined: None,
+        }
+    }
+}
+
+/// A retiring member's confirmation that it has stopped acknowledging.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Confirmation {
+    pub(super) member: String,
+    /// When this agent first saw it.
+    pub(super) since: Moment,
+}
+
 /// A sync set member whose incarnation differs from the recorded one (`docs/internals/hazards.md#7-relay-log-loss`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NewIncarnation {
@@ -75,5 +96,5 @@ pub(crate) struct AckCountChange {
     /// When the change was first requested.
     pub(crate) asked: Moment,
     /// The start time of the reading that confirmed the change.
-    pub(crate) since: Option<Moment>,
+    pub(crate) confirmed_at: Option<Moment>,
 }

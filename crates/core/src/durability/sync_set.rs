@@ -38,9 +38,9 @@
 
 use super::members::{
     acknowledged_since, acknowledging_members, as_lossless_leader, as_lossless_primary, is_acknowledging,
-    record_durability, replica_record,
+    maintenance_allows_degrading, record_durability, replica_record,
 };
-use super::state::{NewIncarnation, SyncState};
+use super::state::{Confirmation, NewIncarnation, SyncState};
 use super::zones;
 use crate::context::Context;
 use crate::decision::Outcome;
@@ -48,7 +48,8 @@ use crate::eligibility::{non_sync, problems, stalls};
 use crate::model::action::{MysqlAction, MysqlKind, Op, Path};
 use crate::model::facts::ack_senders;
 use crate::model::reason::Reason;
-use crate::model::records::{RejoinProgress, Role};
+use crate::model::records::{Durability, RejoinProgress, Role, Topology};
+use crate::model::snapshot::Versioned;
 use crate::model::voting::VotingRules;
 use crate::records::topology;
 use crate::recovery::preconditions::count_other_acknowledgers;
@@ -60,105 +61,124 @@ use crate::retry;
 pub(crate) fn retire(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome> {
     let topology = as_lossless_leader(ctx)?;
     let durability = &topology.record.durability;
-    let (_, session_timeout) = ctx.connected()?;
-    let enough_remote = zones::enough_in_other_zones(ctx, &state.degrade);
-    let excluded_by_zone = |name: &str| enough_remote && ctx.in_our_zone(name);
-    // Require actual receiving, or a disconnected member would flap in and out of `retiring`. An evicted member is
-    // exempt, because its account is unlocked only after it counts again.
-    let locked = |name: &str| durability.is_locked_at(name, ctx.me());
-    let receives = |name: &str| {
-        replica_record(ctx, name)
-            .is_some_and(|agent| topology::receives(agent) || (locked(name) && !stalls::is_stalled(agent)))
-    };
-    // A filtered replica cannot supply all that it acknowledged (`eligibility`). Others may return even while degraded,
-    // since restoring semi-sync needs them.
-    let lacks_data = |name: &str| ctx.agent(name).is_some_and(problems::lacks_data);
-    let is_non_sync = |name: &str| non_sync::is_configured(&ctx.view.snapshot, name);
-    let has_recovered = |name: &&String| {
-        receives(name)
-            && !excluded_by_zone(name)
-            && !lacks_data(name)
-            && !is_non_sync(name)
-            && topology::has_no_errant(ctx, name)
-    };
-    if let Some(recovered) = durability.retiring.iter().find(has_recovered) {
-        let mut next = durability.clone();
-        next.retiring.retain(|name| name != recovered);
-        state.missed.remove(recovered);
-        let text = format!("{recovered} is replicating and stays in the sync set");
-        return Some(record_durability(topology, next, Vec::new(), text));
+    let snapshot = &ctx.view.snapshot;
+    let (_, lease_ttl) = ctx.connected()?;
+    let enough_in_other_zones = zones::enough_in_other_zones(ctx, &state.degrade);
+
+    // A member may return even while the cluster is degraded, because restoring semi-sync needs it.
+    for name in &durability.retiring {
+        let is_excluded_by_zone = enough_in_other_zones && ctx.in_our_zone(name);
+        if !is_excluded_by_zone && has_recovered(ctx, durability, name) {
+            state.missed.remove(name);
+            return Some(unmark_retiring(topology, name));
+        }
     }
+
     if !durability.is_enforced() {
         let name = durability
             .sync
             .iter()
-            .find(|name| durability.counts_on(name) && leaves_degraded(ctx, name))?;
-        let mut next = durability.clone();
-        next.retiring.push(name.clone());
-        let text = format!(
-            "{name} {}; removing it from the sync set",
-            non_sync::cause(&ctx.view.snapshot, name)
-        );
-        return Some(record_durability(topology, next, Vec::new(), text));
+            .find(|name| durability.counts_on(name) && leaves_without_substitute(ctx, name))?;
+        return Some(mark_retiring(topology, name, non_sync::cause(snapshot, name)));
     }
-    ctx.track(
-        &mut state.missed,
-        durability.sync.iter().filter(|name| !is_acknowledging(ctx, name)),
-    );
-    let acknowledging_without = |leaving: &String| {
-        // Replicas with errant transactions must be able to leave one at a time, or none could be cloned.
-        let rejoin = ctx.agent(leaving).and_then(|agent| agent.rejoin.as_ref());
-        if rejoin.is_some_and(|rejoin| rejoin.progress == RejoinProgress::Asked) {
-            return count_other_acknowledgers(&ctx.view.snapshot, &topology.record, leaving);
+
+    let not_acknowledging = durability.sync.iter().filter(|name| !is_acknowledging(ctx, name));
+    ctx.track(&mut state.missed, not_acknowledging);
+    let other_zones_are_stable = zones::has_settled(ctx, &mut state.remote_since, enough_in_other_zones, lease_ttl);
+
+    for name in &durability.sync {
+        if durability.retiring.contains(name) {
+            continue;
         }
-        // Two non-sync members must not each count on the other.
-        let stays = |name: &&String| {
-            *name != leaving && durability.counts_on(name) && !(is_non_sync(leaving) && is_non_sync(name))
+
+        let missed_since = state.missed.get(name);
+        let why = if missed_since.is_some_and(|since| ctx.now.since(*since) > lease_ttl) {
+            "is not acknowledging"
+        } else if ctx.agent(name).is_some_and(problems::lacks_data) {
+            "may have incomplete data"
+        } else if non_sync::is_configured(snapshot, name) {
+            non_sync::cause(snapshot, name)
+        } else if other_zones_are_stable && ctx.in_our_zone(name) {
+            "is in the primary's zone, and enough replicas in other zones acknowledge"
+        } else {
+            continue;
         };
-        acknowledging_members(ctx, durability).filter(stays).count()
+
+        if durability.is_enough(count_substitutes(ctx, &topology.record, name)) {
+            return Some(mark_retiring(topology, name, why));
+        }
+    }
+    None
+}
+
+/// Returns whether a retiring member is fit to stay in the sync set, regardless of its zone.
+fn has_recovered(ctx: &Context<'_>, durability: &Durability, name: &str) -> bool {
+    let Some(agent) = replica_record(ctx, name) else {
+        return false;
     };
-    let settled = zones::has_settled(ctx, &mut state.remote_since, enough_remote, session_timeout);
-    let missed = |name: &str| {
-        state
-            .missed
-            .get(name)
-            .is_some_and(|since| ctx.now.since(*since) > session_timeout)
-    };
-    let leaving = durability.sync.iter().find(|name| {
-        !durability.retiring.contains(name)
-            && (missed(name) || lacks_data(name) || is_non_sync(name) || (settled && ctx.in_our_zone(name)))
-            && durability.is_enough(acknowledging_without(name))
-    });
-    let name = leaving?;
-    let why = if missed(name) {
-        "is not acknowledging"
-    } else if lacks_data(name) {
-        "may have incomplete data"
-    } else if is_non_sync(name) {
-        non_sync::cause(&ctx.view.snapshot, name)
-    } else {
-        "is in the primary's zone, and enough replicas in other zones acknowledge"
-    };
+
+    // Require actual receiving, or a disconnected member would flap in and out of `retiring`. An evicted member is
+    // exempt, because its account is unlocked only after it counts again.
+    let awaits_unlock = durability.is_locked_at(name, ctx.me()) && !stalls::is_stalled(agent);
+    if !topology::receives(agent) && !awaits_unlock {
+        return false;
+    }
+
+    // A filtered replica cannot supply all that it acknowledged (`eligibility`).
+    if problems::lacks_data(agent) {
+        return false;
+    }
+
+    !non_sync::is_configured(&ctx.view.snapshot, name) && topology::has_no_errant(ctx, name)
+}
+
+/// Counts the members that would still acknowledge commits without the member `leaving`.
+fn count_substitutes(ctx: &Context<'_>, topology: &Topology, leaving: &str) -> usize {
+    let snapshot = &ctx.view.snapshot;
+    let durability = &topology.durability;
+
+    // Replicas with errant transactions must be able to leave one at a time, or none could be cloned.
+    let rejoin = ctx.agent(leaving).and_then(|agent| agent.rejoin.as_ref());
+    if rejoin.is_some_and(|rejoin| rejoin.progress == RejoinProgress::Asked) {
+        return count_other_acknowledgers(snapshot, topology, leaving);
+    }
+
+    let others = acknowledging_members(ctx, durability).filter(|name| *name != leaving && durability.counts_on(name));
+    if non_sync::is_configured(snapshot, leaving) {
+        // Two non-sync members must not each count on the other.
+        return others.filter(|name| !non_sync::is_configured(snapshot, name)).count();
+    }
+    others.count()
+}
+
+/// Records that a member is leaving the sync set. `why` follows its name in the message.
+fn mark_retiring(topology: &Versioned<Topology>, name: &str, why: &str) -> Outcome {
+    let mut next = topology.record.durability.clone();
+    next.retiring.push(name.to_owned());
+
     let text = format!("{name} {why}; removing it from the sync set");
-    let mut next = durability.clone();
-    next.retiring.push(name.clone());
-    Some(record_durability(topology, next, Vec::new(), text))
+    record_durability(topology, next, Vec::new(), text)
+}
+
+/// Records that a retiring member stays in the sync set after all.
+fn unmark_retiring(topology: &Versioned<Topology>, recovered: &str) -> Outcome {
+    let mut next = topology.record.durability.clone();
+    next.retiring.retain(|name| name != recovered);
+
+    let text = format!("{recovered} is replicating and stays in the sync set");
+    record_durability(topology, next, Vec::new(), text)
 }
 
 /// Returns whether a member may leave the sync set of a degraded primary or a standby without a substitute. No commit
 /// waits for it, no election needs its vote, and restoring semi-sync records a new floor.
-fn leaves_degraded(ctx: &Context<'_>, name: &str) -> bool {
-    let is_off = ctx
-        .facts()
-        .is_some_and(|facts| facts.semi_sync.source.is_none_or(|source| !source.on));
-    let is_standing_by = ctx.standby().is_some() && non_sync::is_configured(&ctx.view.snapshot, name);
-    is_off
-        && (is_standing_by
-            || ctx
-                .view
-                .snapshot
-                .maintenance_of(name)
-                .is_some_and(|entry| entry.degrades))
+fn leaves_without_substitute(ctx: &Context<'_>, name: &str) -> bool {
+    let Some(facts) = ctx.facts() else { return false };
+    if facts.semi_sync.source.is_some_and(|source| source.on) {
+        return false;
+    }
+
+    let is_non_sync_on_standby = ctx.standby().is_some() && non_sync::is_configured(&ctx.view.snapshot, name);
+    is_non_sync_on_standby || maintenance_allows_degrading(ctx, name)
 }
 
 /// Removes a retiring member once it has stopped acknowledging and the others have acknowledged a later heartbeat.
@@ -168,61 +188,71 @@ pub(crate) fn remove(ctx: &Context<'_>, state: &mut SyncState) -> Option<Outcome
     let confirmed = durability
         .retiring
         .iter()
-        .filter(|name| durability.is_enforced() || leaves_degraded(ctx, name))
-        .find_map(|name| {
-            let agent = ctx.view.snapshot.agents.get(name)?;
-            let server = agent.record.server.as_ref()?;
-            (!server.acknowledges || server.on_last_ack_connection).then_some((name, agent))
-        });
-    let Some((name, agent)) = confirmed else {
+        .filter(|name| durability.is_enforced() || leaves_without_substitute(ctx, name))
+        .find(|name| confirms_removal(ctx, name));
+    let Some(name) = confirmed else {
         state.confirmed = None;
         return None;
     };
-    // Count from the first confirmation we saw. Any record version that still confirms is valid for the check.
+
+    // Count from the first confirmation that we saw.
     let since = match &state.confirmed {
-        Some((member, since)) if member == name => *since,
+        Some(earlier) if earlier.member == *name => earlier.since,
         _ => ctx.now,
     };
-    state.confirmed = Some((name.clone(), since));
+    state.confirmed = Some(Confirmation {
+        member: name.clone(),
+        since,
+    });
+
+    let facts = ctx.facts()?;
     let uuid = topology.record.members.get(name)?.server_uuid.to_ascii_lowercase();
-    if ack_senders(&ctx.facts()?.dump_threads).contains(&uuid) {
+    if ack_senders(&facts.dump_threads).contains(&uuid) {
         return end_old_connection(ctx, name, uuid);
     }
+
     let mut next = durability.clone();
     next.forget(name);
     if durability.is_enforced() {
-        // The member's last connection may have acknowledged that heartbeat.
-        if ctx.view.server.heartbeat.as_ref()?.ack_senders.contains(&uuid) {
+        // The heartbeat proves nothing if the member's last connection may have acknowledged it.
+        let heartbeat = ctx.view.server.heartbeat.as_ref()?;
+        if heartbeat.ack_senders.contains(&uuid) {
             return None;
         }
 
         // The heartbeat counts only if semi-sync was enforced throughout
         // (`docs/internals/hazards.md#9-semi-sync-fallback`).
-        let is_enforced = ctx.facts()?.semi_sync.waits_for(durability.ack_count());
-        next.floor = acknowledged_since(ctx, since, durability.ack_count())
-            .filter(|_| is_enforced)?
-            .clone();
+        if !facts.semi_sync.waits_for(durability.ack_count()) {
+            return None;
+        }
+        next.floor = acknowledged_since(ctx, since, durability.ack_count())?.clone();
     }
+
+    // Any version of the agent's record that still confirms is valid for the check.
+    let agent = ctx.view.snapshot.agents.get(name)?;
     let checks = vec![Op::Check(Path::Agent(name.clone()), agent.version)];
-    Some(record_durability(
-        topology,
-        next,
-        checks,
-        format!("{name} has left the sync set"),
-    ))
+    let text = format!("{name} has left the sync set");
+    Some(record_durability(topology, next, checks, text))
+}
+
+/// Returns whether a member reports that it does not acknowledge, or that its next connection will not.
+fn confirms_removal(ctx: &Context<'_>, name: &str) -> bool {
+    ctx.server_of(name)
+        .is_some_and(|server| !server.acknowledges || server.on_last_ack_connection)
 }
 
 /// Kills the dump thread of a member's last semi-sync connection, at most once per heartbeat interval.
 fn end_old_connection(ctx: &Context<'_>, name: &str, uuid: String) -> Option<Outcome> {
-    ctx.attempts(MysqlKind::DisconnectReplicas)
-        .is_due(retry::every(ctx.view.config.heartbeat_interval))
-        .then(|| {
-            let text = format!("{name} has disabled semi-sync; closing its old connection");
-            let action = MysqlAction::DisconnectReplicas {
-                replicas: [uuid].into(),
-            };
-            Outcome::wait(Role::Primary, Reason::Primary, text).mysql(action)
-        })
+    let retry = retry::every(ctx.view.config.heartbeat_interval);
+    if !ctx.attempts(MysqlKind::DisconnectReplicas).is_due(retry) {
+        return None;
+    }
+
+    let text = format!("{name} has disabled semi-sync; closing its old connection");
+    let action = MysqlAction::DisconnectReplicas {
+        replicas: [uuid].into(),
+    };
+    Some(Outcome::wait(Role::Primary, Reason::Primary, text).mysql(action))
 }
 
 /// Records a sync set member's new incarnation, which may have lost acknowledged writes. The member must first receive
@@ -234,38 +264,52 @@ pub(crate) fn record_incarnation(ctx: &Context<'_>, state: &mut SyncState) -> Op
         state.new_incarnations.clear();
         return None;
     }
-    let incarnation = |name: &str| ctx.server_of(name).map(|server| server.incarnation.as_str());
-    let new_incarnation =
-        |name: &String| incarnation(name).filter(|incarnation| !durability.retains_all(name, incarnation));
-    state
+
+    track_new_incarnations(ctx, state, durability);
+    let (name, pending) = state
         .new_incarnations
-        .retain(|name, pending| durability.sync.contains(name) && new_incarnation(name) == Some(&pending.incarnation));
-    for (name, incarnation) in durability
-        .sync
         .iter()
-        .filter_map(|name| Some((name, new_incarnation(name)?)))
-    {
-        let initial = NewIncarnation {
-            incarnation: incarnation.to_owned(),
-            since: ctx.now,
-            watermark: None,
-        };
-        let pending = state.new_incarnations.entry(name.clone()).or_insert(initial);
-        pending.watermark = pending
-            .watermark
-            .take()
-            .or_else(|| acknowledged_since(ctx, pending.since, durability.ack_count()).cloned());
-    }
-    let (name, pending, agent) = state.new_incarnations.iter().find_map(|(name, pending)| {
-        let agent = ctx.view.snapshot.agents.get(name)?;
-        let received = agent.record.server.as_ref()?.received();
-        received
-            .contains(pending.watermark.as_ref()?)
-            .then_some((name, pending, agent))
-    })?;
+        .find(|(name, pending)| has_received_watermark(ctx, name, pending))?;
+
     let mut next = durability.clone();
     next.incarnations.insert(name.clone(), pending.incarnation.clone());
+
+    let agent = ctx.view.snapshot.agents.get(name)?;
     let checks = vec![Op::Check(Path::Agent(name.clone()), agent.version)];
     let text = format!("{name} caught up after a restart; its vote counts again");
     Some(record_durability(topology, next, checks, text))
+}
+
+/// Updates which sync set members have a new incarnation, and the watermark that each of them has to receive.
+fn track_new_incarnations(ctx: &Context<'_>, state: &mut SyncState, durability: &Durability) {
+    let tracked_before = std::mem::take(&mut state.new_incarnations);
+
+    for name in &durability.sync {
+        let Some(server) = ctx.server_of(name) else { continue };
+        let vote_counts = durability.retains_all(name, &server.incarnation);
+        if vote_counts {
+            continue;
+        }
+
+        let mut pending = match tracked_before.get(name) {
+            Some(pending) if pending.incarnation == server.incarnation => pending.clone(),
+            _ => NewIncarnation {
+                incarnation: server.incarnation.clone(),
+                since: ctx.now,
+                watermark: None,
+            },
+        };
+        if pending.watermark.is_none() {
+            pending.watermark = acknowledged_since(ctx, pending.since, durability.ack_count()).cloned();
+        }
+        state.new_incarnations.insert(name.clone(), pending);
+    }
+}
+
+fn has_received_watermark(ctx: &Context<'_>, name: &str, pending: &NewIncarnation) -> bool {
+    let Some(watermark) = &pending.watermark else {
+        return false;
+    };
+    ctx.server_of(name)
+        .is_some_and(|server| server.received().contains(watermark))
 }

@@ -24,19 +24,21 @@ pub(crate) fn enough_in_other_zones(ctx: &Context<'_>, counters: &Counters) -> b
     let Some(topology) = as_lossless_primary(ctx) else {
         return false;
     };
+
     let durability = &topology.record.durability;
     let remote = acknowledging_members(ctx, durability)
         .filter(|name| ctx.in_another_zone(name) && !durability.retiring.contains(name))
         // A non-sync member can leave only after its replacements have joined.
         .filter(|name| !non_sync::is_configured(&ctx.view.snapshot, name))
         .count();
+
     // Members needed for a higher ack count must join before it can be raised.
     let ack_count = durability.ack_count().max(ctx.view.config.sync_replicas);
     let (failures, _) = counters.consecutive();
     failures == 0 && u32::try_from(remote).is_ok_and(|remote| remote >= ack_count)
 }
 
-/// Returns true if `enough_remote` has held for longer than `session_timeout`.
+/// Returns true if `enough_remote` has held for longer than `session_timeout`. Tracks in `since` when it began to hold.
 pub(super) fn has_settled(
     ctx: &Context<'_>,
     since: &mut Option<Moment>,
@@ -47,5 +49,7 @@ pub(super) fn has_settled(
         *since = None;
         return false;
     }
-    ctx.now.since(*since.get_or_insert(ctx.now)) > session_timeout
+
+    let began = *since.get_or_insert(ctx.now);
+    ctx.now.since(began) > session_timeout
 }

@@ -1,9 +1,9 @@
 //! Decides whether a server that does not become read-only is contained or killed
 //! (`docs/internals/protocol.md#containment`).
 //!
-//! A commit that waits for an acknowledgement or for the disk blocks `super_read_only`, but harms nobody once its client
-//! is disconnected. Such a server is not read-only: it cannot vote or release its lease, because those commits may still
-//! complete. It can only take the role back in the same epoch, so it is killed once that is impossible.
+//! A commit that waits for an acknowledgement or for the disk blocks `super_read_only`, but is harmless once its client
+//! is disconnected. Such a server is not read-only: it cannot vote or release its lease, because those commits may
+//! still complete. It can only resume as the primary in the same epoch, so it is killed once that is impossible.
 
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ pub const PROOF_INTERVAL: Duration = Duration::from_millis(100);
 pub enum IfBlocked {
     /// Leave it running, provided that it can acknowledge no write.
     Contain,
+    /// Continue the escalation, up to killing mysqld.
     Kill,
 }
 
@@ -38,22 +39,31 @@ pub(crate) fn if_blocked(ctx: &Context<'_>, may_still_commit: bool, reason: Reas
     }
 }
 
-/// Returns whether the server is contained, and may yet take the role back.
+/// Returns whether the server is contained, and may still resume as the primary.
 pub(crate) fn is_waiting(ctx: &Context<'_>, may_still_commit: bool) -> bool {
     ctx.view.server.fence.contained().is_some() && may_resume(ctx, may_still_commit)
 }
 
-/// Returns whether the server is fenced, and its agent cannot read what it needs to resume. Over a slow link, renewals
-/// may still get through. They would only keep the others from taking over.
+/// Returns whether to stop renewing the lease, because the server is fenced and its agent cannot read what it needs to
+/// resume. Over a slow link, renewals may still get through. They would only keep the others from taking over.
 pub fn withholds_renewal(server: &Server, snapshot: &ClusterSnapshot) -> bool {
     let is_offline = server.facts.as_ref().is_some_and(|(facts, _)| facts.offline_mode);
-    !snapshot.complete && (is_offline || server.fence.contained().is_some() || server.fence.is_complete())
+    let is_fenced = is_offline || server.fence.contained().is_some() || server.fence.is_complete();
+    is_fenced && !snapshot.complete
 }
 
-/// Returns false if the server is known to have lost the role.
+/// Returns whether the server may resume as the primary. That is assumed unless it is known to have lost the role.
 fn may_resume(ctx: &Context<'_>, may_still_commit: bool) -> bool {
+    if !ctx.is_active_side() {
+        return false;
+    }
+
     let snapshot = &ctx.view.snapshot;
     let is_unknown = ctx.connected().is_none() || snapshot.topology.is_unreadable() || snapshot.lease.is_unreadable();
-    let is_same_process = ctx.facts().is_none() || may_still_commit;
-    ctx.is_active_side() && (is_unknown || (ctx.is_lease_holder() && is_same_process))
+    if is_unknown {
+        return true;
+    }
+
+    let may_be_same_process = ctx.facts().is_none() || may_still_commit;
+    ctx.is_lease_holder() && may_be_same_process
 }

@@ -10,8 +10,8 @@
 //! 5. SIGKILL (100%) follows if mysqld still runs. The remaining time is for confirming its exit.
 //!
 //! Read-only comes first because `offline_mode` also disconnects the replicas. A commit in flight would then never be
-//! acknowledged, would block read-only, and would have to be rewound after a failover. On a busy 9.7 primary nearly every fence
-//! ended that way. Read-only is safe as a first step, because it never releases an unacknowledged commit.
+//! acknowledged, would block read-only, and would have to be rewound after a failover. On a busy 9.7 primary nearly
+//! every fence ended that way. Read-only is safe as a first step, because it never releases an unacknowledged commit.
 //!
 //! The later steps must disconnect a waiting client before anything can release its commit
 //! (`docs/internals/hazards.md#10-released-commits`). A step that ends early passes its time to the next. If the mysqld
@@ -63,6 +63,7 @@ pub enum IfUndone {
 /// A fencing step and its deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScheduledStep {
+    /// What to do if the earlier steps have not fenced the server.
     pub fence_step: FenceStep,
     /// The deadline, measured from the start of the fence.
     pub ends: Duration,
@@ -70,21 +71,24 @@ pub struct ScheduledStep {
 
 /// Returns the fencing steps for a budget. Includes SIGKILL if `process_known`, and `fencing.command` if `command`.
 pub fn escalation(budget: Duration, process_known: bool, command: bool) -> Vec<ScheduledStep> {
-    // Each step, its deadline as a percentage of the budget, and whether it is available.
-    let all = [
-        (FenceStep::ReadOnly, 20_u32, true),
-        (FenceStep::Offline, 45, true),
-        (FenceStep::KillSessions, 70, true),
-        (FenceStep::Command, 85, command),
-        (FenceStep::KillProcess, 100, process_known),
+    let ending_at_percent = |fence_step, percent: u32| ScheduledStep {
+        fence_step,
+        ends: budget * percent / 100,
+    };
+
+    let mut steps = vec![
+        ending_at_percent(FenceStep::ReadOnly, 20),
+        ending_at_percent(FenceStep::Offline, 45),
+        ending_at_percent(FenceStep::KillSessions, 70),
     ];
-    let available = all.into_iter().filter(|(.., is_available)| *is_available);
-    let mut steps: Vec<ScheduledStep> = available
-        .map(|(fence_step, percent, _)| ScheduledStep {
-            fence_step,
-            ends: budget * percent / 100,
-        })
-        .collect();
+    if command {
+        steps.push(ending_at_percent(FenceStep::Command, 85));
+    }
+    if process_known {
+        steps.push(ending_at_percent(FenceStep::KillProcess, 100));
+    }
+
+    // Whichever step is last gets the remaining time.
     if let Some(last) = steps.last_mut() {
         last.ends = budget;
     }
@@ -93,16 +97,21 @@ pub fn escalation(budget: Duration, process_known: bool, command: bool) -> Vec<S
 
 /// The longest escalation after the lease has expired. A suspended host must be fenced within a second of resuming
 /// (`docs/internals/protocol.md#guarantees`).
-const OVERDUE: Duration = Duration::from_millis(900);
+const MAX_AFTER_EXPIRY: Duration = Duration::from_millis(900);
 
 /// The shortest escalation before the lease expires, so that the steps of a late fence can still succeed.
-const SHORTEST: Duration = Duration::from_millis(300);
+const MIN_BEFORE_EXPIRY: Duration = Duration::from_millis(300);
 
 /// Returns the time allowed for a fence that starts `now`: the rest of the lease, capped at `budget`. After `until`,
 /// another server may already be writable, so a shorter cap applies.
 pub fn time_for(budget: Duration, until: Option<Moment>, now: Moment) -> Duration {
-    let left = until.map(|until| until.until(now)).filter(|left| !left.is_zero());
-    left.map_or(OVERDUE, |left| left.max(SHORTEST)).min(budget)
+    let lease_left = until.map_or(Duration::ZERO, |expiry| expiry.until(now));
+    let allowed = if lease_left.is_zero() {
+        MAX_AFTER_EXPIRY
+    } else {
+        lease_left.max(MIN_BEFORE_EXPIRY)
+    };
+    allowed.min(budget)
 }
 
 #[cfg(test)]

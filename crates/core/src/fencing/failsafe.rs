@@ -69,6 +69,9 @@ use crate::model::time::{Moment, milliseconds};
 use crate::model::timing::failsafe_window;
 use crate::quorum::{self, Lock};
 
+/// A failed reachability check was a false alarm if a transaction arrives within this time after it.
+const FALSE_ALARM_WINDOW: Duration = Duration::from_secs(1);
+
 /// What is known about the local IO thread, beyond its latest reading.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Receiver {
@@ -87,6 +90,7 @@ pub(crate) struct Receiver {
 /// Tracks when the received set last grew, on the local clock. Growth shows that the primary is alive.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Growth {
+    /// The received set in the latest reading, and when that reading started.
     latest: Option<(GtidSet, Moment)>,
     grew: Option<Moment>,
 }
@@ -97,6 +101,7 @@ impl Growth {
         if self.latest.as_ref().is_some_and(|(_, latest)| *latest >= at) {
             return;
         }
+
         let received = received();
         if self.latest.as_ref().is_some_and(|(before, _)| *before != received) {
             self.grew = Some(at);
@@ -120,6 +125,12 @@ pub(crate) struct IoStop {
     pub(crate) last_running: Option<Moment>,
 }
 
+impl IoStop {
+    fn may_have_run_since(&self, moment: Moment) -> bool {
+        self.last_running.is_some_and(|last_running| last_running >= moment)
+    }
+}
+
 /// Reachability checks of a primary that has stopped renewing its lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ReachabilityChecks {
@@ -138,14 +149,15 @@ pub(crate) struct ReachabilityChecks {
 /// Returns the failsafe window to record in our lease, or zero if the failsafe does not apply.
 pub(crate) fn window(ctx: &Context<'_>) -> Duration {
     let config = &ctx.view.config;
-    let lossless = ctx
-        .view
-        .snapshot
-        .last_topology()
-        .is_some_and(|last| last.durability.has_sync_set());
-    let (true, true, Some((_, session_timeout))) = (config.failsafe, lossless, ctx.connected()) else {
+    let topology = ctx.view.snapshot.last_topology();
+    let has_sync_set = topology.is_some_and(|topology| topology.durability.has_sync_set());
+    if !config.failsafe || !has_sync_set {
+        return Duration::ZERO;
+    }
+    let Some((_, session_timeout)) = ctx.connected() else {
         return Duration::ZERO;
     };
+
     failsafe_window(
         session_timeout,
         config.heartbeat_interval,
@@ -157,60 +169,71 @@ pub(crate) fn window(ctx: &Context<'_>) -> Duration {
 
 /// Returns `failsafe_window_ms` for a claim. It covers the window of the old primary too, which may still be writable.
 pub(crate) fn window_for_claim(ctx: &Context<'_>) -> u64 {
-    let replaced = ctx
-        .lease_node()
-        .filter(|lease| !lease.record.released)
-        .map_or(0, |lease| lease.record.failsafe_window_ms);
-    milliseconds(window(ctx)).max(replaced)
+    let own_window_ms = milliseconds(window(ctx));
+    match ctx.lease_node() {
+        Some(old_lease) if !old_lease.record.released => own_window_ms.max(old_lease.record.failsafe_window_ms),
+        _ => own_window_ms,
+    }
 }
 
 /// Returns when the lease holder's failsafe window ends, according to the votes. The caller must also wait for the
 /// lease to expire.
 pub(crate) fn window_end(ctx: &Context<'_>, counted: &[Lock<'_>]) -> Moment {
+    const ALREADY_OVER: Moment = Moment(0);
+
     let window = match ctx.lease_node() {
         Some(lease) if !lease.record.released => Duration::from_millis(lease.record.failsafe_window_ms),
         None if ctx.lease_was_deleted() => window(ctx),
         _ => Duration::ZERO,
     };
     if window.is_zero() {
-        return Moment(0);
+        return ALREADY_OVER;
     }
+
     // The last writer's vote proves that it is read-only, and no other server can be using the failsafe.
-    if ctx
-        .last_writer()
-        .is_some_and(|last| counted.iter().any(|(_, lock)| lock.record.name == last))
+    if let Some(last_writer) = ctx.last_writer()
+        && counted.iter().any(|(_, vote)| vote.record.name == last_writer)
     {
-        return Moment(0);
+        return ALREADY_OVER;
     }
+
     let Some(durability) = &ctx.counted_by() else {
         return ctx.now + window;
     };
+
     // In a forced promotion, members that did not vote keep acknowledging until they see the claim and change their
     // source (found by simulation).
-    if quorum::check(counted, durability, None).is_err() {
-        return ctx.now + window + ctx.view.config.op_timeout * 2;
+    let has_quorum = quorum::check(counted, durability, None).is_ok();
+    if !has_quorum {
+        let time_to_change_source = ctx.view.config.op_timeout * 2;
+        return ctx.now + window + time_to_change_source;
     }
+
+    // The window starts when the last voter of the sync set stopped its IO thread.
     let stop_times = counted
         .iter()
-        .filter(|(_, lock)| durability.sync.contains(&lock.record.name))
-        .map(|(_, lock)| lock.first_seen - Duration::from_millis(lock.record.io_thread_stopped_ms));
+        .filter(|(_, vote)| durability.sync.contains(&vote.record.name))
+        .map(|(_, vote)| vote.first_seen - Duration::from_millis(vote.record.io_thread_stopped_ms));
     stop_times.max().unwrap_or(ctx.now) + window
 }
 
 /// Returns how long the local IO thread is known to have been stopped.
 pub(crate) fn io_stopped_for(ctx: &Context<'_>, receiver: &Receiver) -> Duration {
-    receiver
-        .io_stop
-        .since
-        .as_ref()
-        .map_or(Duration::ZERO, |(since, _)| ctx.now.since(*since))
+    match &receiver.io_stop.since {
+        Some((stopped_at, _)) => ctx.now.since(*stopped_at),
+        None => Duration::ZERO,
+    }
 }
 
 /// Before a decision, records whether the primary has entered the failsafe.
 pub(crate) fn observe(ctx: &Context<'_>, entered_at: &mut Option<Moment>) {
-    if ctx.lease().is_none() && ctx.may_write() && ctx.writable() {
+    if ctx.lease().is_some() {
+        return;
+    }
+
+    if ctx.may_write() && ctx.writable() {
         entered_at.get_or_insert(ctx.now);
-    } else if ctx.lease().is_none() {
+    } else {
         // The server is fenced or has lost the role, which is reported separately.
         *entered_at = None;
     }
@@ -224,60 +247,61 @@ pub(crate) fn observe_receiver(ctx: &Context<'_>, receiver: &mut Receiver) {
     record_io_stopped(ctx, &mut receiver.io_stop);
 
     if let Some(failure) = ctx.attempts(MysqlKind::Reach).failure()
-        && receiver
-            .growth
-            .grew()
-            .is_some_and(|grew| grew > failure.at && grew.since(failure.at) < Duration::from_secs(1))
+        && let Some(received_at) = receiver.growth.grew()
+        && received_at > failure.at
+        && received_at.since(failure.at) < FALSE_ALARM_WINDOW
     {
         receiver.false_alarm = Some(failure.at);
     }
 }
 
+/// Forgets a stop of the IO thread that may no longer hold, and records a new one that does.
 fn record_io_stopped(ctx: &Context<'_>, io_stop: &mut IoStop) {
-    let Some((facts, at)) = &ctx.view.server.facts else {
+    let Some((facts, read_at)) = &ctx.view.server.facts else {
         return;
     };
-    let running = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
-    if running {
-        io_stop.last_running = io_stop.last_running.max(Some(*at));
+
+    let is_running = facts.channel.as_ref().is_some_and(|channel| channel.io != IoThread::No);
+    if is_running {
+        io_stop.last_running = io_stop.last_running.max(Some(*read_at));
     }
-    let is_valid = |(since, incarnation): &(Moment, String)| {
-        !ctx.reading_is_stale()
-            && *incarnation == facts.incarnation
-            && io_stop.last_running.is_none_or(|last_running| last_running < *since)
-    };
-    if io_stop.since.as_ref().is_some_and(|since| !is_valid(since)) {
-        io_stop.since = None;
-        // A restarted server or thread needs a new stop.
-        io_stop.last_running = io_stop.last_running.max(Some(ctx.now));
+
+    // A restarted server or thread needs a new stop.
+    if let Some((stopped_at, incarnation)) = &io_stop.since {
+        let is_same_process = !ctx.reading_is_stale() && *incarnation == facts.incarnation;
+        if !is_same_process || io_stop.may_have_run_since(*stopped_at) {
+            io_stop.since = None;
+            io_stop.last_running = io_stop.last_running.max(Some(ctx.now));
+        }
     }
-    let stopped = ctx.attempts(MysqlKind::StopIo).succeeded_at();
-    if let Some(stopped) =
-        stopped.filter(|stopped| !ctx.reading_is_stale() && io_stop.last_running.is_none_or(|at| at < *stopped))
+
+    if io_stop.since.is_none()
+        && let Some(stopped_at) = ctx.attempts(MysqlKind::StopIo).succeeded_at()
+        && !ctx.reading_is_stale()
+        && !io_stop.may_have_run_since(stopped_at)
     {
-        io_stop
-            .since
-            .get_or_insert_with(|| (stopped, facts.incarnation.clone()));
+        io_stop.since = Some((stopped_at, facts.incarnation.clone()));
     }
 }
 
 /// After a decision, resets the stop time if any action may start the IO thread.
 pub(crate) fn record_decision(ctx: &Context<'_>, receiver: &mut Receiver, outcome: &Outcome) {
-    let starts = |action: &Action| {
-        let Action::Mysql(action) = action else { return false };
-        matches!(
-            action.kind(),
-            MysqlKind::Replicate
-                | MysqlKind::ReplicateFromTarget
-                | MysqlKind::Fetch
-                | MysqlKind::Acknowledge
-                | MysqlKind::EnableWrites
-        )
-    };
-    if outcome.actions.iter().any(starts) {
+    if outcome.actions.iter().any(may_start_io_thread) {
         receiver.io_stop = IoStop {
             since: None,
             last_running: Some(ctx.now),
         };
     }
+}
+
+fn may_start_io_thread(action: &Action) -> bool {
+    let Action::Mysql(action) = action else { return false };
+    matches!(
+        action.kind(),
+        MysqlKind::Replicate
+            | MysqlKind::ReplicateFromTarget
+            | MysqlKind::Fetch
+            | MysqlKind::Acknowledge
+            | MysqlKind::EnableWrites
+    )
 }

@@ -27,6 +27,16 @@ pub struct Lease {
     pub instance: String,
 }
 
+impl Lease {
+    /// Identifies this renewal of the lease. `None` if no lease is held.
+    fn id(&self) -> Option<LeaseId> {
+        Some(LeaseId {
+            until: self.until?,
+            instance: self.instance.clone(),
+        })
+    }
+}
+
 /// The marker in `state_dir` that identifies the managed server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Marker {
@@ -70,10 +80,12 @@ impl std::fmt::Display for Answer {
     }
 }
 
+/// The observations and the configuration on which one [`step`] decides.
 #[derive(Debug, Clone)]
 pub struct GuardInputs {
     /// The lease, or `None` if no lease file from this boot has been seen.
     pub lease: Option<Lease>,
+    /// Which server is managed, if any. The guard fences no other.
     pub marker: Marker,
     /// The result of querying the server in this step, or `None` before the query.
     pub answer: Option<Answer>,
@@ -131,6 +143,7 @@ pub enum Action {
     },
 }
 
+/// The decision of one [`step`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
     /// The rule that matched.
@@ -139,11 +152,32 @@ pub struct Verdict {
     pub message: &'static str,
     /// Whether the guard cannot protect the server, which is logged as a warning.
     pub is_warning: bool,
+    /// What the guard must do before its next step.
     pub action: Action,
 }
 
+impl Verdict {
+    fn new(rule: GuardRule, message: &'static str, action: Action) -> Self {
+        Self {
+            rule,
+            message,
+            is_warning: false,
+            action,
+        }
+    }
+
+    fn warning(rule: GuardRule, message: &'static str, action: Action) -> Self {
+        Self {
+            rule,
+            message,
+            is_warning: true,
+            action,
+        }
+    }
+}
+
 impl GuardState {
-    /// Records the start of a fence with the deadline `deadline`. Publish this before the fence's first statement.
+    /// Records the start of a fence that must end by `deadline`. Publish this before the fence's first statement.
     pub fn fence_begins(&mut self, reason: Reason, deadline: Moment) {
         self.had_report = self.report.fence_report.is_some();
         self.report.fence_report = Some(FenceReport {
@@ -156,9 +190,10 @@ impl GuardState {
     pub fn fence_ended(&mut self, result: FenceResult, lease: Option<LeaseId>, now: Moment) {
         self.contained = result == FenceResult::Contained;
         if matches!(result, FenceResult::NothingToDo | FenceResult::Fenced) {
-            self.prove(lease);
+            self.record_proof(lease);
             self.writable_since = None;
         }
+
         match result {
             // Someone else set read-only, unless an earlier fence of ours failed or was interrupted.
             FenceResult::NothingToDo if !self.had_report => self.report.fence_report = None,
@@ -171,7 +206,8 @@ impl GuardState {
         }
     }
 
-    fn prove(&mut self, lease: Option<LeaseId>) {
+    /// Records that the server was read-only or dead after `lease`, if there was one.
+    fn record_proof(&mut self, lease: Option<LeaseId>) {
         if lease.is_some() {
             self.report.proven = lease;
         }
@@ -182,21 +218,21 @@ impl GuardState {
         self.report.killed = Some(Killed { at: now, incarnation });
     }
 
+    /// Updates the state from the server's answer. `expired` is the last lease, if that is over.
     fn record_answer(&mut self, answer: &Answer, expired: Option<&LeaseId>, now: Moment) {
         self.down = Some(*answer == Answer::Down);
-        self.writable_since = match answer {
-            Answer::Writable { .. } => self.writable_since.or(Some(now)),
-            Answer::Unresponsive(_) => self.writable_since,
-            Answer::ReadOnly { .. } | Answer::Down => None,
-        };
-        // mysqld has been restarted since we killed it.
-        if matches!(answer, Answer::ReadOnly { .. } | Answer::Writable { .. }) {
+
+        if let Answer::ReadOnly { uuid } | Answer::Writable { uuid, .. } = answer {
+            self.uuid = Some(uuid.clone());
+            // If we killed mysqld, it has been restarted since.
             self.report.killed = None;
         }
+
         match answer {
-            Answer::ReadOnly { uuid } => {
-                self.uuid = Some(uuid.clone());
-                self.prove(expired.cloned());
+            Answer::ReadOnly { .. } => {
+                self.writable_since = None;
+                self.record_proof(expired.cloned());
+
                 // An interrupted fence left this report. The query detects waiting statements, and found none.
                 if let Some(report) = &mut self.report.fence_report
                     && matches!(report.state, FenceProgress::UnderWay(_))
@@ -204,11 +240,14 @@ impl GuardState {
                     report.state = FenceProgress::Returned(now);
                 }
             }
-            Answer::Writable { uuid, .. } => {
-                self.uuid = Some(uuid.clone());
+            Answer::Writable { .. } => {
+                self.writable_since.get_or_insert(now);
                 self.report.fence_report = None;
             }
-            Answer::Down => self.prove(expired.cloned()),
+            Answer::Down => {
+                self.writable_since = None;
+                self.record_proof(expired.cloned());
+            }
             Answer::Unresponsive(_) => {}
         }
     }
@@ -216,114 +255,104 @@ impl GuardState {
 
 /// Evaluates the guard's rules in order. The first match decides.
 pub fn step(state: &mut GuardState, inputs: &GuardInputs, now: Moment) -> Verdict {
-    let verdict = |rule, message, action| Verdict {
-        rule,
-        message,
-        is_warning: false,
-        action,
-    };
-    let warning = |rule, message, action| Verdict {
-        rule,
-        message,
-        is_warning: true,
-        action,
-    };
-    let until = inputs.lease.as_ref().and_then(|lease| lease.until);
-    let expired = inputs.lease.as_ref().zip(until).map(|(lease, until)| LeaseId {
-        until,
-        instance: lease.instance.clone(),
-    });
+    // A fence must start early enough to finish before the lease expires.
+    let lease = inputs.lease.as_ref().and_then(Lease::id);
+    let fence_at = lease.as_ref().map(|lease| lease.until - inputs.budget);
+    let lease_is_valid = fence_at.is_some_and(|fence_at| now < fence_at);
+
+    // An answer during the lease proves nothing about the time after it.
+    let expired = if lease_is_valid { None } else { lease };
     if let Some(answer) = &inputs.answer {
-        // An answer during the lease proves nothing about the time after it.
-        let lease_is_over = until.is_none_or(|until| now >= until - inputs.budget);
-        state.record_answer(answer, expired.as_ref().filter(|_| lease_is_over), now);
+        state.record_answer(answer, expired.as_ref(), now);
     }
+
     if inputs.observe {
-        return verdict(
-            GuardRule::ObserveOnly,
-            "failover.mode is observe: fencing is disabled",
-            Action::Wait(None),
-        );
+        let message = "failover.mode is observe: fencing is disabled";
+        return Verdict::new(GuardRule::ObserveOnly, message, Action::Wait(None));
     }
-    if let Some(start) = until.map(|until| until - inputs.budget).filter(|start| now < *start) {
+
+    if lease_is_valid {
         state.contained = false;
-        return verdict(GuardRule::LeaseValid, "the lease is valid", Action::Wait(Some(start)));
+        return Verdict::new(GuardRule::LeaseValid, "the lease is valid", Action::Wait(fence_at));
     }
-    match (&inputs.marker, &state.uuid) {
-        (Marker::Absent, _) => {
-            return verdict(
-                GuardRule::Unmanaged,
-                "the server is unmanaged: fencing is disabled",
-                Action::Wait(None),
-            );
-        }
-        // Another server is using the socket. Keep querying, because the managed one may return.
-        (Marker::Of(managed_uuid), Some(uuid)) if managed_uuid != uuid => {
-            let action = if inputs.answer.is_some() {
-                Action::Wait(None)
-            } else {
-                Action::Query
-            };
-            return warning(
-                GuardRule::UuidChanged,
-                "server_uuid has changed (normal after a clone): fencing is disabled until the server rejoins",
-                action,
-            );
-        }
-        _ => {}
+
+    if inputs.marker == Marker::Absent {
+        let message = "the server is unmanaged: fencing is disabled";
+        return Verdict::new(GuardRule::Unmanaged, message, Action::Wait(None));
     }
-    let unproven = expired.filter(|expired| state.report.proven.as_ref() != Some(expired));
-    let fence = |lease| Action::Fence {
-        within: escalation::time_for(inputs.budget, until, now),
-        lease,
+
+    // Another server is using the socket. Keep querying, because the managed one may return.
+    if let Marker::Of(managed_uuid) = &inputs.marker
+        && let Some(uuid) = &state.uuid
+        && managed_uuid != uuid
+    {
+        let action = if inputs.answer.is_some() {
+            Action::Wait(None)
+        } else {
+            Action::Query
+        };
+        let message = "server_uuid has changed (normal after a clone): fencing is disabled until the server rejoins";
+        return Verdict::warning(GuardRule::UuidChanged, message, action);
+    }
+
+    without_valid_lease(state, inputs, expired, now)
+}
+
+/// Decides about a server that must not be writable. `expired` is its last lease, or `None` if it holds none.
+fn without_valid_lease(state: &GuardState, inputs: &GuardInputs, expired: Option<LeaseId>, now: Moment) -> Verdict {
+    // The server was writable under that lease, and may still be until it has been seen read-only or dead.
+    let expiry = expired.as_ref().map(|lease| lease.until);
+    let unproven = expired.filter(|lease| state.report.proven.as_ref() != Some(lease));
+    let needs_proof = unproven.is_some();
+    let fence = Action::Fence {
+        within: escalation::time_for(inputs.budget, expiry, now),
+        lease: unproven,
     };
-    let within_grace = state.writable_since.is_some_and(|since| now < since + ADMIN_GRACE);
-    match (&inputs.answer, unproven) {
-        (_, lease) if state.contained => verdict(GuardRule::Contained, "the server was contained", fence(lease)),
+
+    if state.contained {
+        return Verdict::new(GuardRule::Contained, "the server was contained", fence);
+    }
+
+    let Some(answer) = &inputs.answer else {
         // The fence queries the server first anyway, so skip the extra round trip.
-        (None, Some(lease)) if state.down == Some(false) => verdict(
-            GuardRule::LeaseNotRenewed,
-            "the lease was not renewed in time",
-            fence(Some(lease)),
-        ),
-        (None, _) => verdict(GuardRule::QueryServer, "no lease; checking the server", Action::Query),
-        // The server was writable under that lease, and may still be.
-        (Some(Answer::Unresponsive(_)), Some(lease)) => verdict(
-            GuardRule::UnresponsiveAfterLease,
-            "the lease has expired and the guard cannot query the server",
-            fence(Some(lease)),
-        ),
-        (Some(Answer::Unresponsive(_)), None) => warning(
-            GuardRule::Unresponsive,
-            "the guard cannot query the server, which was not seen writable without a lease",
-            Action::Wait(None),
-        ),
+        let was_running = state.down == Some(false);
+        if needs_proof && was_running {
+            return Verdict::new(GuardRule::LeaseNotRenewed, "the lease was not renewed in time", fence);
+        }
+        return Verdict::new(GuardRule::QueryServer, "no lease; checking the server", Action::Query);
+    };
+
+    let within_grace = state.writable_since.is_some_and(|since| now < since + ADMIN_GRACE);
+    match answer {
+        Answer::Unresponsive(_) if needs_proof => {
+            let message = "the lease has expired and the guard cannot query the server";
+            Verdict::new(GuardRule::UnresponsiveAfterLease, message, fence)
+        }
+        Answer::Unresponsive(_) => {
+            let message = "the guard cannot query the server, which was not seen writable without a lease";
+            Verdict::warning(GuardRule::Unresponsive, message, Action::Wait(None))
+        }
         // With an unreadable marker, only a lease shows that the server is managed.
-        (Some(Answer::Writable { .. }), None) if inputs.marker == Marker::Unknown && until.is_none() => warning(
-            GuardRule::UnreadableMarker,
-            "cannot determine whether the server is managed",
-            Action::Wait(None),
-        ),
-        (Some(Answer::Writable { admins_only: true, .. }), None) if within_grace => verdict(
-            GuardRule::AdminGrace,
-            "no lease, and super_read_only is off; read_only is still on",
-            Action::Wait(None),
-        ),
-        (Some(Answer::Writable { .. }), lease) => verdict(
-            GuardRule::FoundWritable,
-            "the server was found writable without a valid lease",
-            fence(lease),
-        ),
-        (Some(Answer::ReadOnly { .. }), _) => verdict(
-            GuardRule::ReadOnly,
-            "no lease, and the server is read-only",
-            Action::Wait(None),
-        ),
-        (Some(Answer::Down), _) => verdict(
-            GuardRule::ServerDown,
-            "no lease, and the server is down",
-            Action::Wait(None),
-        ),
+        Answer::Writable { .. } if inputs.marker == Marker::Unknown && expiry.is_none() => {
+            let message = "cannot determine whether the server is managed";
+            Verdict::warning(GuardRule::UnreadableMarker, message, Action::Wait(None))
+        }
+        Answer::Writable { admins_only: true, .. } if within_grace && !needs_proof => {
+            let message = "no lease, and super_read_only is off; read_only is still on";
+            Verdict::new(GuardRule::AdminGrace, message, Action::Wait(None))
+        }
+        Answer::Writable { .. } => {
+            let message = "the server was found writable without a valid lease";
+            Verdict::new(GuardRule::FoundWritable, message, fence)
+        }
+        Answer::ReadOnly { .. } => {
+            let message = "no lease, and the server is read-only";
+            Verdict::new(GuardRule::ReadOnly, message, Action::Wait(None))
+        }
+        Answer::Down => {
+            let message = "no lease, and the server is down";
+            Verdict::new(GuardRule::ServerDown, message, Action::Wait(None))
+        }
     }
 }
 

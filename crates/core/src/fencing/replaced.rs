@@ -9,10 +9,16 @@ use crate::context::Context;
 use crate::model::records::Member;
 use crate::model::timing;
 
+/// How many reports an agent may miss before its server counts as unattended.
+const MISSED_REPORTS: u32 = 2;
+
 /// Returns whether the unexpected local server answers at `mysql.advertise`. `None` until that has been tried.
 pub fn is_advertised(ctx: &Context<'_>) -> Option<bool> {
-    let (uuid, answers) = ctx.view.server.advertised.as_ref()?;
-    (ctx.unexpected_uuid()? == uuid).then_some(*answers)
+    let (checked_uuid, answers) = ctx.view.server.advertised.as_ref()?;
+    if ctx.unexpected_uuid()? != checked_uuid {
+        return None;
+    }
+    Some(*answers)
 }
 
 /// Returns whether the local server is proven to have taken the place of the member with our name.
@@ -21,27 +27,42 @@ pub(crate) fn is_local(ctx: &Context<'_>) -> bool {
     entry.is_some_and(|member| member.address == ctx.view.config.address) && is_advertised(ctx) == Some(true)
 }
 
-/// Returns the members' addresses at which no agent currently reports the recorded server.
+/// Returns the other members' addresses at which no agent currently reports the recorded server. The set is empty
+/// while ZooKeeper is unavailable.
 pub fn unattended<'a>(ctx: &Context<'a>) -> BTreeSet<&'a str> {
-    let is_reported = |name: &str, member: &Member| {
-        // A dead agent's record lasts as long as its session.
-        let agent = ctx.view.snapshot.agents.get(name);
-        agent.is_some_and(|agent| !timing::has_missed(agent, 2, Duration::ZERO, ctx.now))
-            && ctx
-                .server_of(name)
-                .is_some_and(|server| server.server_uuid == member.server_uuid)
+    if ctx.connected().is_none() {
+        return BTreeSet::new();
+    }
+    let Some(topology) = ctx.topology() else {
+        return BTreeSet::new();
     };
-    let members = ctx
-        .topology()
-        .filter(|_| ctx.connected().is_some())
-        .into_iter()
-        .flat_map(|node| &node.record.members);
-    let unreported = members.filter(|(name, member)| *name != ctx.me() && !is_reported(name, member));
-    unreported.map(|(_, member)| member.address.as_str()).collect()
+
+    let members = topology.record.members.iter();
+    members
+        .filter(|(name, member)| *name != ctx.me() && !is_reported(ctx, name, member))
+        .map(|(_, member)| member.address.as_str())
+        .collect()
+}
+
+/// Returns whether the member's agent is alive, and reports the server that `topology` records for it.
+fn is_reported(ctx: &Context<'_>, name: &str, member: &Member) -> bool {
+    let Some(agent) = ctx.view.snapshot.agents.get(name) else {
+        return false;
+    };
+
+    // A dead agent's record lasts as long as its session.
+    if timing::has_missed(agent, MISSED_REPORTS, Duration::ZERO, ctx.now) {
+        return false;
+    }
+    ctx.server_of(name)
+        .is_some_and(|server| server.server_uuid == member.server_uuid)
 }
 
 /// Returns whether a writable server at `address` must be fenced. The lease decides about the members themselves.
 pub fn must_fence(ctx: &Context<'_>, address: &str, server_uuid: &str) -> bool {
-    let mut members = ctx.topology().into_iter().flat_map(|node| node.record.members.values());
-    unattended(ctx).contains(address) && members.all(|member| member.server_uuid != server_uuid)
+    let Some(topology) = ctx.topology() else { return false };
+
+    let members = &topology.record.members;
+    let is_member = members.values().any(|member| member.server_uuid == server_uuid);
+    !is_member && unattended(ctx).contains(address)
 }

@@ -52,10 +52,13 @@ use crate::model::time::Moment;
 /// The guard's report of its last fence. Cleared when the guard sees the server writable again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FenceReport {
+    /// Why the guard fenced the server.
     pub reason: Reason,
+    /// Whether the fence has returned.
     pub state: FenceProgress,
 }
 
+/// How far a fence by the guard has got.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FenceProgress {
     /// In progress, with this deadline.
@@ -66,53 +69,75 @@ pub enum FenceProgress {
 
 impl Server {
     /// Applies a reading that started at `asked`. `report` is the guard's report, which must be read after the server.
+    /// The case numbers refer to the module's documentation.
     pub fn take_reading(&mut self, mut facts: ServerFacts, asked: Moment, report: Option<&FenceReport>, now: Moment) {
-        if matches!(self.actions.enabling, Enabling::Returned(at) if asked >= at) {
+        if let Enabling::Returned(returned_at) = self.actions.enabling
+            && asked >= returned_at
+        {
             self.actions.enabling = Enabling::No;
         }
         self.unsupported = None;
-        if self.facts.as_ref().is_some_and(|(_, at)| *at >= asked) {
-            return; // case 7
+
+        // Readings can arrive out of order (case 7).
+        if self.facts.as_ref().is_some_and(|(_, latest)| *latest >= asked) {
+            return;
         }
+
         self.answered_at = Some(now);
         self.high_water.observe(&mut facts, asked, now);
         self.apply_rate.observe(&facts, asked);
-        if self
-            .facts
-            .as_ref()
-            .is_some_and(|(before, _)| !no_ops::proofs_survive(before, &facts))
+        if let Some((before, _)) = &self.facts
+            && !no_ops::proofs_survive(before, &facts)
         {
             self.no_ops = Default::default();
         }
         self.filtered = FilteredData::after(self.filtered.take(), &facts);
-        if let Some(channel) = facts.channel.as_mut().filter(|channel| !channel.sql_running) {
-            channel.until |= channel.sql_error.is_empty() && self.until_on.as_ref() == Some(&facts.server_uuid);
-        }
-        self.until_on = facts
-            .channel
-            .as_ref()
-            .filter(|channel| channel.until)
-            .map(|_| facts.server_uuid.clone());
-        if facts.super_read_only {
-            match report
-                .filter(|_| !self.fence.is_complete())
-                .map(|report| (report.reason, report.state))
-            {
-                Some((reason, FenceProgress::Returned(at))) if self.fence.lifted_at() < Some(at) => {
-                    self.fence_returned(reason, at);
+        self.carry_over_until(&mut facts);
+
+        if !facts.super_read_only {
+            let predates_fence = self.fence.is_complete() && Some(asked) < self.fence.completed_at();
+            if predates_fence {
+                // The server has become read-only since this reading started (case 8).
+                facts.read_only = true;
+                facts.super_read_only = true;
+            } else {
+                self.fence.observe_writable(asked);
+            }
+        } else if !self.fence.is_complete()
+            && let Some(report) = report
+        {
+            // No completed fence explains why the server is read-only, but the guard's report may.
+            match report.state {
+                FenceProgress::Returned(at) if self.fence.lifted_at() < Some(at) => {
+                    self.fence_returned(report.reason, at);
                 }
-                Some((_, FenceProgress::UnderWay(until))) if now < until => {
-                    self.fence.begin(None, now); // case 9
-                    return; // case 4
+                FenceProgress::UnderWay(deadline) if now < deadline => {
+                    // Remember the fence in case it is interrupted (case 9). Drop the reading, because commits may
+                    // still succeed (case 4).
+                    self.fence.begin(None, now);
+                    return;
                 }
+                // The report is outdated (cases 1, 2 and 5).
                 _ => {}
             }
-        } else if self.fence.is_complete() && Some(asked) < self.fence.completed_at() {
-            (facts.read_only, facts.super_read_only) = (true, true); // case 8
-        } else {
-            self.fence.observe_writable(asked);
         }
+
         self.facts = Some((facts, asked));
+    }
+
+    /// Remembers an operator's `START REPLICA UNTIL`, and keeps it marked in `facts` while the applier of the same
+    /// server stays stopped without an error. mysqld itself forgets the condition when it restarts.
+    fn carry_over_until(&mut self, facts: &mut ServerFacts) {
+        let had_until = self.until_on.as_ref() == Some(&facts.server_uuid);
+        self.until_on = None;
+        let Some(channel) = &mut facts.channel else { return };
+
+        if had_until && !channel.sql_running && channel.sql_error.is_empty() {
+            channel.until = true;
+        }
+        if channel.until {
+            self.until_on = Some(facts.server_uuid.clone());
+        }
     }
 
     /// Returns why mysqld exited: the reason of the fence that killed it, or otherwise `MysqlDown`.
@@ -127,9 +152,11 @@ impl Server {
     /// Records that a fence completed at `at`, leaving the server read-only or dead.
     pub fn fence_returned(&mut self, reason: Reason, at: Moment) {
         self.fence.complete(reason, at);
+
         // Keep the reading's timestamp, because its GTID set lacks later commits.
         if let Some((facts, _)) = &mut self.facts {
-            (facts.super_read_only, facts.read_only) = (true, true);
+            facts.super_read_only = true;
+            facts.read_only = true;
         }
     }
 }
@@ -160,6 +187,7 @@ impl GuardReport {
         if let Some(proven) = &self.proven {
             text.push_str(&format!(" proven {} {}", proven.until.0, proven.instance));
         }
+
         if let Some(report) = &self.fence_report {
             let (state, at) = match report.state {
                 FenceProgress::UnderWay(until) => ("fencing", until),
@@ -167,6 +195,7 @@ impl GuardReport {
             };
             text.push_str(&format!(" {state} {} {}", at.0, report.reason.code()));
         }
+
         if let Some(killed) = &self.killed {
             text.push_str(&format!(" killed {} {}", killed.at.0, killed.incarnation));
         }
@@ -180,30 +209,30 @@ impl GuardReport {
         if fields.next() != Some(boot_id) {
             return parsed;
         }
-        while let (Some(key), Some(at), Some(name)) = (fields.next(), fields.next(), fields.next()) {
-            let Ok(at) = at.parse().map(Moment) else { return parsed };
-            let report = |state| {
-                Some(FenceReport {
-                    reason: Reason::from_code(name),
-                    state,
-                })
+
+        // Each entry has three fields.
+        while let Some(key) = fields.next()
+            && let Some(time) = fields.next()
+            && let Some(value) = fields.next()
+        {
+            let Ok(time) = time.parse().map(Moment) else { break };
+            let fence_report = |state| FenceReport {
+                reason: Reason::from_code(value),
+                state,
             };
+
             match key {
                 "proven" => {
-                    parsed.proven = Some(LeaseId {
-                        until: at,
-                        instance: name.to_owned(),
-                    })
+                    let instance = value.to_owned();
+                    parsed.proven = Some(LeaseId { until: time, instance });
                 }
-                "fencing" => parsed.fence_report = report(FenceProgress::UnderWay(at)),
-                "fenced" => parsed.fence_report = report(FenceProgress::Returned(at)),
+                "fencing" => parsed.fence_report = Some(fence_report(FenceProgress::UnderWay(time))),
+                "fenced" => parsed.fence_report = Some(fence_report(FenceProgress::Returned(time))),
                 "killed" => {
-                    parsed.killed = Some(Killed {
-                        at,
-                        incarnation: name.to_owned(),
-                    })
+                    let incarnation = value.to_owned();
+                    parsed.killed = Some(Killed { at: time, incarnation });
                 }
-                _ => return parsed,
+                _ => break,
             }
         }
         parsed

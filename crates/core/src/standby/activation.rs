@@ -1,4 +1,4 @@
-//! Decides whether the leader of a standby may take over. The usual claim and promotion then enable writes.
+//! Decides whether the standby leader may take over. The usual claim and promotion then enable writes.
 
 use std::time::Duration;
 
@@ -15,138 +15,175 @@ use crate::model::link::Link;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::{DurabilityMode, Progress, Role, SwitchoverRequest, Topology};
+use crate::model::remote::{RemoteServer, RemoteView};
 use crate::model::snapshot::Versioned;
+use crate::model::time::Moment;
 use crate::records::topology;
 
-/// Evidence that the leader may take over. It has executed all that the source has committed, or an operator has given
-/// up the rest.
+/// Evidence that the standby leader may take over. It has executed all that the source has committed, or an operator
+/// has accepted the loss of the rest.
 pub(crate) struct Takeover<'a> {
-    /// The operator's request to this cluster. An offer needs none.
+    /// The operator's request to this cluster. `None` if the source is handing over in a site switchover.
     pub(crate) request: Option<&'a Versioned<SwitchoverRequest>>,
     _approved: Approved,
 }
 
-/// Checks a takeover, if the source offers one or an operator asks for it.
+/// Checks whether the standby leader may take over. `None` unless an operator asks for that, or the source offers it.
 pub(crate) fn check<'a>(ctx: &Context<'a>, term: Term<'_>, link: &Link) -> Option<Checked<Takeover<'a>>> {
     let node = ctx.view.snapshot.switchover.present();
     let request = node.filter(|node| node.record.site && node.record.progress == Progress::Requested);
+
     let approved = match request {
-        Some(request) => requested(ctx, term, link, request),
-        // The source has given up its writes for good, so this wait is an outage.
+        Some(request) => check_request(ctx, term, link, request),
         None => {
-            let is_caught_up = caught_up(ctx, link, ctx.view.server.remote.offer(link)?);
-            let outage = |it: Outcome| Outcome {
-                detail: Message::new("no cluster is active").and(it.detail),
-                needs_operator: true,
-                ..it
-            };
-            is_caught_up.and_then(|()| approved(ctx, wait)).map_err(outage)
+            let final_set = ctx.view.server.remote.offer(link)?;
+            check_offer(ctx, link, final_set).map_err(as_outage)
         }
     };
     Some(approved.map(|_approved| Takeover { request, _approved }))
 }
 
-/// Checks the result of `hooks.pre_promote`.
-fn approved(ctx: &Context<'_>, vetoed: impl FnOnce(Message) -> Outcome) -> Checked<Approved> {
-    let me = ctx.me();
-    match pre_promote::for_takeover(ctx) {
-        PrePromoteState::Approved(approved) => Ok(approved),
-        PrePromoteState::Pending => Err(wait("waiting for hooks.pre_promote")),
-        PrePromoteState::Refused(why) => {
-            let refused = format!("hooks.pre_promote on {me} refused the promotion");
-            Err(vetoed(why.clone().context(refused)))
-        }
+/// Checks a takeover that the source has offered in a site switchover.
+fn check_offer(ctx: &Context<'_>, link: &Link, final_set: &GtidSet) -> Checked<Approved> {
+    check_caught_up(ctx, link, final_set)?;
+    check_hook(ctx, wait)
+}
+
+/// Marks a wait as an outage. A source that has made an offer has disabled its writes for good.
+fn as_outage(waiting: Outcome) -> Outcome {
+    Outcome {
+        detail: Message::new("no cluster is active").and(waiting.detail),
+        needs_operator: true,
+        ..waiting
     }
 }
 
-fn wait(text: impl Into<Message>) -> Outcome {
-    Outcome::wait(
-        Role::Replica,
-        Reason::SiteSwitchover,
-        text.into().context("taking over"),
-    )
-}
-
-/// Checks a request for a forced promotion, or for the cut-over from an outside server.
-fn requested(ctx: &Context<'_>, term: Term<'_>, link: &Link, node: &Versioned<SwitchoverRequest>) -> Checked<Approved> {
-    let (request, remote) = (&node.record, &ctx.view.server.remote);
-    let refuse = |detail: Message| {
-        let outcome = Outcome::wait(
-            Role::Replica,
-            Reason::SwitchoverRefused,
-            detail.clone().context("not taking over"),
-        );
-        let record = Record::Switchover(SwitchoverRequest {
-            progress: Progress::Refused,
-            detail,
-            ..request.clone()
-        });
-        outcome
-            .write(Purpose::Progress, vec![Op::Set(Path::Switchover, record, node.version)])
-            .urgent()
-    };
+/// Checks an operator's request for a forced promotion, or for the cut-over from an external source. A request that is
+/// outdated or has timed out is refused.
+fn check_request(
+    ctx: &Context<'_>,
+    term: Term<'_>,
+    link: &Link,
+    request: &Versioned<SwitchoverRequest>,
+) -> Checked<Approved> {
     // The cluster may have been active when the request was made.
-    if request.epoch != term.topology.record.epoch || (link.remote.is_cluster() && !request.force) {
-        return Err(refuse("the cluster has changed since the request was made".into()));
-    }
-    // Only a later report counts, because the record of a dead primary lasts until its session expires.
-    let (since, reported) = (
-        node.first_seen,
-        remote.agent.as_ref().map(|agent| agent.first_seen).or(remote.read_at),
-    );
-    let caught_up = || match remote.head.as_ref().filter(|_| reported > Some(since)) {
-        Some(head) if head.writable => Err(refuse(format!("{} is writable", link.remote).into())),
-        _ if request.force && !source_must_ask(ctx, link, node) => {
-            let seconds = link.grace().as_secs();
-            Err(wait(format!(
-                "waiting {seconds} s, after which {} enables no writes without asking",
-                link.remote
-            )))
-        }
-        _ if request.force => upstream::stopped(ctx, since).map(drop).map_err(|action| {
-            let hint = format!(
-                "fix that, or discard the relay log with RESET REPLICA ALL on {}",
-                ctx.me()
-            );
-            let has_retried = ctx.attempts(MysqlKind::StartApplier).since(since).has_returned();
-            match ctx
-                .channel()
-                .filter(|channel| has_retried && !channel.sql_error.is_empty())
-            {
-                Some(channel) => refuse(Message::new(&channel.sql_error).with_hint(hint)),
-                None => wait("applying the relay log").mysql(action).exclusive(),
-            }
-        }),
-        Some(head) => report::problem(ctx, link)
-            .or_else(|| report::ineligible(ctx))
-            .map_or_else(|| caught_up(ctx, link, &head.executed), |why| Err(refuse(why))),
-        None => Err(wait(format!("waiting for an answer from {}", link.remote))),
-    };
-    let checked = approved(ctx, refuse).and_then(|approved| caught_up().map(|()| approved));
-    if ctx.now < since + Duration::from_millis(request.timeout_ms) {
-        return checked;
+    let is_for_active_side = link.remote.is_cluster() && !request.record.force;
+    if request.record.epoch != term.topology.record.epoch || is_for_active_side {
+        return Err(refuse(
+            request,
+            "the cluster has changed since the request was made".into(),
+        ));
     }
 
-    let why = match checked {
+    let readiness = check_ready(ctx, link, request);
+    let deadline = request.first_seen + Duration::from_millis(request.record.timeout_ms);
+    if ctx.now < deadline {
+        return readiness;
+    }
+
+    let why = match readiness {
         Ok(_) => Message::new("timed out"),
         Err(waiting) => waiting.detail.map_text(|text| format!("timed out {text}")),
     };
-    Err(refuse(why))
+    Err(refuse(request, why))
 }
 
-/// Returns whether a source that has had no writable primary since the request can enable no writes without our answer.
-/// The wait does not count from the last contact, because the source may have outlived that by any time.
-fn source_must_ask(ctx: &Context<'_>, link: &Link, node: &Versioned<SwitchoverRequest>) -> bool {
+/// Checks that the hook, the source and the local data allow the requested takeover now.
+fn check_ready(ctx: &Context<'_>, link: &Link, request: &Versioned<SwitchoverRequest>) -> Checked<Approved> {
+    let approved = check_hook(ctx, |why| refuse(request, why))?;
+
+    let source = source_reported_after(&ctx.view.server.remote, request.first_seen);
+    if source.is_some_and(|source| source.writable) {
+        return Err(refuse(request, format!("{} is writable", link.remote).into()));
+    }
+
+    if request.record.force {
+        check_forced(ctx, link, request)?;
+        return Ok(approved);
+    }
+
+    // This is a cut-over, which must lose nothing.
+    let Some(source) = source else {
+        return Err(wait(format!("waiting for an answer from {}", link.remote)));
+    };
+    if let Some(why) = report::problem(ctx, link) {
+        return Err(refuse(request, why));
+    }
+    if let Some(why) = report::ineligible(ctx) {
+        return Err(refuse(request, why));
+    }
+    check_caught_up(ctx, link, &source.executed)?;
+
+    Ok(approved)
+}
+
+/// Returns the source server if its state was reported after `moment`. An earlier report proves nothing, because the
+/// record of a dead primary lasts until its session expires.
+fn source_reported_after(remote: &RemoteView, moment: Moment) -> Option<&RemoteServer> {
+    let reported_at = match &remote.agent {
+        Some(agent) => agent.first_seen,
+        None => remote.read_at?,
+    };
+    if reported_at <= moment {
+        return None;
+    }
+    remote.head.as_ref()
+}
+
+/// Checks a forced promotion: the source's grace period is over, and the standby leader has applied its relay log.
+fn check_forced(ctx: &Context<'_>, link: &Link, request: &Versioned<SwitchoverRequest>) -> Checked<()> {
+    if !source_grace_is_over(ctx, link, request) {
+        let seconds = link.grace().as_secs();
+        let text = format!(
+            "waiting {seconds} s, after which {} enables no writes without asking",
+            link.remote
+        );
+        return Err(wait(text));
+    }
+
+    let Err(next_action) = upstream::stopped(ctx, request.first_seen) else {
+        return Ok(());
+    };
+
+    // Give up if the applier still fails after a restart.
+    let restarts = ctx.attempts(MysqlKind::StartApplier).since(request.first_seen);
+    if restarts.has_returned()
+        && let Some(channel) = ctx.channel()
+        && !channel.sql_error.is_empty()
+    {
+        let hint = format!(
+            "fix that, or discard the relay log with RESET REPLICA ALL on {}",
+            ctx.me()
+        );
+        return Err(refuse(request, Message::new(&channel.sql_error).with_hint(hint)));
+    }
+
+    Err(wait("applying the relay log").mysql(next_action).exclusive())
+}
+
+/// Returns whether the source now needs our answer to enable writes, assuming that it has had no writable primary since
+/// the request. An external source has no grace period to wait for.
+fn source_grace_is_over(ctx: &Context<'_>, link: &Link, request: &Versioned<SwitchoverRequest>) -> bool {
+    if !link.remote.is_cluster() {
+        return true;
+    }
+
     let remote = &ctx.view.server.remote;
-    let (operation, is_fresh) = (Some(&node.record.operation), remote.read_at > Some(node.first_seen));
-    let says_so = |other: &Link| other.challenge.as_ref() == operation || (other.standby && is_fresh);
-    let has_said_so = remote.counterpart(link).is_some_and(says_so);
-    // The margin is for the drift of the two clocks.
-    !link.remote.is_cluster() || has_said_so || ctx.now >= node.first_seen + link.grace() + link.grace() / 20
+    if let Some(other) = remote.counterpart(link) {
+        let has_recorded_request = other.challenge.as_ref() == Some(&request.record.operation);
+        let is_standby_too = other.standby && remote.read_at > Some(request.first_seen);
+        if has_recorded_request || is_standby_too {
+            return true;
+        }
+    }
+
+    // The wait counts from the request, because the source may have kept running long after our last contact.
+    let clock_drift_margin = link.grace() / 20;
+    ctx.now >= request.first_seen + link.grace() + clock_drift_margin
 }
 
-/// Checks that the leader has executed the source's `final_set`, and nothing that the source lacks.
-fn caught_up(ctx: &Context<'_>, link: &Link, final_set: &GtidSet) -> Checked<()> {
+/// Checks that the standby leader has executed the source's `final_set`, and nothing that the source lacks.
+fn check_caught_up(ctx: &Context<'_>, link: &Link, final_set: &GtidSet) -> Checked<()> {
     let errant = &ctx.view.server.errant;
     if !errant.is_empty() {
         return Err(wait(format!("blocked by {}", describe_errant(errant))));
@@ -154,30 +191,67 @@ fn caught_up(ctx: &Context<'_>, link: &Link, final_set: &GtidSet) -> Checked<()>
     if ctx.facts().is_some_and(|facts| facts.executed.contains(final_set)) {
         return Ok(());
     }
-    // A change of source needs the executor.
-    let action = MysqlAction::WaitApplied {
+
+    // Waiting for the applier occupies the MySQL executor, so leave that free if the source may have to be changed.
+    let waiting = wait("waiting for the source's last transactions");
+    if upstream::follow(ctx, link).is_some() || !upstream::is_connected(ctx) {
+        return Err(waiting);
+    }
+
+    Err(waiting.mysql(MysqlAction::WaitApplied {
         set: final_set.clone(),
         limit: WAIT_SLICE,
-    };
-    let action = upstream::follow(ctx, link)
-        .is_none()
-        .then_some(action)
-        .filter(|_| upstream::is_connected(ctx));
-    Err(wait("waiting for the source's last transactions").maybe_mysql(action))
+    }))
+}
+
+/// Checks the result of `hooks.pre_promote`. If the hook has refused, `on_veto` turns its message into the outcome.
+fn check_hook(ctx: &Context<'_>, on_veto: impl FnOnce(Message) -> Outcome) -> Checked<Approved> {
+    let me = ctx.me();
+    match pre_promote::for_takeover(ctx) {
+        PrePromoteState::Approved(approved) => Ok(approved),
+        PrePromoteState::Pending => Err(wait("waiting for hooks.pre_promote")),
+        PrePromoteState::Refused(why) => {
+            let refused = format!("hooks.pre_promote on {me} refused the promotion");
+            Err(on_veto(why.clone().context(refused)))
+        }
+    }
+}
+
+/// Returns the outcome of a takeover that has to wait.
+fn wait(text: impl Into<Message>) -> Outcome {
+    let detail = text.into().context("taking over");
+    Outcome::wait(Role::Replica, Reason::SiteSwitchover, detail)
+}
+
+/// Returns the outcome that marks `request` as refused in ZooKeeper.
+fn refuse(request: &Versioned<SwitchoverRequest>, why: Message) -> Outcome {
+    let refused = Record::Switchover(SwitchoverRequest {
+        progress: Progress::Refused,
+        detail: why.clone(),
+        ..request.record.clone()
+    });
+    let ops = vec![Op::Set(Path::Switchover, refused, request.version)];
+
+    Outcome::wait(Role::Replica, Reason::SwitchoverRefused, why.context("not taking over"))
+        .write(Purpose::Progress, ops)
+        .urgent()
 }
 
 /// Makes `next` the topology of the active side.
 pub(crate) fn activate(ctx: &Context<'_>, next: &mut Topology, _: &Takeover<'_>) {
-    next.link = next
-        .link
-        .as_ref()
-        .map(|link| sides::activated(link, ctx.view.server.remote.counterpart(link)));
+    if let Some(link) = &mut next.link {
+        let other = ctx.view.server.remote.counterpart(link);
+        *link = sides::activated(link, other);
+    }
+
     let durability = &mut next.durability;
     if durability.mode == DurabilityMode::Standby {
         let has_enough = durability.is_enough(acknowledging_members(ctx, durability).count());
+        let may_degrade = ctx.view.config.degrade.times.is_some();
         durability.mode = DurabilityMode::Lossless;
-        durability.degraded = !has_enough && ctx.view.config.degrade.times.is_some();
+        durability.degraded = !has_enough && may_degrade;
     }
+
     // No commit depends on what a member has acknowledged so far.
     durability.incarnations.clear();
     topology::record_incarnations_at_claim(durability, ctx);

@@ -12,180 +12,234 @@ use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Wall;
 use crate::model::unverified::Unverified;
 
-/// What becomes of the data.
+/// What happens to a cluster's data when it starts to replicate from a source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Data {
-    /// It is a part of the source's.
+    /// The cluster is a standby already and has not diverged, so replication continues.
     Continue,
-    /// It has other GTIDs too, but the source's binary logs apply to it.
+    /// The data is kept. It may have GTIDs that the source lacks, but the source's binary logs apply to it.
     Keep,
-    /// A clone replaces it.
+    /// A clone of the source replaces the data.
     Replace,
 }
 
 /// What is known about the two sides.
 pub struct Sides<'a> {
+    /// The cluster that is to be the standby.
     pub own: &'a ClusterSnapshot,
-    /// Read after `own`.
+    /// The source's server. It must be read after `own`.
     pub source: &'a RemoteServer,
-    /// Whether the cluster has no schema of an application.
+    /// Whether the cluster has no application schemas.
     pub is_empty: bool,
     /// Why the source cannot be cloned, if so.
     pub clone: Result<(), Message>,
 }
 
+impl Sides<'_> {
+    /// Returns what the agents of our cluster report about their servers.
+    fn own_servers(&self) -> impl Iterator<Item = &ServerRecord> {
+        self.own
+            .agents
+            .values()
+            .filter_map(|agent| agent.record.server.as_ref())
+    }
+
+    fn healthy_server(&self, name: &str) -> Option<&ServerRecord> {
+        let agent = self.own.agents.get(name)?;
+        agent.record.server.as_ref().filter(|server| server.healthy)
+    }
+}
+
 const CLONE: &str = "add --clone to REPLACE ALL DATA of this cluster";
 
-/// Decides about the data. Without the operator's word in `asked`, it is given up only if that loses nothing.
+/// Decides what happens to the data. `asked` is the operator's choice. Without one, the data is replaced only if that
+/// loses nothing.
 ///
 /// # Errors
-/// Why the operator has to decide, or cannot have what was `asked`.
+/// The operator has to decide, or the choice cannot be carried out.
 pub fn choose(sides: &Sides<'_>, topology: &Topology, asked: Option<Data>) -> Result<Data, Message> {
-    let servers: Vec<&ServerRecord> = sides
-        .own
-        .agents
-        .values()
-        .filter_map(|it| it.record.server.as_ref())
-        .collect();
-    let union = |of: fn(&ServerRecord) -> GtidSet| servers.iter().fold(GtidSet::new(), |all, it| all.union(&of(it)));
-    let link = topology.standby();
-    let known = link
-        .and_then(|link| link.local.clone())
-        .unwrap_or_default()
-        .union(&union(|it| it.no_ops.clone()));
-    let executed = union(|it| it.executed.clone());
-    let extra = executed.subtract(&known).subtract(&sides.source.executed);
-    let saved = union(|it| match &it.divergence {
-        Some(divergence) if divergence.whole => it.errant.clone(),
-        divergence => divergence
-            .as_ref()
-            .map(|it| it.unacknowledged.clone())
-            .unwrap_or_default(),
-    });
-    let server = |name: &String| {
-        sides
-            .own
-            .agents
-            .get(name)?
-            .record
-            .server
-            .as_ref()
-            .filter(|server| server.healthy)
-    };
-    let is_complete = topology.members.keys().all(|name| server(name).is_some());
-    let purged = servers.iter().fold(GtidSet::new(), |all, it| {
-        all.union(&sides.source.purged.subtract(&it.executed))
-    });
-    let has_logs = purged.is_empty();
-    let is_seeding = link.is_some_and(|link| link.seed.is_some());
-    let has_diverged = link.is_some()
-        && topology
-            .primary
-            .as_ref()
-            .and_then(server)
-            .is_some_and(|it| !it.errant.is_empty());
     let data = match asked {
-        Some(Data::Keep) if has_diverged || is_seeding => {
+        Some(Data::Keep) if has_diverged(sides, topology) || is_seeding(topology) => {
             return Err(Message::new("this cluster's data is not a copy of the source's").with_hint(CLONE));
         }
         Some(data) => data,
-        None if is_seeding => Data::Replace,
-        None if link.is_some() && !has_diverged => Data::Continue,
-        None if !is_complete => {
-            return Err(Message::new("a member is down, and may have more").with_hint(format!("start it, or {CLONE}")));
-        }
-        None if has_diverged && saved.contains(&extra) => Data::Replace,
-        None if has_diverged => {
-            return Err(Message::new("its extra transactions are not all saved").with_hint(format!("wait, or {CLONE}")));
-        }
-        None if sides.is_empty && sides.clone.is_err() && has_logs => Data::Keep,
-        None if sides.is_empty => Data::Replace,
-        None => {
-            return Err(Message::new(format!(
-                "this cluster has data, and {} that the source lacks",
-                plural(extra.count(), "transaction")
-            ))
-            .with_hint("check that this is the side to become the standby")
-            .with_hint(CLONE)
-            .with_hint("if it began with a dump of the source and its GTIDs, add --keep-data"));
-        }
+        None => choose_without_loss(sides, topology)?,
     };
-    match data {
-        Data::Replace => sides.clone.clone().map(|()| data),
-        _ if has_logs => Ok(data),
-        _ => Err(
-            Message::new(format!("the source has purged binary logs that are needed ({purged})"))
-                .with_hint(format!("{CLONE}, or start from a newer dump")),
-        ),
+
+    if data == Data::Replace {
+        return match &sides.clone {
+            Ok(()) => Ok(data),
+            Err(why) => Err(why.clone()),
+        };
     }
+
+    let purged = needed_but_purged(sides);
+    if !purged.is_empty() {
+        let problem = Message::new(format!("the source has purged binary logs that are needed ({purged})"));
+        return Err(problem.with_hint(format!("{CLONE}, or start from a newer dump")));
+    }
+    Ok(data)
+}
+
+/// Chooses for an operator who has not. The error says why no choice is known to be safe.
+fn choose_without_loss(sides: &Sides<'_>, topology: &Topology) -> Result<Data, Message> {
+    if is_seeding(topology) {
+        return Ok(Data::Replace);
+    }
+
+    let has_diverged = has_diverged(sides, topology);
+    if topology.standby().is_some() && !has_diverged {
+        return Ok(Data::Continue);
+    }
+
+    let is_any_down = topology.members.keys().any(|name| sides.healthy_server(name).is_none());
+    if is_any_down {
+        return Err(Message::new("a member is down, and may have more").with_hint(format!("start it, or {CLONE}")));
+    }
+
+    let extra = extra_transactions(sides, topology);
+    if has_diverged {
+        if safe_to_discard(sides).contains(&extra) {
+            return Ok(Data::Replace);
+        }
+        return Err(Message::new("its extra transactions are not all saved").with_hint(format!("wait, or {CLONE}")));
+    }
+
+    if sides.is_empty {
+        if sides.clone.is_err() && needed_but_purged(sides).is_empty() {
+            return Ok(Data::Keep);
+        }
+        return Ok(Data::Replace);
+    }
+
+    let problem = format!(
+        "this cluster has data, and {} that the source lacks",
+        plural(extra.count(), "transaction")
+    );
+    Err(Message::new(problem)
+        .with_hint("check that this is the side to become the standby")
+        .with_hint(CLONE)
+        .with_hint("if it began with a dump of the source and its GTIDs, add --keep-data"))
+}
+
+/// Returns whether the cluster is a standby whose clone of the source has not finished.
+fn is_seeding(topology: &Topology) -> bool {
+    topology.standby().is_some_and(|link| link.seed.is_some())
+}
+
+/// Returns whether the cluster is a standby whose leader reports errant transactions.
+fn has_diverged(sides: &Sides<'_>, topology: &Topology) -> bool {
+    let leader = topology.primary.as_ref().and_then(|name| sides.healthy_server(name));
+    topology.standby().is_some() && leader.is_some_and(|leader| !leader.errant.is_empty())
+}
+
+/// Returns the members' transactions that the source lacks, apart from no-ops and those from before the link.
+fn extra_transactions(sides: &Sides<'_>, topology: &Topology) -> GtidSet {
+    let mut executed = GtidSet::new();
+    let mut no_ops = GtidSet::new();
+    for server in sides.own_servers() {
+        executed = executed.union(&server.executed);
+        no_ops = no_ops.union(&server.no_ops);
+    }
+
+    let before_link = topology.standby().and_then(|link| link.local.clone());
+    let harmless = before_link.unwrap_or_default().union(&no_ops);
+    executed.subtract(&harmless).subtract(&sides.source.executed)
+}
+
+/// Returns the members' errant transactions that are in a complete saved copy, or were never acknowledged to a client.
+fn safe_to_discard(sides: &Sides<'_>) -> GtidSet {
+    let mut safe = GtidSet::new();
+    for server in sides.own_servers() {
+        match &server.divergence {
+            Some(divergence) if divergence.whole => safe = safe.union(&server.errant),
+            Some(divergence) => safe = safe.union(&divergence.unacknowledged),
+            None => {}
+        }
+    }
+    safe
+}
+
+/// Returns the transactions that a member lacks, and that are no longer in the source's binary logs.
+fn needed_but_purged(sides: &Sides<'_>) -> GtidSet {
+    let mut needed = GtidSet::new();
+    for server in sides.own_servers() {
+        needed = needed.union(&sides.source.purged.subtract(&server.executed));
+    }
+    needed
 }
 
 /// Returns `topology` as a standby with `link`. For [`Data::Replace`], `seed` clones the source, and the others then
 /// clone it.
 pub fn following(topology: &Topology, mut link: Link, data: Data, seed: &str, now: Wall) -> Topology {
-    let before = topology.standby().filter(|_| data == Data::Continue);
-    link.local = before.map_or((data == Data::Replace).then(GtidSet::new), |before| {
-        before.local.clone()
-    });
-    // What is known about the data holds only for one source.
-    let same = before.filter(|before| before.id == link.id || before.remote == link.remote);
-    match same {
-        Some(same) => (link.unverified, link.feeders) = (same.unverified.clone(), same.feeders.clone()),
-        None => link.unverified = (data != Data::Replace).then_some(Unverified::NotCloned),
+    let mut next = topology.clone();
+
+    // Start from knowing nothing about the data.
+    next.verification.clear();
+    link.local = None;
+    link.unverified = Some(Unverified::NotCloned);
+
+    if data == Data::Replace {
+        link.local = Some(GtidSet::new());
+        link.unverified = None;
+        link.seed = Some(seed.to_owned());
+        discard_data(&mut next, &mut link);
+    } else if data == Data::Continue
+        && let Some(old_link) = topology.standby()
+    {
+        link.local = old_link.local.clone();
+
+        // What has been verified holds only for one source.
+        let is_same_source = old_link.id == link.id || old_link.remote == link.remote;
+        if is_same_source {
+            link.unverified = old_link.unverified.clone();
+            link.feeders = old_link.feeders.clone();
+            next.verification = topology.verification.clone();
+        }
     }
-    let verification = same.map(|_| topology.verification.clone()).unwrap_or_default();
-    let topology = &Topology {
-        verification,
-        ..topology.clone()
-    };
-    if data != Data::Replace {
-        return sides::as_standby(topology, link, Reason::Standby, now);
-    }
+
+    sides::as_standby(&next, link, Reason::Standby, now)
+}
+
+/// Records that the data of every member is given up, and detaches them all until they are cloned.
+fn discard_data(topology: &mut Topology, link: &mut Link) {
     link.discarded = topology
         .members
         .values()
         .map(|member| member.server_uuid.clone())
         .collect();
-    link.seed = Some(seed.to_owned());
-    let Durability {
-        mode, sync_replicas, ..
-    } = topology.durability;
+    topology.detached.extend(link.discarded.iter().cloned());
+    for member in topology.members.values_mut() {
+        member.state = MemberState::Na;
+    }
+
     // A new epoch ends the lease, and everything that refers to the old data.
-    let mut next = Topology {
-        epoch: topology.epoch + 1,
-        primary: None,
-        last_writer: None,
-        handover: None,
-        kept_since: None,
-        lost: GtidSet::new(),
-        detached: &topology.detached | &link.discarded,
-        durability: Durability::without_members(DurabilitySettings {
-            durability: mode,
-            sync_replicas,
-        }),
-        ..topology.clone()
-    };
-    next.members
-        .values_mut()
-        .for_each(|member| member.state = MemberState::Na);
-    sides::as_standby(&next, link, Reason::Standby, now)
+    topology.epoch += 1;
+    topology.primary = None;
+    topology.last_writer = None;
+    topology.handover = None;
+    topology.kept_since = None;
+    topology.lost = GtidSet::new();
+    topology.durability = Durability::without_members(DurabilitySettings {
+        durability: topology.durability.mode,
+        sync_replicas: topology.durability.sync_replicas,
+    });
 }
 
-/// Returns `topology` without its seed, so that the members whose data is untouched elect a leader. `None` if it has
-/// none.
+/// Returns `topology` with the clone of the source abandoned, so that the members whose data is untouched elect a
+/// standby leader. `None` if no member is named as the seed of such a clone.
 pub fn without_seed(topology: &Topology) -> Option<Topology> {
     let mut next = topology.clone();
     let link = next.link.as_mut()?;
     let seed = link.seed.take()?;
-    let is_seed = |uuid: &String| {
-        topology
-            .members
-            .get(&seed)
-            .is_some_and(|member| member.server_uuid == *uuid)
-    };
-    next.detached
-        .retain(|uuid| !link.discarded.contains(uuid) || is_seed(uuid));
-    (link.discarded, link.local) = (Default::default(), None);
+
+    let mut untouched = std::mem::take(&mut link.discarded);
+    if let Some(seed) = topology.members.get(&seed) {
+        untouched.remove(&seed.server_uuid);
+    }
+    next.detached.retain(|uuid| !untouched.contains(uuid));
+
+    link.local = None;
     link.unverified = Some(Unverified::CloneAbandoned);
     Some(next)
 }

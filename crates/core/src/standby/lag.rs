@@ -1,4 +1,5 @@
-//! The lag behind an outside source, which writes no heartbeats. It needs no clock but ours.
+//! Measures the lag behind an external source, which writes no heartbeats. The agent samples the source's executed set,
+//! and the lag is the age of the newest sample that the local server has executed. This needs only the local clock.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,8 +11,8 @@ use crate::model::time::Moment;
 /// The most samples to keep. A long lag is known less precisely.
 const MAX_SAMPLES: usize = 64;
 
-/// A server that has a sample this recent is up to date. The source is read once a second.
-const CURRENT: Duration = Duration::from_millis(2500);
+/// A server that has executed a sample this recent is up to date. The source is read once a second.
+const UP_TO_DATE_AGE: Duration = Duration::from_millis(2500);
 
 /// Samples of the source's executed set.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -19,47 +20,67 @@ pub(crate) struct SourceSamples {
     /// When the newest sample that the local server has executed was taken.
     applied: Option<Moment>,
     /// The later samples, oldest first.
-    pending: VecDeque<(Moment, GtidSet)>,
+    pending: VecDeque<Sample>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+struct Sample {
+    read_at: Moment,
+    executed: GtidSet,
 }
 
 impl SourceSamples {
+    /// Samples the latest reading of the source, and drops the samples that the local server has executed.
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
         if !applies(ctx) {
-            return *self = Self::default();
+            *self = Self::default();
+            return;
         }
-        let (remote, last) = (
-            &ctx.view.server.remote,
-            self.pending.back().map(|(at, _)| *at).or(self.applied),
-        );
-        if let Some((at, head)) = remote
-            .read_at
-            .zip(remote.head.as_ref())
-            .filter(|(at, _)| Some(*at) > last)
+
+        let remote = &ctx.view.server.remote;
+        if let Some(read_at) = remote.read_at
+            && let Some(source) = &remote.head
         {
-            if self.pending.len() >= MAX_SAMPLES {
-                self.pending = std::mem::take(&mut self.pending).into_iter().step_by(2).collect();
-            }
-            self.pending.push_back((at, head.executed.clone()));
+            self.add_if_newer(read_at, &source.executed);
         }
+
         let Some(facts) = ctx.facts() else { return };
-        while self
-            .pending
-            .front()
-            .is_some_and(|(_, set)| facts.executed.contains(set))
+        while let Some(oldest) = self.pending.front()
+            && facts.executed.contains(&oldest.executed)
         {
-            self.applied = self.pending.pop_front().map(|(at, _)| at);
+            self.applied = Some(oldest.read_at);
+            self.pending.pop_front();
         }
     }
 
-    /// Returns how long ago the source had no more than the local server has now. `None` if that is unknown.
+    fn add_if_newer(&mut self, read_at: Moment, executed: &GtidSet) {
+        let newest = self.pending.back().map(|sample| sample.read_at).or(self.applied);
+        if newest.is_some_and(|newest| read_at <= newest) {
+            return;
+        }
+
+        // Make room by dropping every second sample.
+        if self.pending.len() >= MAX_SAMPLES {
+            self.pending = std::mem::take(&mut self.pending).into_iter().step_by(2).collect();
+        }
+        self.pending.push_back(Sample {
+            read_at,
+            executed: executed.clone(),
+        });
+    }
+
+    /// Returns the local server's lag, or `None` if it has not executed any sample yet.
     pub(crate) fn lag(&self, now: Moment) -> Option<Duration> {
-        self.applied
-            .map(|at| now.since(at))
-            .map(|age| if age <= CURRENT { Duration::ZERO } else { age })
+        let age = now.since(self.applied?);
+        if age <= UP_TO_DATE_AGE {
+            Some(Duration::ZERO)
+        } else {
+            Some(age)
+        }
     }
 }
 
-/// Returns whether this cluster is the standby of an outside server.
+/// Returns whether this cluster is the standby of an external source.
 pub(crate) fn applies(ctx: &Context<'_>) -> bool {
     ctx.standby().is_some_and(|link| !link.remote.is_cluster())
 }

@@ -1,6 +1,6 @@
 //! A standby cluster, and the link to its source (`docs/internals/standby.md`).
 //!
-//! A standby's leader is a primary without writes: it holds the lease, and the other members replicate from it. Each
+//! The standby leader is a primary without writes: it holds the lease, and the other members replicate from it. Each
 //! side changes only its own `topology`, and watches the other's.
 
 pub(crate) mod activation;

@@ -12,7 +12,7 @@ use crate::model::facts::{Channel, IoThread, ServerFacts};
 use crate::model::gtid::GtidSet;
 use crate::model::link::{Link, LinkReport};
 use crate::model::message::Message;
-use crate::model::records::Topology;
+use crate::model::records::{Durability, Topology};
 use crate::model::remote::RemoteView;
 use crate::model::time::milliseconds;
 use crate::recovery::errant;
@@ -20,233 +20,295 @@ use crate::recovery::errant;
 /// How long the other side may be silent before that is a problem. An election in its ZooKeeper takes less.
 const MAX_SILENCE: Duration = Duration::from_secs(10);
 
-/// The age at which the report of the standby's leader no longer shows that it is alive.
+/// The age at which the report of the standby leader no longer shows that it is alive.
 const MAX_REPORT_AGE: Duration = Duration::from_secs(3);
 
 /// The lag up to which a site switchover starts. Writes are down while the standby catches up.
 const MAX_LAG: Duration = Duration::from_secs(1);
 
-/// Returns what the holder of the lease publishes. `lag` is the local server's.
+/// Returns the state of the link for this agent to publish. `lag` is the local server's. `None` if this agent does not
+/// hold `master`, or lacks a reading that the report needs.
 pub(crate) fn of_holder(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<LinkReport> {
     ctx.own_master()?;
-    if !link.standby && link.remote.is_cluster() {
-        return Some(of_standby(ctx, link));
-    } else if !link.standby {
-        let (topology, remote) = (&ctx.topology()?.record, &ctx.view.server.remote);
-        let problem = writes_after_cut_over(topology, &ctx.facts()?.executed, remote);
-        return Some(LinkReport {
-            lag_ms: None,
-            problem,
-            obstacle: remote.error.clone(),
-        });
+
+    if link.standby {
+        return Some(as_standby_leader(ctx, link, lag));
     }
-    let problem = problem(ctx, link);
-    let obstacle = problem
-        .clone()
-        .or_else(|| ineligible(ctx))
-        .or_else(|| obstacle(ctx, link, lag));
+    if link.remote.is_cluster() {
+        return Some(of_standby(ctx, link));
+    }
+
+    // This cluster is active and has no standby. It may still watch the external source that it has replaced.
+    let topology = &ctx.topology()?.record;
+    let remote = &ctx.view.server.remote;
     Some(LinkReport {
-        lag_ms: lag.map(milliseconds),
-        problem,
-        obstacle,
+        lag_ms: None,
+        problem: writes_after_cut_over(topology, &ctx.facts()?.executed, remote),
+        obstacle: remote.error.clone(),
     })
 }
 
-/// Reports what the replaced outside server has committed beyond `executed`, or that it is writable. `read_only` does
-/// not stop an administrator.
-pub fn writes_after_cut_over(topology: &Topology, executed: &GtidSet, remote: &RemoteView) -> Option<Message> {
-    let (head, name, members) = (
-        remote.head.as_ref()?,
-        &topology.link.as_ref()?.remote,
-        topology.members.values(),
-    );
-    // As our replica, it can have a member's transactions before our own reading does.
-    let extra = members.fold(head.executed.subtract(executed), |set, it| {
-        set.of_others(&it.server_uuid)
-    });
-    let what = match extra.count() {
-        0 => (head.writable && remote.error.is_none()).then(|| "is writable again".to_owned())?,
-        count => format!(
-            "has {} that this cluster lacks ({})",
-            plural(count, "transaction"),
-            extra.first_intervals(3)
-        ),
+/// Returns the standby leader's own report. A problem with the link is also an obstacle to a site switchover.
+fn as_standby_leader(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> LinkReport {
+    let problem = problem(ctx, link);
+    let obstacle = if problem.is_some() {
+        problem.clone()
+    } else if let Some(why) = ineligible(ctx) {
+        Some(why)
+    } else {
+        obstacle(ctx, link, lag)
     };
-    Some(
-        Message::new(format!("the old {name} {what} after the cut-over"))
-            .with_hint("stop whatever writes there, and repeat its writes here")
-            .with_hint("to stop watching it, run 'mysql-ha-agent standby remove'"),
-    )
+
+    LinkReport {
+        lag_ms: lag.map(milliseconds),
+        problem,
+        obstacle,
+    }
+}
+
+/// Reports that the external source which this cluster has replaced has transactions beyond our `executed` set, or is
+/// writable. `None` if neither is known. Both are checked, because `read_only` does not stop an administrator.
+pub fn writes_after_cut_over(topology: &Topology, executed: &GtidSet, remote: &RemoteView) -> Option<Message> {
+    const SHOWN_INTERVALS: usize = 3;
+
+    let old_source = remote.head.as_ref()?;
+    let name = &topology.link.as_ref()?.remote;
+
+    // Ignore our members' GTIDs. If the old source replicates from us, it can have them before our own reading does.
+    let mut extra = old_source.executed.subtract(executed);
+    for member in topology.members.values() {
+        extra = extra.of_others(&member.server_uuid);
+    }
+
+    let what = if extra.count() > 0 {
+        format!(
+            "has {} that this cluster lacks ({})",
+            plural(extra.count(), "transaction"),
+            extra.first_intervals(SHOWN_INTERVALS)
+        )
+    } else if old_source.writable && remote.error.is_none() {
+        "is writable again".to_owned()
+    } else {
+        return None;
+    };
+
+    let message = Message::new(format!("the old {name} {what} after the cut-over"))
+        .with_hint("stop whatever writes there, and repeat its writes here")
+        .with_hint("to stop watching it, run 'mysql-ha-agent standby remove'");
+    Some(message)
 }
 
 /// Returns the standby's report, as the active side sees it.
 pub(crate) fn of_standby(ctx: &Context<'_>, link: &Link) -> LinkReport {
-    const HINT: &str = "run 'mysql-ha-agent standby follow' there, or 'standby remove' here";
     let remote = &ctx.view.server.remote;
-    let leader = remote
-        .agent
-        .as_ref()
-        .filter(|agent| ctx.now.since(agent.first_seen) < MAX_REPORT_AGE);
-    match (
-        leader.and_then(|agent| agent.record.link.as_ref()),
-        remote.counterpart(link),
-    ) {
-        _ if !remote.is_within(MAX_REPORT_AGE, ctx.now) => LinkReport::broken(describe_silence(ctx, link)),
-        (_, None) => {
-            LinkReport::broken(Message::new(format!("{} has no link to this cluster", link.remote)).with_hint(HINT))
-        }
-        (Some(report), _) => report.clone(),
-        _ => LinkReport::broken(
-            Message::new(format!("{} has no working leader", link.remote)).with_hint("run 'status' there"),
-        ),
+    if !remote.is_within(MAX_REPORT_AGE, ctx.now) {
+        return LinkReport::broken(describe_silence(ctx, link));
     }
+
+    if remote.counterpart(link).is_none() {
+        let problem = Message::new(format!("{} has no link to this cluster", link.remote));
+        let hint = "run 'mysql-ha-agent standby follow' there, or 'standby remove' here";
+        return LinkReport::broken(problem.with_hint(hint));
+    }
+
+    if let Some(leader) = &remote.agent
+        && ctx.now.since(leader.first_seen) < MAX_REPORT_AGE
+        && let Some(report) = &leader.record.link
+    {
+        return report.clone();
+    }
+
+    let problem = Message::new(format!("{} has no working leader", link.remote));
+    LinkReport::broken(problem.with_hint("run 'status' there"))
 }
 
+/// Explains why there is no recent reading of the other side.
 fn describe_silence(ctx: &Context<'_>, link: &Link) -> Message {
     let error = ctx.view.server.remote.error.clone();
     let why = error.unwrap_or_else(|| Message::new("it has not answered yet"));
     why.context(format!("cannot read {}", link.remote))
 }
 
-/// Returns why the leader does not replicate from the source, or could not follow a failover there.
+/// Returns why the standby leader does not replicate from the source, or could not continue after a failover there.
+/// `None` if no problem is known.
 pub(crate) fn problem(ctx: &Context<'_>, link: &Link) -> Option<Message> {
-    let (server, remote, name) = (&ctx.view.server, &ctx.view.server.remote, &link.remote);
-    if !server.errant.is_empty() {
-        let extra = describe_errant(&server.errant);
-        let mut message = Message::new(format!("the standby has diverged from {name}: {extra} on {}", ctx.me()));
-        if let Some(examined) = errant::examined(ctx) {
-            message = message.and(examined.text());
-        }
+    let remote = &ctx.view.server.remote;
+    let name = &link.remote;
 
-        let hint = "run 'mysql-ha-agent standby follow' on the standby, which replaces its data with a clone";
-        return Some(message.with_hint(hint));
+    if !ctx.view.server.errant.is_empty() {
+        return Some(describe_divergence(ctx, link));
     }
-    if link.final_set.is_some() && ctx.now.since(ctx.topology()?.first_seen) > MAX_REPORT_AGE {
-        return Some(
-            Message::new(format!(
-                "no cluster is active: {name} has not taken over after the site switchover"
-            ))
-            .with_hint(
-                "it does once its leader has caught up; if it is lost, run 'mysql-ha-agent standby promote \
-                 --allow-data-loss' on the former source",
-            ),
-        );
+
+    let has_offered_writes = link.final_set.is_some();
+    if has_offered_writes && ctx.now.since(ctx.topology()?.first_seen) > MAX_REPORT_AGE {
+        let text = format!("no cluster is active: {name} has not taken over after the site switchover");
+        let hint = "it does once its leader has caught up; if it is lost, run 'mysql-ha-agent standby promote \
+                    --allow-data-loss' on the former source";
+        return Some(Message::new(text).with_hint(hint));
     }
+
     if !remote.is_within(MAX_SILENCE, ctx.now) && remote.error.is_some() {
         let silence = describe_silence(ctx, link);
         return Some(silence.with_hint("if it is lost, see 'mysql-ha-agent standby promote --dry-run'"));
     }
-    let is_known = remote.counterpart(link).is_some_and(|other| other.remote.is_cluster());
-    if name.is_cluster() && remote.read_at.is_some() && !is_known {
-        let hint = "run 'mysql-ha-agent standby follow'";
-        return Some(
-            Message::new(format!(
-                "{name} does not know this standby, and would not ask it after an outage"
-            ))
-            .with_hint(hint),
-        );
+
+    let source_knows_us = remote.counterpart(link).is_some_and(|other| other.remote.is_cluster());
+    if link.remote.is_cluster() && remote.read_at.is_some() && !source_knows_us {
+        let text = format!("{name} does not know this standby, and would not ask it after an outage");
+        return Some(Message::new(text).with_hint("run 'mysql-ha-agent standby follow'"));
     }
-    let failure = ctx
-        .attempts(MysqlKind::FollowSource)
-        .failure()
-        .map(|failure| failure.why.clone());
-    let why = ctx
-        .channel()
-        .and_then(describe_error)
-        .or(failure)
-        .filter(|_| !upstream::is_connected(ctx));
-    let why = why.map(|why| why.context(format!("not replicating from {name}")));
-    upstream::shared_server_id(&ctx.view.snapshot, &remote.server_ids).or(why)
+
+    if let Some(conflict) = upstream::shared_server_id(&ctx.view.snapshot, &remote.server_ids) {
+        return Some(conflict);
+    }
+
+    if upstream::is_connected(ctx) {
+        return None;
+    }
+    let why = match ctx.channel().and_then(describe_error) {
+        Some(error) => error,
+        None => ctx.attempts(MysqlKind::FollowSource).failure()?.why.clone(),
+    };
+    Some(why.context(format!("not replicating from {name}")))
 }
 
+/// Describes the standby leader's errant transactions.
+fn describe_divergence(ctx: &Context<'_>, link: &Link) -> Message {
+    let name = &link.remote;
+    let extra = describe_errant(&ctx.view.server.errant);
+    let mut message = Message::new(format!("the standby has diverged from {name}: {extra} on {}", ctx.me()));
+    if let Some(examined) = errant::examined(ctx) {
+        message = message.and(examined.text());
+    }
+
+    message.with_hint("run 'mysql-ha-agent standby follow' on the standby, which replaces its data with a clone")
+}
+
+/// Returns the error that has stopped the channel's applier or IO thread, if any, with a hint.
 fn describe_error(channel: &Channel) -> Option<Message> {
     const CLONE: &str = "run 'mysql-ha-agent standby follow --clone' on the standby, which replaces its data";
-    let (error, hint) = match channel {
-        _ if !channel.sql_running && !channel.sql_error.is_empty() => (
-            &channel.sql_error,
-            format!("fix the cause and run START REPLICA on the leader, or {CLONE}"),
-        ),
-        _ if channel.is_purged() => (
-            &channel.io_error,
-            format!("it has purged binary logs that are needed; {CLONE}"),
-        ),
-        _ if channel.io == IoThread::Yes || channel.io_error.is_empty() => return None,
-        _ if channel.is_refused() => (
-            &channel.io_error,
-            format!(
-                "give '{}' on the source the password in mysql.replication",
-                channel.user
-            ),
-        ),
-        _ => (
-            &channel.io_error,
-            "check the source, and the network between the sites".to_owned(),
-        ),
+
+    if !channel.sql_running && !channel.sql_error.is_empty() {
+        let hint = format!("fix the cause and run START REPLICA on the leader, or {CLONE}");
+        return Some(Message::new(&channel.sql_error).with_hint(hint));
+    }
+
+    if channel.is_purged() {
+        let hint = format!("it has purged binary logs that are needed; {CLONE}");
+        return Some(Message::new(&channel.io_error).with_hint(hint));
+    }
+
+    if channel.io == IoThread::Yes || channel.io_error.is_empty() {
+        return None;
+    }
+    let hint = if channel.is_refused() {
+        format!(
+            "give '{}' on the source the password in mysql.replication",
+            channel.user
+        )
+    } else {
+        "check the source, and the network between the sites".to_owned()
     };
-    Some(Message::new(error).with_hint(hint))
+    Some(Message::new(&channel.io_error).with_hint(hint))
 }
 
-/// Returns why the leader must not take over, although it may have every GTID.
+/// Returns why the standby leader must not take over, although it may have every GTID. `None` if no reason is known.
 pub(super) fn ineligible(ctx: &Context<'_>) -> Option<Message> {
     let Some(server) = ctx.server_of(ctx.me()) else {
         return Some("the leader has not reported yet".into());
     };
-    let filters = (!server.filters.is_empty() || server.filtered.is_some() || server.lacks_rows).then(|| {
-        Message::new("it may lack rows").with_hint("remove any replication filter, and run 'standby follow --clone'")
-    });
-    let why = filters.or(server
-        .ineligible
-        .first()
-        .map(|it| server.blocked.as_ref().unwrap_or(&it.why).clone()));
-    why.map(|why| why.context(format!("{} cannot be promoted", ctx.me())))
-        .or(trust::doubt(&ctx.topology()?.record, ctx.me()))
+    let topology = &ctx.topology()?.record;
+    let subject = format!("{} cannot be promoted", ctx.me());
+
+    let may_lack_rows = !server.filters.is_empty() || server.filtered.is_some() || server.lacks_rows;
+    if may_lack_rows {
+        let hint = "remove any replication filter, and run 'standby follow --clone'";
+        return Some(Message::new("it may lack rows").with_hint(hint).context(subject));
+    }
+
+    if let Some(problem) = server.ineligible.first() {
+        let why = server.blocked.as_ref().unwrap_or(&problem.why);
+        return Some(why.clone().context(subject));
+    }
+
+    trust::doubt(topology, ctx.me())
 }
 
 /// Returns why a standby whose link has no problem could not take over without a long wait.
 fn obstacle(ctx: &Context<'_>, link: &Link, lag: Option<Duration>) -> Option<Message> {
-    let (durability, remote, name) = (
-        &ctx.topology()?.record.durability,
-        &ctx.view.server.remote,
-        &link.remote,
-    );
-    let head = upstream::source(ctx, link).filter(|_| remote.is_within(MAX_REPORT_AGE, ctx.now));
-    let Some((head, local)) = head.zip(link.local.as_ref()) else {
-        return Some(format!("{name} has no primary").into());
+    let durability = &ctx.topology()?.record.durability;
+    let remote = &ctx.view.server.remote;
+    let name = &link.remote;
+
+    let no_primary = || Message::new(format!("{name} has no primary"));
+    let source = match upstream::source(ctx, link) {
+        Some(source) if remote.is_within(MAX_REPORT_AGE, ctx.now) => source,
+        _ => return Some(no_primary()),
     };
-    let Some(facts) = ctx.facts().filter(|_| ctx.healthy() && upstream::is_connected(ctx)) else {
-        return Some(format!("the leader is not connected to {name}").into());
+    let Some(before_link) = &link.local else {
+        return Some(no_primary());
     };
-    let source = remote.agent.as_ref().map(|agent| &agent.record);
-    let filters = source.and_then(|agent| Some(&agent.server.as_ref()?.log_filters));
-    if let Some(filters) = filters.filter(|filters| !filters.is_empty() && **filters != facts.log_filters) {
-        return Some(
-            Message::new(format!("{name} does not log all writes ({})", filters.join(", ")))
-                .with_hint("remove that filter"),
-        );
-    } else if let Some(found) = source.and_then(rehearsals::local_obstacle) {
-        return Some(found.why);
+    let facts = match ctx.facts() {
+        Some(facts) if ctx.healthy() && upstream::is_connected(ctx) => facts,
+        _ => return Some(format!("the leader is not connected to {name}").into()),
+    };
+
+    if let Some(obstacle) = obstacle_on_source(remote, link, facts) {
+        return Some(obstacle);
     }
 
-    let is_handing_over = !name.is_cluster() || remote.pending(false).is_some() || remote.offer(link).is_some();
-    match lag {
-        _ if !head.writable && !is_handing_over => return Some(format!("the primary of {name} is read-only").into()),
-        // A source that has disabled writes for a site switchover writes no heartbeats.
-        _ if !head.writable && facts.executed.contains(&head.executed) => {}
-        Some(lag) if lag <= MAX_LAG => {}
-        Some(lag) => return Some(describe_lag(facts, lag)),
-        None => return Some("the standby's lag is not known yet".into()),
+    let has_switchover_request = remote.pending(false).is_some();
+    let may_be_handing_over = !link.remote.is_cluster() || has_switchover_request || remote.offer(link).is_some();
+    if !source.writable && !may_be_handing_over {
+        return Some(format!("the primary of {name} is read-only").into());
     }
-    if name.is_cluster() && !head.executed.contains(local) {
-        return Some(Message::new(format!(
-            "{name} has yet to receive the GTIDs that the standby had before the link"
-        )));
+
+    // A source that has disabled writes for a site switchover writes no heartbeats, so the lag says nothing then.
+    let has_final_set = !source.writable && facts.executed.contains(&source.executed);
+    if !has_final_set {
+        let Some(lag) = lag else {
+            return Some("the standby's lag is not known yet".into());
+        };
+        if lag > MAX_LAG {
+            return Some(describe_lag(facts, lag));
+        }
     }
+
+    if link.remote.is_cluster() && !source.executed.contains(before_link) {
+        return Some(format!("{name} has yet to receive the GTIDs that the standby had before the link").into());
+    }
+
+    too_few_acknowledgers(ctx, durability)
+}
+
+/// Returns an obstacle that the agent of the source's primary reports, if any. `local` describes the standby leader.
+fn obstacle_on_source(remote: &RemoteView, link: &Link, local: &ServerFacts) -> Option<Message> {
+    let agent = &remote.agent.as_ref()?.record;
+
+    if let Some(server) = &agent.server
+        && !server.log_filters.is_empty()
+        && server.log_filters != local.log_filters
+    {
+        let name = &link.remote;
+        let text = format!("{name} does not log all writes ({})", server.log_filters.join(", "));
+        return Some(Message::new(text).with_hint("remove that filter"));
+    }
+
+    rehearsals::local_obstacle(agent).map(|obstacle| obstacle.why)
+}
+
+/// Reports that too few of the standby's replicas could acknowledge commits after a takeover, if that is so.
+fn too_few_acknowledgers(ctx: &Context<'_>, durability: &Durability) -> Option<Message> {
     let count = acknowledging_members(ctx, durability).count();
-    let why = format!(
+    if !durability.has_sync_set() || durability.is_enough(count) {
+        return None;
+    }
+
+    let text = format!(
         "{count} of {} required replicas of the standby could acknowledge",
         durability.ack_count()
     );
-    (durability.has_sync_set() && !durability.is_enough(count)).then(|| why.into())
+    Some(text.into())
 }
 
 /// Describes a lag that is too high for a site switchover.

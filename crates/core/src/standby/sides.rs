@@ -11,44 +11,48 @@ use crate::model::records::{MemberState, Role, Topology};
 use crate::model::time::Wall;
 use crate::verification::unverified;
 
-/// Returns our side after a look at the `other`. `None` if it stays as it is.
+/// Returns our side of the link, updated from a reading of the `other` side. `None` if nothing changes.
 pub fn after_reading(own: &Link, other: &Link) -> Option<Link> {
-    // The generation of an offer is taken only together with the writes.
+    // We adopt only an active side's generation. That of a handover offer is adopted when we take over the writes.
     let generation = if other.standby {
         own.generation
     } else {
         own.generation.max(other.generation)
     };
     if own.is_superseded_by(other) {
-        return Some(own.with_role(generation, true));
+        let as_standby = own.with_role(generation, true);
+        return Some(as_standby);
     }
+
+    // Once the other side is active in the newest generation, any offer of ours is over.
     let mut next = own.clone();
     if !other.standby && other.generation == generation {
-        (next.generation, next.final_set) = (generation, None);
+        next.generation = generation;
+        next.final_set = None;
     }
     (next != *own).then_some(next)
 }
 
-/// Returns the side of an active cluster that has disabled writes for a site switchover.
+/// Returns our side of the link once we have disabled writes for a site switchover: a standby in the next generation,
+/// which offers the writes to the other side. That side must first execute `final_set`.
 pub fn offering(own: &Link, final_set: GtidSet) -> Link {
     let mut next = own.with_role(own.generation.saturating_add(1), true);
     next.final_set = Some(final_set);
     next
 }
 
-/// Returns the side of a standby that takes over. Unless it accepts an offer, it supersedes the `other` side.
+/// Returns our side of the link once this standby has become active. Unless it accepts an offer, it supersedes the
+/// `other` side with a higher generation.
 pub fn activated(own: &Link, other: Option<&Link>) -> Link {
     let generation = match other {
         Some(other) if own.offer(other).is_some() => other.generation,
-        _ => own
-            .generation
-            .max(other.map_or(0, |other| other.generation))
-            .saturating_add(1),
+        Some(other) => own.generation.max(other.generation).saturating_add(1),
+        None => own.generation.saturating_add(1),
     };
     own.with_role(generation, false)
 }
 
-/// Returns `topology` as a standby with this side of a link. A primary stays on as the leader.
+/// Returns `topology` as a standby with this side of a link. A primary stays on as the standby leader.
 pub fn as_standby(topology: &Topology, link: Link, reason: Reason, since: Wall) -> Topology {
     let mut next = Topology {
         link: Some(link),
@@ -58,23 +62,34 @@ pub fn as_standby(topology: &Topology, link: Link, reason: Reason, since: Wall) 
         ..topology.clone()
     };
     next.durability.stand_by();
-    // The members are compared with the source from now on.
+
+    // The members are compared with the source from now on. The cluster's own reason to count as unverified moves to
+    // the link if a member may have unlogged writes, and is dropped otherwise.
     if let Some(why) = next.unverified.take()
         && next.verification.values().any(|record| record.may_have_unlogged_writes)
     {
         unverified::suspect(&mut next, why, None);
     }
+
     if let Some(leader) = topology.primary.as_ref().and_then(|name| next.members.get_mut(name)) {
         leader.state = MemberState::Read;
     }
     next
 }
 
-/// Records what the other side has done. Any agent does, because there may be no primary.
+/// Updates our side of the link in `topology` after the other side has taken over, or begun to. Every agent runs this
+/// rule, because there may be no primary. `None` if there is nothing to record.
 pub(crate) fn record(ctx: &Context<'_>) -> Option<Outcome> {
-    let (topology, own) = (ctx.topology()?, ctx.link()?);
-    let link = after_reading(own, ctx.view.server.remote.counterpart(own)?).or_else(|| challenged(ctx, own))?;
-    if own.standby == link.standby {
+    let topology = ctx.topology()?;
+    let own = ctx.link()?;
+    let other = ctx.view.server.remote.counterpart(own)?;
+    let link = match after_reading(own, other) {
+        Some(updated) => updated,
+        None => with_challenge(ctx, own)?,
+    };
+
+    let keeps_role = own.standby == link.standby;
+    if keeps_role {
         let next = Topology {
             link: Some(link),
             ..topology.record.clone()
@@ -82,6 +97,7 @@ pub(crate) fn record(ctx: &Context<'_>) -> Option<Outcome> {
         let outcome = Outcome::wait(Role::Replica, Reason::Standby, format!("{} is taking over", own.remote));
         return Some(outcome.write(Purpose::Members, vec![Op::set_topology(next, topology.version)]));
     }
+
     let text = format!(
         "{} was promoted in place of this cluster, which is now its standby",
         own.remote
@@ -91,39 +107,61 @@ pub(crate) fn record(ctx: &Context<'_>) -> Option<Outcome> {
         Op::set_topology(next, topology.version),
         incident(ctx, Reason::Superseded, ctx.me(), text.clone()),
     ];
-    Some(
-        Outcome::wait(Role::Replica, Reason::Superseded, text)
-            .write(Purpose::Members, ops)
-            .urgent(),
-    )
+    let outcome = Outcome::wait(Role::Replica, Reason::Superseded, text);
+    Some(outcome.write(Purpose::Members, ops).urgent())
 }
 
-/// Returns our side with the standby's forced promotion recorded, which then need not wait. No agent may be about to
-/// enable writes.
-fn challenged(ctx: &Context<'_>, own: &Link) -> Option<Link> {
+/// Returns our side of the link with the standby's forced promotion recorded as its `challenge`. The standby then need
+/// not wait for our grace period. `None` if there is no new promotion, or we cannot guarantee to stay read-only.
+fn with_challenge(ctx: &Context<'_>, own: &Link) -> Option<Link> {
+    let forced_promotion = ctx.view.server.remote.pending(true)?;
+    let is_recorded = own.challenge.as_ref() == Some(forced_promotion);
+    if is_recorded || own.standby || own.overridden {
+        return None;
+    }
+
+    // No agent may be about to enable writes.
+    let has_no_primary = ctx.topology()?.record.primary.is_none() && ctx.others_master().is_none();
+    let stays_read_only = !ctx.writable() && ctx.actions().enabling_writes_until < Some(ctx.now);
+    if !has_no_primary || !stays_read_only {
+        return None;
+    }
+
     let mut next = own.clone();
-    next.challenge = Some(ctx.view.server.remote.pending(true)?.clone());
-    let is_vacant = ctx.topology()?.record.primary.is_none() && ctx.others_master().is_none();
-    let is_read_only = !ctx.writable() && ctx.actions().enabling_writes_until < Some(ctx.now);
-    (is_vacant && is_read_only && !own.standby && !own.overridden && next != *own).then_some(next)
+    next.challenge = Some(forced_promotion.clone());
+    Some(next)
 }
 
-/// Returns `topology` with the details of its link up to date, or `None` if they are. For the holder of the lease.
+/// Returns `topology` with the details of its link updated, or `None` if nothing changes. The lease holder calls this.
 pub(crate) fn maintained(ctx: &Context<'_>, topology: &Topology) -> Option<Topology> {
-    let (mut link, remote) = (topology.link.clone()?, &ctx.view.server.remote);
-    link.overridden &= !ctx.accepts_writes();
-    link.challenge.take_if(|_| ctx.accepts_writes());
+    let recorded = topology.link.as_ref()?;
+    let remote = &ctx.view.server.remote;
+    let mut link = recorded.clone();
+
+    // An override and a challenge last only until a primary is writable again.
+    if ctx.accepts_writes() {
+        link.overridden = false;
+        link.challenge = None;
+    }
+
     if !remote.addresses.is_empty() {
         link.servers.clone_from(&remote.addresses);
     }
-    // Only a reading of a fenced server has all of its own transactions.
-    let facts = ctx
-        .facts()
-        .filter(|facts| facts.super_read_only && ctx.read_since_fence());
-    if let Some((facts, head)) = facts.zip(remote.head.as_ref()).filter(|_| link.local.is_none()) {
-        link.local = Some(facts.executed.subtract(&head.executed));
+
+    // Record the transactions from before the link. Only a reading of a fenced server has all of them.
+    if link.local.is_none()
+        && let Some(source) = &remote.head
+        && let Some(facts) = ctx.facts()
+        && facts.super_read_only
+        && ctx.read_since_fence()
+    {
+        link.local = Some(facts.executed.subtract(&source.executed));
     }
-    (topology.link.as_ref() != Some(&link)).then(|| Topology {
+
+    if link == *recorded {
+        return None;
+    }
+    Some(Topology {
         link: Some(link),
         ..topology.clone()
     })

@@ -1,5 +1,11 @@
 //! Whether equal GTIDs mean that a standby has its source's data (`docs/internals/standby.md#the-data`).
+//!
+//! They do only if every *upstream* has passed on all transactions unchanged. An upstream is a server through which
+//! transactions reach the standby's members: the standby leader, and the server that it replicates from, which is
+//! usually an upstream replica at the source. A defect shows only in a later report of that server's agent, so
+//! `link.feeders` lists each upstream until such a report has cleared it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::upstream;
@@ -15,69 +21,161 @@ use crate::model::time::Moment;
 use crate::model::unverified::Unverified;
 use crate::verification::{self, unverified};
 
-/// Returns why the leader cannot vouch for the standby's data.
+/// Returns why the standby's data may not be the source's: a member was found to differ, or the data of the standby
+/// leader is unverified. `None` if neither applies, or if the cluster is not a standby.
 pub fn doubt(topology: &Topology, leader: &str) -> Option<Message> {
     topology.standby()?;
-    let why = unverified::reason(topology, leader);
-    let differing = topology
-        .members
-        .keys()
-        .find_map(|name| Some(verification::finding(topology, name)?.context(name)));
-    let hint = "run 'mysql-ha-agent verify' on the standby";
-    let unverified =
-        why.map(|why| Message::new(format!("the standby's data is not verified, and {why}")).with_hint(hint));
-    differing.or(unverified)
-}
 
-/// Returns the record of the agent, on either side, whose server has this UUID, and its cluster's `topology`.
-fn report<'a>(ctx: &Context<'a>, uuid: &str) -> Option<(&'a Topology, &'a Versioned<AgentRecord>)> {
-    let has_uuid = |agent: &&Versioned<AgentRecord>| agent.record.server.iter().any(|it| it.server_uuid == uuid);
-    let sides = [&ctx.view.server.remote.cluster, &ctx.view.snapshot];
-    sides
-        .into_iter()
-        .find_map(|side| side.topology.record().zip(side.agents.values().find(has_uuid)))
-}
-
-/// Returns why a running feeder of the other side may not have passed all of `final_set` on. A defect shows only in a
-/// report that covers those transactions.
-pub(crate) fn unproven_feeder(ctx: &Context<'_>, final_set: &GtidSet) -> Option<String> {
-    ctx.view.server.remote.link.as_ref()?.feeders.iter().find_map(|uuid| {
-        let Some((topology, Versioned { record, .. })) = report(ctx, uuid) else {
-            // A member that was lost before this switchover is no longer `Read`.
-            let (name, member) = ctx
-                .topology()?
-                .record
-                .members
-                .iter()
-                .find(|(_, it)| it.server_uuid == *uuid)?;
-            return (member.state == MemberState::Read).then(|| format!("{name}, which feeds the standby, is silent"));
-        };
-        let is_behind = !record
-            .server
-            .as_ref()
-            .filter(|server| server.healthy)?
-            .executed
-            .contains(final_set);
-
-        let name = &record.name;
-        if let Some(defect) = feeders::defect(topology, record) {
-            return Some(format!("{name}, which feeds the standby, {defect}"));
+    for name in topology.members.keys() {
+        if let Some(difference) = verification::finding(topology, name) {
+            return Some(difference.context(name));
         }
-        is_behind.then(|| format!("{name}, which feeds the standby, has not reported the last transactions"))
-    })
+    }
+
+    let why = unverified::reason(topology, leader)?;
+    let message = Message::new(format!("the standby's data is not verified, and {why}"));
+    Some(message.with_hint("run 'mysql-ha-agent verify' on the standby"))
 }
 
-/// Returns a time since which the standby has had its present feeders, or `None` while the leader changes its source.
+/// Returns `topology` with its list of upstreams updated. If the standby may have received wrong or incomplete data,
+/// the result also marks it as unverified, which voids all earlier comparisons. The standby leader calls this.
+///
+/// Returns `None` if nothing changes, if the cluster is not a standby, or until both the local server and the source
+/// have been read.
+pub(crate) fn tracked(ctx: &Context<'_>, topology: &Topology) -> Option<Topology> {
+    let facts = ctx.facts()?;
+    let mut link = topology.link.clone()?;
+    if !link.standby || ctx.view.server.remote.read_at.is_none() {
+        return None;
+    }
+
+    // An upstream leaves the list only if it is clean, or if the data becomes unverified.
+    let mut upstreams = BTreeSet::new();
+    let mut unverified_because = None;
+    for uuid in &link.feeders {
+        match assess(ctx, topology, uuid) {
+            Assessment::Clean => {}
+            Assessment::AwaitingReport => {
+                upstreams.insert(uuid.clone());
+            }
+            Assessment::Faulty(cause) => unverified_because = Some(cause),
+            Assessment::Gone => {
+                // Only one cause is recorded, and a known defect takes precedence.
+                unverified_because.get_or_insert(Unverified::UpstreamReplaced);
+            }
+        }
+    }
+
+    // The servers that pass on transactions now are always listed, whatever their last report said.
+    if upstream::is_connected(ctx)
+        && let Some(channel) = &facts.channel
+        && !channel.source_uuid.is_empty()
+    {
+        upstreams.insert(channel.source_uuid.clone());
+    }
+    if !facts.server_uuid.is_empty() {
+        upstreams.insert(facts.server_uuid.clone());
+    }
+    link.feeders = upstreams;
+
+    // No upstream can pass on what the source's primary has not logged.
+    if source_may_have_unlogged_writes(ctx) {
+        unverified_because = Some(Unverified::UnloggedWritesOnSource);
+    }
+
+    let mut next = topology.clone();
+    next.link = Some(link);
+    if let Some(cause) = unverified_because {
+        unverified::suspect(&mut next, cause, None);
+    }
+    (next != *topology).then_some(next)
+}
+
+/// What is known about a listed upstream.
+enum Assessment {
+    /// Its agent has checked it since the standby leader last changed its source, and found no defect.
+    Clean,
+    /// It still exists, but no report has cleared it yet.
+    AwaitingReport,
+    /// It has a defect.
+    Faulty(Unverified),
+    /// Neither side has this server any more, so it can never be checked.
+    Gone,
+}
+
+/// Assesses the upstream whose `server_uuid` is `uuid`. `topology` is the standby's.
+fn assess(ctx: &Context<'_>, topology: &Topology, uuid: &str) -> Assessment {
+    let Some(report) = find_report(ctx, uuid) else {
+        if exists_on_either_side(ctx, topology, uuid) {
+            return Assessment::AwaitingReport;
+        }
+        return Assessment::Gone;
+    };
+
+    let agent = &report.agent.record;
+    if let Some(defect) = feeders::defect(report.topology, agent) {
+        let member = agent.name.clone();
+        return Assessment::Faulty(Unverified::FaultyUpstream { member, defect });
+    }
+
+    if !upstream::is_connected(ctx) || agent.reason == Reason::Starting {
+        return Assessment::AwaitingReport;
+    }
+
+    // Only a reading from after the change of source covers everything that a former upstream has passed on.
+    match source_unchanged_since(ctx) {
+        Some(since) if has_read_since(report.agent, since) => Assessment::Clean,
+        _ => Assessment::AwaitingReport,
+    }
+}
+
+/// What an upstream's agent has published.
+struct UpstreamReport<'a> {
+    agent: &'a Versioned<AgentRecord>,
+    /// The `topology` of that agent's cluster.
+    topology: &'a Topology,
+}
+
+/// Looks for the agent that reports on the server `uuid`, first on the other side and then on ours.
+fn find_report<'a>(ctx: &Context<'a>, uuid: &str) -> Option<UpstreamReport<'a>> {
+    for cluster in [&ctx.view.server.remote.cluster, &ctx.view.snapshot] {
+        let Some(topology) = cluster.topology.record() else {
+            continue;
+        };
+
+        for agent in cluster.agents.values() {
+            if let Some(server) = &agent.record.server
+                && server.server_uuid == uuid
+            {
+                return Some(UpstreamReport { agent, topology });
+            }
+        }
+    }
+    None
+}
+
+/// Returns whether the server `uuid` is a member of either cluster, or is the source server itself.
+fn exists_on_either_side(ctx: &Context<'_>, own: &Topology, uuid: &str) -> bool {
+    let remote = &ctx.view.server.remote;
+    let has_member = |topology: &Topology| topology.members.values().any(|member| member.server_uuid == uuid);
+    let is_source_server = remote.head.as_ref().is_some_and(|head| head.server_uuid == uuid);
+
+    has_member(own) || remote.cluster.topology.record().is_some_and(has_member) || is_source_server
+}
+
+/// Returns a time since which the standby has had its present upstreams. `None` while this agent is changing its
+/// source, or if it is not the standby leader.
 fn source_unchanged_since(ctx: &Context<'_>) -> Option<Moment> {
     if ctx.actions().running == Some(MysqlKind::FollowSource) {
         return None;
     }
 
-    // An earlier leader, or an earlier process of this agent, may have changed it at its very end.
+    // An earlier standby leader, or an earlier process of this agent, may have changed the source just before it ended.
     let leading_since = ctx.own_master()?.first_seen;
-    ctx.attempts(MysqlKind::FollowSource)
-        .returned_at()
-        .max(Some(leading_since))
+    match ctx.attempts(MysqlKind::FollowSource).returned_at() {
+        Some(changed_at) => Some(changed_at.max(leading_since)),
+        None => Some(leading_since),
+    }
 }
 
 /// Returns whether the agent's record shows its server as it was after `moment`. A new record can have an old reading.
@@ -91,65 +189,60 @@ fn has_read_since(agent: &Versioned<AgentRecord>, moment: Moment) -> bool {
     agent.first_seen > moment + reading_age + agent.record.intervals.heartbeat()
 }
 
-/// Returns `topology` with its feeders up to date, or `None` if they are. One that has a defect voids what was known
-/// about the data.
-pub(crate) fn tracked(ctx: &Context<'_>, topology: &Topology) -> Option<Topology> {
-    let (facts, remote, mut next) = (ctx.facts()?, &ctx.view.server.remote, topology.clone());
-    let link = next
-        .link
-        .as_mut()
-        .filter(|link| link.standby && remote.read_at.is_some())?;
-    let source = facts
-        .channel
-        .as_ref()
-        .filter(|_| upstream::is_connected(ctx))
-        .map(|channel| &channel.source_uuid);
-    let left_at = source_unchanged_since(ctx);
-    let mut defect = None;
-    let sides = [remote.cluster.topology.record(), Some(topology)];
-    link.feeders.retain(|uuid| {
-        if let Some((topology, agent)) = report(ctx, uuid) {
-            let record = &agent.record;
-            let found = feeders::defect(topology, record);
-            defect = found
-                .map(|defect| Unverified::FaultyUpstream {
-                    member: record.name.clone(),
-                    defect,
-                })
-                .or(defect.take());
-            let is_later = left_at.is_some_and(|at| has_read_since(agent, at));
-            return found.is_none() && !(source.is_some() && is_later && record.reason != Reason::Starting);
-        }
-        let members = sides
-            .into_iter()
-            .flatten()
-            .flat_map(|side| side.members.values().map(|it| &it.server_uuid));
-        let exists = members
-            .chain(remote.head.iter().map(|head| &head.server_uuid))
-            .any(|known| known == uuid);
-        if !exists && defect.is_none() {
-            defect = Some(Unverified::UpstreamReplaced);
-        }
-        exists
-    });
-    link.feeders.extend(
-        source
-            .into_iter()
-            .chain([&facts.server_uuid])
-            .filter(|uuid| !uuid.is_empty())
-            .cloned(),
-    );
-
-    // No feeder passes on what the source's primary has not logged.
-    let has_unlogged = |source: &Topology| {
-        let primary = source.writer().and_then(|name| verification::of(source, name));
-        primary.is_some_and(|record| record.may_have_unlogged_writes)
+/// Returns whether the source cluster has recorded that its primary may have writes outside the binary log.
+fn source_may_have_unlogged_writes(ctx: &Context<'_>) -> bool {
+    let Some(source) = ctx.view.server.remote.cluster.topology.record() else {
+        return false;
     };
-    if remote.cluster.topology.record().is_some_and(has_unlogged) {
-        defect = Some(Unverified::UnloggedWritesOnSource);
+    let Some(primary) = source.writer() else { return false };
+
+    verification::of(source, primary).is_some_and(|record| record.may_have_unlogged_writes)
+}
+
+/// Returns why one of the standby's upstreams may not have passed on all of `final_set`, or `None` if there is no such
+/// upstream. The active side calls this before it hands over the writes.
+pub(crate) fn unproven_feeder(ctx: &Context<'_>, final_set: &GtidSet) -> Option<String> {
+    let standby_link = ctx.view.server.remote.link.as_ref()?;
+    standby_link
+        .feeders
+        .iter()
+        .find_map(|uuid| match find_report(ctx, uuid) {
+            Some(report) => why_report_is_no_proof(&report, final_set),
+            None => describe_newly_silent(ctx, uuid),
+        })
+}
+
+/// Returns why the report on a running upstream does not prove that it has passed on `final_set`. `None` if it does, or
+/// if that server is down.
+fn why_report_is_no_proof(report: &UpstreamReport<'_>, final_set: &GtidSet) -> Option<String> {
+    let agent = &report.agent.record;
+    let name = &agent.name;
+    let server = agent.server.as_ref()?;
+    if !server.healthy {
+        return None;
     }
-    if let Some(why) = defect {
-        unverified::suspect(&mut next, why, None);
+
+    if let Some(defect) = feeders::defect(report.topology, agent) {
+        return Some(format!("{name}, which feeds the standby, {defect}"));
     }
-    (next != *topology).then_some(next)
+
+    // A defect shows only in a report that covers those transactions.
+    if !server.executed.contains(final_set) {
+        return Some(format!(
+            "{name}, which feeds the standby, has not reported the last transactions"
+        ));
+    }
+    None
+}
+
+/// Describes an upstream without a report, if it is one of our members and fell silent during this switchover.
+fn describe_newly_silent(ctx: &Context<'_>, uuid: &str) -> Option<String> {
+    let members = &ctx.topology()?.record.members;
+    let (name, member) = members.iter().find(|(_, member)| member.server_uuid == uuid)?;
+
+    // A member that was lost before this switchover is no longer `Read`.
+    if member.state != MemberState::Read {
+        return None;
+    }
+    Some(format!("{name}, which feeds the standby, is silent"))
 }

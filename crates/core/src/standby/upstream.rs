@@ -1,4 +1,4 @@
-//! The leader's channel to the source.
+//! The standby leader's replication channel to the source.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,159 +12,219 @@ use crate::model::gtid::GtidSet;
 use crate::model::link::Link;
 use crate::model::message::Message;
 use crate::model::reason::Reason;
-use crate::model::records::{AgentRecord, Role};
+use crate::model::records::Role;
 use crate::model::remote::RemoteServer;
 use crate::model::snapshot::ClusterSnapshot;
 use crate::model::time::Moment;
 use crate::retry;
 
-/// A replica of the source is chosen up to the first lag, and left above the second.
-const RELAY_LAG: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(5)];
+/// The highest lag at which a replica of the source is chosen as the upstream replica.
+const MAX_LAG_TO_CHOOSE: Duration = Duration::from_secs(1);
+
+/// The highest lag at which the current upstream replica is kept.
+const MAX_LAG_TO_KEEP: Duration = Duration::from_secs(5);
 
 /// How long one action waits for the applier.
 pub(super) const WAIT_SLICE: Duration = Duration::from_millis(250);
 
-/// Returns the server that has the newest data, unless the other side is a standby that offers nothing.
+/// Returns the other side's server that has the newest data. `None` if it is unknown, or if that side is a standby too
+/// and is not handing over to us.
 pub(crate) fn source<'a>(ctx: &Context<'a>, link: &Link) -> Option<&'a RemoteServer> {
     let remote = &ctx.view.server.remote;
-    let is_standby = remote.link.as_ref().is_some_and(|other| other.standby);
-    remote
-        .head
-        .as_ref()
-        .filter(|_| !is_standby || remote.offer(link).is_some())
+    let other_is_standby = remote.link.as_ref().is_some_and(|other| other.standby);
+    if other_is_standby && remote.offer(link).is_none() {
+        return None;
+    }
+    remote.head.as_ref()
 }
 
 /// Describes a member that has one of the other side's `server_ids`. MySQL would silently skip that server's
 /// transactions.
 pub fn shared_server_id(own: &ClusterSnapshot, server_ids: &BTreeSet<u32>) -> Option<Message> {
-    let is_shared = |agent: &&AgentRecord| agent.server.iter().any(|server| server_ids.contains(&server.server_id));
-    let name = &own.agents.values().map(|node| &node.record).find(is_shared)?.name;
-    Some(
-        Message::new(format!("{name} has a server_id that the source uses"))
-            .with_hint(format!("run SET PERSIST server_id=UNUSED on {name}")),
-    )
+    for agent in own.agents.values() {
+        if let Some(server) = &agent.record.server
+            && server_ids.contains(&server.server_id)
+        {
+            let name = &agent.record.name;
+            let message = Message::new(format!("{name} has a server_id that the source uses"));
+            return Some(message.with_hint(format!("run SET PERSIST server_id=UNUSED on {name}")));
+        }
+    }
+    None
 }
 
 /// Returns whether the local server replicates from the other side.
 pub(super) fn is_connected(ctx: &Context<'_>) -> bool {
-    let is_remote = |channel: &Channel| ctx.view.server.remote.addresses.contains(&channel.source);
-    ctx.channel()
-        .is_some_and(|channel| channel.io == IoThread::Yes && channel.sql_running && is_remote(channel))
+    let Some(channel) = ctx.channel() else { return false };
+
+    let source_is_remote = ctx.view.server.remote.addresses.contains(&channel.source);
+    channel.io == IoThread::Yes && channel.sql_running && source_is_remote
 }
 
-/// Keeps the leader replicating from the source, and compares the two if they may have diverged.
+/// Keeps the standby leader replicating from the source. The action that connects it also compares the two, so it is
+/// repeated if they may have diverged. `None` if there is nothing to do now.
 pub(crate) fn follow(ctx: &Context<'_>, link: &Link) -> Option<Outcome> {
-    let (facts, head, local) = (
-        ctx.facts().filter(|_| ctx.healthy())?,
-        source(ctx, link)?,
-        link.local.as_ref()?,
-    );
-    let (server, channel) = (&ctx.view.server, facts.channel.as_ref());
-    let is_stopped = |it: &Channel| has_data_conflict(it) || (!it.sql_running && policy::paused_lease(ctx));
-    let is_left_alone = channel.is_some_and(|it| it.until || it.backup.is_some() || is_stopped(it));
-    if is_left_alone || shared_server_id(&ctx.view.snapshot, &server.remote.server_ids).is_some() {
+    let server = &ctx.view.server;
+    let facts = ctx.facts()?;
+    let source = source(ctx, link)?;
+    let before_link = link.local.as_ref()?;
+
+    let is_left_alone = ctx.channel().is_some_and(|channel| must_leave_alone(ctx, channel));
+    let shares_server_id = shared_server_id(&ctx.view.snapshot, &server.remote.server_ids).is_some();
+    if !ctx.healthy() || is_left_alone || shares_server_id {
         return None;
     }
-    let (attempts, is_working) = (ctx.attempts(MysqlKind::FollowSource), is_connected(ctx));
-    let via = relay(ctx, facts).filter(|_| is_working || attempts.failure().is_none());
-    let wanted = &via.as_ref().unwrap_or(head).address;
-    let has_source = channel.is_some_and(|channel| channel.source == *wanted);
-    let unexplained = extra_transactions(facts, head, link, local).subtract(&server.no_ops);
-    let needs_comparison = !server.errant.is_empty() || !unexplained.is_empty();
-    let outcome = |text: String| Outcome::wait(Role::Replica, Reason::Standby, text);
-    if has_source && is_working && !needs_comparison && !facts.offline_mode && !server.is_switching_secrets() {
-        let text = "disabling semi-sync: a standby does not acknowledge its source".to_owned();
-        return facts
-            .semi_sync
-            .may_acknowledge()
-            .then(|| outcome(text).mysql(MysqlAction::Acknowledge { on: false }));
+
+    // If a failed attempt has left us disconnected, fall back to the source's primary.
+    let attempts = ctx.attempts(MysqlKind::FollowSource);
+    let has_failed = attempts.failure().is_some();
+    let is_replicating = is_connected(ctx);
+    let upstream_replica = if has_failed && !is_replicating {
+        None
+    } else {
+        choose_upstream_replica(ctx, facts)
+    };
+    let wanted = &upstream_replica.as_ref().unwrap_or(source).address;
+    let has_wanted_source = ctx.channel().is_some_and(|channel| channel.source == *wanted);
+
+    let has_errant = !server.errant.is_empty();
+    let unexplained = extra_transactions(facts, source, link, before_link).subtract(&server.no_ops);
+    let needs_comparison = has_errant || !unexplained.is_empty();
+    let needs_setup = !has_wanted_source || !is_replicating || facts.offline_mode || server.is_switching_secrets();
+    if !needs_comparison && !needs_setup {
+        return disable_semi_sync(facts);
     }
-    let retry = match () {
-        () if !server.errant.is_empty() || (is_working && attempts.failure().is_some()) => retry::FOLLOW_SLOWLY,
-        () if has_source => retry::FOLLOW_AGAIN,
-        () => retry::FOLLOW,
+
+    let retry = if has_errant || (is_replicating && has_failed) {
+        retry::FOLLOW_SLOWLY
+    } else if has_wanted_source {
+        retry::FOLLOW_AGAIN
+    } else {
+        retry::FOLLOW
     };
-    let action = MysqlAction::FollowSource {
-        address: head.address.clone(),
-        server_uuid: head.server_uuid.clone(),
-        via: via.as_ref().map(|relay| relay.address.clone()),
-        known: local.clone(),
-    };
+    if !attempts.is_due(retry) {
+        return None;
+    }
+
     let text = format!("standby: connecting to {} at {wanted}", link.remote);
-    attempts.is_due(retry).then(|| outcome(text).mysql(action))
+    let action = MysqlAction::FollowSource {
+        address: source.address.clone(),
+        server_uuid: source.server_uuid.clone(),
+        via: upstream_replica.map(|replica| replica.address),
+        known: before_link.clone(),
+    };
+    Some(Outcome::wait(Role::Replica, Reason::Standby, text).mysql(action))
 }
 
-/// Returns the GTIDs that the source is not known to have, although it has not assigned them: the leader's own, or those
-/// that a restore has discarded.
-fn extra_transactions(facts: &ServerFacts, head: &RemoteServer, link: &Link, local: &GtidSet) -> GtidSet {
-    let candidates = match link.remote.is_cluster() {
-        true => facts.executed.of_others(&head.server_uuid),
-        // It may be a replica, whose newest GTIDs are another server's.
-        false => facts.executed.of_server(&facts.server_uuid),
-    };
-    candidates.subtract(&head.executed).subtract(local)
+/// Returns whether an operator or a backup controls the channel, or a data conflict has stopped it.
+fn must_leave_alone(ctx: &Context<'_>, channel: &Channel) -> bool {
+    let is_stopped_in_pause = !channel.sql_running && policy::paused_lease(ctx);
+    channel.until || channel.backup.is_some() || has_data_conflict(channel) || is_stopped_in_pause
 }
 
-/// Chooses the replica of the source to replicate from. The primary sends a transaction before any replica has it, so
-/// a failover there could leave the standby with one that the next primary lacks.
-fn relay(ctx: &Context<'_>, facts: &ServerFacts) -> Option<RemoteServer> {
-    let (received, channel) = (facts.received(), facts.channel.as_ref());
-    let is_connecting = !ctx.attempts(MysqlKind::FollowSource).is_due(retry::FOLLOW_AGAIN);
-    let is_current = |relay: &RemoteServer| channel.is_some_and(|channel| channel.source == relay.address);
-    let is_usable = |relay: &RemoteServer| {
-        let is_failing = is_current(relay) && !is_connecting && channel.is_some_and(|it| it.io == IoThread::Connecting);
-        let max_lag = RELAY_LAG[usize::from(is_current(relay))];
-        !is_failing && relay.lag.is_some_and(|lag| lag <= max_lag) && received.contains(&relay.purged)
+/// Disables replica-side semi-sync on the standby leader. `None` if it is off.
+fn disable_semi_sync(facts: &ServerFacts) -> Option<Outcome> {
+    if !facts.semi_sync.may_acknowledge() {
+        return None;
+    }
+
+    let text = "disabling semi-sync: a standby does not acknowledge its source";
+    Some(Outcome::wait(Role::Replica, Reason::Standby, text).mysql(MysqlAction::Acknowledge { on: false }))
+}
+
+/// Returns the local GTIDs that the source seems to lack, such as the standby leader's own, or those that a restore of
+/// the source has discarded. GTIDs that may just be newer than our reading of the source do not count.
+fn extra_transactions(facts: &ServerFacts, source: &RemoteServer, link: &Link, before_link: &GtidSet) -> GtidSet {
+    let candidates = if link.remote.is_cluster() {
+        facts.executed.of_others(&source.server_uuid)
+    } else {
+        // An external source may be a replica, whose newest GTIDs are another server's.
+        facts.executed.of_server(&facts.server_uuid)
     };
-    let replicas = feeders::replicas(&ctx.view.server.remote.cluster);
-    replicas
-        .into_iter()
-        .filter(is_usable)
-        .min_by_key(|relay| !is_current(relay))
+    candidates.subtract(&source.executed).subtract(before_link)
+}
+
+/// Chooses the replica of the source to replicate from, and prefers the current one. `None` if none is usable.
+///
+/// The primary sends a transaction before any replica has it. Replicating from the primary could therefore leave the
+/// standby with a transaction that a failover at the source discards.
+fn choose_upstream_replica(ctx: &Context<'_>, facts: &ServerFacts) -> Option<RemoteServer> {
+    let received = facts.received();
+    let channel = facts.channel.as_ref();
+    let had_time_to_connect = ctx.attempts(MysqlKind::FollowSource).is_due(retry::FOLLOW_AGAIN);
+    let cannot_connect = had_time_to_connect && channel.is_some_and(|channel| channel.io == IoThread::Connecting);
+
+    let mut first_alternative = None;
+    for replica in feeders::replicas(&ctx.view.server.remote.cluster) {
+        let Some(lag) = replica.lag else { continue };
+        let has_needed_logs = received.contains(&replica.purged);
+        if !has_needed_logs {
+            continue;
+        }
+
+        let is_current = channel.is_some_and(|channel| channel.source == replica.address);
+        if is_current && !cannot_connect && lag <= MAX_LAG_TO_KEEP {
+            return Some(replica);
+        }
+        if !is_current && lag <= MAX_LAG_TO_CHOOSE {
+            first_alternative.get_or_insert(replica);
+        }
+    }
+    first_alternative
 }
 
 /// Returns the action that commits this server's no-ops on a source with agents, which may one day replicate from us.
-/// The leader adds the transactions from before the link.
+/// The standby leader adds the GTIDs from before the link. `None` if nothing can or needs to be committed now.
 pub(crate) fn reconcile(ctx: &Context<'_>, link: &Link) -> Option<MysqlAction> {
-    let head = source(ctx, link).filter(|head| head.writable && link.remote.is_cluster())?;
-    let local = link
-        .local
-        .clone()
-        .filter(|_| ctx.own_master().is_some())
-        .unwrap_or_default();
-    let set = ctx
-        .view
-        .server
-        .no_ops
-        .union(&local)
-        .subtract(&head.executed)
-        .of_others(&head.server_uuid);
-    let is_due = !set.is_empty() && ctx.attempts(MysqlKind::ReconcileNoOps).is_due(retry::RECONCILE_NO_OPS);
-    let (address, server_uuid) = (head.address.clone(), head.server_uuid.clone());
-    is_due.then_some(MysqlAction::ReconcileNoOps {
-        address,
-        server_uuid,
-        set,
+    let source = source(ctx, link)?;
+    if !source.writable || !link.remote.is_cluster() {
+        return None;
+    }
+
+    let mut gtids = ctx.view.server.no_ops.clone();
+    if ctx.own_master().is_some()
+        && let Some(before_link) = &link.local
+    {
+        gtids = gtids.union(before_link);
+    }
+
+    let missing = gtids.subtract(&source.executed).of_others(&source.server_uuid);
+    if missing.is_empty() || !ctx.attempts(MysqlKind::ReconcileNoOps).is_due(retry::RECONCILE_NO_OPS) {
+        return None;
+    }
+
+    Some(MysqlAction::ReconcileNoOps {
+        address: source.address.clone(),
+        server_uuid: source.server_uuid.clone(),
+        set: missing,
     })
 }
 
-/// Returns the leader's executed set once it receives nothing more and has applied the rest. Until then, returns the
-/// next action. The stop was first requested at `since`.
+/// Returns the standby leader's executed set once its IO thread has stopped and its relay log is applied. Until then,
+/// the error is the next action to take. The stop was first requested at `since`.
 pub(crate) fn stopped(ctx: &Context<'_>, since: Moment) -> Result<GtidSet, MysqlAction> {
     let has_stopped = ctx.attempts(MysqlKind::StopIo).since(since).succeeded_at().is_some();
-    let facts = ctx
-        .facts()
-        .filter(|_| has_stopped && ctx.facts_at() > Some(since))
-        .ok_or(MysqlAction::StopIo)?;
-    match &facts.channel {
-        Some(channel) if channel.io != IoThread::No => Err(MysqlAction::StopIo),
-        Some(channel) if !facts.executed.contains(&channel.retrieved) => Err(match channel.sql_running {
-            true => MysqlAction::WaitApplied {
-                set: channel.retrieved.clone(),
-                limit: WAIT_SLICE,
-            },
-            false => MysqlAction::StartApplier,
-        }),
-        _ => Ok(facts.executed.clone()),
+    let has_new_reading = ctx.facts_at() > Some(since);
+    if !has_stopped || !has_new_reading {
+        return Err(MysqlAction::StopIo);
     }
+
+    let facts = ctx.facts().ok_or(MysqlAction::StopIo)?;
+    let Some(channel) = &facts.channel else {
+        return Ok(facts.executed.clone());
+    };
+    if channel.io != IoThread::No {
+        return Err(MysqlAction::StopIo);
+    }
+    if facts.executed.contains(&channel.retrieved) {
+        return Ok(facts.executed.clone());
+    }
+
+    if !channel.sql_running {
+        return Err(MysqlAction::StartApplier);
+    }
+    Err(MysqlAction::WaitApplied {
+        set: channel.retrieved.clone(),
+        limit: WAIT_SLICE,
+    })
 }

@@ -4,63 +4,103 @@ use std::time::Duration;
 
 use crate::context::Context;
 use crate::decision::{Checked, Outcome};
+use crate::model::link::Link;
+use crate::model::message::Message;
 use crate::model::reason::Reason;
 use crate::model::records::Role;
+use crate::model::remote::RemoteView;
 use crate::model::time::Moment;
 
-/// How long the standby's answer is good.
+/// How long the standby's answer stays valid.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(3);
 
-/// When this cluster is last known to have had a writable primary.
+/// Tracks the grace period after this cluster's last write, in which it may enable writes without asking its standby.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Witness {
+    /// When this cluster is last known to have had a writable primary. The grace period counts from here.
     writable_at: Option<Moment>,
-    /// The epoch and the size of the lease's watermark. Within an epoch, only a heartbeat makes it grow.
-    watermark: Option<(u64, u64)>,
-    /// When it was last seen to grow, and the time before. These prove nothing yet, because a renewal from before an
-    /// outage can arrive after it, and so can our reading of the one before.
-    growths: [Option<Moment>; 2],
+    /// The lease's watermark as last seen.
+    watermark: Option<WatermarkSize>,
+    /// When the watermark was last seen to grow.
+    last_growth: Option<Moment>,
+    /// When it was seen to grow before that.
+    previous_growth: Option<Moment>,
+}
+
+/// The size of the lease's watermark. Within an epoch, only a heartbeat makes it grow.
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct WatermarkSize {
+    epoch: u64,
+    transactions: u64,
 }
 
 impl Witness {
+    /// Moves the start of the grace period forward, as far as the lease, the local server and the link justify.
     pub(crate) fn observe(&mut self, ctx: &Context<'_>) {
-        if let Some(lease) = ctx.connected().and(ctx.lease_node()) {
-            let (epoch, size) = (lease.record.epoch, lease.record.watermark.count());
-            if self
-                .watermark
-                .replace((epoch, size))
-                .is_some_and(|before| before.0 == epoch && before.1 < size)
-            {
-                self.writable_at = self.writable_at.max(self.growths[1]);
-                self.growths = [Some(ctx.now), self.growths[0]];
-            }
+        let is_connected = ctx.connected().is_some();
+        if is_connected && let Some(lease) = ctx.lease_node() {
+            let size = WatermarkSize {
+                epoch: lease.record.epoch,
+                transactions: lease.record.watermark.count(),
+            };
+            self.observe_watermark(size, ctx.now);
         }
-        let own = ctx.facts_at().filter(|_| ctx.may_write() && ctx.writable());
-        // The time counts from a standby's takeover. An offer may have been overruled since it was read.
-        let (remote, standby) = (&ctx.view.server.remote, ctx.connected().and(ctx.standby()));
-        let as_standby = standby.map(|link| remote.offer(link).and(remote.read_at).unwrap_or(ctx.now));
-        self.writable_at = self.writable_at.max(own).max(as_standby);
+
+        if ctx.may_write() && ctx.writable() {
+            self.writable_at = self.writable_at.max(ctx.facts_at());
+        }
+
+        // A standby's grace period starts when it takes over. If the source has offered the writes, it starts when
+        // that offer was read, because the offer may have been overruled since.
+        if is_connected && let Some(link) = ctx.standby() {
+            let remote = &ctx.view.server.remote;
+            let start = match remote.offer(link) {
+                Some(_) => remote.read_at.unwrap_or(ctx.now),
+                None => ctx.now,
+            };
+            self.writable_at = self.writable_at.max(Some(start));
+        }
+    }
+
+    /// Takes a growing watermark as proof of a writable primary, once it has grown twice more. The last two growths
+    /// prove nothing yet: a renewal from before an outage can arrive after it, and so can our reading of the renewal
+    /// before that one.
+    fn observe_watermark(&mut self, size: WatermarkSize, now: Moment) {
+        let Some(before) = self.watermark.replace(size) else {
+            return;
+        };
+
+        let has_grown = before.epoch == size.epoch && before.transactions < size.transactions;
+        if has_grown {
+            self.writable_at = self.writable_at.max(self.previous_growth);
+            self.previous_growth = self.last_growth;
+            self.last_growth = Some(now);
+        }
     }
 
     /// Returns for how much longer writes may be enabled. `None` if there is no limit, as while the standby answers.
     pub(crate) fn grace_left(&self, ctx: &Context<'_>) -> Option<Duration> {
-        let link = ctx
-            .link()
-            .filter(|link| link.remote.is_cluster() && !link.standby && !link.overridden)?;
-        let remote = &ctx.view.server.remote;
-        // An answer from before a challenge may not show its request.
-        let challenged = link
-            .challenge
-            .as_ref()
-            .map(|_| ctx.topology().map_or(ctx.now, |node| node.first_seen));
-        let has_answered = remote.is_within(ANSWER_LIFETIME, ctx.now) && remote.read_at > challenged;
-        match remote.counterpart(link).filter(|_| has_answered) {
-            Some(_) => remote.pending(true).map(|_| Duration::ZERO),
-            None if challenged.is_some() => Some(Duration::ZERO),
-            None => Some(
-                self.writable_at
-                    .map_or(Duration::ZERO, |at| (at + link.grace()).until(ctx.now)),
-            ),
+        let link = ctx.link()?;
+        let has_standby_cluster = link.remote.is_cluster() && !link.standby;
+        if !has_standby_cluster || link.overridden {
+            return None;
+        }
+
+        if has_valid_answer(ctx, link) {
+            if is_being_promoted(&ctx.view.server.remote) {
+                return Some(Duration::ZERO);
+            }
+            return None;
+        }
+
+        // A challenge is our record of a forced promotion there. It tells the standby not to wait for the grace period.
+        if link.challenge.is_some() {
+            return Some(Duration::ZERO);
+        }
+
+        match self.writable_at {
+            Some(writable_at) => Some((writable_at + link.grace()).until(ctx.now)),
+            None => Some(Duration::ZERO),
         }
     }
 
@@ -69,29 +109,58 @@ impl Witness {
         if !ctx.is_active_side() {
             return Err(Outcome::wait(Role::Replica, Reason::Standby, "this cluster is a standby").urgent());
         }
-        let must_ask = self.grace_left(ctx) == Some(Duration::ZERO);
-        let Some(link) = ctx.link().filter(|_| must_ask) else {
-            return Ok(ActiveSide(()));
-        };
-        let remote = &ctx.view.server.remote;
-        let why = match &remote.error {
-            Some(error) => error.clone(),
-            None if remote.pending(true).is_some() => "'standby promote' is running there".into(),
-            None if remote.read_at.is_some() && remote.counterpart(link).is_none() => {
-                "it has no link to this cluster".into()
-            }
-            None => "it has not answered yet".into(),
-        };
-        let blocked = format!(
-            "writes stay disabled, because {} may have been promoted while this cluster was down",
-            link.remote
-        );
-        let hint =
-            "restore the connection; if you are sure that it was not promoted, run 'mysql-ha-agent standby override'";
-        let text = why.context(blocked).with_hint(hint);
-        Err(Outcome::wait(Role::Replica, Reason::AwaitingStandby, text))
+
+        if let Some(link) = ctx.link()
+            && self.grace_left(ctx) == Some(Duration::ZERO)
+        {
+            let message = describe_wait(&ctx.view.server.remote, link);
+            return Err(Outcome::wait(Role::Replica, Reason::AwaitingStandby, message));
+        }
+
+        Ok(ActiveSide(()))
     }
 }
 
 /// Evidence that this cluster has no link, or is its active side.
 pub(crate) struct ActiveSide(());
+
+/// Returns whether we have a recent reading of the standby that shows its side of `link`.
+fn has_valid_answer(ctx: &Context<'_>, link: &Link) -> bool {
+    let remote = &ctx.view.server.remote;
+    if !remote.is_within(ANSWER_LIFETIME, ctx.now) || remote.counterpart(link).is_none() {
+        return false;
+    }
+    if link.challenge.is_none() {
+        return true;
+    }
+
+    // A reading from before the challenge may not show the forced promotion that caused it.
+    let challenged_at = ctx.topology().map_or(ctx.now, |node| node.first_seen);
+    remote.read_at > Some(challenged_at)
+}
+
+/// Returns whether `standby promote` is running on the other side.
+fn is_being_promoted(remote: &RemoteView) -> bool {
+    remote.pending(true).is_some()
+}
+
+/// Explains why writes stay disabled once the grace period is over.
+fn describe_wait(remote: &RemoteView, link: &Link) -> Message {
+    let why = if let Some(error) = &remote.error {
+        error.clone()
+    } else if is_being_promoted(remote) {
+        "'standby promote' is running there".into()
+    } else if remote.read_at.is_some() && remote.counterpart(link).is_none() {
+        "it has no link to this cluster".into()
+    } else {
+        "it has not answered yet".into()
+    };
+
+    let blocked = format!(
+        "writes stay disabled, because {} may have been promoted while this cluster was down",
+        link.remote
+    );
+    let hint =
+        "restore the connection; if you are sure that it was not promoted, run 'mysql-ha-agent standby override'";
+    why.context(blocked).with_hint(hint)
+}
